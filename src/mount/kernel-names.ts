@@ -34,7 +34,8 @@ type Generation = Map<number, Set<Name>>;
 /** A call that changes a folder. */
 export interface FolderCall {
   readonly folder: number;
-  readonly answered: PromiseWithResolvers<void>;
+  /** Made by who has to wait for it: as a rule nobody does. */
+  answered: PromiseWithResolvers<void> | null;
   /** The kernel repeats it by itself when it fails with ESTALE. */
   readonly isRepeatable: boolean;
   /** Of the thread that makes it. */
@@ -120,7 +121,7 @@ export class KernelNames {
 
   /** The kernel holds the folder's lock from here on, until `leave`. */
   enter(folder: number, isRepeatable: boolean, pid: number): FolderCall {
-    const call = { folder, answered: Promise.withResolvers<void>(), isRepeatable, pid };
+    const call = { folder, answered: null, isRepeatable, pid };
     this.#calls.set(folder, call);
     return call;
   }
@@ -131,7 +132,7 @@ export class KernelNames {
   }
 
   leave(call: FolderCall): void {
-    call.answered.resolve();
+    call.answered?.resolve();
     if (this.#calls.get(call.folder) === call) this.#calls.delete(call.folder);
   }
 
@@ -155,7 +156,11 @@ export class KernelNames {
   async #end(folder: number, before: Promise<void> | undefined): Promise<void> {
     await before;
     // Told now, the kernel would make all that it is told later wait, too.
-    await this.#calls.get(folder)?.answered.promise;
+    const call = this.#calls.get(folder);
+    if (call !== undefined) {
+      call.answered ??= Promise.withResolvers();
+      await call.answered.promise;
+    }
     await Promise.all([...this.#take(folder)].map((name) => this.endName(folder, name)));
   }
 
@@ -171,7 +176,7 @@ export class KernelNames {
   /**
    * The call that changes these inodes is to be made after another mount's, which waits for the end of names, which waits for the call. True: it must
    * fail with ESTALE, and the kernel makes it again. Where the kernel would not (fchmod, or a call that it has repeated), the other mount waits no longer:
-   * names may then be old until the call is answered. So it is where the change can't fail (`mayFail`), as its call was answered long ago (nowsync).
+   * names may then be old until the call is answered. So it is where the change can't fail (`mayFail`), as its call was answered long ago (write-behind).
    */
   yieldTo(inos: readonly number[], mayFail = true): boolean {
     const ended = inos.filter((ino) => this.#endings.has(ino));

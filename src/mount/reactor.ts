@@ -87,9 +87,12 @@ export function serve(source: RequestSource): Promise<void> {
   const spins = new SpinTrial();
   const burst = (): boolean => {
     let handled = 0;
+    const wasIdle = source.inFlight === 0;
     while (handled < BURST_REQUESTS && source.handleOne()) {
       handled++;
       spins.handled();
+      // Most such answers wait for nothing but this turn's end, and their program sends nothing before it has them.
+      if (wasIdle && source.inFlight > 0) break;
     }
     return handled > 0;
   };

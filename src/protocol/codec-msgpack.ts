@@ -58,7 +58,26 @@ export function packMessage(message: unknown[]): Uint8Array {
   }
 }
 
-/** The same in parts, in which long byte strings are not copied: they must not change before the message is sent. */
+/**
+ * The packed message alone, in `scratch` where that has room: for who copies it elsewhere at once. Fresh memory costs page faults, and keeps plaintext
+ * when it is freed.
+ */
+export function packInto(scratch: Uint8Array<ArrayBuffer>, message: unknown[]): Uint8Array {
+  const slabBefore = slab;
+  const atBefore = at;
+  slab = scratch;
+  start = 0;
+  at = 0;
+  try {
+    packValue(message);
+    return slab.subarray(0, at);
+  } finally {
+    slab = slabBefore;
+    at = atBefore;
+  }
+}
+
+/** The same as packMessage in parts, in which long byte strings are not copied: they must not change before the message is sent. */
 export function packParts(message: unknown[]): [Uint8Array, ...Uint8Array[]] {
   const before: Uint8Array[] = [];
   parts = before;
@@ -73,6 +92,11 @@ export function packParts(message: unknown[]): [Uint8Array, ...Uint8Array[]] {
 
 function makeRoom(bytes: number): void {
   if (slab.length - at >= bytes) return;
+  if (parts !== null && at - start >= SLAB_BYTES / 2) {
+    // A long message goes on in another part: moving it to ever larger slabs touched three times its memory.
+    parts.push(slab.subarray(start, at));
+    start = at;
+  }
   const packed = at - start;
   const larger = new Uint8Array(Math.max(2 * (packed + bytes), SLAB_BYTES));
   larger.set(slab.subarray(start, at));

@@ -298,7 +298,7 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; answe
 
 /** The msgpack header of an encoded frame, in memory of its own as FrameDecoder gives it. */
 function headerOf(parts: Uint8Array[]): Uint8Array {
-  return new Uint8Array((parts[0] as Uint8Array).subarray(FRAME_FIXED_BYTES));
+  return new Uint8Array(Buffer.concat(parts).subarray(FRAME_FIXED_BYTES));
 }
 
 const emptyDelta: Delta = {

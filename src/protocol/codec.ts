@@ -458,7 +458,13 @@ export function encodeRequestFrame<O extends OpName>(
   request: RequestOf<O>,
   body?: readonly Uint8Array[],
 ): Uint8Array[] {
-  return finishFrame([checked(op, () => packMessage(codecs[op].encodeRequest(request)))], op, 0, requestId, body);
+  return finishFrame(
+    checked(op, () => packParts(codecs[op].encodeRequest(request))),
+    op,
+    0,
+    requestId,
+    body,
+  );
 }
 
 /** The answer to a request, likewise; long byte strings in it are not copied either. */

@@ -5,8 +5,7 @@
  *
  * Everything else is a MessagePack array (protocol/codec-msgpack.ts). A namespace is its place among the journal's names.
  */
-import { packMessage, unpackMessage } from "../../protocol/codec-msgpack.ts";
-import { FRAME_FIXED_BYTES } from "../../protocol/frame.ts";
+import { packInto, unpackMessage } from "../../protocol/codec-msgpack.ts";
 import type { Bump, Check } from "../../protocol/messages.ts";
 import type { PendingAttributes } from "../inodes/pending-attributes.ts";
 import type { Timestamp } from "../posix/clock.ts";
@@ -84,9 +83,12 @@ export function decodeWrite(payload: Uint8Array): { namespace: number; write: Wr
   };
 }
 
-/** The memory of the answer may be used again for the next message. */
+/** Room for the largest change that is gathered. */
+const scratch = new Uint8Array(256 * 1024);
+
+/** The memory of the answer is used again for the next message. */
 export function pack(message: unknown[]): Uint8Array {
-  return packMessage(message).subarray(FRAME_FIXED_BYTES);
+  return packInto(scratch, message);
 }
 
 /** Byte strings are copies: the ring's memory is used again. */

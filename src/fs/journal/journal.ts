@@ -308,8 +308,10 @@ export class NamespaceJournal {
     if (this.#journal.isWiped) return this.#ring.tail;
     const packed = pack([this.#index, ...message]);
     if (!this.#ring.hasRoomFor(packed.length, spare)) void this.#journal.oldest;
-    if (!this.#ring.hasRoomFor(packed.length, spare)) return null;
-    this.#ring.bytes.set(packed, this.#ring.begin(kind, packed.length));
-    return this.#ring.commit();
+    const hasRoom = this.#ring.hasRoomFor(packed.length, spare);
+    if (hasRoom) this.#ring.bytes.set(packed, this.#ring.begin(kind, packed.length));
+    // Plaintext, where no wipe would look.
+    packed.fill(0);
+    return hasRoom ? this.#ring.commit() : null;
   }
 }
