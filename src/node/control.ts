@@ -30,6 +30,8 @@ export const copiedSchema = z.object({ isWhole: z.boolean() });
 
 export interface ControlledNode extends SnapshotSource {
   readonly collector: Pick<Collector, "hold">;
+  /** Resolves when what mounts have gathered is on the node. */
+  readonly recallGathered: () => Promise<unknown>;
   /** For kiseki status. */
   readonly status: () => Promise<object>;
   readonly logger: {
@@ -143,6 +145,7 @@ class BackupTurn {
     };
     request.signal.addEventListener("abort", () => this.end());
     try {
+      await this.#node.recallGathered();
       this.#shards = await takeSnapshot(this.#node);
     } catch (error) {
       end();

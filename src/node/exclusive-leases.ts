@@ -6,8 +6,11 @@
  *   recall   another session wants to read or change inodes: resolves when their holders have sent everything, or their leases are over
  */
 
-/** Of one session, in all namespaces: some 10 MiB of node memory. Beyond it a session works as without them. */
-const SESSION_EXCLUSIVE_MAX = 65_536;
+/**
+ * Of one session, in all namespaces: some 20 MiB of node memory. Beyond it a session works as without them. Twice the inodes that a mount keeps of a
+ * namespace: it gives leases back only when it evicts, and must get that far.
+ */
+const SESSION_EXCLUSIVE_MAX = 131_072;
 /** An inode that another session wanted is not granted again for this long, then for twice as long, and so on. */
 const REST_MIN_MS = 1_000;
 const REST_MAX_MS = 60_000;
@@ -15,6 +18,8 @@ const REST_MAX_MS = 60_000;
 const FORMER_MS = 15_000;
 /** Inodes of which that is remembered (some 100 bytes each); beyond it the one that came first is forgotten. */
 const RESTING_MAX = 65_536;
+/** For debugging: every lease is recalled at a random time within so many milliseconds, and can be had again at once. 0: off. */
+const DEBUG_RECALL_MS = Number(process.env.KISEKI_DEBUG_RECALL_MS ?? 0);
 
 export interface ExclusiveHolder {
   exclusiveCount: number;
@@ -42,6 +47,11 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     return this.#holders.size === 0 && this.#returning.size === 0;
   }
 
+  /** Sessions that may have gathered something. */
+  get holderCount(): number {
+    return this.#held.size + this.#returning.size;
+  }
+
   isOthers(holder: Holder, ino: number): boolean {
     const found = this.#holders.get(ino);
     return found !== undefined && found !== holder;
@@ -61,6 +71,7 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     if (held === undefined) this.#held.set(holder, new Set([ino]));
     else held.add(ino);
     holder.exclusiveCount++;
+    if (DEBUG_RECALL_MS > 0) setTimeout(() => this.recall(null, [ino]), Math.random() * DEBUG_RECALL_MS).unref();
     return true;
   }
 
@@ -110,15 +121,15 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     if (this.isEmpty || inos.length === 0) return null;
     const waits = new Set<Promise<void>>();
     if (!isGathered) for (const [holder, isThere] of this.#returning) if (holder !== who) waits.add(isThere);
-    const asked = new Map<Holder, number[]>();
+    const asked = new Map<Holder, Set<number>>();
     for (const ino of inos) {
       const holder = this.#holders.get(ino);
       if (holder === undefined || holder === who) continue;
       const running = this.#recalls.get(ino);
       if (running !== undefined) waits.add(running);
-      else if (!asked.get(holder)?.includes(ino)) asked.set(holder, [...(asked.get(holder) ?? []), ino]);
+      else asked.set(holder, (asked.get(holder) ?? new Set<number>()).add(ino));
     }
-    for (const [holder, list] of asked) waits.add(this.#recall(holder, list));
+    for (const [holder, list] of asked) waits.add(this.#recall(holder, [...list]));
     return waits.size === 0 ? null : Promise.all(waits);
   }
 
@@ -147,6 +158,7 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
   }
 
   #rest(ino: number): void {
+    if (DEBUG_RECALL_MS > 0) return;
     const nowMs = performance.now();
     const before = this.#resting.get(ino);
     const wasLately = before !== undefined && nowMs < before.untilMs + before.forMs;

@@ -42,6 +42,8 @@ import { Tenant } from "./tenant.ts";
 
 /** Requests in flight may take this long when the node stops. */
 const DRAIN_MS = 10_000;
+/** Before that, mounts have this long to send what they have gathered. Who is late sends it when the node is back. */
+const LAST_RECALL_MS = 2_000;
 /** A certificate that was revoked is not served any more after this. */
 const REVOKED_CHECK_MS = 1_000;
 /** A port that was ours is tried again for a minute. */
@@ -232,6 +234,7 @@ export class StorageNode implements NodeServices {
         engine,
         database,
         collector: node.collector,
+        recallGathered: () => node.#recallGathered(),
         logger: options.logger,
         status: async () => ({ address: node.address, version: node.version, ...(await statusOf(node.view, null)) }),
       });
@@ -492,9 +495,15 @@ export class StorageNode implements NodeServices {
     }
   }
 
+  #recallGathered(): Promise<unknown> {
+    return Promise.all([...this.#tenants.values()].map((tenant) => tenant.recallGathered()));
+  }
+
   /** Stops accepting, finishes requests in flight (for a bounded time), writes everything down. */
   async stop(): Promise<void> {
     this.#listener?.close();
+    // Who copies the folder of a stopped node expects all files in it that were closed before.
+    if (this.member === null) await waitAtMost(this.#recallGathered(), LAST_RECALL_MS);
     // Other nodes serve its tenants from here on: nobody waits for this one.
     await this.member?.stop();
     try {
@@ -503,11 +512,7 @@ export class StorageNode implements NodeServices {
       // A disk that takes nothing any more. Those who are connected still get their answers.
       this.#logger.warn({ err: error }, "the data folder still says that the node listens");
     }
-    const drained = Promise.all([...this.#connections].map((connection) => connection.drain()));
-    const late = Promise.withResolvers<void>();
-    const timer = setTimeout(late.resolve, DRAIN_MS);
-    await Promise.race([drained, late.promise]);
-    clearTimeout(timer);
+    await waitAtMost(Promise.all([...this.#connections].map((connection) => connection.drain())), DRAIN_MS);
     this.#stopping.abort();
     await this.#control?.close();
     await this.#removal;
@@ -523,6 +528,13 @@ export class StorageNode implements NodeServices {
     await this.#engine.close();
     this.database.close();
   }
+}
+
+async function waitAtMost(work: Promise<unknown>, ms: number): Promise<void> {
+  const late = Promise.withResolvers<void>();
+  const timer = setTimeout(late.resolve, ms);
+  await Promise.race([work, late.promise]);
+  clearTimeout(timer);
 }
 
 async function skipNumbers(tenants: ReadonlyMap<string, Tenant>): Promise<void> {

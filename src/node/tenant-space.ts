@@ -1,6 +1,12 @@
-/** How much of the disk a tenant may use: its limits, what it has stored, what is on its way, and what its sessions were promised. */
+/**
+ * How much of the disk a tenant may use: its limits, what it has stored, what is on its way, and what its sessions were promised.
+ *
+ * What a session gathers (write-behind) is acknowledged before the node hears of it, and so must find room. Each such session has a headroom below the
+ * limits that is more than it can gather. Who would take from the headroom waits until all have sent what they have, and they gather no more.
+ */
+import { byteText } from "../protocol/byte-text.ts";
 import { NodeError } from "../protocol/errors.ts";
-import { MIB } from "../protocol/limits.ts";
+import { COMMIT_ITEMS_MAX, MIB } from "../protocol/limits.ts";
 import type { AnswerOf, Delta } from "../protocol/messages.ts";
 import { isAttrKey, isRegionKey, isXattrKey } from "../protocol/record-keys.ts";
 import type { ChunkStore } from "./chunks/chunk-store.ts";
@@ -13,6 +19,17 @@ import { SpaceCredits } from "./space-credits.ts";
 const CREDIT_AHEAD_PART = 1 / 8;
 /** Records that a delta replaces are read, to learn by how much it grows, up to so many bytes; beyond it counts as all new. */
 const REPLACED_READ_MAX_BYTES = 8 * MIB;
+/** For each session that gathers: it has two batches at most, each of little more than a MiB, and a new inode is four items of a commit or more. */
+const HEADROOM: Usage = { inodes: COMMIT_ITEMS_MAX / 2, bytes: 4 * MIB };
+/** With less room than this on the disk, clients send each change at once. */
+const GATHER_FREE_MIN_BYTES = 256 * MIB;
+
+/** Sessions that have inodes for themselves, each once for every namespace. */
+export interface Gatherers {
+  count(): number;
+  /** Resolves when they have sent everything, or their leases are over. */
+  recall(): Promise<void>;
+}
 
 /** Room that was found for what is on its way. Exactly one of the two is to be called; who calls `stored` may call `failed` afterwards. */
 interface Reservation {
@@ -34,15 +51,38 @@ export class TenantSpace {
   readonly #chunks: ChunkStore;
   readonly #limits: () => TenantLimits;
   readonly #usage: () => MaybePromise<Usage>;
+  readonly #gatherers: Gatherers;
   /** Inodes and bytes that deltas and chunks on their way will add. */
   readonly #coming = { inodes: 0, bytes: 0 };
 
-  constructor(tenant: string, chunks: ChunkStore, limits: () => TenantLimits, usage: () => MaybePromise<Usage>) {
+  constructor(tenant: string, chunks: ChunkStore, limits: () => TenantLimits, usage: () => MaybePromise<Usage>, gatherers: Gatherers) {
+    this.#gatherers = gatherers;
     this.#tenant = tenant;
     this.#chunks = chunks;
     this.#limits = limits;
     this.#usage = usage;
     this.credits = new SpaceCredits(chunks.promised);
+  }
+
+  /** Whether there is headroom for one more session that gathers. */
+  get mayGather(): boolean {
+    if (this.#chunks.space().freeBytes - this.#chunks.promised.bytes < GATHER_FREE_MIN_BYTES) return false;
+    if (!this.#isLimited(HEADROOM.inodes, HEADROOM.bytes)) return true;
+    const used = this.#usage();
+    if (!(used instanceof Promise)) return this.#leavesHeadroom(used, HEADROOM);
+    // The next change finds it counted, or meets the failure.
+    used.catch(() => undefined);
+    return false;
+  }
+
+  #leavesHeadroom(used: Usage, wanted: Usage): boolean {
+    const count = this.#gatherers.count();
+    return this.#excess(used, wanted.inodes + count * HEADROOM.inodes, wanted.bytes + count * HEADROOM.bytes) === null;
+  }
+
+  /** What is to be waited for before so much is taken; null: nothing. Then ask again. */
+  #clearHeadroom(used: Usage | null, wanted: Usage): Promise<void> | null {
+    return used === null || this.#gatherers.count() === 0 || this.#leavesHeadroom(used, wanted) ? null : this.#gatherers.recall();
   }
 
   /** Inodes that the tenant may still make; null: as many as there is room for. */
@@ -87,8 +127,16 @@ export class TenantSpace {
         limit === undefined || used === null ? Number.POSITIVE_INFINITY : limit - used.bytes - this.#coming.bytes - credits.bytes;
       const disk = this.#chunks.space().freeBytes - this.#chunks.promised.bytes;
       const free = Math.max(0, Math.min(quota, disk));
-      const wanted = Math.min(bytes - held, Math.max(needed - held, Math.floor(free * CREDIT_AHEAD_PART)));
+      // What is only granted ahead ends nobody's write-behind.
+      const gatherers = used === null ? 0 : this.#gatherers.count();
+      const ahead = Math.max(0, free - 2 * gatherers * HEADROOM.bytes) * CREDIT_AHEAD_PART;
+      const wanted = Math.min(bytes - held, Math.max(needed - held, Math.floor(ahead)));
       const granted = held + Math.min(wanted, free);
+      const clearing = this.#clearHeadroom(used, { inodes: 0, bytes: granted - held });
+      if (clearing !== null) {
+        await clearing;
+        continue;
+      }
       credits.set(session.id, granted);
       return { granted, overQuota: granted < needed && quota <= disk };
     }
@@ -98,7 +146,10 @@ export class TenantSpace {
    * Finds room for what is on its way: of the session's credit first, which is never refused, and of what is free beyond all credits.
    * @throws NodeError "over_quota", "no_space"
    */
-  async reserve(session: Uint8Array, want: { inodes?: number; recordBytes?: number; chunkBytes?: number }): Promise<Reservation> {
+  async reserve(
+    session: Uint8Array,
+    want: { inodes?: number; recordBytes?: number; chunkBytes?: number; isGathered?: boolean },
+  ): Promise<Reservation> {
     const { inodes = 0, recordBytes = 0, chunkBytes = 0 } = want;
     const bytes = recordBytes + chunkBytes;
     const credited = this.credits.take(session, bytes);
@@ -111,7 +162,14 @@ export class TenantSpace {
           await used;
           continue;
         }
-        if (used !== null) this.#checkLimits(used, inodes, rest);
+        const clearing = this.#clearHeadroom(used, { inodes, bytes: rest });
+        // What was gathered is what the headroom is for, and what the recall waits for.
+        if (clearing !== null && want.isGathered !== true) {
+          await clearing;
+          continue;
+        }
+        const limit = used === null ? null : this.#excess(used, inodes, rest);
+        if (limit !== null) throw new NodeError("over_quota", `tenant ${this.#tenant} may have ${limit}`);
         isCounted = true;
       }
       // Records may use what the store keeps for them.
@@ -147,14 +205,14 @@ export class TenantSpace {
     return (inodes > 0 && limits.inodes !== undefined) || (bytes > 0 && limits.bytes !== undefined);
   }
 
-  #checkLimits(used: { inodes: number; bytes: number }, inodes: number, bytes: number): void {
+  /** The limit that so much more would go beyond, in words; null: none. */
+  #excess(used: Usage, inodes: number, bytes: number): string | null {
     const limits = this.#limits();
-    const over = (what: string, limit: number): NodeError =>
-      new NodeError("over_quota", `tenant ${this.#tenant} may have ${limit} ${what}`);
     if (inodes > 0 && limits.inodes !== undefined && used.inodes + this.#coming.inodes + inodes > limits.inodes)
-      throw over("inodes", limits.inodes);
+      return `${limits.inodes} inodes`;
     if (bytes > 0 && limits.bytes !== undefined && used.bytes + this.#coming.bytes + this.credits.bytes + bytes > limits.bytes)
-      throw over("bytes", limits.bytes);
+      return `${limits.bytes} bytes`;
+    return null;
   }
 }
 
@@ -162,11 +220,15 @@ export class TenantSpace {
  * Inodes that a delta makes, and bytes by which its records grow: content (small files stand in their region's record), new names, extended attributes.
  * A change of attributes, and above all a deletion, is never refused.
  */
-export async function growthOf(shard: Shard, { checks, puts, deletes, deletePrefixes }: Delta): Promise<{ inodes: number; bytes: number }> {
-  const isNew = (key: Uint8Array): boolean => checks.some((check) => check.kind === "absent" && Buffer.compare(check.key, key) === 0);
+export async function growthOf(
+  shard: Shard,
+  { checks, puts, deletes, deletePrefixes, isGathered }: Delta,
+): Promise<{ inodes: number; bytes: number }> {
+  const absent = new Set(checks.flatMap((check) => (check.kind === "absent" ? byteText(check.key) : [])));
+  const isNew = (key: Uint8Array): boolean => absent.has(byteText(key));
   const inodes = puts.filter(({ key }) => isAttrKey(key) && isNew(key)).length;
-  // What takes a record away, to delete or to rename, goes through at the limit too.
-  const isGrowth = deletes.length === 0 && deletePrefixes.length === 0;
+  // What takes a record away, to delete or to rename, goes through at the limit too. A batch is many calls, and comes from below the limit.
+  const isGrowth = isGathered || (deletes.length === 0 && deletePrefixes.length === 0);
   const counted = puts.filter(({ key }) => isRegionKey(key) || (isGrowth && (isXattrKey(key) || isNew(key))));
   if (counted.length === 0) return { inodes, bytes: 0 };
   const replaced = await shard.get(

@@ -1,7 +1,7 @@
 /** One tenant on the node: its namespaces, its chunks, and the rules by which deltas get into them. */
 import { OperationTimes } from "../metrics/operation-times.ts";
 import { NodeError } from "../protocol/errors.ts";
-import { MIB, NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, RETIRED_MAX, ROOT_INO } from "../protocol/limits.ts";
+import { NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, RETIRED_MAX, ROOT_INO } from "../protocol/limits.ts";
 import type { CommitResult, Delta, OpName, RenamedNamespaces, RetiredNamespace } from "../protocol/messages.ts";
 import { inodeOfKey, isInodePrefix } from "../protocol/record-keys.ts";
 import { calledNow } from "../protocol/renamed-namespaces.ts";
@@ -18,9 +18,6 @@ import type { TenantLimits } from "./limits.ts";
 import { TenantLocks } from "./locks/tenant-locks.ts";
 import type { Session } from "./session.ts";
 import { growthOf, TenantSpace } from "./tenant-space.ts";
-
-/** With less room than this on the disk, clients send each change at once. */
-const GATHER_FREE_MIN_BYTES = 256 * MIB;
 
 export interface Namespace {
   readonly name: string;
@@ -57,15 +54,20 @@ export class Tenant {
   #grace: Promise<void> | null = null;
 
   readonly #limits: () => TenantLimits;
-  /** Until then limits don't hold for what clients have gathered: they did so when there were none. */
+  /** Until then limits don't hold for what clients have gathered: they did so under other ones. */
   #gatheredBefore: Promise<void> | null = null;
+  /** Calls of recallGathered that are under way: no exclusive lease is granted meanwhile, or they might never end. */
+  #recalling = 0;
 
   constructor(name: string, engine: MetadataEngine, chunks: ChunkStore, limits: () => TenantLimits = () => ({})) {
     this.#limits = limits;
     this.name = name;
     this.#engine = engine;
     this.chunks = chunks;
-    this.space = new TenantSpace(name, chunks, limits, () => this.usage());
+    this.space = new TenantSpace(name, chunks, limits, () => this.usage(), {
+      count: () => this.namespaces().reduce((sum, { leases }) => sum + leases.exclusive.holderCount, 0),
+      recall: () => this.recallGathered(),
+    });
   }
 
   /** Finds the namespaces that exist, and those that were retired. */
@@ -170,6 +172,7 @@ export class Tenant {
     const ns = this.#requireName(name);
     const { shard, leases } = this.namespace(ns);
     if (!force) {
+      await leases.exclusive.recallAll();
       const { entries } = await shard.list(ROOT_INO, new Uint8Array(0), 1, 1, null);
       if (entries.length > 0) throw new NodeError("not_empty", `namespace ${name} is not empty`);
     }
@@ -187,6 +190,7 @@ export class Tenant {
       const { leases } = this.namespace(ns);
       if (this.#retired.size >= RETIRED_MAX)
         throw new NodeError("bad_request", `${RETIRED_MAX} deleted namespaces are kept: delete this one for good`);
+      await leases.exclusive.recallAll();
       this.#namespaces.delete(ns);
       await this.#keep(await this.#engine.retire(this.name, ns, Math.ceil(Date.now() / 1_000) + keepSeconds));
       await leases.touch(null, leases.inos());
@@ -235,10 +239,17 @@ export class Tenant {
     return inodes !== undefined || bytes !== undefined;
   }
 
-  /** The limits may have changed. Resolves when they hold for all: clients gather nothing any more where there are some. */
+  /** Resolves when all that mounts have acknowledged so far is here, but for those whose leases are over. */
+  async recallGathered(): Promise<void> {
+    this.#recalling++;
+    await Promise.all(this.namespaces().map(({ leases }) => leases.exclusive.recallAll()));
+    this.#recalling--;
+  }
+
+  /** The limits may have changed. Resolves when they hold for all. */
   async limitsChanged(): Promise<void> {
     if (!this.#isLimited) return;
-    const recalled = Promise.all(this.namespaces().map(({ leases }) => leases.exclusive.recallAll())).then(() => {
+    const recalled = this.recallGathered().then(() => {
       if (this.#gatheredBefore === recalled) this.#gatheredBefore = null;
     });
     this.#gatheredBefore = recalled;
@@ -250,7 +261,7 @@ export class Tenant {
     const isFree = !this.#isLimited || (delta.isGathered && this.#gatheredBefore !== null);
     if (by.session === null || isFree) return await this.#commit(namespace, by, delta);
     const { inodes, bytes } = await growthOf(namespace.shard, delta);
-    const reserved = await this.space.reserve(by.session.id, { inodes, recordBytes: bytes });
+    const reserved = await this.space.reserve(by.session.id, { inodes, recordBytes: bytes, isGathered: delta.isGathered });
     try {
       return await this.#commit(namespace, by, delta, () => reserved.stored());
     } finally {
@@ -299,8 +310,7 @@ export class Tenant {
 
   /** What is gathered by a client can't be refused for want of room when it comes: where that may be short, it gathers nothing. */
   #grantExclusive({ leases, turns }: Namespace, session: Session, delta: Delta): number[] {
-    if (this.#isLimited) return [];
-    if (this.chunks.space().freeBytes - this.chunks.promised.bytes < GATHER_FREE_MIN_BYTES) return [];
+    if (this.#recalling > 0 || !this.space.mayGather) return [];
     const wanted = new Set([...delta.leases, ...delta.bumps.map(({ ino }) => ino)]);
     return [...wanted].filter((ino) => leases.isAlone(session, ino) && turns.isFree(session, ino) && leases.exclusive.grant(session, ino));
   }

@@ -77,6 +77,7 @@ export class Hosting implements ClusterHost {
   }
 
   async copy(tenant: string, namespace: string, path: string): Promise<number> {
+    await this.#parts.tenants.get(tenant)?.find(namespace)?.leases.exclusive.recallAll();
     return await (await this.#parts.engine.open(tenant, namespace)).copyTo(path);
   }
 

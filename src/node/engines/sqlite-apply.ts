@@ -1,7 +1,7 @@
 /** Applies deltas inside the transaction that the shard has begun. */
 import { NodeError } from "../../protocol/errors.ts";
 import type { Check, Counters, Delta } from "../../protocol/messages.ts";
-import { inodeOfKey, isAttrKey, isRegionKey, KEY_KIND_INODE, prefixEnd, regionPrefix } from "../../protocol/record-keys.ts";
+import { inodeOfKey, isAttrKey, isInodePrefix, isRegionKey, KEY_KIND_INODE, prefixEnd, regionPrefix } from "../../protocol/record-keys.ts";
 import type { AppliedDeltas } from "./applied-deltas.ts";
 import { chunkIdOf, chunkName, encodeChunkList, readableChunks } from "./chunk-list.ts";
 import { DROP_AT_ONCE_MAX, type Drops } from "./drops.ts";
@@ -72,10 +72,10 @@ export class DeltaApplier {
 
   /** An inode that is deleted in slices would have to be deleted at once to be written again, and no client ever does: numbers are not used again. */
   #refuseRevival({ puts, deletePrefixes }: Delta): void {
+    const deleted = new Set(deletePrefixes.filter(isInodePrefix).map(inodeOfKey));
     for (const { key } of puts) {
       if (!isRegionKey(key)) continue;
-      const inode = key.subarray(0, DELETE_PREFIX_MIN_BYTES);
-      const isDeleted = deletePrefixes.some((prefix) => Buffer.compare(prefix, inode) === 0);
+      const isDeleted = deleted.has(inodeOfKey(key));
       if (this.#drops.hasInode(key) || (isDeleted && this.#drops.references(regionPrefix(inodeOfKey(key))) > DROP_AT_ONCE_MAX)) {
         throw new NodeError("bad_request", `inode ${inodeOfKey(key)} is being deleted`);
       }
