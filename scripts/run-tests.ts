@@ -88,9 +88,9 @@ const FABRIC_SUITES = ["crash", "data", "model", "node-faults", "power-failure",
   (name) => `test/${name}.test.ts`,
 );
 
-/** Changes that are sent later: the same results, and other mounts see them all the same. */
-const NOWSYNC = { KISEKI_TEST_MOUNT_OPTIONS: "nowsync", KISEKI_TEST_OPS: "5000" };
-const NOWSYNC_SUITES = ["model", "two-mounts", "two-mounts-names"].map((name) => `test/${name}.test.ts`);
+/** Without write-behind: the same results. */
+const WSYNC = { KISEKI_TEST_MOUNT_OPTIONS: "wsync", KISEKI_TEST_OPS: "5000" };
+const WSYNC_SUITES = ["model", "two-mounts", "two-mounts-names"].map((name) => `test/${name}.test.ts`);
 /** On three nodes with etcd: the suites about two mounts, whatever node serves them. */
 const IN_CLUSTER = { KISEKI_TEST_CLUSTER: "1" };
 const CLUSTER_SUITES = ["two-mounts", "two-mounts-open-files"].map((name) => `test/${name}.test.ts`);
@@ -182,7 +182,7 @@ const isSuite = (path: string): boolean => path.startsWith("test/");
 const queue: TestRun[] = files.map((path) => ({ path }));
 if (whole) {
   queue.push(...FABRIC_SUITES.map((path) => ({ path, variant: OVER_FABRIC })));
-  queue.push(...NOWSYNC_SUITES.map((path) => ({ path, variant: NOWSYNC })));
+  queue.push(...WSYNC_SUITES.map((path) => ({ path, variant: WSYNC })));
   queue.push(...CLUSTER_SUITES.map((path) => ({ path, variant: IN_CLUSTER })));
 }
 const failures: { run: TestRun; result: Awaited<ReturnType<typeof runFile>> }[] = [];

@@ -167,6 +167,7 @@ const WORDS: readonly (readonly [word: string, shows: string | null, hides: stri
   ["x-anything", null, null],
   ["X-anything", null, null],
   ["sync", "sync", null],
+  ["dirsync", "dirsync", null],
   ["silent", null, null],
   ["loud", null, null],
   ["noiversion", null, null],
@@ -206,7 +207,7 @@ test("each word of mount(8) is taken by mount(8), from fstab, and by kiseki moun
 
 test("words that kiseki can't keep are refused by name", async () => {
   const path = mountpoint();
-  for (const word of ["dirsync", "mand", "iversion"]) {
+  for (const word of ["mand", "iversion"]) {
     const result = await run("mount", ["-t", "kiseki", `${node.addr}/t/default`, path, "-o", options(word)]);
     expect(result).toMatchObject({ status: 1, stderr: `kiseki: -o ${word}: unknown mount option; see: kiseki mount --help\n` });
   }

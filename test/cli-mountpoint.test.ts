@@ -87,7 +87,7 @@ test("a mount that fails at a folder where one runs leaves that one's log alone"
 test("the folder of a mount whose client was killed can be mounted on again at once", async () => {
   const path = mountpoint();
   expect((await kiseki(["mount", path, ...args])).status).toBe(0);
-  await runOk("bash", ["-c", "echo kept > kept"], { cwd: path });
+  await runOk("bash", ["-c", "echo kept > kept; sync kept"], { cwd: path });
   killClient(path);
   expect((await run("ls", [path])).stderr).toMatch(/not connected|Software caused connection abort|Connection reset|Transport/);
   const again = await kiseki(["mount", path, ...args]);

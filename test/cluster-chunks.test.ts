@@ -61,7 +61,12 @@ test(
       await Bun.sleep(200);
       await cluster.node(victim).kill();
       await copying;
-      if (victim === replica) await until("chunks to go round the node that was killed", async () => (await moved(mount)).detours > before);
+      if (victim === replica)
+        await until("chunks to go round the node that was killed", async () => {
+          // A chunk's id says by which node it goes, and none of the few so far may have been that one's.
+          await runOk("sh", ["-c", "head -c 16M /dev/urandom > more && rm more"], { cwd: mount.path });
+          return (await moved(mount)).detours > before;
+        });
       await runOk("touch", [`${content}/stop-${i}`]);
       expect((await reading).status).toBe(0);
       await runOk("cmp", [`${content}/${2 + i}`, `${mount.path}/${2 + i}`]);

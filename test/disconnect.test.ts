@@ -58,7 +58,7 @@ test("without a node, unmounting works before and after the wipe", async () => {
   const unmounts = async (seconds: number): Promise<void> => {
     const node = await nodeWithPolicy(`max_disconnect_seconds=${seconds}`);
     const mount = await mountOf(node);
-    await runOk("sh", ["-ec", `echo x > ${mount.path}/f; cat ${mount.path}/f`]);
+    await runOk("sh", ["-ec", `echo x > ${mount.path}/f; sync ${mount.path}/f; cat ${mount.path}/f`]);
     await node.kill();
     await Bun.sleep(2_500);
     expect(await run("umount", [mount.path], { timeoutMs: 10_000 })).toMatchObject({ status: 0 });

@@ -76,7 +76,7 @@ test("names, attributes, closed files and O_DIRECT writes are on the node when t
     os.chdir("closed"); show("by a dup", get("by a dup") == pattern(3_000_000)); show("by another", get("by another")); show("by a child", get("by a child"))
     show("direct", get("direct") == pattern(8192)); show("synced", get("synced") == pattern(100_000))
   `;
-  expect(await afterKill(change, look)).toEqual([
+  expect(await afterKill(change, look, ["-o", "wsync"])).toEqual([
     "c,closed,created,fifo,kept,link,renamed,symlink",
     "c: file, 0600, nlink 2, 3:4, size 0",
     "times: (5, 6)",
@@ -109,4 +109,9 @@ test("what stays buffered in an open file goes to the node by itself after some 
   expect(await python(mount.path, look)).toEqual(["open: True", "stat: file, 0600, nlink 1, 0:0, size 100000"]);
   expect(buffering.exitCode).toBeNull();
   await mount.unmount();
+});
+
+test("with write-behind too, an O_DIRECT write is on the node when it has returned", async () => {
+  const change = `os.mkdir("behind"); os.write(os.open("behind/direct", os.O_RDWR | os.O_CREAT | os.O_DIRECT), aligned(8192, pattern(8192)))`;
+  expect(await afterKill(change, `print(get("behind/direct") == pattern(8192))`)).toEqual(["True"]);
 });

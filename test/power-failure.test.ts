@@ -12,7 +12,8 @@ import { py } from "./support/posix.ts";
 setDefaultTimeout(60_000);
 afterAll(cleanUp);
 
-const IMAGE = "256M";
+/** With room enough for write-behind, which a node on a small disk does not allow. */
+const IMAGE = "1G";
 const ROUNDS = 2;
 /** Longer than the test: nothing but fsync(2) sends anything to the image. */
 const MOUNT_OPTIONS = "commit=300";
@@ -55,15 +56,20 @@ test("what was fsynced survives a power failure of the node: data, attributes, n
   const node = await TestNode.start({ dataDir: join(disk, "data") });
   // A new tenant's certificate is made on the node's machine: sent now, as this is about files.
   await node.credentials("t");
+  await node.credentials("dirsync");
   await runOk("sync", ["-f", disk]);
 
   for (let round = 1; round <= ROUNDS; round++) {
     const mount = await TestMount.mount(node);
     await python(mount, WRITE(String(round)));
+    // Of another tenant, which has a journal of its own.
+    const dirsync = await TestMount.mount(node, { tenant: "dirsync", args: ["-o", "dirsync"] });
+    await runOk("sh", ["-c", `mkdir -p made/inner && mv made ${round}`], { cwd: dirsync.path });
     node.freeze();
     await runOk("bash", ["-c", `echo not synced > ${disk}/control-${round}`]);
     await runOk("cp", ["--sparse=always", image(round - 1), image(round)]);
     await mount.kill();
+    await dirsync.kill();
     await node.kill();
     await runOk("umount", [disk]);
     await mountImage(image(round), disk, MOUNT_OPTIONS);
@@ -73,6 +79,9 @@ test("what was fsynced survives a power failure of the node: data, attributes, n
     const again = await TestMount.mount(node);
     for (let written = 1; written <= round; written++) expect(await python(again, LOOK(String(written)))).toEqual(KEPT);
     await again.unmount();
+    const names = await TestMount.mount(node, { tenant: "dirsync" });
+    expect(await runOk("ls", [String(round)], { cwd: names.path })).toBe("inner\n");
+    await names.unmount();
   }
   await node.stop();
   const { status, stdout } = await run(KISEKI, ["serve", "--verify", "--data-dir", node.dataDir]);

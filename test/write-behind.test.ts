@@ -1,23 +1,23 @@
 /**
- * -o nowsync: what a mount has gathered and not sent yet. Other mounts see it all the same (the suites about two mounts run so, too: run-tests.ts);
+ * Write-behind: what a mount has gathered and not sent yet. Other mounts see it all the same (the suites about two mounts);
  * here the client is killed, frozen, or refused by the node.
  */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { existsSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { Chance, howToRepeat, SEED } from "./random/settings.ts";
 import { cleanEnvironment, cleanUp, KISEKI, runOk, TestMount, TestNode, tempFolder } from "./support/harness.ts";
 import { py } from "./support/posix.ts";
 
-setDefaultTimeout(300_000);
-
-const NOWSYNC = { args: ["-o", "nowsync"] };
-const KILLS = 3;
+/** Who is killed together, in turns. */
+const VICTIMS = ["process keeper", "process keeper node", "process", "process node", "keeper", "keeper node", "node"];
+const KILLS = Number(process.env.KISEKI_TEST_PREFIX_KILLS ?? VICTIMS.length);
 const NODE_KILLS = 3;
 const KILL_AFTER_MIN_MS = 100;
-const KILL_AFTER_MAX_MS = 2_500;
+const KILL_AFTER_MAX_MS = 1_500;
 /** What is gathered goes after a second; but the machine may be busy. */
 const SENT_BY_ITSELF_MS = 60_000;
+setDefaultTimeout(300_000 + KILLS * 20_000);
 const POSIX_LAB = { PYTHONPATH: `${import.meta.dir}/support`, PYTHONDONTWRITEBYTECODE: "1" };
 
 let node: TestNode;
@@ -39,18 +39,21 @@ async function python(cwd: string, snippet: string): Promise<string[]> {
   return text.split("\n").slice(0, -1);
 }
 
+async function exclusiveOf(mount: TestMount): Promise<{ unsent: number; lost: number }> {
+  return JSON.parse(await runOk(KISEKI, ["cache", "stats", mount.path, "--json"])).exclusive;
+}
+
 /** Nobody asks for it. */
 async function allSent(mount: TestMount): Promise<void> {
   const deadline = performance.now() + SENT_BY_ITSELF_MS;
   for (let unsent = 1; unsent > 0; await Bun.sleep(100)) {
-    const stats = JSON.parse(await runOk(KISEKI, ["cache", "stats", mount.path, "--json"])) as { exclusive: { unsent: number } };
-    ({ unsent } = stats.exclusive);
+    ({ unsent } = await exclusiveOf(mount));
     if (performance.now() > deadline) throw new Error(`${unsent} changes are still not sent`);
   }
 }
 
 test("files that were written and emptied before anything was sent are empty for everybody", async () => {
-  const [mount, other] = [await TestMount.mount(node, NOWSYNC), await TestMount.mount(node, NOWSYNC)];
+  const [mount, other] = [await TestMount.mount(node), await TestMount.mount(node)];
   await runOk("bash", ["-ec", "mkdir emptied; cd emptied; echo old > before"], { cwd: mount.path });
   await allSent(mount);
   await runOk(
@@ -72,7 +75,7 @@ const HISTORY = py`
       """Each step: what it does, and how it changes a dict of paths (None: a folder)."""
       def move(tree, old, new): tree[new] = tree.pop(old)
       for i in range(count):
-          d, f, l, g, text = f"d{i}", f"d{i}/f", f"l{i}", f"g{i}", f"text {i}"
+          d, f, l, g, text = f"d{i}", f"d{i}/f", f"l{i}", f"g{i}", f"text {i}" * (10_000 if i % 11 == 3 else 1)
           yield lambda: os.mkdir(d), lambda tree: tree.update({d: None})
           yield lambda: os.close(os.open(f, os.O_CREAT | os.O_EXCL | os.O_WRONLY)), lambda tree: tree.update({f: ""})
           yield lambda: put(f, text.encode()), lambda tree: tree.update({f: text})
@@ -90,11 +93,11 @@ const HISTORY = py`
       return tree
 `;
 
-test("the client is killed at any moment: what is there is the tree as it was after some step, none before the last fsync", async () => {
+test("process, keeper and node are killed in every combination: the tree is as after the last step, or with both of the mount dead as after some step since the last fsync", async () => {
   const chance = new Chance(SEED);
   const journals = tempFolder("journals-");
   for (let kill = 0; kill < KILLS; kill++) {
-    const mount = await TestMount.mount(node, NOWSYNC);
+    const mount = await TestMount.mount(node);
     const folder = `history-${kill}`;
     await python(mount.path, `os.mkdir("${folder}")`);
     const journal = join(journals, folder);
@@ -104,25 +107,34 @@ test("the client is killed at any moment: what is there is the tree as it was af
         log = os.open("${journal}", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
         ${HISTORY.replaceAll("\n", "\n        ")}
         for act, change in history(10**6):
+            if os.path.exists("${journal}.stop"): break
             try: act()
-            except OSError: break
+            except OSError: sys.exit(1)
             os.write(log, b"." if change else b"S")
       `,
     );
     while (!existsSync(journal)) await Bun.sleep(10);
     await Bun.sleep(KILL_AFTER_MIN_MS + chance.below(KILL_AFTER_MAX_MS - KILL_AFTER_MIN_MS));
-    if (kill % 3 === 2) {
-      await node.kill();
-      await mount.kill();
-      await node.restart();
-    } else await mount.kill();
-    await writer.exited;
+    const victims = VICTIMS[kill % VICTIMS.length] ?? "";
+    const isMountLost = victims.includes("process keeper");
+    if (victims.includes("node")) await node.kill();
+    if (isMountLost) await mount.kill();
+    else if (victims.includes("process")) process.kill(mount.pid, "SIGKILL");
+    else if (victims.includes("keeper")) process.kill(mount.keeperPid, "SIGKILL");
+    if (victims.includes("node")) await node.restart();
+    writeFileSync(`${journal}.stop`, "");
+    const status = await writer.exited;
+    if (!isMountLost) {
+      expect({ victims, status }).toEqual({ victims, status: 0 });
+      await runOk("sync", [mount.path]);
+      await mount.unmount();
+    }
     const after = await TestMount.mount(node);
     const lines = await python(
       after.path,
       py`
         ${HISTORY.replaceAll("\n", "\n        ")}
-        steps = get("${journal}").decode(); synced = steps.rfind("S") + 1
+        steps = get("${journal}").decode(); synced = ${isMountLost ? 'steps.rfind("S") + 1' : "len(steps)"}
         tree, there, fits = {}, None, False
         try: os.chdir("${folder}"); there = found()
         except FileNotFoundError: there = {}
@@ -130,16 +142,16 @@ test("the client is killed at any moment: what is there is the tree as it was af
             if number >= synced and tree == there: fits = True; break
             if number > len(steps) + 1: break
             if change: change(tree)
-        show("fits", fits or (synced, len(steps), there))
+        show("fits", fits or (synced, len(steps), {name: text and text[:20] for name, text in there.items()}))
       `,
     );
-    expect({ kill, lines }).toEqual({ kill, lines: ["fits: True"] });
+    expect({ kill, victims, lines }).toEqual({ kill, victims, lines: ["fits: True"] });
     await after.unmount();
   }
 });
 
 test("the node is killed and started before a mount has sent what it gathered: another mount waits for it, and never sees what was there before", async () => {
-  const [mount, other] = [await TestMount.mount(node, NOWSYNC), await TestMount.mount(node, NOWSYNC)];
+  const [mount, other] = [await TestMount.mount(node), await TestMount.mount(node)];
   for (let round = 0; round < NODE_KILLS; round++) {
     const folder = `gathered-${round}`;
     await python(mount.path, `os.mkdir("${folder}"); put("${folder}/text", b"old"); put("${folder}/gone")`);
@@ -160,7 +172,7 @@ test("the node is killed and started before a mount has sent what it gathered: a
 });
 
 test("a mount that is gone when the node starts keeps others waiting no longer than its leases last", async () => {
-  const [gone, other] = [await TestMount.mount(node, NOWSYNC), await TestMount.mount(node)];
+  const [gone, other] = [await TestMount.mount(node), await TestMount.mount(node)];
   await python(gone.path, `os.mkdir("kept"); put("kept/text", b"sent")`);
   await allSent(gone);
   await node.kill();
@@ -171,7 +183,7 @@ test("a mount that is gone when the node starts keeps others waiting no longer t
 });
 
 test("fsync of a file makes its name and the folders above it last; the rest goes by itself", async () => {
-  const mount = await TestMount.mount(node, NOWSYNC);
+  const mount = await TestMount.mount(node);
   await python(
     mount.path,
     py`
@@ -181,7 +193,7 @@ test("fsync of a file makes its name and the folders above it last; the rest goe
     `,
   );
   await mount.kill();
-  const again = await TestMount.mount(node, NOWSYNC);
+  const again = await TestMount.mount(node);
   const look = `show("f", get("alone/a/b/f")); show("moved", get("alone/a/moved"))`;
   expect(await python(again.path, look)).toEqual(["f: b'synced'", "moved: b'1'"]);
   await python(again.path, `put("alone/one", b"1"); put("alone/two", b"2"); os.unlink("alone/one")`);
@@ -193,7 +205,7 @@ test("fsync of a file makes its name and the folders above it last; the rest goe
 });
 
 test("a mount that was frozen for longer than its leases last, and whose names another mount has given meanwhile, says what it has lost", async () => {
-  const frozen = await TestMount.mount(node, NOWSYNC);
+  const frozen = await TestMount.mount(node);
   const other = await TestMount.mount(node);
   await python(frozen.path, `os.mkdir("race"); put("race/begin")`);
   let isWon = false;
@@ -217,6 +229,9 @@ test("a mount that was frozen for longer than its leases last, and whose names a
   }
   expect(isWon).toBe(true);
   expect(frozen.log()).toContain("changes that were answered are lost");
+  expect((await exclusiveOf(frozen)).lost).toBeGreaterThan(0);
+  const syncs = `for name in ("first", "again"): do(name, lambda: with_fd("race", os.O_RDONLY, os.fsync))`;
+  expect(await python(frozen.path, syncs)).toEqual(["first: EIO", "again: ok"]);
   for (const mount of [frozen, other]) await mount.unmount();
 });
 
@@ -224,7 +239,7 @@ test("a tenant with limits: the call that goes beyond them is refused, and what 
   const tenant = "limited";
   await node.credentials(tenant);
   await runOk(KISEKI, ["tenant", "limit", tenant, "--inodes", "50", "--data-addr", node.addr, "--ca", join(node.dataDir, "pki")]);
-  const mount = await TestMount.mount(node, { ...NOWSYNC, tenant });
+  const mount = await TestMount.mount(node, { tenant });
   const made = await python(
     mount.path,
     py`
@@ -245,7 +260,7 @@ test("a tenant with limits: the call that goes beyond them is refused, and what 
 
 test("a tenant that gets limits while a mount gathers: they hold at once, and what was gathered before counts", async () => {
   const tenant = "limited-later";
-  const mount = await TestMount.mount(node, { ...NOWSYNC, tenant });
+  const mount = await TestMount.mount(node, { tenant });
   await python(mount.path, `os.mkdir("d"); [put(f"d/{i}") for i in range(10)]`);
   const network = ["--data-addr", node.addr, "--ca", join(node.dataDir, "pki")];
   const limited = JSON.parse(await runOk(KISEKI, ["tenant", "limit", tenant, "--inodes", "15", "--json", ...network])) as object;

@@ -39,6 +39,7 @@ export function controlledCaches(
         recalled: sum((stats) => stats.recalled),
         refused: sum((stats) => stats.refused),
         unsent: sum((stats) => stats.unsent),
+        lost: sum((stats) => stats.lost),
       };
     },
     transport: () => ({ fabric: transfer.fabric, ...transfer.totals }),

@@ -53,7 +53,7 @@ class Process {
       cache_mode: "bypass",
       cache_dir: folder,
       cache_l1_max: "32M",
-      nowsync: String(nowsync),
+      wsync: String(!nowsync),
     };
     const options = Object.entries(given).map(([name, text]) => ({ name: name as keyof typeof given, text, source: name }));
     const opened = await openFilesystem({

@@ -10,6 +10,7 @@ import { Journal } from "../fs/journal/journal.ts";
 import { replay } from "../fs/journal/replay.ts";
 import { MountLocks } from "../fs/locks/mount-locks.ts";
 import { MountRoot } from "../fs/mount-root.ts";
+import { DurableTree } from "../fs/names/durable-tree.ts";
 import { Tree } from "../fs/names/tree.ts";
 import type { CrashNotes } from "../fs/posix/crash-notes.ts";
 import type { KernelCache } from "../fs/posix/vfs.ts";
@@ -168,7 +169,8 @@ async function openVolumes(
         { namespace: name, inos: inos.slice(0, LOST_NAMED_MAX), count: inos.length },
         "changes that were answered are lost: another mount changed the same while this one was cut off from the storage node",
       );
-    const volume = new Volume(namespace, new Tree(namespace, sessionId), tools);
+    const syncsNames = config.kernelFlags.some((flag) => flag === "sync" || flag === "dirsync");
+    const volume = new Volume(namespace, new (syncsNames ? DurableTree : Tree)(namespace, sessionId), tools);
     volumes.set(name, volume);
     kept?.namespaceOpened(name, index);
     await openRoot(namespace, owner);

@@ -90,7 +90,7 @@ export interface MountConfig extends ClientConfig {
   readonly localLock: LocalLock;
   /** Who sees at once what is changed through shared memory mappings: the programs of this mount; none: there are none. */
   readonly sharedMmap: SharedMmap;
-  /** nowsync: changes are sent later. */
+  /** Write-behind: changes are sent later. Not with wsync or sync. */
   readonly gathersChanges: boolean;
   /** null: none. */
   readonly pidFile: string | null;
@@ -182,7 +182,7 @@ const SCHEMAS = {
   trash_days: integer("days", POLICY_RANGES.trash_days.max),
   local_lock: oneOf(LOCAL_LOCKS),
   shared_mmap: oneOf(SHARED_MMAPS),
-  nowsync: flag,
+  wsync: flag,
   pid_file: path,
   log_level: oneOf(LOG_LEVELS),
   log_file: path,
@@ -308,7 +308,7 @@ export function resolveMountConfig(
     localLock: given.require("local_lock"),
     sharedMmap: given.require("shared_mmap"),
     // sync asks for the opposite.
-    gathersChanges: (given.read("nowsync") ?? false) && !kernelFlags.includes("sync"),
+    gathersChanges: given.read("wsync") !== true && !kernelFlags.includes("sync"),
     pidFile: given.path("pid_file"),
     kernelFlags: [...kernelFlags],
     given: given.texts,

@@ -139,7 +139,7 @@ export const MOUNT_OPTIONS = [
     fallback: "local",
     description: "shared writable memory mappings: other mounts see them after msync or close; none: refused (ENODEV)",
   },
-  { name: "nowsync", description: "changes of names and small files are sent within a second: faster, and lost when the host dies before" },
+  { name: "wsync", description: "no write-behind: every change is on the node when its call returns, not within a second" },
   {
     name: "pid_file",
     value: "FILE",
@@ -207,6 +207,7 @@ const KERNEL_WORDS = new Map<string, { readonly about: string; readonly flag: st
   // The kernel then calls fsync after each write.
   ["sync", { about: "sync", flag: "sync" }],
   ["async", { about: "sync", flag: null }],
+  ["dirsync", { about: "dirsync", flag: "dirsync" }],
   ["diratime", { about: "diratime", flag: null }],
   // libfuse does not know it. Nothing moves a folder's atime anyway.
   ["nodiratime", { about: "diratime", flag: null }],
@@ -264,8 +265,8 @@ export function parseMountWords(texts: readonly string[], sloppy = false): Mount
       given.push({ name: "ro", text: "false", source: "-o rw" });
       return;
     }
-    if (word === "wsync") {
-      given.push({ name: "nowsync", text: "false", source: "-o wsync" });
+    if (word === "nowsync") {
+      given.push({ name: "wsync", text: "false", source: "-o nowsync" });
       return;
     }
     const kernelWord = KERNEL_WORDS.get(word);

@@ -460,11 +460,9 @@ export class Filesystem implements Vfs {
 
   async fsyncdir(ino: number): Promise<void> {
     // Of the mount's root it means everything: syncfs(2) doesn't reach a FUSE server, and umount needs a way to ask for it.
-    if (ino === ROOT_INO) {
-      await Promise.all(this.#open.map((volume) => volume.syncAll()));
-      return;
-    }
-    await this.#volume(ino).sync();
+    if (ino === ROOT_INO) await Promise.all(this.#open.map((volume) => volume.syncAll()));
+    else await this.#volume(ino).sync();
+    if (!this.#isRoot(ino)) this.#volume(ino).reportLoss(this.#number(ino));
   }
 
   async statfs(ino: number): Promise<StatFs> {

@@ -282,7 +282,10 @@ export class Volume implements LockedContent {
       // A copy of ours, which nothing refers to any more; freed memory keeps what is in it.
       data.fill(0);
     }
-    if (isDirect) await this.#writer.writeOut(this.namespace, inode, false);
+    if (isDirect) {
+      await this.#writer.writeOut(this.namespace, inode, false);
+      await this.namespace.shard.flush();
+    }
     await this.#tellOfMode(inode, mode);
     return written;
   }
@@ -413,7 +416,16 @@ export class Volume implements LockedContent {
 
   async fsync(inode: Inode): Promise<void> {
     await this.#writer.writeOut(this.namespace, inode, true);
+    this.reportLoss(inode.number);
     requireKept(inode);
+  }
+
+  /** For fsync. @throws FsError EIO, once: acknowledged changes of the file or folder are lost */
+  reportLoss(number: number): void {
+    const inode = this.namespace.peek(number);
+    if (inode?.hasUnreportedLoss !== true) return;
+    inode.hasUnreportedLoss = false;
+    throw new FsError("EIO", `inode ${inode.ino}: changes that were answered are lost`);
   }
 
   /** Every change that was committed survives power loss. */

@@ -309,13 +309,13 @@ class Side:
 
 
 class Pair:
-    """Two mounts of one namespace as one side: each operation goes through the one that its `via` names."""
+    """Mounts of one namespace as one side: each operation goes through the one that its `via` names."""
 
     def __init__(self, roots):
         self.sides = [Side(root, False) for root in roots]
 
     def run(self, op):
-        return self.sides[op["via"]].run(op)
+        return self.sides[op["via"] % len(self.sides)].run(op)
 
     def close(self):
         for side in self.sides:

@@ -111,8 +111,8 @@ export const anyOperation: fc.Arbitrary<Operation> = fc
   )
   .map(([what, as]) => (as === 0 ? what : { ...what, as }));
 
-/** What leaves nothing open, through either of two mounts: close() makes it visible to the other. */
-export const anyOperationOfTwo: fc.Arbitrary<Operation> = fc
+/** What leaves nothing open, through any of up to three mounts: close() makes it visible to the others. */
+export const anyOperationViaMounts: fc.Arbitrary<Operation> = fc
   .tuple(
     fc.oneof(...ON_PATHS.map(([weight, arbitrary]) => ({ weight, arbitrary })), {
       weight: 12,
@@ -127,7 +127,8 @@ export const anyOperationOfTwo: fc.Arbitrary<Operation> = fc
         byteSeed,
       ),
     }),
-    fc.integer({ min: 0, max: 1 }),
+    // Taken modulo the number of mounts.
+    fc.integer({ min: 0, max: 5 }),
   )
   .map(([what, via]) => ({ ...what, via }));
 

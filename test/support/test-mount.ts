@@ -101,6 +101,11 @@ export class TestMount implements AsyncDisposable {
     return findRuntimeEntry(this.path)?.pid ?? this.#process.pid;
   }
 
+  /** The mount's first keeper: what was started in the foreground becomes it. */
+  get keeperPid(): number {
+    return this.#process.pid;
+  }
+
   /** Whether the client's process has not ended. */
   get isRunning(): boolean {
     return this.#process.exitCode === null && this.#process.signalCode === null;

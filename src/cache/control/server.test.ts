@@ -95,7 +95,7 @@ function stats(staging: Staging): CacheStats {
         detours: 1,
       }),
       wipes: { request: 1 },
-      exclusive: () => ({ held: 7, recalled: 2, refused: 1, unsent: 3 }),
+      exclusive: () => ({ held: 7, recalled: 2, refused: 1, unsent: 3, lost: 0 }),
     },
   );
 }

@@ -78,7 +78,7 @@ export const cacheStatsSchema = z.object({
    * Inodes that the mount works on alone: held now, wanted back by other mounts, asked for and not given; and how many records it has changed that are
    * not on the node. null: it sends each change at once.
    */
-  exclusive: z.object({ held: count, recalled: count, refused: count, unsent: count }).nullable(),
+  exclusive: z.object({ held: count, recalled: count, refused: count, unsent: count, lost: count.default(0) }).nullable(),
   /** How the content of chunks is moved. */
   transport: z.object({
     /** libfabric's name of the fabric; null: TLS alone. */

@@ -95,7 +95,7 @@ export function statsTable(stats: CacheStats): string {
     ...(stats.exclusive === null
       ? []
       : [
-          `alone on  ${counted(stats.exclusive.held, "inode")}; ${humanCount(stats.exclusive.recalled)} recalled, ${humanCount(stats.exclusive.refused)} refused; ${humanCount(stats.exclusive.unsent)} changes not sent yet`,
+          `alone on  ${counted(stats.exclusive.held, "inode")}; ${humanCount(stats.exclusive.recalled)} recalled, ${humanCount(stats.exclusive.refused)} refused; ${humanCount(stats.exclusive.unsent)} changes not sent yet, ${humanCount(stats.exclusive.lost)} lost`,
         ]),
     ...(stats.node.lostSince === null
       ? []

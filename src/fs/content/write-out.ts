@@ -202,6 +202,7 @@ async function commitFrozen(
       durable: durable && left.length === 0,
       ...(left.length === 0 ? { buffered: { number: inode.number, below, cutAt: null } } : {}),
       isKnown: namespace.isCurrent(inode),
+      holdsChunks: true,
     });
     if (!result.ok) return false;
     const followsKernel = inode.kernelGeneration === inode.stored.generation;

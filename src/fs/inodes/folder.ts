@@ -46,6 +46,8 @@ export class Folder {
   /** Rises with each change of this client and whenever entries are forgotten: answers to older questions are out of date. */
   changes = 0;
   #isComplete = false;
+  /** How far nextToLease has come. */
+  #toLease: Iterator<FolderEntry, undefined> | null = null;
   /** Counters' bumps when all entries were known, the changes of this client since, and the newest bumps seen. */
   #baseBumps = 0;
   #ownBumps = 0;
@@ -76,6 +78,18 @@ export class Folder {
   /** The entry, one with number 0 for a name that is known to be absent, or undefined when the node must be asked. */
   find(name: Name): FolderEntry | undefined {
     return this.#entries.get(name) ?? (this.isComplete ? ABSENT : undefined);
+  }
+
+  /** Inode numbers of up to so many entries that this has not returned since the folder was listed: lease-ahead.ts. */
+  nextToLease(count: number): number[] {
+    this.#toLease ??= this.#entries.values();
+    const numbers: number[] = [];
+    while (numbers.length < count) {
+      const entry = this.#toLease.next().value;
+      if (entry === undefined) break;
+      if (entry.number !== 0) numbers.push(entry.number);
+    }
+    return numbers;
   }
 
   /** As find, in what was known before. */
@@ -143,6 +157,7 @@ export class Folder {
     this.#memory.entries -= this.#absentCount;
     this.#dropAbsent();
     this.#isComplete = true;
+    this.#toLease = null;
     this.#baseBumps = bumps;
     this.#ownBumps = 0;
     this.#seenBumps = bumps;
@@ -189,6 +204,7 @@ export class Folder {
   }
 
   #begin(): void {
+    this.#toLease = null;
     this.#absentCount = 0;
     this.#isComplete = false;
     this.isLeased = false;

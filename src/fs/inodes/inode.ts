@@ -63,6 +63,8 @@ export class Inode implements Attr {
   readonly #memory: InodeMemory;
   /** The folder that it was last found in. */
   foundIn: Inode | null = null;
+  /** Gathered changes of it were lost, and no fsync has said so yet: the next one does, also by who opens it later, as Linux has it since 4.17. */
+  hasUnreportedLoss = false;
   xattrs: Xattrs | null = null;
 
   constructor(ino: number, loaded: LoadedInode, nowMs: number, memory: InodeMemory) {
@@ -162,6 +164,7 @@ export class Inode implements Attr {
   /** Changes of it that were answered never came to the node: whatever the node says next is newer than what is known. */
   changesLost(): void {
     if (this.openCount > 0 && this.isRegular) this.isWriteLost = true;
+    this.hasUnreportedLoss = true;
     this.committedSeq = 0;
     this.version = 0;
     this.stored = { ...this.stored, generation: 0 };

@@ -23,6 +23,7 @@ import { FOLDER_ENTRIES_MAX, type Folder, type FolderEntry } from "./folder.ts";
 import { DataCredit, listAhead } from "./folder-prefetch.ts";
 import { Inode } from "./inode.ts";
 import { InodeTable } from "./inode-table.ts";
+import { LeaseAhead } from "./lease-ahead.ts";
 
 /** Inode numbers of one namespace in the mount: (index, number) as one integer. */
 export const NAMESPACE_SPAN = INO_MAX + 1;
@@ -77,7 +78,9 @@ export class Namespace {
     this.#inodes.memory.notes = options.notes ?? null;
     shard.onRecalled = (numbers, isGathered) => this.#makeWay(numbers, !isGathered);
     if (options.gathersChanges === true) {
+      const ahead = new LeaseAhead(this);
       shard.gatherFor({
+        likelyNext: (numbers) => ahead.after(numbers),
         leasesHold: () => this.#leasesHold(),
         countersOf: (number) => this.#inodes.get(number)?.counters ?? null,
         settled: (numbers, provisional, seq) => this.#settled(numbers, provisional, seq),

@@ -10,7 +10,7 @@ import type { Timestamp } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { encodeDentry, type InodeAttributes } from "../records/inode-record.ts";
-import type { Change, PlainPut } from "../shard/change.ts";
+import type { FullChange, PlainPut } from "../shard/change.ts";
 import { DamageError } from "../shard/damage.ts";
 import { cookieOf, type FileRef, hashText } from "../shard/shard.ts";
 
@@ -166,9 +166,6 @@ export class Entries {
   }
 }
 
-/** A change whose parts are all there, to be added to. */
-export type FullChange = Required<Pick<Change, "checks" | "puts" | "deletes" | "deletePrefixes" | "bumps">>;
-
 /** The put of a dentry. */
 export function dentryPut(dir: FileRef, key: Uint8Array, name: Name, file: FileRef & { readonly type: number }): PlainPut {
   return { key, fileId: dir.fileId, link: file.number, chunks: [], plaintext: encodeDentry(name, file.type, file.fileId) };
@@ -192,9 +189,4 @@ export function withChange(attributes: InodeAttributes, { sec, nsec }: Timestamp
 /** Other clients were faster every time. */
 export function conflict(inode: Inode): FsError {
   return new FsError("EIO", `inode ${inode.ino}: other mounts kept changing it`);
-}
-
-/** A change that does nothing yet. */
-export function emptyChange(): FullChange {
-  return { checks: [], puts: [], deletes: [], deletePrefixes: [], bumps: [] };
 }

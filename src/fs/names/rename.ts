@@ -8,9 +8,10 @@ import { CONFLICTS_MAX, inodePut, unchanged } from "../inodes/inode-change.ts";
 import { now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import { type Name, RenameFlag } from "../posix/vfs.ts";
+import { emptyChange, type FullChange } from "../shard/change.ts";
 import { DamageError } from "../shard/damage.ts";
 import { hashText } from "../shard/shard.ts";
-import { bump, conflict, dentryPut, type Entries, emptyChange, entryOf, type Found, type FullChange, withChange } from "./entries.ts";
+import { bump, conflict, dentryPut, type Entries, entryOf, type Found, withChange } from "./entries.ts";
 
 /** Folders between one and the root: a path has 4,096 bytes, so at most half as many. */
 const DEPTH_MAX = 2_048;
@@ -79,15 +80,19 @@ export class Renamer {
     const time = now();
     const hash = this.#entries.namespace.shard.nameHash(to.number, newName);
     const newKey = dentryKey(to.number, hash);
+    const oldHash = this.#entries.namespace.shard.nameHash(from.number, name);
+    const oldKey = dentryKey(from.number, oldHash);
     const emptyCheck = change.checks.length;
     if (replaced?.isDirectory === true) change.checks.push({ kind: "empty", prefix: dentryPrefix(replaced.number) });
-    change.checks.push(this.#entries.entryIs(from, name, source.entry), unchanged(inode), { kind: "present", key: inodeKey(to.number) });
+    change.checks.push({ kind: "version", key: oldKey, version: source.entry.version }, unchanged(inode), {
+      kind: "present",
+      key: inodeKey(to.number),
+    });
     change.checks.push(target === null ? { kind: "absent", key: newKey } : this.#entries.entryIs(to, newName, target.entry));
     const attributes = withChange(inode.stored, time);
     if (isFolder) attributes.parent = to.number;
-    const oldHash = this.#entries.namespace.shard.nameHash(from.number, name);
     attributes.nameSum = sumHashes(sumHashes(attributes.nameSum, hashText(oldHash)), hashText(hash));
-    change.deletes.push(dentryKey(from.number, oldHash));
+    change.deletes.push(oldKey);
     change.puts.push(dentryPut(to, newKey, newName, inode), inodePut(inode.number, attributes));
     const movedLinks = isFolder ? 1 : 0;
     const lostLinks = replaced?.isDirectory === true ? 1 : 0;

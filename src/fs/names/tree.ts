@@ -14,8 +14,9 @@ import { now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Caller, Name } from "../posix/vfs.ts";
 import { FileType, type InodeAttributes, NO_REGIONS } from "../records/inode-record.ts";
+import { emptyChange } from "../shard/change.ts";
 import { cookieOf, hashText } from "../shard/shard.ts";
-import { bump, conflict, dentryPut, Entries, emptyChange, entryOf, withChange } from "./entries.ts";
+import { bump, conflict, dentryPut, Entries, entryOf, withChange } from "./entries.ts";
 import { Renamer } from "./rename.ts";
 
 /** Names that one file may have (ext4's LINK_MAX is 65,000; ours only bounds the counter). */
@@ -171,9 +172,10 @@ export class Tree {
       const done = await found.inode.locked(async () => {
         const time = now();
         const change = emptyChange();
-        change.checks.push(this.#entries.entryIs(dir, name, found.entry));
         const hash = this.#namespace.shard.nameHash(dir.number, name);
-        change.deletes.push(dentryKey(dir.number, hash));
+        const key = dentryKey(dir.number, hash);
+        change.checks.push({ kind: "version", key, version: found.entry.version });
+        change.deletes.push(key);
         change.bumps.push(bump(dir, 0, -1, time));
         const drop = this.#entries.dropLink(found.inode, hash, time, change);
         try {

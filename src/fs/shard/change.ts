@@ -36,8 +36,18 @@ export interface Change {
   request?: number;
   /** All that it checks holds as far as leases tell: it need not be asked for at once (write-behind.ts). */
   isKnown?: boolean;
+  /** Each chunk that it names was put by this session, or is named by the same record already: none can be collected while it is gathered. */
+  holdsChunks?: boolean;
 }
 
 export type ChangeResult =
   | { ok: true; seq: number; counters: Counters[]; leased: number[]; exclusive?: number[] }
   | { ok: false; failed: number[] };
+
+/** A change whose parts are all there, to be added to. */
+export type FullChange = Required<Pick<Change, "checks" | "puts" | "deletes" | "deletePrefixes" | "bumps">>;
+
+/** A change that does nothing yet. */
+export function emptyChange(): FullChange {
+  return { checks: [], puts: [], deletes: [], deletePrefixes: [], bumps: [] };
+}

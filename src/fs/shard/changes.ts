@@ -7,13 +7,12 @@
 import { byteText } from "../../protocol/byte-text.ts";
 import { COMMIT_ITEMS_MAX } from "../../protocol/limits.ts";
 import type { Bump, Check } from "../../protocol/messages.ts";
-import { inodeKey, inodeOfKey, isAttrKey, isInodePrefix } from "../../protocol/record-keys.ts";
-import type { Change, PlainPut } from "./change.ts";
+import { inodeOfKey, isAttrKey, isInodePrefix } from "../../protocol/record-keys.ts";
+import { type Change, emptyChange, type PlainPut } from "./change.ts";
 
-/** Kind and inode number: what inodePrefix and dentryPrefix make. */
-const PREFIX_BYTES = 9;
-/** What regionPrefix makes: of the records of an inode, those of one kind. */
-const SUB_PREFIX_BYTES = 10;
+const NONE: never[] = [];
+/** See nameOf. */
+const ATTRIBUTES = "";
 
 function keyOf(check: Check): Uint8Array | null {
   return check.kind === "version" || check.kind === "absent" || check.kind === "present" ? check.key : null;
@@ -21,23 +20,35 @@ function keyOf(check: Check): Uint8Array | null {
 
 /** How many items of a commit a change comes to at most. */
 function itemsOf(change: Change): number {
-  const { checks, puts = [], deletes = [], deletePrefixes = [], bumps = [] } = change;
+  const { checks, puts = NONE, deletes = NONE, deletePrefixes = NONE, bumps = NONE } = change;
   return checks.length + puts.length + deletes.length + deletePrefixes.length + bumps.length;
 }
 
-/** Inode numbers that a change touches, and those that it looks at. */
-export function numbersOf(change: Change): Set<number> {
-  const numbers = new Set<number>();
-  for (const { key } of change.puts ?? []) numbers.add(inodeOfKey(key));
-  for (const key of [...(change.deletes ?? []), ...(change.deletePrefixes ?? [])]) numbers.add(inodeOfKey(key));
-  for (const { ino } of change.bumps ?? []) numbers.add(ino);
-  for (const check of change.checks) {
-    if (check.kind === "bumps") numbers.add(check.ino);
-    else numbers.add(inodeOfKey(check.kind === "empty" ? check.prefix : check.key));
-  }
-  // Records of the session, such as that of a deleted file which is open.
-  numbers.delete(0);
+/** Inode numbers that one call's change touches, and those that it looks at: a handful. */
+export function numbersOf({ checks, puts = NONE, deletes = NONE, deletePrefixes = NONE, bumps = NONE }: Change): number[] {
+  const numbers: number[] = [];
+  for (const { key } of puts) addNumber(numbers, inodeOfKey(key));
+  for (const key of deletes) addNumber(numbers, inodeOfKey(key));
+  for (const prefix of deletePrefixes) addNumber(numbers, inodeOfKey(prefix));
+  for (const { ino } of bumps) addNumber(numbers, ino);
+  for (const check of checks)
+    addNumber(numbers, check.kind === "bumps" ? check.ino : inodeOfKey(check.kind === "empty" ? check.prefix : check.key));
   return numbers;
+}
+
+function addNumber(numbers: number[], number: number): void {
+  // 0: a record of the session, such as that of a deleted file which is open.
+  if (number !== 0 && !numbers.includes(number)) numbers.push(number);
+}
+
+/** Bytes of the records that a change puts, and chunks that they name. */
+export function weightOf({ puts = NONE }: Change): { bytes: number; chunks: number } {
+  const weight = { bytes: 0, chunks: 0 };
+  for (const { plaintext, chunks } of puts) {
+    weight.bytes += plaintext.length;
+    weight.chunks += chunks.length;
+  }
+  return weight;
 }
 
 /** Inode numbers that a change makes. */
@@ -53,34 +64,65 @@ export function removedBy({ deletePrefixes = [] }: Change): number[] {
   return deletePrefixes.filter(isInodePrefix).map(inodeOfKey);
 }
 
+/** One record of a batch. */
+interface GatheredRecord {
+  readonly key: Uint8Array;
+  /** What must be true of it before the batch. */
+  check: Check | null;
+  /** null: nothing is done to it. */
+  action: PlainPut | "delete" | null;
+}
+
+/** What a batch has of one inode: its own records, and a folder's entries. */
+interface GatheredInode {
+  /** By nameOf their keys. */
+  readonly records: Map<string, GatheredRecord>;
+  /** All records that began so before the batch are deleted. */
+  gone: Uint8Array[];
+  bumps: Bump[];
+}
+
+/** Tells the records of one inode apart. Every other key is that of attributes, for which no string has to be made. */
+function nameOf(key: Uint8Array): string {
+  return isAttrKey(key) ? ATTRIBUTES : byteText(key);
+}
+
+function startsWith(key: Uint8Array, prefix: Uint8Array): boolean {
+  for (let i = 0; i < prefix.length; i++) if (key[i] !== prefix[i]) return false;
+  return true;
+}
+
+function isGone({ gone }: GatheredInode, key: Uint8Array): boolean {
+  return gone.length > 0 && gone.some((prefix) => startsWith(key, prefix));
+}
+
+function isPut(action: GatheredRecord["action"]): action is PlainPut {
+  return action !== null && action !== "delete";
+}
+
 export class GatheredChange {
-  readonly #checks = new Map<string, Check>();
-  readonly #puts = new Map<string, PlainPut>();
-  readonly #deletes = new Map<string, Uint8Array>();
-  readonly #gone = new Map<string, Uint8Array>();
-  #bumps: Bump[] = [];
+  readonly #inodes = new Map<number, GatheredInode>();
   readonly #leases = new Set<number>();
-  /** Keys of what was put, by their first PREFIX_BYTES. */
-  readonly #keys = new Map<string, Set<string>>();
   /** Inodes that it has touched. */
   readonly numbers = new Set<number>();
   /** Of the records that it puts, before they are sealed. */
   bytes = 0;
+  /** Of the commit that it comes to. */
+  items = 0;
 
-  /** What has become of a record, by its key as byteText; undefined: nothing was done to it. */
-  find(text: string): "put" | "deleted" | undefined {
-    if (this.#puts.has(text)) return "put";
-    const isGone = this.#gone.has(text.slice(0, PREFIX_BYTES)) || this.#gone.has(text.slice(0, SUB_PREFIX_BYTES));
-    return this.#deletes.has(text) || isGone ? "deleted" : undefined;
+  /** What has become of a record; undefined: nothing was done to it. */
+  find(key: Uint8Array): "put" | "deleted" | undefined {
+    const inode = this.#inodes.get(inodeOfKey(key));
+    if (inode === undefined) return undefined;
+    const action = inode.records.get(nameOf(key))?.action ?? null;
+    if (isPut(action)) return "put";
+    return action !== null || isGone(inode, key) ? "deleted" : undefined;
   }
 
-  /** Keys of records that it puts, of those that begin so, as byteText. */
-  putsBelow(prefix: Uint8Array): Iterable<string> {
-    return this.#keys.get(byteText(prefix)) ?? [];
-  }
-
-  get items(): number {
-    return this.#checks.size + this.#puts.size + this.#deletes.size + this.#gone.size + this.#bumps.length;
+  /** Keys of records that it puts, of those that begin so. */
+  *putsBelow(prefix: Uint8Array): Generator<Uint8Array> {
+    for (const { key, action } of this.#inodes.get(inodeOfKey(prefix))?.records.values() ?? NONE)
+      if (isPut(action) && startsWith(key, prefix)) yield key;
   }
 
   hasRoomFor(change: Change): boolean {
@@ -88,79 +130,98 @@ export class GatheredChange {
   }
 
   /** The change holds: who adds it has looked. */
-  add(change: Change): void {
-    for (const check of change.checks) this.#addCheck(check);
-    for (const prefix of change.deletePrefixes ?? []) this.#removeAll(prefix);
-    for (const key of change.deletes ?? []) this.#remove(key);
-    for (const put of change.puts ?? []) this.#put(put);
-    this.#bumps.push(...(change.bumps ?? []));
-    for (const number of change.leases ?? []) this.#leases.add(number);
-    for (const number of numbersOf(change)) this.numbers.add(number);
+  add(change: Change, numbers = numbersOf(change)): void {
+    const { checks, deletePrefixes = NONE, deletes = NONE, puts = NONE, bumps = NONE, leases = NONE } = change;
+    for (const check of checks) this.#addCheck(check);
+    for (const prefix of deletePrefixes) this.#removeAll(prefix);
+    for (const key of deletes) this.#remove(key);
+    for (const put of puts) this.#setAction(this.#record(put.key), put);
+    for (const bump of bumps) this.#inode(bump.ino).bumps.push(bump);
+    this.items += bumps.length;
+    for (const number of leases) this.#leases.add(number);
+    for (const number of numbers) this.numbers.add(number);
+  }
+
+  #inode(number: number): GatheredInode {
+    let inode = this.#inodes.get(number);
+    if (inode === undefined) {
+      inode = { records: new Map(), gone: NONE, bumps: [] };
+      this.#inodes.set(number, inode);
+    }
+    return inode;
+  }
+
+  #record(key: Uint8Array, { records } = this.#inode(inodeOfKey(key))): GatheredRecord {
+    const name = nameOf(key);
+    let record = records.get(name);
+    if (record === undefined) {
+      record = { key, check: null, action: null };
+      records.set(name, record);
+    }
+    return record;
+  }
+
+  #setAction(record: GatheredRecord, action: GatheredRecord["action"]): void {
+    if (record.action !== null) this.items--;
+    if (isPut(record.action)) this.bytes -= record.action.plaintext.length;
+    record.action = action;
+    if (action !== null) this.items++;
+    if (isPut(action)) this.bytes += action.plaintext.length;
   }
 
   #addCheck(check: Check): void {
     const key = keyOf(check);
     if (key === null) return;
-    const text = byteText(key);
-    if (this.find(text) !== undefined) return;
-    const before = this.#checks.get(text);
-    if (before === undefined || (before.kind === "present" && check.kind === "version")) this.#checks.set(text, check);
-  }
-
-  #put(put: PlainPut): void {
-    const text = byteText(put.key);
-    this.bytes += put.plaintext.length - (this.#puts.get(text)?.plaintext.length ?? 0);
-    this.#puts.set(text, put);
-    this.#deletes.delete(text);
-    const prefix = text.slice(0, PREFIX_BYTES);
-    const keys = this.#keys.get(prefix);
-    if (keys === undefined) this.#keys.set(prefix, new Set([text]));
-    else keys.add(text);
-  }
-
-  /** Whether it was put here. */
-  #unput(text: string): boolean {
-    const put = this.#puts.get(text);
-    if (put === undefined) return false;
-    this.bytes -= put.plaintext.length;
-    this.#puts.delete(text);
-    this.#keys.get(text.slice(0, PREFIX_BYTES))?.delete(text);
-    return true;
+    const inode = this.#inode(inodeOfKey(key));
+    const record = this.#record(key, inode);
+    if (record.action !== null || isGone(inode, key)) return;
+    if (record.check === null) this.items++;
+    if (record.check === null || (record.check.kind === "present" && check.kind === "version")) record.check = check;
   }
 
   #remove(key: Uint8Array): void {
-    const text = byteText(key);
-    if (this.#unput(text) && this.#checks.get(text)?.kind === "absent") this.#checks.delete(text);
-    else this.#deletes.set(text, key);
+    const record = this.#record(key);
+    if (isPut(record.action) && record.check?.kind === "absent") this.#neverWas(record);
+    else this.#setAction(record, "delete");
+  }
+
+  /** It was made in this batch, on the check that it is absent. */
+  #neverWas(record: GatheredRecord): void {
+    this.#setAction(record, null);
+    record.check = null;
+    this.items--;
   }
 
   /** All records of an inode, and its counters; or those of one kind, as a file's regions. */
   #removeAll(prefix: Uint8Array): void {
-    const text = byteText(prefix);
     const number = inodeOfKey(prefix);
-    for (const key of [...(this.#keys.get(text.slice(0, PREFIX_BYTES)) ?? [])]) if (key.startsWith(text)) this.#unput(key);
-    for (const key of [...this.#deletes.keys()]) if (key.startsWith(text)) this.#deletes.delete(key);
-    const attributes = byteText(inodeKey(number));
-    const isMadeHere = this.#checks.get(attributes)?.kind === "absent";
-    if (text.length > PREFIX_BYTES) {
-      if (!isMadeHere) this.#gone.set(text, prefix);
-      return;
+    const inode = this.#inode(number);
+    for (const record of inode.records.values()) if (startsWith(record.key, prefix)) this.#setAction(record, null);
+    const attributes = inode.records.get(ATTRIBUTES);
+    const isMadeHere = attributes?.check?.kind === "absent";
+    if (!isMadeHere && !isGone(inode, prefix)) {
+      inode.gone = [...inode.gone, prefix];
+      this.items++;
     }
-    this.#bumps = this.#bumps.filter(({ ino }) => ino !== number);
-    if (isMadeHere) {
-      this.#checks.delete(attributes);
-      this.#leases.delete(number);
-    } else this.#gone.set(text, prefix);
+    if (!isInodePrefix(prefix)) return;
+    this.items -= inode.bumps.length;
+    inode.bumps = [];
+    if (!isMadeHere) return;
+    this.#neverWas(attributes);
+    this.#leases.delete(number);
   }
 
   toChange(): Change {
-    return {
-      checks: [...this.#checks.values()],
-      puts: [...this.#puts.values()],
-      deletes: [...this.#deletes.values()],
-      deletePrefixes: [...this.#gone.values()],
-      bumps: this.#bumps,
-      leases: [...this.#leases],
-    };
+    const change = { ...emptyChange(), leases: [...this.#leases] };
+    for (const { records, gone, bumps } of this.#inodes.values()) {
+      for (const { key, check, action } of records.values()) {
+        if (check !== null) change.checks.push(check);
+        if (action === "delete") change.deletes.push(key);
+        else if (action !== null) change.puts.push(action);
+      }
+      for (const prefix of gone) change.deletePrefixes.push(prefix);
+      for (const bump of bumps) change.bumps.push(bump);
+    }
+    return change;
   }
 }

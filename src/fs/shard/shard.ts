@@ -179,8 +179,7 @@ export class Shard {
 
   /** Others want to read or change these inodes, which this mount had for itself, or it does not know them any more. */
   async giveUpExclusive(numbers: readonly number[]): Promise<void> {
-    this.#behind?.lose(numbers);
-    await this.#behind?.flush();
+    await this.#behind?.giveUp(numbers);
   }
 
   /** What is asked of the node about an inode must have come there before. */
@@ -322,6 +321,8 @@ export class Shard {
   }
 
   async statfs(): Promise<AnswerOf<"statfs">> {
+    // What was gathered counts. Where the node takes nothing, df is what people look at.
+    await this.flush().catch(() => undefined);
     return (await this.#call("statfs", { ns: this.name })).answer;
   }
 
@@ -376,13 +377,13 @@ export class Shard {
     }
     await behind.flush();
     const askedAt = behind.now;
-    const result = await this.#commitNow(change);
-    const wanted = new Set([...(change.leases ?? []), ...(change.bumps ?? []).map(({ ino }) => ino)]);
-    if (result.ok) {
-      behind.granted(wanted, result.exclusive ?? [], askedAt);
-      behind.removed(change);
-    }
-    return result;
+    const { leases: own = [], bumps = [] } = change;
+    const leases = [...own, ...behind.toAskFor(change)];
+    const result = await this.#commitNow({ ...change, leases });
+    if (!result.ok) return result;
+    behind.granted(new Set([...leases, ...bumps.map(({ ino }) => ino)]), result.exclusive ?? [], askedAt);
+    behind.removed(change);
+    return { ...result, leased: result.leased.filter((number) => own.includes(number)) };
   }
 
   async #commitNow(change: Change): Promise<ChangeResult> {
@@ -463,7 +464,8 @@ export class Shard {
       if (!isRefusal(error, "missing_chunk")) throw error;
       // The node looks for chunks before it looks at checks: those of an older state may be deleted.
       const failed = await this.#outdated(delta.checks);
-      if (failed.length === 0) throw error;
+      // A batch whose chunks are gone will never be taken.
+      if (failed.length === 0 && !isGathered) throw error;
       return { ok: false, failed };
     }
   }

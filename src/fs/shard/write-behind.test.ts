@@ -47,6 +47,7 @@ test("while the node takes nothing, all who wait are told so, and all is sent wh
     {
       leasesHold: () => true,
       countersOf: () => null,
+      likelyNext: () => [],
       settled: () => {},
       notLeased: (numbers) => void notLeased.push(...numbers),
       lost: (numbers) => void lost.push(...numbers),

@@ -1,5 +1,5 @@
 /**
- * Changes that a mount gathers and sends later (-o nowsync). It may, for inodes that the node has given to it alone: before anybody else reads or
+ * Changes that a mount gathers and sends later (unless -o wsync). It may, for inodes that the node has given to it alone: before anybody else reads or
  * changes them, the node has it send what it has gathered.
  *
  *   accept   a change of such inodes is answered at once, from what is known of them
@@ -8,20 +8,23 @@
  * One batch gathers while another is on its way; each is one delta, and they go in order. So what a crash leaves is what was there at some moment.
  * What a batch writes has a provisional version until the node has said the real one.
  */
-import { byteText } from "../../protocol/byte-text.ts";
+
 import { NodeError, TransportError } from "../../protocol/errors.ts";
+import { COMMIT_TARGET_CHUNKS } from "../../protocol/limits.ts";
 import type { Check, Counters, Delta, NodeErrorCode } from "../../protocol/messages.ts";
 import type { NamespaceJournal } from "../journal/journal.ts";
 import { isLater } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Change, ChangeResult } from "./change.ts";
-import { GatheredChange, madeBy, numbersOf, removedBy } from "./changes.ts";
+import { GatheredChange, madeBy, numbersOf, removedBy, weightOf } from "./changes.ts";
 import { RecallLog } from "./recall-log.ts";
 
 /** A batch is sent when its first change is this old. */
 const AGE_MAX_MS = 1_000;
 /** Or when its records have so many bytes. */
 const BATCH_MAX_BYTES = 1024 * 1024;
+/** A larger change is sent by itself: the node keeps room below a tenant's limits for two batches (node/tenant-space.ts). */
+const CHANGE_MAX_BYTES = 128 * 1024;
 /** A batch that the node did not take (its disk is full, nobody answers) is sent again after this. */
 const RETRY_MS = 1_000;
 /** Provisional versions begin here: the node's count from 1, and stay below 2^52 for ever. */
@@ -38,6 +41,8 @@ export interface GatheringHost {
   leasesHold(): boolean;
   /** Of a folder; null: not known. */
   countersOf(number: number): Counters | null;
+  /** A change of these inodes is sent by itself: others that are likely to be changed next. */
+  likelyNext(numbers: readonly number[]): number[];
   /** What these inodes have as version `provisional` is version `seq`. */
   settled(numbers: Iterable<number>, provisional: number, seq: number): void;
   /** The node does not say when others change these inodes, which were made here: it has given as many leases as it may. */
@@ -59,6 +64,9 @@ interface Batch {
   readonly version: number;
   readonly change: GatheredChange;
   readonly timer: Timer;
+  /** Chunks that its records name, and the files that those belong to. */
+  chunks: number;
+  readonly withChunks: Set<number>;
   isWanted: boolean;
   isDurable: boolean;
   /** Of the next try to send it. */
@@ -74,6 +82,8 @@ export interface ExclusiveStats {
   refused: number;
   /** Records and counters that were changed, and are not on the node. */
   unsent: number;
+  /** Inodes of which changes were acknowledged and then refused by the node. */
+  lost: number;
 }
 
 export class WriteBehind {
@@ -89,6 +99,9 @@ export class WriteBehind {
   #isRunning = false;
   #recalled = 0;
   #refused = 0;
+  #lost = 0;
+  /** Recalls that wait for what was gathered. */
+  #yielding = 0;
 
   /** `journal`: keeps what is gathered when the process dies. */
   constructor(host: GatheringHost, sender: BatchSender, journal: NamespaceJournal | null = null) {
@@ -100,7 +113,7 @@ export class WriteBehind {
 
   get stats(): ExclusiveStats {
     const unsent = (this.#open?.change.items ?? 0) + (this.#sending?.change.items ?? 0);
-    return { held: this.#exclusive.size, recalled: this.#recalled, refused: this.#refused, unsent };
+    return { held: this.#exclusive.size, recalled: this.#recalled, refused: this.#refused, unsent, lost: this.#lost };
   }
 
   get isEmpty(): boolean {
@@ -114,7 +127,7 @@ export class WriteBehind {
 
   /** What was gathered of this very record is not on the node. */
   hasRecord(key: Uint8Array): boolean {
-    return this.#find(byteText(key)) !== undefined;
+    return this.#find(key) !== undefined;
   }
 
   /** The version that the node knows, of one that may be provisional. */
@@ -137,8 +150,17 @@ export class WriteBehind {
       else {
         this.#refused++;
         this.#exclusive.delete(number);
+        // It was made here, and taken for ours since: the node will not ask for what is gathered of it.
+        if (this.#open?.change.numbers.has(number) === true) this.#want(this.#open);
       }
     }
+  }
+
+  /** Inodes to ask for along with a change that could not be gathered, so that the next ones can. */
+  toAskFor(change: Change): number[] {
+    if (change.isKnown !== true || change.buffered !== undefined) return [];
+    const lacking = numbersOf(change).filter((number) => !this.#exclusive.has(number));
+    return this.#host.likelyNext(lacking).filter((number) => !this.#exclusive.has(number) && !lacking.includes(number));
   }
 
   /** What a change has removed is nobody's any more. */
@@ -152,6 +174,17 @@ export class WriteBehind {
     for (const number of numbers) if (this.#exclusive.delete(number)) this.#recalled++;
   }
 
+  /** The same, and everything is sent. Nothing is gathered meanwhile: the node counts on there being nothing when this is over. @throws FsError */
+  async giveUp(numbers: readonly number[]): Promise<void> {
+    this.lose(numbers);
+    this.#yielding++;
+    try {
+      await this.flush();
+    } finally {
+      this.#yielding--;
+    }
+  }
+
   /** The session's leases have ended: what was gathered is sent before others change the same, if it can be. */
   loseAll(): void {
     this.#recalls.addAll();
@@ -163,15 +196,17 @@ export class WriteBehind {
 
   /** Answers a change; null: it must be sent by itself, after all that was gathered; "full": ask again after `room`. */
   accept(change: Change): ChangeResult | "full" | null {
-    if (change.isKnown !== true || !this.#host.leasesHold()) return null;
-    if (change.puts?.some(({ chunks }) => chunks.length > 0)) return null;
+    if (change.isKnown !== true || this.#yielding > 0 || !this.#host.leasesHold()) return null;
+    const { bytes, chunks } = weightOf(change);
+    if (bytes > CHANGE_MAX_BYTES || chunks > (change.holdsChunks === true ? COMMIT_TARGET_CHUNKS : 0)) return null;
     const made = madeBy(change);
-    for (const number of numbersOf(change)) if (!this.#exclusive.has(number) && !made.includes(number)) return null;
+    const numbers = numbersOf(change);
+    for (const number of numbers) if (!this.#exclusive.has(number) && !made.includes(number)) return null;
     const failed: number[] = [];
-    for (const [index, check] of change.checks.entries()) {
+    for (const check of change.checks) {
       const holds = this.#holds(check);
       if (holds === null) return null;
-      if (!holds) failed.push(index);
+      if (!holds) failed.push(change.checks.indexOf(check));
     }
     if (failed.length > 0) return { ok: false, failed };
     const counters: Counters[] = [];
@@ -180,7 +215,7 @@ export class WriteBehind {
       if (before === null) return null;
       counters.push(bumped(before, bump));
     }
-    if (this.#open !== null && (this.#open.change.bytes >= BATCH_MAX_BYTES || !this.#open.change.hasRoomFor(change))) {
+    if (this.#open !== null && !takes(this.#open, change, numbers)) {
       this.#want(this.#open);
       if (this.#open !== null) return "full";
     }
@@ -188,10 +223,18 @@ export class WriteBehind {
     if (!this.#open.change.hasRoomFor(change)) return null;
     const { version } = this.#open;
     if (this.#journal?.gathered(this.#open, version, change, (known) => this.real(known)) === false) return null;
-    this.#open.change.add(change);
+    this.#open.change.add(change, numbers);
+    if (chunks > 0) this.#namesChunks(this.#open, numbers, chunks);
     for (const number of made) this.#exclusive.add(number);
     this.removed(change);
     return { ok: true, seq: version, counters, leased: change.leases ?? [] };
+  }
+
+  /** The node keeps the chunks of a mount that is cut off for some minutes only: so the batch goes as soon as the call is answered. */
+  #namesChunks(batch: Batch, numbers: readonly number[], chunks: number): void {
+    if (batch.chunks === 0) setImmediate(() => this.#want(batch));
+    batch.chunks += chunks;
+    for (const number of numbers) batch.withChunks.add(number);
   }
 
   /** Whether a check holds, for records of inodes that only this mount changes. null: only the node knows. */
@@ -199,18 +242,17 @@ export class WriteBehind {
     switch (check.kind) {
       case "version": {
         const version = this.real(check.version);
-        const key = byteText(check.key);
         for (const batch of [this.#open, this.#sending]) {
-          const state = batch?.change.find(key);
+          const state = batch?.change.find(check.key);
           if (state !== undefined) return state === "put" && batch?.version === version;
         }
         // What a batch wrote that is still here would have been found.
         return version < PROVISIONAL_MIN;
       }
       case "absent":
-        return this.#find(byteText(check.key)) !== "put";
+        return this.#find(check.key) !== "put";
       case "present":
-        return this.#find(byteText(check.key)) !== "deleted";
+        return this.#find(check.key) !== "deleted";
       case "empty":
         for (const batch of [this.#open, this.#sending])
           for (const key of batch?.change.putsBelow(check.prefix) ?? []) if (this.#find(key) === "put") return false;
@@ -220,7 +262,7 @@ export class WriteBehind {
     }
   }
 
-  #find(key: string): "put" | "deleted" | undefined {
+  #find(key: Uint8Array): "put" | "deleted" | undefined {
     return this.#open?.change.find(key) ?? this.#sending?.change.find(key);
   }
 
@@ -229,6 +271,8 @@ export class WriteBehind {
       version: this.#nextVersion++,
       change: new GatheredChange(),
       timer: setTimeout(() => this.#want(batch), AGE_MAX_MS),
+      chunks: 0,
+      withChunks: new Set(),
       isWanted: false,
       isDurable: false,
       outcome: outcome(),
@@ -322,10 +366,17 @@ export class WriteBehind {
       const { change, version, outcome: ended, timer } = each;
       clearTimeout(timer);
       this.#journal?.settled(each, version, 0);
+      this.#lost += change.numbers.size;
       this.#host.lost(change.numbers);
       ended.reject(new FsError("EIO", "other mounts have changed what this one had changed, while it was cut off: its changes are lost"));
     }
   }
+}
+
+/** Whether a change can join a batch. A record that names chunks is not replaced there: the node holds them for the session until it has seen them named. */
+function takes(batch: Batch, change: Change, numbers: readonly number[]): boolean {
+  if (batch.change.bytes >= BATCH_MAX_BYTES || !batch.change.hasRoomFor(change)) return false;
+  return batch.chunks === 0 || (batch.chunks < COMMIT_TARGET_CHUNKS && !numbers.some((number) => batch.withChunks.has(number)));
 }
 
 /** Whether the node may take later what it has not taken now: it has no room, or does not answer. */
