@@ -6,7 +6,7 @@ import type { NamespaceKeys } from "../crypto/namespace-keys.ts";
 import { carriedFileId, openRecord } from "../crypto/record-seal.ts";
 import { decodeRegion, type StoredMap } from "../fs/records/composition.ts";
 import { decodeDentry, decodeInode, type InodeAttributes, regionFits } from "../fs/records/inode-record.ts";
-import type { FileRef } from "../fs/shard/shard.ts";
+import type { FileRef } from "../fs/shard/loaded.ts";
 import { ROOT_INO } from "../protocol/limits.ts";
 import type { AnswerOf, InodeBundle, RequestOf, StoredRecord } from "../protocol/messages.ts";
 import { dentryKey, inodeKey, inodePrefix, prefixEnd, regionKey } from "../protocol/record-keys.ts";

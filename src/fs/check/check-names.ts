@@ -4,7 +4,7 @@ import { openRecord } from "../../crypto/record-seal.ts";
 import { inodeKey, inodeOfKey, NAME_HASH_BYTES } from "../../protocol/record-keys.ts";
 import { decodeDentry, FileType, RecordFormatError } from "../records/inode-record.ts";
 import type { KeyedRecord } from "../rewrite/rewrite-tools.ts";
-import { hashText } from "../shard/shard.ts";
+import { hashText } from "../shard/loaded.ts";
 import { type CheckTools, forEach, getRecords } from "./check-tools.ts";
 import { dropName } from "./repair.ts";
 import { countName, type SeenInode, type SeenInodes } from "./seen-inode.ts";

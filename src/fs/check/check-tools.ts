@@ -4,8 +4,9 @@
  */
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import type { StoredRecord } from "../../protocol/messages.ts";
+import type { FileRef } from "../shard/loaded.ts";
 import type { NodeCalls } from "../shard/node-calls.ts";
-import type { FileRef, Shard } from "../shard/shard.ts";
+import type { Shard } from "../shard/shard.ts";
 import type { Finding } from "./finding.ts";
 
 export interface CheckTools {

@@ -6,7 +6,7 @@ import { now } from "../posix/clock.ts";
 import { FileType, type InodeAttributes } from "../records/inode-record.ts";
 import type { KeyedRecord } from "../rewrite/rewrite-tools.ts";
 import type { Change } from "../shard/change.ts";
-import { hashText } from "../shard/shard.ts";
+import { hashText } from "../shard/loaded.ts";
 import type { CheckTools } from "./check-tools.ts";
 
 async function commit({ shard }: CheckTools, change: Change): Promise<boolean> {

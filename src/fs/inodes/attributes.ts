@@ -5,7 +5,7 @@ import { FsError } from "../posix/errno.ts";
 import { type Caller, type Name, type SetAttr, XattrFlag } from "../posix/vfs.ts";
 import { FileType, type InodeAttributes } from "../records/inode-record.ts";
 import { xattrSum } from "../records/xattr-sum.ts";
-import type { Xattrs } from "../shard/shard.ts";
+import type { Xattrs } from "../shard/loaded.ts";
 import type { Inode } from "./inode.ts";
 import { changeInode } from "./inode-change.ts";
 import type { Namespace } from "./namespace.ts";

@@ -8,7 +8,7 @@ import { addOffset, maxOffset, offsetInRegion, REGION_BYTES, regionOf, regionSpa
 import type { Offset } from "../posix/vfs.ts";
 import { inlineBytes, type StoredMap } from "../records/composition.ts";
 import { type Extent, ExtentMap } from "../records/extent-map.ts";
-import type { StoredRegion } from "../shard/shard.ts";
+import type { StoredRegion } from "../shard/loaded.ts";
 import { Segment, type Source } from "./segment.ts";
 
 /** A run that begins inside a 4 MiB window of the file ends with it once it has this many bytes, so that later chunks are aligned. */

@@ -7,7 +7,7 @@ import type { CrashNotes } from "../posix/crash-notes.ts";
 import { maxOffset, regionOf } from "../posix/offsets.ts";
 import type { Attr, Offset } from "../posix/vfs.ts";
 import { FileType, type InodeAttributes } from "../records/inode-record.ts";
-import type { LoadedInode, StoredRegion, Xattrs } from "../shard/shard.ts";
+import type { LoadedInode, StoredRegion, Xattrs } from "../shard/loaded.ts";
 import { type ContentMemory, FileContent } from "./file-content.ts";
 import { Folder, type FolderMemory } from "./folder.ts";
 import type { PendingAttributes } from "./pending-attributes.ts";

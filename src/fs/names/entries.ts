@@ -12,7 +12,7 @@ import type { Name } from "../posix/vfs.ts";
 import { encodeDentry, type InodeAttributes } from "../records/inode-record.ts";
 import type { FullChange, PlainPut } from "../shard/change.ts";
 import { DamageError } from "../shard/damage.ts";
-import { cookieOf, type FileRef, hashText } from "../shard/shard.ts";
+import { cookieOf, type FileRef, hashText } from "../shard/loaded.ts";
 
 /** An entry with what it leads to. */
 export interface Found {

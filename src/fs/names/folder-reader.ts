@@ -8,7 +8,7 @@ import type { Inode } from "../inodes/inode.ts";
 import type { Namespace } from "../inodes/namespace.ts";
 import type { FillEntry, Name } from "../posix/vfs.ts";
 import { FileType } from "../records/inode-record.ts";
-import { COOKIE_MIN, hashAfterCookie } from "../shard/shard.ts";
+import { COOKIE_MIN, hashAfterCookie } from "../shard/loaded.ts";
 
 const COOKIE_DOT = 1;
 const COOKIE_DOT_DOT = 2;

@@ -10,7 +10,7 @@ import { FsError } from "../posix/errno.ts";
 import { type Name, RenameFlag } from "../posix/vfs.ts";
 import { emptyChange, type FullChange } from "../shard/change.ts";
 import { DamageError } from "../shard/damage.ts";
-import { hashText } from "../shard/shard.ts";
+import { hashText } from "../shard/loaded.ts";
 import { bump, conflict, dentryPut, type Entries, entryOf, type Found, withChange } from "./entries.ts";
 
 /** Folders between one and the root: a path has 4,096 bytes, so at most half as many. */

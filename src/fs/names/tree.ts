@@ -15,7 +15,7 @@ import { FsError } from "../posix/errno.ts";
 import type { Caller, Name } from "../posix/vfs.ts";
 import { FileType, type InodeAttributes, NO_REGIONS } from "../records/inode-record.ts";
 import { emptyChange } from "../shard/change.ts";
-import { cookieOf, hashText } from "../shard/shard.ts";
+import { cookieOf, hashText } from "../shard/loaded.ts";
 import { bump, conflict, dentryPut, Entries, entryOf, withChange } from "./entries.ts";
 import { Renamer } from "./rename.ts";
 

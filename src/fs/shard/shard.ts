@@ -7,96 +7,23 @@ import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { FileId } from "../../crypto/file-id.ts";
 import { nameHash, xattrNameHash } from "../../crypto/name-hash.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { carriedFileId, openRecord, sealRecord } from "../../crypto/record-seal.ts";
-import { readU32 } from "../../protocol/big-endian.ts";
-import { byteText } from "../../protocol/byte-text.ts";
+import { openRecord, sealRecord } from "../../crypto/record-seal.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { CHUNK_RELEASE_MAX } from "../../protocol/limits.ts";
-import type {
-  AnswerOf,
-  Check,
-  Counters,
-  Delta,
-  InodeBundle,
-  InodeWant,
-  NodeErrorCode,
-  RequestOf,
-  StoredRecord,
-} from "../../protocol/messages.ts";
-import { dentryKey, inodeKey, prefixEnd, regionKey, regionOfKey, regionPrefix, xattrKey, xattrPrefix } from "../../protocol/record-keys.ts";
+import type { AnswerOf, Check, Counters, Delta, InodeWant, NodeErrorCode, RequestOf } from "../../protocol/messages.ts";
+import { dentryKey, prefixEnd, regionKey, regionOfKey, regionPrefix, xattrKey, xattrPrefix } from "../../protocol/record-keys.ts";
 import { inosInTurn } from "../../protocol/touched-inos.ts";
 import type { ClientRequestOp } from "../../transport/node-client-options.ts";
 import type { NamespaceJournal } from "../journal/journal.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
-import { decodeRegion, type StoredMap } from "../records/composition.ts";
-import { ExtentMap } from "../records/extent-map.ts";
-import { decodeDentry, decodeInode, FileType, type InodeAttributes, regionFits } from "../records/inode-record.ts";
+import { AnswerOpener } from "./answer-opener.ts";
 import type { Change, ChangeResult } from "./change.ts";
-import {
-  DamageError,
-  type DamageLog,
-  DamageReport,
-  hashOfStandIn,
-  type KnownOfInode,
-  standInAttributes,
-  standInName,
-  standInNumber,
-} from "./damage.ts";
+import { type DamageLog, DamageReport, hashOfStandIn, type KnownOfInode } from "./damage.ts";
+import type { FileRef, LoadedEntry, LoadedInode, StoredRegion, Xattrs } from "./loaded.ts";
 import { type NodeCalls, toFsError } from "./node-calls.ts";
 import { RecallLog } from "./recall-log.ts";
 import { type BatchSender, type ExclusiveStats, type GatheringHost, WriteBehind } from "./write-behind.ts";
-
-/** A region as stored: version of its record and generation with which it was written (0, both: there is none), and the map. */
-export interface StoredRegion {
-  version: number;
-  generation: number;
-  map: StoredMap;
-}
-
-/** An inode as it is asked for: its number alone could lead to another one. */
-export interface FileRef {
-  readonly number: number;
-  readonly fileId: FileId;
-}
-
-/** An inode as opened from an answer. */
-export interface LoadedInode {
-  /** Its attributes can't be read: `attributes` stand in, and `version` is 0 where the inode is missing altogether. */
-  isDamaged: boolean;
-  number: number;
-  version: number;
-  attributes: InodeAttributes;
-  counters: Counters | null;
-  region0: StoredRegion | null;
-  leased: boolean;
-  /** This stands for an entry that can't be read: the inode that is removed with it, as it says itself that it has no other name. */
-  goesWithIt?: { readonly number: number; readonly version: number } | null;
-}
-
-/** Extended attributes of an inode; values as stored. */
-export interface Xattrs {
-  readonly found: ReadonlyMap<Name, Uint8Array>;
-  /** Record keys (hexadecimal) of those that can't be opened. */
-  readonly damaged: ReadonlySet<string>;
-}
-
-export interface LoadedDentry {
-  name: Name;
-  number: number;
-  fileId: FileId;
-  type: number;
-  version: number;
-  /** The record can't be read: `name` stands for it (damage.ts). */
-  isDamaged: boolean;
-  /** Position in the folder's order: the first 52 bits of the name hash, moved above ".", ".." and the start. */
-  cookie: number;
-}
-
-export interface LoadedEntry {
-  dentry: LoadedDentry;
-  inode: LoadedInode | null;
-}
 
 /** A change that the node refuses until leases were given up is sent again so many times at most; each time a change of another client came first. */
 const RECALLED_MAX = 1_024;
@@ -104,22 +31,6 @@ const RECALLED_MAX = 1_024;
 const RECALLED_RETRY_MS = 10;
 /** Extended attributes fetched per round trip; each has at most 64 KiB. */
 const XATTRS_PER_ANSWER = 64;
-/** Values of "." and ".." and the start of a folder lie below every cookie. */
-export const COOKIE_MIN = 3;
-
-/** The cookie of a 16-byte name hash. */
-export function cookieOf(hash: Uint8Array): number {
-  return Math.max(COOKIE_MIN, readU32(hash, 0) * 2 ** 20 + (readU32(hash, 4) >>> 12));
-}
-
-/** The greatest hash whose cookie is `cookie`: listing after it goes on with the next cookie. */
-export function hashAfterCookie(cookie: number): Uint8Array {
-  const hash = new Uint8Array(16).fill(0xff);
-  const view = new DataView(hash.buffer);
-  view.setUint32(0, Math.floor(cookie / 2 ** 20));
-  view.setUint32(4, ((cookie % 2 ** 20) * 2 ** 12 + 0xfff) >>> 0);
-  return hash;
-}
 
 export class Shard {
   readonly name: string;
@@ -131,6 +42,7 @@ export class Shard {
   readonly #inFlight: Set<number>;
   readonly #recalls = new RecallLog();
   readonly #damage: DamageReport;
+  readonly #open: AnswerOpener;
   #behind: WriteBehind | null = null;
   /**
    * Resolves when leases on these inodes, which the node wants back before it takes a change of them, have been given up. Rejects when the change is not
@@ -150,6 +62,13 @@ export class Shard {
     this.#inFlight = new Set(journal?.unansweredIds);
     this.#damage = new DamageReport(keys.namespace, log);
     this.name = keys.namespace;
+    this.#open = new AnswerOpener({
+      keys,
+      damage: this.#damage,
+      recalls: this.#recalls,
+      isStaged: (number) => calls.isStaged?.(this.name, number) === true,
+      mistrust: (number, what) => this.mistrust(number, what),
+    });
   }
 
   /** From now on changes are gathered where they can be. */
@@ -228,7 +147,7 @@ export class Shard {
     await this.#flushOf(number);
     const askedAt = this.#recalls.now;
     const { answer } = await this.#call("inode", { ns: this.name, ino: number, want });
-    return this.#openInode(answer.inode, askedAt, known);
+    return this.#open.inode(answer.inode, askedAt, known);
   }
 
   /** A name and what it leads to, in one round trip. */
@@ -243,7 +162,7 @@ export class Shard {
     if (dentry !== null && this.#behind?.touches(dentry.link) === true) return await this.lookup(dir, name, want);
     const parentLeased = answer.parentLeased && this.#recalls.allows(parent, askedAt);
     if (dentry === null) return { entry: null, parentLeased };
-    const entry = this.#openEntry(dir, hash, dentry, inode, askedAt);
+    const entry = this.#open.entry(dir, hash, dentry, inode, askedAt);
     // The entry behind a name that stands for a damaged one has been repaired, and has its own name again.
     return { entry: hashOfStandIn(name) !== null && !entry.dentry.isDamaged ? null : entry, parentLeased };
   }
@@ -257,7 +176,7 @@ export class Shard {
     await this.flush();
     const askedAt = this.#recalls.now;
     const { answer } = await this.#call("list", { ns: this.name, dir: dir.number, after, ...options, leaseDir: options.want.lease });
-    const entries = answer.entries.map(({ hash, dentry, inode }) => this.#openEntry(dir, hash, dentry, inode, askedAt));
+    const entries = answer.entries.map(({ hash, dentry, inode }) => this.#open.entry(dir, hash, dentry, inode, askedAt));
     const dirLeased = answer.dirLeased && this.#recalls.allows(dir.number, askedAt);
     const lastHash = answer.entries.at(-1)?.hash ?? after;
     return { entries, lastHash, more: answer.more, counters: answer.counters, dirLeased };
@@ -268,7 +187,7 @@ export class Shard {
     await this.#flushOf(file.number);
     const keys = regions.map((region) => regionKey(file.number, region));
     const { answer } = await this.#call("get", { ns: this.name, keys });
-    return keys.map((key, i) => this.#openRegion(file, key, answer.records[i] ?? null));
+    return keys.map((key, i) => this.#open.region(file, key, answer.records[i] ?? null));
   }
 
   /** Region 0 of each of these inodes, in order; null where it can't be opened. */
@@ -276,7 +195,7 @@ export class Shard {
     for (const { number } of files) await this.#flushOf(number);
     const keys = files.map(({ number }) => regionKey(number, 0));
     const { answer } = await this.#call("get", { ns: this.name, keys });
-    return files.map((file, i) => this.#openRegionOrNull(file, keys[i] as Uint8Array, answer.records[i] ?? null));
+    return files.map((file, i) => this.#open.regionOrNull(file, keys[i] as Uint8Array, answer.records[i] ?? null));
   }
 
   /** Up to `limit` stored regions with numbers of `from` or more, in order. */
@@ -284,7 +203,7 @@ export class Shard {
     await this.#flushOf(file.number);
     const to = prefixEnd(regionPrefix(file.number)) ?? new Uint8Array();
     const { answer } = await this.#call("range", { ns: this.name, from: regionKey(file.number, from), to, limit });
-    const found = answer.records.map(({ key, record }) => ({ region: regionOfKey(key), ...this.#openRegion(file, key, record) }));
+    const found = answer.records.map(({ key, record }) => ({ region: regionOfKey(key), ...this.#open.region(file, key, record) }));
     return { found, more: answer.more };
   }
 
@@ -507,99 +426,8 @@ export class Shard {
       throw toFsError(error, op);
     }
   }
-
-  /** null: there is none. `known` stands in where its attributes can't be read. */
-  #openInode(bundle: InodeBundle, askedAt: number, known: KnownOfInode): LoadedInode | null {
-    const { ino, attr, counters, region0 } = bundle;
-    if (attr === null) return null;
-    const { version } = attr;
-    const attributes = this.#damage.attempt(`the attributes of inode ${ino}`, inodeKey(ino), () => this.#openAttributes(ino, attr));
-    if (attributes === null) {
-      return { number: ino, version, isDamaged: true, attributes: standInAttributes(known), counters, region0: null, leased: false };
-    }
-    const leased = bundle.leased && this.#recalls.allows(ino, askedAt);
-    const file = { number: ino, fileId: attributes.fileId };
-    const first = region0 && this.#openRegionOrNull(file, regionKey(ino, 0), region0);
-    // Both are of one moment.
-    if (first !== null && !regionFits(attributes, 0, first.generation))
-      throw this.mistrust(ino, "its first extents are of another time than its attributes");
-    return { number: ino, version, isDamaged: false, attributes, counters, region0: first, leased };
-  }
-
-  #openAttributes(ino: number, attr: StoredRecord): InodeAttributes {
-    const fileId = carriedFileId(attr.value);
-    return decodeInode(openRecord(this.#keys, inodeKey(ino), attr.link, fileId, attr.value), fileId);
-  }
-
-  #openEntry(dir: FileRef, hash: Uint8Array, record: StoredRecord, bundle: InodeBundle | null, askedAt: number): LoadedEntry {
-    const { number: parent } = dir;
-    const key = dentryKey(parent, hash);
-    const dentry = this.#damage.attempt(`the name of an entry of folder ${parent}`, key, () => this.#openDentry(dir, hash, record));
-    if (dentry === null) return this.#standIn(parent, hash, record.version, bundle, askedAt);
-    const inode = bundle && this.#openInode(bundle, askedAt, { type: dentry.type, parent, fileId: dentry.fileId });
-    if (inode === null || inode.isDamaged) return { dentry, inode };
-    if (inode.attributes.fileId !== dentry.fileId) throw this.mistrust(record.link, "not the file that its name was given to");
-    if (!this.#isNamedBy(inode, dentry, hash)) throw this.mistrust(record.link, `not what it is called in folder ${parent}`);
-    return { dentry, inode };
-  }
-
-  /** What stands for an entry that can't be read. What it led to is believed where that says itself that it has this name, and no other. */
-  #standIn(parent: number, hash: Uint8Array, version: number, bundle: InodeBundle | null, askedAt: number): LoadedEntry {
-    const nothing = { type: FileType.REGULAR, parent, fileId: "" };
-    const own = { name: standInName(hash), version, cookie: cookieOf(hash), isDamaged: true };
-    const inode = bundle && this.#openInode(bundle, askedAt, nothing);
-    let goesWithIt: LoadedInode["goesWithIt"] = null;
-    if (inode !== null && !inode.isDamaged && inode.attributes.nlink === 1 && inode.attributes.nameSum === hashText(hash)) {
-      const { number, attributes } = inode;
-      const { fileId, mode } = attributes;
-      const type = mode & FileType.MASK;
-      // What is in a folder can be reached, and saved under a new name. A file goes with its name.
-      if (type === FileType.DIRECTORY) return { dentry: { ...own, type, number, fileId }, inode };
-      goesWithIt = { number, version: inode.version };
-    }
-    const number = standInNumber(hash);
-    const rest = { counters: null, region0: null, leased: false, goesWithIt };
-    return {
-      dentry: { ...own, ...nothing, number },
-      inode: { number, version: 0, isDamaged: true, attributes: standInAttributes(nothing), ...rest },
-    };
-  }
-
-  /** Whether an inode says of itself what an entry says of it. Both are of one moment, unless one is of a snapshot. */
-  #isNamedBy({ number, attributes }: LoadedInode, dentry: LoadedDentry, hash: Uint8Array): boolean {
-    if ((attributes.mode & FileType.MASK) !== dentry.type) return false;
-    if (attributes.nlink !== 1 || this.#calls.isStaged?.(this.name, number) === true) return true;
-    return attributes.nameSum === hashText(hash);
-  }
-
-  #openDentry(dir: FileRef, hash: Uint8Array, record: StoredRecord): LoadedDentry {
-    const key = dentryKey(dir.number, hash);
-    const { name, type, fileId } = decodeDentry(openRecord(this.#keys, key, record.link, dir.fileId, record.value));
-    return { name, type, fileId, number: record.link, version: record.version, isDamaged: false, cookie: cookieOf(hash) };
-  }
-
-  /** @throws FsError EIO */
-  #openRegion(file: FileRef, key: Uint8Array, record: StoredRecord | null): StoredRegion {
-    const region = this.#openRegionOrNull(file, key, record);
-    if (region === null) throw new DamageError(`region ${regionOfKey(key)} of inode ${file.number}`);
-    return region;
-  }
-
-  /** null: it can't be opened; who needs it asks for it alone, and is told. */
-  #openRegionOrNull(file: FileRef, key: Uint8Array, record: StoredRecord | null): StoredRegion | null {
-    if (record === null) return { version: 0, generation: 0, map: new ExtentMap() };
-    const opened = this.#damage.attempt(`region ${regionOfKey(key)} of inode ${file.number}`, key, () =>
-      decodeRegion(openRecord(this.#keys, key, record.link, file.fileId, record.value)),
-    );
-    return opened === null ? null : { version: record.version, ...opened };
-  }
 }
 
 function isRefusal(error: unknown, code: NodeErrorCode): boolean {
   return error instanceof FsError && error.cause instanceof NodeError && error.cause.code === code;
-}
-
-/** A name hash as it is summed up in attributes. */
-export function hashText(hash: Uint8Array): string {
-  return byteText(hash);
 }

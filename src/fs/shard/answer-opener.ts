@@ -1,0 +1,116 @@
+/** Opens the records in a node's answers, checks that they belong together, and makes what stands in for damaged ones. */
+import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
+import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
+import type { InodeBundle, StoredRecord } from "../../protocol/messages.ts";
+import { dentryKey, inodeKey, regionKey, regionOfKey } from "../../protocol/record-keys.ts";
+import type { FsError } from "../posix/errno.ts";
+import { decodeRegion } from "../records/composition.ts";
+import { ExtentMap } from "../records/extent-map.ts";
+import { decodeDentry, decodeInode, FileType, type InodeAttributes, regionFits } from "../records/inode-record.ts";
+import { DamageError, type DamageReport, type KnownOfInode, standInAttributes, standInName, standInNumber } from "./damage.ts";
+import { cookieOf, type FileRef, hashText, type LoadedDentry, type LoadedEntry, type LoadedInode, type StoredRegion } from "./loaded.ts";
+import type { RecallLog } from "./recall-log.ts";
+
+/** What it needs of the shard that has asked. */
+interface AskingShard {
+  readonly keys: NamespaceKeys;
+  readonly damage: DamageReport;
+  readonly recalls: RecallLog;
+  isStaged(number: number): boolean;
+  mistrust(number: number, what: string): FsError;
+}
+
+/** `askedAt`, in its methods: RecallLog.now when the question was sent. They throw FsError EIO for what can't be true. */
+export class AnswerOpener {
+  readonly #shard: AskingShard;
+
+  constructor(shard: AskingShard) {
+    this.#shard = shard;
+  }
+
+  /** null: there is none. `known` stands in where its attributes can't be read. */
+  inode(bundle: InodeBundle, askedAt: number, known: KnownOfInode): LoadedInode | null {
+    const { ino, attr, counters, region0 } = bundle;
+    if (attr === null) return null;
+    const { version } = attr;
+    const attributes = this.#shard.damage.attempt(`the attributes of inode ${ino}`, inodeKey(ino), () => this.#openAttributes(ino, attr));
+    if (attributes === null) {
+      return { number: ino, version, isDamaged: true, attributes: standInAttributes(known), counters, region0: null, leased: false };
+    }
+    const leased = bundle.leased && this.#shard.recalls.allows(ino, askedAt);
+    const file = { number: ino, fileId: attributes.fileId };
+    const first = region0 && this.regionOrNull(file, regionKey(ino, 0), region0);
+    // Both are of one moment.
+    if (first !== null && !regionFits(attributes, 0, first.generation))
+      throw this.#shard.mistrust(ino, "its first extents are of another time than its attributes");
+    return { number: ino, version, isDamaged: false, attributes, counters, region0: first, leased };
+  }
+
+  #openAttributes(ino: number, attr: StoredRecord): InodeAttributes {
+    const fileId = carriedFileId(attr.value);
+    return decodeInode(openRecord(this.#shard.keys, inodeKey(ino), attr.link, fileId, attr.value), fileId);
+  }
+
+  entry(dir: FileRef, hash: Uint8Array, record: StoredRecord, bundle: InodeBundle | null, askedAt: number): LoadedEntry {
+    const { number: parent } = dir;
+    const key = dentryKey(parent, hash);
+    const dentry = this.#shard.damage.attempt(`the name of an entry of folder ${parent}`, key, () => this.#openDentry(dir, hash, record));
+    if (dentry === null) return this.#standIn(parent, hash, record.version, bundle, askedAt);
+    const inode = bundle && this.inode(bundle, askedAt, { type: dentry.type, parent, fileId: dentry.fileId });
+    if (inode === null || inode.isDamaged) return { dentry, inode };
+    if (inode.attributes.fileId !== dentry.fileId) throw this.#shard.mistrust(record.link, "not the file that its name was given to");
+    if (!this.#isNamedBy(inode, dentry, hash)) throw this.#shard.mistrust(record.link, `not what it is called in folder ${parent}`);
+    return { dentry, inode };
+  }
+
+  /** What stands for an entry that can't be read. What it led to is believed where that says itself that it has this name, and no other. */
+  #standIn(parent: number, hash: Uint8Array, version: number, bundle: InodeBundle | null, askedAt: number): LoadedEntry {
+    const nothing = { type: FileType.REGULAR, parent, fileId: "" };
+    const own = { name: standInName(hash), version, cookie: cookieOf(hash), isDamaged: true };
+    const inode = bundle && this.inode(bundle, askedAt, nothing);
+    let goesWithIt: LoadedInode["goesWithIt"] = null;
+    if (inode !== null && !inode.isDamaged && inode.attributes.nlink === 1 && inode.attributes.nameSum === hashText(hash)) {
+      const { number, attributes } = inode;
+      const { fileId, mode } = attributes;
+      const type = mode & FileType.MASK;
+      // What is in a folder can be reached, and saved under a new name. A file goes with its name.
+      if (type === FileType.DIRECTORY) return { dentry: { ...own, type, number, fileId }, inode };
+      goesWithIt = { number, version: inode.version };
+    }
+    const number = standInNumber(hash);
+    const rest = { counters: null, region0: null, leased: false, goesWithIt };
+    return {
+      dentry: { ...own, ...nothing, number },
+      inode: { number, version: 0, isDamaged: true, attributes: standInAttributes(nothing), ...rest },
+    };
+  }
+
+  /** Whether an inode says of itself what an entry says of it. Both are of one moment, unless one is of a snapshot. */
+  #isNamedBy({ number, attributes }: LoadedInode, dentry: LoadedDentry, hash: Uint8Array): boolean {
+    if ((attributes.mode & FileType.MASK) !== dentry.type) return false;
+    if (attributes.nlink !== 1 || this.#shard.isStaged(number)) return true;
+    return attributes.nameSum === hashText(hash);
+  }
+
+  #openDentry(dir: FileRef, hash: Uint8Array, record: StoredRecord): LoadedDentry {
+    const key = dentryKey(dir.number, hash);
+    const { name, type, fileId } = decodeDentry(openRecord(this.#shard.keys, key, record.link, dir.fileId, record.value));
+    return { name, type, fileId, number: record.link, version: record.version, isDamaged: false, cookie: cookieOf(hash) };
+  }
+
+  /** @throws FsError EIO */
+  region(file: FileRef, key: Uint8Array, record: StoredRecord | null): StoredRegion {
+    const region = this.regionOrNull(file, key, record);
+    if (region === null) throw new DamageError(`region ${regionOfKey(key)} of inode ${file.number}`);
+    return region;
+  }
+
+  /** null: it can't be opened; who needs it asks for it alone, and is told. */
+  regionOrNull(file: FileRef, key: Uint8Array, record: StoredRecord | null): StoredRegion | null {
+    if (record === null) return { version: 0, generation: 0, map: new ExtentMap() };
+    const opened = this.#shard.damage.attempt(`region ${regionOfKey(key)} of inode ${file.number}`, key, () =>
+      decodeRegion(openRecord(this.#shard.keys, key, record.link, file.fileId, record.value)),
+    );
+    return opened === null ? null : { version: record.version, ...opened };
+  }
+}
