@@ -6,6 +6,8 @@ import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tem
 
 setDefaultTimeout(120_000);
 
+/** The keeper is killed, too: what write-behind leaves then is in write-behind.test.ts. */
+const WSYNC = { args: ["-o", "wsync"] };
 const KILLS = 3;
 const WRITE_MS = 1_500;
 const RECORD_BYTES = 10;
@@ -46,7 +48,7 @@ afterAll(cleanUp);
 
 test(`kill -9 of the client under a writer, ${KILLS} times`, async () => {
   for (let kill = 0; kill < KILLS; kill++) {
-    const mount = await TestMount.mount(node);
+    const mount = await TestMount.mount(node, WSYNC);
     const name = `run-${kill}`;
     await runOk("mkdir", [join(mount.path, name)]);
     const promises = join(tempFolder("restart-"), "promises");
@@ -116,7 +118,7 @@ async function expectKept(folder: string, promises: readonly string[]): Promise<
 }
 
 test("what a killed client had deleted while it was open takes no room, and --verify finds no damage", async () => {
-  const mount = await TestMount.mount(node);
+  const mount = await TestMount.mount(node, WSYNC);
   const holder = Bun.spawn(
     [
       "python3",
