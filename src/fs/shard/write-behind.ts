@@ -197,6 +197,8 @@ export class WriteBehind {
   /** Answers a change; null: it must be sent by itself, after all that was gathered; "full": ask again after `room`. */
   accept(change: Change): ChangeResult | "full" | null {
     if (change.isKnown !== true || this.#yielding > 0 || !this.#host.leasesHold()) return null;
+    // Its call waits for the node in any case: a batch of one would only be copied through the journal.
+    if (change.durable === true && this.isEmpty) return null;
     const { bytes, chunks } = weightOf(change);
     if (bytes > CHANGE_MAX_BYTES || chunks > (change.holdsChunks === true ? COMMIT_TARGET_CHUNKS : 0)) return null;
     const made = madeBy(change);
