@@ -1,11 +1,13 @@
 /** Chunks in a real Ceph, by librados and by S3: what every chunk store promises, and mounts over nodes that keep their chunks there. */
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { writeFileSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { chunkStoreConformance } from "../src/node/chunks/conformance.ts";
 import { ObjectChunkStores } from "../src/node/chunks/objects/object-chunk-stores.ts";
 import type { ObjectPlace } from "../src/node/chunks/objects/object-place.ts";
+import { proposeRecord } from "../src/node/chunks/placement/record.ts";
+import { TenantPlaces } from "../src/node/chunks/placement/tenant-places.ts";
 import { RadosPlace } from "../src/node/chunks/rados/rados-place.ts";
 import { S3Client } from "../src/node/chunks/s3/s3-client.ts";
 import { S3Credentials } from "../src/node/chunks/s3/s3-credentials.ts";
@@ -14,6 +16,8 @@ import { trailerOf } from "../src/node/chunks/trailer.ts";
 import { CHUNK_PARTS } from "../src/protocol/limits.ts";
 import { TestCeph } from "./support/ceph.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempFolder } from "./support/harness.ts";
+import { until } from "./support/test-cluster.ts";
+import { TestEtcd } from "./support/test-etcd.ts";
 
 setDefaultTimeout(120_000);
 
@@ -147,4 +151,102 @@ test("a backup in S3 is put back as the same tree; the next one copies only what
   await runOk("diff", ["-r", source, join(mount.path, "copy")]);
   expect((await runOk("ls", [mount.path])).trim()).toBe("copy\nnew");
   await mount.unmount();
+});
+
+async function radosPlace(name: string, namespace: string): Promise<ObjectPlace> {
+  const place = await RadosPlace.open({ pool: name, user: "client.admin", conf: ceph.settings.CEPH_CONF }, namespace);
+  opened.push(place);
+  return place;
+}
+
+async function chunksIn(place: ObjectPlace, tenant: string): Promise<number> {
+  return (await Promise.all(Array.from({ length: CHUNK_PARTS }, (_, part) => place.objects(tenant).list(part)))).flat().length;
+}
+
+test.each(["rados", "s3"])(
+  "in %s, of many who place a tenant at once all learn the same, and a store without its token is not used",
+  async (kind) => {
+    const { CEPH_POOL, CEPH_CONF } = ceph.settings;
+    const main = kind === "s3" ? s3Place("race") : await radosPlace(CEPH_POOL, "race");
+    const wanted = Array.from({ length: 8 }, (_, i) => ({ store: { chunks: `rados://${CEPH_POOL}/race-${i}`, token: `${i}` } }));
+    const records = await Promise.all(wanted.map((record) => proposeRecord(main, "t", record)));
+    records.push(await proposeRecord(main, "t", { store: null }));
+    expect(new Set(records.map(({ store }) => store?.token)).size).toBe(1);
+    const file = join(tempFolder("access-"), "stores.json");
+    const found = new TenantPlaces(main, file);
+    expect(await found.of("t").catch(String)).toContain("does not know how to reach");
+    writeFileSync(file, JSON.stringify({ t: { cephConf: CEPH_CONF } }));
+    expect(await found.of("t").catch(String)).toContain("is not the store that tenant t was placed in");
+    await found.close();
+  },
+);
+
+test("tenants in another pool and in a bucket stay there, on a single node and in the cluster that imports it", async () => {
+  const { CEPH_CONF, CEPH_POOL, S3_BUCKET, S3_ENDPOINT } = ceph.settings;
+  const env = ceph.s3Environment;
+  const [etcd] = await Promise.all([TestEtcd.start(), runOk("ceph", ["-c", CEPH_CONF, "osd", "pool", "create", "second", "4"])]);
+  // This user may not use the second pool.
+  const access = ["--ceph-conf", CEPH_CONF, "--ceph-user", "kiseki"];
+  const single = await TestNode.start({ args: ["--chunks", `rados://${CEPH_POOL}/alone`, ...access], env });
+  const { dataDir } = single;
+  const here = (...args: string[]) => run(KISEKI, [...args, "--data-dir", dataDir], { env });
+  const inPool = ["--chunks", "rados://second/own", "--ceph-conf", CEPH_CONF];
+  const inBucket = ["--chunks", `s3://${S3_BUCKET}/own`, "--s3-endpoint", S3_ENDPOINT];
+  const source = join(tempFolder("source-"), "file");
+  writeFileSync(source, randomBytes(9_000_000));
+  const use = async (addr: string, tenant: string, program: "cp" | "cmp"): Promise<void> => {
+    await using mount = await TestMount.mount({ addr, credentials: () => single.credentials(tenant) }, { tenant });
+    await runOk(program, [source, join(mount.path, "file")]);
+    await mount.unmount();
+  };
+  const done = { status: 0, stderr: "" };
+  const refused = { status: 1, stderr: expect.stringMatching(/^.*and stay there.*\n$/) };
+
+  expect(await here("tenant", "place", "pooled", ...inPool, "--ceph-user", "kiseki")).toMatchObject({ status: 1 });
+  expect(await here("tenant", "place", "pooled", ...inPool)).toMatchObject(done);
+  for (const tenant of ["pooled", "plain"]) {
+    await use(single.addr, tenant, "cp");
+    expect(await here("tenant", "place", tenant, ...inBucket)).toMatchObject(refused);
+  }
+  await single.stop();
+  const second = await radosPlace("second", "own");
+  expect([await chunksIn(second, "pooled"), await chunksIn(second, "plain")]).toEqual([3, 0]);
+  const body = randomBytes(1_000);
+  await second.objects("pooled").put("ab".repeat(32), body, trailerOf(body));
+  expect((await here("serve", "--verify")).stdout).toContain("7 chunks, 0 damages, 1 chunks that");
+  expect((await here("gc")).stdout).toContain("freed 1 chunk");
+
+  const file = join(tempFolder("cluster-"), "cluster.json");
+  const init = [
+    "cluster",
+    "init",
+    ...etcd.options,
+    "--ca",
+    join(dataDir, "pki"),
+    "--chunks",
+    `rados://${CEPH_POOL}/together`,
+    "--out",
+    file,
+  ];
+  await until("etcd to answer", async () => (await run(KISEKI, init)).status === 0);
+  const as = (name: string) => ["--cluster", file, "--node-id", name, ...access];
+  expect(await here("cluster", "import", ...as("a"))).toMatchObject(done);
+  await using a = await TestNode.start({ dataDir, args: as("a"), env });
+  await using b = await TestNode.start({ args: as("b"), env });
+  expect(await here("tenant", "place", "bucketed", ...inBucket)).toMatchObject(done);
+  expect((await here("tenant", "place", "pooled")).stdout).toBe("pooled\trados://second/own\n");
+  await use(a.addr, "bucketed", "cp");
+  await until("node b to have all", async () => (await run(KISEKI, ["cluster", "status", "--cluster", file])).status === 0);
+  await runOk(KISEKI, ["cluster", "drain", "a", "--cluster", file]);
+  await a.stop();
+  for (const tenant of ["pooled", "bucketed"]) await use(b.addr, tenant, "cmp");
+  const main = await radosPlace(CEPH_POOL, "together");
+  expect(await Promise.all(["plain", "pooled", "bucketed"].map((tenant) => chunksIn(main, tenant)))).toEqual([3, 0, 0]);
+  const onB = (...args: string[]) => runOk(KISEKI, [...args, "--cluster", file, "--data-dir", b.dataDir], { env });
+  expect(JSON.parse(await onB("backup", "--to", tempFolder("backup-"), "--json"))).toMatchObject({ chunks: 9, damages: 0 });
+
+  await runOk(KISEKI, ["tenant", "shred", "pooled", "--data-addr", b.addr, "--ca", join(dataDir, "pki"), "--yes"]);
+  await b.restart();
+  await until("the shredded tenant's data to go", async () => !existsSync(join(b.dataDir, "tenants/pooled")));
+  expect(await chunksIn(second, "pooled")).toBe(0);
 });

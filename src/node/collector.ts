@@ -61,6 +61,13 @@ export function returningAtStart(): Returning {
   return { putFromMs: now - RETURN_PUT_MS, putToMs: now, untilMs: now + RETURN_MS };
 }
 
+/** One tenant's store may be away while the others' are not. @throws the first failure, when all have had their turn */
+async function forEachTenant(tenants: readonly Tenant[], work: (tenant: Tenant) => Promise<void>): Promise<void> {
+  const failures: unknown[] = [];
+  for (const tenant of tenants) await work(tenant).catch((error: unknown) => failures.push(error));
+  if (failures.length > 0) throw failures[0];
+}
+
 export class Collector {
   readonly #tenants: ReadonlyMap<string, Tenant>;
   readonly #cluster: Pick<ClusterMember, "serves" | "settled"> | null;
@@ -155,15 +162,15 @@ export class Collector {
     if (now < this.#sweepDueMs && (forgotten.length === 0 || now - this.#sweptMs < SWEEP_PAUSE_MS)) return;
     const isWhole = now >= this.#sweepDueMs;
     if (isWhole) this.#sweepDueMs = now + SWEEP_INTERVAL_MS;
-    for (const tenant of isWhole ? [...this.#tenants.values()] : forgotten) await this.#sweep(tenant);
+    await forEachTenant(isWhole ? [...this.#tenants.values()] : forgotten, (tenant) => this.#sweep(tenant));
     this.#sweptMs = performance.now();
   }
 
-  /** All tenants' chunks are on one disk. */
+  /** Whether any tenant's store is. */
   #isFull(freePart: number): boolean {
     for (const { chunks } of this.#tenants.values()) {
       const { totalBytes, freeBytes } = chunks.space();
-      return freeBytes < freePart * totalBytes;
+      if (freeBytes < freePart * totalBytes) return true;
     }
     return false;
   }
@@ -171,7 +178,8 @@ export class Collector {
   /** Deletes what is known to be without reference, of all tenants. @returns how many chunks were deleted */
   async collect(graceMs: number): Promise<number> {
     let deleted = 0;
-    for (const tenant of [...this.#tenants.values()]) {
+    await forEachTenant([...this.#tenants.values()], async (tenant) => {
+      if (this.#isStopped) return;
       deleted += await this.#deleteAll(tenant, tenant.holds.takeLoose(), graceMs);
       for (const { shard } of tenant.namespaces()) {
         for (let isMore = true; isMore && !this.#isStopped; ) {
@@ -182,7 +190,7 @@ export class Collector {
           isMore = ids.length === SLICE;
         }
       }
-    }
+    });
     nodeCounts.collectedChunks += deleted;
     if (deleted > 0) this.#logger.info({ deleted }, "unreferenced chunks deleted");
     return deleted;

@@ -7,6 +7,7 @@
  *     DIR/policy.json  policy.json.lock          cache policy, written by kiseki policy; see policy-document.ts
  *     DIR/limits.json                            what tenants may store, written by kiseki tenant limit; see limits.ts
  *     DIR/chunks.json                            the object store that chunks are in, where there is one; see chunks/place-file.ts
+ *     DIR/stores.json                            how the stores of placed tenants are reached; see chunks/placement/
  *     DIR/chunk-cache/<tenant>/                  chunks of the object store that were read; may be deleted while no node runs
  *     DIR/scrub.json                             how far reading everything is; see scrubber.ts
  *     DIR/control.sock                           where commands on this host ask the running node; see control.ts
@@ -50,6 +51,9 @@ export class DataFolder {
   }
   get chunksPlace(): string {
     return join(this.path, "chunks.json");
+  }
+  get stores(): string {
+    return join(this.path, "stores.json");
   }
   get chunkCache(): string {
     return join(this.path, "chunk-cache");

@@ -73,10 +73,10 @@ function together(others: readonly TenantNumbers[]): TenantNumbers {
   };
 }
 
-/** Of the disk that all tenants' chunks are on; null: there is no tenant yet. */
+/** Of the fullest disk or store that tenants' chunks are on; null: there is no tenant yet. */
 export function diskOf({ tenants }: ViewedNode): { totalBytes: number; freeBytes: number } | null {
-  for (const { chunks } of tenants.values()) return chunks.space();
-  return null;
+  const spaces = [...tenants.values()].map(({ chunks }) => chunks.space());
+  return spaces.sort((a, b) => a.freeBytes / a.totalBytes - b.freeBytes / b.totalBytes)[0] ?? null;
 }
 
 /** What does not work; none: all is well. */

@@ -5,6 +5,7 @@ import type {
   TenantCreateOptions,
   TenantLimitOptions,
   TenantPassphraseOptions,
+  TenantPlaceOptions,
   TenantRenewOptions,
   TenantRevokeOptions,
   TenantRotateOptions,
@@ -91,6 +92,22 @@ export function registerTenant(program: Command): void {
     .action(async (name: string, options: TenantLimitOptions) => {
       const { limitTenantCommand } = await import("./limit.ts");
       await limitTenantCommand(name, options);
+    });
+  tenant
+    .command("place")
+    .description(
+      "choose the object store for a tenant's chunks, once, before the tenant is first used; without --chunks, print where they are",
+    )
+    .argument("<name>")
+    .requiredOption("--data-dir <dir>", "a storage node's data folder, on its host; in a cluster, of a node that runs")
+    .option("--chunks <place>", "s3://BUCKET/PREFIX or rados://POOL/NAMESPACE")
+    .option("--s3-endpoint <url>", "address of the S3 store (default: Amazon's)")
+    .option("--s3-credentials <file>", "in AWS's format, mode 0600, at this path on every node (default: as for kiseki serve)")
+    .option("--ceph-conf <file>", "Ceph's configuration, at this path on every node (default: /etc/ceph/ceph.conf)")
+    .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
+    .action(async (name: string, options: TenantPlaceOptions) => {
+      const { placeTenantCommand } = await import("./place.ts");
+      await placeTenantCommand(name, options);
     });
   tenant
     .command("passphrase")

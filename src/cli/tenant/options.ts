@@ -1,4 +1,5 @@
 /** The options of kiseki tenant, as commander hands them over. */
+import type { ChunksOptions } from "../shared/chunks-options.ts";
 import type { NodeOptions } from "../shared/node-options.ts";
 
 /** As given on the command line. */
@@ -56,4 +57,8 @@ export interface TenantShredOptions {
   readonly credentials?: string;
   readonly dataAddr: string;
   readonly yes?: boolean;
+}
+
+export interface TenantPlaceOptions extends ChunksOptions {
+  readonly dataDir: string;
 }

@@ -1,5 +1,5 @@
 /** Finds the chunks of a data folder: in the folder, or in the object store that it belongs to. */
-import { type ChunksPlace, formatChunksPlace, parseChunksPlace } from "../../config/chunks-place.ts";
+import { type ChunksPlace, formatChunksPlace } from "../../config/chunks-place.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { DataFolder } from "../data-folder.ts";
 import type { DiskShare } from "../disk-share.ts";
@@ -7,7 +7,9 @@ import type { ChunkStores } from "./chunk-store.ts";
 import type { ChunkCache } from "./disk-cache/chunk-cache.ts";
 import { LocalChunkStores } from "./local-stores.ts";
 import type { ObjectPlace } from "./objects/object-place.ts";
+import { openPlace } from "./open-place.ts";
 import { readPlace, type StoredAccess, type StoredPlace, writePlace } from "./place-file.ts";
+import { TenantPlaces } from "./placement/tenant-places.ts";
 
 /** What was given when the node was started; what was not is as it was before. */
 export interface ChunksWanted extends StoredAccess {
@@ -17,9 +19,6 @@ export interface ChunksWanted extends StoredAccess {
 }
 
 type OpenCache = () => Promise<ChunkCache>;
-
-const REGION_DEFAULT = "us-east-1";
-const CEPH_USER_DEFAULT = "admin";
 
 /**
  * The stores of a node that starts. The first start decides where its chunks are.
@@ -47,7 +46,7 @@ export async function openChunkStores(
     cacheMaxBytes === 0
       ? null
       : async () => new (await import("./disk-cache/chunk-cache.ts")).ChunkCache(folder.chunkCache, cacheMaxBytes, openFilesMax);
-  const stores = await openObjectStores(now, stored === null, cache);
+  const stores = await openObjectStores(folder, now, stored === null, cache);
   await writePlace(folder.chunksPlace, now);
   return stores;
 }
@@ -55,16 +54,19 @@ export async function openChunkStores(
 /** Those of a folder whose node does not run. @throws Error, one line */
 export async function openStoredChunks(folder: DataFolder): Promise<ChunkStores> {
   const stored = readPlace(folder.chunksPlace);
-  return stored === null ? new LocalChunkStores(folder) : await openObjectStores(stored, false, null);
+  return stored === null ? new LocalChunkStores(folder) : await openObjectStores(folder, stored, false, null);
 }
 
-async function openObjectStores(stored: StoredPlace, isNew: boolean, openCache: OpenCache | null): Promise<ChunkStores> {
-  const address = parseChunksPlace(stored.chunks);
-  if (address === null) throw new Error(`${stored.chunks}: not a place for chunks that this version of kiseki knows`);
+async function openObjectStores(
+  folder: DataFolder,
+  stored: StoredPlace,
+  isNew: boolean,
+  openCache: OpenCache | null,
+): Promise<ChunkStores> {
   try {
-    const place = await (address.kind === "s3" ? openS3(address, stored) : openRados(address, stored));
+    const place = await openPlace(stored.chunks, stored);
     try {
-      return await ownStores(place, stored, isNew, openCache);
+      return await ownStores(folder, place, stored, isNew, openCache);
     } catch (error) {
       await place.close();
       throw error;
@@ -75,32 +77,16 @@ async function openObjectStores(stored: StoredPlace, isNew: boolean, openCache: 
 }
 
 async function ownStores(
+  folder: DataFolder,
   place: ObjectPlace,
   { chunks, cluster }: StoredPlace,
   isNew: boolean,
   openCache: OpenCache | null,
 ): Promise<ChunkStores> {
   const { ObjectChunkStores } = await import("./objects/object-chunk-stores.ts");
-  const stores = new ObjectChunkStores(place, (await openCache?.()) ?? null);
+  const stores = new ObjectChunkStores(place, (await openCache?.()) ?? null, new TenantPlaces(place, folder.stores));
   const owner = (await stores.owner()) ?? (isNew ? await stores.claim(cluster) : null);
   if (owner === null) throw new Error(`${chunks}: the chunks are not there (no kiseki.json); is it the same store as before?`);
   if (owner !== cluster) throw new Error(`${chunks}: belongs to another cluster (${owner}); give another prefix or namespace`);
   return stores;
-}
-
-// What a store needs is loaded only where there is one.
-
-async function openS3({ store, path }: ChunksPlace, access: StoredAccess): Promise<ObjectPlace> {
-  const [{ S3Client }, { S3Credentials }, { S3Place }] = await Promise.all([
-    import("./s3/s3-client.ts"),
-    import("./s3/s3-credentials.ts"),
-    import("./s3/s3-place.ts"),
-  ]);
-  const at = { bucket: store, endpoint: access.endpoint ?? null, region: access.region ?? REGION_DEFAULT };
-  return new S3Place(new S3Client(at, new S3Credentials(access.credentials ?? null)), store, path);
-}
-
-async function openRados({ store, path }: ChunksPlace, { cephConf, cephUser = CEPH_USER_DEFAULT }: StoredAccess): Promise<ObjectPlace> {
-  const { RadosPlace } = await import("./rados/rados-place.ts");
-  return await RadosPlace.open({ pool: store, conf: cephConf ?? null, user: `client.${cephUser}` }, path);
 }

@@ -6,7 +6,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { z } from "zod";
 import { changeFile } from "../change-file.ts";
 
-const accessSchema = z.strictObject({
+export const accessSchema = z.strictObject({
   /** Of an S3 store: its address (default: Amazon's), and the file with credentials (default: they are in the environment). */
   endpoint: z.string().optional(),
   region: z.string().optional(),

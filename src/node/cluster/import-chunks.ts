@@ -7,6 +7,7 @@ import type { ChunkStores } from "../chunks/chunk-store.ts";
 import { LocalChunkStores } from "../chunks/local-stores.ts";
 import { type ChunksWanted, openChunkStores } from "../chunks/open-stores.ts";
 import { readPlace } from "../chunks/place-file.ts";
+import { carryPlacements } from "../chunks/placement/place-tenant.ts";
 import { TRAILER_BYTES, trailerFits } from "../chunks/trailer.ts";
 import { DataFolder } from "../data-folder.ts";
 import { chunkIdOf } from "../engines/chunk-list.ts";
@@ -74,8 +75,15 @@ async function openTarget({ folder, file, chunks }: ImportedChunks): Promise<{ s
   // A folder of its own, so that the node could still be started as it was.
   const aside = new DataFolder(join(folder.path, "import"));
   mkdirSync(aside.tenants, { recursive: true, mode: 0o700 });
+  const stores = await openChunkStores(aside, file.cluster, { ...chunks, place, cacheMaxBytes: 0 });
+  try {
+    await carryPlacements(folder, aside);
+  } catch (error) {
+    await stores.close();
+    throw error;
+  }
   return {
-    stores: await openChunkStores(aside, file.cluster, { ...chunks, place, cacheMaxBytes: 0 }),
+    stores,
     keep: () => {
       renameSync(aside.chunksPlace, folder.chunksPlace);
       rmSync(aside.path, { recursive: true, force: true });

@@ -151,11 +151,11 @@ async function requireFree(
     if ((await text(`tenant/${tenant}`)) !== null && (await text(`shredded/${tenant}`)) === null)
       throw new Error(`tenant ${tenant} was shredded in ${dataDir}, and the cluster has one of that name: nothing was imported`);
   }
-  for (const path of [folder.policy, folder.limits]) {
+  for (const path of [folder.policy, folder.limits, folder.stores]) {
     const shared = await text(`file/${basename(path)}`);
     if (shared !== null && existsSync(path) && readFileSync(path, "utf8") !== shared)
       throw new Error(
-        `the cluster has a ${basename(path)} of its own, which would replace ${path}: move that one away, and set what it says in the cluster afterwards (kiseki policy, kiseki tenant limit)`,
+        `the cluster has a ${basename(path)} of its own, which would replace ${path}: move that one away, and set what it says in the cluster afterwards (kiseki policy, kiseki tenant limit, kiseki tenant place)`,
       );
   }
   return left;

@@ -1,5 +1,5 @@
 /**
- * The files by which operators steer a node, the same on all nodes: the cache policy, the tenants' limits, revoked certificates, and what is known of each
+ * The files by which operators steer a node, the same on all nodes: the cache policy, the tenants' limits, how their stores are reached, revoked certificates, and what is known of each
  * tenant. Commands change them in one node's folder, running or not; from there they go through etcd (file/<path>) to the others. No file of these
  * has a key in it.
  *
@@ -17,7 +17,7 @@ const FILE_MAX_BYTES = 1024 * 1024;
 const PREFIX = "file/";
 const TENANTS = "pki/tenants";
 const REVOKED = "pki/revoked";
-const FILES: readonly string[] = ["policy.json", "limits.json", REVOKED];
+const FILES: readonly string[] = ["policy.json", "limits.json", "stores.json", REVOKED];
 
 export interface SharedFilesOptions {
   readonly folder: string;

@@ -1,16 +1,19 @@
-/** The chunks of all tenants in one place of an object store. It belongs to one cluster, whose collectors delete what they don't know. */
+/** The chunks of all tenants in the main object store, and in those that tenants were placed in. Each belongs to one cluster, whose collectors delete what they don't know. */
 import { NodeError } from "../../../protocol/errors.ts";
 import { CHUNK_PARTS } from "../../../protocol/limits.ts";
 import { DiskSlots } from "../../disk-slots.ts";
-import type { ChunkNames } from "../chunk-names.ts";
+import { type ChunkNames, parseChunkName } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
 import { CachedObjects } from "../disk-cache/cached-objects.ts";
 import type { ChunkCache } from "../disk-cache/chunk-cache.ts";
+import { PlacedObjects } from "../placement/placed-objects.ts";
+import type { TenantPlaces } from "../placement/tenant-places.ts";
 import { LimitedObjects } from "./limited-objects.ts";
 import { ObjectChunkStore } from "./object-chunk-store.ts";
+import type { ObjectFolder } from "./object-folder.ts";
 import { MARK_NAME, type ObjectPlace } from "./object-place.ts";
 
-/** Chunks on their way to or from the store, in all: 128 MiB; and of one tenant. */
+/** Chunks on their way to or from one store, in all: 128 MiB; and of one tenant. */
 const TRANSFERS_MAX = 32;
 const TRANSFERS_PER_TENANT_MAX = 16;
 /** Deletions under way at once. */
@@ -19,11 +22,14 @@ const REMOVE_AT_ONCE = 16;
 export class ObjectChunkStores implements ChunkStores {
   readonly #place: ObjectPlace;
   readonly #cache: ChunkCache | null;
-  readonly #slots = new DiskSlots(TRANSFERS_MAX, TRANSFERS_PER_TENANT_MAX);
+  readonly #places: TenantPlaces | null;
+  /** Of each store: one that hangs takes none from the others. */
+  readonly #slots = new Map<ObjectPlace, DiskSlots>();
   readonly #promised = { bytes: 0 };
 
-  /** `cache`: null for who wants to see what is in the store. */
-  constructor(place: ObjectPlace, cache: ChunkCache | null) {
+  /** `cache`: null for who wants to see what is in the store. `places`: null where all tenants are in `place`. */
+  constructor(place: ObjectPlace, cache: ChunkCache | null, places: TenantPlaces | null = null) {
+    this.#places = places;
     this.#place = place;
     this.#cache = cache;
   }
@@ -43,17 +49,41 @@ export class ObjectChunkStores implements ChunkStores {
     return await this.owner();
   }
 
+  #limited(place: ObjectPlace, tenant: string): ObjectFolder {
+    const slots = this.#slots.get(place) ?? new DiskSlots(TRANSFERS_MAX, TRANSFERS_PER_TENANT_MAX);
+    this.#slots.set(place, slots);
+    return new LimitedObjects(place.objects(tenant), slots.tenant());
+  }
+
+  /** Until the tenant's store is known, `space` is that of the main one. */
+  #placed(tenant: string): { objects: ObjectFolder; space: ObjectPlace["space"] } {
+    const places = this.#places;
+    let place = this.#place;
+    let objects = this.#limited(place, tenant);
+    const space = () => place.space();
+    if (places === null) return { objects, space };
+    const find = async (): Promise<ObjectFolder> => {
+      const found = await places.of(tenant);
+      if (found !== place) [place, objects] = [found, this.#limited(found, tenant)];
+      return objects;
+    };
+    // For `space`, which can't wait. A failure comes again to whoever needs a chunk.
+    find().catch(() => undefined);
+    return { objects: new PlacedObjects(find, objects), space };
+  }
+
   of(tenant: string, names?: ChunkNames): ChunkStore {
-    const objects = new LimitedObjects(this.#place.objects(tenant), this.#slots.tenant());
+    const { objects, space } = this.#placed(tenant);
     const cached = this.#cache === null ? objects : new CachedObjects(objects, this.#cache, tenant);
-    return new ObjectChunkStore(cached, { promised: this.#promised, space: () => this.#place.space() }, objects, names);
+    return new ObjectChunkStore(cached, { promised: this.#promised, space }, objects, names);
   }
 
   async remove(tenant: string, stop: AbortSignal): Promise<void> {
     this.#cache?.forget(tenant);
-    const objects = this.#place.objects(tenant);
+    const { objects } = this.#placed(tenant);
     for (let part = 0; part < CHUNK_PARTS; part++) {
-      const found = await objects.list(part);
+      // The tenant's RADOS namespace may be where another place has its marks.
+      const found = (await objects.list(part)).filter(({ name }) => parseChunkName(name) !== null);
       for (let at = 0; at < found.length; at += REMOVE_AT_ONCE) {
         if (stop.aborted) return;
         await Promise.all(found.slice(at, at + REMOVE_AT_ONCE).map(({ name }) => objects.delete(name)));
@@ -61,8 +91,8 @@ export class ObjectChunkStores implements ChunkStores {
     }
   }
 
-  close(): Promise<void> {
+  async close(): Promise<void> {
     this.#cache?.close();
-    return this.#place.close();
+    await Promise.all([this.#places?.close(), this.#place.close()]);
   }
 }

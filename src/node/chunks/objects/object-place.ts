@@ -2,10 +2,10 @@
 import type { ObjectFolder } from "./object-folder.ts";
 
 export interface ObjectPlace {
-  /** The text that says whose the place is; null: nobody's. @throws NodeError */
-  mark(): Promise<string | null>;
+  /** A short text that is written once, by default the one that says whose the place is; null: there is none. @throws NodeError */
+  mark(name?: string): Promise<string | null>;
   /** Writes it, unless there is one. @throws NodeError */
-  setMark(text: string): Promise<void>;
+  setMark(text: string, name?: string): Promise<void>;
   objects(tenant: string): ObjectFolder;
   /** Bytes that the place has, and that it can still take. */
   space(): { readonly totalBytes: number; readonly freeBytes: number };

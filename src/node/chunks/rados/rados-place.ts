@@ -7,7 +7,7 @@ import { RadosThread } from "./rados-thread.ts";
 
 /** How full the pool is, is asked this often. */
 const SPACE_INTERVAL_MS = 10_000;
-/** The mark has some 50 bytes. */
+/** Marks have some 200 bytes. */
 const MARK_MAX_BYTES = 4_096;
 const NO_TRAILER = new Uint8Array(0);
 
@@ -43,13 +43,13 @@ export class RadosPlace implements ObjectPlace {
     }
   }
 
-  async mark(): Promise<string | null> {
-    const part = await new RadosObjects(this.#transfers, this.#lists, this.#namespace).get(MARK_NAME, 0, MARK_MAX_BYTES);
+  async mark(name = MARK_NAME): Promise<string | null> {
+    const part = await new RadosObjects(this.#transfers, this.#lists, this.#namespace).get(name, 0, MARK_MAX_BYTES);
     return part === null ? null : Buffer.from(part.bytes).toString("utf8");
   }
 
-  async setMark(text: string): Promise<void> {
-    await new RadosObjects(this.#transfers, this.#lists, this.#namespace).put(MARK_NAME, Buffer.from(text), NO_TRAILER, true);
+  async setMark(text: string, name = MARK_NAME): Promise<void> {
+    await new RadosObjects(this.#transfers, this.#lists, this.#namespace).put(name, Buffer.from(text), NO_TRAILER, true);
   }
 
   objects(tenant: string): ObjectFolder {

@@ -17,15 +17,15 @@ export class S3Place implements ObjectPlace {
     this.#prefix = prefix === "" ? "" : `${prefix}/`;
   }
 
-  async mark(): Promise<string | null> {
-    const { status, bytes } = await this.#client.send({ method: "GET", key: `${this.#prefix}${MARK_NAME}`, expected: [404] });
+  async mark(name = MARK_NAME): Promise<string | null> {
+    const { status, bytes } = await this.#client.send({ method: "GET", key: `${this.#prefix}${name}`, expected: [404] });
     return status === 404 ? null : Buffer.from(bytes).toString("utf8");
   }
 
-  async setMark(text: string): Promise<void> {
+  async setMark(text: string, name = MARK_NAME): Promise<void> {
     await this.#client.send({
       method: "PUT",
-      key: `${this.#prefix}${MARK_NAME}`,
+      key: `${this.#prefix}${name}`,
       body: Buffer.from(text),
       headers: { "if-none-match": "*" },
       expected: [409, 412],

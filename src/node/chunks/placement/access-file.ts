@@ -1,0 +1,22 @@
+/** DIR/stores.json: how the stores of placed tenants are reached. It may change, and never decides where chunks are: record.ts does. */
+import { existsSync, readFileSync } from "node:fs";
+import { z } from "zod";
+import { changeFile } from "../../change-file.ts";
+import { accessSchema, type StoredAccess } from "../place-file.ts";
+
+const fileSchema = z.record(z.string(), accessSchema);
+
+/** By tenant. @throws Error, one line: damaged */
+export function readAccess(path: string): Map<string, StoredAccess> {
+  if (!existsSync(path)) return new Map();
+  try {
+    return new Map(Object.entries(fileSchema.parse(JSON.parse(readFileSync(path, "utf8")))));
+  } catch (error) {
+    throw new Error(`${path}: damaged; remove it, and run kiseki tenant place again for each tenant that was placed`, { cause: error });
+  }
+}
+
+/** @throws Error, one line */
+export async function writeAccess(path: string, tenant: string, access: StoredAccess): Promise<void> {
+  await changeFile(path, () => `${JSON.stringify(Object.fromEntries(readAccess(path).set(tenant, access)), null, 2)}\n`);
+}

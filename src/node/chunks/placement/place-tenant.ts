@@ -1,0 +1,102 @@
+/** The operator's side of record.ts. Nodes may run meanwhile. */
+import { CHUNK_PARTS } from "../../../protocol/limits.ts";
+import type { DataFolder } from "../../data-folder.ts";
+import { ObjectChunkStores } from "../objects/object-chunk-stores.ts";
+import type { ObjectPlace } from "../objects/object-place.ts";
+import { openPlace } from "../open-place.ts";
+import { readPlace, type StoredAccess, type StoredPlace } from "../place-file.ts";
+import { readAccess, writeAccess } from "./access-file.ts";
+import { type PlacementRecord, proposeRecord, readRecord, requireToken, tokenName } from "./record.ts";
+
+const PROBE_NAME = "_placement/_probe";
+
+async function withPlace<T>(chunks: string, access: StoredAccess, work: (place: ObjectPlace) => Promise<T>): Promise<T> {
+  const place = await openPlace(chunks, access);
+  try {
+    return await work(place);
+  } finally {
+    await place.close();
+  }
+}
+
+async function withMain<T>(folder: DataFolder, work: (main: ObjectPlace, stored: StoredPlace) => Promise<T>): Promise<T> {
+  const stored = readPlace(folder.chunksPlace);
+  if (stored === null)
+    throw new Error(`${folder.path}: its chunks are in a folder; tenants can be placed only where --chunks is an object store`);
+  return await withPlace(stored.chunks, stored, async (main) => {
+    if ((await new ObjectChunkStores(main, null).owner()) !== stored.cluster)
+      throw new Error(`${stored.chunks}: the chunks are not there; is it the same store as before?`);
+    return await work(main, stored);
+  });
+}
+
+/** The store that has the tenant's chunks, or would get them, as --chunks names it. @throws Error, one line; NodeError */
+export function storeOfTenant(folder: DataFolder, tenant: string): Promise<string> {
+  return withMain(folder, async (main, stored) => (await readRecord(main, tenant))?.store?.chunks ?? stored.chunks);
+}
+
+/**
+ * Puts the chunks of a tenant that has not been used yet into the store `chunks`, for good. Called again for the same store, it changes how that is reached.
+ * @throws Error, one line; NodeError
+ */
+export function placeTenant(folder: DataFolder, tenant: string, chunks: string, access: StoredAccess): Promise<void> {
+  return withMain(folder, async (main, stored) => {
+    const fixed = (record: PlacementRecord | null): Error =>
+      new Error(
+        `the chunks of tenant ${tenant} are in ${record?.store?.chunks ?? stored.chunks}, and stay there: a tenant is placed once, before it is first used`,
+      );
+    const before = await readRecord(main, tenant);
+    if (before === null ? await hasChunks(main, tenant) : before.store?.chunks !== chunks) throw fixed(before);
+    await requireExclusiveCreate(main, stored.chunks);
+    await withPlace(chunks, access, async (target) => {
+      const record =
+        before ?? (await proposeRecord(main, tenant, { store: { chunks, token: await reserve(target, chunks, tenant, stored) } }));
+      if (record.store?.chunks !== chunks) throw fixed(record);
+      await requireToken(target, tenant, record.store);
+    });
+    await writeAccess(folder.stores, tenant, access);
+  });
+}
+
+/** For an import: tenants that `from` has placed stay in their stores under the main store of `to`. @throws Error, one line; NodeError */
+export async function carryPlacements(from: DataFolder, to: DataFolder): Promise<void> {
+  if (readPlace(from.chunksPlace) === null) return;
+  for (const [tenant, access] of readAccess(from.stores)) {
+    const record = await withMain(from, (main) => readRecord(main, tenant));
+    if (record === null || record.store === null) continue;
+    const { store } = await withMain(to, async (main, { chunks }) => {
+      await requireExclusiveCreate(main, chunks);
+      return await proposeRecord(main, tenant, record);
+    });
+    if (store?.token !== record.store.token)
+      throw new Error(`the cluster has another store for tenant ${tenant} than ${record.store.chunks}: nothing was imported`);
+    await writeAccess(to.stores, tenant, access);
+  }
+}
+
+/** Makes `target` the cluster's, and the tenant's part of it this main store's. @returns the token */
+async function reserve(target: ObjectPlace, chunks: string, tenant: string, main: StoredPlace): Promise<string> {
+  const stores = new ObjectChunkStores(target, null);
+  const owner = (await stores.owner()) ?? (await stores.claim(main.cluster));
+  if (owner !== main.cluster) throw new Error(`${chunks}: belongs to another cluster (${owner}); give another prefix or namespace`);
+  // A cluster that was restored from a backup has the id of the original, whose chunks its collector would delete.
+  const taken = new Error(`${chunks}: is in use for another tenant named ${tenant}; give another prefix or namespace`);
+  if (await hasChunks(target, tenant)) throw taken;
+  if ((await target.mark(tokenName(tenant))) === null) await target.setMark(`${main.chunks} ${crypto.randomUUID()}`, tokenName(tenant));
+  const token = await target.mark(tokenName(tenant));
+  if (!token?.startsWith(`${main.chunks} `)) throw taken;
+  return token;
+}
+
+async function hasChunks(place: ObjectPlace, tenant: string): Promise<boolean> {
+  const objects = place.objects(tenant);
+  for (let part = 0; part < CHUNK_PARTS; part++) if ((await objects.list(part)).length > 0) return true;
+  return false;
+}
+
+/** Some S3 stores ignore If-None-Match: there a node could overwrite the operator's record. */
+async function requireExclusiveCreate(main: ObjectPlace, name: string): Promise<void> {
+  for (const text of ["first", "second"]) await main.setMark(text, PROBE_NAME);
+  if ((await main.mark(PROBE_NAME)) !== "first")
+    throw new Error(`${name}: has no conditional writes (If-None-Match), which placing a tenant needs`);
+}

@@ -1,0 +1,48 @@
+/** A tenant's objects, in whichever store has them: calls wait until that is known. */
+import type { TakeMemory } from "../chunk-store.ts";
+import type { IsWanted, ObjectFolder, ObjectInfo, ObjectPart } from "../objects/object-folder.ts";
+import { Undecided } from "./tenant-places.ts";
+
+export class PlacedObjects implements ObjectFolder {
+  readonly #find: () => Promise<ObjectFolder>;
+  readonly #inMain: ObjectFolder;
+
+  constructor(find: () => Promise<ObjectFolder>, inMain: ObjectFolder) {
+    this.#find = find;
+    this.#inMain = inMain;
+  }
+
+  /** A full store must let chunks be read and deleted. */
+  async #existing(): Promise<ObjectFolder> {
+    try {
+      return await this.#find();
+    } catch (error) {
+      if (error instanceof Undecided) return this.#inMain;
+      throw error;
+    }
+  }
+
+  async put(name: string, body: Uint8Array, trailer: Uint8Array): Promise<void> {
+    await (await this.#find()).put(name, body, trailer);
+  }
+
+  async touch(name: string): Promise<boolean> {
+    return await (await this.#existing()).touch(name);
+  }
+
+  async get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null> {
+    return await (await this.#existing()).get(name, offset, length, take);
+  }
+
+  async stat(name: string): Promise<ObjectInfo | null> {
+    return await (await this.#existing()).stat(name);
+  }
+
+  async delete(name: string, isWanted?: IsWanted): Promise<boolean> {
+    return await (await this.#existing()).delete(name, isWanted);
+  }
+
+  async list(part: number): Promise<(ObjectInfo & { readonly name: string })[]> {
+    return await (await this.#existing()).list(part);
+  }
+}

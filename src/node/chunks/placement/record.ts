@@ -1,0 +1,52 @@
+/**
+ * Which object store has a tenant's chunks. The answer is one object in the main store (that of --chunks), created exclusively and never changed: by the operator
+ * (place-tenant.ts), or by the first node that uses the tenant. Everybody acts on what is read back, so no two nodes can disagree.
+ */
+import { z } from "zod";
+import { NodeError } from "../../../protocol/errors.ts";
+import type { ObjectPlace } from "../objects/object-place.ts";
+
+const recordSchema = z.strictObject({
+  /** null: the main store. The other store has `token`, too: that tells it from a pool or bucket of the same name somewhere else. */
+  store: z.strictObject({ chunks: z.string(), token: z.string() }).nullable(),
+});
+export type PlacementRecord = z.infer<typeof recordSchema>;
+
+/** No tenant's name begins with an underscore. */
+function recordName(tenant: string): string {
+  return `_placement/${tenant}.json`;
+}
+
+export function tokenName(tenant: string): string {
+  return `_placement/${tenant}.token`;
+}
+
+/** null: not decided yet. @throws NodeError */
+export async function readRecord(main: ObjectPlace, tenant: string): Promise<PlacementRecord | null> {
+  const text = await main.mark(recordName(tenant));
+  if (text === null) return null;
+  try {
+    return recordSchema.parse(JSON.parse(text));
+  } catch (error) {
+    throw new NodeError("io", `${recordName(tenant)} in the object store is damaged; it says where the tenant's chunks are`, {
+      cause: error,
+    });
+  }
+}
+
+/** @returns the record that holds: `wanted`, unless somebody else was first @throws NodeError */
+export async function proposeRecord(main: ObjectPlace, tenant: string, wanted: PlacementRecord): Promise<PlacementRecord> {
+  await main.setMark(`${JSON.stringify(wanted)}\n`, recordName(tenant));
+  const record = await readRecord(main, tenant);
+  if (record === null) throw new NodeError("io", `the object store has not kept ${recordName(tenant)}`);
+  return record;
+}
+
+/** @throws NodeError: `place` is not the store that the record means */
+export async function requireToken(place: ObjectPlace, tenant: string, store: NonNullable<PlacementRecord["store"]>): Promise<void> {
+  if ((await place.mark(tokenName(tenant))) === store.token) return;
+  throw new NodeError(
+    "io",
+    `${store.chunks} is not the store that tenant ${tenant} was placed in; does its configuration or endpoint lead to another one?`,
+  );
+}

@@ -1,0 +1,67 @@
+/** Finds and opens the store of each tenant when it is first needed: one that is away keeps no node from starting, and no other tenant from working. */
+import { NodeError } from "../../../protocol/errors.ts";
+import type { ObjectPlace } from "../objects/object-place.ts";
+import { openPlace } from "../open-place.ts";
+import { readAccess } from "./access-file.ts";
+import { proposeRecord, readRecord, requireToken } from "./record.ts";
+
+/** The main store has no room for the tenant's record. Whatever chunks the tenant has are there, but no more may be stored. */
+export class Undecided extends NodeError {}
+
+export class TenantPlaces {
+  readonly #main: ObjectPlace;
+  readonly #accessFile: string;
+  readonly #byTenant = new Map<string, Promise<ObjectPlace>>();
+  /** By address and access: tenants in one store share its connections. */
+  readonly #opened = new Map<string, Promise<ObjectPlace>>();
+  #isClosed = false;
+
+  constructor(main: ObjectPlace, accessFile: string) {
+    this.#main = main;
+    this.#accessFile = accessFile;
+  }
+
+  /** A tenant that was not placed is in the main store from now on. @throws NodeError, Undecided; the next call tries again */
+  of(tenant: string): Promise<ObjectPlace> {
+    return once(this.#byTenant, tenant, () =>
+      this.#find(tenant).catch((error: unknown) => {
+        throw error instanceof Error && !(error instanceof NodeError) ? new NodeError("io", error.message, { cause: error }) : error;
+      }),
+    );
+  }
+
+  async #find(tenant: string): Promise<ObjectPlace> {
+    const { store } =
+      (await readRecord(this.#main, tenant)) ??
+      (await proposeRecord(this.#main, tenant, { store: null }).catch((error: unknown) => {
+        throw error instanceof NodeError && error.code === "no_space" ? new Undecided(error.code, error.message) : error;
+      }));
+    if (store === null) return this.#main;
+    const access = readAccess(this.#accessFile).get(tenant);
+    if (access === undefined)
+      throw new Error(
+        `this node does not know how to reach ${store.chunks}; run again: kiseki tenant place ${tenant} --chunks ${store.chunks} ...`,
+      );
+    if (this.#isClosed) throw new Error("the node is stopping");
+    const place = await once(this.#opened, JSON.stringify([store.chunks, access]), () => openPlace(store.chunks, access));
+    await requireToken(place, tenant, store);
+    return place;
+  }
+
+  /** All but the main store. */
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    await Promise.allSettled([...this.#opened.values()].map(async (place) => await (await place).close()));
+  }
+}
+
+/** Failures are not remembered. */
+function once<T>(known: Map<string, Promise<T>>, key: string, make: () => Promise<T>): Promise<T> {
+  let made = known.get(key);
+  if (made === undefined) {
+    made = make();
+    known.set(key, made);
+    made.catch(() => known.delete(key));
+  }
+  return made;
+}
