@@ -39,7 +39,7 @@ export class CachedObjects implements ObjectFolder {
 
   async get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null> {
     const kept = await this.#cache.get(this.#key(name), offset, length, take);
-    if (kept !== null) return kept;
+    if (kept !== null) return { ...kept, isChecked: true };
     if (!this.#fetching.has(name) && length < LARGE_PART_BYTES && this.#isFirst(name))
       return await this.#objects.get(name, offset, length, take);
     const fetching = this.#fetching.get(name) ?? this.#fetch(name);
@@ -49,11 +49,11 @@ export class CachedObjects implements ObjectFolder {
       const bytes = await fetching.bytes;
       if (bytes === null) return null;
       const part = bytes.subarray(offset, offset + length);
-      if (take === undefined) return { bytes: part, totalBytes: bytes.length, release: end };
+      if (take === undefined) return { bytes: part, totalBytes: bytes.length, isChecked: true, release: end };
       const memory = take(part.length);
       memory.set(part);
       end();
-      return { bytes: memory.subarray(0, part.length), totalBytes: bytes.length, release: () => giveBuffer(memory) };
+      return { bytes: memory.subarray(0, part.length), totalBytes: bytes.length, isChecked: true, release: () => giveBuffer(memory) };
     } catch (error) {
       end();
       throw error;
@@ -68,15 +68,24 @@ export class CachedObjects implements ObjectFolder {
   }
 
   #fetch(name: string): Fetching {
-    const bytes = this.#fetchWhole(name).finally(() => this.#fetching.delete(name));
+    const bytes = this.#fetchWhole(name);
     // The cache is a user, too, from before anybody can find the object here until nobody can.
     const fetching = { bytes, users: 1 };
     this.#fetching.set(name, fetching);
-    bytes
-      .then((object) => (object === null ? undefined : this.#cache.keep(this.#key(name), object)))
-      .catch(() => undefined)
-      .finally(() => release(fetching));
+    void this.#keep(name, fetching);
     return fetching;
+  }
+
+  /** The object is found in memory until the disk has it: a stream asks for its next part sooner than that. */
+  async #keep(name: string, fetching: Fetching): Promise<void> {
+    try {
+      const object = await fetching.bytes;
+      if (object !== null) await this.#cache.keep(this.#key(name), object);
+    } catch {
+      // Those who asked for it are told.
+    }
+    if (this.#fetching.get(name) === fetching) this.#fetching.delete(name);
+    await release(fetching);
   }
 
   async #fetchWhole(name: string): Promise<Uint8Array | null> {
@@ -103,6 +112,7 @@ export class CachedObjects implements ObjectFolder {
   }
 
   async delete(name: string, isWanted?: IsWanted): Promise<boolean> {
+    this.#fetching.delete(name);
     this.#cache.drop(this.#key(name));
     return await this.#objects.delete(name, isWanted);
   }

@@ -168,3 +168,20 @@ test.skipIf(!isMounted)("a full disk makes the cache smaller, and nothing else",
     Bun.spawnSync(["umount", "-l", small]);
   }
 });
+
+test("a chunk that is read part after part is fetched once, though it is not on the disk yet", async () => {
+  const path = newFolder();
+  const objects = new MemoryObjects();
+  const cache = new ChunkCache(path, 100 * MIB);
+  const store = storeOn(objects, cache);
+  const whole = content(1, 4 * MIB);
+  await store.put(chunkId(1), whole);
+  for (let at = 0; at < whole.length; at += MIB) {
+    const { bytes, release } = await store.get(chunkId(1), at, MIB);
+    expect(Buffer.compare(bytes, whole.subarray(at, at + MIB))).toBe(0);
+    release?.();
+  }
+  expect(objects.gets).toBe(1);
+  await kept(path, [1]);
+  cache.close();
+});

@@ -130,7 +130,7 @@ export class ObjectChunkStore implements ChunkStore {
       const totalBytes = part.totalBytes - TRAILER_BYTES;
       const isWhole = offset === 0 && part.bytes.length === part.totalBytes;
       const isCut = totalBytes < 0;
-      if (!isCut && (!isWhole || trailerFits(part.bytes))) {
+      if (!isCut && (!isWhole || part.isChecked === true || trailerFits(part.bytes))) {
         return { ...part, bytes: part.bytes.subarray(0, Math.max(0, Math.min(length, totalBytes - offset))), totalBytes };
       }
       part.release?.();

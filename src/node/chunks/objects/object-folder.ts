@@ -12,6 +12,8 @@ export interface ObjectInfo {
 export interface ObjectPart {
   readonly bytes: Uint8Array;
   readonly totalBytes: number;
+  /** A checksum has been compared already. */
+  readonly isChecked?: boolean;
   readonly release?: () => void;
 }
 
