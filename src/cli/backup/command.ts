@@ -16,7 +16,10 @@ export function registerBackup(program: Command): void {
     .requiredOption("--to <place>", "folder of the backups, or s3://BUCKET/PREFIX: each is a whole one, and they share their chunks")
     .option("--keep <n>", "backups that stay, the newest", "7")
     .option("--s3-endpoint <url>", "address of the S3 store (default: Amazon's)")
-    .option("--s3-credentials <file>", "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, then ~/.aws/credentials)")
+    .option(
+      "--s3-credentials <file>",
+      "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, ~/.aws/credentials, the machine's role)",
+    )
     .option("--json", "print JSON")
     .addHelpText(
       "after",
@@ -35,7 +38,10 @@ export function registerBackup(program: Command): void {
     .option("--list", "only list the backups")
     .option("--check", "only read all of it, and say whether it is whole")
     .option("--s3-endpoint <url>", "address of the S3 store (default: Amazon's)")
-    .option("--s3-credentials <file>", "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, then ~/.aws/credentials)")
+    .option(
+      "--s3-credentials <file>",
+      "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, ~/.aws/credentials, the machine's role)",
+    )
     .option("--json", "print JSON")
     .addHelpText(
       "after",

@@ -39,7 +39,10 @@ export function registerCluster(program: Command): void {
     .requiredOption("--data-dir <dir>", "the single node's data folder")
     .requiredOption("--node-id <name>", "the name that its node gets in the cluster")
     .option("--s3-endpoint <url>", "address of the cluster's S3 store (default: Amazon's)")
-    .option("--s3-credentials <file>", "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, then ~/.aws/credentials)")
+    .option(
+      "--s3-credentials <file>",
+      "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, ~/.aws/credentials, the machine's role)",
+    )
     .option("--ceph-conf <file>", "Ceph's configuration, which names the keyring (default: /etc/ceph/ceph.conf)")
     .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
     .option("--json", "print JSON")

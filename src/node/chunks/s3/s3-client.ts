@@ -9,6 +9,7 @@ import { backoffMs } from "../../../transport/backoff.ts";
 import type { IsWanted } from "../objects/object-folder.ts";
 import type { S3Credentials } from "./s3-credentials.ts";
 import { isPassing, isSlowDown, isStranger, refusalOf, refused, type S3Refusal } from "./s3-errors.ts";
+import type { S3Keys } from "./s3-role.ts";
 
 /** One attempt: 4 MiB at 3 Mbit/s. */
 const ATTEMPT_MS = 12_000;
@@ -78,10 +79,11 @@ export class S3Client {
     let hasEcho = false;
     for (let attempt = 1; ; attempt++) {
       await this.#quiet(endMs);
+      const keys = await this.#credentials.keys();
       if ((await request.isWanted?.()) === false) throw new NodeError("io", `${request.method} ${request.key}: not wanted any more`);
       let failure: NodeError;
       try {
-        const answer = await this.#attempt(request, sha256, Math.max(1, Math.min(ATTEMPT_MS, endMs - performance.now())));
+        const answer = await this.#attempt(request, keys, sha256, Math.max(1, Math.min(ATTEMPT_MS, endMs - performance.now())));
         if (answer.status < 300 || request.expected?.includes(answer.status)) {
           this.#quietMs = QUIET_FIRST_MS;
           return { ...answer, hasEcho };
@@ -89,7 +91,7 @@ export class S3Client {
         const refusal = refusalOf(answer.status, Buffer.from(answer.bytes).toString("latin1"));
         failure = refused(this.#name, refusal);
         if (isSlowDown(refusal)) this.#slowDown(answer.headers);
-        if (!this.#isWorthAnother(refusal)) throw failure;
+        if (!(await this.#isWorthAnother(refusal, keys))) throw failure;
       } catch (error) {
         if (!(error instanceof Broken)) throw error;
         hasEcho = true;
@@ -101,8 +103,8 @@ export class S3Client {
     }
   }
 
-  #isWorthAnother(refusal: S3Refusal): boolean {
-    return isPassing(refusal) || (isStranger(refusal) && this.#credentials.refresh());
+  async #isWorthAnother(refusal: S3Refusal, keys: S3Keys): Promise<boolean> {
+    return isPassing(refusal) || (isStranger(refusal) && (await this.#credentials.refresh(keys)));
   }
 
   /** Waits while the store wants to be left alone. */
@@ -122,10 +124,10 @@ export class S3Client {
     this.#quietMs = Math.min(QUIET_MAX_MS, this.#quietMs * 2);
   }
 
-  async #attempt(request: S3Request, sha256: string, timeoutMs: number): Promise<Omit<S3Answer, "hasEcho">> {
+  async #attempt(request: S3Request, keys: S3Keys, sha256: string, timeoutMs: number): Promise<Omit<S3Answer, "hasEcho">> {
     const { method, key, query = {}, headers = {}, body } = request;
     const signer = new AwsV4Signer({
-      ...this.#credentials.keys,
+      ...keys,
       method,
       url: `${this.#base}${key}${Object.keys(query).length === 0 ? "" : `?${new URLSearchParams(query)}`}`,
       headers: { ...headers, "x-amz-content-sha256": sha256 },

@@ -1,5 +1,5 @@
 /**
- * Who the node is to an S3 store: from a file in AWS's format, which is read again when the store doesn't take them any more, or from the environment.
+ * Who the node is to an S3 store: from a file in AWS's format, which is read again when the store doesn't take them any more, from the environment, or from the machine's role.
  *
  *     [default]
  *     aws_access_key_id = ...
@@ -9,48 +9,38 @@
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { homedir } from "node:os";
 import { join } from "node:path";
-
-export interface S3Keys {
-  readonly accessKeyId: string;
-  readonly secretAccessKey: string;
-  readonly sessionToken?: string;
-}
+import { type Environment, type S3Keys, S3Role } from "./s3-role.ts";
 
 export class S3Credentials {
   readonly #file: string | null;
-  #keys: S3Keys;
+  #source: S3Keys | S3Role;
 
-  /** `file`: null for those of the environment, and where it has none, the file where AWS's tools look. @throws Error, one line */
-  constructor(file: string | null, environment: Readonly<Record<string, string | undefined>> = process.env) {
+  /** `file`: null for the first that is there of the environment's, the file where AWS's tools look, and the machine's role. @throws Error, one line */
+  constructor(file: string | null, environment: Environment = process.env) {
     const own = file === null ? keysOf(environment) : null;
-    this.#file = own === null ? (file ?? environment.AWS_SHARED_CREDENTIALS_FILE ?? join(homedir(), ".aws", "credentials")) : null;
-    if (file === null && this.#file !== null && !existsSync(this.#file)) {
-      throw new Error(
-        "no credentials for the S3 store: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --s3-credentials FILE (mode 0600)",
-      );
-    }
-    this.#keys = own ?? readFile(this.#file as string);
+    const usual = environment.AWS_SHARED_CREDENTIALS_FILE ?? join(homedir(), ".aws", "credentials");
+    this.#file = file ?? (own === null && existsSync(usual) ? usual : null);
+    this.#source = own ?? (this.#file === null ? new S3Role(environment) : readFile(this.#file));
   }
 
-  get keys(): S3Keys {
-    return this.#keys;
+  /** @throws NodeError "io": there are none */
+  async keys(): Promise<S3Keys> {
+    return this.#source instanceof S3Role ? await this.#source.keys() : this.#source;
   }
 
-  /** The store has refused them. Returns whether there are others now. */
-  refresh(): boolean {
-    if (this.#file === null) return false;
-    const before = this.#keys;
+  /** The store has refused these. Returns whether there are others now. */
+  async refresh(refused: S3Keys): Promise<boolean> {
+    if (this.#source instanceof S3Role) await this.#source.renew();
     try {
-      this.#keys = readFile(this.#file);
+      if (this.#file !== null) this.#source = readFile(this.#file);
     } catch {
       // It is being replaced, or is wrong: the next refusal looks again.
-      return false;
     }
-    return this.#keys.accessKeyId !== before.accessKeyId || this.#keys.secretAccessKey !== before.secretAccessKey;
+    return !Bun.deepEquals(await this.keys(), refused);
   }
 }
 
-function keysOf(named: Readonly<Record<string, string | undefined>>): S3Keys | null {
+function keysOf(named: Environment): S3Keys | null {
   const { AWS_ACCESS_KEY_ID: accessKeyId, AWS_SECRET_ACCESS_KEY: secretAccessKey, AWS_SESSION_TOKEN: sessionToken } = named;
   if (!accessKeyId || !secretAccessKey) return null;
   return { accessKeyId, secretAccessKey, ...(sessionToken ? { sessionToken } : {}) };

@@ -42,8 +42,9 @@ const REMEDIES = new Map([
 ]);
 
 /** Who the node is was not accepted: other credentials may help. */
-export function isStranger({ status }: S3Refusal): boolean {
-  return status === 401 || status === 403;
+export function isStranger({ status, code }: S3Refusal): boolean {
+  // Amazon says ExpiredToken with 400, and to a HEAD without a code.
+  return status === 401 || status === 403 || (status === 400 && (code === "ExpiredToken" || code === ""));
 }
 
 export function refused(store: string, refusal: S3Refusal): NodeError {
