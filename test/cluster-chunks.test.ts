@@ -1,6 +1,7 @@
 /** Chunks go by all nodes of a cluster, whoever serves the tenant: what that means when nodes are killed, for the collector, and for other tenants. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { dirname, join } from "node:path";
+import { readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { basename, dirname, join } from "node:path";
 import { readCredentialsFile } from "../src/crypto/credentials.ts";
 import { RECEIPT_BYTES, SESSION_ID_BYTES } from "../src/protocol/limits.ts";
 import type { ClientRole } from "../src/protocol/messages.ts";
@@ -38,8 +39,27 @@ async function stored(): Promise<number> {
   return Number(await runOk("sh", ["-c", `find "${join(dirname(cluster.file), "chunks", "t")}" -type f | wc -l`]));
 }
 
+/** With `count` chunks in use: one is damaged and one gets a name that nothing refers to, and both are put back. */
+async function expectVerifyToFindFaults(count: number): Promise<void> {
+  const verify = () => run(KISEKI, ["serve", "--verify", "--cluster", cluster.file, "--data-dir", cluster.node("b").dataDir]);
+  expect(await verify()).toMatchObject({ status: 0, stdout: expect.stringContaining(` ${count} chunks, 0 damages, 0 chunks that`) });
+  const [damaged = "", missing = ""] = (await runOk("find", [join(dirname(cluster.file), "chunks", "t"), "-type", "f"])).split("\n");
+  const surplus = join(dirname(missing), basename(missing).slice(0, 2).repeat(32));
+  const [sound, aside] = [readFileSync(damaged), join(dirname(cluster.file), "aside")];
+  writeFileSync(damaged, sound.subarray(1));
+  writeFileSync(surplus, sound);
+  renameSync(missing, aside);
+  const { status, stdout } = await verify();
+  expect([status, stdout]).toEqual([1, expect.stringContaining(", 2 damages, 1 chunks that nothing refers to")]);
+  expect(stdout).toContain(`tenant t: chunk ${basename(damaged).slice(0, 64)} fails its checksum`);
+  expect(stdout).toContain(`tenant t: chunk ${basename(missing).slice(0, 64)} is missing`);
+  writeFileSync(damaged, sound);
+  renameSync(aside, missing);
+  rmSync(surplus);
+}
+
 test(
-  "nodes that are killed while chunks go by them are gone round, and what nothing refers to goes, whoever stored it",
+  "nodes that are killed while chunks go by them are gone round, and what nothing refers to goes, whoever stored it; verify finds faults",
   async () => {
     const mount = await TestMount.mount(cluster, { args: ["-o", "cache_mode=bypass"] });
     const copy = (i: number) =>
@@ -85,6 +105,7 @@ test(
       await gc();
       return (await stored()) === ((FILES - 3) * FILE_MIB) / 4;
     });
+    await expectVerifyToFindFaults(await stored());
     const again = await TestMount.mount(cluster, { args: ["-o", "cache_mode=bypass"] });
     for (const i of [3, 4, 5]) await runOk("cmp", [`${content}/${i}`, `${again.path}/${i}`]);
     await runOk("sh", ["-c", `rm "${again.path}"/*`]);

@@ -244,6 +244,7 @@ test("tenants in another pool and in a bucket stay there, on a single node and i
   expect(await Promise.all(["plain", "pooled", "bucketed"].map((tenant) => chunksIn(main, tenant)))).toEqual([3, 0, 0]);
   const onB = (...args: string[]) => runOk(KISEKI, [...args, "--cluster", file, "--data-dir", b.dataDir], { env });
   expect(JSON.parse(await onB("backup", "--to", tempFolder("backup-"), "--json"))).toMatchObject({ chunks: 9, damages: 0 });
+  expect(await onB("serve", "--verify")).toContain("9 chunks, 0 damages, 0 chunks that");
 
   await runOk(KISEKI, ["tenant", "shred", "pooled", "--data-addr", b.addr, "--ca", join(dataDir, "pki"), "--yes"]);
   await b.restart();

@@ -8,6 +8,7 @@
  *     DIR/limits.json                            what tenants may store, written by kiseki tenant limit; see limits.ts
  *     DIR/chunks.json                            the object store that chunks are in, where there is one; see chunks/place-file.ts
  *     DIR/stores.json                            how the stores of placed tenants are reached; see chunks/placement/
+ *     DIR/verify-work/                           a cluster's metadata, while kiseki serve --verify reads it
  *     DIR/chunk-cache/<tenant>/                  chunks of the object store that were read; may be deleted while no node runs
  *     DIR/scrub.json                             how far reading everything is; see scrubber.ts
  *     DIR/control.sock                           where commands on this host ask the running node; see control.ts
@@ -70,6 +71,9 @@ export class DataFolder {
   get backupWork(): string {
     return join(this.path, "backup-work");
   }
+  get verifyWork(): string {
+    return join(this.path, "verify-work");
+  }
   get member(): string {
     return join(this.path, "member");
   }
@@ -123,7 +127,7 @@ export class DataFolder {
   requireAlone(): void {
     if (!existsSync(this.member)) return;
     throw new Error(
-      `${this.path}: a node of a cluster has this folder, and not all of its data; serve and back it up with --cluster FILE, and ask the cluster by --data-addr`,
+      `${this.path}: a node of a cluster has this folder, and not all of its data; serve, verify and back it up with --cluster FILE, and ask the cluster by --data-addr`,
     );
   }
 

@@ -11,7 +11,10 @@ export function registerServe(program: Command): void {
     .option("--listen <host:port>", "address to listen on; port 0 takes a free one (see DIR/listen)", "0.0.0.0:9100")
     .option("--chunks <place>", "where chunks are kept: s3://BUCKET/PREFIX or rados://POOL/NAMESPACE (default: in the data folder)")
     .option("--s3-endpoint <url>", "address of the S3 store (default: Amazon's)")
-    .option("--s3-credentials <file>", "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, then ~/.aws/credentials)")
+    .option(
+      "--s3-credentials <file>",
+      "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, ~/.aws/credentials, the machine's role)",
+    )
     .option("--ceph-conf <file>", "Ceph's configuration, which names the keyring (default: /etc/ceph/ceph.conf)")
     .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
     .option("--cluster <file>", "take part in a cluster: the file that kiseki cluster init made")
@@ -41,7 +44,10 @@ export function registerServe(program: Command): void {
     )
     .option("--log-file <file>", "where the log is appended (default: standard error); SIGHUP and SIGUSR1 open it anew")
     .option("--restored", "the data folder is a backup that was restored: mounts from before must be mounted anew (for one start only)")
-    .option("--verify", "read every record and chunk, report damage, and exit: 0 if there is none")
+    .option(
+      "--verify",
+      "read every record and chunk, report damage, and exit: 0 if there is none; with --cluster those of all nodes, while they run",
+    )
     .action(async (options: ServeOptions) => {
       enterServingEnvironment(NODE_OPTIONS);
       const { serve } = await import("./run.ts");

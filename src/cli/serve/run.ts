@@ -13,10 +13,10 @@ import { type ClusterFile, readClusterFile } from "../../node/cluster/cluster-fi
 import { DataFolder } from "../../node/data-folder.ts";
 import { divideDescriptors } from "../../node/descriptors.ts";
 import { StorageNode, type StorageNodeOptions } from "../../node/storage-node.ts";
-import { verifyDataFolder } from "../../node/verify.ts";
+import { type VerifyReport, verifyDataFolder } from "../../node/verify.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { hasDevices } from "../../process/kernel-devices.ts";
-import { whileServing } from "../../process/stop-signal.ts";
+import { untilStopped, whileServing } from "../../process/stop-signal.ts";
 import { parseTransports, providersOf, sourceOf, TRANSPORT_EXPECTED } from "../../protocol/fabric-providers.ts";
 import { TENANT_NAME_PATTERN } from "../../protocol/limits.ts";
 import { tcpTls } from "../../transport/tcp-tls.ts";
@@ -49,8 +49,20 @@ function startFailure(error: unknown, listen: string): unknown {
   return failureOf(error).stack === undefined ? error : new CommandError(ExitStatus.failure, error.message, { cause: error });
 }
 
-async function verify(dataDir: string): Promise<void> {
-  const report = await verifyDataFolder(dataDir, (line) => process.stdout.write(`${line}\n`)).catch((error: unknown) => {
+async function findDamages(dataDir: string, cluster: string | undefined): Promise<VerifyReport> {
+  const print = (line: string): void => void process.stdout.write(`${line}\n`);
+  if (cluster === undefined) return await verifyDataFolder(dataDir, print);
+  const { verifyCluster } = await import("../../node/backup/verify-cluster.ts");
+  const { asking, fileOf } = await import("../shared/cluster-file.ts");
+  const file = fileOf({ cluster });
+  const stop = untilStopped();
+  return await asking(file, () => verifyCluster(file, dataDir, stop, print)).catch((error: unknown) => {
+    throw stop.aborted ? new CommandError(ExitStatus.failure, "interrupted: not everything was verified") : error;
+  });
+}
+
+async function verify(dataDir: string, cluster: string | undefined): Promise<void> {
+  const report = await findDamages(dataDir, cluster).catch((error: unknown) => {
     throw startFailure(error, "");
   });
   process.stdout.write(
@@ -128,13 +140,13 @@ export async function serve(options: ServeOptions): Promise<void> {
     throw new CommandError(ExitStatus.usage, `--scrub-rate ${options.scrubRate}: expected bytes a second, such as 20M`);
   if (gcGraceMs === null) throw new CommandError(ExitStatus.usage, `--gc-grace ${options.gcGrace}: expected a time, such as 30m or 1h`);
   const fabrics = fabricsOf(options, host);
+  if (options.verify === true) {
+    await verify(dataDir, options.cluster);
+    return;
+  }
   const cluster = clusterOf(options, host);
   const chunks = chunksOf(cluster === undefined ? options : { ...options, chunks: inObjectStore(cluster.file) });
   const page = pageAddress(options);
-  if (options.verify === true) {
-    await verify(dataDir);
-    return;
-  }
   // SQLite gives its files the mode 0644; nobody else has business here.
   process.umask(0o077);
   const logger = createLogger(options.logLevel as LogLevel, options.logFile === undefined ? null : resolve(options.logFile));

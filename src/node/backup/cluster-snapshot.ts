@@ -7,7 +7,7 @@ import { dirname, join } from "node:path";
 import { issueNode } from "../../pki/certificates.ts";
 import { adoptCluster } from "../../pki/cluster.ts";
 import type { NodeClient } from "../../transport/node-client.ts";
-import { type ChunkNames, numberedName, PLAIN_NAMES } from "../chunks/chunk-names.ts";
+import { type ChunkNames, numberedName, PLAIN_NAMES, parseChunkName } from "../chunks/chunk-names.ts";
 import { openStoredChunks } from "../chunks/open-stores.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import { etcdOf, prefixOf } from "../cluster/cluster-report.ts";
@@ -56,11 +56,12 @@ class Known {
 
 /** `folder`: of one of the cluster's nodes, which says how its object store is reached. */
 export function clusterSource(file: ClusterFile, folder: DataFolder): BackupSource {
-  return { hold: (work, stop) => holdCluster(file, work, stop), openChunks: () => openClusterChunks(file, folder) };
+  return { hold: (work, stop) => holdCluster(file, work, stop, "backup"), openChunks: () => openClusterChunks(file, folder) };
 }
 
-/** Writes a data folder's metadata into `work`, a folder that is there. @throws Error, one line; GrpcError, TransportError, NodeError */
-async function holdCluster(file: ClusterFile, work: string, stop: AbortSignal): Promise<HeldSnapshot> {
+/** Writes a data folder's metadata into `work`, a folder that is there; wrapped keys only for a backup. @throws Error, one line; GrpcError, TransportError, NodeError */
+export async function holdCluster(file: ClusterFile, work: string, stop: AbortSignal, purpose: "backup" | "check"): Promise<HeldSnapshot> {
+  const remedy = purpose === "backup" ? "run it again, it goes on where it was" : "run it again";
   const etcd = etcdOf(file);
   const owners: NodeClient[] = [];
   const lost = new AbortController();
@@ -70,9 +71,7 @@ async function holdCluster(file: ClusterFile, work: string, stop: AbortSignal): 
     movedTenant(etcd, prefixOf(file), keepers).then(
       (tenant) => {
         if (tenant !== null)
-          lost.abort(
-            new Error(`another node serves tenant ${tenant} now, and keeps nothing for the backup: run it again, it goes on where it was`),
-          );
+          lost.abort(new Error(`another node serves tenant ${tenant} now, and keeps nothing for the ${purpose}: ${remedy}`));
       },
       // Without etcd no tenant goes anywhere.
       () => undefined,
@@ -102,11 +101,7 @@ async function holdCluster(file: ClusterFile, work: string, stop: AbortSignal): 
           return known;
         });
         const owner = await openPeer(address, tls, (reason) =>
-          lost.abort(
-            new Error(
-              `the node at ${address} was lost, and with it what it kept for the backup (${reason}): run it again, it goes on where it was`,
-            ),
-          ),
+          lost.abort(new Error(`the node at ${address} was lost, and with it what it kept for the ${purpose} (${reason}): ${remedy}`)),
         );
         owners.push(owner);
         keepers.set(tenant, node);
@@ -115,6 +110,11 @@ async function holdCluster(file: ClusterFile, work: string, stop: AbortSignal): 
           mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
           await copyInto(owner, tenant, namespace, path);
           files.push({ file: path.slice(folder.tenants.length + 1), walBytes: 0 });
+        }
+        if (purpose === "check") {
+          // Without a namespace it may have chunks all the same.
+          mkdirSync(join(folder.tenants, tenant), { recursive: true, mode: 0o700 });
+          continue;
         }
         const { keys } = (await owner.call("replicaKeys", { tenant })).answer;
         for (const { epoch, wrapped } of keys) database.addKey(tenant, epoch, wrapped);
@@ -163,8 +163,13 @@ async function ownerOf(tenant: string, read: () => Promise<Known>): Promise<{ no
   }
 }
 
+export interface ClusterChunks extends StoredChunks {
+  /** Ids, in hexadecimal, of those in one of CHUNK_PARTS parts. */
+  readonly lister: (tenant: string) => (part: number) => Promise<string[]>;
+}
+
 /** The chunks, from where the cluster has them. `folder`: of one of its nodes, which says how an object store is reached. @throws Error, NodeError */
-async function openClusterChunks(file: ClusterFile, folder: DataFolder): Promise<StoredChunks> {
+export async function openClusterChunks(file: ClusterFile, folder: DataFolder): Promise<ClusterChunks> {
   const etcd = etcdOf(file);
   const known = await Known.read(file, etcd).finally(() => etcd.close());
   // No name changes while the owners delete nothing.
@@ -173,9 +178,18 @@ async function openClusterChunks(file: ClusterFile, folder: DataFolder): Promise
     // Not by a node's own store: that one removes what is half written.
     const store = new FolderStore(file.chunks);
     const read = (tenant: string, name: string) => store.get(`${tenant}/${name.slice(0, 2)}/${name}`);
-    return { of: (tenant) => (id) => read(tenant, nameOf(tenant, id)), [Symbol.dispose]: () => undefined };
+    const lister = (tenant: string) => async (part: number) => {
+      const files = await store.files(`${tenant}/${part.toString(16).padStart(2, "0")}`);
+      return [...files.keys()].flatMap((name) => parseChunkName(name)?.id ?? []);
+    };
+    return { lister, of: (tenant) => (id) => read(tenant, nameOf(tenant, id)), [Symbol.dispose]: () => undefined };
   }
   const stores = await openStoredChunks(folder);
   const names = (tenant: string): ChunkNames => ({ ...PLAIN_NAMES, of: (id) => nameOf(tenant, id) });
-  return { of: (tenant) => readObject(stores.of(tenant, names(tenant))), [Symbol.dispose]: () => void stores.close() };
+  const lister = (tenant: string) => {
+    // Without the names: with them it would delete what is outdated.
+    const store = stores.of(tenant);
+    return async (part: number) => (await store.listPart(part)).map(({ id }) => id.toHex());
+  };
+  return { lister, of: (tenant) => readObject(stores.of(tenant, names(tenant))), [Symbol.dispose]: () => void stores.close() };
 }

@@ -79,12 +79,12 @@ export class FolderStore implements BackupStore {
     await rm(join(this.#root, path), { force: true, recursive: true });
   }
 
-  async lock(): Promise<void> {
+  async lock(user = "backup or restore"): Promise<void> {
     mkdirSync(this.#root, { recursive: true, mode: 0o700 });
     this.#lock = openSync(join(this.#root, LOCK), "a", 0o600);
     if (!tryLock(this.#lock)) {
       this.close();
-      throw new Error(`${this.#root}: another backup or restore is using this folder`);
+      throw new Error(`${this.#root}: another ${user} is using this folder`);
     }
     // What a run that was killed has left.
     rmSync(join(this.#root, ASIDE), { recursive: true, force: true });

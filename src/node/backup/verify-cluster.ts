@@ -1,0 +1,96 @@
+/** Reads every record and chunk of a cluster while it serves, from the snapshot that a backup would read: the owners delete nothing meanwhile. */
+import { existsSync, mkdirSync, rmSync } from "node:fs";
+import { join } from "node:path";
+import { CHUNK_PARTS } from "../../protocol/limits.ts";
+import { trailerFits } from "../chunks/trailer.ts";
+import type { ClusterFile } from "../cluster/cluster-file.ts";
+import { DataFolder } from "../data-folder.ts";
+import { SqliteShard } from "../engines/sqlite-shard.ts";
+import type { VerifyReport } from "../verify.ts";
+import { type ClusterChunks, holdCluster, openClusterChunks } from "./cluster-snapshot.ts";
+import { FolderStore } from "./folder-store.ts";
+
+/** Up to 4 MiB each: what keeps a store and a network busy. */
+const CHUNKS_AT_ONCE = 8;
+
+type OnDamage = (line: string) => void;
+
+/**
+ * `dataDir`: of one of the nodes. It says how the stores are reached, and takes a copy of all metadata meanwhile.
+ * @throws Error, one line; GrpcError, TransportError, NodeError, and the reason of `stop`
+ */
+export async function verifyCluster(file: ClusterFile, dataDir: string, stop: AbortSignal, onDamage: OnDamage): Promise<VerifyReport> {
+  const folder = new DataFolder(dataDir);
+  if (!existsSync(folder.member)) throw new Error(`${dataDir}: not the data folder of a cluster's node`);
+  const work = new FolderStore(folder.verifyWork);
+  await work.lock("check");
+  const copy = new DataFolder(join(folder.verifyWork, "copy"));
+  try {
+    // What a run that was killed has left.
+    rmSync(copy.path, { recursive: true, force: true });
+    mkdirSync(copy.path, { mode: 0o700 });
+    await using held = await holdCluster(file, copy.path, stop, "check");
+    using chunks = await openClusterChunks(file, folder);
+    const ended = AbortSignal.any([stop, held.lost]);
+    const report: VerifyReport = { namespaces: held.files.length, chunks: 0, damages: 0, unreferenced: 0 };
+    for (const tenant of copy.tenantNames()) {
+      const damage: OnDamage = (line) => {
+        // A chunk that nobody keeps for us any more may be gone for a good reason.
+        ended.throwIfAborted();
+        report.damages++;
+        onDamage(`tenant ${tenant}: ${line}`);
+      };
+      const shards = held.files.map((shard) => shard.file).filter((path) => path.startsWith(`${tenant}/`));
+      await verifyChunks(chunks, tenant, await readRecords(copy, shards, damage), report, ended, damage);
+    }
+    return report;
+  } finally {
+    rmSync(copy.path, { recursive: true, force: true });
+    work.close();
+  }
+}
+
+/** @returns the ids, in hexadecimal, of the chunks that they refer to */
+async function readRecords(copy: DataFolder, shards: readonly string[], onDamage: OnDamage): Promise<Set<string>> {
+  const referred = new Set<string>();
+  for (const path of shards) {
+    const shard = new SqliteShard(join(copy.tenants, path));
+    try {
+      for await (const line of shard.verify((id) => referred.add(id.toHex()))) onDamage(`namespace ${path.split("/")[2]}: ${line}`);
+    } finally {
+      await shard.close();
+    }
+  }
+  return referred;
+}
+
+async function verifyChunks(
+  chunks: ClusterChunks,
+  tenant: string,
+  referred: ReadonlySet<string>,
+  report: VerifyReport,
+  ended: AbortSignal,
+  onDamage: OnDamage,
+): Promise<void> {
+  const list = chunks.lister(tenant);
+  for (let part = 0; part < CHUNK_PARTS; part++) {
+    ended.throwIfAborted();
+    const ids = await list(part);
+    report.chunks += ids.length;
+    report.unreferenced += ids.filter((id) => !referred.has(id)).length;
+  }
+  const read = chunks.of(tenant);
+  // A generator, so that the failure of one reader ends the others.
+  const waiting = (function* () {
+    yield* referred;
+  })();
+  const reader = async (): Promise<void> => {
+    for (const id of waiting) {
+      ended.throwIfAborted();
+      const stored = await read(id);
+      if (stored === null) onDamage(`chunk ${id} is missing, and a record refers to it`);
+      else if (!trailerFits(stored)) onDamage(`chunk ${id} fails its checksum`);
+    }
+  };
+  await Promise.all(Array.from({ length: CHUNKS_AT_ONCE }, reader));
+}
