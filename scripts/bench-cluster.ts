@@ -4,10 +4,10 @@
  *
  *     bun scripts/bench-cluster.ts [seconds of each figure, default 2] [option of mount ...]        for example: 2 nowsync
  */
-import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, runOk, TestMount, TestNode, tempFolder } from "../test/support/harness.ts";
 import { TestCluster } from "../test/support/test-cluster.ts";
+import { cpuMicroseconds } from "./cpu-time.ts";
 
 const PHASES = [
   { name: "create 4 KiB, 1 thread", what: "create", threads: 1 },
@@ -25,19 +25,6 @@ interface Figures {
 }
 
 const [secondsText = "2", ...options] = process.argv.slice(2);
-
-/** Of all threads, in microseconds. */
-function cpuMicroseconds(pid: number): number {
-  let sum = 0;
-  for (const thread of readdirSync(`/proc/${pid}/task`)) {
-    try {
-      sum += Number(readFileSync(`/proc/${pid}/task/${thread}/schedstat`, "utf8").split(" ")[0]) / 1_000;
-    } catch {
-      // It has ended meanwhile.
-    }
-  }
-  return sum;
-}
 
 async function measure(
   program: string,

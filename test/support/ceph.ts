@@ -31,14 +31,14 @@ export class TestCeph {
     this.s3Environment = { AWS_ACCESS_KEY_ID: of("AWS_ACCESS_KEY_ID"), AWS_SECRET_ACCESS_KEY: of("AWS_SECRET_ACCESS_KEY") };
   }
 
-  static async start(): Promise<TestCeph> {
+  static async start(parts: readonly CephPart[] = ["mon", "osd", "rgw"]): Promise<TestCeph> {
     const folder = tempFolder("ceph-");
     const ports = (await freePorts(3)).join(" ");
     onCleanUp({
       end: async () => void (await command(["kill", folder])),
       endNow: () => Bun.spawnSync([SCRIPT, "kill", folder]),
     });
-    const printed = await command(["start", folder], { TEST_CEPH_PORTS: ports });
+    const printed = await command(["start", folder, ...parts], { TEST_CEPH_PORTS: ports });
     return new TestCeph(
       folder,
       Object.fromEntries(

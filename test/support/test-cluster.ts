@@ -26,14 +26,18 @@ export interface TestClusterOptions {
   hosts?: readonly TestHost[];
   /** More arguments of kiseki cluster init. */
   init?: readonly string[];
+  /** More arguments of kiseki serve. */
+  serve?: readonly string[];
 }
 
 export class TestCluster {
   readonly etcd: TestEtcd;
   readonly file: string;
+  readonly #serve: readonly string[];
   readonly #nodes = new Map<string, TestNode>();
 
-  private constructor(etcd: TestEtcd, file: string) {
+  private constructor(etcd: TestEtcd, file: string, serve: readonly string[]) {
+    this.#serve = serve;
     this.etcd = etcd;
     this.file = file;
   }
@@ -43,6 +47,7 @@ export class TestCluster {
     etcd: etcdOptions = {},
     hosts = [],
     init = [],
+    serve = [],
   }: TestClusterOptions = {}): Promise<TestCluster> {
     const etcd = await TestEtcd.start(etcdOptions);
     const folder = tempFolder("cluster-");
@@ -51,14 +56,14 @@ export class TestCluster {
     const file = join(folder, "cluster.json");
     const command = ["cluster", "init", ...etcd.options, "--chunks", chunks, "--out", file, ...init];
     await until("etcd to answer", async () => (await run(KISEKI, command)).status === 0);
-    const cluster = new TestCluster(etcd, file);
+    const cluster = new TestCluster(etcd, file, serve);
     await Promise.all(names.map((name, i) => cluster.add(name, hosts[i])));
     return cluster;
   }
 
   /** Starts one more node. */
   async add(name: string, host?: TestHost): Promise<void> {
-    const args = ["--cluster", this.file, "--node-id", name];
+    const args = ["--cluster", this.file, "--node-id", name, ...this.#serve];
     this.#nodes.set(name, await TestNode.start({ args, ...(host === undefined ? {} : { host }) }));
   }
 
