@@ -1,17 +1,31 @@
 /**
  * kill -9 of whoever a cluster consists of, in random order, while several processes write: owner of the tenant, a replica, all nodes at once, etcd's leader, another
- * member of etcd, the client. What close(), fsync() and rename() acknowledged is there afterwards, the rest is old or new and never torn.
+ * member of etcd, the client, two at once, a replica that loses its disk. Two more mounts race all the while, for a history checker.
+ * What close(), fsync() and rename() acknowledged is there afterwards, the rest is old or new and never torn.
  * KISEKI_TEST_SEED repeats a run (as far as time repeats), KISEKI_TEST_CLUSTER_KILLS sets how many.
  */
 import { afterAll, expect, test } from "bun:test";
+import { mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { Driver } from "./random/driver.ts";
+import { History } from "./random/history.ts";
 import { Chance, CLUSTER_KILLS, howToRepeat, SEED } from "./random/settings.ts";
 import { cleanUp, TestMount, tempFolder } from "./support/harness.ts";
 import { TestCluster, until } from "./support/test-cluster.ts";
 
-const VICTIMS = ["owner", "replica", "etcd's leader", "etcd's follower", "client", "all nodes"] as const;
+const VICTIMS = [
+  "owner",
+  "replica",
+  "etcd's leader",
+  "etcd's follower",
+  "client",
+  "all nodes",
+  "owner and etcd's leader",
+  "replica's disk",
+] as const;
 type Victim = (typeof VICTIMS)[number];
+/** With them, names are as old as their timeouts allow. */
+const NO_KERNEL_CACHES = ["-o", "attr_timeout=0,entry_timeout=0"];
 const WRITERS = 2;
 const KILL_AFTER_MAX_MS = 1_000;
 /** The writers go on: long enough for another node to take over, where this machine has time for it. */
@@ -38,20 +52,36 @@ async function kill(victim: Exclude<Victim, "client">, cluster: TestCluster): Pr
     return async () => undefined;
   }
   const owner = await cluster.owner();
+  const replica = cluster.node([...cluster.nodes.keys()].find((other) => other !== owner) ?? owner);
+  if (victim === "replica's disk") {
+    await replica.kill();
+    rmSync(replica.dataDir, { recursive: true });
+    await replica.restart();
+    await cluster.whole();
+    // It serves from here on, so that what it has copied under load is what gets verified.
+    const others = [...cluster.nodes.values()].filter((node) => node !== replica);
+    await Promise.all(others.map((node) => node.kill()));
+    await until("the replica to serve", async () => cluster.node(await cluster.owner()) === replica);
+    return async () => void (await Promise.all(others.map((node) => node.restart())));
+  }
   if (victim === "owner" || victim === "replica") {
-    const name = victim === "owner" ? owner : ([...cluster.nodes.keys()].find((other) => other !== owner) ?? owner);
-    await cluster.node(name).kill();
-    return async () => await cluster.node(name).restart();
+    const node = victim === "owner" ? cluster.node(owner) : replica;
+    await node.kill();
+    return async () => await node.restart();
   }
   let url = "";
   await until("etcd to have a leader", async () => {
     const members = (await cluster.status())?.etcd.filter(({ alive }) => alive) ?? [];
     if (!members.some(({ leader }) => leader)) return false;
-    url = members.find(({ leader }) => leader === (victim === "etcd's leader"))?.endpoint ?? "";
+    url = members.find(({ leader }) => leader === (victim !== "etcd's follower"))?.endpoint ?? "";
     return url !== "";
   });
-  await cluster.etcd.kill(url);
-  return async () => cluster.etcd.startMember(url);
+  const node = victim === "owner and etcd's leader" ? cluster.node(owner) : null;
+  await Promise.all([cluster.etcd.kill(url), node?.kill()]);
+  return async () => {
+    cluster.etcd.startMember(url);
+    await node?.restart();
+  };
 }
 
 test(
@@ -61,6 +91,9 @@ test(
     const chance = new Chance(SEED);
     const cluster = await TestCluster.start();
     let mount = await TestMount.mount(cluster);
+    const racers = await Promise.all([0, 1].map(() => TestMount.mount(cluster, { args: NO_KERNEL_CACHES })));
+    for (const { path } of racers) mkdirSync(join(path, "race"), { recursive: true });
+    const history = new History(racers.map(({ path }) => join(path, "race")));
     const journals = tempFolder("journals-");
     const names = Array.from({ length: WRITERS }, (_, i) => `writer-${i}`);
     const writers = names.map(() => new Driver("crasher.py"));
@@ -88,12 +121,15 @@ test(
       );
       // Awaited below: a failure in between must not be an unhandled one.
       worked.catch(() => undefined);
+      const struck = Promise.withResolvers<void>();
+      const raced = history.race(Promise.all([worked, struck.promise]));
       await Bun.sleep(waitMs);
       let back = async (): Promise<void> => undefined;
-      if (victim === "client") await mount.kill();
-      else back = await kill(victim, cluster);
+      if (victim === "client") await mount.kill().finally(struck.resolve);
+      else back = await kill(victim, cluster).finally(struck.resolve);
       killed.set(victim, (killed.get(victim) ?? 0) + 1);
       const results = await worked;
+      await raced;
       // Writers notice the death of their client, and of nobody else.
       if (victim !== "client")
         expect({ victim, errors: results.map(({ error }) => error) }).toEqual({ victim, errors: names.map(() => null) });
@@ -110,6 +146,9 @@ test(
     console.log(`killed ${JSON.stringify(Object.fromEntries(killed))}, acknowledged ${acknowledged}`);
     expect(acknowledged).toBeGreaterThan(0);
     expect(killed.size).toBe(Math.min(CLUSTER_KILLS, VICTIMS.length));
+    for (const racer of racers) await racer.unmount();
+    expect(await history.violations(join(mount.path, "race"))).toEqual([]);
+    expect(history.winners).toBe(racers.length);
     await mount.unmount();
   },
   TIMEOUT_MS,

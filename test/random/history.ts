@@ -1,0 +1,76 @@
+/**
+ * A history checker. Programs on several mounts race to make the same symbolic links, each with its own name as the target, and read them before and after.
+ * Each name is a register that is written once, for which linearizability can be decided without a search.
+ */
+import { readlink, symlink } from "node:fs/promises";
+import { join } from "node:path";
+
+/** Between two names, at most: so that the lead changes, and the history stays small. */
+const PAUSE_MAX_MS = 20;
+
+interface Call {
+  readonly name: number;
+  readonly who: string;
+  /** "made", an errno's name, or the target that was read. */
+  readonly result: string;
+  readonly startMs: number;
+  readonly endMs: number;
+}
+
+export class History {
+  readonly #folders: readonly string[];
+  readonly #calls: Call[] = [];
+  #names = 0;
+
+  /** `folders`: one folder, as each mount has it. */
+  constructor(folders: readonly string[]) {
+    this.#folders = folders;
+  }
+
+  /** How many different programs have made a name. */
+  get winners(): number {
+    return new Set(this.#calls.filter(({ result }) => result === "made").map(({ who }) => who)).size;
+  }
+
+  async #call(mount: number, name: number, what: "make" | "read"): Promise<void> {
+    const [who, path] = [`mount-${mount}`, join(this.#folders[mount] ?? "", String(name))];
+    const startMs = performance.now();
+    const call = what === "read" ? readlink(path) : symlink(who, path).then(() => "made");
+    const result = await call.catch((error: NodeJS.ErrnoException) => String(error.code));
+    this.#calls.push({ name, who, result, startMs, endMs: performance.now() });
+  }
+
+  /** Races until `end` has settled. */
+  async race(end: Promise<unknown>): Promise<void> {
+    let isOver = false;
+    void Promise.allSettled([end]).then(() => {
+      isOver = true;
+    });
+    while (!isOver) {
+      const name = this.#names++;
+      const racer = async (mount: number): Promise<void> => {
+        await Bun.sleep(Math.random() * PAUSE_MAX_MS);
+        for (const what of ["read", "make", "read"] as const) await this.#call(mount, name, what);
+      };
+      await Promise.all(this.#folders.map((_, mount) => racer(mount)));
+    }
+  }
+
+  /** Reads all names once more, through one more mount. @returns the calls of each name that no single order explains */
+  async violations(folder: string): Promise<Call[][]> {
+    const last = new History([folder]);
+    for (let name = 0; name < this.#names; name++) await last.#call(0, name, "read");
+    return [...Map.groupBy([...this.#calls, ...last.#calls], ({ name }) => name).values()].filter((calls) => !isLinearizable(calls));
+  }
+}
+
+function isLinearizable(calls: readonly Call[]): boolean {
+  // No winner: a request was applied twice, and met itself. Two: one was lost.
+  const [winner, second] = calls.filter(({ result }) => result === "made");
+  if (winner === undefined || second !== undefined) return false;
+  const before = calls.filter(({ result }) => result === "ENOENT");
+  const after = calls.filter(({ result }) => result === "EEXIST" || result === winner.who);
+  if (before.length + after.length + 1 !== calls.length) return false;
+  // There must be a moment at which the name came to be.
+  return Math.max(...[winner, ...before].map(({ startMs }) => startMs)) <= Math.min(...[winner, ...after].map(({ endMs }) => endMs));
+}
