@@ -64,7 +64,7 @@ async function streams(
   await readPastKernel(warm);
   const write = await measure(groups, () => dd(`if=${source}`, `of=${file}`, "conv=fsync"));
   const read = await readPastKernel(file);
-  // A node without an object store lets chunks into the page cache at their second read.
+  // A node lets chunks into the page cache at their second read.
   await readPastKernel(file);
   const again = await readPastKernel(file);
   await mount.unmount();
@@ -119,3 +119,5 @@ try {
 } finally {
   await cleanUp();
 }
+// Stopping a node leaves a timer behind.
+process.exit(0);

@@ -4,6 +4,7 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFile
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { MIB, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
+import { takeBuffer } from "../../../transport/buffer-pool.ts";
 import { chunkStoreConformance } from "../conformance.ts";
 import { ObjectChunkStore } from "../objects/object-chunk-store.ts";
 import { UNKNOWN_SPACE } from "../objects/object-place.ts";
@@ -183,5 +184,14 @@ test("a chunk that is read part after part is fetched once, though it is not on 
   }
   expect(objects.gets).toBe(1);
   await kept(path, [1]);
+  cache.close();
+});
+
+test.each([0, 1])("a large object is kept whole, from memory that is %d bytes off what O_DIRECT needs", async (off) => {
+  const cache = new ChunkCache(newFolder(), 100 * MIB);
+  const object = takeBuffer(2 * MIB + 100).subarray(off);
+  object.set(content(1, object.length));
+  await cache.keep("acme/large", object);
+  expect(Buffer.compare((await cache.get("acme/large", 0, object.length))?.bytes ?? Buffer.alloc(0), object)).toBe(0);
   cache.close();
 });

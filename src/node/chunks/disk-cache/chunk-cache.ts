@@ -2,7 +2,7 @@
  * Chunks of an object store on the node's disk: DIR/chunk-cache/<tenant>/<64 hex digits>. What was used longest ago goes when the cache is as large as it may
  * be, and when the disk is nearly full: records come first. Any trouble with it means that a chunk is fetched, and nothing else.
  */
-import { mkdirSync, readdirSync, rmSync, statfsSync, statSync } from "node:fs";
+import { constants, mkdirSync, readdirSync, rmSync, statfsSync, statSync } from "node:fs";
 import { open, rename, rm, utimes } from "node:fs/promises";
 import { join } from "node:path";
 import { MIB } from "../../../protocol/limits.ts";
@@ -22,6 +22,11 @@ const SUMS_MAX = 4_096;
 const USED_MS = 600_000;
 /** Chunks on their way to the disk; beyond it they are not kept. */
 const WRITES_MAX = 8;
+/** With more on their way the disk is behind, and the page cache takes the burst. */
+const DIRECT_WRITES_MAX = 4;
+/** Smaller chunks are not worth a second open and write. */
+const DIRECT_MIN_BYTES = MIB;
+const PAGE_BYTES = 4_096;
 
 interface Entry {
   readonly bytes: number;
@@ -171,7 +176,9 @@ export class ChunkCache {
       mkdirSync(join(path, ".."), { recursive: true, mode: 0o700 });
       const file = await open(aside, "wx", 0o600);
       try {
-        await file.writev([object, sumsOf(object)]);
+        const isDirect = object.length >= DIRECT_MIN_BYTES && this.#writes <= DIRECT_WRITES_MAX;
+        const written = isDirect ? await writeDirect(aside, object) : 0;
+        await file.writev([object.subarray(written), sumsOf(object)], written);
       } finally {
         await file.close();
       }
@@ -189,5 +196,18 @@ export class ChunkCache {
   close(): void {
     clearInterval(this.#timer);
     this.#open.close();
+  }
+}
+
+/**
+ * Writes the whole pages of `object` past the page cache: most chunks are read once, and filling fresh pages took 45 % of a node's CPU for such a stream.
+ * @returns bytes written: 0 where the filesystem, or the address of the memory, does not allow it
+ */
+async function writeDirect(path: string, object: Uint8Array): Promise<number> {
+  try {
+    await using file = await open(path, constants.O_WRONLY | constants.O_DIRECT);
+    return (await file.write(object, 0, object.length - (object.length % PAGE_BYTES), 0)).bytesWritten;
+  } catch {
+    return 0;
   }
 }
