@@ -1,4 +1,5 @@
 /** Chunks in a real Ceph, by librados and by S3: what every chunk store promises, and mounts over nodes that keep their chunks there. */
+
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, writeFileSync } from "node:fs";
@@ -15,8 +16,10 @@ import { S3Place } from "../src/node/chunks/s3/s3-place.ts";
 import { trailerOf } from "../src/node/chunks/trailer.ts";
 import { CHUNK_PARTS } from "../src/protocol/limits.ts";
 import { TestCeph } from "./support/ceph.ts";
+import { freePort } from "./support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempFolder } from "./support/harness.ts";
-import { until } from "./support/test-cluster.ts";
+import { sampleOf, scrape } from "./support/metrics.ts";
+import { TestCluster, until } from "./support/test-cluster.ts";
 import { TestEtcd } from "./support/test-etcd.ts";
 
 setDefaultTimeout(120_000);
@@ -250,4 +253,39 @@ test("tenants in another pool and in a bucket stay there, on a single node and i
   await b.restart();
   await until("the shredded tenant's data to go", async () => !existsSync(join(b.dataDir, "tenants/pooled")));
   expect(await chunksIn(second, "pooled")).toBe(0);
+});
+
+// The last one: it leaves Ceph without its S3 gateway.
+test("a cluster's node counts requests to the store and hits of its cache; cluster status fails when the store is away", async () => {
+  const [port, keys] = [await freePort(), join(tempFolder(), "credentials")];
+  const lines = Object.entries(ceph.s3Environment).map(([name, value]) => `${name.toLowerCase()} = ${value}\n`);
+  writeFileSync(keys, `[default]\n${lines.join("")}`, { mode: 0o600 });
+  const cluster = await TestCluster.start({
+    names: ["a"],
+    init: ["--chunks", `s3://${ceph.settings.S3_BUCKET}/watched`],
+    serve: () => ["--s3-endpoint", ceph.settings.S3_ENDPOINT, "--s3-credentials", keys, "--chunk-cache-max", "64M", "--http", String(port)],
+  });
+  const mount = await TestMount.mount(cluster, { args: ["-o", "cache_mode=bypass"] });
+  await runOk("dd", ["if=/dev/urandom", `of=${mount.path}/file`, "bs=1M", "count=2", "conv=fsync"]);
+  await until("a hit in the node's cache", async () => {
+    await runOk("dd", [`if=${mount.path}/file`, "of=/dev/null", "bs=1M", "iflag=direct"]);
+    return (sampleOf(await scrape(port), 'kiseki_node_chunk_cache_reads_total{result="hit"}') ?? 0) > 0;
+  });
+  await mount.unmount();
+  const metrics = await scrape(port);
+  expect(await run("promtool", ["check", "metrics"], { stdin: metrics })).toMatchObject({ status: 0, stdout: "", stderr: "" });
+  expect(sampleOf(metrics, 'kiseki_node_chunk_cache_reads_total{result="miss"}')).toBeGreaterThan(0);
+  for (const operation of ["put", "get"])
+    expect(sampleOf(metrics, `kiseki_node_store_request_content_bytes_total{operation="${operation}"}`)).toBeGreaterThan(2 << 20);
+  await cluster.whole();
+  expect(await cluster.command("status")).toMatch(/up +reachable/);
+
+  await ceph.kill("rgw");
+  await until("the node to miss its store", async () => sampleOf(await scrape(port), "kiseki_node_store_up") === 0);
+  await until("the node to publish it", async () => (await cluster.status())?.chunks.reachable === false);
+  expect(await run(KISEKI, ["cluster", "status", "--cluster", cluster.file])).toMatchObject({
+    status: 1,
+    stdout: expect.stringMatching(/up +unreachable/),
+    stderr: expect.stringContaining("the chunk store can't be reached from a: "),
+  });
 });

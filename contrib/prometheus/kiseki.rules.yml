@@ -49,3 +49,58 @@ groups:
         expr: time() - (kiseki_node_collection_timestamp_seconds > 0) > 3600
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.instance }}: deleted files have given no space back for {{ $value | humanizeDuration }}" }
+      - alert: KisekiChunkStoreDown
+        expr: kiseki_node_store_up == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "{{ $labels.instance }}: the chunk store can't be reached" }
+      - alert: KisekiChunkStoreErrors
+        expr: sum by (instance, error) (increase(kiseki_node_store_request_errors_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.instance }}: requests to the object store fail with {{ $labels.error }}" }
+  # All nodes report what concerns the whole cluster: give each cluster a job of its own.
+  - name: kiseki-clusters
+    rules:
+      - alert: KisekiClusterNodeDown
+        expr: max by (job) (kiseki_cluster_nodes{state="down"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $value }} nodes of the cluster do not run" }
+      - alert: KisekiNodeWithoutLease
+        expr: kiseki_cluster_lease_valid == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations: { summary: "{{ $labels.instance }}: the node has no lease in etcd, and serves nothing" }
+      - alert: KisekiLeaseUnstable
+        expr: increase(kiseki_cluster_lease_losses_total[30m]) > 2
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.instance }}: the node loses its lease again and again" }
+      - alert: KisekiTenantWithoutOwner
+        expr: max by (job) (kiseki_cluster_ownerless_tenants) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "no node serves {{ $value }} tenants" }
+      - alert: KisekiReplicaLags
+        expr: kiseki_cluster_replica_lag_seconds > 300
+        labels: { severity: warning }
+        annotations: { summary: "node {{ $labels.replica }} is {{ $value | humanizeDuration }} behind {{ $labels.instance }}" }
+      - alert: KisekiEtcdMemberDown
+        expr: min by (job, member) (kiseki_etcd_member_up) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "etcd does not answer at {{ $labels.member }}" }
+      - alert: KisekiEtcdSlow
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(kiseki_etcd_commit_duration_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.instance }}: one in a hundred commits to etcd takes {{ $value | humanizeDuration }}" }
+      - alert: KisekiEtcdNearQuota
+        expr: max by (job, member) (kiseki_etcd_member_size_bytes) > 0.8 * 2 ^ 31
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "etcd at {{ $labels.member }} holds {{ $value | humanize1024 }}B" }
+      - alert: KisekiEtcdFull
+        expr: max by (job) (kiseki_etcd_full) == 1
+        labels: { severity: critical }
+        annotations: { summary: "etcd is at its quota: programs get ENOSPC" }

@@ -62,6 +62,7 @@ function activityOf({ identity, client, filesystem, writer, volumes, watch }: Vi
     node: {
       address: node.peer?.address ?? null,
       version: node.peer?.version ?? null,
+      members: [...node.members],
       session: sessionId.toHex(),
       operations: node.times.snapshot(),
       waiting: node.pendingCount,

@@ -1,5 +1,7 @@
 /** What a node counts beside its clients' requests. One for the process: a node is one. Plain numbers, read when somebody asks. */
+
 import { LatencyHistogram } from "../metrics/latency-histogram.ts";
+import { OperationTimes } from "../metrics/operation-times.ts";
 
 export const nodeCounts = {
   /** fsync(2) and fdatasync(2) of journals, databases and their folders. */
@@ -11,6 +13,11 @@ export const nodeCounts = {
   /** Chunks taken and brought on connections that only move chunks, and their bytes. */
   carriedChunks: 0,
   carriedBytes: 0,
+  /** Requests to an object store, by the names of ObjectFolder's methods. */
+  objectRequests: new OperationTimes<string>(),
+  /** Reads of an object store's chunks that the node's disk cache could answer, and could not. */
+  chunkCacheHits: 0,
+  chunkCacheMisses: 0,
   /** Chunks that nothing referred to any more. */
   collectedChunks: 0,
   collectionFailures: 0,

@@ -1,5 +1,7 @@
 /** What a node tells Prometheus. */
+
 import { by, PrometheusPage, processNumbers, type Sample } from "../metrics/prometheus-page.ts";
+import { addClusterMetrics } from "./cluster/cluster-metrics.ts";
 import { nodeCounts } from "./node-counts.ts";
 import { diskOf, type TenantNumbers, tenantNumbers, type ViewedNode } from "./node-view.ts";
 
@@ -85,5 +87,21 @@ export function nodeMetrics(node: ViewedNode): Promise<string> {
   const kinds: Record<string, number> = { mount: 0, stage: 0, command: 0 };
   for (const { about, connections } of node.sessions.all) if (connections.size > 0) kinds[about.kind] = (kinds[about.kind] ?? 0) + 1;
   page.gauge("kiseki_node_clients", "Clients that are connected.", by("kind", kinds));
+  addStoreMetrics(page, node);
+  if (node.monitor !== null) addClusterMetrics(page, node.monitor.view(), new Set(tenants.map(({ tenant }) => tenant)));
   return page.text();
+}
+
+/** None where the chunks are on the node's own disk. */
+function addStoreMetrics(page: PrometheusPage, { probe }: ViewedNode): void {
+  if (probe === null) return;
+  page.gauge("kiseki_node_store_up", "1 when the object store or shared folder answered the last probe.", [
+    [{}, Number(probe.failure === null)],
+  ]);
+  page.operations("kiseki_node_store_request", "Requests to the object store", [[{}, nodeCounts.objectRequests.snapshot()]]);
+  page.counter(
+    "kiseki_node_chunk_cache_reads_total",
+    "Reads of the object store's chunks, by whether the node's disk cache had them.",
+    by("result", { hit: nodeCounts.chunkCacheHits, miss: nodeCounts.chunkCacheMisses }),
+  );
 }

@@ -1,6 +1,8 @@
 /** What a node shows on its page. */
+
 import { mergeOperations } from "../metrics/operation-times.ts";
 import type { PageData } from "../page/page-data.ts";
+import { clusterTables } from "./cluster/cluster-tables.ts";
 import { diskOf, lastingClients, problemsOf, tenantNumbers, type ViewedNode } from "./node-view.ts";
 
 /** Clients are listed up to here; kiseki clients has them all. */
@@ -15,21 +17,23 @@ export function nodePage(node: ViewedNode): PageData {
   const bytes = (names: readonly string[]): number => names.reduce((sum, name) => sum + (operations[name]?.bytes ?? 0), 0);
   const disk = diskOf(node);
   const clients = lastingClients(node);
+  const cluster = node.monitor?.view() ?? null;
   return {
     kind: "node",
-    name: node.cluster,
+    name: cluster === null ? node.cluster : `${cluster.node} of ${node.cluster}`,
     version: node.version,
     startedAt: Math.round(Date.now() - process.uptime() * 1_000),
-    problems: problemsOf(node),
+    problems: problemsOf(node, cluster),
     readBytes: bytes(GETS),
     writtenBytes: bytes(PUTS),
     latency: latencyOf(Object.values(operations)),
     cache: null,
     space: disk === null ? [] : [{ name: "disk", usedBytes: disk.totalBytes - disk.freeBytes, totalBytes: disk.totalBytes }],
     tables: [
+      ...(cluster === null ? [] : clusterTables(cluster)),
       {
-        title: "Tenants",
-        empty: "No tenant has connected yet.",
+        title: cluster === null ? "Tenants" : "Tenants served here",
+        empty: cluster === null ? "No tenant has connected yet." : "This node serves no tenant now.",
         columns: [
           { name: "tenant", unit: "text" },
           { name: "stored", unit: "bytes" },

@@ -1,9 +1,13 @@
 /** What a node knows of itself, for who looks at it: node-metrics.ts, node-page.ts. */
+
 import { mergeOperations, type OperationSnapshot } from "../metrics/operation-times.ts";
+import { PROBLEMS_MAX, TEXT_MAX_LENGTH } from "../protocol/codec-status.ts";
 import type { AnswerOf, ClientInfo } from "../protocol/messages.ts";
+import type { ClusterMonitor, ClusterView } from "./cluster/cluster-monitor.ts";
 import type { TenantLimits } from "./limits.ts";
 import { nodeCounts } from "./node-counts.ts";
 import type { Sessions } from "./sessions.ts";
+import type { StoreProbe } from "./store-probe.ts";
 import type { Tenant } from "./tenant.ts";
 
 /** Tenants with time series of their own: the busiest. The others are one, "(others)", which is no tenant's name. */
@@ -20,6 +24,10 @@ export interface ViewedNode {
   readonly connections: () => number;
   readonly inFlight: () => number;
   readonly limits: (tenant: string) => TenantLimits;
+  /** null: the node is alone. */
+  readonly monitor: Pick<ClusterMonitor, "view"> | null;
+  /** null: the chunks are on its own disk. */
+  readonly probe: Pick<StoreProbe, "failure"> | null;
 }
 
 /** One tenant's numbers, or those of several. */
@@ -73,19 +81,32 @@ function together(others: readonly TenantNumbers[]): TenantNumbers {
   };
 }
 
-/** Of the fullest disk or store that tenants' chunks are on; null: there is no tenant yet. */
-export function diskOf({ tenants }: ViewedNode): { totalBytes: number; freeBytes: number } | null {
+/** Of the fullest disk or store that tenants' chunks are on; null: there is no tenant yet, or the disk is gone. */
+export function diskOf({ tenants, probe }: ViewedNode): { totalBytes: number; freeBytes: number } | null {
+  // A network filesystem that hangs would hold the event loop.
+  if (probe !== null && probe.failure !== null) return null;
+  try {
   const spaces = [...tenants.values()].map(({ chunks }) => chunks.space());
   return spaces.sort((a, b) => a.freeBytes / a.totalBytes - b.freeBytes / b.totalBytes)[0] ?? null;
+  } catch (error) {
+    // A shared folder that has just gone: the next probe says so.
+    if (probe === null) throw error;
+  }
+  return null;
 }
 
-/** What does not work; none: all is well. */
-export function problemsOf(node: ViewedNode): string[] {
+/** What does not work; none: all is well. `cluster`: null for a node that is alone, and for tenants, who must not learn each other's names. */
+export function problemsOf(node: ViewedNode, cluster: ClusterView | null): string[] {
   const disk = diskOf(node);
   const problems: string[] = [];
   if (disk !== null && disk.freeBytes < (1 - FULL_PART) * disk.totalBytes) problems.push("the disk is nearly full");
   if (nodeCounts.syncFailures > 0) problems.push("the disk has failed to store what was written: see the log");
-  return problems;
+  const storeFailure = node.probe?.failure ?? null;
+  const isReported = cluster?.hasLease === true && cluster.report.chunks.reachable === false;
+  if (storeFailure !== null && !isReported) problems.push(`the chunk store can't be reached: ${storeFailure}`);
+  if (cluster?.hasLease === false) problems.push("this node has no lease in etcd, and serves nothing");
+  if (cluster?.isEtcdFull === true) problems.push("etcd is at its quota: programs get ENOSPC");
+  return [...problems, ...(cluster?.report.problems ?? [])].slice(0, PROBLEMS_MAX).map((problem) => problem.slice(0, TEXT_MAX_LENGTH));
 }
 
 /** For kiseki status. `tenant`: null for all. */
@@ -99,7 +120,7 @@ export async function statusOf(node: ViewedNode, tenant: string | null): Promise
   const clients = lastingClients(node).map((client) => (named.has(client.tenant) ? client.tenant : OTHERS));
   return {
     upMs: Math.round(process.uptime() * 1_000),
-    problems: problemsOf(node),
+    problems: problemsOf(node, tenant === null ? (node.monitor?.view() ?? null) : null),
     totalBytes,
     freeBytes,
     tenants: numbers.map(({ tenant: name, usage, limitBytes, namespaces }) => ({
@@ -111,6 +132,19 @@ export async function statusOf(node: ViewedNode, tenant: string | null): Promise
       clients: clients.filter((client) => client === name).length,
     })),
   };
+}
+
+/** A node's name in its cluster, and who serves each tenant (null: nobody). */
+export interface Membership {
+  readonly node: string;
+  readonly owners: readonly { readonly tenant: string; readonly owner: string | null }[];
+}
+
+/** For kiseki status on the node's host; null: the node is alone. */
+export function membershipOf({ monitor }: ViewedNode): Membership | null {
+  if (monitor === null) return null;
+  const { node, report } = monitor.view();
+  return { node, owners: report.tenants.map(({ name, owner }) => ({ tenant: name, owner })) };
 }
 
 /** Those that stay, the busiest first. */

@@ -1,4 +1,5 @@
 /** The storage node: takes the data folder, listens, brings connections together with tenants, and stops in order. */
+
 import { existsSync, rmSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { join } from "node:path";
@@ -31,13 +32,14 @@ import type { ProviderStart } from "./fabric/messages.ts";
 import { RdmaService } from "./fabric/rdma-service.ts";
 import { LimitsStore } from "./limits.ts";
 import { NodeDatabase } from "./node-database.ts";
-import { statusOf, type ViewedNode } from "./node-view.ts";
+import { membershipOf, statusOf, type ViewedNode } from "./node-view.ts";
 import { renamePolicyLevels } from "./policy-file.ts";
 import { PolicyStore } from "./policy-store.ts";
 import { removeShredded } from "./remove-shredded.ts";
 import { SCRUB_RATE_DEFAULT_BYTES, Scrubber } from "./scrubber.ts";
 import type { Session } from "./session.ts";
 import { Sessions } from "./sessions.ts";
+import { probeFor, type StoreProbe } from "./store-probe.ts";
 import { Tenant } from "./tenant.ts";
 
 /** Requests in flight may take this long when the node stops. */
@@ -95,6 +97,7 @@ export class StorageNode implements NodeServices {
   readonly policy: PolicyStore;
   readonly collector: Collector;
   readonly #scrubber: Scrubber;
+  readonly #probe: StoreProbe | null;
   readonly #options: StorageNodeOptions;
   readonly #folder: DataFolder;
   readonly #revoked: RevokedList;
@@ -154,6 +157,7 @@ export class StorageNode implements NodeServices {
     this.sessions = new Sessions(member?.sessions ?? database, tenants, options.logger, options.sessionTimeoutMs ?? SESSION_TIMEOUT_MS);
     const scrubRate = options.scrubBytesPerSecond ?? (readPlace(folder.chunksPlace) === null ? SCRUB_RATE_DEFAULT_BYTES : 0);
     this.#scrubber = new Scrubber(tenants, folder.scrub, scrubRate, options.logger);
+    this.#probe = probeFor(folder, member?.file.chunks, chunks, tenants, options.logger);
     this.collector = new Collector(
       tenants,
       options.gcGraceMs ?? GC_GRACE_DEFAULT_MS,
@@ -236,7 +240,12 @@ export class StorageNode implements NodeServices {
         collector: node.collector,
         recallGathered: () => node.#recallGathered(),
         logger: options.logger,
-        status: async () => ({ address: node.address, version: node.version, ...(await statusOf(node.view, null)) }),
+        status: async () => ({
+          address: node.address,
+          version: node.version,
+          cluster: membershipOf(node.view),
+          ...(await statusOf(node.view, null)),
+        }),
       });
       node.collector.start();
       node.#scrubber.start();
@@ -336,6 +345,8 @@ export class StorageNode implements NodeServices {
       connections: () => this.#connections.size,
       inFlight: () => [...this.#connections].reduce((sum, { inFlight }) => sum + inFlight, 0),
       limits: (tenant) => this.limits.of(tenant),
+      monitor: this.member?.monitor ?? null,
+      probe: this.#probe,
     };
   }
 
@@ -422,6 +433,8 @@ export class StorageNode implements NodeServices {
   }
 
   #watch(): void {
+    void this.#probe?.run(this.#stopping.signal);
+    this.member?.monitor.start(() => this.#probe?.failure ?? null, this.#stopping.signal);
     const revoked = setInterval(() => this.#checkRevoked(), REVOKED_CHECK_MS);
     const renewal = setInterval(() => void this.#renewCertificate(), this.#options.renewalCheckMs ?? RENEWAL_CHECK_MS);
     for (const timer of [revoked, renewal]) {

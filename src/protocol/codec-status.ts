@@ -3,8 +3,8 @@ import { count, each, flag, items, text, tuple } from "./codec-fields.ts";
 import { decodeLimit, encodeLimit } from "./codec-limits.ts";
 import type { AnswerOf, RequestOf, TenantStatus } from "./messages.ts";
 
-const TEXT_MAX_LENGTH = 256;
-const PROBLEMS_MAX = 64;
+export const TEXT_MAX_LENGTH = 256;
+export const PROBLEMS_MAX = 64;
 /** The busiest, and the others as one. */
 const TENANTS_MAX = 1_024;
 

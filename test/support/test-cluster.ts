@@ -15,6 +15,7 @@ export interface ClusterStatus {
   nodes: { name: string; alive: boolean }[];
   tenants: { name: string; owner: string | null; replicas: { node: string }[] }[];
   etcd: { endpoint: string; alive: boolean; leader: boolean }[];
+  chunks: { reachable: boolean | null };
   problems: string[];
 }
 
@@ -26,17 +27,17 @@ export interface TestClusterOptions {
   hosts?: readonly TestHost[];
   /** More arguments of kiseki cluster init. */
   init?: readonly string[];
-  /** More arguments of kiseki serve. */
-  serve?: readonly string[];
+  /** More arguments of kiseki serve, by the node's name. */
+  serve?: (name: string) => readonly string[];
 }
 
 export class TestCluster {
   readonly etcd: TestEtcd;
   readonly file: string;
-  readonly #serve: readonly string[];
+  readonly #serve: (name: string) => readonly string[];
   readonly #nodes = new Map<string, TestNode>();
 
-  private constructor(etcd: TestEtcd, file: string, serve: readonly string[]) {
+  private constructor(etcd: TestEtcd, file: string, serve: (name: string) => readonly string[]) {
     this.#serve = serve;
     this.etcd = etcd;
     this.file = file;
@@ -47,7 +48,7 @@ export class TestCluster {
     etcd: etcdOptions = {},
     hosts = [],
     init = [],
-    serve = [],
+serve = () => [],
   }: TestClusterOptions = {}): Promise<TestCluster> {
     const etcd = await TestEtcd.start(etcdOptions);
     const folder = tempFolder("cluster-");
@@ -63,7 +64,7 @@ export class TestCluster {
 
   /** Starts one more node. */
   async add(name: string, host?: TestHost): Promise<void> {
-    const args = ["--cluster", this.file, "--node-id", name, ...this.#serve];
+    const args = ["--cluster", this.file, "--node-id", name, ...this.#serve(name)];
     this.#nodes.set(name, await TestNode.start({ args, ...(host === undefined ? {} : { host }) }));
   }
 

@@ -32,6 +32,8 @@ export const mountActivitySchema = z.object({
   node: z.object({
     address: z.string().nullable(),
     version: z.string().nullable(),
+    /** Addresses of the running nodes of a cluster, whose `address` is the tenant's owner. None: a single node, or an older mount. */
+    members: z.array(z.string()).optional(),
     session: z.string(),
     operations: z.record(z.string(), operationSchema),
     waiting: count,

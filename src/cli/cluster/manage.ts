@@ -1,5 +1,5 @@
 /** kiseki cluster status, drain and remove: they ask etcd, and need only the cluster's file. */
-import { etcdOf, prefixOf, reportCluster } from "../../node/cluster/cluster-report.ts";
+import { etcdOf, etcdState, nodeState, prefixOf, reportCluster, storeState } from "../../node/cluster/cluster-report.ts";
 import type { EtcdClient } from "../../node/cluster/etcd/client.ts";
 import { endOfPrefix } from "../../node/cluster/etcd/messages.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
@@ -17,8 +17,8 @@ export async function clusterStatus(options: ClusterStatusOptions): Promise<void
   else {
     const say = (rows: string[][]): void => void process.stdout.write(`${columns(rows, () => true).join("\n")}\n`);
     say([
-      ["NODE", "ADDRESS", "STATE"],
-      ...report.nodes.map(({ name, address, alive, draining }) => [name, address, !alive ? "down" : draining ? "draining" : "up"]),
+      ["NODE", "ADDRESS", "STATE", "CHUNK STORE"],
+      ...report.nodes.map((node) => [node.name, node.address, nodeState(node), storeState(node)]),
     ]);
     say([
       ["TENANT", "OWNER", "EPOCH", "REPLICAS"],
@@ -29,14 +29,7 @@ export async function clusterStatus(options: ClusterStatusOptions): Promise<void
         replicas.map(({ node }) => node).join(","),
       ]),
     ]);
-    say([
-      ["ETCD", "STATE", "BYTES"],
-      ...report.etcd.map(({ endpoint, alive, leader, bytes }) => [
-        endpoint,
-        !alive ? "down" : leader ? "leader" : "up",
-        String(bytes ?? ""),
-      ]),
-    ]);
+    say([["ETCD", "STATE", "BYTES"], ...report.etcd.map((member) => [member.endpoint, etcdState(member), String(member.bytes ?? "")])]);
   }
   if (report.problems.length > 0) throw new CommandError(ExitStatus.failure, report.problems.join("; "));
 }

@@ -1,7 +1,9 @@
 /** The storage nodes that run on this machine: found by their processes, and asked on the sockets in their data folders. */
+
 import { existsSync, readdirSync, readFileSync, readlinkSync, statSync } from "node:fs";
 import { resolve } from "node:path";
 import { DataFolder } from "../../node/data-folder.ts";
+import type { Membership } from "../../node/node-view.ts";
 import { withSocketPath } from "../../process/socket-path.ts";
 import type { AnswerOf } from "../../protocol/messages.ts";
 
@@ -12,7 +14,10 @@ export interface LocalNode {
   readonly pid: number;
   readonly dataDir: string;
   /** "silent": it does not answer. "older": its version has no such answer. */
-  readonly told: (AnswerOf<"nodeStatus"> & { readonly address: string; readonly version: string }) | "silent" | "older";
+  readonly told:
+    | (AnswerOf<"nodeStatus"> & { readonly address: string; readonly version: string; readonly cluster?: Membership | null })
+    | "silent"
+    | "older";
 }
 
 /** Of this user; root: of everybody. */

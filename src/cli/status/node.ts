@@ -11,18 +11,31 @@ import type { StatusOptions } from "./options.ts";
 
 type NodeStatus = AnswerOf<"nodeStatus"> & NonNullable<NodeClient["peer"]>;
 
+/** A cluster as a client sees it, by addresses: only the tenant's owner answers it. */
+interface SeenCluster {
+  readonly owner: string;
+  readonly nodes: readonly string[];
+}
+
+/** `owner`: null while none answers. */
+export function ownerAndNodes(owner: string | null, nodes: readonly string[]): string {
+  return printable(`owner ${owner ?? "unknown"}; nodes ${nodes.toSorted().join(", ")}`);
+}
+
 /** Exit status 1 when it is not well, which its lines have said. @throws CommandError, TransportError, NodeError */
 export async function nodeStatus(dataAddr: string, options: StatusOptions): Promise<void> {
   const status = await ask(dataAddr, options);
-  process.stdout.write(`${options.json === true ? JSON.stringify(status) : linesOf(status).join("\n")}\n`);
+  const lines = linesOf(status);
+  if (status.cluster !== null) lines.splice(1, 0, `  cluster  ${ownerAndNodes(status.cluster.owner, status.cluster.nodes)}`);
+  process.stdout.write(`${options.json === true ? JSON.stringify(status) : lines.join("\n")}\n`);
   if (status.problems.length > 0) process.exitCode = ExitStatus.failure;
 }
 
-async function ask(dataAddr: string, { ca, ...options }: StatusOptions): Promise<NodeStatus> {
+async function ask(dataAddr: string, { ca, ...options }: StatusOptions): Promise<NodeStatus & { cluster: SeenCluster | null }> {
   const question = (all: boolean) => async (node: NodeClient) => {
     const { answer } = await node.call("nodeStatus", { all });
     if (node.peer === null) throw new CommandError(ExitStatus.unreachable, `${dataAddr}: the connection was lost`);
-    return { ...node.peer, ...answer };
+    return { ...node.peer, ...answer, cluster: node.members.length === 0 ? null : { owner: node.peer.address, nodes: node.members } };
   };
   return ca === undefined ? await withNode({ ...options, dataAddr }, question(false)) : await asOperator(ca, dataAddr, question(true));
 }
@@ -34,7 +47,8 @@ export function linesOf({ address, version, upMs, problems, totalBytes, freeByte
     `${address}  ${problems.length > 0 ? "NOT WELL" : "ok"}`,
     ...problems.map((problem) => `  problem  ${printable(problem)}`),
     `  version  ${printable(version)}, up for ${humanSeconds(Math.floor(upMs / 1_000))}`,
-    `  space    ${humanBytes(freeBytes)} of ${humanBytes(totalBytes)} free`,
+    // A node that serves no tenant has not looked.
+    ...(totalBytes === 0 ? [] : [`  space    ${humanBytes(freeBytes)} of ${humanBytes(totalBytes)} free`]),
     ...columns([
       HEADER,
       ...tenants.map(({ tenant, bytes, inodes, limitBytes, namespaces, clients }) => [

@@ -6,6 +6,7 @@ import type { CacheStats } from "../../cache/control/stats.ts";
 import { failureOf } from "../../client/failure-of.ts";
 import { healthOf } from "../../client/mount-health.ts";
 import { defaultCacheDir } from "../../config/cache-dir.ts";
+import type { Membership } from "../../node/node-view.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { readMounts } from "../../process/mountinfo.ts";
 import { printable } from "../../process/printable.ts";
@@ -17,8 +18,11 @@ import { counted, humanBytes, humanCount } from "../shared/quantities.ts";
 import { askMount, chosenMount } from "../shared/running-mounts.ts";
 import { livingPools, poolPlaces } from "../stage/pools.ts";
 import { type LocalNode, localNodes } from "./local-nodes.ts";
-import { linesOf as nodeLines } from "./node.ts";
+import { linesOf as nodeLines, ownerAndNodes } from "./node.ts";
 import type { StatusOptions } from "./options.ts";
+
+/** Tenants whose owners are named in one line; --json has them all. */
+const OWNERS_SHOWN_MAX = 10;
 
 /** A mount, as far as it could be asked. */
 interface MountStatus {
@@ -76,7 +80,14 @@ function localNodeLines({ pid, dataDir, told }: LocalNode): string[] {
   if (told === "silent") return [`${where}  NOT WELL`, `  problem  process ${pid} does not answer`];
   if (told === "older") return [`${where}  ok`, `  warning  process ${pid} is an older version, which does not say how it is: restart it`];
   const [first = "", ...rest] = nodeLines(told);
-  return [`storage node ${first}`, `  data     ${printable(dataDir)}, process ${pid}`, ...rest];
+  return [`storage node ${first}`, `  data     ${printable(dataDir)}, process ${pid}`, ...membershipLines(told.cluster ?? null), ...rest];
+}
+
+function membershipLines(cluster: Membership | null): string[] {
+  if (cluster === null) return [];
+  const shown = cluster.owners.slice(0, OWNERS_SHOWN_MAX).map(({ tenant, owner }) => `${tenant}: ${owner ?? "none"}`);
+  if (cluster.owners.length > shown.length) shown.push(`and ${cluster.owners.length - shown.length} more`);
+  return [`  node     ${printable(cluster.node)}, of a cluster`, `  owners   ${printable(shown.join(", ")) || "no tenant yet"}`];
 }
 
 /** Those with a process, and those that a dead one has left, of which the kernel alone knows. */
@@ -122,7 +133,7 @@ async function ask(entry: RuntimeEntry): Promise<MountStatus> {
 function toJson({ told, ...health }: MountStatus): object {
   if (told === null) return health;
   const { cache, activity } = told;
-  const { address, version, session, waiting } = activity.node;
+  const { address, version, session, waiting, members = [] } = activity.node;
   return {
     ...health,
     pid: activity.pid,
@@ -131,6 +142,7 @@ function toJson({ told, ...health }: MountStatus): object {
     tenant: activity.tenant,
     namespaces: activity.namespaces,
     node: { address, version, session, waiting, lostSince: cache.node.lostSince },
+    cluster: members.length === 0 ? null : { owner: address, nodes: members },
     transport: cache.transport.openPaths > 0 ? cache.transport.fabric : "tls",
     dirty: activity.dirty,
     cache: { mode: cache.mode, memoryBytes: cache.l1.bytes, diskBytes: cache.l2?.bytes ?? 0, datasets: cache.datasets.length },
@@ -146,12 +158,13 @@ function linesOf({ mountpoint, state, problems, warnings, told }: MountStatus): 
   const { cache, activity } = told;
   const { transport } = cache;
   const by = transport.openPaths > 0 ? `${transport.fabric} for content, TLS for the rest` : "TLS";
-  const { address, version, session } = activity.node;
+  const { address, version, session, members = [] } = activity.node;
   const datasets = cache.datasets.length === 0 ? "" : `, ${counted(cache.datasets.length, "dataset")} staged`;
   return [
     ...lines,
     `  tenant       ${activity.tenant}, namespace${activity.namespaces.length === 1 ? "" : "s"} ${activity.namespaces.join(", ")}`,
     `  node         ${address === null ? "none" : `${address}, version ${version}, by ${by}`}`,
+    ...(members.length === 0 ? [] : [`  cluster      ${ownerAndNodes(address, members)}`]),
     `  session      ${session}`,
     `  process      ${activity.pid}, version ${activity.version}, since ${activity.startedAt}; ${humanBytes(activity.process.residentBytes)} of memory`,
     `  open         ${humanCount(activity.openFiles)} files and folders; ${humanBytes(activity.dirty.bytes)} not yet at the node`,

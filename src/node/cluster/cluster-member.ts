@@ -9,6 +9,7 @@
  *     shard-logs.ts      what the replicas apply
  *     chunk-deletions.ts that chunks go only when nobody counts on them
  */
+
 import { NodeError } from "../../protocol/errors.ts";
 import type { Member } from "../../protocol/messages.ts";
 import type { Connection, TlsIdentity } from "../../transport/transport.ts";
@@ -19,6 +20,7 @@ import type { SessionStore } from "../sessions.ts";
 import { ChunkDeletions } from "./chunk-deletions.ts";
 import type { ClusterFile } from "./cluster-file.ts";
 import { ClusterKeys } from "./cluster-keys.ts";
+import { ClusterMonitor } from "./cluster-monitor.ts";
 import { etcdOf, prefixOf } from "./cluster-report.ts";
 import { ClusterSessions } from "./cluster-sessions.ts";
 import { ClusterState } from "./cluster-state.ts";
@@ -78,6 +80,7 @@ export class ClusterMember {
   readonly file: ClusterFile;
   readonly deletions: ChunkDeletions;
   readonly receipts: Receipts;
+  readonly monitor: ClusterMonitor;
   readonly #options: ClusterMemberOptions;
   readonly #etcd: EtcdClient;
   readonly #prefix: string;
@@ -158,7 +161,7 @@ export class ClusterMember {
       shredHere: (tenant) => host.shred(tenant),
       logger,
     });
-    this.#ownership = new Ownership({
+    const parts = {
       etcd: this.#etcd,
       prefix: this.#prefix,
       node,
@@ -166,11 +169,15 @@ export class ClusterMember {
       lease: this.#lease,
       logs: this.#logs,
       room: this.#room,
+    };
+    this.#ownership = new Ownership({
+      ...parts,
       host,
       isReady: (tenant) => this.#started && this.#logs.isComplete(tenant) && this.#keys.isComplete(tenant),
       replicasOf: (tenant) => this.#replicasOf(tenant),
       logger,
     });
+    this.monitor = new ClusterMonitor({ ...parts, file, ownership: this.#ownership, replicasOf: (tenant) => this.#replicasOf(tenant) });
     this.#files = new SharedFiles({ folder: options.folder, etcd: this.#etcd, prefix: this.#prefix, state: this.#state, logger });
     this.receipts = new Receipts(file);
     this.deletions = new ChunkDeletions(

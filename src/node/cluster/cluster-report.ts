@@ -1,17 +1,30 @@
 /** How a cluster is, read from etcd alone: no node has to answer for it. */
-import { accessSync, constants } from "node:fs";
+
 import type { ClusterFile } from "./cluster-file.ts";
+import type { ClusterState } from "./cluster-state.ts";
 import { EtcdClient } from "./etcd/client.ts";
-import { LOG, parseHas, parseLogKey } from "./keys.ts";
+import { LOG, parseHas, parseLogKey, STORE_OK } from "./keys.ts";
 import { ranked } from "./placement.ts";
 
 /** etcd refuses writes at 2 GiB, unless it is told otherwise (--quota-backend-bytes). */
 const ETCD_QUOTA_BYTES = 2 * 1024 ** 3;
 const ETCD_FULL_PART = 0.8;
 
+export type EtcdStatuses = Awaited<ReturnType<EtcdClient["statuses"]>>;
+type KnownKeys = Pick<ClusterState, "text" | "modRevision" | "below">;
+
+interface ReportedNode {
+  name: string;
+  address: string;
+  alive: boolean;
+  draining: boolean;
+  /** What its last probe of the chunk store found: STORE_OK, or why it failed. null: it does not say. */
+  store: string | null;
+}
+
 export interface ClusterReport {
   readonly cluster: string;
-  readonly nodes: { name: string; address: string; alive: boolean; draining: boolean }[];
+  readonly nodes: ReportedNode[];
   readonly tenants: {
     name: string;
     /** null: nobody serves it. */
@@ -21,7 +34,8 @@ export interface ClusterReport {
     replicas: { node: string; behind: number; lost: number; lacksKeys: boolean }[];
   }[];
   readonly etcd: { endpoint: string; alive: boolean; leader: boolean; version: string | null; bytes: number | null }[];
-  readonly chunks: { place: string; reachable: boolean };
+  /** `reachable`: by all nodes that say; null: none does. */
+  readonly chunks: { place: string; reachable: boolean | null };
   /** What is not as it should be, a sentence each; none: all is well. */
   readonly problems: string[];
 }
@@ -35,15 +49,19 @@ export function etcdOf(file: ClusterFile): EtcdClient {
   return new EtcdClient({ endpoints, tls });
 }
 
-/** Of an object store the nodes' logs tell. */
-function isReachable(place: string): boolean {
-  if (!place.startsWith("/")) return true;
-  try {
-    accessSync(place, constants.R_OK | constants.W_OK);
-    return true;
-  } catch {
-    return false;
-  }
+/** In one word. */
+export function nodeState({ alive, draining }: ReportedNode): "up" | "draining" | "down" {
+  return !alive ? "down" : draining ? "draining" : "up";
+}
+
+/** The chunk store as the node finds it, in one word. */
+export function storeState({ store }: ReportedNode): string {
+  return store === null ? "unknown" : store === STORE_OK ? "reachable" : "unreachable";
+}
+
+/** In one word. */
+export function etcdState({ alive, leader }: ClusterReport["etcd"][number]): string {
+  return !alive ? "down" : leader ? "leader" : "up";
 }
 
 /** All keys but the log's, and how far each namespace's log goes. @throws GrpcError */
@@ -56,76 +74,92 @@ async function read(file: ClusterFile, etcd: EtcdClient) {
     newest.set(`${tenant}/${namespace}`, seq);
   }
   const known = new Map<string, { text: string; modRevision: number }>();
-  for (const kind of ["base", "drain", "has", "keys", "member", "node", "ns", "owner", "tenant"]) {
+  for (const kind of ["base", "drain", "has", "keys", "member", "node", "ns", "owner", "store", "tenant"]) {
     for (const { key, value, modRevision } of (await etcd.list(`${prefix}${kind}/`)).values)
       known.set(key.slice(prefix.length), { text: Buffer.from(value).toString(), modRevision });
   }
-  const below = (start: string): string[] => [...known.keys()].filter((key) => key.startsWith(start)).map((key) => key.slice(start.length));
-  return {
-    newest,
-    text: (key: string) => known.get(key)?.text ?? null,
-    revision: (key: string) => known.get(key)?.modRevision ?? 0,
-    below,
+  const state: KnownKeys = {
+    text: (key) => known.get(key)?.text ?? null,
+    modRevision: (key) => known.get(key)?.modRevision ?? 0,
+    *below(start) {
+      for (const [key, { text }] of known) if (key.startsWith(start)) yield [key.slice(start.length), text];
+    },
   };
+  return { state, newest };
 }
 
 /** @throws GrpcError when etcd does not answer */
 export async function reportCluster(file: ClusterFile): Promise<ClusterReport> {
   const etcd = etcdOf(file);
   try {
-    const [state, statuses] = await Promise.all([read(file, etcd), etcd.statuses()]);
-    const nodes = state.below("member/").map((name) => ({
-      name,
-      address: state.text(`node/${name}`) ?? state.text(`member/${name}`) ?? "",
-      alive: state.text(`node/${name}`) !== null,
-      draining: state.text(`drain/${name}`) !== null,
-    }));
-    const names = nodes.map(({ name }) => name);
-    const tenants = state.below("tenant/").map((name) => {
-      const namespaces = state.below(`ns/${name}/`);
-      const replicas = ranked(name, names).slice(0, file.replicas);
-      const count = (node: string, isShort: (seq: number, namespace: string) => boolean): number =>
-        namespaces.filter((ns) => isShort(parseHas(state.text(`has/${node}/${name}/${ns}`), state.text(`ns/${name}/${ns}`) ?? ""), ns))
-          .length;
-      return {
-        name,
-        owner: state.text(`owner/${name}`),
-        epoch: state.revision(`owner/${name}`),
-        replicas: replicas.map((node) => ({
-          node,
-          behind: count(node, (seq, ns) => seq < (state.newest.get(`${name}/${ns}`) ?? 0)),
-          lost: count(node, (seq, ns) => seq < Number(state.text(`base/${name}/${ns}`) ?? 0)),
-          lacksKeys: Number(state.text(`has/${node}/${name}`) ?? 0) < Number(state.text(`keys/${name}`) ?? 0),
-        })),
-      };
-    });
-    const members = statuses.map(({ endpoint, status }) => ({
-      endpoint,
-      alive: status !== null,
-      leader: status?.isLeader ?? false,
-      version: status?.version ?? null,
-      bytes: status?.bytes ?? null,
-    }));
-    const chunks = { place: file.chunks, reachable: isReachable(file.chunks) };
-    const problems = [
-      ...nodes.filter(({ alive }) => !alive).map(({ name }) => `node ${name} does not run`),
-      ...tenants.filter(({ owner }) => owner === null).map(({ name }) => `no node serves tenant ${name}`),
-      ...tenants.flatMap(({ name, replicas }) =>
-        replicas
-          .filter(({ lost }) => lost > 0)
-          .map(({ node, lost }) => `node ${node} needs copies of ${lost} namespaces of tenant ${name}`),
-      ),
-      ...tenants.flatMap(({ name, replicas }) =>
-        replicas.filter(({ lacksKeys }) => lacksKeys).map(({ node }) => `node ${node} needs the data keys of tenant ${name}`),
-      ),
-      ...members.filter(({ alive }) => !alive).map(({ endpoint }) => `etcd does not answer at ${endpoint}`),
-      ...members
-        .filter(({ bytes }) => (bytes ?? 0) > ETCD_FULL_PART * ETCD_QUOTA_BYTES)
-        .map(({ endpoint, bytes }) => `etcd at ${endpoint} holds ${bytes} bytes, and refuses writes at its quota: defragment it`),
-      ...(chunks.reachable ? [] : [`${chunks.place} can't be read and written here`]),
-    ];
-    return { cluster: file.cluster, nodes, tenants, etcd: members, chunks, problems };
+    const [{ state, newest }, statuses] = await Promise.all([read(file, etcd), etcd.statuses()]);
+    return describeCluster(file, state, statuses, newest);
   } finally {
     etcd.close();
   }
+}
+
+/** `newest`: the last delta in the log of each <tenant>/<namespace>; without it no replica counts as behind. */
+export function describeCluster(
+  file: ClusterFile,
+  state: KnownKeys,
+  statuses: EtcdStatuses,
+  newest?: ReadonlyMap<string, number>,
+): ClusterReport {
+  const below = (start: string): string[] => [...state.below(start)].map(([name]) => name).sort();
+  const byTenant = Map.groupBy(below("ns/"), (path) => path.slice(0, path.indexOf("/")));
+  const nodes = below("member/").map((name) => ({
+    name,
+    address: state.text(`node/${name}`) ?? state.text(`member/${name}`) ?? "",
+    alive: state.text(`node/${name}`) !== null,
+    draining: state.text(`drain/${name}`) !== null,
+    store: state.text(`store/${name}`),
+  }));
+  const names = nodes.map(({ name }) => name);
+  const tenants = below("tenant/").map((name) => {
+    const namespaces = (byTenant.get(name) ?? []).map((path) => path.slice(name.length + 1));
+    const replicas = ranked(name, names).slice(0, file.replicas);
+    const count = (node: string, isShort: (seq: number, namespace: string) => boolean): number =>
+      namespaces.filter((ns) => isShort(parseHas(state.text(`has/${node}/${name}/${ns}`), state.text(`ns/${name}/${ns}`) ?? ""), ns))
+        .length;
+    return {
+      name,
+      owner: state.text(`owner/${name}`),
+      epoch: state.modRevision(`owner/${name}`),
+      replicas: replicas.map((node) => ({
+        node,
+        behind: count(node, (seq, ns) => seq < (newest?.get(`${name}/${ns}`) ?? 0)),
+        lost: count(node, (seq, ns) => seq < Number(state.text(`base/${name}/${ns}`) ?? 0)),
+        lacksKeys: Number(state.text(`has/${node}/${name}`) ?? 0) < Number(state.text(`keys/${name}`) ?? 0),
+      })),
+    };
+  });
+  const members = statuses.map(({ endpoint, status }) => ({
+    endpoint,
+    alive: status !== null,
+    leader: status?.isLeader ?? false,
+    version: status?.version ?? null,
+    bytes: status?.bytes ?? null,
+  }));
+  const probing = nodes.filter(({ store }) => store !== null);
+  const cutOff = probing.filter(({ store }) => store !== STORE_OK);
+  const chunks = { place: file.chunks, reachable: probing.length === 0 ? null : cutOff.length === 0 };
+  const problems = [
+    ...nodes.filter(({ alive }) => !alive).map(({ name }) => `node ${name} does not run`),
+    ...tenants.filter(({ owner }) => owner === null).map(({ name }) => `no node serves tenant ${name}`),
+    ...tenants.flatMap(({ name, replicas }) =>
+      replicas.filter(({ lost }) => lost > 0).map(({ node, lost }) => `node ${node} needs copies of ${lost} namespaces of tenant ${name}`),
+    ),
+    ...tenants.flatMap(({ name, replicas }) =>
+      replicas.filter(({ lacksKeys }) => lacksKeys).map(({ node }) => `node ${node} needs the data keys of tenant ${name}`),
+    ),
+    ...members.filter(({ alive }) => !alive).map(({ endpoint }) => `etcd does not answer at ${endpoint}`),
+    ...members
+      .filter(({ bytes }) => (bytes ?? 0) > ETCD_FULL_PART * ETCD_QUOTA_BYTES)
+      .map(({ endpoint, bytes }) => `etcd at ${endpoint} holds ${bytes} bytes, and refuses writes at its quota: defragment it`),
+    ...[...Map.groupBy(cutOff, ({ store }) => store)].map(
+      ([reason, from]) => `the chunk store can't be reached from ${from.map(({ name }) => name).join(", ")}: ${reason}`,
+    ),
+  ];
+  return { cluster: file.cluster, nodes, tenants, etcd: members, chunks, problems };
 }

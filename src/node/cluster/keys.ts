@@ -4,6 +4,7 @@
  *     format                              which form all of this has: see etcd-format.ts
  *     node/<node>                         address; as long as the node lives
  *     fabrics/<node>                      by which it moves chunks; as long as the node lives
+ *     store/<node>                        STORE_OK, or why it can't reach the chunk store; as long as the node lives
  *     member/<node>                       address; until the node is removed
  *     drain/<node>                        it is to serve nothing, until it starts again
  *     folder/<node>                       which data folder it has: what it says below has/ holds for that one
@@ -33,6 +34,7 @@ import type { Change } from "./etcd/messages.ts";
 /** Digits of a sequence number in a key, so that keys are in its order. */
 const SEQ_DIGITS = 14;
 
+export const STORE_OK = "ok";
 export const LOGS = "~";
 export const HEAD = "~head/";
 export const LOG = "~log/";

@@ -2,6 +2,7 @@
  * The lease in etcd under which this node lives, and owns tenants. `validUntilMs` is earlier than the moment at which etcd may give what hangs on the
  * lease to others: it is counted from before each keep-alive was sent, by the monotonic clock, which goes on while the process is stopped.
  */
+import { clusterCounts } from "./cluster-counts.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 
 /** Clocks of two machines run differently by far less. */
@@ -67,6 +68,7 @@ export class NodeLease {
     }
     if (isOver()) return;
     this.#validUntilMs = 0;
+    clusterCounts.leaseLosses++;
     this.#onEnd();
   }
 

@@ -2,7 +2,9 @@
  * Which tenants this node serves. The owner of a tenant is who has put owner/<tenant> under its lease; where there is none, the tenant's replicas try for
  * it, the first choice first. A node that sees its own key reads the rest of the tenant's log, to which nobody else can write any more, and serves.
  */
+
 import { NodeError } from "../../protocol/errors.ts";
+import { clusterCounts } from "./cluster-counts.ts";
 import type { ClusterState } from "./cluster-state.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 import type { EtcdRoom } from "./etcd-room.ts";
@@ -145,6 +147,7 @@ export class Ownership {
     const done = before.then(work).catch((error: unknown) => {
       if (error instanceof NodeError && error.code === "damaged") this.#options.logs.broke(tenant);
       this.#options.logger.error({ tenant, err: error }, "the tenant could not change hands here");
+      clusterCounts.takeoverFailures++;
       return this.#giveUp(tenant);
     });
     this.#changes.set(tenant, done);
@@ -179,6 +182,7 @@ export class Ownership {
     logs.own(tenant, log);
     await host.takeOver(tenant);
     owned.serving = true;
+    clusterCounts.takeovers++;
     logger.info({ tenant, epoch }, "this node serves the tenant");
   }
 

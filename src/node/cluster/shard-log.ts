@@ -67,7 +67,7 @@ export class ShardLog implements SharedLog {
 
   /** Something was read from etcd, for the first time or once more. @returns whether there is something new to apply */
   received({ seq, part, parts }: LogKey, value: Uint8Array): boolean {
-    if (this.#owner !== null || seq <= this.#lastSeq) return false;
+    if (this.#owner !== null || seq <= this.lastSeq) return false;
     this.storedBytes += value.length;
     const name = `${seq}/${parts}`;
     const came = this.#parts.get(name) ?? new Map<number, Uint8Array>();
@@ -80,12 +80,13 @@ export class ShardLog implements SharedLog {
     return true;
   }
 
-  get #lastSeq(): number {
+  /** Of the newest delta that this node knows of. */
+  get lastSeq(): number {
     return this.#pieces.at(-1)?.seq ?? this.persistedSeq;
   }
 
   get syncedSeq(): number {
-    return this.#owner === null || this.#owner.has(this.#position) ? this.#lastSeq : 0;
+    return this.#owner === null || this.#owner.has(this.#position) ? this.lastSeq : 0;
   }
   get canTurn(): boolean {
     return !this.#held;

@@ -4,6 +4,7 @@
  *
  * Each transaction names the one before it, and leaves its own name (~head/<tenant>): one whose answer was lost is sent again and counts once.
  */
+import { clusterCounts } from "./cluster-counts.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 import { isOutOfSpace } from "./etcd/grpc.ts";
 import type { Change } from "./etcd/messages.ts";
@@ -91,6 +92,11 @@ export class TenantLog {
     return this.#pushed;
   }
 
+  /** Changes that etcd has not confirmed yet. */
+  get pending(): number {
+    return this.#pushed - this.#confirmed;
+  }
+
   /** Whether etcd has confirmed all up to that position. */
   has(position: number): boolean {
     return this.#confirmed >= position;
@@ -106,11 +112,15 @@ export class TenantLog {
     this.#sending = true;
     while (this.#queue.length > 0 && !this.#ended) {
       const batch = this.#take();
+      const begunMs = performance.now();
       if (!(await this.#commit(batch))) {
         this.end();
         this.#options.onLost();
         return;
       }
+      clusterCounts.commits.observe(performance.now() - begunMs);
+      clusterCounts.committedChanges += batch.length;
+      for (const change of batch) clusterCounts.committedBytes += sizeOf(change);
       this.#confirmed += batch.length;
       const waiting = this.#waiting;
       this.#waiting = waiting.filter(({ count }) => count > this.#confirmed);
@@ -147,6 +157,7 @@ export class TenantLog {
         this.#head = head;
         return true;
       } catch (error) {
+        clusterCounts.commitFailures++;
         if (isOutOfSpace(error)) room.refused();
         await Bun.sleep(RETRY_MS);
       }

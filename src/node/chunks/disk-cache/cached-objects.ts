@@ -2,9 +2,11 @@
  * A tenant's objects, with those that are read kept on the node's disk. A large part, or a second one of the same object, is worth the whole object: it is fetched
  * once, for all who wait for it, and checked by its trailer. The first small part is fetched alone: who reads here and there waits for no more than it asked for.
  */
+
 import { NodeError } from "../../../protocol/errors.ts";
 import { MIB, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
 import { giveBuffer } from "../../../transport/buffer-pool.ts";
+import { nodeCounts } from "../../node-counts.ts";
 import type { TakeMemory } from "../chunk-store.ts";
 import type { IsWanted, ObjectFolder, ObjectInfo, ObjectPart } from "../objects/object-folder.ts";
 import { TRAILER_BYTES, trailerFits } from "../trailer.ts";
@@ -39,6 +41,7 @@ export class CachedObjects implements ObjectFolder {
 
   async get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null> {
     const kept = await this.#cache.get(this.#key(name), offset, length, take);
+    nodeCounts[kept === null ? "chunkCacheMisses" : "chunkCacheHits"]++;
     if (kept !== null) return { ...kept, isChecked: true };
     if (!this.#fetching.has(name) && length < LARGE_PART_BYTES && this.#isFirst(name))
       return await this.#objects.get(name, offset, length, take);

@@ -12,6 +12,7 @@ import { LimitedObjects } from "./limited-objects.ts";
 import { ObjectChunkStore } from "./object-chunk-store.ts";
 import type { ObjectFolder } from "./object-folder.ts";
 import { MARK_NAME, type ObjectPlace } from "./object-place.ts";
+import { timedObjects } from "./timed-objects.ts";
 
 /** Chunks on their way to or from one store, in all: 128 MiB; and of one tenant. */
 const TRANSFERS_MAX = 32;
@@ -52,7 +53,7 @@ export class ObjectChunkStores implements ChunkStores {
   #limited(place: ObjectPlace, tenant: string): ObjectFolder {
     const slots = this.#slots.get(place) ?? new DiskSlots(TRANSFERS_MAX, TRANSFERS_PER_TENANT_MAX);
     this.#slots.set(place, slots);
-    return new LimitedObjects(place.objects(tenant), slots.tenant());
+    return new LimitedObjects(timedObjects(place.objects(tenant)), slots.tenant());
   }
 
   /** Until the tenant's store is known, `space` is that of the main one. */

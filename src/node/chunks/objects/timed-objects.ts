@@ -1,0 +1,39 @@
+/** A tenant's objects, with each request to the store counted and timed. Its retries are part of a request. */
+import { NodeError } from "../../../protocol/errors.ts";
+import { nodeCounts } from "../../node-counts.ts";
+import type { ObjectFolder } from "./object-folder.ts";
+
+async function timed<T>(operation: keyof ObjectFolder, request: () => Promise<T>, bytesOf?: (result: T) => number): Promise<T> {
+  const record = nodeCounts.objectRequests.of(operation);
+  const begunMs = performance.now();
+  try {
+    const result = await request();
+    record.ended(performance.now() - begunMs, null, bytesOf?.(result));
+    return result;
+  } catch (error) {
+    record.ended(performance.now() - begunMs, error instanceof NodeError ? error.code : "io");
+    throw error;
+  }
+}
+
+/** Results and errors are those of `objects`. */
+export function timedObjects(objects: ObjectFolder): ObjectFolder {
+  return {
+    put: (name, body, trailer) =>
+      timed(
+        "put",
+        () => objects.put(name, body, trailer),
+        () => body.length + trailer.length,
+      ),
+    get: (name, offset, length, take) =>
+      timed(
+        "get",
+        () => objects.get(name, offset, length, take),
+        (part) => part?.bytes.length ?? 0,
+      ),
+    touch: (name) => timed("touch", () => objects.touch(name)),
+    stat: (name) => timed("stat", () => objects.stat(name)),
+    delete: (name, isWanted) => timed("delete", () => objects.delete(name, isWanted)),
+    list: (part) => timed("list", () => objects.list(part)),
+  };
+}
