@@ -1,6 +1,8 @@
 /** Three storage nodes, one tenant: what a mount on a cluster may rely on when nodes die, are handed over, are wiped, and freeze. */
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
+import { dirname, join } from "node:path";
 import { readCredentialsFile } from "../src/crypto/credentials.ts";
 import { decodeAnswer, encodeRequestFrame } from "../src/protocol/codec.ts";
 import type { Frame } from "../src/protocol/frame.ts";
@@ -8,7 +10,7 @@ import { SESSION_ID_BYTES } from "../src/protocol/limits.ts";
 import { PROTOCOL_VERSION } from "../src/protocol/messages.ts";
 import { openLink } from "../src/transport/node-link.ts";
 import { tcpTls } from "../src/transport/tcp-tls.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, tempFolder } from "./support/harness.ts";
+import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempFolder } from "./support/harness.ts";
 import { TestCluster, until } from "./support/test-cluster.ts";
 
 const TIMEOUT_MS = 120_000;
@@ -100,6 +102,57 @@ test(
     expect(await runOk("sh", ["-c", `cat "${mount.path}"/drained/5`])).toBe("5\n");
     for (const [name, other] of cluster.nodes) if (name !== owner) await other.restart();
     await cluster.whole();
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "a deleted namespace is kept through a takeover, a collection and a backup, comes back whole, and is gone when its time is over",
+  async () => {
+    const credentials = await cluster.credentials("keeper");
+    const ask = (addr: string, ...words: string[]) => runOk(KISEKI, [...words, "--data-addr", addr, "--credentials", credentials]);
+    const namespace = (...words: string[]) => ask(cluster.addr, "namespace", ...words);
+    const inMount = async (addr: string, script: string): Promise<string> => {
+      await using mount = await TestMount.mount({ addr, credentials: async () => credentials }, { tenant: "keeper" });
+      return await runOk("sh", ["-ec", script], { cwd: mount.path });
+    };
+    const takeOver = async (): Promise<void> => {
+      const owner = cluster.node(await cluster.owner("keeper"));
+      await owner.kill();
+      await namespace("list");
+      await owner.restart();
+      await cluster.whole();
+    };
+    const chunks = (...action: string[]) => runOk("find", [join(dirname(cluster.file), "chunks/keeper"), "-type", "f", ...action]);
+    const sum = await inMount(cluster.addr, "head -c 1M /dev/urandom > file; sync file; cksum file");
+    await namespace("delete", "default", "--force");
+    await takeOver();
+    expect(await namespace("list")).toBe("");
+    expect(await namespace("list", "--deleted")).toStartWith("default\tuntil ");
+    await chunks("-exec", "touch", "-d", "2 hours ago", "{}", "+");
+    await ask(cluster.addr, "gc");
+
+    const [backup, dataDir] = [tempFolder("backup-"), join(tempFolder("restored-"), "data")];
+    await runOk(KISEKI, ["backup", "--cluster", cluster.file, "--data-dir", cluster.node("a").dataDir, "--to", backup]);
+    await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", dataDir]);
+    await using alone = await TestNode.start({ dataDir });
+    await ask(alone.addr, "namespace", "undelete", "default");
+    expect(await inMount(alone.addr, "cksum file")).toBe(sum);
+
+    await namespace("create", "default");
+    expect(await inMount(cluster.addr, "ls")).toBe("");
+    await namespace("rename", "default", "newer");
+    await namespace("undelete", "default");
+    await takeOver();
+    expect(await inMount(cluster.addr, "cksum file")).toBe(sum);
+
+    await namespace("delete", "default", "--force", "--keep", "1s");
+    await until("its time to be over", async () => (await namespace("list", "--deleted")) === "");
+    await until("its chunks to go", async () => {
+      await ask(cluster.addr, "gc");
+      return (await chunks()) === "";
+    });
+    expect(await namespace("list")).toBe("newer\n");
   },
   TIMEOUT_MS,
 );

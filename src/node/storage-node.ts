@@ -19,6 +19,7 @@ import { ClientConnection, type NodeServices } from "./client-connection.ts";
 import { ChunkCarrier } from "./cluster/chunk-carrier.ts";
 import type { ClusterFile } from "./cluster/cluster-file.ts";
 import { ClusterMember } from "./cluster/cluster-member.ts";
+import { ClusterTenant } from "./cluster/cluster-tenant.ts";
 import { Hosting, type HostingParts } from "./cluster/hosting.ts";
 import { Collector, GC_GRACE_DEFAULT_MS, returningAtStart } from "./collector.ts";
 import { type NodeControl, serveNodeControl } from "./control.ts";
@@ -455,7 +456,8 @@ export class StorageNode implements NodeServices {
   }
 
   #makeTenant(name: string): Tenant {
-    return new Tenant(name, this.#engine, this.#chunks.of(name, this.member?.deletions.names(name)), () => this.limits.of(name));
+    const parts = [name, this.#engine, this.#chunks.of(name, this.member?.deletions.names(name)), () => this.limits.of(name)] as const;
+    return this.member === null ? new Tenant(...parts) : new ClusterTenant(...parts, this.member.keeping);
   }
 
   async #welcome(name: string): Promise<Tenant> {

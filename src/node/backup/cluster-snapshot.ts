@@ -2,6 +2,7 @@
  * The metadata of a cluster, as that of a single node that had all of it: from each tenant's owner, while it serves. Each namespace is as it was at one moment.
  * As long as the connections to the owners last, they delete no chunks.
  */
+
 import { mkdirSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { issueNode } from "../../pki/certificates.ts";
@@ -12,6 +13,7 @@ import { openStoredChunks } from "../chunks/open-stores.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import { etcdOf, prefixOf } from "../cluster/cluster-report.ts";
 import type { EtcdClient } from "../cluster/etcd/client.ts";
+import { parseKept } from "../cluster/keys.ts";
 import { copyInto, openPeer } from "../cluster/peers.ts";
 import { isShared } from "../cluster/shared-files.ts";
 import { DataFolder } from "../data-folder.ts";
@@ -37,7 +39,7 @@ class Known {
   static async read(file: ClusterFile, etcd: EtcdClient): Promise<Known> {
     const known = new Known();
     const prefix = prefixOf(file);
-    for (const kind of ["file", "names", "node", "ns", "owner", "renamed", "shredded", "tenant"]) {
+    for (const kind of ["file", "kept", "names", "node", "ns", "owner", "renamed", "shredded", "tenant"]) {
       for (const { key, value } of (await etcd.list(`${prefix}${kind}/`)).values)
         known.#values.set(key.slice(prefix.length), Buffer.from(value).toString());
     }
@@ -109,7 +111,9 @@ export async function holdCluster(file: ClusterFile, work: string, stop: AbortSi
           const path = engine.fileOf(tenant, namespace);
           mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
           await copyInto(owner, tenant, namespace, path);
-          files.push({ file: path.slice(folder.tenants.length + 1), walBytes: 0 });
+          const untilSec = parseKept(known.text(`kept/${tenant}/${namespace}`), known.text(`ns/${tenant}/${namespace}`) ?? "");
+          const id = untilSec === null ? namespace : (await engine.retire(tenant, namespace, untilSec)).id;
+          files.push({ file: engine.fileOf(tenant, id).slice(folder.tenants.length + 1), walBytes: 0 });
         }
         if (purpose === "check") {
           // Without a namespace it may have chunks all the same.

@@ -30,6 +30,7 @@ import { isOutOfSpace } from "./etcd/grpc.ts";
 import { type Change, endOfPrefix, type KeyEvent } from "./etcd/messages.ts";
 import { requireEtcdFormat } from "./etcd-format.ts";
 import { EtcdRoom } from "./etcd-room.ts";
+import type { KeepingParts } from "./kept-namespaces.ts";
 import { below, LOGS } from "./keys.ts";
 import { LogReader } from "./log-reader.ts";
 import { NodeLease } from "./node-lease.ts";
@@ -80,6 +81,7 @@ export class ClusterMember {
   readonly file: ClusterFile;
   readonly deletions: ChunkDeletions;
   readonly receipts: Receipts;
+  readonly keeping: KeepingParts;
   readonly monitor: ClusterMonitor;
   readonly #options: ClusterMemberOptions;
   readonly #etcd: EtcdClient;
@@ -177,6 +179,7 @@ export class ClusterMember {
       replicasOf: (tenant) => this.#replicasOf(tenant),
       logger,
     });
+    this.keeping = { ...parts, ownership: this.#ownership };
     this.monitor = new ClusterMonitor({ ...parts, file, ownership: this.#ownership, replicasOf: (tenant) => this.#replicasOf(tenant) });
     this.#files = new SharedFiles({ folder: options.folder, etcd: this.#etcd, prefix: this.#prefix, state: this.#state, logger });
     this.receipts = new Receipts(file);

@@ -37,7 +37,7 @@ export class Hosting implements ClusterHost {
     await engine.letGo(name);
     const tenant = makeTenant(name);
     await tenant.load();
-    if (tenant.names().length === 0) await tenant.createNamespace(DEFAULT_NAMESPACE);
+    if (tenant.names().length === 0 && tenant.retired().length === 0) await tenant.createNamespace(DEFAULT_NAMESPACE);
     const renamed = await deletions?.takeOver(name, async (ids) => {
       const { referenced } = await tenant.references(
         ids.map((id) => Uint8Array.fromHex(id)),

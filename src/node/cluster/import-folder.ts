@@ -97,7 +97,7 @@ function namespacesIn(folder: DataFolder, tenants: readonly string[]): FoundName
     const [kept] = engine.retired(tenant);
     if (kept !== undefined)
       throw new Error(
-        `tenant ${tenant}: the deleted namespace ${kept.namespace} is still kept, and a cluster keeps none: start the node, bring it back (kiseki namespace undelete), and, if nobody needs it, delete it with --keep 0`,
+        `tenant ${tenant}: the deleted namespace ${kept.namespace} is still kept, and can't be imported so: start the node, bring it back (kiseki namespace undelete), and, if nobody needs it, delete it with --keep 0`,
       );
     return engine.list(tenant).map((namespace) => ({ tenant, namespace, path: engine.fileOf(tenant, namespace) }));
   });

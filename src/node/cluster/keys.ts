@@ -12,6 +12,7 @@
  *     tenant/<tenant>                     it is known
  *     import/<tenant>                     the data folder that it is being brought from: see import-folder.ts
  *     ns/<tenant>/<namespace>             mark of the namespace, in hexadecimal
+ *     kept/<tenant>/<namespace>           it is deleted, and until when it can be brought back (formatKept): see kept-namespaces.ts
  *     names/<tenant>                      what its namespaces are called that were renamed
  *     inos/<tenant>/<namespace>           inode numbers below this one may have been handed out
  *     session/<tenant>/<session>          namespaces that it has changed something in
@@ -72,6 +73,17 @@ export function formatHas(seq: number, mark: string): string {
 export function parseHas(text: string | null, mark: string): number {
   const [seq = "0", of] = (text ?? "").split(" ");
   return of === mark ? Number(seq) : 0;
+}
+
+/** `untilSec`: since 1970. `mark`: in hexadecimal, so that a key that was left over hides no later namespace of this name. */
+export function formatKept(untilSec: number, mark: string): string {
+  return `${untilSec} ${mark}`;
+}
+
+/** Until when the namespace with this mark is kept; null: it is not deleted. */
+export function parseKept(text: string | null, mark: string): number | null {
+  const [untilSec, of] = (text ?? "").split(" ");
+  return of === mark ? Number(untilSec) : null;
 }
 
 /** The same change, below a prefix. */

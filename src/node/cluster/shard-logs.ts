@@ -95,7 +95,7 @@ export class ShardLogs implements SharedLogs {
   async deleted(tenant: string, namespace: string): Promise<void> {
     const owner = this.#owners.get(tenant);
     const log = `${LOG}${tenant}/${namespace}/`;
-    const single = ["ns", "inos", "base"].map((kind): Change => ({ remove: `${kind}/${tenant}/${namespace}` }));
+    const single = ["ns", "inos", "base", "kept"].map((kind): Change => ({ remove: `${kind}/${tenant}/${namespace}` }));
     owner?.push(...single, { remove: log, end: `${log}~` });
     await owner?.barrier();
     if (owner === undefined || owner.ended) throw new NodeError("shutting_down", "another node is the tenant's owner");
