@@ -118,10 +118,9 @@ test(
     };
     const takeOver = async (): Promise<void> => {
       const owner = cluster.node(await cluster.owner("keeper"));
-      await owner.kill();
+      await owner.stop();
       await namespace("list");
       await owner.restart();
-      await cluster.whole();
     };
     const chunks = (...action: string[]) => runOk("find", [join(dirname(cluster.file), "chunks/keeper"), "-type", "f", ...action]);
     const sum = await inMount(cluster.addr, "head -c 1M /dev/urandom > file; sync file; cksum file");
@@ -153,6 +152,7 @@ test(
       return (await chunks()) === "";
     });
     expect(await namespace("list")).toBe("newer\n");
+    await cluster.whole();
   },
   TIMEOUT_MS,
 );

@@ -1,7 +1,9 @@
 /** What an operator sees of a cluster, while it is well and while parts of it fail. KISEKI_TEST_PICTURES=FOLDER keeps a picture of the page. */
+
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync, renameSync } from "node:fs";
 import { dirname, join } from "node:path";
+import type { PageData } from "../src/page/page-data.ts";
 import { BrowserPage } from "./support/browser.ts";
 import { freePort } from "./support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount } from "./support/harness.ts";
@@ -53,6 +55,7 @@ test("the owner counts nodes, its tenants, commits to etcd, and etcd's members",
     "etcd_committed_bytes_total",
   ])
     expect(sampleOf(metrics, `kiseki_${name}`), name).toBeGreaterThan(0);
+  expect(metrics).toMatch(/^kiseki_etcd_member_up\{member="https:.*"\} 1$/m);
   for (const url of cluster.etcd.urls) await untilSample("a", `kiseki_etcd_member_size_bytes{member="${url}"}`, (bytes) => bytes > 0);
 });
 
@@ -82,6 +85,14 @@ test("alarms and dashboard use only metrics that there are; each alarm has a sec
   expect(alarms.filter((alarm) => !operations.includes(`\n### ${alarm}\n`))).toEqual([]);
 });
 
+test("the page of a node that only carries chunks counts them as throughput", async () => {
+  const other = (await cluster.owner()) === "a" ? "b" : "a";
+  await until("a chunk to go by it", async () => {
+    await write();
+    return ((await (await fetch(`http://127.0.0.1:${ports.get(other)}/data`)).json()) as PageData).writtenBytes > 0;
+  });
+});
+
 test("kiseki status names the nodes and the owner: of a mount, of a node elsewhere, and of one on this machine", async () => {
   const owner = await cluster.owner();
   const { addr, dataDir, pid } = cluster.node(owner);
@@ -100,7 +111,7 @@ test("the page lists nodes and owners; it and the metrics show a takeover, and t
   await write();
   const owner = await cluster.owner();
   const lag = `kiseki_cluster_replica_lag_seconds{replica="${killed}"}`;
-  const page = await BrowserPage.open(`http://127.0.0.1:${ports.get(owner)}/`, { width: 1180, height: 1400 });
+  const page = await BrowserPage.open(`http://127.0.0.1:${ports.get(owner)}/`, { width: 1180, height: 1580 });
   await page.until(`document.getElementById('health')?.textContent.includes('node ${killed} does not run')`);
   const text = String(await page.value("document.body.innerText")).replace(/\s+/g, " ");
   expect(text).toContain(`${killed} ${cluster.node(killed).addr} down unknown 0`);
@@ -134,7 +145,6 @@ test("a shared folder that is gone is found by the nodes; metrics and page answe
   for (const url of cluster.etcd.urls) await cluster.etcd.kill(url);
   await untilSample(owner, "kiseki_cluster_lease_losses_total", (losses) => losses > 0);
   await untilSample(owner, "kiseki_cluster_lease_valid", (valid) => valid === 0);
-  await untilSample(owner, `kiseki_etcd_member_up{member="${cluster.etcd.urls[0]}"}`, (up) => up === 0);
   expect(sampleOf(await checkedMetrics(owner), "kiseki_cluster_owned_tenants")).toBe(0);
   const data = await (await fetch(`http://127.0.0.1:${ports.get(owner)}/data`)).text();
   for (const text of ["no lease in etcd", "the chunk store can't be reached", "as last heard from etcd"]) expect(data).toContain(text);

@@ -133,7 +133,8 @@ export class ClientConnection implements FrameHandler {
     const greeted = this.#greeted;
     if (this.#isForChunks && error === null && receivedBytes + sentBytes > 0) {
       nodeCounts.carriedChunks++;
-      nodeCounts.carriedBytes += receivedBytes + sentBytes;
+      nodeCounts.carriedInBytes += receivedBytes;
+      nodeCounts.carriedOutBytes += sentBytes;
     }
     if (greeted === null) return;
     greeted.tenant.times.of(op).ended(ms, error, receivedBytes + sentBytes);

@@ -10,9 +10,10 @@ export const nodeCounts = {
   /** Deltas are applied in batches, each one append to a journal. */
   batches: 0,
   batchedDeltas: 0,
-  /** Chunks taken and brought on connections that only move chunks, and their bytes. */
+  /** Chunks taken and brought on connections that only move chunks, and the bytes of each direction. */
   carriedChunks: 0,
-  carriedBytes: 0,
+  carriedInBytes: 0,
+  carriedOutBytes: 0,
   /** Requests to an object store, by the names of ObjectFolder's methods. */
   objectRequests: new OperationTimes<string>(),
   /** Reads of an object store's chunks that the node's disk cache could answer, and could not. */

@@ -68,7 +68,7 @@ export function nodeMetrics(node: ViewedNode): Promise<string> {
   page.counter("kiseki_node_carried_chunks_total", "Parts of chunks that were moved, whichever node of the cluster serves the tenant.", [
     [{}, nodeCounts.carriedChunks],
   ]);
-  page.counter("kiseki_node_carried_bytes_total", "Their bytes, sealed.", [[{}, nodeCounts.carriedBytes]]);
+  page.counter("kiseki_node_carried_bytes_total", "Their bytes, sealed.", [[{}, nodeCounts.carriedInBytes + nodeCounts.carriedOutBytes]]);
   page.counter("kiseki_node_collected_chunks_total", "Chunks that nothing referred to any more, and that were deleted.", [
     [{}, nodeCounts.collectedChunks],
   ]);

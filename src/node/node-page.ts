@@ -3,6 +3,7 @@
 import { mergeOperations } from "../metrics/operation-times.ts";
 import type { PageData } from "../page/page-data.ts";
 import { clusterTables } from "./cluster/cluster-tables.ts";
+import { nodeCounts } from "./node-counts.ts";
 import { diskOf, lastingClients, problemsOf, tenantNumbers, type ViewedNode } from "./node-view.ts";
 
 /** Clients are listed up to here; kiseki clients has them all. */
@@ -24,8 +25,8 @@ export function nodePage(node: ViewedNode): PageData {
     version: node.version,
     startedAt: Math.round(Date.now() - process.uptime() * 1_000),
     problems: problemsOf(node, cluster),
-    readBytes: bytes(GETS),
-    writtenBytes: bytes(PUTS),
+    readBytes: bytes(GETS) + nodeCounts.carriedOutBytes,
+    writtenBytes: bytes(PUTS) + nodeCounts.carriedInBytes,
     latency: latencyOf(Object.values(operations)),
     cache: null,
     space: disk === null ? [] : [{ name: "disk", usedBytes: disk.totalBytes - disk.freeBytes, totalBytes: disk.totalBytes }],

@@ -49,8 +49,8 @@ function makeCharts({ kind, space }: PageData): Readonly<Record<keyof Charts, Ch
 }
 
 function show(data: PageData, atMs: number): void {
-  // A new node has a disk to show with its first tenant.
-  if (history !== null && history.charts.space.length !== data.space.length + 1) {
+  // A new node has a disk to show with its first tenant. One that loses its tenants, or its store, keeps the charts that show how it came.
+  if (history !== null && history.charts.space.length < data.space.length + 1) {
     history = charts = null;
     find("charts").replaceChildren();
   }

@@ -42,7 +42,8 @@ export class History {
     if (before === null || before.data.startedAt !== data.startedAt) return;
     const seconds = (atMs - before.atMs) / 1_000;
     const rate = (now: number, then: number): number => Math.max(0, now - then) / seconds;
-    const latency = data.latency.map((inBucket, i) => inBucket - (before.data.latency[i] ?? 0));
+    // A tenant that goes to another node takes its counts along.
+    const latency = data.latency.map((inBucket, i) => Math.max(0, inBucket - (before.data.latency[i] ?? 0)));
     const time = atMs / 1_000;
     push(this.charts.throughput, [time, rate(data.readBytes, before.data.readBytes), rate(data.writtenBytes, before.data.writtenBytes)]);
     push(this.charts.latency, [time, quantileMs(latency, 0.5), quantileMs(latency, 0.99)]);
