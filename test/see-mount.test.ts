@@ -102,13 +102,16 @@ test("profile of a mount that nobody uses says so", async () => {
 
 test("stats shows what was written and read between two lines, and ends by --count or Ctrl-C", async () => {
   const counting = kiseki(["stats", mount.path, "--interval", "0.5", "--count", "6", "--json"]);
+  const byKind = kiseki(["stats", mount.path, "--interval", "0.5", "--count", "6", "--operations"]);
   let isOver = false;
-  counting.finally(() => {
+  Promise.all([counting, byKind]).finally(() => {
     isOver = true;
   });
   while (!isOver) await runOk("dd", ["if=/dev/zero", `of=${join(mount.path, "counted")}`, "bs=1M", "count=4"]);
   const lines = (await counting).stdout.trim().split("\n");
   expect(lines).toHaveLength(6);
+  expect(lines.join()).toContain('{"operation":"write","perSecond":');
+  expect((await byKind).stdout).toMatch(/^fuse write +[\d.]+K? +[\d.]+ [um]?s +[\d.]+ [um]?s$/m);
   const rates = lines.map((line) => JSON.parse(line) as { writtenBytes: number; fuseOperations: number });
   expect(Math.max(...rates.map(({ writtenBytes }) => writtenBytes))).toBeGreaterThan(0);
   expect(Math.max(...rates.map(({ fuseOperations }) => fuseOperations))).toBeGreaterThan(0);

@@ -9,6 +9,7 @@ export function registerStats(program: Command): void {
     .argument("<mountpoint>")
     .option("--interval <time>", "between two lines", "1")
     .option("--count <n>", "end after so many lines")
+    .option("--operations", "also each kind of operation with its rate, p50 and p99; on a terminal in place, like top")
     .option("--json", "as JSON: one object a line")
     .addHelpText("after", "\nExample: kiseki stats /mnt/data --interval 5")
     .action(async (mountpoint: string, options: StatsOptions) => {

@@ -2,5 +2,6 @@
 export interface StatsOptions {
   readonly interval: string;
   readonly count?: string;
+  readonly operations?: boolean;
   readonly json?: boolean;
 }

@@ -1,14 +1,24 @@
 /** What kiseki stats does; loaded only for it. */
+
 import type { RuntimeEntry } from "../../process/runtime-file.ts";
 import { untilStopped } from "../../process/stop-signal.ts";
 import { parseCount, parseInterval, pause } from "../shared/interval.ts";
 import { askMount, chosenMount } from "../shared/running-mounts.ts";
+import { detailLines, detailsBetween } from "./details.ts";
 import type { StatsOptions } from "./options.ts";
 import { ratesBetween, type Sample } from "./rates.ts";
 import { headerLines, rateLine } from "./table.ts";
 
 /** So that the columns' names are always in sight. */
 const LINES_BETWEEN_HEADERS = 20;
+/** Cursor home, and erase below. */
+const CLEAR_SCREEN = "\x1b[H\x1b[J";
+
+function showScreen(lines: readonly string[]): void {
+  const { isTTY, rows } = process.stdout;
+  if (isTTY && rows > 1) process.stdout.write(`${CLEAR_SCREEN}${lines.slice(0, rows - 1).join("\n")}\n`);
+  else process.stdout.write(`${lines.join("\n")}\n\n`);
+}
 
 async function sample(entry: RuntimeEntry): Promise<Sample> {
   return await askMount(entry, async (client) => {
@@ -29,8 +39,10 @@ export async function stats(mountpoint: string, options: StatsOptions): Promise<
     if (stop.aborted) return;
     const after = await sample(entry);
     const rates = ratesBetween(before, after);
+    const details = detailsBetween(before, after);
     before = after;
-    if (options.json === true) process.stdout.write(`${JSON.stringify({ time: new Date().toISOString(), ...rates })}\n`);
+    if (options.json === true) process.stdout.write(`${JSON.stringify({ time: new Date().toISOString(), ...rates, ...details })}\n`);
+    else if (options.operations === true) showScreen([...headerLines(), rateLine(rates), ...detailLines(details)]);
     else {
       if (lines % LINES_BETWEEN_HEADERS === 0) process.stdout.write(`${headerLines().join("\n")}\n`);
       process.stdout.write(`${rateLine(rates)}\n`);
