@@ -114,7 +114,7 @@ try {
   const serve = ["--ceph-conf", conf, "--ceph-user", "kiseki"];
   const node = await TestNode.start({ args: ["--chunks", `rados://${pool}/one`, ...serve] });
   printBeside("one node", await streams(node, [node], cephPids, source));
-  const cluster = await TestCluster.start({ etcd: { syncs: true }, init: ["--chunks", `rados://${pool}/three`], serve });
+  const cluster = await TestCluster.start({ etcd: { syncs: true }, init: ["--chunks", `rados://${pool}/three`], serve: () => serve });
   printBeside("cluster", await streams(cluster, [...cluster.nodes.values()], cephPids, source));
 } finally {
   await cleanUp();

@@ -155,6 +155,19 @@ test("help is there for commands that exist, before or behind their names, and i
   }
 });
 
+test("a node whose page's port is busy leaves no data folder behind", () => {
+  const refused = kiseki("serve", "--data-dir", path("paged-node"), "--listen", "127.0.0.1:0", "--http", address);
+  expect(refused).toMatchObject({ status: 1, err: expect.stringContaining("is in use already") });
+  expect(existsSync(path("paged-node"))).toBe(false);
+});
+
+test("a malformed --tenant is wrong usage for commands that ask a node, too", () => {
+  expect(kiseki("clients", "--data-addr", address, "--tenant", "B/ad")).toMatchObject({
+    status: 2,
+    err: expect.stringContaining("not a tenant name"),
+  });
+});
+
 test("a node that can't listen leaves no data folder behind", () => {
   for (const [listen, message] of [
     [address, /another program listens there/],

@@ -10,10 +10,7 @@ beforeAll(async () => {
   node = await TestNode.start();
   mount = await TestMount.mount(node);
 });
-afterAll(async () => {
-  await mount.unmount();
-  await cleanUp();
-});
+afterAll(cleanUp);
 
 test("doctor finds what is there, and says how to get what is not", async () => {
   const args = ["doctor", "--data-addr", node.addr, "--credentials", await node.credentials("t"), "--cache-dir", tempFolder("cache-")];
@@ -89,4 +86,18 @@ test("warmup takes paths of the mount, and so does stage", async () => {
   await runOk(KISEKI, ["stage", "--release", join(mount.path, "train"), ...pool]);
   expect(await runOk(KISEKI, ["stage", "--dataset", join(mount.path, "train"), ...pool])).toContain("staged /train: 1 file");
   expect(await run(KISEKI, ["warmup", "/etc/passwd"])).toMatchObject({ status: 1, stderr: expect.stringContaining("in no kiseki mount") });
+});
+
+test("warmup, tenant list and the commands that change namespaces print JSON", async () => {
+  const json = async (...words: string[]): Promise<unknown> => JSON.parse(await runOk(KISEKI, [...words, "--json"]));
+  await runOk("sh", ["-ec", "echo abc > four; sync four"], { cwd: mount.path });
+  expect(await json("warmup", join(mount.path, "four"))).toEqual({ mountpoint: mount.path, path: "/four", files: 1, bytes: 4 });
+  expect(await json("tenant", "list", "--ca", join(node.dataDir, "pki"))).toMatchObject({ tenant: "t", revoked: false, shredded: null });
+  const at = ["--data-addr", node.addr, "--credentials", await node.credentials("t")];
+  expect(await json("namespace", "create", "a", ...at)).toEqual({ name: "a" });
+  expect(await json("namespace", "rename", "a", "b", ...at)).toEqual({ name: "b", formerName: "a" });
+  expect(await json("namespace", "delete", "b", ...at)).toEqual({ name: "b", deletedUntil: null });
+  await mount.unmount();
+  expect(await json("namespace", "delete", "default", "--force", ...at)).toEqual({ name: "default", deletedUntil: expect.any(String) });
+  expect(await json("namespace", "undelete", "default", ...at)).toEqual({ name: "default" });
 });

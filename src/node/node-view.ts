@@ -86,8 +86,8 @@ export function diskOf({ tenants, probe }: ViewedNode): { totalBytes: number; fr
   // A network filesystem that hangs would hold the event loop.
   if (probe !== null && probe.failure !== null) return null;
   try {
-  const spaces = [...tenants.values()].map(({ chunks }) => chunks.space());
-  return spaces.sort((a, b) => a.freeBytes / a.totalBytes - b.freeBytes / b.totalBytes)[0] ?? null;
+    const spaces = [...tenants.values()].map(({ chunks }) => chunks.space());
+    return spaces.sort((a, b) => a.freeBytes / a.totalBytes - b.freeBytes / b.totalBytes)[0] ?? null;
   } catch (error) {
     // A shared folder that has just gone: the next probe says so.
     if (probe === null) throw error;

@@ -48,7 +48,7 @@ export class TestCluster {
     etcd: etcdOptions = {},
     hosts = [],
     init = [],
-serve = () => [],
+    serve = () => [],
   }: TestClusterOptions = {}): Promise<TestCluster> {
     const etcd = await TestEtcd.start(etcdOptions);
     const folder = tempFolder("cluster-");

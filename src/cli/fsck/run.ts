@@ -10,7 +10,7 @@ import { printable } from "../../process/printable.ts";
 import { untilStopped } from "../../process/stop-signal.ts";
 import { type MountedPlace, makeFolderAt, mountedPlace, rootOf } from "../shared/mounted-place.ts";
 import { ProgressLine } from "../shared/progress-line.ts";
-import { humanBytes, humanCount } from "../shared/quantities.ts";
+import { counted, humanBytes, humanCount } from "../shared/quantities.ts";
 import type { FsckOptions } from "./options.ts";
 
 /** Records that are looked at for each inode, about: itself and its name. */
@@ -41,7 +41,7 @@ export async function fsckCommand(mountpoint: string, path: string | undefined, 
     onProgress: ({ namespace, inodes, records, bytesRead }) =>
       line.show(records, RECORDS_PER_INODE * inodes, () => {
         const read = bytesRead === 0 ? "" : `, ${humanBytes(bytesRead)} read`;
-        return `${namespace}: ${humanCount(records)} records of ${humanCount(inodes)} files and folders${read}`;
+        return `${namespace}: ${counted(records, "record")}, ${humanCount(inodes)} files and folders${read}`;
       }),
   });
   line[Symbol.dispose]();

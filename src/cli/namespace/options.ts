@@ -6,7 +6,11 @@ export interface ListNamespacesOptions extends NodeOptions {
   readonly json?: boolean;
 }
 
-export interface DeleteNamespaceOptions extends NodeOptions {
+export interface ChangeNamespaceOptions extends NodeOptions {
+  readonly json?: boolean;
+}
+
+export interface DeleteNamespaceOptions extends ChangeNamespaceOptions {
   readonly keep: string;
   readonly force?: boolean;
 }

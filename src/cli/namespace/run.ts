@@ -6,10 +6,9 @@ import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { NAMESPACE_NAME_PATTERN } from "../../protocol/limits.ts";
 import { confirmName } from "../shared/confirm-name.ts";
-import type { NodeOptions } from "../shared/node-options.ts";
 import { withNode, withNodeAndKek } from "../shared/with-node.ts";
 import { createNamed, namesOf, renameNamed } from "./names.ts";
-import type { DeleteNamespaceOptions, ListNamespacesOptions } from "./options.ts";
+import type { ChangeNamespaceOptions, DeleteNamespaceOptions, ListNamespacesOptions } from "./options.ts";
 
 const DAY_MS = 86_400_000;
 const KEEP_MAX_DAYS = 3_650;
@@ -29,17 +28,25 @@ function checkNewName(name: string): void {
     throw new CommandError(ExitStatus.usage, `${name}: stands for every namespace of a tenant; choose another name`);
 }
 
-export async function createNamespaceCommand(name: string, options: NodeOptions): Promise<void> {
-  checkNewName(name);
-  await withNodeAndKek(options, (client, { kek }) => createNamed(client, kek, name));
+/** What was done: `result` for programs, `text` for people. */
+function report({ json }: ChangeNamespaceOptions, result: object, text = ""): void {
+  process.stdout.write(json === true ? `${JSON.stringify(result)}\n` : text);
 }
 
-export async function renameNamespaceCommand(name: string, newName: string, options: NodeOptions): Promise<void> {
+export async function createNamespaceCommand(name: string, options: ChangeNamespaceOptions): Promise<void> {
+  checkNewName(name);
+  await withNodeAndKek(options, (client, { kek }) => createNamed(client, kek, name));
+  report(options, { name });
+}
+
+export async function renameNamespaceCommand(name: string, newName: string, options: ChangeNamespaceOptions): Promise<void> {
   checkName(name);
   checkNewName(newName);
   if (newName === name) throw new CommandError(ExitStatus.usage, `${name}: is called so already`);
   await withNodeAndKek(options, (client, { kek }) => renameNamed(client, kek, name, newName));
-  process.stdout.write(
+  report(
+    options,
+    { name: newName, formerName: name },
     `kiseki: namespace ${name} is called ${newName} now; running mounts go on. What names it to mount it later has to be changed: /etc/fstab, units, jobs\n`,
   );
 }
@@ -78,6 +85,7 @@ export async function deleteNamespaceCommand(name: string, options: DeleteNamesp
   await withNode(options, async (client) => {
     try {
       await client.call("namespaceDelete", { name, force: false });
+      report(options, { name, deletedUntil: null });
       return;
     } catch (error) {
       if (!(error instanceof NodeError && error.code === "not_empty")) throw error;
@@ -91,15 +99,20 @@ export async function deleteNamespaceCommand(name: string, options: DeleteNamesp
     }
     if (keepSeconds === 0) {
       await client.call("namespaceDelete", { name, force: true });
+      report(options, { name, deletedUntil: null });
       return;
     }
     await client.call("namespaceRetire", { name, keepSeconds });
     const until = timeOf(Math.ceil(Date.now() / 1_000) + keepSeconds);
-    process.stdout.write(`kiseki: namespace ${name} is deleted; until ${until} this brings it back: kiseki namespace undelete ${name}\n`);
+    report(
+      options,
+      { name, deletedUntil: until },
+      `kiseki: namespace ${name} is deleted; until ${until} this brings it back: kiseki namespace undelete ${name}\n`,
+    );
   });
 }
 
-export async function undeleteNamespaceCommand(name: string, options: NodeOptions): Promise<void> {
+export async function undeleteNamespaceCommand(name: string, options: ChangeNamespaceOptions): Promise<void> {
   checkName(name);
   try {
     await withNode(options, (client) => client.call("namespaceRevive", { name }));
@@ -107,4 +120,5 @@ export async function undeleteNamespaceCommand(name: string, options: NodeOption
     if (!(error instanceof NodeError && error.code === "not_found")) throw error;
     throw new CommandError(ExitStatus.failure, `${error.message}; see: kiseki namespace list --deleted`, { cause: error });
   }
+  report(options, { name });
 }

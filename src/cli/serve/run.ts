@@ -1,11 +1,12 @@
 /** What `kiseki serve` does; loaded only for it. */
+
 import { existsSync } from "node:fs";
 import { isIP } from "node:net";
 import { hostname } from "node:os";
 import { resolve } from "node:path";
 import { raiseOpenFilesLimit } from "../../../ffi/libc/rlimit.ts";
 import { failureOf } from "../../client/failure-of.ts";
-import { formatAddress, parseAddresses } from "../../config/address.ts";
+import { type Address, formatAddress, parseAddresses } from "../../config/address.ts";
 import type { LogLevel } from "../../config/mount-config.ts";
 import { parseSeconds, parseSize } from "../../config/units.ts";
 import { createLogger, reopenLog } from "../../log.ts";
@@ -14,6 +15,7 @@ import { DataFolder } from "../../node/data-folder.ts";
 import { divideDescriptors } from "../../node/descriptors.ts";
 import { StorageNode, type StorageNodeOptions } from "../../node/storage-node.ts";
 import { type VerifyReport, verifyDataFolder } from "../../node/verify.ts";
+import { pageFailure } from "../../page/page-failure.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { hasDevices } from "../../process/kernel-devices.ts";
 import { untilStopped, whileServing } from "../../process/stop-signal.ts";
@@ -74,6 +76,15 @@ async function verify(dataDir: string, cluster: string | undefined): Promise<voi
 /** A start that can't succeed must not leave a data folder with a new cluster's keys behind. */
 function checkListen(host: string, port: number): void {
   Bun.listen({ hostname: host, port, socket: { data() {} } }).stop(true);
+}
+
+/** The same for --http. @throws CommandError */
+function checkPage(address: Address): void {
+  try {
+    checkListen(address.host, address.port);
+  } catch (error) {
+    throw pageFailure("--http", address, error);
+  }
 }
 
 async function startNode(options: Omit<StorageNodeOptions, "descriptors">): Promise<StorageNode> {
@@ -147,6 +158,7 @@ export async function serve(options: ServeOptions): Promise<void> {
   const cluster = clusterOf(options, host);
   const chunks = chunksOf(cluster === undefined ? options : { ...options, chunks: inObjectStore(cluster.file) });
   const page = pageAddress(options);
+  if (page !== null && !existsSync(new DataFolder(dataDir).database)) checkPage(page);
   // SQLite gives its files the mode 0644; nobody else has business here.
   process.umask(0o077);
   const logger = createLogger(options.logLevel as LogLevel, options.logFile === undefined ? null : resolve(options.logFile));

@@ -10,6 +10,7 @@ import { NodeClient } from "../../transport/node-client.ts";
 import type { TlsIdentity } from "../../transport/transport.ts";
 import { VERSION } from "../../version.ts";
 import type { NodeOptions } from "./node-options.ts";
+import { checkTenantName } from "./tenant-name.ts";
 
 const CONNECT_TIMEOUT_MS = 10_000;
 const REQUEST_TIMEOUT_MS = 30_000;
@@ -28,6 +29,7 @@ export async function withNodeAndKek<T>(
   options: NodeOptions,
   work: (client: NodeClient, credentials: Credentials) => Promise<T>,
 ): Promise<T> {
+  if (options.tenant !== undefined) checkTenantName(options.tenant);
   const addrs = nodeAddresses(options.dataAddr);
   if (options.credentials === undefined && options.tenant === undefined) {
     throw new CommandError(ExitStatus.usage, "give --credentials FILE, or --tenant NAME to find it in the usual places");

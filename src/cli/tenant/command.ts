@@ -31,9 +31,10 @@ export function registerTenant(program: Command): void {
     .command("list")
     .description("list the tenants that were made with a CA")
     .requiredOption("--ca <dir>", "the pki folder in a storage node's data folder")
-    .action(async (options: { ca: string }) => {
+    .option("--json", "print JSON: one object for each certificate")
+    .action(async (options: { ca: string; json?: boolean }) => {
       const { listTenantsCommand } = await import("./run.ts");
-      listTenantsCommand(options.ca);
+      listTenantsCommand(options.ca, options.json === true);
     });
   tenant
     .command("renew")

@@ -6,9 +6,9 @@ import { appendRevoked, parseSerial, readRevoked } from "../../pki/revoked.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { askNewPassphrase, askPassphrase, readPassphraseFile } from "../../process/passphrase.ts";
 import { parseDays } from "../shared/days.ts";
+import { checkTenantName } from "../shared/tenant-name.ts";
 import { withPki } from "../shared/with-pki.ts";
 import type { TenantPassphraseOptions, TenantRenewOptions, TenantRevokeOptions } from "./options.ts";
-import { checkTenantName } from "./tenant-name.ts";
 
 /** @throws CommandError, CredentialsError */
 export async function renewTenantCommand(name: string, options: TenantRenewOptions): Promise<void> {

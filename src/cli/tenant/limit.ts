@@ -8,10 +8,10 @@ import { issueForTenant } from "../../pki/cluster.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { type AnswerOf, COUNTED } from "../../protocol/messages.ts";
 import { humanCount } from "../shared/quantities.ts";
+import { checkTenantName } from "../shared/tenant-name.ts";
 import { nodeAddresses, withClient } from "../shared/with-node.ts";
 import { withPki } from "../shared/with-pki.ts";
 import type { TenantLimitOptions } from "./options.ts";
-import { checkTenantName } from "./tenant-name.ts";
 
 type Limits = AnswerOf<"tenantLimit">["limits"];
 type Used = AnswerOf<"tenantLimit">["used"];

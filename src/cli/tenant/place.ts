@@ -6,8 +6,8 @@ import { placeTenant, storeOfTenant } from "../../node/chunks/placement/place-te
 import { DataFolder } from "../../node/data-folder.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { chunksOf } from "../shared/chunks-options.ts";
+import { checkTenantName } from "../shared/tenant-name.ts";
 import type { TenantPlaceOptions } from "./options.ts";
-import { checkTenantName } from "./tenant-name.ts";
 
 /** @throws CommandError */
 export async function placeTenantCommand(name: string, options: TenantPlaceOptions): Promise<void> {

@@ -6,10 +6,10 @@ import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { KEY_EPOCHS_MAX } from "../../protocol/limits.ts";
 import type { NodeClient } from "../../transport/node-client.ts";
+import { checkTenantName } from "../shared/tenant-name.ts";
 import { withNodeAndKek } from "../shared/with-node.ts";
 import type { TenantRotateOptions } from "./options.ts";
 import { parseRate, rewrite } from "./rewrite.ts";
-import { checkTenantName } from "./tenant-name.ts";
 
 /** @throws CommandError, CredentialsError, TransportError, NodeError, IntegrityError */
 export async function rotateTenantCommand(name: string, options: TenantRotateOptions): Promise<void> {

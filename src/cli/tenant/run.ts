@@ -7,9 +7,9 @@ import { readRevoked } from "../../pki/revoked.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { askNewPassphrase, readPassphraseFile } from "../../process/passphrase.ts";
 import { parseDays } from "../shared/days.ts";
+import { checkTenantName } from "../shared/tenant-name.ts";
 import { withPki } from "../shared/with-pki.ts";
 import type { TenantCreateOptions } from "./options.ts";
-import { checkTenantName } from "./tenant-name.ts";
 
 function choosePassphrase(options: TenantCreateOptions): string | undefined {
   if (options.passphraseFile !== undefined) return readPassphraseFile(options.passphraseFile);
@@ -39,14 +39,23 @@ export async function createTenantCommand(name: string, options: TenantCreateOpt
 }
 
 /** @throws CommandError */
-export function listTenantsCommand(ca: string): void {
+export function listTenantsCommand(ca: string, isJson: boolean): void {
   try {
     const revoked = readRevoked(resolve(ca));
     for (const { tenant, created, expires, serial, shredded, earlier = [] } of listTenants(resolve(ca))) {
       for (const one of [...earlier, { serial, expires }]) {
         const end = shredded === undefined ? `expires ${one.expires.slice(0, 10)}` : `shredded ${shredded.slice(0, 10)}`;
         const state = revoked.has(one.serial) ? "\trevoked" : "";
-        process.stdout.write(`${tenant}\tcreated ${created.slice(0, 10)}\t${end}\tserial ${one.serial}${state}\n`);
+        const entry = {
+          tenant,
+          created,
+          serial: one.serial,
+          expires: one.expires,
+          revoked: revoked.has(one.serial),
+          shredded: shredded ?? null,
+        };
+        if (isJson) process.stdout.write(`${JSON.stringify(entry)}\n`);
+        else process.stdout.write(`${tenant}\tcreated ${created.slice(0, 10)}\t${end}\tserial ${one.serial}${state}\n`);
       }
     }
   } catch (error) {

@@ -6,10 +6,10 @@ import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { TlsIdentity } from "../../transport/transport.ts";
 import { confirmName } from "../shared/confirm-name.ts";
+import { checkTenantName } from "../shared/tenant-name.ts";
 import { nodeAddresses, withClient } from "../shared/with-node.ts";
 import { withPki } from "../shared/with-pki.ts";
 import type { TenantShredOptions } from "./options.ts";
-import { checkTenantName } from "./tenant-name.ts";
 
 /** @throws CommandError, CredentialsError, TransportError, NodeError */
 export async function shredTenantCommand(name: string, options: TenantShredOptions): Promise<void> {

@@ -6,9 +6,10 @@ export function registerWarmup(program: Command): void {
     .command("warmup")
     .description("bring files or folders of a mount into its cache, as kiseki stage does, and keep them there until kiseki stage --release")
     .argument("<path...>", "in a kiseki mount")
+    .option("--json", "print JSON: one object for each path")
     .addHelpText("after", "\nExample:\n  kiseki warmup /mnt/data/train")
-    .action(async (paths: string[]) => {
+    .action(async (paths: string[], options: { json?: boolean }) => {
       const { warmUpPaths } = await import("./run.ts");
-      await warmUpPaths(paths);
+      await warmUpPaths(paths, options.json === true);
     });
 }

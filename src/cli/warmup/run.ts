@@ -8,7 +8,7 @@ import { treePlace } from "../shared/tree-path.ts";
 import { stageInto } from "../stage/stage-into.ts";
 
 /** @throws CommandError: what was fetched stays */
-export async function warmUpPaths(texts: readonly string[]): Promise<void> {
+export async function warmUpPaths(texts: readonly string[], isJson: boolean): Promise<void> {
   // All are looked for first: a typing error is told before an hour of fetching.
   const places = texts.map(treePlace);
   const stop = untilStopped();
@@ -20,6 +20,7 @@ export async function warmUpPaths(texts: readonly string[]): Promise<void> {
       return await stageInto({ place: { id: pool }, client }, path, { timeoutMs: null, stop });
     });
     const where = printable(path === "/" ? mountpoint : `${mountpoint}${path}`);
-    process.stdout.write(`kiseki: ${where} is in the cache: ${counted(files, "file")}, ${humanBytes(bytes)}\n`);
+    if (isJson) process.stdout.write(`${JSON.stringify({ mountpoint, path, files, bytes })}\n`);
+    else process.stdout.write(`kiseki: ${where} is in the cache: ${counted(files, "file")}, ${humanBytes(bytes)}\n`);
   }
 }
