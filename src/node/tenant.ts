@@ -48,6 +48,8 @@ export class Tenant {
   readonly #retired = new Map<string, RetiredShard & { readonly shard: Shard }>();
   #renamed: RenamedNamespaces | null = null;
   #lastChange: Promise<unknown> = Promise.resolve();
+  /** A namespace is being retired or revived, and is in neither map meanwhile. Where that failed it stays so, and this stays rejected, until the tenant is loaded anew. */
+  #moving: Promise<unknown> | null = null;
   readonly #pins = new ChunkPins();
   readonly #watches = new Set<Set<string>>();
   /** Until then the leases of the node's previous run may live on in clients, and commits wait. */
@@ -192,7 +194,9 @@ export class Tenant {
         throw new NodeError("bad_request", `${RETIRED_MAX} deleted namespaces are kept: delete this one for good`);
       await leases.exclusive.recallAll();
       this.#namespaces.delete(ns);
-      await this.#keep(await this.#engine.retire(this.name, ns, Math.ceil(Date.now() / 1_000) + keepSeconds));
+      await this.#move(
+        this.#engine.retire(this.name, ns, Math.ceil(Date.now() / 1_000) + keepSeconds).then((retired) => this.#keep(retired)),
+      );
       await leases.touch(null, leases.inos());
     });
   }
@@ -205,9 +209,15 @@ export class Tenant {
       if (this.#namespaces.has(retired.namespace) || this.#byName(name) !== null)
         throw new NodeError("exists", `there is a new namespace ${name}: delete or rename that one first`);
       this.#retired.delete(retired.id);
-      await this.#engine.revive(this.name, retired);
-      await this.#open(retired.namespace);
+      await this.#move(this.#engine.revive(this.name, retired).then(() => this.#open(retired.namespace)));
     });
+  }
+
+  async #move(move: Promise<unknown>): Promise<void> {
+    const isFirst = this.#moving === null;
+    if (isFirst) this.#moving = move;
+    await move;
+    if (isFirst) this.#moving = null;
   }
 
   retired(): RetiredNamespace[] {
@@ -397,6 +407,8 @@ export class Tenant {
 
   /** Of these chunks (by chunkName), those that a record of any namespace refers to, and those that one did within the last `graceMs`. */
   async references(ids: readonly Uint8Array[], graceMs: number): Promise<{ referenced: Set<string>; recent: Set<string> }> {
+    // Its chunks would be taken for unused.
+    while (this.#moving !== null) await this.#moving;
     const referenced = new Set<string>();
     const recent = new Set<string>();
     for (const shard of this.#allShards()) {

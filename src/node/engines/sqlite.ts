@@ -185,9 +185,6 @@ export class SqliteEngine implements MetadataEngine {
   }
 
   async retire(tenant: string, namespace: string, untilSec: number): Promise<RetiredShard> {
-    // Its log, and the other nodes' copies, go by its name.
-    if (this.#options.shared !== undefined)
-      throw new NodeError("bad_request", "a cluster of several nodes keeps no deleted namespace: use --keep 0");
     const retired = { id: `.retired-${untilSec}-${Date.now()}-${namespace}`, namespace, untilSec };
     await this.#move(tenant, namespace, retired.id);
     return retired;
