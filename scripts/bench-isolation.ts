@@ -21,6 +21,7 @@ import { NodeClient } from "../src/transport/node-client.ts";
 const KISEKI = join(import.meta.dir, "../dist/kiseki");
 const NS = "default";
 const SETTLE_MS = 2_000;
+const WARM_SECONDS = 4;
 const OPERATIONS = ["create", "fsync", "read"];
 const TIMES = ["idle", "beside", "attacked"] as const;
 
@@ -230,7 +231,10 @@ async function measure(name: string, seconds: number): Promise<Round> {
     const [node, other] = nodes;
     const log = ["--log-file", join(work, "mount.log")];
     const b = ["--data-addr", node.addr, "--credentials", node.tenant("b")];
-    run(["mount", mountpoint, ...b, "--cache-mode", "bypass", ...log]);
+    // With write-behind a create would not meet the node at all.
+    run(["mount", mountpoint, ...b, "--cache-mode", "bypass", "-o", "wsync", ...log]);
+    // A fresh mount and node are still being compiled: their p99 is three times as high, and would flatter every ratio.
+    await probe(mountpoint, WARM_SECONDS);
     const idle = await probe(mountpoint, seconds);
     const beside = await attacked(name, other, () => probe(mountpoint, seconds));
     other.child.kill();

@@ -170,7 +170,13 @@ export class Lane {
   }
 
   #charge(ms: number): void {
-    if (this.#creditMs > 0) this.#repaidMs = performance.now();
+    if (this.#creditMs > 0) {
+      // Who rests longer than it works never runs out, and so never queues with those who do.
+      const nowMs = performance.now();
+      const restedMs = Math.max(0, nowMs - ms - this.#repaidMs);
+      this.#creditMs = Math.min(TURN_MS, this.#creditMs + restedMs);
+      this.#repaidMs = nowMs;
+    }
     this.#creditMs -= ms;
     if (this.#creditMs <= 0) this.#lanes.spent(this);
   }

@@ -15,7 +15,7 @@ const RECORD_BYTES = 16 * 1024;
  * What all connections of a node write in one turn of its event loop, beyond a little for each: sealing a MiB takes 0.6 to 1.2 ms, and who
  * waits for a short answer must not wait for somebody's long one.
  */
-const TURN_BYTES = 512 * 1024;
+const TURN_BYTES = 128 * 1024;
 const TURN_CONNECTION_BYTES = JOIN_BYTES;
 /** A peer that takes nothing for this long while something is queued is gone. */
 const WRITE_STALL_MS = 30_000;

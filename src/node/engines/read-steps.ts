@@ -5,6 +5,8 @@ import type { ShardReads } from "./sqlite-reads.ts";
 
 /** Values that one turn reads for a get: half a millisecond. */
 const GET_STEP_BYTES = 256 * 1024;
+/** Looking for a record takes as long as reading so many bytes, also where there is none. */
+const SEARCH_BYTES = 1024;
 
 export type Records = (StoredRecord | null)[];
 
@@ -32,7 +34,7 @@ export function* recordsOf(
       const record = reads.record(key);
       const length = record?.value.length ?? 0;
       bytes += length;
-      stepBytes += length;
+      stepBytes += SEARCH_BYTES + length;
       if (bytes > maxBytes) return null;
       records.push(record);
     }

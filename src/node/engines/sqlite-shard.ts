@@ -137,13 +137,14 @@ export class SqliteShard implements Shard {
     if (this.#dropping || this.#closed || !this.#isDropping) return;
     this.#dropping = true;
     const turn = (): boolean => {
+      // A slice would first write all that a large delta has left, at once: 25 ms.
+      if (!this.#closed && !this.#writer.settleInTurn()) return true;
       this.#dropping = false;
       this.#dropLater(this.#dropSlice() ? 0 : DROP_RETRY_MS);
       return false;
     };
     const begin = (): void => {
-      if (this.#lane === null || this.#lane.mayRun) turn();
-      else this.#lane.wait(turn);
+      if (this.#lane?.mayRun === false || turn()) this.#lane?.wait(turn);
     };
     if (afterMs === 0) setImmediate(begin);
     else setTimeout(begin, afterMs).unref();

@@ -208,7 +208,10 @@ export class ShardWriter {
       if (!this.#turns.mayRun) return true;
       this.#turns.run(() => this.#guard(() => this.#applier.settleStep()));
     }
-    if (this.#commitPutOff) this.#turns.run(() => this.#tryCommit());
+    if (!this.#commitPutOff) return false;
+    // The longest step of all: not right behind another one.
+    if (!this.#turns.mayRun) return true;
+    this.#turns.run(() => this.#tryCommit());
     return false;
   };
 
