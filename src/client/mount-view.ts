@@ -53,7 +53,11 @@ function activityOf({ identity, client, filesystem, writer, volumes, watch }: Vi
   const { node, store, sessionId } = client;
   const { user, system } = process.cpuUsage();
   let inodes = 0;
-  for (const { namespace } of volumes.values()) inodes += namespace.inodeCount;
+  let leases = 0;
+  for (const { namespace } of volumes.values()) {
+    inodes += namespace.inodeCount;
+    for (const { leased } of namespace.inodes) if (leased) leases++;
+  }
   return {
     ...identity,
     namespaces: [...volumes.keys()].map((ns) => client.names.nameOf(ns)),
@@ -71,6 +75,7 @@ function activityOf({ identity, client, filesystem, writer, volumes, watch }: Vi
     process: { cpuSeconds: (user + system) / 1e6, residentBytes: process.memoryUsage.rss() },
     dirty: { bytes: store.dirtyCells * BLOCK_BYTES, files: writer.dirtyCount },
     inodes,
+    leases,
     openFiles: filesystem.openCount,
   };
 }

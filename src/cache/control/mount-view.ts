@@ -43,6 +43,8 @@ export const mountActivitySchema = z.object({
   /** Written by programs and not yet at the node. */
   dirty: z.object({ bytes: count, files: count }),
   inodes: count,
+  /** Of these, those under a lease. */
+  leases: count.default(0),
   openFiles: count,
 });
 export type MountActivity = z.infer<typeof mountActivitySchema>;

@@ -1,4 +1,4 @@
-/** What does not fit into a line of kiseki stats: each kind of operation, and retries. */
+/** What does not fit into a line of kiseki stats: each kind of operation, retries and leases. */
 import type { MountActivity } from "../../cache/control/mount-view.ts";
 import { LATENCY_BOUNDS_SECONDS, latencyQuantile } from "../../metrics/latency-histogram.ts";
 import { BLOCK_BYTES } from "../../protocol/limits.ts";
@@ -27,6 +27,9 @@ export interface Details {
   /** Requests that were sent to the node again, a second; and those that wait for it now. */
   readonly retries: number;
   readonly waiting: number;
+  /** Inodes that are cached under a lease, and those that the mount has for itself. */
+  readonly leases: number;
+  readonly exclusiveLeases: number;
 }
 
 function operationRates(before: MountActivity["fuse"], after: MountActivity["fuse"], seconds: number): OperationRate[] {
@@ -49,6 +52,8 @@ export function detailsBetween(before: Sample, after: Sample): Details {
     memoryReadBytes: (Math.max(after.cache.reads.l1Hits - before.cache.reads.l1Hits, 0) * BLOCK_BYTES) / seconds,
     retries: Math.max(after.activity.node.repeated - before.activity.node.repeated, 0) / seconds,
     waiting: after.activity.node.waiting,
+    leases: after.activity.leases,
+    exclusiveLeases: after.cache.exclusive?.held ?? 0,
   };
 }
 
@@ -63,7 +68,7 @@ export function detailLines(details: Details): string[] {
     ]),
   );
   return [
-    `${humanBytes(details.memoryReadBytes)}/s from memory, ${shortNumber(details.retries, 1_000)} retries/s, ${details.waiting} waiting for the node`,
+    `${humanBytes(details.memoryReadBytes)}/s from memory, ${shortNumber(details.retries, 1_000)} retries/s, ${details.waiting} waiting for the node, ${details.leases} leases (${details.exclusiveLeases} exclusive)`,
     ...columns([["OPERATION", "OPS/S", "P50", "P99"], ...rows]),
   ];
 }
