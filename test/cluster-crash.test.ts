@@ -19,6 +19,7 @@ const VICTIMS = [
   "etcd's leader",
   "etcd's follower",
   "client",
+  "mount's process",
   "all nodes",
   "owner and etcd's leader",
   "replica's disk",
@@ -44,7 +45,7 @@ interface Verified {
 afterAll(cleanUp);
 
 /** Kills a process of this kind. @returns what brings it back */
-async function kill(victim: Exclude<Victim, "client">, cluster: TestCluster): Promise<() => Promise<void>> {
+async function kill(victim: Exclude<Victim, "client" | "mount's process">, cluster: TestCluster): Promise<() => Promise<void>> {
   if (victim === "all nodes") {
     await Promise.all([...cluster.nodes.values()].map((node) => node.kill()));
     // Programs wait for them: they are back before the writers' time is over.
@@ -106,6 +107,11 @@ test(
     for (let round = 0; round < CLUSTER_KILLS; round++) {
       if (left.length === 0) left = [...VICTIMS];
       const victim = left.splice(chance.below(left.length), 1)[0] as Victim;
+      if (victim === "client") {
+        // With its keeper: closed files outlive that only without write-behind.
+        await mount.unmount();
+        mount = await TestMount.mount(cluster, { path: mount.path, args: ["-o", "wsync"] });
+      }
       const waitMs = chance.below(KILL_AFTER_MAX_MS);
       const worked = Promise.all(
         names.map((who, i) =>
@@ -126,7 +132,10 @@ test(
       await Bun.sleep(waitMs);
       let back = async (): Promise<void> => undefined;
       if (victim === "client") await mount.kill().finally(struck.resolve);
-      else back = await kill(victim, cluster).finally(struck.resolve);
+      else if (victim === "mount's process") {
+        process.kill(mount.pid, "SIGKILL");
+        struck.resolve();
+      } else back = await kill(victim, cluster).finally(struck.resolve);
       killed.set(victim, (killed.get(victim) ?? 0) + 1);
       const results = await worked;
       await raced;

@@ -181,7 +181,7 @@ test("the .rpm under systemd: installed and updated by its scripts, with a mount
   expect(result).toMatchObject({ status: 0, stderr: "" });
 });
 
-test("the binary for aarch64 runs: a node and a tenant by QEMU, and a mount of this machine on it", async () => {
+test("the binary for aarch64 runs: a node, a tenant and a mount by QEMU, which reads what a mount of this machine wrote", async () => {
   await runOk(join(REPO, "scripts/package"), ["--binary", "aarch64"], PATIENCE);
   const folder = tempFolder("arm-");
   const emulated = ["qemu-aarch64-static", "-L", join(REPO, "dist/aarch64/root"), join(REPO, "dist/aarch64/kiseki")];
@@ -204,6 +204,19 @@ test("the binary for aarch64 runs: a node and a tenant by QEMU, and a mount of t
   await runOk(KISEKI, ["mount", path, "--data-addr", addr, "--credentials", credentials, "--log-file", join(folder, "log")], PATIENCE);
   await runOk("bash", ["-c", "seq 100000 > numbers; sync numbers; cmp <(seq 100000) numbers"], { cwd: path, ...PATIENCE });
   await runOk(KISEKI, ["umount", path], PATIENCE);
+  // A mount starts its own program again, so the kernel has to know QEMU: in a user namespace it does for this test alone (Linux 6.7).
+  const script = `
+    ${FORGET_MOUNTS}
+    exec unshare --user --map-root-user --mount bash -ec '
+      mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
+      cat /usr/lib/binfmt.d/qemu-aarch64.conf > /proc/sys/fs/binfmt_misc/register
+      "$ARM" mount ${path} --data-addr ${addr} --credentials ${credentials} --log-file ${folder}/arm.log --cache-dir ${folder}/cache
+      seq 100000 | cmp - ${path}/numbers
+      seq 200000 > ${path}/more
+      dd if=${path}/more iflag=direct bs=1M status=none | cmp - <(seq 200000)
+      "$ARM" umount ${path}'`;
+  const env = { ARM: join(REPO, "dist/aarch64/kiseki"), QEMU_LD_PREFIX: join(REPO, "dist/aarch64/root") };
+  expect(await runOk("unshare", ["--mount", "bash", "-c", script], { env, ...PATIENCE })).toBe(`${path}: flushed and unmounted\n`);
   node.kill();
   expect(await node.exited).toBe(0);
 });
