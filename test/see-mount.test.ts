@@ -112,6 +112,7 @@ test("stats shows what was written and read between two lines, and ends by --cou
   expect(lines).toHaveLength(6);
   expect(lines.join()).toContain('{"operation":"write","perSecond":');
   expect((await byKind).stdout).toMatch(/^fuse write +[\d.]+K? +[\d.]+ [um]?s +[\d.]+ [um]?s$/m);
+  expect((await byKind).stdout).toMatch(/ [1-9]\d* leases \(\d+ exclusive\)$/m);
   const rates = lines.map((line) => JSON.parse(line) as { writtenBytes: number; fuseOperations: number });
   expect(Math.max(...rates.map(({ writtenBytes }) => writtenBytes))).toBeGreaterThan(0);
   expect(Math.max(...rates.map(({ fuseOperations }) => fuseOperations))).toBeGreaterThan(0);

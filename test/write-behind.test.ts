@@ -235,6 +235,27 @@ test("a mount that was frozen for longer than its leases last, and whose names a
   for (const mount of [frozen, other]) await mount.unmount();
 });
 
+test("a frozen mount's late rmdir does not take a folder that another mount has put a file into meanwhile", async () => {
+  const [frozen, other] = [await TestMount.mount(node), await TestMount.mount(node)];
+  // Where the first mount was faster, the folder is gone already.
+  for (let round = 0, outcome = ""; outcome !== "put: ok"; round++) {
+    expect(round).toBeLessThan(10);
+    const folder = `late-${round}/folder`;
+    await python(
+      frozen.path,
+      py`
+        os.makedirs("${folder}"); put("${folder}/old"); with_fd("${folder}", os.O_RDONLY, os.fsync)
+        os.unlink("${folder}/old"); os.rmdir("${folder}"); os.kill(${frozen.pid}, signal.SIGSTOP)
+      `,
+    );
+    [outcome = ""] = await python(other.path, `do("put", lambda: with_fd("${folder}/new", os.O_CREAT | os.O_WRONLY, os.fsync))`);
+    frozen.resume();
+    await allSent(frozen);
+  }
+  expect(await runOk("sh", ["-c", "ls late-*/folder"], { cwd: other.path })).toBe("new\nold\n");
+  for (const mount of [frozen, other]) await mount.unmount();
+});
+
 test("a tenant with limits: the call that goes beyond them is refused, and what was not is kept", async () => {
   const tenant = "limited";
   await node.credentials(tenant);

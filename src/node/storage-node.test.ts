@@ -60,6 +60,19 @@ describe("operations", () => {
     expect((await client.call("namespaceList", {})).answer.names).toEqual([]);
   });
 
+  test("the chunks of a namespace are in use at every moment of its retirement and revival", async () => {
+    const client = await node.client("acme");
+    await client.call("chunkPut", { id: chunkId(1) }, { body: [sealed(100)] });
+    await commit(client, { puts: [put(regionKey(5, 0), "x", 0, [chunkId(1)])] });
+    const tenant = await node.node.tenant("acme");
+    for (const move of [() => tenant.retireNamespace(NS, 60), () => tenant.reviveNamespace(NS)]) {
+      const moved = move();
+      while (tenant.names().length + tenant.retired().length > 0) await Promise.resolve();
+      expect((await tenant.references([chunkId(1)], 0)).referenced.size).toBe(1);
+      await moved;
+    }
+  });
+
   test("of many who make a namespace at once, one does; so with deleting", async () => {
     const clients = [await node.client("acme"), await node.client("acme")];
     const outcomes = async (ask: (client: NodeClient) => Promise<unknown>) =>

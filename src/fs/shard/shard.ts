@@ -380,11 +380,12 @@ export class Shard {
       if (durable) this.durableSeq = Math.max(this.durableSeq, answer.seq);
       return { ...answer, leased: answer.leased.filter((number) => this.#recalls.allows(number, askedAt)) };
     } catch (error) {
+      // A batch that comes too late: its chunks were collected, or others have filled a folder that it removes.
+      if (isGathered && (isRefusal(error, "missing_chunk") || isRefusal(error, "not_empty"))) return { ok: false, failed: [] };
       if (!isRefusal(error, "missing_chunk")) throw error;
       // The node looks for chunks before it looks at checks: those of an older state may be deleted.
       const failed = await this.#outdated(delta.checks);
-      // A batch whose chunks are gone will never be taken.
-      if (failed.length === 0 && !isGathered) throw error;
+      if (failed.length === 0) throw error;
       return { ok: false, failed };
     }
   }

@@ -1,7 +1,17 @@
 /** Applies deltas inside the transaction that the shard has begun. */
+import { byteText } from "../../protocol/byte-text.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { Check, Counters, Delta } from "../../protocol/messages.ts";
-import { inodeOfKey, isAttrKey, isInodePrefix, isRegionKey, KEY_KIND_INODE, prefixEnd, regionPrefix } from "../../protocol/record-keys.ts";
+import {
+  dentryPrefix,
+  inodeOfKey,
+  isAttrKey,
+  isInodePrefix,
+  isRegionKey,
+  KEY_KIND_INODE,
+  prefixEnd,
+  regionPrefix,
+} from "../../protocol/record-keys.ts";
 import type { AppliedDeltas } from "./applied-deltas.ts";
 import { chunkIdOf, chunkName, encodeChunkList, readableChunks } from "./chunk-list.ts";
 import { DROP_AT_ONCE_MAX, type Drops } from "./drops.ts";
@@ -44,7 +54,7 @@ export class DeltaApplier {
 
   /**
    * What a delta comes to without being applied: a check fails, or it was applied before. Otherwise null: it applies.
-   * @throws NodeError "bad_request"
+   * @throws NodeError "bad_request", "not_empty"
    */
   check(session: Uint8Array, delta: Delta): CommitOutcome | null {
     this.settle();
@@ -66,8 +76,21 @@ export class DeltaApplier {
       index++;
     }
     if (failed.length > 0) return { ok: false, failed };
+    if (delta.isGathered) this.#requireEmptied(delta);
     this.#applied.checkRoom(session);
     return null;
+  }
+
+  /**
+   * A batch can't check that a folder is empty before it: it may empty the folder itself. But one that comes after its lease is over must not remove a
+   * folder that others have filled since.
+   */
+  #requireEmptied({ deletePrefixes, deletes }: Delta): void {
+    const deleted = new Set(deletes.map((key) => byteText(key)));
+    for (const ino of new Set(deletePrefixes.filter(isInodePrefix).map(inodeOfKey))) {
+      const entries = this.#sql.keysInRange.all(dentryPrefix(ino), dentryPrefix(ino + 1), deleted.size + 1);
+      if (entries.some(({ key }) => !deleted.has(byteText(key)))) throw new NodeError("not_empty", `folder ${ino} is not empty`);
+    }
   }
 
   /** An inode that is deleted in slices would have to be deleted at once to be written again, and no client ever does: numbers are not used again. */

@@ -62,6 +62,7 @@ export interface Statements {
   version: Statement<{ version: number }, [Blob]>;
   chunks: Statement<{ chunks: Blob | null; bytes: number }, [Blob]>;
   anyInRange: Statement<{ one: number }, [Blob, Blob]>;
+  keysInRange: Statement<{ key: Blob }, [Blob, Blob, number]>;
   range: Statement<KeyedRecordRow, [Blob, Blob, number]>;
   rangeOpen: Statement<KeyedRecordRow, [Blob, number]>;
   put: Statement<unknown, [Blob, number, number, number, Blob | null, Blob]>;
@@ -158,6 +159,7 @@ export function prepareStatements(db: Database): Statements {
     version: db.prepare("SELECT version FROM records WHERE key = ?"),
     chunks: db.prepare("SELECT chunks, length(value) AS bytes FROM records WHERE key = ?"),
     anyInRange: db.prepare("SELECT 1 AS one FROM records WHERE key >= ? AND key < ? LIMIT 1"),
+    keysInRange: db.prepare("SELECT key FROM records WHERE key >= ? AND key < ? LIMIT ?"),
     range: db.prepare("SELECT key, version, link, crc, value FROM records WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"),
     rangeOpen: db.prepare("SELECT key, version, link, crc, value FROM records WHERE key >= ? ORDER BY key LIMIT ?"),
     put: db.prepare(`INSERT INTO records(key, version, link, crc, chunks, value) VALUES(?, ?, ?, ?, ?, ?)

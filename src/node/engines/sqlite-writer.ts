@@ -308,7 +308,7 @@ export class ShardWriter {
       if (outcome !== null) return outcome;
     } catch (error) {
       // It comes before the first write: this delta alone is refused. Anything else spoils the transaction.
-      if (error instanceof NodeError && error.code === "bad_request") return error;
+      if (error instanceof NodeError && (error.code === "bad_request" || error.code === "not_empty")) return error;
       throw error;
     }
     const seq = this.#numbers.next();
