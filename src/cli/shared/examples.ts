@@ -20,6 +20,7 @@ const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   "tenant revoke": ["acme --ca /srv/kiseki/pki --all"],
   "tenant rotate": [`acme ${NODE}`],
   "tenant limit": ["acme --bytes 10T --inodes 50M --data-dir /srv/kiseki"],
+  "tenant place": ["acme --data-dir /srv/kiseki --chunks rados://POOL/NAMESPACE --ceph-user kiseki"],
   "tenant passphrase": ["acme.json"],
   "tenant shred": ["acme --data-addr node1:9100 --ca /srv/kiseki/pki"],
   "namespace create": [`photos ${NODE}`],
