@@ -120,6 +120,25 @@ test("who is the owner no more changes nothing, and a transaction whose answer i
   expect(Buffer.from((await etcd.get("o/x"))?.value ?? []).toString()).toBe("second");
 });
 
+test("changes of one key that wait together are all made, in their order: etcd takes no two in a transaction", async () => {
+  const { revision } = await etcd.txn([], [{ put: "twice/owner/t", value: "me" }]);
+  const log = new TenantLog({
+    etcd,
+    prefix: "twice/",
+    tenant: "t",
+    epoch: revision,
+    head: null,
+    isOwner: () => true,
+    onLost: nothing,
+    room,
+  });
+  const put = (name: string, value: string) => ({ put: `k/${name}`, value });
+  log.push(put("a", "1"), put("a", "2"), put("b", "1"), { remove: "k/b" }, put("c", "1"), { remove: "k/c", end: "k/e" }, put("d", "3"));
+  await log.barrier();
+  const { values } = await etcd.list("twice/k/");
+  expect(values.map(({ key, value }) => `${key}=${Buffer.from(value)}`)).toEqual(["twice/k/a=2", "twice/k/d=3"]);
+});
+
 test("a member that hangs ends its watches: another one is asked", async () => {
   const { promise, resolve } = Promise.withResolvers<void>();
   const watch = etcd.watch("w/", 0, () => resolve());

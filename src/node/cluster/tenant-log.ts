@@ -40,6 +40,13 @@ function sizeOf(change: Change): number {
   return "put" in change ? change.value.length : 0;
 }
 
+/** Whether `other` puts or removes the key that `change` puts. etcd refuses a transaction with both: "duplicate key given in txn request". */
+function collides(change: Change, other: Change): boolean {
+  if (!("put" in change)) return false;
+  if ("put" in other) return change.put === other.put;
+  return other.end === undefined ? change.put === other.remove : change.put >= other.remove && change.put < other.end;
+}
+
 export class TenantLog {
   readonly #options: TenantLogOptions;
   #head: string | null;
@@ -131,13 +138,14 @@ export class TenantLog {
 
   #take(): Change[] {
     let bytes = 0;
-    let length = 0;
+    const batch: Change[] = [];
     for (const change of this.#queue) {
       bytes += sizeOf(change);
-      if (length > 0 && (bytes > BATCH_MAX_BYTES || length >= BATCH_MAX_CHANGES)) break;
-      length++;
+      if (batch.length > 0 && (bytes > BATCH_MAX_BYTES || batch.length >= BATCH_MAX_CHANGES)) break;
+      if (batch.some((other) => collides(change, other) || collides(other, change))) break;
+      batch.push(change);
     }
-    return this.#queue.splice(0, length);
+    return this.#queue.splice(0, batch.length);
   }
 
   /** False: this node is the owner no more, or etcd has no room. */
