@@ -9,8 +9,8 @@ import { join } from "node:path";
 import { parseJunit } from "./junit.ts";
 
 const REPO = join(import.meta.dir, "..");
-/** One test file at most; the longest suite (a virtual machine whose every instruction is emulated) takes two to six minutes. */
-const FILE_TIMEOUT_MS = 12 * 60_000;
+/** One test file at most; the longest suite (a virtual machine whose every instruction is emulated) takes two to ten minutes. */
+const FILE_TIMEOUT_MS = 16 * 60_000;
 /** One test that names no time of its own: Bun's 5 s are little for one that starts Workers beside another file. */
 const TEST_TIMEOUT_MS = 60_000;
 /** Files that failed and are run again alone. More than these are no accident of a busy machine: then all failures count. */

@@ -7,7 +7,7 @@ import { KISEKI, run, runOk, tempFolder } from "./harness.ts";
 const FOLDER = join(import.meta.dir, "../rdma-vm");
 const BUILD_PATIENCE_MS = 100_000;
 /** The longer one takes some 170 s where nothing else runs. */
-const RUN_PATIENCE_S = 600;
+const RUN_PATIENCE_S = 840;
 /** For a test that builds and runs one. */
 export const MACHINE_PATIENCE_MS = BUILD_PATIENCE_MS + (RUN_PATIENCE_S + 20) * 1_000;
 const PROGRAMS = ["queue-pairs.ts", "without-ipc-lock.ts"];
