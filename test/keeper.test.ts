@@ -148,7 +148,8 @@ for (const word of ["wsync", "nowsync"]) {
     for (let i = 0; i < KILLS; i++) {
       const before = lines();
       while (lines() === before && writer.exitCode === null) await Bun.sleep(5);
-      await Bun.sleep(Math.random() * 200);
+      // Now and then one serves for more than a second: the keeper gives up when sixteen in a row do not (Z3).
+      await Bun.sleep(i % 5 === 4 ? 1_200 : Math.random() * 200);
       await kill(path);
     }
     writeFileSync(join(folder, "stop"), "");
