@@ -1,5 +1,5 @@
 /** The node's disk cache in front of an object store: what is fetched, and that nothing but the store's bytes ever comes out. */
-import { afterAll, expect, test } from "bun:test";
+import { afterAll, expect, spyOn, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -32,10 +32,9 @@ const content = (n: number, length = MIB) => new Uint8Array(length).map((_, i) =
 const files = (path: string) =>
   readdirSync(path).includes("acme") ? readdirSync(join(path, "acme")).filter((name) => !name.includes(".")) : [];
 
-/** Waits until exactly these chunks are in the cache's folder, or what else is asked of them. */
-async function kept(path: string, wanted: number[] | ((names: string[]) => boolean)): Promise<void> {
-  const isRight =
-    typeof wanted === "function" ? wanted : (names: string[]) => names.sort().join() === wanted.map((n) => chunkId(n).toHex()).join();
+/** Waits until exactly these chunks are in the cache's folder. */
+async function kept(path: string, wanted: number[]): Promise<void> {
+  const isRight = (names: string[]) => names.sort().join() === wanted.map((n) => chunkId(n).toHex()).join();
   for (const deadline = performance.now() + 30_000; !isRight(files(path)); await Bun.sleep(5)) {
     if (performance.now() > deadline) throw new Error(`in the cache after 30 s: ${files(path).join(" ") || "nothing"}`);
   }
@@ -154,16 +153,22 @@ test.skipIf(!isMounted)("a full disk makes the cache smaller, and nothing else",
     const path = join(small, "cache");
     const cache = new ChunkCache(path, 100 * MIB);
     const store = storeOn(objects, cache);
-    for (let n = 1; n <= 12; n++) {
-      await store.put(chunkId(n), content(n));
-      await expectWhole(store, n);
-    }
+    // One after the other: a chunk is not kept while those on their way to the disk take all the room.
+    const keeps = spyOn(cache, "keep");
+    const readAll = async () => {
+      for (let n = 1; n <= 12; n++) {
+        await expectWhole(store, n);
+        await Promise.all(keeps.mock.results.map(({ value }) => value));
+      }
+    };
+    for (let n = 1; n <= 12; n++) await store.put(chunkId(n), content(n));
+    await readAll();
     // A tenth of 8 MiB stays free.
-    await kept(path, (names) => names.includes(chunkId(12).toHex()) && names.length <= 7);
+    await kept(path, [6, 7, 8, 9, 10, 11, 12]);
     // Somebody else needs room.
     writeFileSync(join(small, "other"), new Uint8Array(MIB / 2));
-    for (let n = 1; n <= 12; n++) await expectWhole(store, n);
-    await kept(path, (names) => names.includes(chunkId(12).toHex()) && names.length <= 6);
+    await readAll();
+    await kept(path, [7, 8, 9, 10, 11, 12]);
     cache.close();
   } finally {
     Bun.spawnSync(["umount", "-l", small]);
