@@ -2,6 +2,8 @@
 import { readdirSync, readFileSync } from "node:fs";
 
 const EXIT_POLL_MS = 20;
+/** A thread that waits for its own mount does not end before the unmount. */
+const DEATH_PATIENCE_MS = 10_000;
 /** How the process beside a mount is started that goes on with it. */
 const KEEPER = "mount-keeper";
 
@@ -10,15 +12,30 @@ export function mountProcesses(path: string): number[] {
   return processesOf(path, (command) => command !== KEEPER);
 }
 
-/** kill -9 of a mount's client as in a crash of all that it has: what serves the mount, and who would start that again. */
-export function killClient(path: string): void {
-  for (const pids of [processesOf(path, (command) => command === KEEPER), mountProcesses(path)])
-    for (const pid of pids)
-      try {
-        process.kill(pid, "SIGKILL");
-      } catch {
-        // It has ended.
-      }
+/** kill -9 of a mount's client as in a crash of all that it has: what serves the mount, and who would start that again. Returns their pids. */
+export function killClient(path: string): number[] {
+  const pids = [...processesOf(path, (command) => command === KEEPER), ...mountProcesses(path)];
+  for (const pid of pids)
+    try {
+      process.kill(pid, "SIGKILL");
+    } catch {
+      // It has ended.
+    }
+  return pids;
+}
+
+/** Waits for killed processes: they hold their files and locks until the last thread is back from the disk. */
+export async function untilDead(pids: readonly number[]): Promise<void> {
+  const deadline = performance.now() + DEATH_PATIENCE_MS;
+  while (!pids.every(isDead) && performance.now() < deadline) await Bun.sleep(EXIT_POLL_MS);
+}
+
+function isDead(pid: number): boolean {
+  try {
+    return /^State:\tZ.*^Threads:\t1$/ms.test(readFileSync(`/proc/${pid}/status`, "utf8"));
+  } catch {
+    return true;
+  }
 }
 
 function processesOf(path: string, isWanted: (command: string) => boolean): number[] {

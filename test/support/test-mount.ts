@@ -2,7 +2,7 @@
 import { existsSync, mkdirSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "../../src/process/runtime-file.ts";
-import { killClient } from "./mount-processes.ts";
+import { killClient, untilDead } from "./mount-processes.ts";
 import { KISEKI, onCleanUp, tempFolder } from "./resources.ts";
 import { cleanEnvironment, run } from "./run.ts";
 import type { TestHost } from "./test-network.ts";
@@ -133,10 +133,11 @@ export class TestMount implements AsyncDisposable {
 
   /** kill -9 of the client, as in a crash, and removal of the dead mount. */
   async kill(): Promise<void> {
-    killClient(this.path);
+    const killed = killClient(this.path);
     this.#process.kill("SIGKILL");
     await this.#process.exited;
     for (let i = 0; i < 4 && isMounted(this.path); i++) await run("umount", ["-l", this.path]);
+    await untilDead(killed);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
