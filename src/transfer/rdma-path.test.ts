@@ -1,7 +1,7 @@
 /** Bodies over a fabric between a real storage node and a real client, by each provider that runs everywhere. */
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { createHash, randomBytes } from "node:crypto";
-import { readdirSync } from "node:fs";
+import { readdirSync, statSync } from "node:fs";
 import { MappedMemory } from "../../ffi/libc/memory.ts";
 import { Libfabric } from "../../ffi/libfabric/libfabric.ts";
 import { RdmEndpoint } from "../../ffi/libfabric/rdm-endpoint.ts";
@@ -154,7 +154,9 @@ describe.each(PROVIDERS)("%s", (provider) => {
       await path.close();
       await client.close();
     };
-    const descriptors = () => readdirSync("/proc/self/fd").length;
+    // Not files: the node in this process opens its shard, and chunks to scrub them, when it likes.
+    const isFile = (fd: string) => (statSync(`/proc/self/fd/${fd}`, { throwIfNoEntry: false })?.size ?? 0) > 0;
+    const descriptors = () => readdirSync("/proc/self/fd").filter((fd) => !isFile(fd)).length;
     const mappings = () => readdirSync("/proc/self/map_files").length;
     // Where endpoints are closed late (settleMs), a tenth of a second passes for each.
     const count = (fabricProvider(provider)?.settleMs ?? 0) > 0 ? 30 : 1_000;
