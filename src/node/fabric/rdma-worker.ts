@@ -14,6 +14,8 @@ declare const self: Worker;
 
 /** Transfers of one endpoint at a time. */
 const OPERATIONS = 64;
+/** A provider closes the connections of peers that have gone only when it is asked: so idle endpoints are, this often. */
+const IDLE_POLL_MS = 1_000;
 
 class OpenEndpoint implements Pumped {
   readonly endpoint: FabricEndpoint;
@@ -150,7 +152,12 @@ const pump = new FabricPump(findEventLoopFd(), busy, () => {
   for (const transfer of waiting.splice(0)) begin(transfer);
 });
 
+const idlePoll = setInterval(() => {
+  for (const { endpoint, onCompletion } of allEndpoints()) endpoint.poll(onCompletion);
+}, IDLE_POLL_MS);
+
 function stop(): void {
+  clearInterval(idlePoll);
   for (const [name, domains] of endpoints) {
     // What can't be closed safely at once ends with the process.
     if ((fabricProvider(name)?.settleMs ?? 0) > 0) continue;
