@@ -69,6 +69,35 @@ test("files that were written and emptied before anything was sent are empty for
   await Promise.all([mount.unmount(), other.unmount()]);
 });
 
+test("close() of a file of some 100 KiB does not wait for the node: it is read meanwhile, and sent by the next process when this one is killed", async () => {
+  // Without a cache, and below without the kernel's pages, reads find nothing but what waits to be sent.
+  const mount = await TestMount.mount(node, { args: ["--cache-mode", "bypass"] });
+  const content = `content = lambda n: b"%d" % n * (40_000 + n * 200_000)`;
+  const same = `show("same", [get(f"later/{n}") == content(n) for n in range(4)])`;
+  const lines = await python(
+    mount.path,
+    py`
+      ${content}
+      os.mkdir("later"); put("later/first", b"1"); with_fd("later", os.O_RDONLY, os.fsync)
+      os.kill(${node.pid}, signal.SIGSTOP)
+      try:
+          for n in range(4):
+              put("later/new", content(n)); os.rename("later/new", f"later/{n}")
+              with_fd(f"later/{n}", os.O_RDONLY, lambda fd: os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED))
+          ${same}
+      finally:
+          # With the node goes what had reached its sockets.
+          os.kill(${mount.pid}, signal.SIGKILL); os.kill(${node.pid}, signal.SIGKILL)
+    `,
+  ).finally(() => node.restart());
+  expect(lines).toEqual(["same: [True, True, True, True]"]);
+  await runOk("sync", [mount.path]);
+  await mount.unmount();
+  const after = await TestMount.mount(node);
+  expect(await python(after.path, `${content}\n${same}`)).toEqual(lines);
+  await after.unmount();
+});
+
 /** A long history of changes, of which each leaves another tree, and what the tree is after the first N. */
 const HISTORY = py`
   def history(count):

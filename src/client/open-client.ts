@@ -245,10 +245,14 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
       await transfer.close();
     });
     const guarded = guardedTransfer(lifecycle, {
-      put: (cells, bytes) => transfer.put(cells, bytes, REQUEST_TIMEOUT_MS),
+      put: (cells, bytes, epoch) => transfer.put(cells, bytes, REQUEST_TIMEOUT_MS, epoch),
       get: (ref, first, cells) => transfer.get(ref, first, cells, REQUEST_TIMEOUT_MS),
     });
-    const store = new ContentStore(arena, guarded, { caches: cacheMode !== "bypass", disk });
+    const store = new ContentStore(
+      arena,
+      { ...guarded, refOf: (blocks) => transfer.refOf(blocks) },
+      { caches: cacheMode !== "bypass", disk },
+    );
     const { get } = guarded;
     const staging =
       pool === null || disk === null || !opened.policy.staging_enabled

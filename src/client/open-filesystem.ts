@@ -183,7 +183,7 @@ async function openVolumes(
     if (journal !== null && isTakenUp) {
       const namespaceOf = (name: string): Namespace | null => volumes.get(name)?.namespace ?? null;
       const hasLostTail = (name: string): boolean => tailsLost.has(name);
-      filesystem.wasReplayed(await replay({ journal, namespaceOf, writer, hasLostTail, isResumed: client.isResumed, log }));
+      filesystem.wasReplayed(await replay({ journal, namespaceOf, writer, store, hasLostTail, isResumed: client.isResumed, log }));
     }
   } catch (error) {
     writer.close();

@@ -115,6 +115,13 @@ function chunkId(keys: EpochKeys, bytes: number, parts: readonly Uint8Array[]): 
   return keys.chunkId.digestShared(message).slice();
 }
 
+/** What sealChunk returns for these blocks, without sealing them. */
+export function chunkRefOf(keys: EpochKeys, blocks: readonly Uint8Array[]): ChunkRef {
+  const bytes = blocks.reduce((sum, { length }) => sum + length, 0);
+  checkBytes(bytes);
+  return { id: chunkId(keys, bytes, blocks), epoch: keys.epoch, bytes };
+}
+
 /** The nonce of block `index`: its number as 96 bits. */
 export function blockNonce(index: number): Uint8Array {
   const nonce = new Uint8Array(NONCE_BYTES);

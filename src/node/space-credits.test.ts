@@ -36,7 +36,7 @@ const free = async (client: NodeClient) => (await client.call("statfs", { ns: NS
 test("two sessions are promised no more than the limit, and what is promised to one is refused to the other, and to puts without credit", async () => {
   await limited();
   const [one, other] = [await node.client("acme"), await node.client("acme")];
-  expect(await credit(one, 20 * MIB)).toEqual({ granted: 20 * MIB, overQuota: false });
+  expect(await credit(one, 20 * MIB)).toEqual({ granted: 20 * MIB, overQuota: false, isOwnDisk: true });
   const second = await credit(other, 20 * MIB);
   expect(second.overQuota).toBeTrue();
   expect(second.granted).toBeWithin(11 * MIB, 12 * MIB + 1);
@@ -55,9 +55,9 @@ test("ahead of what is needed a session gets a part of what is left; asking for 
   const { granted } = await credit(one, 1024 * MIB, MIB);
   expect(granted).toBeWithin(MIB, LIMIT / 4);
   expect((await credit(other, 30 * MIB)).overQuota).toBeTrue();
-  expect(await credit(one, 0)).toEqual({ granted: 0, overQuota: false });
+  expect(await credit(one, 0)).toEqual({ granted: 0, overQuota: false, isOwnDisk: true });
   await credit(other, 0);
-  expect(await credit(other, 30 * MIB)).toEqual({ granted: 30 * MIB, overQuota: false });
+  expect(await credit(other, 30 * MIB)).toEqual({ granted: 30 * MIB, overQuota: false, isOwnDisk: true });
 });
 
 test("the credit of a session that was killed comes back when the session ends", async () => {
@@ -68,7 +68,7 @@ test("the credit of a session that was killed comes back when the session ends",
   one.abandon();
   const deadline = performance.now() + 20_000;
   while ((await credit(other, 20 * MIB)).overQuota && performance.now() < deadline) await Bun.sleep(100);
-  expect(await credit(other, 20 * MIB)).toEqual({ granted: 20 * MIB, overQuota: false });
+  expect(await credit(other, 20 * MIB)).toEqual({ granted: 20 * MIB, overQuota: false, isOwnDisk: true });
 }, 40_000);
 
 test("chunks that come at once stay below the limit together", async () => {
@@ -112,7 +112,7 @@ test("after a restart nobody is granted more before those of the run before have
   await node.restart();
   const other = await node.client("acme");
   const asked = credit(other, 20 * MIB);
-  expect(await credit(one, 24 * MIB)).toEqual({ granted: 24 * MIB, overQuota: false });
+  expect(await credit(one, 24 * MIB)).toEqual({ granted: 24 * MIB, overQuota: false, isOwnDisk: true });
   const answer = await asked;
   expect(answer.overQuota).toBeTrue();
   expect(answer.granted).toBeLessThan(8 * MIB + 1);

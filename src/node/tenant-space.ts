@@ -109,12 +109,13 @@ export class TenantSpace {
    */
   async credit(session: Session, bytes: number, needed: number): Promise<AnswerOf<"credit">> {
     const { credits } = this;
+    const { isOwnDisk } = this.#chunks;
     for (;;) {
       if (session.ended) throw new NodeError("session_lost", "the session has ended: hello first");
       const held = credits.of(session.id);
       if (bytes <= held) {
         credits.set(session.id, bytes);
-        return { granted: bytes, overQuota: false };
+        return { granted: bytes, overQuota: false, isOwnDisk };
       }
       const before = credits.before(session.id);
       const { bytes: limit } = this.#limits();
@@ -138,7 +139,7 @@ export class TenantSpace {
         continue;
       }
       credits.set(session.id, granted);
-      return { granted, overQuota: granted < needed && quota <= disk };
+      return { granted, overQuota: granted < needed && quota <= disk, isOwnDisk };
     }
   }
 

@@ -247,7 +247,10 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; answe
       used: fc.record({ bytes: count, inodes: count, namespaces: count }),
     }),
   },
-  credit: { request: fc.record({ bytes: count, needed: count }), answer: fc.record({ granted: count, overQuota: fc.boolean() }) },
+  credit: {
+    request: fc.record({ bytes: count, needed: count }),
+    answer: fc.record({ granted: count, overQuota: fc.boolean(), isOwnDisk: fc.boolean() }),
+  },
   chunkPut: { request: fc.record({ id }), answer: fc.record({ existed: fc.boolean(), receipt: bytes(0, 33) }) },
   chunkStored: { request: fc.record({ id, receipt: bytes(33, 33) }), answer: fc.record({ isStored: fc.boolean() }) },
   chunkRelease: { request: fc.record({ ids: few(id) }), answer: nothing },

@@ -234,8 +234,12 @@ const codecs: { readonly [O in OpName]: OpCodec<RequestOf<O>, AnswerOf<O>> } = {
   credit: {
     encodeRequest: (r) => [count(r.bytes, "bytes"), count(r.needed, "needed")],
     decodeRequest: (f) => ({ bytes: count(tuple(f, 2, "credit")[0], "bytes"), needed: count(f[1], "needed") }),
-    encodeAnswer: (a) => [count(a.granted, "granted"), flag(a.overQuota, "overQuota")],
-    decodeAnswer: (f) => ({ granted: count(tuple(f, 2, "credit answer")[0], "granted"), overQuota: flag(f[1], "overQuota") }),
+    encodeAnswer: (a) => [count(a.granted, "granted"), flag(a.overQuota, "overQuota"), flag(a.isOwnDisk, "isOwnDisk")],
+    decodeAnswer: (f) => ({
+      granted: count(tuple(f, 3, "credit answer")[0], "granted"),
+      overQuota: flag(f[1], "overQuota"),
+      isOwnDisk: flag(f[2], "isOwnDisk"),
+    }),
   },
   gc: {
     encodeRequest: (r) => [integer(r.part, 0, CHUNK_PARTS - 1, "part"), flag(r.dryRun, "dryRun")],

@@ -8,7 +8,7 @@
 import type { RangeLock } from "./lock-ranges.ts";
 import type { EffectivePolicy } from "./policy.ts";
 
-export const PROTOCOL_VERSION = 10;
+export const PROTOCOL_VERSION = 11;
 
 /** Operation codes, one byte in the frame header. An answer carries the code of its request. */
 export const Op = {
@@ -428,9 +428,10 @@ export interface Messages {
   /**
    * From now on the session holds `bytes` of credit, or fewer where fewer are free (never fewer than it held, unless it asks for fewer): what it
    * puts and commits uses it up, and it counts as used for all others. `needed`: with fewer than these it can't go on; near the end of the space it
-   * is granted little more. `overQuota`: fewer than `needed`, because of the tenant's limit and not of the disk.
+   * is granted little more. `overQuota`: fewer than `needed`, because of the tenant's limit and not of the disk. `isOwnDisk`: chunks go to
+   * a folder of the node, and not to an object store.
    */
-  credit: { request: { bytes: number; needed: number }; answer: { granted: number; overQuota: boolean } };
+  credit: { request: { bytes: number; needed: number }; answer: { granted: number; overQuota: boolean; isOwnDisk: boolean } };
   /**
    * What applies to a session of these namespaces (none: all that the tenant has) that calls itself `workload` ("": nothing): the
    * narrowest where they differ. A node of before 0.2 does not know the question and closes the connection.

@@ -50,13 +50,14 @@ export class ChunkPipeline {
   /**
    * Seals the `bytes` of plaintext that stand in `cells`, stores the chunk, and resolves when it is durable.
    * @param cells cell numbers in order, each full but the last
+   * @param epoch of the data key; default: the newest
    * @throws NodeError, TransportError ("timeout" counts waiting for a buffer too), RangeError
    */
-  async put(cells: ArrayLike<number>, bytes: number, timeoutMs: number): Promise<ChunkRef> {
+  async put(cells: ArrayLike<number>, bytes: number, timeoutMs: number, epoch?: number): Promise<ChunkRef> {
     if (cells.length !== blockCount(bytes)) throw new RangeError(`expected ${blockCount(bytes)} cells, got ${cells.length}`);
     const blocks = Array.from(cells, (cell, index) => this.#cell(cell, blockBytes(bytes, index)));
     return await this.#withBuffer(cells.length, timeoutMs, async (buffer, leftMs) => {
-      const ref = sealChunk(this.#keys.current, blocks, buffer);
+      const ref = sealChunk(epoch === undefined ? this.#keys.current : this.#keys.epoch(epoch), blocks, buffer);
       await this.#node.put(ref.id, buffer.subarray(0, sealedChunkBytes(bytes)), leftMs);
       return ref;
     });

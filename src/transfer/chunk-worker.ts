@@ -31,7 +31,7 @@ async function run(id: number, job: Job, timeoutMs: number): Promise<void> {
   try {
     if (running === null) throw new Error("a job came before the start");
     if (job.kind === "put") {
-      say({ kind: "done", id, ref: await running.pipeline.put(job.cells, job.bytes, timeoutMs) });
+      say({ kind: "done", id, ref: await running.pipeline.put(job.cells, job.bytes, timeoutMs, job.epoch) });
     } else {
       await running.pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs);
       say({ kind: "done", id, ref: null });

@@ -6,7 +6,7 @@
  * calling thread, over a connection of its own.
  */
 import { availableParallelism } from "node:os";
-import type { ChunkRef } from "../crypto/chunk-seal.ts";
+import { type ChunkRef, chunkRefOf } from "../crypto/chunk-seal.ts";
 import { type KeyMaterial, KeyRing } from "../crypto/key-ring.ts";
 import { TransportError } from "../protocol/errors.ts";
 import type { ChunkNode } from "./chunk-node.ts";
@@ -101,11 +101,12 @@ export class TransferPool {
 
   /**
    * Seals the `bytes` of plaintext in `cells` as one chunk and stores it; resolves when it is durable. The cells must not change meanwhile.
+   * @param epoch of the data key; default: the newest
    * @throws NodeError, TransportError ("timeout" counts the wait for a Worker too), RangeError
    */
-  async put(cells: ArrayLike<number>, bytes: number, timeoutMs = this.#options.node.requestTimeoutMs): Promise<ChunkRef> {
-    if (this.#inlineHasRoom(cells.length)) return await this.putInline(cells, bytes, timeoutMs);
-    const ref = await this.#submit({ kind: "put", cells: Array.from(cells), bytes }, timeoutMs);
+  async put(cells: ArrayLike<number>, bytes: number, timeoutMs = this.#options.node.requestTimeoutMs, epoch?: number): Promise<ChunkRef> {
+    if (this.#inlineHasRoom(cells.length)) return await this.putInline(cells, bytes, timeoutMs, epoch);
+    const ref = await this.#submit({ kind: "put", cells: Array.from(cells), bytes, epoch }, timeoutMs);
     if (ref === null) throw new Error("a put came back without a chunk");
     return ref;
   }
@@ -120,6 +121,12 @@ export class TransferPool {
     await this.#submit({ kind: "get", ref, firstBlock, cells: Array.from(cells) }, timeoutMs);
   }
 
+  /** What put() returns for this plaintext under the newest epoch. @throws TransportError "closed", RangeError */
+  refOf(blocks: readonly Uint8Array[]): ChunkRef {
+    this.#requireRunning();
+    return chunkRefOf(this.#keys.current, blocks);
+  }
+
   /** Epochs were added: chunks are sealed under the newest one from now on. `keys` is copied. */
   addKeys(keys: KeyMaterial): void {
     if (this.#state === "closed") return;
@@ -128,8 +135,8 @@ export class TransferPool {
   }
 
   /** put() on the calling thread, whatever runs there already; at most SMALL_BLOCKS_MAX blocks. */
-  async putInline(cells: ArrayLike<number>, bytes: number, timeoutMs: number): Promise<ChunkRef> {
-    return await this.#runInline((pipeline) => pipeline.put(cells, bytes, timeoutMs));
+  async putInline(cells: ArrayLike<number>, bytes: number, timeoutMs: number, epoch?: number): Promise<ChunkRef> {
+    return await this.#runInline((pipeline) => pipeline.put(cells, bytes, timeoutMs, epoch));
   }
 
   /** get() on the calling thread, whatever runs there already; at most SMALL_BLOCKS_MAX blocks. */

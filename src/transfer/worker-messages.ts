@@ -20,6 +20,8 @@ export interface PutJob {
   readonly kind: "put";
   readonly cells: readonly number[];
   readonly bytes: number;
+  /** Of the data key; undefined: the newest. */
+  readonly epoch: number | undefined;
 }
 
 export interface GetJob {

@@ -9,8 +9,10 @@ const blocks = (n: number, from: number, count: number) => Array.from({ length: 
 
 function storeOf(get: (first: number) => Promise<void>): { arena: BlockArena; store: ContentStore } {
   const arena = new BlockArena(ARENA_MIN_BYTES);
-  const put = () => Promise.reject(new Error("nothing is written here"));
-  return { arena, store: new ContentStore(arena, { put, get: (_ref, first) => get(first) }, { caches: true }) };
+  const put = () => {
+    throw new Error("nothing is written here");
+  };
+  return { arena, store: new ContentStore(arena, { put, refOf: put, get: (_ref, first) => get(first) }, { caches: true }) };
 }
 
 test("a fetch that fails in part gives every cell back, also those that came later", async () => {

@@ -9,11 +9,11 @@ import { ReadStats } from "../../cache/control/read-stats.ts";
 import type { DiskCache } from "../../cache/disk/disk-cache.ts";
 import type { BlockArena } from "../../cache/memory/block-arena.ts";
 import { TieredReads } from "../../cache/tiered-reads.ts";
-import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES } from "../../protocol/limits.ts";
-import type { Segment } from "../inodes/segment.ts";
+import { blockBytes, blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
+import { BLOCK_BYTES, MIB } from "../../protocol/limits.ts";
+import { Segment } from "../inodes/segment.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
-import type { ChunkTransfer } from "../shard/chunk-transfer.ts";
+import type { NamingTransfer } from "../shard/chunk-transfer.ts";
 import { toFsError } from "../shard/node-calls.ts";
 
 /** A block that a read needs. */
@@ -31,12 +31,17 @@ export interface BroughtBlocks {
 /** Blocks in one request to the node: 1 MiB keeps several requests of one stream in flight without holding many cells. */
 const FETCH_BLOCKS_MAX = 16;
 
+/** A larger chunk is waited for: the wait for the node's disk is little against the time that its bytes take. */
+const UNSENT_MAX_BYTES = MIB;
+/** The same with more than this on its way: a recall waits for all of it, and has to be over before the lease is. */
+const UNSENT_BEHIND_MAX_BYTES = 4 * MIB;
+
 /** In bypass, what was read ahead and not read stays between once and twice this long. */
 const UNREAD_MS = 1_000;
 
 export class ContentStore {
   readonly arena: BlockArena;
-  readonly #transfer: ChunkTransfer;
+  readonly #transfer: NamingTransfer;
   /** L1 keeps what was read and written (cache_mode other than bypass). */
   readonly #caches: boolean;
   readonly #tiers: TieredReads;
@@ -47,6 +52,9 @@ export class ContentStore {
   #wipes = 0;
   #forgetTimer: ReturnType<typeof setTimeout> | null = null;
   readonly #uploads = new Set<Promise<ChunkSource>>();
+  #uploadingBytes = 0;
+  /** Segments that gathered records name and the node does not have yet, with their chunks' keys (unsent-segment.ts). */
+  readonly unsent = new Map<Segment, string>();
   /** Cells that hold bytes which the node does not have yet. */
   dirtyCells = 0;
   /** Cells that held such bytes and don't any more, since the start. */
@@ -55,7 +63,7 @@ export class ContentStore {
   onCopied: (() => Promise<boolean>) | null = null;
   readonly dirtyCellsMax: number;
 
-  constructor(arena: BlockArena, transfer: ChunkTransfer, options: { caches: boolean; disk?: DiskCache | null }) {
+  constructor(arena: BlockArena, transfer: NamingTransfer, options: { caches: boolean; disk?: DiskCache | null }) {
     this.arena = arena;
     this.#transfer = transfer;
     this.#caches = options.caches;
@@ -64,11 +72,35 @@ export class ContentStore {
     this.dirtyCellsMax = Math.floor(arena.cellCount / 2);
   }
 
-  /** Sends a segment's bytes, once; its cells then belong to the cache. */
-  upload(segment: Segment): Promise<ChunkSource> {
+  /** Whether a record may name this segment before it is sent. Not while such a one waits to be tried again. */
+  maySendLater({ length }: Segment): boolean {
+    if (length > UNSENT_MAX_BYTES || this.#uploadingBytes + length > UNSENT_BEHIND_MAX_BYTES) return false;
+    return this.unsent.keys().every(({ upload }) => upload !== null);
+  }
+
+  /** What a segment is called when it is sent under the newest epoch. */
+  refOf(segment: Segment): ChunkRef {
+    return this.#transfer.refOf(segment.blocks);
+  }
+
+  /** Sends a chunk that the process before this one had named. @throws FsError */
+  async putAgain(blocks: readonly Uint8Array[], epoch: number): Promise<ChunkRef> {
+    const segment = new Segment(this.arena);
+    segment.addCells(await this.arena.take(blocks.length));
+    this.dirtyCells += blocks.length;
+    try {
+      for (const block of blocks) segment.append(block);
+      return (await this.upload(segment, epoch)).ref;
+    } finally {
+      this.release(segment);
+    }
+  }
+
+  /** Sends a segment's bytes, once; its cells then belong to the cache. `epoch`: default: the newest. */
+  upload(segment: Segment, epoch?: number): Promise<ChunkSource> {
     if (segment.stored !== null) return Promise.resolve(segment.stored);
     if (segment.upload === null) {
-      const upload = this.#upload(segment).finally(() => {
+      const upload = this.#upload(segment, epoch).finally(() => {
         segment.upload = null;
         this.#uploads.delete(upload);
       });
@@ -91,14 +123,17 @@ export class ContentStore {
     return true;
   }
 
-  async #upload(segment: Segment): Promise<ChunkSource> {
+  async #upload(segment: Segment, epoch?: number): Promise<ChunkSource> {
+    this.#uploadingBytes += segment.length;
     try {
-      const ref = await this.#transfer.put(segment.cells, segment.length);
+      const ref = await this.#transfer.put(segment.cells, segment.length, epoch);
       segment.stored = chunkSource(ref);
       this.release(segment);
       return segment.stored;
     } catch (error) {
       throw toFsError(error, "sending a chunk");
+    } finally {
+      this.#uploadingBytes -= segment.length;
     }
   }
 
@@ -110,6 +145,7 @@ export class ContentStore {
 
   /** Gives a segment's cells up, to the cache if it was stored. */
   release(segment: Segment): void {
+    this.unsent.delete(segment);
     const released = segment.releaseCells(this.#caches);
     this.dirtyCells -= released;
     this.releasedCells += released;
@@ -170,8 +206,7 @@ export class ContentStore {
 
   /** Fetches blocks into pinned cells, and makes them findable when `publish` is set. The cells stay the caller's. */
   async #fetchRun({ source, first, count }: Run, cells: readonly number[], publish: boolean): Promise<void> {
-    const { ref } = source;
-    const fetching = publish && this.#caches ? this.#tiers.read(ref, first, cells) : this.#tiers.readFresh(ref, first, cells);
+    const fetching = this.#read(source, first, cells, publish && this.#caches);
     const wipes = this.#wipes;
     for (const cell of cells) this.#ahead[cell] = 0;
     if (publish) for (let i = 0; i < count; i++) this.#fetching.set(blockKey(source, first + i), fetching);
@@ -184,6 +219,16 @@ export class ContentStore {
     } finally {
       if (publish) for (let i = 0; i < count; i++) this.#fetching.delete(blockKey(source, first + i));
     }
+  }
+
+  #read({ ref, key }: ChunkSource, first: number, cells: readonly number[], isCached: boolean): Promise<void> {
+    for (const [segment, unsentKey] of this.unsent) {
+      if (unsentKey !== key) continue;
+      const { blocks } = segment;
+      for (const [i, cell] of cells.entries()) this.arena.bytes(cell).set(blocks[first + i] as Uint8Array);
+      return Promise.resolve();
+    }
+    return isCached ? this.#tiers.read(ref, first, cells) : this.#tiers.readFresh(ref, first, cells);
   }
 
   /**

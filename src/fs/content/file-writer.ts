@@ -331,7 +331,7 @@ export class FileWriter implements Owed {
 
   /** The same for a caller that holds the inode's lock. */
   async writeOutLocked(namespace: Namespace, inode: Inode, durable: boolean): Promise<void> {
-    await writeOutLocked(namespace, this.#store, inode, durable);
+    await writeOutLocked(namespace, this.#store, inode, durable, this.#credit.isGuaranteed);
     if (needsWriteOut(inode)) this.#recount(inode);
     else this.isClean(inode);
   }

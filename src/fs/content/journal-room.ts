@@ -1,8 +1,9 @@
 /** What writers have of the journal: room for their bytes, for which what has been there for longest is written out. */
 import { Inode } from "../inodes/inode.ts";
 import type { Journal } from "../journal/journal.ts";
+import { Batch } from "../shard/batch.ts";
 
-/** What holds the journal and is not a file's is on its way already: it is looked again after this. */
+/** What holds the journal and is neither a file nor a batch is on its way already: it is looked again after this. */
 const REST_MS = 1;
 
 export class JournalRoom {
@@ -35,6 +36,7 @@ export class JournalRoom {
 
   async #writeOutOldest(): Promise<void> {
     const oldest = this.#journal?.oldest;
+    if (oldest instanceof Batch) return await oldest.flush();
     await ((oldest instanceof Inode ? this.#writeOut(oldest) : null) ?? Bun.sleep(REST_MS));
   }
 

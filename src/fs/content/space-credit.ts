@@ -38,6 +38,7 @@ export class SpaceCredit {
   /** Why the last answer was less than what was needed; null: it was not. */
   #refusal: FsError | null = null;
   #usedAtMs = 0;
+  #isOwnDisk = false;
   /** Times that there was not enough: what was known of the space before is out of date. */
   refusals = 0;
 
@@ -49,6 +50,11 @@ export class SpaceCredit {
   /** Bytes that can be accepted without asking. Negative where more had to be taken on than was granted. */
   get spare(): number {
     return this.#grantedUntil - this.#owed.settledBytes - this.#owed.bytes;
+  }
+
+  /** All that is owed has room on the node's own disk. An object store promises nothing: it can be full, or away while the node is there. */
+  get isGuaranteed(): boolean {
+    return this.#isOwnDisk && this.spare >= 0;
   }
 
   /** Bytes were accepted: asks ahead where the portion is half used. */
@@ -130,7 +136,9 @@ export class SpaceCredit {
 
   async #call(bytes: number, needed: number): Promise<{ granted: number; overQuota: boolean }> {
     try {
-      return (await this.#calls.call("credit", { bytes, needed })).answer;
+      const { answer } = await this.#calls.call("credit", { bytes, needed });
+      this.#isOwnDisk = answer.isOwnDisk;
+      return answer;
     } catch (error) {
       throw toFsError(error, "asking for room");
     }

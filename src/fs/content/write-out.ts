@@ -14,7 +14,7 @@ import { now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import { maxOffset, REGION_BYTES } from "../posix/offsets.ts";
 import { encodeRegion, type InlineSource, inlineBytes, type StoredMap, type StoredSource } from "../records/composition.ts";
-import { ExtentMap } from "../records/extent-map.ts";
+import { type Extent, ExtentMap } from "../records/extent-map.ts";
 import { type InodeAttributes, nextGeneration, withGenerations } from "../records/inode-record.ts";
 import type { PlainPut } from "../shard/change.ts";
 import { DamageError } from "../shard/damage.ts";
@@ -23,6 +23,7 @@ import { isGoneFromNode } from "../shard/node-calls.ts";
 import { chunkOf, compactFragments } from "./compaction.ts";
 import type { ContentStore } from "./content-store.ts";
 import { loadRegionList } from "./file-reader.ts";
+import { UnsentSegment } from "./unsent-segment.ts";
 
 /** A region holds at most this many bytes inline: an append of a few hundred bytes is then one small commit, and a small file one record. */
 const INLINE_MAX_BYTES = 32 * 1024;
@@ -33,9 +34,15 @@ const CONFLICTS_MAX = 64;
 
 /**
  * Commits everything dirty of an inode: content and attributes. With `durable` the answer comes after it survives power loss.
- * On failure everything stays dirty. The caller holds the inode's lock.
+ * On failure everything stays dirty. The caller holds the inode's lock. `hasRoom`: the node has set room aside for chunks, and will take them.
  */
-export async function writeOutLocked(namespace: Namespace, store: ContentStore, inode: Inode, durable: boolean): Promise<void> {
+export async function writeOutLocked(
+  namespace: Namespace,
+  store: ContentStore,
+  inode: Inode,
+  durable: boolean,
+  hasRoom: boolean,
+): Promise<void> {
   if (inode.pending === null && !inode.hasContent) return await settle(namespace, inode, durable);
   const { content } = inode;
   if (inode.pending === null && content.active.isEmpty) return await settle(namespace, inode, durable);
@@ -51,8 +58,11 @@ export async function writeOutLocked(namespace: Namespace, store: ContentStore, 
       const regions = [...frozen.regions.keys()];
       await loadRegionList(namespace, inode, regions);
       if (await compact(namespace, store, inode, frozen, basis)) {
-        await uploadLarge(store, inode, frozen);
-        if (await commitFrozen(namespace, inode, frozen, below, basis, durable)) break;
+        const large = await largeSegments(store, inode, frozen);
+        const maySendLater = hasRoom && !durable && regions.length === 1 && namespace.shard.gathers(inode.number);
+        const unsent = maySendLater ? toSendLater(store, large) : undefined;
+        if (unsent === undefined && large.length > 0) await Promise.all(large.map((segment) => store.upload(segment)));
+        if (await commitFrozen(namespace, inode, frozen, { below, preparedOn: basis, durable, unsent })) break;
       }
       if (tries >= CONFLICTS_MAX) throw new FsError("EIO", `inode ${inode.ino}: other mounts kept changing the file`);
       content.dropCopied();
@@ -65,8 +75,8 @@ export async function writeOutLocked(namespace: Namespace, store: ContentStore, 
   journal?.stored(inode, below, inode.pending === null && content.active.isEmpty);
   const sent: Segment[] = [];
   for (const segment of frozen.segments) {
-    if (segment.stored === null) store.release(segment);
-    else sent.push(segment);
+    if (segment.stored !== null) sent.push(segment);
+    else if (!store.unsent.has(segment)) store.release(segment);
   }
   if (sent.length > 0) namespace.shard.releaseChunks(unnamed(sent, frozen));
   // Unless the node's disk failed, the last delta was durable.
@@ -119,8 +129,13 @@ export function placeAppended(namespace: Namespace, inode: Inode): void {
   if (pending?.size !== undefined) pending.size = content.appendedEnd ?? pending.size;
 }
 
-/** Sends what is not to be inline. Afterwards each region has at most INLINE_MAX_BYTES in segments that aren't stored. */
-async function uploadLarge(store: ContentStore, inode: Inode, frozen: DirtyLayer): Promise<void> {
+/** The only one, where its record may be gathered before the node has it. */
+function toSendLater(store: ContentStore, [segment, ...others]: readonly Segment[]): UnsentSegment | undefined {
+  return segment?.isMutable === true && others.length === 0 && store.maySendLater(segment) ? new UnsentSegment(store, segment) : undefined;
+}
+
+/** What is not to be inline, and is not stored yet. Beside these each region has at most INLINE_MAX_BYTES in segments that aren't stored. */
+async function largeSegments(store: ContentStore, inode: Inode, frozen: DirtyLayer): Promise<Segment[]> {
   const large = new Set<Segment>();
   for (const [region, map] of frozen.regions) {
     let pending = 0;
@@ -131,7 +146,7 @@ async function uploadLarge(store: ContentStore, inode: Inode, frozen: DirtyLayer
     if (pending <= INLINE_MAX_BYTES) await gatherInline(store, inode, frozen, region);
     for (const { source } of map.extents) if (source.kind === "segment" && source.stored === null) large.add(source);
   }
-  await Promise.all([...large].map((segment) => store.upload(segment)));
+  return [...large];
 }
 
 /**
@@ -160,9 +175,7 @@ async function commitFrozen(
   namespace: Namespace,
   inode: Inode,
   frozen: DirtyLayer,
-  below: number,
-  preparedOn: number,
-  durable: boolean,
+  { below, preparedOn, durable, unsent }: { below: number; preparedOn: number; durable: boolean; unsent: UnsentSegment | undefined },
 ): Promise<boolean> {
   const { shard } = namespace;
   const { content } = inode;
@@ -180,7 +193,7 @@ async function commitFrozen(
     for (const region of left) {
       if (some.size >= REGIONS_PER_DELTA || bytes >= COMMIT_TARGET_BYTES || chunks >= COMMIT_TARGET_CHUNKS) break;
       const before = content.storedRegion(region);
-      const after = mergeRegion(before, frozen.regions.get(region) as DirtyMap);
+      const after = mergeRegion(before, frozen.regions.get(region) as DirtyMap, unsent);
       const put = regionPut(inode, region, after, generation);
       puts.push(put);
       bytes += put.plaintext.length;
@@ -203,6 +216,7 @@ async function commitFrozen(
       ...(left.length === 0 ? { buffered: { number: inode.number, below, cutAt: null } } : {}),
       isKnown: namespace.isCurrent(inode),
       holdsChunks: true,
+      unsent,
     });
     if (!result.ok) return false;
     const followsKernel = inode.kernelGeneration === inode.stored.generation;
@@ -237,20 +251,21 @@ export function regionPut(file: FileRef, region: number, map: StoredMap, generat
 }
 
 /**
- * A region's stored map with dirty bytes laid over it: chunks where they were sent, inline else. All that stands inline is copied together: a log that is
+ * A region's stored map with dirty bytes laid over it: chunks where they were sent or will be, inline else. All that stands inline is copied together: a log that is
  * written line by line is then one extent, and not one for each line, which every further line would take along.
  */
-function mergeRegion(before: StoredMap, dirty: DirtyMap): StoredMap {
+function mergeRegion(before: StoredMap, dirty: DirtyMap, unsent: UnsentSegment | undefined): StoredMap {
+  const chunkFor = (extent: Extent<Source>) => (extent.source === unsent?.segment ? unsent.source : chunkOf(extent));
   const after: StoredMap = new ExtentMap();
   let bytes = inlineBytes(before);
-  for (const extent of dirty.extents) if (chunkOf(extent) === null) bytes += extent.end - extent.start;
+  for (const extent of dirty.extents) if (chunkFor(extent) === null) bytes += extent.end - extent.start;
   const inline: InlineSource = { kind: "inline", data: new Uint8Array(bytes) };
   let used = 0;
   visitLayers([dirty, before as ExtentMap<Source>], 0, 0, REGION_BYTES, (start, end, extent) => {
     if (extent === null) return;
     const { source } = extent;
     const offset = extent.offset + (start - extent.start);
-    const chunk = chunkOf(extent);
+    const chunk = chunkFor(extent);
     if (chunk !== null) {
       after.set(start, end, chunk, offset);
       return;

@@ -33,6 +33,11 @@ export class Segment {
     return this.#cells;
   }
 
+  /** Views of its bytes, one for each cell. */
+  get blocks(): Uint8Array[] {
+    return this.#cells.map((cell, block) => this.#arena.bytes(cell).subarray(0, this.#length - block * BLOCK_BYTES));
+  }
+
   get roomBytes(): number {
     return CHUNK_MAX_BYTES - this.#length;
   }

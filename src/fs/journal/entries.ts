@@ -25,7 +25,7 @@ export const EntryKind = {
   SENT: 5,
   /** [namespace, delta id, was it applied] */
   ANSWERED: 6,
-  /** [namespace, provisional version, change]: one that was answered, and gathered. */
+  /** [namespace, provisional version, change, the chunk that it names and the node may not have]: one that was answered, and gathered. */
   GATHERED: 7,
   /** [namespace, provisional version, delta id, durable]: what was gathered under this version is on its way. */
   BATCH: 8,
@@ -83,8 +83,8 @@ export function decodeWrite(payload: Uint8Array): { namespace: number; write: Wr
   };
 }
 
-/** Room for the largest change that is gathered. */
-const scratch = new Uint8Array(256 * 1024);
+/** Room for the largest change that is gathered, with its chunk. */
+const scratch = new Uint8Array(1_280 * 1024);
 
 /** The memory of the answer is used again for the next message. */
 export function pack(message: unknown[]): Uint8Array {
@@ -102,6 +102,22 @@ export function packOffset(offset: Offset): number | string {
 
 export function unpackOffset(packed: unknown): Offset {
   return typeof packed === "string" ? BigInt(packed) : (packed as number);
+}
+
+/** The plaintext of a chunk, and the epoch under which a record names it. */
+export interface ChunkEntry {
+  readonly epoch: number;
+  readonly blocks: readonly Uint8Array[];
+}
+
+export function packUnsent({ unsent }: Change): unknown {
+  return unsent === undefined ? null : [unsent.ref.epoch, unsent.blocks];
+}
+
+export function unpackUnsent(packed: unknown): ChunkEntry[] {
+  if (packed == null) return [];
+  const [epoch, blocks] = packed as [number, Uint8Array[]];
+  return [{ epoch, blocks }];
 }
 
 export function packEffect(effect: BufferedEffect | undefined): unknown {

@@ -6,7 +6,16 @@ import type { PendingAttributes } from "../inodes/pending-attributes.ts";
 import { addOffset, distance, maxOffset } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
 import type { BufferedEffect, Change } from "../shard/change.ts";
-import { EntryKind, unpackAttributes, unpackChange, unpackEffect, unpackOffset, type WriteEntry } from "./entries.ts";
+import {
+  type ChunkEntry,
+  EntryKind,
+  unpackAttributes,
+  unpackChange,
+  unpackEffect,
+  unpackOffset,
+  unpackUnsent,
+  type WriteEntry,
+} from "./entries.ts";
 
 /** `unknown`: it was on its way, or waited for that. */
 export type Outcome = "applied" | "refused" | "unknown";
@@ -23,6 +32,8 @@ export interface PastDelta {
 export interface PastBatch {
   readonly version: number;
   readonly changes: Change[];
+  /** Named by them, and perhaps not on the node. */
+  readonly chunks: ChunkEntry[];
   /** null: it was not sent. */
   id: number | null;
   isDurable: boolean;
@@ -94,6 +105,7 @@ export class PastNamespace {
         const change = unpackChange(second);
         const batch = this.#batch(first);
         batch.changes.push(change);
+        batch.chunks.push(...unpackUnsent(third));
         // Programs were told so. Where the node has refused it, the bytes are lost with it: what they lay on is not known.
         this.#affects(change.buffered ?? null, () => true);
         return;
@@ -136,7 +148,7 @@ export class PastNamespace {
   #batch(version: number): PastBatch {
     let batch = this.batches.get(version);
     if (batch === undefined) {
-      batch = { version, changes: [], id: null, isDurable: false, outcome: "unknown" };
+      batch = { version, changes: [], chunks: [], id: null, isDurable: false, outcome: "unknown" };
       this.batches.set(version, batch);
     }
     return batch;

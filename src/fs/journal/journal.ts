@@ -21,6 +21,7 @@ import {
   packChange,
   packEffect,
   packOffset,
+  packUnsent,
   unpack,
   WRITE_HEAD_BYTES,
   type WriteEntry,
@@ -285,7 +286,11 @@ export class NamespaceJournal {
 
   /** A change is about to be answered that is not on the node. False: there is no room for it. `owner`: of all that have this version. */
   gathered(owner: object, version: number, change: Change, real: (version: number) => number): boolean {
-    const position = this.#append(EntryKind.GATHERED, [version, packChange(change, real)], (this.#ring.capacity * SPARE_PART) / 2);
+    const position = this.#append(
+      EntryKind.GATHERED,
+      [version, packChange(change, real), packUnsent(change)],
+      (this.#ring.capacity * SPARE_PART) / 2,
+    );
     if (position === null) return false;
     this.#journal.holdFrom(owner, position);
     this.#journal.carriedOut(change.request ?? 0);

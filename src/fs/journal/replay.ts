@@ -2,6 +2,7 @@
  * Going on where another process of the mount has died: what its journal has is on the node afterwards (changes), or buffered here (bytes), as it was
  * there. May be begun again when it fails, or when this process dies, too.
  */
+import type { ContentStore } from "../content/content-store.ts";
 import type { FileWriter } from "../content/file-writer.ts";
 import type { Namespace } from "../inodes/namespace.ts";
 import { FsError } from "../posix/errno.ts";
@@ -26,6 +27,7 @@ export interface ReplayTools {
   /** null: there is no such namespace any more. */
   readonly namespaceOf: (name: string) => Namespace | null;
   readonly writer: FileWriter;
+  readonly store: ContentStore;
   /** The node has lost deltas of this namespace that it had answered, as by a power failure. */
   readonly hasLostTail: (name: string) => boolean;
   /** The session of the process that has died goes on. */
@@ -34,7 +36,7 @@ export interface ReplayTools {
 }
 
 /** @throws FsError: the node can't be asked, or takes nothing: nothing is lost yet */
-export async function replay({ journal, namespaceOf, writer, hasLostTail, isResumed, log }: ReplayTools): Promise<Replayed> {
+export async function replay({ journal, namespaceOf, writer, store, hasLostTail, isResumed, log }: ReplayTools): Promise<Replayed> {
   const lost = new Set<number>();
   for (const [name, past] of journal.past) {
     const namespace = namespaceOf(name);
@@ -47,7 +49,7 @@ export async function replay({ journal, namespaceOf, writer, hasLostTail, isResu
     }
     await Promise.all([...past.deltas.values()].map((delta) => askOutcome(namespace, delta, isResumed)));
     for (const batch of past.batches.values()) {
-      if (batch.outcome === "unknown" && batch.changes.length > 0) await sendAgain(namespace, past, batch);
+      if (batch.outcome === "unknown" && batch.changes.length > 0) await sendAgain(namespace, store, past, batch);
       if (batch.outcome === "refused") for (const number of numbersOf(batch)) lost.add(namespace.mountIno(number));
     }
     // What was learned of them while the namespace was opened is older.
@@ -81,7 +83,7 @@ async function askOutcome({ shard }: Namespace, delta: PastDelta, isResumed: boo
   shard.journal?.answered({ checks: [], request: delta.request }, delta.id, isApplied);
 }
 
-async function sendAgain({ shard }: Namespace, { versions }: PastNamespace, batch: PastBatch): Promise<void> {
+async function sendAgain({ shard }: Namespace, store: ContentStore, { versions }: PastNamespace, batch: PastBatch): Promise<void> {
   const gathered = new GatheredChange();
   for (const change of batch.changes) gathered.add(change);
   const change = gathered.toChange();
@@ -92,7 +94,10 @@ async function sendAgain({ shard }: Namespace, { versions }: PastNamespace, batc
     batch.id = shard.newDeltaId();
     shard.journal?.batch(batch.version, batch.id, batch.isDurable);
   }
+  const sent = await Promise.all(batch.chunks.map(({ blocks, epoch }) => store.putAgain(blocks, epoch)));
   const result = await shard.commitAgain({ ...change, checks: real, durable: batch.isDurable }, batch.id);
+  // The node counts puts, and the process before may have made one, too.
+  shard.releaseChunks(sent);
   batch.outcome = result.ok ? "applied" : "refused";
   if (result.ok) versions.set(batch.version, result.seq);
   shard.journal?.settled(batch, batch.version, result.ok ? result.seq : 0);

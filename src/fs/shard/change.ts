@@ -1,4 +1,5 @@
 /** What the filesystem asks the shard to change, and what comes of it. */
+import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { FileId } from "../../crypto/file-id.ts";
 import type { Bump, Check, Counters } from "../../protocol/messages.ts";
 import type { Offset } from "../posix/vfs.ts";
@@ -21,6 +22,19 @@ export interface BufferedEffect {
   readonly cutAt: Offset | null;
 }
 
+/** A chunk that a change names, and that has to be on the node before it. */
+export interface UnsentChunk {
+  readonly ref: ChunkRef;
+  /** Its plaintext; none once it is sent, or its file's buffered bytes were given up. */
+  readonly blocks: readonly Uint8Array[];
+  /** The change was answered: it sets out, and until it has arrived readers find it in memory. */
+  gathered(): void;
+  /** Resolves when the node has it; may be called again. @throws FsError */
+  send(): Promise<void>;
+  /** The change that was gathered is lost. */
+  discard(): void;
+}
+
 /** A delta as the filesystem makes it: what it leaves out is empty. */
 export interface Change {
   checks: Check[];
@@ -38,6 +52,7 @@ export interface Change {
   isKnown?: boolean;
   /** Each chunk that it names was put by this session, or is named by the same record already: none can be collected while it is gathered. */
   holdsChunks?: boolean;
+  unsent?: UnsentChunk | undefined;
 }
 
 export type ChangeResult =

@@ -7,7 +7,7 @@
 import { byteText } from "../../protocol/byte-text.ts";
 import { COMMIT_ITEMS_MAX } from "../../protocol/limits.ts";
 import type { Bump, Check } from "../../protocol/messages.ts";
-import { inodeOfKey, isAttrKey, isInodePrefix } from "../../protocol/record-keys.ts";
+import { inodeOfKey, isAttrKey, isInodePrefix, isRegionKey } from "../../protocol/record-keys.ts";
 import { type Change, emptyChange, type PlainPut } from "./change.ts";
 
 const NONE: never[] = [];
@@ -49,6 +49,11 @@ export function weightOf({ puts = NONE }: Change): { bytes: number; chunks: numb
     weight.chunks += chunks.length;
   }
   return weight;
+}
+
+/** Whether a change may replace or delete records that name chunks. */
+export function touchesContent({ puts = NONE, deletes = NONE, deletePrefixes = NONE }: Change): boolean {
+  return deletePrefixes.length > 0 || deletes.some(isRegionKey) || puts.some(({ key }) => isRegionKey(key));
 }
 
 /** Inode numbers that a change makes. */

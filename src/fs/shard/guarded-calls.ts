@@ -94,7 +94,7 @@ export function guardedTransfer(standing: Standing, transfer: ChunkTransfer): Ch
     }
   };
   return {
-    put: (cells, bytes) => guarded("chunkPut", () => transfer.put(cells, bytes)),
+    put: (cells, bytes, epoch) => guarded("chunkPut", () => transfer.put(cells, bytes, epoch)),
     get: (ref, first, cells) => guarded("chunkGet", () => transfer.get(ref, first, cells)),
   };
 }

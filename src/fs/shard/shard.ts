@@ -81,6 +81,11 @@ export class Shard {
     this.#behind = new WriteBehind(host, sender, this.journal);
   }
 
+  /** Whether a change of this inode is likely to be gathered. Only such a one may have an unsent chunk. */
+  gathers(number: number): boolean {
+    return this.#behind?.isExclusive(number) === true;
+  }
+
   /** null: it gathers nothing. */
   get exclusiveStats(): ExclusiveStats | null {
     return this.#behind?.stats ?? null;
@@ -294,6 +299,7 @@ export class Shard {
       await behind.flush(true);
       return { ...accepted, seq: behind.real(accepted.seq) };
     }
+    if (change.unsent !== undefined) await change.unsent.send();
     await behind.flush();
     const askedAt = behind.now;
     const { leases: own = [], bumps = [] } = change;

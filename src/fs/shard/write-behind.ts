@@ -15,14 +15,11 @@ import type { Check, Counters, Delta, NodeErrorCode } from "../../protocol/messa
 import type { NamespaceJournal } from "../journal/journal.ts";
 import { isLater } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
+import { Batch } from "./batch.ts";
 import type { Change, ChangeResult } from "./change.ts";
-import { GatheredChange, madeBy, numbersOf, removedBy, weightOf } from "./changes.ts";
+import { madeBy, numbersOf, removedBy, weightOf } from "./changes.ts";
 import { RecallLog } from "./recall-log.ts";
 
-/** A batch is sent when its first change is this old. */
-const AGE_MAX_MS = 1_000;
-/** Or when its records have so many bytes. */
-const BATCH_MAX_BYTES = 1024 * 1024;
 /** A larger change is sent by itself: the node keeps room below a tenant's limits for two batches (node/tenant-space.ts). */
 const CHANGE_MAX_BYTES = 128 * 1024;
 /** A batch that the node did not take (its disk is full, nobody answers) is sent again after this. */
@@ -58,19 +55,6 @@ export interface BatchSender {
   send(delta: Delta): Promise<ChangeResult>;
   /** It won't be sent again. */
   forget(delta: Delta): void;
-}
-
-interface Batch {
-  readonly version: number;
-  readonly change: GatheredChange;
-  readonly timer: Timer;
-  /** Chunks that its records name, and the files that those belong to. */
-  chunks: number;
-  readonly withChunks: Set<number>;
-  isWanted: boolean;
-  isDurable: boolean;
-  /** Of the next try to send it. */
-  outcome: PromiseWithResolvers<void>;
 }
 
 export interface ExclusiveStats {
@@ -137,6 +121,10 @@ export class WriteBehind {
 
   // ---- inodes for this mount alone ----
 
+  isExclusive(number: number): boolean {
+    return this.#exclusive.has(number);
+  }
+
   /** A time to pass to `granted`. */
   get now(): number {
     return this.#recalls.now;
@@ -151,7 +139,7 @@ export class WriteBehind {
         this.#refused++;
         this.#exclusive.delete(number);
         // It was made here, and taken for ours since: the node will not ask for what is gathered of it.
-        if (this.#open?.change.numbers.has(number) === true) this.#want(this.#open);
+        if (this.#open?.change.numbers.has(number) === true) this.#open.want();
       }
     }
   }
@@ -189,7 +177,7 @@ export class WriteBehind {
   loseAll(): void {
     this.#recalls.addAll();
     this.#exclusive.clear();
-    if (this.#open !== null) this.#want(this.#open);
+    this.#open?.want();
   }
 
   // ---- gathering ----
@@ -201,6 +189,7 @@ export class WriteBehind {
     if (change.durable === true && this.isEmpty) return null;
     const { bytes, chunks } = weightOf(change);
     if (bytes > CHANGE_MAX_BYTES || chunks > (change.holdsChunks === true ? COMMIT_TARGET_CHUNKS : 0)) return null;
+    if (change.unsent?.blocks.length === 0) return null;
     const made = madeBy(change);
     const numbers = numbersOf(change);
     for (const number of numbers) if (!this.#exclusive.has(number) && !made.includes(number)) return null;
@@ -217,26 +206,18 @@ export class WriteBehind {
       if (before === null) return null;
       counters.push(bumped(before, bump));
     }
-    if (this.#open !== null && !takes(this.#open, change, numbers)) {
-      this.#want(this.#open);
+    if (this.#open !== null && !this.#open.takes(change, numbers)) {
+      this.#open.want();
       if (this.#open !== null) return "full";
     }
-    this.#open ??= this.#newBatch();
+    this.#open ??= new Batch(this.#nextVersion++, () => void this.#run());
     if (!this.#open.change.hasRoomFor(change)) return null;
     const { version } = this.#open;
     if (this.#journal?.gathered(this.#open, version, change, (known) => this.real(known)) === false) return null;
-    this.#open.change.add(change, numbers);
-    if (chunks > 0) this.#namesChunks(this.#open, numbers, chunks);
+    this.#open.add(change, numbers, chunks);
     for (const number of made) this.#exclusive.add(number);
     this.removed(change);
     return { ok: true, seq: version, counters, leased: change.leases ?? [] };
-  }
-
-  /** The node keeps the chunks of a mount that is cut off for some minutes only: so the batch goes as soon as the call is answered. */
-  #namesChunks(batch: Batch, numbers: readonly number[], chunks: number): void {
-    if (batch.chunks === 0) setImmediate(() => this.#want(batch));
-    batch.chunks += chunks;
-    for (const number of numbers) batch.withChunks.add(number);
   }
 
   /** Whether a check holds, for records of inodes that only this mount changes. null: only the node knows. */
@@ -268,20 +249,6 @@ export class WriteBehind {
     return this.#open?.change.find(key) ?? this.#sending?.change.find(key);
   }
 
-  #newBatch(): Batch {
-    const batch: Batch = {
-      version: this.#nextVersion++,
-      change: new GatheredChange(),
-      timer: setTimeout(() => this.#want(batch), AGE_MAX_MS),
-      chunks: 0,
-      withChunks: new Set(),
-      isWanted: false,
-      isDurable: false,
-      outcome: outcome(),
-    };
-    return batch;
-  }
-
   /** Resolves when there may be room again. @throws FsError: why the node takes nothing */
   async room(): Promise<void> {
     await this.#sending?.outcome.promise;
@@ -295,17 +262,11 @@ export class WriteBehind {
     if (batch === null) return;
     // Where it is on its way already, the caller syncs.
     if (durable && batch === this.#open) batch.isDurable = true;
-    const { promise } = batch.outcome;
-    this.#want(batch);
-    await promise;
-  }
-
-  #want(batch: Batch): void {
-    batch.isWanted = true;
-    if (!this.#isRunning) void this.#run();
+    await batch.flush();
   }
 
   async #run(): Promise<void> {
+    if (this.#isRunning) return;
     this.#isRunning = true;
     while (this.#open?.isWanted === true) {
       const batch = this.#open;
@@ -325,6 +286,7 @@ export class WriteBehind {
     this.#journal?.batch(batch.version, delta.id, batch.isDurable);
     while (true) {
       try {
+        if (batch.unsent.length > 0) await Promise.all(batch.unsent.map((chunk) => chunk.send()));
         const result = await this.#sender.send(delta);
         this.#sender.forget(delta);
         if (!result.ok) return this.#lose(batch);
@@ -339,11 +301,8 @@ export class WriteBehind {
           return this.#lose(batch);
         }
         // Who waits for what comes after it would wait as long as the node takes nothing.
-        for (const late of this.#open === null ? [batch] : [batch, this.#open]) {
-          const failed = late.outcome;
-          late.outcome = outcome();
-          failed.reject(error);
-        }
+        batch.failedOnce(error);
+        this.#open?.failedOnce(error);
       }
       await Bun.sleep(RETRY_MS);
     }
@@ -367,6 +326,7 @@ export class WriteBehind {
     for (const each of lost) {
       const { change, version, outcome: ended, timer } = each;
       clearTimeout(timer);
+      for (const chunk of each.unsent) chunk.discard();
       this.#journal?.settled(each, version, 0);
       this.#lost += change.numbers.size;
       this.#host.lost(change.numbers);
@@ -375,23 +335,10 @@ export class WriteBehind {
   }
 }
 
-/** Whether a change can join a batch. A record that names chunks is not replaced there: the node holds them for the session until it has seen them named. */
-function takes(batch: Batch, change: Change, numbers: readonly number[]): boolean {
-  if (batch.change.bytes >= BATCH_MAX_BYTES || !batch.change.hasRoomFor(change)) return false;
-  return batch.chunks === 0 || (batch.chunks < COMMIT_TARGET_CHUNKS && !numbers.some((number) => batch.withChunks.has(number)));
-}
-
 /** Whether the node may take later what it has not taken now: it has no room, or does not answer. */
 function mayBeTaken(error: unknown): boolean {
   const cause = error instanceof FsError ? error.cause : null;
   return cause instanceof TransportError || (cause instanceof NodeError && TEMPORARY.has(cause.code));
-}
-
-/** Those who wait for it hear of a failure; where nobody does, nobody needs to. */
-function outcome(): PromiseWithResolvers<void> {
-  const made = Promise.withResolvers<void>();
-  made.promise.catch(() => undefined);
-  return made;
 }
 
 /** A folder's counters after a bump, as the node counts. */

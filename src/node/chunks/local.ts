@@ -67,6 +67,7 @@ export interface SharedDisk {
 }
 
 export class LocalChunkStore implements ChunkStore {
+  readonly isOwnDisk = true;
   readonly #root: string;
   readonly #aside: string;
   readonly #open: OpenFiles;

@@ -21,6 +21,7 @@ export interface SharedObjects {
 }
 
 export class ObjectChunkStore implements ChunkStore {
+  readonly isOwnDisk = false;
   readonly #objects: ObjectFolder;
   readonly #stored: ObjectFolder;
   readonly #shared: SharedObjects;

@@ -1,0 +1,41 @@
+/** A segment that a record names before the node has it, so that close() need not wait for the node's disk (../shard/write-behind.ts). */
+import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { Segment } from "../inodes/segment.ts";
+import { type ChunkSource, chunkSource } from "../records/composition.ts";
+import type { UnsentChunk } from "../shard/change.ts";
+import type { ContentStore } from "./content-store.ts";
+
+export class UnsentSegment implements UnsentChunk {
+  readonly segment: Segment;
+  readonly ref: ChunkRef;
+  readonly source: ChunkSource;
+  readonly #store: ContentStore;
+
+  /** `segment`: of a frozen layer, so that its bytes stay as they are. */
+  constructor(store: ContentStore, segment: Segment) {
+    this.#store = store;
+    this.segment = segment;
+    this.ref = store.refOf(segment);
+    this.source = chunkSource(this.ref);
+  }
+
+  get blocks(): Uint8Array[] {
+    return this.segment.blocks;
+  }
+
+  gathered(): void {
+    this.#store.unsent.set(this.segment, this.source.key);
+    // Its batch tries again, and tells who waits.
+    this.send().catch(() => undefined);
+  }
+
+  async send(): Promise<void> {
+    await this.#store.upload(this.segment, this.ref.epoch);
+  }
+
+  discard(): void {
+    const release = (): void => this.#store.release(this.segment);
+    if (this.segment.upload === null) release();
+    else this.segment.upload.catch(release);
+  }
+}
