@@ -35,18 +35,25 @@ function frame(message: Uint8Array): Buffer {
   return Buffer.concat([header, message]);
 }
 
-/** Cuts what comes into messages. */
+/** Cuts what comes into messages. Each is joined once, when it is whole: a watch's answer comes in a hundred frames. */
 class MessageReader {
-  #rest: Buffer = Buffer.alloc(0);
+  #parts: Buffer[] = [];
+  #bytes = 0;
+  /** Before there is anything to look at. */
+  #neededBytes = HEADER_BYTES;
 
-  *push(bytes: Buffer): Generator<Uint8Array> {
-    this.#rest = this.#rest.length === 0 ? bytes : Buffer.concat([this.#rest, bytes]);
-    while (this.#rest.length >= HEADER_BYTES) {
-      const end = HEADER_BYTES + this.#rest.readUInt32BE(1);
-      if (this.#rest.length < end) return;
-      const message = this.#rest.subarray(HEADER_BYTES, end);
-      this.#rest = this.#rest.subarray(end);
-      yield message;
+  *push(part: Buffer): Generator<Uint8Array> {
+    this.#parts.push(part);
+    this.#bytes += part.length;
+    while (this.#bytes >= this.#neededBytes) {
+      const joined = this.#parts.length === 1 ? (this.#parts[0] as Buffer) : Buffer.concat(this.#parts);
+      const end = HEADER_BYTES + joined.readUInt32BE(1);
+      const isWhole = joined.length >= end;
+      const rest = isWhole ? joined.subarray(end) : joined;
+      this.#parts = rest.length === 0 ? [] : [rest];
+      this.#bytes = rest.length;
+      this.#neededBytes = isWhole ? HEADER_BYTES : end;
+      if (isWhole) yield joined.subarray(HEADER_BYTES, end);
     }
   }
 }
