@@ -268,7 +268,9 @@ export class SqliteShard implements Shard {
       if (wait !== null) {
         this.#queue = [...batch, ...this.#queue];
         this.#scheduled = true;
-        wait.then(() => this.#flush());
+        wait.then(() => {
+          if (this.#turn()) this.#lane?.wait(this.#turn);
+        });
         return;
       }
       this.#hasWaited = false;
