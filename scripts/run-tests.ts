@@ -17,6 +17,9 @@ const TEST_TIMEOUT_MS = 60_000;
 const MOST_REPEATED = 6;
 /** Files at the same time. Most wait more than they work: two take three quarters of the time of one after the other. */
 const LANES = 2;
+/** What says why a test has failed. It is repeated at the end for files that passed the second time: of a long log people see no more. */
+const WHY_LINES = /^(\(fail\)|error:|\+ |Received| +at .*\.test\.ts).{0,200}/gm;
+const WHY_LINES_MAX = 6;
 /** The environment variable that marks what a test file started, so that it can be ended with the file. */
 const MARK = "KISEKI_TEST_FILE_RUN";
 
@@ -101,7 +104,7 @@ interface TestRun {
   variant?: Record<string, string>;
 }
 
-async function runFile({ path, variant = {} }: TestRun): Promise<{ name: string; outcome: Outcome; seconds: number }> {
+async function runFile({ path, variant = {} }: TestRun): Promise<{ name: string; outcome: Outcome; seconds: number; why: string[] }> {
   const name = [path, ...Object.values(variant)].join("  ");
   const begin = performance.now();
   const folder = mkdtempSync(join(tmpdir(), "kiseki-test-"));
@@ -145,13 +148,16 @@ async function runFile({ path, variant = {} }: TestRun): Promise<{ name: string;
   if (leftProcesses.length > 0) notes.push(`left running: ${leftProcesses.length} processes`);
 
   if (notes.length > 0) outcome.failed += 1;
+  const why = [...notes];
   if (outcome.failed + outcome.skipped > 0) {
-    process.stdout.write(`${await readText(join(folder, "output"))}${await readText(join(folder, "output.err"))}`);
+    const output = `${await readText(join(folder, "output"))}${await readText(join(folder, "output.err"))}`;
+    process.stdout.write(output);
+    why.push(...(output.match(WHY_LINES) ?? []).slice(0, WHY_LINES_MAX));
     for (const note of notes) console.log(`${name}: ${note}`);
   }
   // Never into a mount that could not be taken away.
   if (mountsBelow(folder).length === 0) rmSync(folder, { recursive: true, force: true });
-  return { name, outcome, seconds: (performance.now() - begin) / 1000 };
+  return { name, outcome, seconds: (performance.now() - begin) / 1000, why };
 }
 
 async function readText(path: string): Promise<string> {
@@ -208,7 +214,7 @@ await Promise.all(Array.from({ length: LANES }, runLane));
 const unstable: string[] = [];
 for (const { run, result } of failures) {
   const last = failures.length > MOST_REPEATED ? result : await runFile(run);
-  if (last.outcome.failed === 0) unstable.push(`${last.name}: failed beside another file, passed alone`);
+  if (last.outcome.failed === 0) unstable.push(`${last.name}: failed beside another file, passed alone`, ...result.why.map((line) => `    ${line}`));
   add(last.name, last.outcome, last.seconds);
 }
 
