@@ -174,7 +174,12 @@ export class Ownership {
       epoch,
       head: head === null ? null : Buffer.from(head.value).toString(),
       isOwner,
-      onLost: () => this.lose(tenant),
+      onLost: (refusal) => {
+        if (refusal !== undefined)
+          logger.error({ tenant, reason: refusal.message }, "etcd refuses a change permanently: the tenant is reloaded without it");
+        // The key stays this node's, so housekeeping takes the tenant up again. Other nodes would be refused alike.
+        this.lose(tenant);
+      },
       room,
     });
     const owned = { log, epoch, serving: false };

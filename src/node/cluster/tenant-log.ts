@@ -3,10 +3,11 @@
  * owner. While one is under way, the next is gathered. An answer to a client waits for `barrier`, so that it never tells of what etcd may refuse.
  *
  * Each transaction names the one before it, and leaves its own name (~head/<tenant>): one whose answer was lost is sent again and counts once.
+ * One that etcd refuses permanently is split, since etcd may have lower limits than by default. A single change that it refuses ends the log.
  */
 import { clusterCounts } from "./cluster-counts.ts";
 import type { EtcdClient } from "./etcd/client.ts";
-import { isOutOfSpace } from "./etcd/grpc.ts";
+import { type GrpcError, isOutOfSpace, isPermanent } from "./etcd/grpc.ts";
 import type { Change } from "./etcd/messages.ts";
 import type { EtcdRoom } from "./etcd-room.ts";
 import { below, HEAD } from "./keys.ts";
@@ -31,8 +32,8 @@ export interface TenantLogOptions {
   readonly head: string | null;
   /** Whether the lease still holds. */
   readonly isOwner: () => boolean;
-  /** Another node has become the owner, or may have; or etcd has no room for what was pushed, which is to be forgotten. */
-  readonly onLost: () => void;
+  /** Another node has become the owner, or may have; or etcd has no room for what was pushed, or gives this `refusal` for it: it is to be forgotten. */
+  readonly onLost: (refusal?: GrpcError) => void;
   readonly room: Pick<EtcdRoom, "isFull" | "refused" | "require">;
 }
 
@@ -117,14 +118,19 @@ export class TenantLog {
 
   async #send(): Promise<void> {
     this.#sending = true;
+    let changesMax = BATCH_MAX_CHANGES;
     while (this.#queue.length > 0 && !this.#ended) {
-      const batch = this.#take();
+      const batch = this.#next(changesMax);
       const begunMs = performance.now();
-      if (!(await this.#commit(batch))) {
+      const outcome = await this.#commit(batch);
+      if (outcome !== "done") {
+        changesMax = Math.floor(batch.length / 2);
+        if (outcome !== "lost" && changesMax > 0) continue;
         this.end();
-        this.#options.onLost();
+        this.#options.onLost(outcome === "lost" ? undefined : outcome);
         return;
       }
+      this.#queue.splice(0, batch.length);
       clusterCounts.commits.observe(performance.now() - begunMs);
       clusterCounts.committedChanges += batch.length;
       for (const change of batch) clusterCounts.committedBytes += sizeOf(change);
@@ -136,20 +142,20 @@ export class TenantLog {
     this.#sending = false;
   }
 
-  #take(): Change[] {
+  #next(changesMax: number): Change[] {
     let bytes = 0;
     const batch: Change[] = [];
     for (const change of this.#queue) {
       bytes += sizeOf(change);
-      if (batch.length > 0 && (bytes > BATCH_MAX_BYTES || batch.length >= BATCH_MAX_CHANGES)) break;
+      if (batch.length > 0 && (bytes > BATCH_MAX_BYTES || batch.length >= changesMax)) break;
       if (batch.some((other) => collides(change, other) || collides(other, change))) break;
       batch.push(change);
     }
-    return this.#queue.splice(0, batch.length);
+    return batch;
   }
 
-  /** False: this node is the owner no more, or etcd has no room. */
-  async #commit(batch: readonly Change[]): Promise<boolean> {
+  /** "lost": this node is the owner no more, or etcd has no room. An error: etcd's permanent refusal. */
+  async #commit(batch: readonly Change[]): Promise<"done" | "lost" | GrpcError> {
     const { etcd, prefix, tenant, epoch, isOwner, room } = this.#options;
     const headKey = `${prefix}${HEAD}${tenant}`;
     const head = `${epoch}-${++transactions}`;
@@ -160,17 +166,18 @@ export class TenantLog {
       try {
         const { succeeded, revision } = await etcd.txn(compares, changes);
         // Refused: an earlier try may have been done all the same.
-        if (!succeeded && Buffer.from((await etcd.get(headKey))?.value ?? []).toString() !== head) return false;
+        if (!succeeded && Buffer.from((await etcd.get(headKey))?.value ?? []).toString() !== head) return "lost";
         this.#revision = revision;
         this.#head = head;
-        return true;
+        return "done";
       } catch (error) {
         clusterCounts.commitFailures++;
+        if (isPermanent(error)) return error;
         if (isOutOfSpace(error)) room.refused();
         await Bun.sleep(RETRY_MS);
       }
     }
-    return false;
+    return "lost";
   }
 
   /** Nothing is sent any more. */

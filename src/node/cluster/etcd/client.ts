@@ -1,6 +1,6 @@
 /** A client of an etcd cluster: one connection at a time, to the leader where it is known, and to the next member when one fails. */
 import type { TlsIdentity } from "../../../transport/transport.ts";
-import { GrpcConnection, GrpcError, RESOURCE_EXHAUSTED, UNAVAILABLE } from "./grpc.ts";
+import { GrpcConnection, GrpcError, INVALID_ARGUMENT, RESOURCE_EXHAUSTED, UNAVAILABLE } from "./grpc.ts";
 import {
   type Change,
   type Compare,
@@ -37,8 +37,8 @@ const DEFRAGMENT_TIMEOUT_MS = 60_000;
 const RETRY_PAUSE_MS = 50;
 /** Keys of one answer: log entries have up to 64 KiB each. */
 const PAGE_KEYS = 256;
-/** Statuses by which a member that is well refuses: NOT_FOUND, RESOURCE_EXHAUSTED, FAILED_PRECONDITION, OUT_OF_RANGE. */
-const REFUSALS: readonly number[] = [5, RESOURCE_EXHAUSTED, 9, 11];
+/** Statuses by which a member that is well refuses: INVALID_ARGUMENT, NOT_FOUND, RESOURCE_EXHAUSTED, FAILED_PRECONDITION, OUT_OF_RANGE. */
+const REFUSALS: readonly number[] = [INVALID_ARGUMENT, 5, RESOURCE_EXHAUSTED, 9, 11];
 
 export class EtcdClient {
   readonly #settings: EtcdSettings;

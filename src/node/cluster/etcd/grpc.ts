@@ -11,6 +11,9 @@ const OK = 0;
 export const UNAVAILABLE = 14;
 const DEADLINE_EXCEEDED = 4;
 export const RESOURCE_EXHAUSTED = 8;
+export const INVALID_ARGUMENT = 3;
+/** INVALID_ARGUMENT, NOT_FOUND, PERMISSION_DENIED, OUT_OF_RANGE, UNIMPLEMENTED, UNAUTHENTICATED. */
+const PERMANENT: readonly number[] = [INVALID_ARGUMENT, 5, 7, 11, 12, 16];
 /** HTTP/2's flow-control window: 64 KiB, the default, would make a watch wait for each batch. */
 const WINDOW_BYTES = 4 * 1024 * 1024;
 
@@ -27,6 +30,13 @@ export class GrpcError extends Error {
 /** etcd is at its quota (--quota-backend-bytes): it takes no changes until somebody makes room, and disarms the alarm. */
 export function isOutOfSpace(error: unknown): boolean {
   return error instanceof GrpcError && error.status === RESOURCE_EXHAUSTED && error.message.includes("space exceeded");
+}
+
+/** etcd has not done it, and would refuse the same request again: it is too large, malformed or not allowed. */
+export function isPermanent(error: unknown): error is GrpcError {
+  if (!(error instanceof GrpcError)) return false;
+  // RESOURCE_EXHAUSTED also stands for the quota and for "too many requests", which pass.
+  return PERMANENT.includes(error.status) || (error.status === RESOURCE_EXHAUSTED && error.message.includes("larger than max"));
 }
 
 function frame(message: Uint8Array): Buffer {
