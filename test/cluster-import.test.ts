@@ -32,9 +32,15 @@ test("its files, names and limits are there, other nodes have them, too, and a k
   await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", "1G", "--data-dir", single.dataDir]);
   const credentials = await single.credentials("t");
   const second = await TestMount.mount(single, { tenant: "u" });
-  await runOk("bash", ["-c", "seq 9 > nine"], { cwd: second.path });
+  await runOk("bash", ["-ec", TREE], { cwd: second.path });
+  const expectedOfSecond = await sums(second.path);
   await second.unmount();
   const credentialsOfSecond = await single.credentials("u");
+  const namespaceOfSecond = (addr: string, ...args: string[]) =>
+    runOk(KISEKI, ["namespace", ...args, "--data-addr", addr, "--credentials", credentialsOfSecond]);
+  await namespaceOfSecond(single.addr, "delete", "default", "--force");
+  const deleted = await namespaceOfSecond(single.addr, "list", "--deleted");
+  expect(deleted).toStartWith("default\tuntil ");
   await single.stop();
   // Somebody else's, of the same authority.
   const copy = join(tempFolder(), "copy");
@@ -112,10 +118,9 @@ test("its files, names and limits are there, other nodes have them, too, and a k
   const after = await TestMount.mount(cluster, { namespace: "all" });
   expect(await sums(after.path)).toBe(expected.replaceAll("photos", "pictures"));
   expect(await runOk(KISEKI, ["quota", after.path])).toContain("1.0 GiB");
-  const ofSecond = await TestMount.mount({ ...cluster, credentials: async () => credentialsOfSecond }, { tenant: "u" });
-  expect(await runOk("tail", ["-n", "1", join(ofSecond.path, "nine")])).toBe("9\n");
-  await ofSecond.unmount();
-  await runOk("bash", ["-c", "echo more > default/more; rm default/small"], { cwd: after.path });
+  expect(await namespaceOfSecond(cluster.addr, "list")).toBe("");
+  expect(await namespaceOfSecond(cluster.addr, "list", "--deleted")).toBe(deleted);
+  await runOk("bash", ["-c", "echo more > default/more; rm default/small; sync default/more default"], { cwd: after.path });
 
   // A backup of the cluster, while it is worked on, is one of a single node.
   const [backup, restored] = [join(folder, "backup"), join(folder, "restored")];
@@ -153,6 +158,10 @@ test("its files, names and limits are there, other nodes have them, too, and a k
   await a.stop();
   expect(await runOk("bash", ["-c", "cat default/more; ls default"], { cwd: after.path })).toBe("more\na\nlink\nmore\n");
   await after.unmount();
+  await namespaceOfSecond(cluster.addr, "undelete", "default");
+  const ofSecond = await TestMount.mount({ ...cluster, credentials: async () => credentialsOfSecond }, { tenant: "u" });
+  expect(await sums(ofSecond.path)).toBe(expectedOfSecond);
+  await ofSecond.unmount();
 });
 
 test("chunks go to an object store, a backup takes them from there, and what was restored from it is imported again", async () => {

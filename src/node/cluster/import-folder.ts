@@ -10,6 +10,7 @@ import { NodeError } from "../../protocol/errors.ts";
 import type { ChunksWanted } from "../chunks/open-stores.ts";
 import { DataFolder } from "../data-folder.ts";
 import { chunkName } from "../engines/chunk-list.ts";
+import type { RetiredShard } from "../engines/engine.ts";
 import { syncFolder } from "../engines/file-sync.ts";
 import { newMark } from "../engines/journal-mark.ts";
 import { formatRenamed } from "../engines/renamed-text.ts";
@@ -24,7 +25,7 @@ import type { EtcdClient } from "./etcd/client.ts";
 import type { Change } from "./etcd/messages.ts";
 import { requireEtcdFormat } from "./etcd-format.ts";
 import { copyFromFolder, type ImportedChunks } from "./import-chunks.ts";
-import { below, formatHas } from "./keys.ts";
+import { below, formatHas, formatKept } from "./keys.ts";
 import { ranked } from "./placement.ts";
 
 /** etcd takes 128 operations in a transaction, unless it is told otherwise (--max-txn-ops). */
@@ -55,6 +56,8 @@ interface FoundNamespace {
   readonly tenant: string;
   readonly namespace: string;
   readonly path: string;
+  /** null: it is not deleted. */
+  readonly kept: RetiredShard | null;
 }
 
 /** @throws Error, one line; GrpcError where etcd does not answer; NodeError */
@@ -89,17 +92,24 @@ function requireOneAuthority(folder: DataFolder, { cluster }: ClusterFile): void
   );
 }
 
-/** @throws Error: deleted ones are still kept, which a cluster can't do */
+/** Deleted ones that are kept, too. @throws Error: two were created under one name, by which a cluster finds them and their keys are derived */
 function namespacesIn(folder: DataFolder, tenants: readonly string[]): FoundNamespace[] {
   const engine = new SqliteEngine(folder.tenants);
   return tenants.flatMap((tenant) => {
     engine.cleanUp(tenant);
-    const [kept] = engine.retired(tenant);
-    if (kept !== undefined)
-      throw new Error(
-        `tenant ${tenant}: the deleted namespace ${kept.namespace} is still kept, and can't be imported so: start the node, bring it back (kiseki namespace undelete), and, if nobody needs it, delete it with --keep 0`,
-      );
-    return engine.list(tenant).map((namespace) => ({ tenant, namespace, path: engine.fileOf(tenant, namespace) }));
+    const found = [
+      ...engine.list(tenant).map((namespace) => ({ namespace, kept: null })),
+      ...engine.retired(tenant).map((kept) => ({ namespace: kept.namespace, kept })),
+    ];
+    const seen = new Set<string>();
+    return found.map(({ namespace, kept }) => {
+      if (seen.has(namespace))
+        throw new Error(
+          `tenant ${tenant}: a deleted namespace and another one were both created as ${namespace}, and a cluster can keep only one: start the node, and delete one for good (kiseki namespace undelete, kiseki namespace delete --keep 0)`,
+        );
+      seen.add(namespace);
+      return { tenant, namespace, kept, path: engine.fileOf(tenant, kept?.id ?? namespace) };
+    });
   });
 }
 
@@ -243,8 +253,9 @@ async function tell(
     const keys = String(database.keys(tenant).length);
     const renamed = engine.renamed(tenant);
     const sessions = database.sessions().filter((session) => session.tenant === tenant);
+    const namespaces = found.filter((one) => one.tenant === tenant);
     await write([
-      ...found.filter((one) => one.tenant === tenant).flatMap(({ namespace, path }) => changesOf(node, tenant, namespace, path)),
+      ...namespaces.flatMap((one) => changesOf(node, one)),
       ...(renamed === null ? [] : [{ put: `names/${tenant}`, value: formatRenamed(renamed) }]),
       // What they have deleted, and had open, goes when they don't come back.
       ...sessions.map(({ session }) => ({
@@ -254,6 +265,8 @@ async function tell(
       { put: `has/${node}/${tenant}`, value: keys },
       { put: `keys/${tenant}`, value: keys },
     ]);
+    // In a cluster only its key hides a deleted namespace. That is written first, and stays when the next run finds the folder moved.
+    for (const { kept } of namespaces) if (kept !== null) await engine.revive(tenant, kept);
     // At once: a tenant that is served must not be told anew.
     await ifNew(tenant, [{ put: `tenant/${tenant}`, value: "" }, { remove: `import/${tenant}` }]);
   }
@@ -268,7 +281,7 @@ async function tell(
 }
 
 /** As if the log had been cut behind the last delta: the other nodes fetch a copy. */
-function changesOf(node: string, tenant: string, namespace: string, path: string): Change[] {
+function changesOf(node: string, { tenant, namespace, path, kept }: FoundNamespace): Change[] {
   const db = openShardDatabase(path);
   const statements = prepareStatements(db);
   const meta = (name: string): number => statements.getMeta.get(name)?.value ?? 0;
@@ -279,6 +292,7 @@ function changesOf(node: string, tenant: string, namespace: string, path: string
     { put: `has/${node}/${of}`, value: formatHas(seq, mark) },
     { put: `base/${of}`, value: String(seq) },
     { put: `inos/${of}`, value: String(inos) },
+    ...(kept === null ? [] : [{ put: `kept/${of}`, value: formatKept(kept.untilSec, mark) }]),
     { put: `ns/${of}`, value: mark },
   ];
 }
