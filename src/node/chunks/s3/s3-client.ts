@@ -81,6 +81,7 @@ export class S3Client {
       await this.#quiet(endMs);
       const keys = await this.#credentials.keys();
       if ((await request.isWanted?.()) === false) throw new NodeError("io", `${request.method} ${request.key}: not wanted any more`);
+      const signedSkewMs = this.skewMs;
       let failure: NodeError;
       try {
         const answer = await this.#attempt(request, keys, sha256, Math.max(1, Math.min(ATTEMPT_MS, endMs - performance.now())));
@@ -91,7 +92,9 @@ export class S3Client {
         const refusal = refusalOf(answer.status, Buffer.from(answer.bytes).toString("latin1"));
         failure = refused(this.#name, refusal);
         if (isSlowDown(refusal)) this.#slowDown(answer.headers);
-        if (!(await this.#isWorthAnother(refusal, keys))) throw failure;
+        // The answer to a HEAD has no body that could say RequestTimeTooSkewed.
+        const wasSkewed = isStranger(refusal) && this.skewMs !== signedSkewMs;
+        if (!wasSkewed && !(await this.#isWorthAnother(refusal, keys))) throw failure;
       } catch (error) {
         if (!(error instanceof Broken)) throw error;
         hasEcho = true;
