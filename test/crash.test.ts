@@ -7,7 +7,7 @@ import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { Driver } from "./random/driver.ts";
 import { Chance, CRASHES, howToRepeat, SEED } from "./random/settings.ts";
-import { cleanUp, KISEKI, run, TestMount, TestNode, tempFolder } from "./support/harness.ts";
+import { cleanUp, TestMount, TestNode, tempFolder } from "./support/harness.ts";
 
 const WRITERS = 3;
 /** What close() and rename() acknowledge outlives the client only so: V1 of SEMANTICS.md. */
@@ -97,8 +97,7 @@ test(
     expect(killed.node).toBeGreaterThan(0);
     for (const count of Object.values(acknowledged)) expect(count).toBeGreaterThan(0);
     await mount.unmount();
-    await node.stop();
-    const verified = await run(KISEKI, ["serve", "--verify", "--data-dir", node.dataDir]);
+    const verified = await node.stopAndVerify();
     expect({ status: verified.status, stderr: verified.stderr, stdout: verified.stdout }).toMatchObject({ status: 0 });
   },
   TIMEOUT_MS,

@@ -1,19 +1,20 @@
 /**
  * The node loses its power: its data folder is on a disk image, of which a copy is taken while everything runs. The copy has what had been
- * sent to the disk; what was only in the machine's page cache is not in it.
+ * sent to the disk; what was only in the machine's page cache is not in it. In a cluster all nodes, etcd and the chunks are on that disk.
  */
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { mountImage } from "./support/disk.ts";
-import { cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempFolder } from "./support/harness.ts";
+import { cleanUp, isMounted, onCleanUp, run, runOk, TestMount, TestNode, tempFolder } from "./support/harness.ts";
 import { py } from "./support/posix.ts";
+import { until } from "./support/test-cluster.ts";
 
-setDefaultTimeout(60_000);
+setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 /** With room enough for write-behind, which a node on a small disk does not allow. */
-const IMAGE = "1G";
+const IMAGE = "2G";
 const ROUNDS = 2;
 /** Longer than the test: nothing but fsync(2) sends anything to the image. */
 const MOUNT_OPTIONS = "commit=300";
@@ -53,7 +54,7 @@ test("what was fsynced survives a power failure of the node: data, attributes, n
   await runOk("truncate", ["-s", IMAGE, image(0)]);
   await runOk("mkfs.ext4", ["-q", image(0)]);
   await mountImage(image(0), disk, MOUNT_OPTIONS);
-  const node = await TestNode.start({ dataDir: join(disk, "data") });
+  const node = await TestNode.start({ dataDir: join(disk, "data"), clusterDisk: disk });
   // A new tenant's certificate is made on the node's machine: sent now, as this is about files.
   await node.credentials("t");
   await node.credentials("dirsync");
@@ -66,6 +67,7 @@ test("what was fsynced survives a power failure of the node: data, attributes, n
     const dirsync = await TestMount.mount(node, { tenant: "dirsync", args: ["-o", "dirsync"] });
     await runOk("sh", ["-c", `mkdir -p made/inner && mv made ${round}`], { cwd: dirsync.path });
     node.freeze();
+    await until("nobody to write to the image", () => node.isFrozen());
     await runOk("bash", ["-c", `echo not synced > ${disk}/control-${round}`]);
     await runOk("cp", ["--sparse=always", image(round - 1), image(round)]);
     await mount.kill();
@@ -83,8 +85,7 @@ test("what was fsynced survives a power failure of the node: data, attributes, n
     expect(await runOk("ls", [String(round)], { cwd: names.path })).toBe("inner\n");
     await names.unmount();
   }
-  await node.stop();
-  const { status, stdout } = await run(KISEKI, ["serve", "--verify", "--data-dir", node.dataDir]);
+  const { status, stdout } = await node.stopAndVerify();
   expect({ status, stdout }).toEqual({ status: 0, stdout: expect.stringContaining(" 0 damages") });
   await runOk("umount", [disk]);
 });

@@ -1,5 +1,5 @@
 /** For suites that know of one storage node: etcd and two more nodes, so that theirs is one of a cluster's three (KISEKI_TEST_CLUSTER=1). */
-import { existsSync, mkdirSync, readFileSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { KISEKI, onCleanUp, tempFolder } from "./resources.ts";
 import { cleanEnvironment, run } from "./run.ts";
@@ -8,37 +8,80 @@ import { TestEtcd } from "./test-etcd.ts";
 const PATIENCE_MS = 60_000;
 const POLL_MS = 50;
 
-export interface ClusterAround {
-  /** Arguments of kiseki serve that make a node the third one. */
-  readonly args: readonly string[];
-  /** Of the two others. */
-  readonly addrs: readonly string[];
-}
-
 async function waitFor(what: string, happened: () => Promise<boolean>): Promise<void> {
   for (const deadline = performance.now() + PATIENCE_MS; !(await happened()); await Bun.sleep(POLL_MS)) {
     if (performance.now() > deadline) throw new Error(`waited for ${what}, in vain`);
   }
 }
 
-export async function clusterAround(): Promise<ClusterAround> {
-  const etcd = await TestEtcd.start();
-  const folder = tempFolder("cluster-");
-  const file = join(folder, "cluster.json");
-  mkdirSync(join(folder, "chunks"));
-  const init = ["cluster", "init", ...etcd.options, "--chunks", join(folder, "chunks"), "--out", file];
-  await waitFor("etcd", async () => (await run(KISEKI, init)).status === 0);
-  const addrs = await Promise.all(
-    ["b", "c"].map(async (name) => {
-      const dataDir = join(folder, name);
-      const args = ["serve", "--cluster", file, "--node-id", name, "--data-dir", dataDir, "--listen", "127.0.0.1:0"];
-      const child = Bun.spawn([KISEKI, ...args], { env: cleanEnvironment(), stdio: ["ignore", "ignore", "ignore"] });
-      const endNow = (): void => child.kill("SIGKILL");
-      onCleanUp({ end: endNow, endNow });
-      const listen = join(dataDir, "listen");
-      await waitFor(`node ${name}`, async () => existsSync(listen));
-      return readFileSync(listen, "utf8").trim();
-    }),
-  );
-  return { args: ["--cluster", file, "--node-id", "a"], addrs };
+export class ClusterAround {
+  readonly file: string;
+  readonly #folder: string;
+  readonly #etcd: TestEtcd;
+  /** Members of etcd that share the nodes' disk, and so their fate. */
+  readonly #sharing: readonly string[];
+  readonly #addrs = new Map(["b", "c"].map((name) => [name, "127.0.0.1:0"]));
+  #nodes: Bun.Subprocess[] = [];
+  #isStopped = false;
+
+  private constructor(folder: string, etcd: TestEtcd, sharing: readonly string[]) {
+    this.file = join(tempFolder("cluster-"), "cluster.json");
+    this.#folder = folder;
+    this.#etcd = etcd;
+    this.#sharing = sharing;
+  }
+
+  /** Starts etcd, and no node yet. `disk`: a folder for all data of nodes, chunks and etcd, which then syncs, and stops and starts with the nodes. */
+  static async make(disk?: string): Promise<ClusterAround> {
+    const etcd = await TestEtcd.start(disk === undefined ? {} : { syncs: true, folder: disk });
+    const folder = disk ?? tempFolder("cluster-");
+    const around = new ClusterAround(folder, etcd, disk === undefined ? [] : etcd.urls);
+    const endNow = (): void => {
+      for (const child of around.#nodes) child.kill("SIGKILL");
+    };
+    onCleanUp({ end: endNow, endNow });
+    mkdirSync(join(folder, "chunks"));
+    const init = ["cluster", "init", ...etcd.options, "--chunks", join(folder, "chunks"), "--out", around.file];
+    await waitFor("etcd", async () => (await run(KISEKI, init)).status === 0);
+    return around;
+  }
+
+  /** Of the two other nodes; they stay the same over restarts. */
+  get addrs(): string[] {
+    return [...this.#addrs.values()];
+  }
+
+  /** `env`: more of the nodes' environment. */
+  async start(env: Record<string, string> = {}): Promise<void> {
+    if (this.#isStopped && this.#sharing.length > 0) {
+      for (const url of this.#sharing) this.#etcd.startMember(url);
+      await waitFor("etcd", async () => (await run(KISEKI, ["cluster", "status", "--cluster", this.file, "--json"])).stdout !== "");
+    }
+    this.#isStopped = false;
+    await Promise.all([...this.#addrs].map(([name, addr]) => this.#startNode(name, addr, env)));
+  }
+
+  async #startNode(name: string, addr: string, env: Record<string, string>): Promise<void> {
+    const dataDir = join(this.#folder, name);
+    const listen = join(dataDir, "listen");
+    rmSync(listen, { force: true });
+    const args = ["serve", "--cluster", this.file, "--node-id", name, "--data-dir", dataDir, "--listen", addr];
+    this.#nodes.push(Bun.spawn([KISEKI, ...args], { env: cleanEnvironment(env), stdio: ["ignore", "ignore", "ignore"] }));
+    await waitFor(`node ${name}`, async () => existsSync(listen) && readFileSync(listen, "utf8") !== "");
+    this.#addrs.set(name, readFileSync(listen, "utf8").trim());
+  }
+
+  /** Of all that share the fate of the suite's node. */
+  get pids(): number[] {
+    return [...this.#nodes.map(({ pid }) => pid), ...this.#sharing.map((url) => this.#etcd.pid(url))];
+  }
+
+  /** Ends the nodes with a signal; etcd outlives them and `third`, the end of the suite's node. */
+  async stop(signal: NodeJS.Signals, third: Promise<unknown>): Promise<void> {
+    for (const child of this.#nodes) child.kill(signal);
+    await Promise.all([third, ...this.#nodes.map(({ exited }) => exited)]);
+    this.#nodes = [];
+    await Promise.all(this.#sharing.map((url) => this.#etcd.kill(url)));
+    this.#isStopped = true;
+  }
 }

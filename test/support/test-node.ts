@@ -1,16 +1,16 @@
 /** A storage node for tests: `kiseki serve` on a folder and port of its own. */
-import { existsSync, openSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, openSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { type ClusterAround, clusterAround } from "./cluster-around.ts";
+import { ClusterAround } from "./cluster-around.ts";
 import { KISEKI, onCleanUp, tempFolder } from "./resources.ts";
-import { cleanEnvironment, runOk } from "./run.ts";
+import { cleanEnvironment, run, runOk } from "./run.ts";
 import type { TestHost } from "./test-network.ts";
 
 const START_PATIENCE_MS = 20_000;
 const START_POLL_MS = 10;
 /** To run the suites with other options: KISEKI_TEST_SERVE_ARGS="--transports libfabric:net". */
 const MORE_ARGS = (process.env.KISEKI_TEST_SERVE_ARGS ?? "").split(" ").filter((word) => word !== "");
-/** Each node of a suite is one of a cluster's three. */
+/** Each node of a suite is one of a cluster's three. What stops, freezes or starts it does so to all three, so that it always hits the owner. */
 const IN_CLUSTER = process.env.KISEKI_TEST_CLUSTER === "1";
 /** SIGTERM lets requests in flight finish. */
 const STOP_PATIENCE_MS = 15_000;
@@ -25,6 +25,8 @@ export interface TestNodeOptions {
   openFiles?: number;
   /** Default: a new folder, removed at the end. */
   dataDir?: string;
+  /** In a cluster: a folder for the data of all its other parts, etcd's too. */
+  clusterDisk?: string;
 }
 
 export class TestNode implements AsyncDisposable {
@@ -36,7 +38,7 @@ export class TestNode implements AsyncDisposable {
   readonly #folder: string;
   #process: Bun.Subprocess | null = null;
   #addr = "127.0.0.1:0";
-  #around: ClusterAround = { args: [], addrs: [] };
+  #around: ClusterAround | null = null;
 
   private constructor(options: TestNodeOptions) {
     this.#folder = tempFolder("node-");
@@ -49,14 +51,14 @@ export class TestNode implements AsyncDisposable {
   static async start(options: TestNodeOptions = {}): Promise<TestNode> {
     const node = new TestNode(options);
     onCleanUp({ end: () => node.kill(), endNow: () => node.#process?.kill("SIGKILL") });
-    if (IN_CLUSTER) node.#around = await clusterAround();
+    if (IN_CLUSTER) node.#around = await ClusterAround.make(options.clusterDisk);
     await node.#start();
     return node;
   }
 
   /** HOST:PORT; stays the same over restarts. In a cluster all nodes' addresses, with commas. */
   get addr(): string {
-    return [this.#addr, ...this.#around.addrs].join();
+    return [this.#addr, ...(this.#around?.addrs ?? [])].join();
   }
 
   /** @throws Error when it is not running. */
@@ -81,7 +83,8 @@ export class TestNode implements AsyncDisposable {
     const child = this.#process;
     if (child === null) return;
     child.kill(signal);
-    const ended = await Promise.race([child.exited.then(() => true), Bun.sleep(STOP_PATIENCE_MS).then(() => false)]);
+    const exited = this.#around?.stop(signal, child.exited) ?? child.exited;
+    const ended = await Promise.race([exited.then(() => true), Bun.sleep(STOP_PATIENCE_MS).then(() => false)]);
     if (!ended) {
       child.kill("SIGKILL");
       await child.exited;
@@ -102,11 +105,32 @@ export class TestNode implements AsyncDisposable {
 
   /** Freezes the process: nothing is answered until resume(). */
   freeze(): void {
-    process.kill(this.pid, "SIGSTOP");
+    for (const pid of this.#pids) process.kill(pid, "SIGSTOP");
+  }
+
+  /** Whether each thread has stopped: one that is in fsync(2) finishes that first. */
+  async isFrozen(): Promise<boolean> {
+    const threads = this.#pids.flatMap((pid) => readdirSync(`/proc/${pid}/task`).map((id) => Bun.file(`/proc/${pid}/task/${id}/status`)));
+    // A thread may have ended meanwhile.
+    const statuses = await Promise.all(threads.map((status) => status.text().catch(() => "")));
+    return statuses.every((status) => /^State:\s+T/m.test(status));
   }
 
   resume(): void {
-    process.kill(this.pid, "SIGCONT");
+    for (const pid of this.#pids) process.kill(pid, "SIGCONT");
+  }
+
+  get #pids(): number[] {
+    return [this.pid, ...(this.#around?.pids ?? [])];
+  }
+
+  /** Stops it, and gives the result of `kiseki serve --verify`. A cluster is verified while it still runs. */
+  async stopAndVerify(): ReturnType<typeof run> {
+    const cluster = this.#around === null ? [] : ["--cluster", this.#around.file];
+    if (this.#around === null) await this.stop();
+    const verified = await run(KISEKI, ["serve", "--verify", "--data-dir", this.dataDir, ...cluster]);
+    await this.stop();
+    return verified;
   }
 
   log(): string {
@@ -118,6 +142,7 @@ export class TestNode implements AsyncDisposable {
   }
 
   async #start(more: readonly string[] = []): Promise<void> {
+    await this.#around?.start(this.#options.env);
     const listen = join(this.dataDir, "listen");
     rmSync(listen, { force: true });
     const args = [
@@ -126,7 +151,7 @@ export class TestNode implements AsyncDisposable {
       this.dataDir,
       "--listen",
       this.#addr,
-      ...this.#around.args,
+      ...(this.#around === null ? [] : ["--cluster", this.#around.file, "--node-id", "a"]),
       ...MORE_ARGS,
       ...(this.#options.args ?? []),
       ...more,
