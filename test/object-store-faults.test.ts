@@ -2,8 +2,9 @@
  * A real Ceph, by S3 and by librados, that fails: on the way to it, by its own errors, by ended credentials, full, and killed in the middle of work. Programs see
  * a pause or an error, and never wrong bytes.
  */
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { writeFileSync } from "node:fs";
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, setSystemTime, test } from "bun:test";
+import { randomBytes } from "node:crypto";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { ChunkStore } from "../src/node/chunks/chunk-store.ts";
 import { chunkStoreConformance } from "../src/node/chunks/conformance.ts";
@@ -14,12 +15,15 @@ import { S3Credentials } from "../src/node/chunks/s3/s3-credentials.ts";
 import { S3Place } from "../src/node/chunks/s3/s3-place.ts";
 import { NodeError } from "../src/protocol/errors.ts";
 import { SEALED_CHUNK_MAX_BYTES } from "../src/protocol/limits.ts";
-import { TestCeph } from "./support/ceph.ts";
+import { type CephPart, TestCeph } from "./support/ceph.ts";
 import { type Flaw, FlawedLink, LATE_MS } from "./support/flawed-link.ts";
-import { cleanUp, runOk, TestMount, TestNode, tempFolder } from "./support/harness.ts";
+import { cleanUp, run, runOk, TestMount, tempFolder } from "./support/harness.ts";
+import { TestCluster, until } from "./support/test-cluster.ts";
 
 setDefaultTimeout(180_000);
 const PATIENCE_MS = 120_000;
+const WRITERS = 2;
+const ENOSPC = "No space left on device";
 
 let ceph: TestCeph;
 let link: FlawedLink;
@@ -100,11 +104,23 @@ describe("a bad way to S3", () => {
     link.flawOf = (request) => (request.startsWith("DELETE") && left-- > 0 ? "late" : null);
     expect(await store.delete(chunkId(1), () => false)).toBeTrue();
     expect(left).toBeLessThan(0);
+    const arrived = Bun.sleep(2 * LATE_MS);
     expect(await store.put(chunkId(1), body)).toEqual({ existed: false });
-    await Bun.sleep(2 * LATE_MS);
+    await arrived;
     expect((await store.get(chunkId(1), 0, body.length)).bytes.length).toBe(body.length);
     link.flawOf = () => null;
   });
+});
+
+test("a node whose clock is an hour off goes by the store's, from its first request on", async () => {
+  setSystemTime(Date.now() - 3_600_000);
+  try {
+    expect(await s3("skew").put(chunkId(1), body)).toEqual({ existed: false });
+    const [listed] = await s3("skew").listPart(1);
+    expect(Math.abs((listed?.touchedMs ?? 0) - Date.now())).toBeLessThan(PATIENCE_MS);
+  } finally {
+    setSystemTime();
+  }
 });
 
 test("S3 credentials that end are replaced in their file, without a restart", async () => {
@@ -125,65 +141,106 @@ test("S3 credentials that end are replaced in their file, without a restart", as
   expect((await store.get(chunkId(1), 0, body.length)).bytes.length).toBe(body.length);
 });
 
-test("a full pool refuses chunks, lets them be deleted, and takes them again when there is room", async () => {
-  const store = new ObjectChunkStores(rados, null).of("full");
-  const setRatios = async (...ratios: readonly [string, string][]) => {
-    for (const [name, ratio] of ratios) await runOk("ceph", ["-c", ceph.settings.CEPH_CONF, "osd", `set-${name}-ratio`, ratio]);
-  };
-  await store.put(chunkId(1), body);
-  await setRatios(["nearfull", "0.000001"], ["backfillfull", "0.000002"], ["full", "0.000003"]);
-  let n = 2;
-  for (const deadline = performance.now() + PATIENCE_MS; ; await Bun.sleep(200)) {
-    const code = await codeOf(store.put(chunkId(n++ % 200), body));
-    if (code === "no_space") break;
-    expect(code).toBe("done");
-    if (performance.now() > deadline) throw new Error("the pool does not become full");
+/** Fills the store, or makes room again. A pool's quota would need Ceph's manager daemon, so the OSD is declared full. */
+async function setFull(kind: "s3" | "rados", isFull: boolean): Promise<void> {
+  const { CEPH_CONF, S3_BUCKET } = ceph.settings;
+  if (kind === "s3") {
+    const quota = ["quota", isFull ? "enable" : "disable", "--quota-scope=bucket", `--bucket=${S3_BUCKET}`, "--max-objects=1"];
+    await runOk("radosgw-admin", ["-c", CEPH_CONF, "-n", "client.admin", ...quota]);
+    return;
   }
-  expect(await store.delete(chunkId(1), () => false)).toBeTrue();
-  await setRatios(["full", "0.95"], ["backfillfull", "0.9"], ["nearfull", "0.85"]);
-  await untilDone(() => store.put(chunkId(1), body), ["no_space"]);
-});
+  const ratios = isFull
+    ? { nearfull: "0.000001", backfillfull: "0.000002", full: "0.000003" }
+    : { full: "0.95", backfillfull: "0.9", nearfull: "0.85" };
+  for (const [name, ratio] of Object.entries(ratios)) await runOk("ceph", ["-c", CEPH_CONF, "osd", `set-${name}-ratio`, ratio]);
+}
 
-describe.each(["s3", "rados"] as const)("%s", (kind) => {
-  const part = kind === "s3" ? "rgw" : "osd";
+describe.each(["s3", "rados"] as const)("a mount of three nodes with chunks in %s", (kind) => {
+  const parts: CephPart[] = kind === "s3" ? ["rgw"] : ["mon", "osd"];
+  let cluster: TestCluster;
+  let source: string;
+  let files = 0;
+  /** Files that fsync has called safe. */
+  const safe: string[] = [];
 
-  test(`${part} killed under load: what a program was told is safe is there, and whole`, async () => {
-    const place =
-      kind === "s3"
-        ? ["--chunks", `s3://${ceph.settings.S3_BUCKET}/load`, "--s3-endpoint", ceph.settings.S3_ENDPOINT]
-        : ["--chunks", `rados://${ceph.settings.CEPH_POOL}/load`, "--ceph-conf", ceph.settings.CEPH_CONF, "--ceph-user", "kiseki"];
-    await using node = await TestNode.start({ args: [...place, "--chunk-cache-max", "0"], env: ceph.s3Environment });
-    await using mount = await TestMount.mount(node);
-    // Writes files of 300 kB; the names and sums of those that fsync has called safe are printed.
-    const writer = Bun.spawn(["bash", "-c", WRITER, "writer", mount.path, join(tempFolder("writer-"), "next")], {
-      stdout: "pipe",
-      stderr: "ignore",
+  beforeAll(async () => {
+    const { S3_BUCKET, S3_ENDPOINT, CEPH_POOL, CEPH_CONF } = ceph.settings;
+    const secure = join(tempFolder("conf-"), "ceph.conf");
+    writeFileSync(secure, `${readFileSync(CEPH_CONF, "utf8")}[client.kiseki]\nms_client_mode = secure\n`);
+    const access = kind === "s3" ? ["--s3-endpoint", S3_ENDPOINT] : ["--ceph-conf", secure, "--ceph-user", "kiseki"];
+    source = tempFolder("source-");
+    cluster = await TestCluster.start({
+      init: ["--chunks", `${kind}://${kind === "s3" ? S3_BUCKET : CEPH_POOL}/load`],
+      serve: () => [...access, "--chunk-cache-max", "0"],
+      env: ceph.s3Environment,
     });
-    const lines = new Response(writer.stdout).text();
-    await Bun.sleep(1_500);
-    expect(ceph.isRunning(part)).toBeTrue();
-    await ceph.kill(part);
-    expect(ceph.isRunning(part)).toBeFalse();
-    await Bun.sleep(1_500);
-    await ceph.resume(part);
-    await Bun.sleep(3_000);
-    writer.kill("SIGTERM");
-    const safe = (await lines).trim().split("\n");
-    expect(safe.length).toBeGreaterThan(3);
+  });
+  afterAll(() => cluster.kill());
+
+  /** Writes and fsyncs a new file. @returns whether that worked; if not, it must have failed with `failure` */
+  async function write(mount: TestMount, failure: string): Promise<boolean> {
+    const name = String(files++);
+    writeFileSync(join(source, name), randomBytes(body.length));
+    const args = [`if=${source}/${name}`, `of=${mount.path}/${name}`, "bs=1M", "conv=fsync", "status=none"];
+    const { status, stderr } = await run("dd", args, { timeoutMs: PATIENCE_MS });
+    if (status === 0) safe.push(name);
+    else expect(stderr).toContain(failure);
+    return status === 0;
+  }
+
+  /** By a new mount: nothing comes from a cache. */
+  async function expectSafeFiles(): Promise<void> {
+    await using reader = await TestMount.mount(cluster);
+    const sums = (cwd: string) => runOk("md5sum", safe, { cwd, timeoutMs: PATIENCE_MS });
+    expect(await sums(reader.path)).toBe(await sums(source));
+    await reader.unmount();
+  }
+
+  test("a full store: writers get ENOSPC, reads and deletions go on, and with room again so do writes", async () => {
+    const store = kind === "s3" ? s3("full") : new ObjectChunkStores(rados, null).of("full");
+    await store.put(chunkId(1), body);
+    await using mount = await TestMount.mount(cluster);
+    expect(await write(mount, ENOSPC)).toBeTrue();
+    await setFull(kind, true);
+    await until("the store to be full", async () => !(await write(mount, ENOSPC)));
+    await expectSafeFiles();
+    expect(await store.delete(chunkId(1), () => false)).toBeTrue();
+    await setFull(kind, false);
+    await until("the store to have room", () => write(mount, ENOSPC));
+    await expectSafeFiles();
+    await mount.unmount();
+  });
+
+  test(`${parts.join(", then ")} killed under load: what a program was told is safe is there, and whole`, async () => {
+    await using mount = await TestMount.mount(cluster);
+    let isOver = false;
+    const writing = Promise.all(
+      Array.from({ length: WRITERS }, async () => {
+        // An error is right where the store takes longer to come back than a request may.
+        while (!isOver) await write(mount, "Input/output error");
+      }),
+    );
+    writing.catch(() => undefined);
+    const progress = async (): Promise<void> => {
+      const enough = safe.length + 3 * WRITERS;
+      await Promise.race([writing, until("more files to be safe", async () => safe.length >= enough)]);
+    };
+    try {
+      await progress();
+      for (const part of parts) {
+        expect(ceph.isRunning(part)).toBeTrue();
+        await ceph.kill(part);
+        expect(ceph.isRunning(part)).toBeFalse();
+        // Who is connected needs no monitor.
+        if (part === "mon") await progress();
+        await ceph.resume(part);
+        await progress();
+      }
+    } finally {
+      isOver = true;
+    }
+    await writing;
     await mount.kill();
-    await using after = await TestMount.mount(node);
-    const sums = join(tempFolder("sums-"), "sums");
-    writeFileSync(sums, `${safe.join("\n")}\n`);
-    await runOk("md5sum", ["--quiet", "-c", sums], { cwd: after.path, timeoutMs: PATIENCE_MS });
+    await expectSafeFiles();
   });
 });
-
-const WRITER = `
-cd "$1"
-trap 'exit 0' TERM
-for i in $(seq 10000); do
-  head -c 300000 /dev/urandom > "$2"
-  sum=$(md5sum < "$2" | cut -d" " -f1)
-  if dd if="$2" of="$i" bs=300000 conv=fsync status=none 2>/dev/null; then echo "$sum  $i"; fi
-done
-`;

@@ -29,15 +29,19 @@ export interface TestClusterOptions {
   init?: readonly string[];
   /** More arguments of kiseki serve, by the node's name. */
   serve?: (name: string) => readonly string[];
+  /** More of the nodes' environment. */
+  env?: Record<string, string>;
 }
 
 export class TestCluster {
   readonly etcd: TestEtcd;
   readonly file: string;
   readonly #serve: (name: string) => readonly string[];
+  readonly #env: Record<string, string>;
   readonly #nodes = new Map<string, TestNode>();
 
-  private constructor(etcd: TestEtcd, file: string, serve: (name: string) => readonly string[]) {
+  private constructor(etcd: TestEtcd, file: string, serve: (name: string) => readonly string[], env: Record<string, string>) {
+    this.#env = env;
     this.#serve = serve;
     this.etcd = etcd;
     this.file = file;
@@ -49,6 +53,7 @@ export class TestCluster {
     hosts = [],
     init = [],
     serve = () => [],
+    env = {},
   }: TestClusterOptions = {}): Promise<TestCluster> {
     const etcd = await TestEtcd.start(etcdOptions);
     const folder = tempFolder("cluster-");
@@ -57,7 +62,7 @@ export class TestCluster {
     const file = join(folder, "cluster.json");
     const command = ["cluster", "init", ...etcd.options, "--chunks", chunks, "--out", file, ...init];
     await until("etcd to answer", async () => (await run(KISEKI, command)).status === 0);
-    const cluster = new TestCluster(etcd, file, serve);
+    const cluster = new TestCluster(etcd, file, serve, env);
     await Promise.all(names.map((name, i) => cluster.add(name, hosts[i])));
     return cluster;
   }
@@ -65,7 +70,7 @@ export class TestCluster {
   /** Starts one more node. */
   async add(name: string, host?: TestHost): Promise<void> {
     const args = ["--cluster", this.file, "--node-id", name, ...this.#serve(name)];
-    this.#nodes.set(name, await TestNode.start({ args, ...(host === undefined ? {} : { host }) }));
+    this.#nodes.set(name, await TestNode.start({ args, env: this.#env, ...(host === undefined ? {} : { host }) }));
   }
 
   get nodes(): ReadonlyMap<string, TestNode> {
@@ -114,6 +119,11 @@ export class TestCluster {
       const logs = [...this.nodes].map(([name, node]) => `node ${name}:\n${node.log()}`);
       throw new Error(`${error.message}: ${problems?.join("; ")}\n${logs.join("\n")}`);
     });
+  }
+
+  /** Ends all nodes and etcd. */
+  async kill(): Promise<void> {
+    await Promise.all([...[...this.nodes.values()].map((node) => node.kill()), ...this.etcd.urls.map((url) => this.etcd.kill(url))]);
   }
 
   async command(...args: string[]): Promise<string> {
