@@ -189,7 +189,7 @@ test("what the next owner has written under the same number does not hide that t
     epoch: 1,
     head: null,
     isOwner: () => true,
-    onLost: lost.resolve,
+    onLost: () => lost.resolve(),
     room,
   });
   const log = new ShardLog("t", "n", newMark());
