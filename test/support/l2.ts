@@ -18,7 +18,8 @@ export async function storeFile(node: TestNode, name: string, sizeMib: number): 
   const copy = join(tempFolder("expected-"), name);
   await runOk("dd", ["if=/dev/urandom", `of=${copy}`, "bs=1M", `count=${sizeMib}`, "status=none"]);
   const writer = await TestMount.mount(node, { args: ["--cache-mode", "bypass"] });
-  await runOk("cp", [copy, join(writer.path, name)]);
+  // Tests count its chunks: no write-out in the background may cut one in two.
+  await runOk("dd", [`if=${copy}`, `of=${join(writer.path, name)}`, "bs=4M", "oflag=sync", "status=none"]);
   await writer.unmount();
   return copy;
 }

@@ -254,6 +254,8 @@ export class FileWriter implements Owed {
       this.#wasWritten(inode, namespace);
       // A failure shows when the file is written out, which tries again.
       for (const segment of complete) this.#store.upload(segment).catch(() => undefined);
+      // A stream fills the journal long before a batch is old, and would wait for it in the middle of a chunk.
+      if (complete.length > 0) namespace.shard.flush().catch(() => undefined);
     } finally {
       this.#store.dirtyCells += taken - cells.length;
     }
