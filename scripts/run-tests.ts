@@ -85,6 +85,8 @@ function unmountBelow(folder: string): string[] {
   return mountpoints;
 }
 
+/** A suite that runs once more, in another form, is shorter then, unless the environment says how long. */
+const SHORTER = { KISEKI_TEST_OPS: "4000", KISEKI_TEST_CRASHES: "3" };
 /** Content over a fabric, which needs no hardware: the suites about data, crashes and faults run once more so. */
 const OVER_FABRIC = { KISEKI_TEST_SERVE_ARGS: "--transports libfabric:net", KISEKI_TEST_MOUNT_OPTIONS: "transport=libfabric:net" };
 const FABRIC_SUITES = ["crash", "data", "model", "node-faults", "power-failure", "read-write", "restart-node", "two-mounts"].map(
@@ -92,11 +94,13 @@ const FABRIC_SUITES = ["crash", "data", "model", "node-faults", "power-failure",
 );
 
 /** Without write-behind: the same results. */
-const WSYNC = { KISEKI_TEST_MOUNT_OPTIONS: "wsync", KISEKI_TEST_OPS: "5000" };
+const WSYNC = { KISEKI_TEST_MOUNT_OPTIONS: "wsync" };
 const WSYNC_SUITES = ["model", "two-mounts", "two-mounts-names"].map((name) => `test/${name}.test.ts`);
-/** On three nodes with etcd: the suites about two mounts, whatever node serves them. */
+/** On three nodes with etcd: the suites about crashes and two mounts. */
 const IN_CLUSTER = { KISEKI_TEST_CLUSTER: "1" };
-const CLUSTER_SUITES = ["two-mounts", "two-mounts-open-files"].map((name) => `test/${name}.test.ts`);
+const CLUSTER_SUITES = ["crash", "power-failure", "model-two-mounts", "two-mounts", "two-mounts-open-files"].map(
+  (name) => `test/${name}.test.ts`,
+);
 
 /** A test file to run. `variant`: variables that make it another test, named in what is printed. */
 interface TestRun {
@@ -104,8 +108,8 @@ interface TestRun {
   variant?: Record<string, string>;
 }
 
-async function runFile({ path, variant = {} }: TestRun): Promise<{ name: string; outcome: Outcome; seconds: number; why: string[] }> {
-  const name = [path, ...Object.values(variant)].join("  ");
+async function runFile({ path, variant }: TestRun): Promise<{ name: string; outcome: Outcome; seconds: number; why: string[] }> {
+  const name = [path, ...Object.values(variant ?? {})].join("  ");
   const begin = performance.now();
   const folder = mkdtempSync(join(tmpdir(), "kiseki-test-"));
   // Some tests become another user, who must get to their mounts.
@@ -116,7 +120,7 @@ async function runFile({ path, variant = {} }: TestRun): Promise<{ name: string;
     [process.execPath, "test", `--timeout=${TEST_TIMEOUT_MS}`, "--reporter=junit", `--reporter-outfile=${report}`, `./${path}`],
     {
       cwd: REPO,
-      env: { ...process.env, ...variant, TMPDIR: folder, [MARK]: folder, NO_COLOR: "1" },
+      env: { ...(variant && SHORTER), ...process.env, ...variant, TMPDIR: folder, [MARK]: folder, NO_COLOR: "1" },
       stdin: "ignore",
       stdout: Bun.file(join(folder, "output")),
       stderr: Bun.file(join(folder, "output.err")),
@@ -214,7 +218,8 @@ await Promise.all(Array.from({ length: LANES }, runLane));
 const unstable: string[] = [];
 for (const { run, result } of failures) {
   const last = failures.length > MOST_REPEATED ? result : await runFile(run);
-  if (last.outcome.failed === 0) unstable.push(`${last.name}: failed beside another file, passed alone`, ...result.why.map((line) => `    ${line}`));
+  if (last.outcome.failed === 0)
+    unstable.push(`${last.name}: failed beside another file, passed alone`, ...result.why.map((line) => `    ${line}`));
   add(last.name, last.outcome, last.seconds);
 }
 

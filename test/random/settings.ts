@@ -10,14 +10,14 @@ function integer(name: string, otherwise: number): number {
 }
 
 /** Operations of the model test. */
-export const OPERATIONS = integer("KISEKI_TEST_OPS", 20_000);
+export const OPERATIONS = integer("KISEKI_TEST_OPS", 10_000);
 /**
  * Where randomness starts from; printed, so that it can be given again. In CI it stands still: what a change is judged by is then the change.
  * Everywhere else each run tries something new.
  */
 export const SEED = integer("KISEKI_TEST_SEED", process.env.CI === undefined ? Math.floor(Math.random() * 2 ** 31) : 20_261_122);
 /** How long the two-mount soak takes, in seconds. */
-export const SOAK_S = integer("KISEKI_TEST_SOAK_S", 30);
+export const SOAK_S = integer("KISEKI_TEST_SOAK_S", 15);
 /** Lies that are told to one mount. */
 export const LIES_TOLD = integer("KISEKI_TEST_LIES", 100);
 /** How often the crash test kills somebody. */

@@ -5,8 +5,8 @@ set -euo pipefail
 OUT=$1 FOLDER=$2 LIMIT=${3:-240}
 LOG=$(mktemp)
 trap 'rm -f "$LOG"' EXIT
-# No KVM on CI machines. One thread, and not before others: the rest of the machine is not ours.
-nice -n 10 timeout "$LIMIT" qemu-system-x86_64 -machine q35 -accel tcg,thread=single -cpu max -smp 1 -m 1500 -nodefaults -no-user-config \
+# No KVM on CI machines. One thread: the other core is for the suite that runs beside it.
+timeout "$LIMIT" qemu-system-x86_64 -machine q35 -accel tcg,thread=single -cpu max -smp 1 -m 1500 -nodefaults -no-user-config \
   -display none -no-reboot -serial stdio -kernel "$OUT/vmlinuz" -initrd "$OUT/initrd.zst" \
   -append "console=ttyS0 quiet panic=-1 mitigations=off tsc=unstable" \
   -virtfs "local,path=$FOLDER,mount_tag=host,security_model=none,readonly=on" \

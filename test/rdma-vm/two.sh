@@ -8,7 +8,7 @@ SCRATCH=$(mktemp -d)
 CABLE=$SCRATCH/cable
 trap 'rm -rf "$SCRATCH"' EXIT
 boot() { # who, its end of the cable, last digit of its address
-  nice -n 10 timeout "$LIMIT" qemu-system-x86_64 -machine q35 -accel tcg,thread=single -cpu max -smp 1 -m 1200 -nodefaults -no-user-config \
+  timeout "$LIMIT" qemu-system-x86_64 -machine q35 -accel tcg,thread=single -cpu max -smp 1 -m 1200 -nodefaults -no-user-config \
     -display none -no-reboot -serial stdio -kernel "$OUT/vmlinuz" -initrd "$OUT/initrd.zst" \
     -append "console=ttyS0 quiet panic=-1 mitigations=off tsc=unstable who=$1" \
     -virtfs "local,path=$FOLDER,mount_tag=host,security_model=none,readonly=on" \
