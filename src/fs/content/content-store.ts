@@ -53,8 +53,8 @@ export class ContentStore {
   #forgetTimer: ReturnType<typeof setTimeout> | null = null;
   readonly #uploads = new Set<Promise<ChunkSource>>();
   #uploadingBytes = 0;
-  /** Segments that gathered records name and the node does not have yet, with their chunks' keys (unsent-segment.ts). */
-  readonly unsent = new Map<Segment, string>();
+  /** Segments that gathered records name and the node does not have yet, with the chunks that they are (unsent-segment.ts). */
+  readonly unsent = new Map<Segment, ChunkSource>();
   /** Cells that hold bytes which the node does not have yet. */
   dirtyCells = 0;
   /** Cells that held such bytes and don't any more, since the start. */
@@ -153,6 +153,7 @@ export class ContentStore {
 
   /** Brings blocks and pins them; of those that another reader was fetching already, some may be missing. `fresh`: from the node, past the cache, and not left in it (O_DIRECT). */
   async bring(wants: readonly BlockWant[], fresh: boolean): Promise<BroughtBlocks> {
+    if (fresh && this.unsent.size > 0) await this.#sendUnsent(wants);
     // Without a cache there is what was read ahead.
     const shared = !fresh;
     const blocks = runsOf(wants).flatMap(({ source, first, count }) =>
@@ -204,6 +205,12 @@ export class ContentStore {
     throw toFsError(failed.reason, "fetching a chunk");
   }
 
+  /** What is to be read from the node has to be there first. @throws FsError */
+  async #sendUnsent(wants: readonly BlockWant[]): Promise<void> {
+    for (const [segment, { key, ref }] of this.unsent)
+      if (wants.some(({ source }) => source.key === key)) await this.upload(segment, ref.epoch);
+  }
+
   /** Fetches blocks into pinned cells, and makes them findable when `publish` is set. The cells stay the caller's. */
   async #fetchRun({ source, first, count }: Run, cells: readonly number[], publish: boolean): Promise<void> {
     const fetching = this.#read(source, first, cells, publish && this.#caches);
@@ -222,8 +229,8 @@ export class ContentStore {
   }
 
   #read({ ref, key }: ChunkSource, first: number, cells: readonly number[], isCached: boolean): Promise<void> {
-    for (const [segment, unsentKey] of this.unsent) {
-      if (unsentKey !== key) continue;
+    for (const [segment, unsent] of this.unsent) {
+      if (unsent.key !== key) continue;
       const { blocks } = segment;
       for (const [i, cell] of cells.entries()) this.arena.bytes(cell).set(blocks[first + i] as Uint8Array);
       return Promise.resolve();

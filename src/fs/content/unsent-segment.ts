@@ -24,7 +24,7 @@ export class UnsentSegment implements UnsentChunk {
   }
 
   gathered(): void {
-    this.#store.unsent.set(this.segment, this.source.key);
+    this.#store.unsent.set(this.segment, this.source);
     // Its batch tries again, and tells who waits.
     this.send().catch(() => undefined);
   }
