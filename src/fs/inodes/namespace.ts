@@ -37,7 +37,7 @@ const LIST_INSTEAD_MISSES = 2;
 const LIST_STAGED_ENTRIES_MAX = 32_768;
 /** Entries per round trip of a listing. */
 const LIST_PAGE_ENTRIES = 1_024;
-/** How often a change that must wait for a recall looks whether it is over. */
+/** How often a change that must wait for a recall looks whether it has to make way. */
 const RECALL_POLL_MS = 1;
 /** How long a stat of the root waits for a node that is silent. */
 const ROOT_PATIENCE_MS = 1_000;
@@ -67,7 +67,7 @@ export class Namespace {
   /** The node has refused changes that were answered, of these inodes of the mount. */
   onChangesLost: (inos: readonly number[]) => void = () => undefined;
   /** Those that are being carried out. */
-  readonly #recalls = new Set<readonly number[]>();
+  readonly #recalls = new Map<readonly number[], Promise<void>>();
   readonly dataCredit = new DataCredit();
 
   constructor(shard: Shard, calls: NodeCalls, options: NamespaceOptions) {
@@ -538,9 +538,10 @@ export class Namespace {
 
   /** The node tells that other mounts have changed these inodes; resolves when neither we nor the kernel use the old state. */
   async recall(numbers: readonly number[]): Promise<void> {
-    this.#recalls.add(numbers);
+    const done = this.#letGo(numbers);
+    this.#recalls.set(numbers, done);
     try {
-      await this.#letGo(numbers);
+      await done;
     } finally {
       this.#recalls.delete(numbers);
     }
@@ -564,11 +565,13 @@ export class Namespace {
    * client may wait for the kernel, which waits for the call that made the change. `mayFail`: the call was not answered. @throws MAKES_WAY
    */
   async #makeWay(numbers: readonly number[], mayFail: boolean): Promise<void> {
-    const isRecalled = (number: number): boolean => [...this.#recalls].some((recalled) => recalled.includes(number));
+    const inWay = (): Promise<void> | undefined =>
+      this.#recalls.entries().find(([recalled]) => numbers.some((number) => recalled.includes(number)))?.[1];
     const inos = numbers.map((number) => this.mountIno(number));
-    while (numbers.some(isRecalled)) {
+    for (let recall = inWay(); recall !== undefined; recall = inWay()) {
       if (this.#kernel?.yieldTo(inos, mayFail) === true) throw MAKES_WAY;
-      await Bun.sleep(RECALL_POLL_MS);
+      // Not the timer alone: the request loop lets timers be some milliseconds late (mount/reactor.ts).
+      await Promise.race([recall, Bun.sleep(RECALL_POLL_MS)]);
     }
   }
 
