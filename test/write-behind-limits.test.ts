@@ -90,6 +90,22 @@ test("large files that are written over and deleted right after their close leav
   await mount.unmount();
 });
 
+test("the same names are made, renamed and deleted again and again in the root of two mounts: they do not wait for each other", async () => {
+  const tenant = "root-storm";
+  const mounts = [await TestMount.mount(node, { tenant }), await TestMount.mount(node, { tenant })];
+  const work = py`
+    import time
+    name = str(os.getpid()); os.path.exists(name)
+    time.sleep(max(0, ${Date.now() / 1_000 + 2} - time.time()))
+    for _ in range(5):
+        with open(f"{name}.new", "x") as file: file.write("x")
+        os.rename(f"{name}.new", name); os.unlink(name)
+  `;
+  await Promise.all(mounts.flatMap((mount) => Array.from({ length: 8 }, () => python(mount, work))));
+  for (const mount of mounts) expect(mount.log()).not.toContain("the kernel does not take notifications");
+  for (const mount of mounts) await mount.unmount();
+});
+
 test("a recall storm, 8 processes on each of two mounts in one folder: each gets its work done; then rm -r beside a mount that lists", async () => {
   const tenant = "storm";
   const [one, other] = [await TestMount.mount(node, { tenant }), await TestMount.mount(node, { tenant })];
@@ -102,6 +118,8 @@ test("a recall storm, 8 processes on each of two mounts in one folder: each gets
   await Promise.all(Array.from({ length: 16 }, (_, i) => python(i % 2 === 0 ? one : other, work(`p${i}`))));
   for (const mount of [one, other])
     expect(await python(mount, 'print(sum(open(f"d/{name}").read() == name.split("-")[0] for name in os.listdir("d")))')).toBe("320\n");
+  // Mounts that wait for each other go on after ten seconds, and say this.
+  for (const mount of [one, other]) expect(mount.log()).not.toContain("the kernel does not take notifications");
   const listing = python(
     other,
     py`

@@ -144,6 +144,8 @@ export class KernelNames {
     if (hasNames || this.#isChanging(folder)) this.#keepNone(folder, QUIET_MS);
     if (before === undefined && !hasNames) return;
     const excused = Promise.withResolvers<void>();
+    // yieldTo finds the last one only.
+    if (before !== undefined) void excused.promise.then(before.excused.resolve);
     const done = this.#end(folder, before?.done);
     const ending = { excused, done };
     this.#endings.set(folder, ending);
