@@ -21,8 +21,8 @@ beforeAll(async () => {
 }, TIMEOUT_MS);
 afterAll(cleanUp);
 
-/** Writes files with their number in them, one after the other, until told to stop; stops at the first error. */
-const WRITER = `i=0; while [ ! -e "$1/stop" ]; do i=$((i+1)); echo $i > "$1/$i" || exit 1; done; echo $i`;
+/** Writes files with their number in them, one after the other, until told to stop; stops at the first error. It pauses: `ls` would chase a folder that grows by thousands a second. */
+const WRITER = `i=0; while [ ! -e "$1/stop" ]; do i=$((i+1)); echo $i > "$1/$i" || exit 1; [ $((i % 10)) != 0 ] || sleep 0.05; done; echo $i`;
 
 async function whileWriting(mount: TestMount, folder: string, work: () => Promise<void>): Promise<void> {
   const path = `${mount.path}/${folder}`;
