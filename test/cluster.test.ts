@@ -249,6 +249,8 @@ test(
       const file = `${cluster.node(name).dataDir}/limits.json`;
       await until(`node ${name} to know the limit`, async () => (await run("grep", ["-q", '"u"', file])).status === 0);
     }
+    // A node looks at that file now and then, not with each request.
+    await Bun.sleep(2_000);
     await cluster.command("drain", await cluster.owner("u"));
     expect(await run(KISEKI, create)).toMatchObject({ status: 1, stderr: expect.stringContaining("may have 1 namespaces") });
 
