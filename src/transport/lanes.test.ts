@@ -1,5 +1,7 @@
-import { expect, test } from "bun:test";
+import { afterEach, expect, jest, test } from "bun:test";
 import { Lanes } from "./lanes.ts";
+
+afterEach(() => jest.useRealTimers());
 
 function busyFor(ms: number): void {
   const end = performance.now() + ms;
@@ -75,7 +77,7 @@ test("what is done within timed work is not counted twice, and what throws is co
   expect(() =>
     lane.run(() => {
       lane.run(() => busyFor(0.5));
-      busyFor(3);
+      busyFor(6);
       throw new Error("failed");
     }),
   ).toThrow("failed");
@@ -164,4 +166,36 @@ test("after a request of one that asks little the others wait a moment for its n
   }
   expect(done - before).toBeGreaterThan(10);
   isOver = true;
+});
+
+test("who has kept the others from being heard for long is not alone for that", () => {
+  jest.useFakeTimers();
+  const lanes = new Lanes();
+  lanes.lane("light").run(() => undefined);
+  const heavy = lanes.lane("heavy");
+  heavy.run(() => jest.advanceTimersByTime(50));
+  expect(lanes.isAlone(heavy)).toBeFalse();
+  jest.advanceTimersByTime(50);
+  expect(lanes.isAlone(heavy)).toBeTrue();
+});
+
+test("who has rested may take one slow step, and go on", () => {
+  jest.useFakeTimers();
+  const lanes = new Lanes();
+  const light = lanes.lane("light");
+  jest.advanceTimersByTime(10);
+  lanes.lane("other").run(() => undefined);
+  light.run(() => jest.advanceTimersByTime(2));
+  expect(light.mayRun).toBeTrue();
+});
+
+test("a small debt is over when it is repaid, also while another lane repays a large one", () => {
+  jest.useFakeTimers();
+  const lanes = new Lanes();
+  const [heavy, light] = [lanes.lane("heavy"), lanes.lane("light")];
+  heavy.transferred(64 * 1024 * 1024);
+  light.transferred(2 * 1024 * 1024);
+  expect(light.mayRun).toBeFalse();
+  jest.advanceTimersByTime(3);
+  expect([heavy.mayRun, light.mayRun]).toEqual([false, true]);
 });

@@ -1,7 +1,7 @@
 /**
  * One thread serves everybody, so who asks much must not take the thread from who asks little. Each tenant has a lane. What is done for it is timed,
  * and takes credit from its lane; a lane without credit waits, with all that is still to be done in it, for its next turn. Turns go round the lanes
- * that wait, a millisecond each, and between two turns the event loop takes in what has arrived: who has credit is served at once, and the others
+ * that wait, TURN_MS each, and between two turns the event loop takes in what has arrived: who has credit is served at once, and the others
  * are held back for a moment then, until its next request is there.
  */
 import { MIB } from "../protocol/limits.ts";
@@ -10,7 +10,9 @@ import { MIB } from "../protocol/limits.ts";
 const ALONE_AFTER_MS = 20;
 const ALONE_MS = 8;
 /** Of one turn. Short against what a client notices, long against what a turn costs (some 50 us). */
-const TURN_MS = 1;
+const TURN_MS = 0.25;
+/** What a lane can save up by resting: one slow fsync does not make who asks little queue with those who ask much. */
+const SAVED_MAX_MS = 4;
 /**
  * What a lane took beyond its turn (one large request) is time that others have waited: while there are others, it waits as long. At most this
  * much, so that a lane comes on whatever was charged to it.
@@ -46,6 +48,7 @@ export class Lanes {
   readonly #spent = new Set<Lane>();
   #immediate = false;
   #timer: ReturnType<typeof setTimeout> | null = null;
+  #timerDueMs = 0;
   #roundMs = Number.NEGATIVE_INFINITY;
   /** What something was done for last, and the one before it that was another. */
   #last: Lane | null = null;
@@ -71,6 +74,12 @@ export class Lanes {
     this.#lastMs = nowMs;
   }
 
+  /** For Lane: what was begun at ran() took so long. Nobody else could be heard meanwhile, so their silence does not say that they have gone. */
+  took(ms: number): void {
+    this.#otherMs += ms;
+    this.#lastMs += ms;
+  }
+
   /** For Lane: nothing was done for another one of late. */
   isAlone(lane: Lane): boolean {
     return performance.now() - (this.#last === lane ? this.#otherMs : this.#lastMs) > ALONE_AFTER_MS;
@@ -90,15 +99,20 @@ export class Lanes {
         this.#immediate = false;
         this.#round();
       });
-    } else {
-      this.#timer ??= setTimeout(
-        () => {
-          this.#timer = null;
-          this.#round();
-        },
-        Math.ceil(Math.min(inMs, LOOK_MS)),
-      );
+      return;
     }
+    const waitMs = Math.ceil(Math.min(inMs, LOOK_MS));
+    const dueMs = performance.now() + waitMs;
+    if (this.#timer !== null) {
+      if (this.#timerDueMs <= dueMs) return;
+      // A small debt does not wait for another lane's large one.
+      clearTimeout(this.#timer);
+    }
+    this.#timerDueMs = dueMs;
+    this.#timer = setTimeout(() => {
+      this.#timer = null;
+      this.#round();
+    }, waitMs);
   }
 
   #round(): void {
@@ -174,7 +188,7 @@ export class Lane {
       // Who rests longer than it works never runs out, and so never queues with those who do.
       const nowMs = performance.now();
       const restedMs = Math.max(0, nowMs - ms - this.#repaidMs);
-      this.#creditMs = Math.min(TURN_MS, this.#creditMs + restedMs);
+      this.#creditMs = Math.min(SAVED_MAX_MS, this.#creditMs + restedMs);
       this.#repaidMs = nowMs;
     }
     this.#creditMs -= ms;
@@ -192,7 +206,9 @@ export class Lane {
       return work();
     } finally {
       this.#depth--;
-      this.#charge(performance.now() - begin);
+      const ms = performance.now() - begin;
+      this.#lanes.took(ms);
+      this.#charge(ms);
     }
   }
 
