@@ -14,6 +14,7 @@ const WORKERS = [
   "src/transfer/chunk-worker.ts",
   "src/mount/notifier-worker.ts",
   "src/cache/disk/disk-worker.ts",
+  "src/node/engines/checkpoint-worker.ts",
   "src/node/fabric/rdma-worker.ts",
   "src/node/chunks/rados/rados-worker.ts",
 ];

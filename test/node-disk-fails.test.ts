@@ -4,7 +4,7 @@
  * write, and calls the next fdatasync(2) a success.)
  */
 import { afterAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
-import { readdirSync } from "node:fs";
+import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { type Appended, expectUndamaged, Writers } from "./random/writers.ts";
 import { type DiskRange, FailingDisk } from "./support/disk.ts";
@@ -22,6 +22,7 @@ const FAULT_S = 1.5;
 const AFTER_S = 2;
 /** A node that was started again waits for leases of its last run to expire. */
 const AFTER_RESTART_S = 8;
+const REST_MS = 700;
 const EIO = /^(write|fsync|close|open) EIO$/;
 
 let disk: FailingDisk;
@@ -126,6 +127,25 @@ test("a disk that is good again: writers go on, at the latest with a new node, a
   }
   expect({ after, allGoOn: after.every(({ syncs }) => syncs > 0) }).toEqual({ after, allGoOn: true });
   expect(await writers.writeLarge(mount, LARGE_MIB)).toEqual(synced.map(() => null));
+  await losePower(mount);
+  await expectAllSynced();
+});
+
+test("a checkpoint in the background that the disk refuses loses nothing, though the node goes on writing before it loses power", async () => {
+  const mount = await TestMount.mount(node);
+  await appendFirst(mount);
+  const [database = ""] = new Bun.Glob("**/default/*.db").scanSync({ cwd: node.dataDir, absolute: true });
+  /** A node checkpoints when it has rested for a moment. */
+  const appendUntilCheckpoint = async (): Promise<void> => {
+    for (const { mtimeMs } = statSync(database); statSync(database).mtimeMs === mtimeMs; await Bun.sleep(REST_MS))
+      await append(mount, BEFORE_S);
+  };
+  await appendUntilCheckpoint();
+  disk.fail("writes", await disk.rangesOf(database));
+  await appendUntilCheckpoint();
+  disk.heal();
+  await appendUntilCheckpoint();
+  expect((await append(mount, AFTER_S)).flatMap(({ failures }) => failures)).toEqual([]);
   await losePower(mount);
   await expectAllSynced();
 });

@@ -3,7 +3,7 @@ import { mkdtempSync, readdirSync, readlinkSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { inodeKey } from "../../protocol/record-keys.ts";
-import { SqliteEngine } from "./sqlite.ts";
+import { DESCRIPTORS_PER_SHARD, SqliteEngine } from "./sqlite.ts";
 import { makeDelta } from "./test-delta.ts";
 
 const SESSION = new Uint8Array(16).fill(1);
@@ -44,7 +44,7 @@ test("many namespaces are used at once, and a few are open: nothing is lost, num
         expect(await shard.commit({ session: SESSION, delta })).toMatchObject({ ok: true, replayed: true });
         numbers.set(i, [...(numbers.get(i) ?? []), (await shard.grantInos(10)).first]);
         most = Math.max(most, engine.openCount);
-        expect(openFilesBelow(folder)).toBeLessThanOrEqual(OPEN_MAX * 5);
+        expect(openFilesBelow(folder)).toBeLessThanOrEqual(OPEN_MAX * DESCRIPTORS_PER_SHARD);
       }
     }),
   );
@@ -63,5 +63,19 @@ test("many namespaces are used at once, and a few are open: nothing is lost, num
   await engine.close();
   expect(openFilesBelow(folder)).toBe(0);
   expect(async () => await shards[0]?.get([])).toThrow();
+  rmSync(folder, { recursive: true });
+});
+
+test("a namespace in use stays open while another tenant opens one after the other", async () => {
+  const folder = mkdtempSync(join(tmpdir(), "kiseki-lazy-"));
+  const engine = new SqliteEngine(folder, { openShardsMax: OPEN_MAX });
+  const used = await engine.open("light", "n");
+  await used.get([]);
+  for (let i = 0; i < 2 * OPEN_MAX; i++) {
+    await (await engine.open("heavy", `n${i}`)).get([]);
+    // A closed one would have to wait for a place.
+    expect(used.get([])).toEqual([]);
+  }
+  await engine.close();
   rmSync(folder, { recursive: true });
 });

@@ -35,8 +35,6 @@ export class OpenShards {
   /** In no order: who is to be closed is found by when it was last used. */
   readonly #open = new Set<LazyShard>();
   readonly #timer: ReturnType<typeof setInterval>;
-  /** Rises from look to look: when a shard was last used. */
-  round = 0;
 
   constructor(max: number) {
     this.#max = max;
@@ -77,7 +75,7 @@ export class OpenShards {
     const deadline = performance.now() + PLACE_PATIENCE_MS;
     while (this.#open.size >= this.#max) {
       let oldest: LazyShard | null = null;
-      for (const shard of this.#open) if (shard.isIdle && (oldest === null || shard.usedRound < oldest.usedRound)) oldest = shard;
+      for (const shard of this.#open) if (shard.isIdle && (oldest === null || shard.usedMs < oldest.usedMs)) oldest = shard;
       if (oldest !== null) await oldest.letGo();
       else if (performance.now() > deadline)
         throw new NodeError("io", `${this.#max} namespaces are in use at once: raise the node's limit of open files`);
@@ -86,11 +84,10 @@ export class OpenShards {
   }
 
   #closeIdle(): void {
-    this.round++;
-    const before = this.round - IDLE_MS / IDLE_CHECK_MS;
+    const before = performance.now() - IDLE_MS;
     let left = CLOSED_AT_ONCE_MAX;
     for (const shard of this.#open) {
-      if (left === 0 || !shard.isIdle || shard.usedRound >= before) continue;
+      if (left === 0 || !shard.isIdle || shard.usedMs >= before) continue;
       left--;
       void shard.letGo();
     }
@@ -129,7 +126,8 @@ export class LazyShard implements Shard {
   #ended = false;
   /** Calls that are under way. */
   #users = 0;
-  usedRound = 0;
+  /** performance.now() of its last use. */
+  usedMs = 0;
   #hasLoose = false;
   #usage: ShardUsage | null = null;
   /** How far it was when it was opened first: what came later is of this run. */
@@ -212,7 +210,7 @@ export class LazyShard implements Shard {
   #use<T>(work: (shard: ClosableShard) => MaybePromise<T>): MaybePromise<T> {
     const shard = this.#shard ?? this.#open();
     if (shard instanceof Promise) return shard.then(() => this.#use(work));
-    this.usedRound = this.#shards.round;
+    this.usedMs = performance.now();
     const result = work(shard);
     if (!(result instanceof Promise)) return result;
     this.#users++;

@@ -1,14 +1,15 @@
 /**
  * One shard's SQLite file: pragmas, schema, prepared statements.
  *
- * The connection is exclusive (no other process, no shared-memory index), which saves the file locks around each statement:
- * a point read costs 2 us instead of 4. WAL frames are written without fsync (synchronous=NORMAL): durable is what the
+ * The file is this process's alone (the VFS unix-excl, sqlite.org/vfs.html): no file locks around each statement, and the WAL's index is on the heap,
+ * where the checkpointer's connection finds it. WAL frames are written without fsync (synchronous=NORMAL): durable is what the
  * journal has on disk, see sqlite-writer.ts. Checkpoints sync by themselves. No mmap: a disk error must be an error, not SIGBUS.
  *
  * `records` has rowids on purpose: its keys then have a B-tree of their own. In one WITHOUT ROWID, every search reads the overflow pages of
  * the large values (inline data) that it passes, to compare keys: listing 4,000 small files took 39,900 reads of the file, and now none.
  */
-import { Database, type Statement } from "bun:sqlite";
+import { constants, Database, type Statement } from "bun:sqlite";
+import { pathToFileURL } from "node:url";
 
 /** Page cache of one shard, KiB. */
 const CACHE_KIB = 32_768;
@@ -121,14 +122,19 @@ export function emptyShardFile(meta: Readonly<Record<string, number>>): Uint8Arr
   return file.fill(FORMAT_WAL, FORMAT_VERSIONS_AT, FORMAT_VERSIONS_AT + 2);
 }
 
+/** A connection with SQLite's default settings. @throws the errors of bun:sqlite */
+export function connectToShard(path: string, mayCreate: boolean): Database {
+  const flags = constants.SQLITE_OPEN_URI | constants.SQLITE_OPEN_READWRITE | (mayCreate ? constants.SQLITE_OPEN_CREATE : 0);
+  return new Database(`${pathToFileURL(path).href}?vfs=unix-excl`, flags);
+}
+
 /**
  * Opens or makes the file.
  * @throws the errors of bun:sqlite (SQLITE_BUSY where another process has it)
  */
 export function openShardDatabase(path: string): Database {
-  const db = new Database(path, { create: true, readwrite: true, strict: true });
+  const db = connectToShard(path, true);
   try {
-    db.run("PRAGMA locking_mode=EXCLUSIVE");
     db.run("PRAGMA journal_mode=WAL");
     db.run("PRAGMA synchronous=NORMAL");
     db.run("PRAGMA wal_autocheckpoint=0");

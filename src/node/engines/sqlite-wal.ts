@@ -1,22 +1,21 @@
 /** A shard's write-ahead log: how much is in it, syncing it, and the checkpoints that empty it into the database file. */
 import type { Database } from "bun:sqlite";
-import { fdatasyncSync, openSync, statSync } from "node:fs";
-import { FileSync } from "./file-sync.ts";
+import { constants, fdatasyncSync, openSync, statSync } from "node:fs";
+import { copyFile } from "node:fs/promises";
+import { CheckpointState, stateAfter } from "./checkpoint-job.ts";
+import { BackgroundCheckpoint } from "./checkpointer.ts";
+import { FileSync, whileWriting } from "./file-sync.ts";
 import { rewriteWal } from "./sqlite-wal-rewrite.ts";
 
 /** Bytes written since the last checkpoint from which an idle moment is used for one. */
 const CHECKPOINT_IDLE_BYTES = 1024 * 1024;
-/** From here on it is done at once: the WAL must not grow without end. Some 100 ms. */
-const CHECKPOINT_FORCED_BYTES = 256 * 1024 * 1024;
+/** From here on it is done at once: the WAL must not grow without end. The shard's deltas wait for it, some 100 ms. */
+const CHECKPOINT_FORCED_BYTES = 64 * 1024 * 1024;
 /** Of the file and of each of its frames (sqlite.org/fileformat2.html, section 4). */
 const WAL_HEADER_BYTES = 32;
 const FRAME_HEADER_BYTES = 24;
 /** What one changed row adds to the WAL at most, roughly: a page. */
 const ROW_WAL_BYTES = 4_096;
-
-function isFull(error: unknown): boolean {
-  return error instanceof Error && "code" in error && error.code === "SQLITE_FULL";
-}
 
 /** Whether the database `file` has a log with something in it: then it was not closed in order. SQLite removes the log when it closes. */
 export function hasWal(file: string): boolean {
@@ -42,11 +41,14 @@ export class ShardWal {
   #isFrozen = false;
   /** See beginNew. */
   #isNew = false;
+  #background: BackgroundCheckpoint | null = null;
+  /** A checkpoint in the background was needed, and has not let the log start over. */
+  #isOverdue = false;
 
   /** `path`: the database's. */
   constructor(db: Database, path: string) {
     this.#db = db;
-    this.#path = `${path}-wal`;
+    this.#path = path;
   }
 
   /**
@@ -102,14 +104,14 @@ export class ShardWal {
   }
 
   /**
-   * Runs `copy` while nothing is brought into the database file. Everything must have been, in this turn. @throws Error where the end of the shard, or a disk
+   * Copies the database file, while nothing is brought into it. Everything must have been, in this turn. @throws Error where the end of the shard, or a disk
    * that failed, has changed the file all the same
    */
-  async whileUnchanged(copy: () => Promise<void>): Promise<void> {
+  async copyTo(path: string): Promise<void> {
     const before = this.#changes;
     this.#copies++;
     try {
-      await copy();
+      await copyFile(this.#path, path, constants.COPYFILE_FICLONE);
     } finally {
       this.#copies--;
     }
@@ -118,14 +120,14 @@ export class ShardWal {
 
   get #opened(): FileSync {
     // SQLite makes it with the first commit.
-    this.#file ??= new FileSync(openSync(this.#path, "r+"));
+    this.#file ??= new FileSync(openSync(`${this.#path}-wal`, "r+"));
     return this.#file;
   }
 
   /** Resolves when what was committed survives power loss. @throws the system's errors, at once where the file cannot be opened */
   async sync(): Promise<void> {
     try {
-      await this.#opened.sync();
+      await this.#opened.sync(true);
     } catch (error) {
       this.#failed = true;
       throw error;
@@ -148,6 +150,7 @@ export class ShardWal {
   /** Brings what was committed into the database file, and syncs both. @throws SQLite's and the system's errors */
   checkpoint(): void {
     this.#isFrozen = false;
+    this.#isOverdue = false;
     this.#changes++;
     const renew = this.#failed;
     try {
@@ -156,11 +159,37 @@ export class ShardWal {
       this.#db.run(renew ? "PRAGMA wal_checkpoint(TRUNCATE)" : "PRAGMA wal_checkpoint(PASSIVE)");
       this.#failed = false;
     } catch (error) {
-      // A failed sync is SQLITE_IOERR, whatever the system said.
-      if (!isFull(error)) this.#failed = true;
+      if (stateAfter(error) === CheckpointState.FAILED) this.#failed = true;
       throw error;
     }
     this.#bytes = 0;
+  }
+
+  /** The event loop has to make the next checkpoint itself, right after a commit: the disk has failed, or what a background one has left is to follow. */
+  get needsBlockingCheckpoint(): boolean {
+    return this.needsCheckpoint && (this.#failed || this.#isOverdue);
+  }
+
+  /** Like tryCheckpoint, on another thread. A transaction may be open meanwhile; before it is committed, call endBackground. */
+  async checkpointInBackground(): Promise<void> {
+    if (this.#failed) return this.tryCheckpoint();
+    this.#changes++;
+    this.#background = new BackgroundCheckpoint(this.#path);
+    const { answered } = this.#background;
+    await whileWriting(() => answered);
+    this.endBackground();
+  }
+
+  /** Blocks while a checkpoint runs in the background. */
+  endBackground(): void {
+    if (this.#background === null) return;
+    const state = this.#background.end();
+    this.#background = null;
+    if (state === CheckpointState.FAILED) this.#failed = true;
+    // Only a transaction that begins after a whole checkpoint writes the log from its start (sqlite.org/wal.html, section 2.2).
+    const goesOn = this.#db.inTransaction || (state === CheckpointState.SKIPPED && this.needsCheckpoint);
+    this.#isOverdue = goesOn && this.needsCheckpoint;
+    if (!goesOn) this.#bytes = 0;
   }
 
   #rewrite(): void {

@@ -1,8 +1,9 @@
 /** What a shard keeps when its process ends, its disk fails or SQLite refuses: everything that was answered, and nothing else. */
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
-import { cpSync, mkdtempSync, readdirSync, rmSync } from "node:fs";
+import { cpSync, mkdtempSync, readdirSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { MIB } from "../../protocol/limits.ts";
 import type { Delta } from "../../protocol/messages.ts";
 import { inodeKey, regionKey } from "../../protocol/record-keys.ts";
 import { Lanes } from "../../transport/lanes.ts";
@@ -10,6 +11,7 @@ import { DiskShare, PIECE_BYTES } from "../disk-share.ts";
 import type { CommitOutcome } from "./engine.ts";
 import { FileSync } from "./file-sync.ts";
 import { SqliteShard } from "./sqlite-shard.ts";
+import { ShardWal } from "./sqlite-wal.ts";
 import { ShardWriter } from "./sqlite-writer.ts";
 
 const SESSION = new Uint8Array(16).fill(1);
@@ -262,3 +264,48 @@ test("large deltas are applied while their tenant writes chunks without end, and
   await Promise.all(others);
   await shard.close();
 });
+
+/** More than twice what the WAL may hold. */
+const STREAM_DELTAS = 160;
+
+/** Applies a MiB in each turn of the event loop; `meanwhile` is called in each turn in which the writer takes none. */
+async function stream(writer: ShardWriter, meanwhile: () => void = () => {}): Promise<void> {
+  for (let id = 1; id <= STREAM_DELTAS; await new Promise((resolve) => setImmediate(resolve))) {
+    if (writer.makeRoom(2 * MIB) === null) writer.apply([{ session: SESSION, delta: makeDelta(id++, MIB) }]);
+    else meanwhile();
+  }
+}
+
+async function expectStreamKept(writer: ShardWriter): Promise<void> {
+  expect(statSync(join(folder, "shard.db-wal")).size).toBeLessThan(100 * MIB);
+  await writer.close();
+  await reopened(async (copy) => expect(await counted(copy)).toBe(STREAM_DELTAS));
+}
+
+test("a writer that never pauses: the WAL stays bounded, and the event loop makes no checkpoint", async () => {
+  const writer = await openWriter();
+  using blocking = spyOn(ShardWal.prototype, "checkpoint");
+  await stream(writer);
+  expect(blocking).not.toHaveBeenCalled();
+  await expectStreamKept(writer);
+}, 60_000);
+
+test("the WAL stays bounded where a transaction begins during every checkpoint, as on a replica", async () => {
+  const writer = await openWriter();
+  await stream(writer, () => writer.run(() => writer.sql.setMeta.run("test", 1)));
+  await expectStreamKept(writer);
+}, 60_000);
+
+test("a shard that is frozen during a checkpoint does not change its file any more", async () => {
+  const writer = await openWriter();
+  const fileBytes = (): number => statSync(join(folder, "shard.db")).size;
+  using background = spyOn(ShardWal.prototype, "checkpointInBackground");
+  let frozenBytes = 0;
+  await stream(writer, () => {
+    if (writer.isFrozen || background.mock.calls.length === 0) return;
+    writer.freeze();
+    frozenBytes = fileBytes();
+  });
+  expect([fileBytes(), writer.thaw()]).toEqual([frozenBytes, true]);
+  await writer.close();
+}, 60_000);

@@ -5,6 +5,7 @@
  *                journal. A commit of SQLite's for each turn would cost two system calls for every page touched, 60 us for a create.
  *                The records of the last delta are written once it is answered, or before the next read.
  *   commit       in an idle moment, or when much has come together; then the journal's files take turns, and the WAL is synced aside
+ *   checkpoint   on another thread; no commit is made meanwhile, and where the WAL is at its limit no delta is taken
  *   rebuild      any failure in between rolls the transaction back and applies the journal's entries again: what was answered is
  *                in the journal, what failed is not. It is also what a start does.
  *
@@ -12,8 +13,6 @@
  * anything is applied) or in a commit (after which everything is still in the journal).
  */
 import type { Database } from "bun:sqlite";
-import { constants } from "node:fs";
-import { copyFile } from "node:fs/promises";
 import { dirname } from "node:path";
 import { NodeError } from "../../protocol/errors.ts";
 import { nodeCounts } from "../node-counts.ts";
@@ -94,8 +93,9 @@ export class ShardWriter {
   #isAtRest = false;
   /** ... and nothing was changed since: the files are closed as they are. */
   #isUntouched = false;
-  /** The WAL is being synced; then the journal's other file is free. */
+  /** The WAL is being synced, which frees the journal's other file, or checkpointed. No commit is due before that is over. */
   #releasing: Promise<void> | null = null;
+  #isSyncing = false;
   /** The last commit was freeze()'s: until the next one, the journal alone has it on disk. */
   #isCommitSynced = true;
   #closed = false;
@@ -172,7 +172,7 @@ export class ShardWriter {
   /** Of the newest delta that is known to be on disk. */
   get syncedSeq(): number {
     // The journal cannot turn while the last commit's sync runs, nor after it has failed.
-    const isSettled = this.#committedSeq === this.#lastSeq && this.#releasing === null && this.#journal.canTurn && this.#isCommitSynced;
+    const isSettled = this.#committedSeq === this.#lastSeq && !this.#isSyncing && this.#journal.canTurn && this.#isCommitSynced;
     return Math.max(isSettled ? this.#committedSeq : 0, this.#journal.syncedSeq);
   }
 
@@ -244,6 +244,8 @@ export class ShardWriter {
     if (this.#holds > 0) return Bun.sleep(HELD_POLL_MS);
     try {
       this.checkReadable();
+      // What comes together meanwhile is committed in one step, for which all tenants wait.
+      if (this.#releasing !== null && (this.#wal.needsCheckpoint || this.#isFull)) return this.#releasing;
       if (this.#commitWaits) {
         if (this.#journal.unsettled !== null) return this.#journal.unsettled;
         this.#tryCommit();
@@ -387,7 +389,7 @@ export class ShardWriter {
       this.checkReadable();
       this.#recover();
       const seq = this.#committedSeq;
-      await this.#wal.whileUnchanged(() => copyFile(this.db.filename, path, constants.COPYFILE_FICLONE));
+      await this.#wal.copyTo(path);
       return seq;
     } catch (error) {
       throw toNodeError(error);
@@ -455,6 +457,7 @@ export class ShardWriter {
   #commitDatabase(): void {
     // What the log may still refuse must not get into the database.
     if (this.#journal.unsettled !== null) throw new NodeError("shutting_down", "the log has not taken everything yet");
+    this.#wal.endBackground();
     try {
       this.#begin();
       this.#applier.settle();
@@ -510,27 +513,42 @@ export class ShardWriter {
     this.#commitDatabase();
     this.#journal.turn(this.#committedSeq);
     this.#release(() => this.#journal.release());
-    if (this.#wal.needsCheckpoint) this.#wal.tryCheckpoint();
+    if (this.#wal.needsBlockingCheckpoint) this.#wal.tryCheckpoint();
   }
 
   /** `done`: what was committed survives power loss. */
   #release(done: () => void): void {
-    this.#releasing = this.#wal.sync().then(
-      () => {
+    this.#isSyncing = true;
+    // Where a later delta brings the WAL to its limit, that one's commit comes first.
+    const wasAtLimit = this.#wal.needsCheckpoint;
+    const synced = this.#wal.sync().then(
+      async () => {
+        this.#isSyncing = false;
         done();
-        this.#releasing = null;
-        if (this.#pace.isFull(this.#journal.length)) this.#timer.scheduleCommit();
+        if (wasAtLimit && this.#wal.needsCheckpoint && !this.#closed) await this.#wal.checkpointInBackground();
       },
       (error: unknown) => {
-        this.#releasing = null;
+        this.#isSyncing = false;
         this.#pace.failed(error);
       },
     );
+    this.#commitAfter(synced);
+  }
+
+  #commitAfter(work: Promise<void>): void {
+    this.#releasing = work.then(() => {
+      this.#releasing = null;
+      if (this.#isFull) this.#timer.scheduleCommit();
+    });
+  }
+
+  get #isFull(): boolean {
+    return this.#open && this.#pace.isFull(this.#journal.length);
   }
 
   #afterWrite(): void {
     this.#pace.written();
-    if (this.#pace.isFull(this.#journal.length)) this.#timer.scheduleCommit();
+    if (this.#isFull) this.#timer.scheduleCommit();
     this.#timer.startTicks();
   }
 
@@ -560,8 +578,7 @@ export class ShardWriter {
   #tick(): boolean {
     if (this.#open && this.#pace.isDue) this.#tryCommit();
     if (!this.#open && this.#releasing === null && this.#wal.wantsCheckpoint && this.#pace.idleMs >= CHECKPOINT_IDLE_MS) {
-      // The WAL is on disk already: the checkpoint's own fsync of it returns at once.
-      this.#wal.tryCheckpoint();
+      this.#commitAfter(this.#wal.checkpointInBackground());
     }
     return this.#open || this.#wal.wantsCheckpoint;
   }
@@ -609,6 +626,7 @@ export class ShardWriter {
     this.#timer.stop();
     try {
       while (this.#journal.unsettled !== null) await this.#journal.unsettled;
+      if (this.#wal.wantsCheckpoint) await this.#wal.checkpointInBackground();
       this.#turns.run(() => {
         this.checkReadable();
         if (!this.#isUntouched) this.#recover();

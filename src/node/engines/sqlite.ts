@@ -36,8 +36,8 @@ function retiredShard(id: string): RetiredShard | null {
 
 /** How many shards are open at a time where nobody says otherwise. */
 const OPEN_SHARDS_DEFAULT = 128;
-/** Descriptors of an open shard: database, WAL, two journal files, and one to sync with. */
-export const DESCRIPTORS_PER_SHARD = 5;
+/** Descriptors of an open shard: database, WAL, two journal files, one to sync with, and the checkpointer's, which SQLite keeps. */
+export const DESCRIPTORS_PER_SHARD = 6;
 
 /** Logs that several nodes share, in place of a journal beside each database. */
 export interface SharedLogs {
