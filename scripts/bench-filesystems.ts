@@ -21,14 +21,15 @@ export function run(command: string[]): void {
   if (exitCode !== 0) throw new Error(`${command.join(" ")}: ${stderr}`);
 }
 
-async function until(what: string, isSo: () => boolean): Promise<void> {
+/** @throws Error: it is not so within START_MAX_MS */
+export async function until(what: string, isSo: () => boolean): Promise<void> {
   for (const endMs = performance.now() + START_MAX_MS; !isSo(); ) {
     if (performance.now() > endMs) throw new Error(`${what}: not after ${START_MAX_MS / 1000} s`);
     await Bun.sleep(20);
   }
 }
 
-const isMounted = (mountpoint: string): boolean => readFileSync("/proc/self/mounts", "utf8").includes(` ${mountpoint} `);
+export const isMounted = (mountpoint: string): boolean => readFileSync("/proc/self/mounts", "utf8").includes(` ${mountpoint} `);
 
 /**
  * A peer, in a session of its own, as every daemon is: the kernel shares the processors among sessions first (sched_autogroup), and who is in the program's own has it

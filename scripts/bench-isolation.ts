@@ -17,6 +17,7 @@ import { makeDelta } from "../src/node/engines/test-delta.ts";
 import { MIB, SESSION_ID_BYTES } from "../src/protocol/limits.ts";
 import { inodeKey, inodePrefix, regionKey } from "../src/protocol/record-keys.ts";
 import { NodeClient } from "../src/transport/node-client.ts";
+import { isMounted, until } from "./bench-filesystems.ts";
 
 const KISEKI = join(import.meta.dir, "../dist/kiseki");
 const NS = "default";
@@ -96,6 +97,13 @@ const ATTACKS: Record<string, Attack> = {
       commit(client, {
         puts: Array.from({ length: 1_000 }, (_, i) => ({ key: inodeKey(1_000 + i), link: 0, chunks: [], value: value(200) })),
       }),
+    );
+  },
+  "batches of 250 new files": async (signal, connectAs) => {
+    const clients = await Promise.all(Array.from({ length: 8 }, connectAs));
+    let ino = 1_000;
+    await flood(signal, clients, 1, (client) =>
+      commit(client, { puts: Array.from({ length: 250 }, () => ({ key: inodeKey(ino++), link: 0, chunks: [], value: value(4_096) })) }),
     );
   },
   "durable deltas of 3 MiB": async (signal, connectAs) => {
@@ -203,9 +211,9 @@ async function attack([name = "", addr = "", credentialsFile = ""]: string[]): P
 
 async function main(seconds: number, rounds: number, words: string[]): Promise<void> {
   console.log(
-    `| A does | ${OPERATIONS.map((op) => `${op}: p50 idle | beside | attacked | p99 idle | beside | attacked | ratio`).join(" | ")} | A did |`,
+    `| A does | ${OPERATIONS.map((op) => `${op}: p50 idle | beside | attacked | p99 idle | beside | attacked | ratio`).join(" | ")} | longest: idle | attacked | A did |`,
   );
-  console.log(`|---|${OPERATIONS.map(() => "--:|--:|--:|--:|--:|--:|--:").join("|")}|--:|`);
+  console.log(`|---|${OPERATIONS.map(() => "--:|--:|--:|--:|--:|--:|--:").join("|")}|--:|--:|--:|`);
   for (const name of Object.keys(ATTACKS)) {
     if (words.length > 0 && !words.some((word) => name.includes(word))) continue;
     const measured: Round[] = [];
@@ -215,7 +223,10 @@ async function main(seconds: number, rounds: number, words: string[]): Promise<v
       const [idle = 0, , attacked = 0] = at(0.99);
       return [...at(0.5), ...at(0.99), attacked / idle].map((figure) => figure.toFixed(1));
     });
-    console.log(`| ${[name, ...figures, median(measured.map(({ done }) => done))].join(" | ")} |`);
+    const longest = (["idle", "attacked"] as const).map((time) =>
+      median(measured.map((round) => Math.max(...OPERATIONS.map((op) => quantile(round[time].get(op), 1))))).toFixed(0),
+    );
+    console.log(`| ${[name, ...figures, ...longest, median(measured.map(({ done }) => done))].join(" | ")} |`);
   }
 }
 
@@ -232,7 +243,10 @@ async function measure(name: string, seconds: number): Promise<Round> {
     const log = ["--log-file", join(work, "mount.log")];
     const b = ["--data-addr", node.addr, "--credentials", node.tenant("b")];
     // With write-behind a create would not meet the node at all.
-    run(["mount", mountpoint, ...b, "--cache-mode", "bypass", "-o", "wsync", ...log]);
+    // In the foreground: the kernel shares a core among sessions first (sched_autogroup), and A's low priority would mean nothing beside a daemon.
+    const mount = ["mount", mountpoint, "--foreground", ...b, "--cache-mode", "bypass", "-o", "wsync", ...log];
+    Bun.spawn([KISEKI, ...mount], { stdout: "ignore", stderr: "inherit" });
+    await until("B mounts", () => isMounted(mountpoint));
     // A fresh mount and node are still being compiled: their p99 is three times as high, and would flatter every ratio.
     await probe(mountpoint, WARM_SECONDS);
     const idle = await probe(mountpoint, seconds);
