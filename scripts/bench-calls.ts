@@ -6,13 +6,13 @@
  *     bun scripts/bench-calls.ts [--only WORD,...] [--idle] [--alone] [binary ...]
  *
  * `--only`: calls whose name has one of the words; `--idle`: not beside busy processes; `--alone`: without peers, and with nowsync only. Default: dist/kiseki, with nowsync and
- * with wsync, beside gocryptfs and libfuse's passthrough_ll, where they are.
+ * with wsync, beside its FUSE layer alone, and gocryptfs and libfuse's passthrough_ll, where they are.
  */
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
-import { type MountedFilesystem, mountGocryptfs, mountKiseki, mountPassthrough, run } from "./bench-filesystems.ts";
+import { type MountedFilesystem, mountGocryptfs, mountKiseki, mountMemoryTree, mountPassthrough, run } from "./bench-filesystems.ts";
 
 const BUSY_PROCESSES = 4;
 /** Each call is repeated for so long, so many times. */
@@ -188,6 +188,7 @@ try {
   for (const binary of binaries) mounted.push(await mountKiseki(binary, "nowsync", work));
   if (values.alone !== true) {
     for (const binary of binaries) mounted.push(await mountKiseki(binary, "wsync", work));
+    mounted.push(await mountMemoryTree(work));
     for (const [name, mount] of [
       ["gocryptfs", mountGocryptfs],
       ["passthrough_ll", mountPassthrough],

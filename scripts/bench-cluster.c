@@ -1,6 +1,7 @@
 /*
  * What programs do with names, for scripts/bench-cluster.ts:  bench-cluster FOLDER WHAT THREADS SECONDS
- * WHAT: create (a file of 4 KiB, closed), append (512 bytes, then fdatasync), stat (of what create has made). Prints how many, and in how many seconds.
+ * WHAT: create (a file of 4 KiB, closed), append (512 bytes, then fdatasync), overwrite (the same in one place: the smallest durable delta),
+ * stat (of what create has made). Prints how many, and in how many seconds.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -35,14 +36,15 @@ static void *work(void *argument)
     long thread = (long)argument, count = 0;
     char folder[32], path[64];
     struct stat st;
-    snprintf(folder, sizeof folder, "%s-%ld", strcmp(what, "append") == 0 ? "append" : "create", thread);
+    int appends = strcmp(what, "append") == 0, overwrites = strcmp(what, "overwrite") == 0;
+    snprintf(folder, sizeof folder, "%s-%ld", appends ? "append" : "create", thread);
     mkdir(folder, 0755);
     snprintf(path, sizeof path, "%s/log", folder);
-    int log = strcmp(what, "append") == 0 ? open(path, O_WRONLY | O_CREAT | O_APPEND, 0644) : -1;
+    int log = appends || overwrites ? open(path, O_WRONLY | O_CREAT | (appends ? O_APPEND : 0), 0644) : -1;
     for (; now() < end; count++) {
         snprintf(path, sizeof path, "%s/%ld", folder, count);
         if (log >= 0) {
-            check(write(log, block, 512) == 512, "write");
+            check((appends ? write(log, block, 512) : pwrite(log, block, 512, 0)) == 512, "write");
             check(fdatasync(log) == 0, "fdatasync");
         } else if (strcmp(what, "stat") == 0) {
             if (stat(path, &st) != 0) break;

@@ -13,6 +13,7 @@ const PHASES = [
   { name: "create 4 KiB, 1 thread", what: "create", threads: 1 },
   { name: "create 4 KiB, 16 threads", what: "create", threads: 16 },
   { name: "append 512 B + fdatasync", what: "append", threads: 1 },
+  { name: "overwrite 512 B + fdatasync", what: "overwrite", threads: 1 },
   { name: "stat, nothing cached", what: "stat", threads: 1 },
 ] as const;
 

@@ -1,6 +1,7 @@
 /** Filesystems that scripts/bench-calls.ts measures side by side, mounted on this machine: kiseki, with a node of its own, and peers where they are installed. */
 import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { basename, join } from "node:path";
+import { servingEnvironment } from "../src/process/own-command.ts";
 import { findRuntimeEntry } from "../src/process/runtime-file.ts";
 
 /** Where Debian's libfuse3-dev has libfuse's examples. */
@@ -37,7 +38,7 @@ export const isMounted = (mountpoint: string): boolean => readFileSync("/proc/se
  */
 async function serve(name: string, mountpoint: string, command: string[]): Promise<MountedFilesystem> {
   mkdirSync(mountpoint);
-  const client = Bun.spawn(command, { stdout: "ignore", stderr: "ignore", detached: true });
+  const client = Bun.spawn(command, { stdout: "ignore", stderr: "ignore", detached: true, env: servingEnvironment() });
   await until(`${command.join(" ")} mounts`, () => client.exitCode !== null || isMounted(mountpoint));
   if (client.exitCode !== null) throw new Error(`${command.join(" ")}: ended with status ${client.exitCode}`);
   const stop = async (): Promise<void> => {
@@ -77,6 +78,13 @@ export async function mountKiseki(binary: string, options: string, work: string)
     }
   };
   return { name: `${basename(binary)} ${options}`, pid, mountpoint, stop };
+}
+
+/** kiseki's FUSE layer over a tree in memory: nothing is sealed, journaled, sent or synced. No mount can be faster than this. */
+export async function mountMemoryTree(work: string): Promise<MountedFilesystem> {
+  const mountpoint = join(work, "memory");
+  const server = join(import.meta.dir, "../src/mount/testing/server.ts");
+  return await serve("FUSE layer alone", mountpoint, [process.execPath, server, mountpoint]);
 }
 
 /** gocryptfs: encrypts, on the local disk. null: it is not installed. */

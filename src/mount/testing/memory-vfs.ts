@@ -115,7 +115,7 @@ export class MemoryVfs implements Vfs {
     const ino = this.#get(1).children.get(name);
     if (ino === undefined) throw new FsError("ENOENT");
     const node = this.#get(ino);
-    node.data = content;
+    node.data = new Uint8Array(content);
     node.size = content.length;
     return ino;
   }
@@ -180,7 +180,13 @@ export class MemoryVfs implements Vfs {
     this.#images.delete(node.ino);
     node.size = size;
     if (size > 2 ** 26) return;
-    const data = new Uint8Array(Number(size));
+    const length = Number(size);
+    if (length >= node.data.length && length <= node.data.buffer.byteLength) {
+      node.data = new Uint8Array(node.data.buffer, 0, length);
+      return;
+    }
+    // With room to spare, so that appending does not copy the file each time.
+    const data = new Uint8Array(Math.max(length, Math.min(2 * length, 2 * node.data.length))).subarray(0, length);
     data.set(node.data.subarray(0, data.length));
     node.data = data;
   }
