@@ -9,11 +9,11 @@
  * What a batch writes has a provisional version until the node has said the real one.
  */
 
+import { bumped } from "../../protocol/counters.ts";
 import { NodeError, TransportError } from "../../protocol/errors.ts";
 import { COMMIT_TARGET_CHUNKS } from "../../protocol/limits.ts";
 import type { Check, Counters, Delta, NodeErrorCode } from "../../protocol/messages.ts";
 import type { NamespaceJournal } from "../journal/journal.ts";
-import { isLater } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import { Batch } from "./batch.ts";
 import type { Change, ChangeResult } from "./change.ts";
@@ -339,16 +339,4 @@ export class WriteBehind {
 function mayBeTaken(error: unknown): boolean {
   const cause = error instanceof FsError ? error.cause : null;
   return cause instanceof TransportError || (cause instanceof NodeError && TEMPORARY.has(cause.code));
-}
-
-/** A folder's counters after a bump, as the node counts. */
-function bumped(before: Counters, bump: NonNullable<Change["bumps"]>[number]): Counters {
-  const isNewer = isLater(bump.mtimeSec, bump.mtimeNsec, before.mtimeSec, before.mtimeNsec);
-  return {
-    links: before.links + bump.links,
-    entries: before.entries + bump.entries,
-    mtimeSec: isNewer ? bump.mtimeSec : before.mtimeSec,
-    mtimeNsec: isNewer ? bump.mtimeNsec : before.mtimeNsec,
-    bumps: before.bumps + 1,
-  };
 }

@@ -1,5 +1,6 @@
 /** Applies deltas inside the transaction that the shard has begun. */
 import { byteText } from "../../protocol/byte-text.ts";
+import { bumped } from "../../protocol/counters.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { Check, Counters, Delta } from "../../protocol/messages.ts";
 import {
@@ -177,11 +178,17 @@ export class DeltaApplier {
     this.#applied.add(session, delta, seq);
   }
 
+  /** A batch bumps one folder hundreds of times: its row is read and written once. */
   #bump({ bumps }: DeltaEffects): Counters[] {
-    return bumps.map(
-      ({ ino, links, entries, mtimeSec, mtimeNsec }): Counters =>
-        this.#sql.bump.get(ino, links, entries, mtimeSec, mtimeNsec) ?? { ...NO_COUNTERS },
-    );
+    const latest = new Map<number, Counters>();
+    const afterEach = bumps.map((bump) => {
+      const { ino, mtimeSec, mtimeNsec } = bump;
+      const after = bumped(latest.get(ino) ?? this.#sql.counters.get(ino) ?? { ...NO_COUNTERS, mtimeSec, mtimeNsec }, bump);
+      latest.set(ino, after);
+      return after;
+    });
+    for (const [ino, last] of latest) this.#sql.setCounters.run(ino, last.links, last.entries, last.mtimeSec, last.mtimeNsec, last.bumps);
+    return afterEach;
   }
 
   #holds(check: Check): boolean {

@@ -71,7 +71,7 @@ export interface Statements {
   rangeChunks: Statement<{ key: Blob; chunks: Blob | null; bytes: number }, [Blob, Blob]>;
   removeRange: Statement<unknown, [Blob, Blob]>;
   counters: Statement<CountersRow, [number]>;
-  bump: Statement<CountersRow, [number, number, number, number, number]>;
+  setCounters: Statement<unknown, [number, number, number, number, number, number]>;
   removeCounters: Statement<unknown, [number]>;
   refs: Statement<{ refs: number; since: number }, [Blob]>;
   addRef: Statement<unknown, [Blob]>;
@@ -175,12 +175,7 @@ export function prepareStatements(db: Database): Statements {
     rangeChunks: db.prepare("SELECT key, chunks, length(value) AS bytes FROM records WHERE key >= ? AND key < ?"),
     removeRange: db.prepare("DELETE FROM records WHERE key >= ? AND key < ?"),
     counters: db.prepare("SELECT links, entries, mtimeSec, mtimeNsec, bumps FROM counters WHERE ino = ?"),
-    bump: db.prepare(`INSERT INTO counters(ino, links, entries, mtimeSec, mtimeNsec, bumps) VALUES(?, ?, ?, ?, ?, 1)
-      ON CONFLICT(ino) DO UPDATE SET links = links + excluded.links, entries = entries + excluded.entries, bumps = bumps + 1,
-        mtimeSec = max(mtimeSec, excluded.mtimeSec),
-        mtimeNsec = CASE WHEN excluded.mtimeSec > mtimeSec THEN excluded.mtimeNsec
-          WHEN excluded.mtimeSec = mtimeSec THEN max(mtimeNsec, excluded.mtimeNsec) ELSE mtimeNsec END
-      RETURNING links, entries, mtimeSec, mtimeNsec, bumps`),
+    setCounters: db.prepare("INSERT OR REPLACE INTO counters(ino, links, entries, mtimeSec, mtimeNsec, bumps) VALUES(?, ?, ?, ?, ?, ?)"),
     removeCounters: db.prepare("DELETE FROM counters WHERE ino = ?"),
     refs: db.prepare("SELECT refs, since FROM chunk_refs WHERE id = ?"),
     addRef: db.prepare("INSERT INTO chunk_refs(id, refs, since) VALUES(?, 1, 0) ON CONFLICT(id) DO UPDATE SET refs = refs + 1"),
