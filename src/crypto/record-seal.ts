@@ -11,6 +11,7 @@
  * attributes (fs/records/inode-record.ts). Attributes carry their file id in clear, so that they can be opened by who knows only a number.
  */
 import { createCipheriv, createDecipheriv, randomFillSync } from "node:crypto";
+import { freeMemory } from "../process/free-memory.ts";
 import { readU32, writeU32, writeU64 } from "../protocol/big-endian.ts";
 import { byteText } from "../protocol/byte-text.ts";
 import { RECORD_KEY_MAX_BYTES, TAG_BYTES } from "../protocol/limits.ts";
@@ -86,7 +87,9 @@ export function sealRecord(keys: NamespaceKeys, recordKey: Uint8Array, link: num
   sealed.set(nonce, NONCE_OFFSET + shift);
   const cipher = createCipheriv("aes-256-gcm", epochKeys.key(inodeOfKey(recordKey)), nonce);
   cipher.setAAD(recordAad(epochKeys, recordKey, link, fileId));
-  sealed.set(cipher.update(plaintext), CIPHERTEXT_OFFSET + shift);
+  const ciphertext = cipher.update(plaintext);
+  sealed.set(ciphertext, CIPHERTEXT_OFFSET + shift);
+  freeMemory(ciphertext);
   // GCM is a stream mode: final() has no bytes, it makes the tag.
   cipher.final();
   sealed.set(cipher.getAuthTag(), CIPHERTEXT_OFFSET + shift + plaintext.length);

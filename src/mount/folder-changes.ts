@@ -30,20 +30,19 @@ export function changing<T>(
     for (const one of entered) names.leave(one);
   };
   const fail = (error: unknown): never => {
+    leave();
     if (!(error instanceof FsError && error.code === "ESTALE")) names.finished(pid);
     throw error;
   };
   const finish = (value: T): T => {
+    leave();
     names.finished(pid);
     return value;
   };
   try {
     const result = call(context);
-    if (result instanceof Promise) return result.then(finish, fail).finally(leave);
-    leave();
-    return finish(result);
+    return result instanceof Promise ? result.then(finish, fail) : finish(result);
   } catch (error) {
-    leave();
     return fail(error);
   }
 }

@@ -49,9 +49,10 @@ export async function createFile(context: OperationContext): Promise<CreatedNode
   const name = request.lastName(BODY + at.SIZE);
   const { attr, opened } = await vfs.create(who, folder, name, request.u32(BODY + at.mode), flags);
   if (modes === null) return { folder, name, attr, ...plain(opened) };
-  const node = await entered(context, modes, attr.ino, opened, () => modes.enterFound(attr.ino, flags, opened));
-  await modes.lettingGo;
-  return { folder, name, attr, ...node };
+  const entering = entered(context, modes, attr.ino, opened, () => modes.enterFound(attr.ino, flags, opened));
+  const { backingId } = entering instanceof Promise ? await entering : entering;
+  if (modes.lettingGo !== null) await modes.lettingGo;
+  return { folder, name, attr, opened, backingId };
 }
 
 function plain(opened: Opened): OpenedNode {

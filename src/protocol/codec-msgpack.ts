@@ -20,8 +20,8 @@ const MESSAGE_MAX_ITEMS = 2 ** 19;
 const SLAB_BYTES = 64 * 1024;
 /** A slab with less room than this is left: a message that has to move to a larger one is copied. */
 const SLAB_ROOM_BYTES = 4 * 1024;
-/** Byte strings from this length on can be sent from where they lie: copying some MiB into fresh memory takes milliseconds. */
-const APART_MIN_BYTES = 64 * 1024;
+/** Byte strings from this length on can be sent from where they lie: fresh memory for a copy costs a page fault for each 4 KiB. */
+const APART_MIN_BYTES = 2 * 1024;
 /** The most that a number or the head of anything takes. */
 const HEAD_MAX_BYTES = 9;
 /** A loop beats a call into native code up to about here. */

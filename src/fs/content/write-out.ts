@@ -193,8 +193,7 @@ async function commitFrozen(
     for (const region of left) {
       if (some.size >= REGIONS_PER_DELTA || bytes >= COMMIT_TARGET_BYTES || chunks >= COMMIT_TARGET_CHUNKS) break;
       const before = content.storedRegion(region);
-      const after = mergeRegion(before, frozen.regions.get(region) as DirtyMap, unsent);
-      const put = regionPut(inode, region, after, generation);
+      const { after, put } = mergedPut(inode, region, frozen.regions.get(region) as DirtyMap, unsent, generation);
       puts.push(put);
       bytes += put.plaintext.length;
       chunks += put.chunks?.length ?? 0;
@@ -250,16 +249,43 @@ export function regionPut(file: FileRef, region: number, map: StoredMap, generat
   return { key: regionKey(file.number, region), fileId: file.fileId, link: 0, chunks, plaintext };
 }
 
+/** Inline bytes on their way into a record. Fresh memory for them would cost a page fault for each 4 KiB. */
+const inlineScratch = new Uint8Array(INLINE_MAX_BYTES);
+
+/** A region with its dirty bytes, and its put. As in a map that was read, inline extents are views of the record's plaintext. */
+function mergedPut(
+  inode: Inode,
+  region: number,
+  dirty: DirtyMap,
+  unsent: UnsentSegment | undefined,
+  generation: number,
+): { after: StoredMap; put: PlainPut } {
+  const { after, inline, used } = mergeRegion(inode.content.storedRegion(region), dirty, unsent);
+  const gathered = inline.data;
+  try {
+    const put = regionPut(inode, region, after, generation);
+    inline.data = put.plaintext.subarray(put.plaintext.length - used);
+    return { after, put };
+  } finally {
+    // Plaintext, where no wipe would look.
+    gathered.fill(0, 0, used);
+  }
+}
+
 /**
  * A region's stored map with dirty bytes laid over it: chunks where they were sent or will be, inline else. All that stands inline is copied together: a log that is
  * written line by line is then one extent, and not one for each line, which every further line would take along.
  */
-function mergeRegion(before: StoredMap, dirty: DirtyMap, unsent: UnsentSegment | undefined): StoredMap {
+function mergeRegion(
+  before: StoredMap,
+  dirty: DirtyMap,
+  unsent: UnsentSegment | undefined,
+): { after: StoredMap; inline: { data: Uint8Array }; used: number } {
   const chunkFor = (extent: Extent<Source>) => (extent.source === unsent?.segment ? unsent.source : chunkOf(extent));
   const after: StoredMap = new ExtentMap();
   let bytes = inlineBytes(before);
   for (const extent of dirty.extents) if (chunkFor(extent) === null) bytes += extent.end - extent.start;
-  const inline: InlineSource = { kind: "inline", data: new Uint8Array(bytes) };
+  const inline: InlineSource = { kind: "inline", data: bytes <= inlineScratch.length ? inlineScratch : new Uint8Array(bytes) };
   let used = 0;
   visitLayers([dirty, before as ExtentMap<Source>], 0, 0, REGION_BYTES, (start, end, extent) => {
     if (extent === null) return;
@@ -275,5 +301,5 @@ function mergeRegion(before: StoredMap, dirty: DirtyMap, unsent: UnsentSegment |
     after.set(start, end, inline, used);
     used += end - start;
   });
-  return after;
+  return { after, inline, used };
 }
