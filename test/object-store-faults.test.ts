@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, setSystemTime, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { readFileSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { ChunkStore } from "../src/node/chunks/chunk-store.ts";
 import { chunkStoreConformance } from "../src/node/chunks/conformance.ts";
@@ -165,13 +165,11 @@ describe.each(["s3", "rados"] as const)("a mount of three nodes with chunks in %
 
   beforeAll(async () => {
     const { S3_BUCKET, S3_ENDPOINT, CEPH_POOL, CEPH_CONF } = ceph.settings;
-    const secure = join(tempFolder("conf-"), "ceph.conf");
-    writeFileSync(secure, `${readFileSync(CEPH_CONF, "utf8")}[client.kiseki]\nms_client_mode = secure\n`);
-    const access = kind === "s3" ? ["--s3-endpoint", S3_ENDPOINT] : ["--ceph-conf", secure, "--ceph-user", "kiseki"];
+    const access = kind === "s3" ? ["--s3-endpoint", S3_ENDPOINT] : ["--ceph-conf", CEPH_CONF, "--ceph-user", "kiseki"];
     source = tempFolder("source-");
     cluster = await TestCluster.start({
-      init: ["--chunks", `${kind}://${kind === "s3" ? S3_BUCKET : CEPH_POOL}/load`],
-      serve: () => [...access, "--chunk-cache-max", "0"],
+      init: ["--chunks", `${kind}://${kind === "s3" ? S3_BUCKET : CEPH_POOL}/load`, ...access],
+      serve: () => ["--chunk-cache-max", "0"],
       env: ceph.s3Environment,
     });
   });

@@ -21,6 +21,7 @@ import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempFolder } from "./
 import { sampleOf, scrape } from "./support/metrics.ts";
 import { TestCluster, until } from "./support/test-cluster.ts";
 import { TestEtcd } from "./support/test-etcd.ts";
+import { tlsFront } from "./support/tls-front.ts";
 
 setDefaultTimeout(120_000);
 
@@ -124,6 +125,44 @@ describe.each(Object.keys(places))("a node whose chunks are in %s", (kind) => {
     expect((await run(KISEKI, ["gc", "--data-dir", node.dataDir], { env })).stdout).toContain("freed 1 chunk");
     expect(await objects.stat("ab".repeat(32))).toBeNull();
   });
+});
+
+test("S3 over TLS: a certificate of an unknown authority or for another host is refused; with a trusted one files come back", async () => {
+  const { S3_BUCKET, S3_ENDPOINT } = ceph.settings;
+  const [front, misnamed] = await Promise.all([tlsFront(S3_ENDPOINT, "127.0.0.1"), tlsFront(S3_ENDPOINT, "s3.example.com")]);
+  const args = (url: string) => ["--chunks", `s3://${S3_BUCKET}/tls`, "--s3-endpoint", url, "--chunk-cache-max", "0"];
+  const trusting = (caFile: string) => ({ ...ceph.s3Environment, NODE_EXTRA_CA_CERTS: caFile });
+  for (const { url } of [front, misnamed]) {
+    const serve = ["serve", "--data-dir", join(tempFolder(), "data"), "--listen", "127.0.0.1:0", "--insecure-store", ...args(url)];
+    expect(await run(KISEKI, serve, { env: trusting(misnamed.caFile) })).toMatchObject({
+      status: 1,
+      stderr: expect.stringMatching(/^kiseki: .*certificate .* is not trusted .*\n$/),
+    });
+  }
+  expect([front.receivedBytes, misnamed.receivedBytes]).toEqual([0, 0]);
+  await using node = await TestNode.start({ args: args(front.url), env: trusting(front.caFile) });
+  const [source, content] = [join(tempFolder("source-"), "file"), randomBytes(9_000_000)];
+  writeFileSync(source, content);
+  for (const program of ["cp", "cmp"]) {
+    await using mount = await TestMount.mount(node);
+    await runOk(program, [source, join(mount.path, "file")]);
+    await mount.unmount();
+  }
+  expect(front.receivedBytes).toBeGreaterThan(content.length);
+});
+
+test("plain HTTP beyond loopback needs --insecure-store, at every start", async () => {
+  // Not a loopback address, though Linux connects it to this host.
+  const endpoint = ["--s3-endpoint", ceph.settings.S3_ENDPOINT.replace("127.0.0.1", "0.0.0.0")];
+  const [bucket, env] = [`s3://${ceph.settings.S3_BUCKET}/plain`, { ...ceph.s3Environment, NO_PROXY: "0.0.0.0" }];
+  await using node = await TestNode.start({ args: ["--chunks", bucket, ...endpoint, "--insecure-store"], env });
+  await node.stop();
+  const here = (...args: string[]) => run(KISEKI, [...args, "--data-dir", node.dataDir], { env });
+  const refused = (status: number) => ({ status, stderr: expect.stringMatching(/^kiseki: .*not encrypted.*--insecure-store\n$/) });
+  expect(await here("gc")).toMatchObject({ status: 0 });
+  expect(await here("serve", "--listen", "127.0.0.1:0")).toMatchObject(refused(1));
+  expect(await here("serve", ...endpoint)).toMatchObject(refused(2));
+  expect(await here("backup", "--to", bucket, ...endpoint)).toMatchObject(refused(2));
 });
 
 test("a backup in S3 is put back as the same tree; the next one copies only what is new, and old ones go with their chunks", async () => {

@@ -2,7 +2,8 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { isLoopback, readToken, refusalOf } from "./access.ts";
+import { isLoopback } from "../config/loopback.ts";
+import { readToken, refusalOf } from "./access.ts";
 
 const TOKEN = "a-token-of-24-characters";
 const OPEN = { token: null, isSecure: false };

@@ -4,6 +4,7 @@
  */
 import { createHash, timingSafeEqual } from "node:crypto";
 import { closeSync, fstatSync, openSync, readFileSync } from "node:fs";
+import { isLoopback } from "../config/loopback.ts";
 
 /** 128 bits in base64 have 22 characters: what can be guessed is shorter. */
 const TOKEN_MIN_LENGTH = 16;
@@ -20,11 +21,6 @@ export interface Door {
 
 /** What somebody lacks: the token, the certificate, or a page of this site to ask from. */
 export type Refusal = "token" | "certificate" | "site";
-
-/** 127.0.0.0/8, ::1 and localhost. */
-export function isLoopback(host: string): boolean {
-  return host === "localhost" || host === "::1" || /^127(?:\.\d{1,3}){3}$/.test(host);
-}
 
 /** A file that is its owner's alone. @throws Error, one line */
 export function readSecret(path: string): string {

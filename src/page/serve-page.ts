@@ -1,6 +1,7 @@
 /** The HTTP server of the page: what it shows, and /metrics for Prometheus. Nothing can be changed by it. */
 import { readFileSync } from "node:fs";
-import { type Door, isLoopback, type Refusal, readToken, refusalOf } from "./access.ts";
+import { isLoopback } from "../config/loopback.ts";
+import { type Door, type Refusal, readToken, refusalOf } from "./access.ts";
 import type { PageData } from "./page-data.ts";
 import { readPageIdentity, serveSecurely } from "./secure-page.ts";
 

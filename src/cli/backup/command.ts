@@ -16,6 +16,7 @@ export function registerBackup(program: Command): void {
     .requiredOption("--to <place>", "folder of the backups, or s3://BUCKET/PREFIX: each is a whole one, and they share their chunks")
     .option("--keep <n>", "backups that stay, the newest", "7")
     .option("--s3-endpoint <url>", "address of the S3 store (default: Amazon's)")
+    .option("--insecure-store", "allow an http:// S3 endpoint on another host")
     .option(
       "--s3-credentials <file>",
       "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, ~/.aws/credentials, the machine's role)",
@@ -38,6 +39,7 @@ export function registerBackup(program: Command): void {
     .option("--list", "only list the backups")
     .option("--check", "only read all of it, and say whether it is whole")
     .option("--s3-endpoint <url>", "address of the S3 store (default: Amazon's)")
+    .option("--insecure-store", "allow an http:// S3 endpoint on another host")
     .option(
       "--s3-credentials <file>",
       "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, ~/.aws/credentials, the machine's role)",

@@ -4,6 +4,7 @@
 export interface PlaceOptions {
   readonly s3Endpoint?: string;
   readonly s3Credentials?: string;
+  readonly insecureStore?: boolean;
 }
 
 export interface BackupOptions extends PlaceOptions {

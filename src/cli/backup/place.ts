@@ -6,10 +6,10 @@ import { FolderStore } from "../../node/backup/folder-store.ts";
 import type { BackupStore } from "../../node/backup/store.ts";
 import { DataFolder } from "../../node/data-folder.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
+import { checkS3Endpoint } from "../shared/chunks-options.ts";
 import type { PlaceOptions } from "./options.ts";
 
 const REGION_DEFAULT = "us-east-1";
-const ENDPOINT_PATTERN = /^https?:\/\/[A-Za-z0-9.[\]:-]+\/?$/;
 
 export interface BackupPlace {
   readonly store: BackupStore;
@@ -27,8 +27,7 @@ export async function openPlace(option: "--to" | "--from", text: string, options
   const place = parseChunksPlace(text);
   if (place?.kind !== "s3") throw new CommandError(ExitStatus.usage, `${option}: expected a folder, or s3://BUCKET/PREFIX`);
   const { s3Endpoint, s3Credentials } = options;
-  if (s3Endpoint !== undefined && !ENDPOINT_PATTERN.test(s3Endpoint))
-    throw new CommandError(ExitStatus.usage, "--s3-endpoint: expected http(s)://HOST[:PORT]");
+  checkS3Endpoint(s3Endpoint, options.insecureStore);
   // Loaded only where there is an S3 store.
   const [{ S3Client }, { S3Credentials }, { S3Store }] = await Promise.all([
     import("../../node/chunks/s3/s3-client.ts"),

@@ -11,10 +11,16 @@ export function registerCluster(program: Command): void {
     .option("--etcd-ca <file>", "certificate authority of etcd's certificates")
     .option("--etcd-cert <file>", "client certificate for etcd")
     .option("--etcd-key <file>", "its key")
+    .option("--insecure-etcd", "allow http:// members on other hosts")
     .requiredOption(
       "--chunks <place>",
       "where chunks are kept: rados://POOL/NAMESPACE, s3://BUCKET/PREFIX, or a folder that all nodes share",
     )
+    .option("--s3-endpoint <url>", "address of the S3 store (default: Amazon's)")
+    .option("--s3-credentials <file>", "in AWS's format, mode 0600, at this path on every node (default: as for kiseki serve)")
+    .option("--ceph-conf <file>", "Ceph's configuration, at this path on every node (default: /etc/ceph/ceph.conf)")
+    .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
+    .option("--insecure-store", "allow S3 without TLS, and Ceph without cephx or secure mode")
     .option("--replicas <n>", "nodes that keep each tenant's metadata", "3")
     .option("--lease <time>", "another node takes over from one that has been silent for this long, in whole seconds", "2s")
     .option(
@@ -45,6 +51,7 @@ export function registerCluster(program: Command): void {
     )
     .option("--ceph-conf <file>", "Ceph's configuration, which names the keyring (default: /etc/ceph/ceph.conf)")
     .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
+    .option("--insecure-store", "allow S3 without TLS, and Ceph without cephx or secure mode")
     .option("--json", "print JSON")
     .addHelpText(
       "after",

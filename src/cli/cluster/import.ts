@@ -21,7 +21,7 @@ export async function clusterImport(options: ClusterImportOptions): Promise<void
     );
   const file = fileOf(options);
   const dataDir = resolve(options.dataDir);
-  const chunks = chunksOf(options);
+  const chunks = chunksOf(options, file.access);
   process.umask(0o077);
   const stop = untilStopped();
   using line = new ProgressLine("import", json === true);

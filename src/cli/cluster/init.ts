@@ -2,12 +2,14 @@
 import { readFileSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { CHUNKS_EXPECTED } from "../../config/chunks-place.ts";
+import { isRemoteHttp } from "../../config/loopback.ts";
 import { parseSeconds } from "../../config/units.ts";
 import { type ClusterFile, clusterFileSchema } from "../../node/cluster/cluster-file.ts";
 import { EtcdClient } from "../../node/cluster/etcd/client.ts";
 import { newCluster, readCluster } from "../../pki/cluster.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { INSTANCE_ID_BYTES } from "../../protocol/limits.ts";
+import { accessOf } from "../shared/chunks-options.ts";
 import { withPki } from "../shared/with-pki.ts";
 import type { ClusterInitOptions } from "./options.ts";
 
@@ -73,9 +75,13 @@ export async function clusterInit(options: ClusterInitOptions): Promise<void> {
   if (!parsed.success) {
     throw new CommandError(ExitStatus.usage, EXPECTED[String(parsed.error.issues[0]?.path[0])] ?? parsed.error.message);
   }
-  await requireEtcd(parsed.data.etcd);
+  const { etcd, chunks } = parsed.data;
+  const access = accessOf({ ...options, chunks: chunks.startsWith("/") ? undefined : chunks });
+  if (options.insecureEtcd !== true && etcd.endpoints.some(isRemoteHttp))
+    throw new CommandError(ExitStatus.usage, "--etcd: http:// to another host is not encrypted; use https://, or give --insecure-etcd");
+  await requireEtcd(etcd);
   try {
-    writeFileSync(options.out, `${JSON.stringify(parsed.data, null, 2)}\n`, { mode: 0o600, flag: "wx" });
+    writeFileSync(options.out, `${JSON.stringify({ ...parsed.data, access }, null, 2)}\n`, { mode: 0o600, flag: "wx" });
   } catch (error) {
     const exists = error instanceof Error && "code" in error && error.code === "EEXIST";
     throw exists ? new CommandError(ExitStatus.failure, `${options.out}: exists already; a cluster's file is never replaced`) : error;

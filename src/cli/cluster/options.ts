@@ -1,11 +1,12 @@
 /** The options of kiseki cluster, as commander hands them over. */
 import type { ChunksOptions } from "../shared/chunks-options.ts";
 
-export interface ClusterInitOptions {
+export interface ClusterInitOptions extends ChunksOptions {
   readonly etcd: string;
   readonly etcdCa?: string;
   readonly etcdCert?: string;
   readonly etcdKey?: string;
+  readonly insecureEtcd?: boolean;
   readonly chunks: string;
   readonly replicas: string;
   readonly lease: string;

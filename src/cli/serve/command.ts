@@ -17,6 +17,7 @@ export function registerServe(program: Command): void {
     )
     .option("--ceph-conf <file>", "Ceph's configuration, which names the keyring (default: /etc/ceph/ceph.conf)")
     .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
+    .option("--insecure-store", "allow S3 without TLS, and Ceph without cephx or secure mode")
     .option("--cluster <file>", "take part in a cluster: the file that kiseki cluster init made")
     .option("--node-id <name>", "this node's name in the cluster (default: the host's name)")
     .option("--advertise <host:port>", "address by which clients and other nodes reach this one (default: the one of --listen)")

@@ -156,7 +156,7 @@ export async function serve(options: ServeOptions): Promise<void> {
     return;
   }
   const cluster = clusterOf(options, host);
-  const chunks = chunksOf(cluster === undefined ? options : { ...options, chunks: inObjectStore(cluster.file) });
+  const chunks = chunksOf(cluster === undefined ? options : { ...options, chunks: inObjectStore(cluster.file) }, cluster?.file.access);
   const page = pageAddress(options);
   if (page !== null && !existsSync(new DataFolder(dataDir).database)) checkPage(page);
   // SQLite gives its files the mode 0644; nobody else has business here.

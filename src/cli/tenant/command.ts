@@ -106,6 +106,7 @@ export function registerTenant(program: Command): void {
     .option("--s3-credentials <file>", "in AWS's format, mode 0600, at this path on every node (default: as for kiseki serve)")
     .option("--ceph-conf <file>", "Ceph's configuration, at this path on every node (default: /etc/ceph/ceph.conf)")
     .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
+    .option("--insecure-store", "allow S3 without TLS, and Ceph without cephx or secure mode")
     .action(async (name: string, options: TenantPlaceOptions) => {
       const { placeTenantCommand } = await import("./place.ts");
       await placeTenantCommand(name, options);

@@ -5,24 +5,20 @@ import { formatChunksPlace } from "../../config/chunks-place.ts";
 import { placeTenant, storeOfTenant } from "../../node/chunks/placement/place-tenant.ts";
 import { DataFolder } from "../../node/data-folder.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { chunksOf } from "../shared/chunks-options.ts";
+import { accessOf, chunksOf } from "../shared/chunks-options.ts";
 import { checkTenantName } from "../shared/tenant-name.ts";
 import type { TenantPlaceOptions } from "./options.ts";
 
 /** @throws CommandError */
 export async function placeTenantCommand(name: string, options: TenantPlaceOptions): Promise<void> {
   checkTenantName(name);
-  const { place, endpoint, region, credentials, cephConf, cephUser } = chunksOf(options);
-  if (place?.kind !== "s3" && (endpoint ?? credentials) !== undefined)
-    throw new CommandError(ExitStatus.usage, "--s3-endpoint and --s3-credentials go with --chunks s3://BUCKET/PREFIX");
-  if (place?.kind !== "rados" && (cephConf ?? cephUser) !== undefined)
-    throw new CommandError(ExitStatus.usage, "--ceph-conf and --ceph-user go with --chunks rados://POOL/NAMESPACE");
+  const { place } = chunksOf(options);
+  const access = accessOf(options);
   const folder = new DataFolder(resolve(options.dataDir));
   if (!existsSync(folder.database)) throw new CommandError(ExitStatus.failure, `${folder.path}: not a storage node's data folder`);
   try {
     const chunks = place === undefined ? await storeOfTenant(folder, name) : formatChunksPlace(place);
-    if (place !== undefined)
-      await placeTenant(folder, name, chunks, place.kind === "s3" ? { endpoint, region, credentials } : { cephConf, cephUser });
+    if (place !== undefined) await placeTenant(folder, name, chunks, access);
     process.stdout.write(`${name}\t${chunks}\n`);
   } catch (error) {
     throw new CommandError(ExitStatus.failure, error instanceof Error ? error.message : String(error), { cause: error });

@@ -1,5 +1,6 @@
 /** Connects to an object store. */
 import { type ChunksPlace, parseChunksPlace } from "../../config/chunks-place.ts";
+import { isRemoteHttp } from "../../config/loopback.ts";
 import type { ObjectPlace } from "./objects/object-place.ts";
 import type { StoredAccess } from "./place-file.ts";
 
@@ -16,6 +17,8 @@ export async function openPlace(chunks: string, access: StoredAccess): Promise<O
 // What a store needs is loaded only where there is one.
 
 async function openS3({ store, path }: ChunksPlace, access: StoredAccess): Promise<ObjectPlace> {
+  if (access.insecure !== true && isRemoteHttp(access.endpoint ?? ""))
+    throw new Error(`${access.endpoint}: not encrypted; give an https:// address with --s3-endpoint, or --insecure-store`);
   const [{ S3Client }, { S3Credentials }, { S3Place }] = await Promise.all([
     import("./s3/s3-client.ts"),
     import("./s3/s3-credentials.ts"),
@@ -25,7 +28,10 @@ async function openS3({ store, path }: ChunksPlace, access: StoredAccess): Promi
   return new S3Place(new S3Client(at, new S3Credentials(access.credentials ?? null)), store, path);
 }
 
-async function openRados({ store, path }: ChunksPlace, { cephConf, cephUser = CEPH_USER_DEFAULT }: StoredAccess): Promise<ObjectPlace> {
+async function openRados(
+  { store, path }: ChunksPlace,
+  { cephConf, cephUser = CEPH_USER_DEFAULT, insecure }: StoredAccess,
+): Promise<ObjectPlace> {
   const { RadosPlace } = await import("./rados/rados-place.ts");
-  return await RadosPlace.open({ pool: store, conf: cephConf ?? null, user: `client.${cephUser}` }, path);
+  return await RadosPlace.open({ pool: store, conf: cephConf ?? null, user: `client.${cephUser}`, insecure }, path);
 }

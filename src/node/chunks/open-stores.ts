@@ -41,7 +41,8 @@ export async function openChunkStores(
   }
   if (name === undefined) return new LocalChunkStores(folder, openFilesMax, disk);
   const given = Object.fromEntries(Object.entries(access).filter(([, value]) => value !== undefined));
-  const now: StoredPlace = { ...stored, ...given, chunks: name, cluster };
+  // The opt-out lasts until the next start: leaving the option out takes it back.
+  const now: StoredPlace = { ...stored, ...given, insecure: access.insecure, chunks: name, cluster };
   const cache =
     cacheMaxBytes === 0
       ? null

@@ -14,6 +14,8 @@ export const accessSchema = z.strictObject({
   /** Of Ceph: the configuration (default: where librados looks), and NAME of client.NAME. */
   cephConf: z.string().optional(),
   cephUser: z.string().optional(),
+  /** --insecure-store: S3 without TLS, and Ceph without cephx or secure mode, are allowed. */
+  insecure: z.boolean().optional(),
 });
 export type StoredAccess = z.infer<typeof accessSchema>;
 

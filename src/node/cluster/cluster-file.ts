@@ -3,6 +3,7 @@ import { readFileSync, statSync } from "node:fs";
 import { z } from "zod";
 import { parseChunksPlace } from "../../config/chunks-place.ts";
 import { INSTANCE_ID_BYTES } from "../../protocol/limits.ts";
+import { accessSchema } from "../chunks/place-file.ts";
 
 const MODE_OTHERS = 0o077;
 
@@ -21,6 +22,8 @@ export const clusterFileSchema = z.strictObject({
   }),
   /** Where chunks are: an object store, or a folder that all nodes share. */
   chunks: z.string().refine((place) => place.startsWith("/") || parseChunksPlace(place) !== null),
+  /** How nodes reach the object store, unless their own options say otherwise. */
+  access: accessSchema.optional(),
   /** Nodes that keep each tenant's metadata. */
   replicas: z.int().min(1).max(9),
   /** Another node takes a tenant over when its owner has been silent for this long. */

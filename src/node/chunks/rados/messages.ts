@@ -6,6 +6,8 @@ export interface RadosPlace {
   readonly user: string;
   /** null: where librados looks by itself. */
   readonly conf: string | null;
+  /** true: authentication and encryption are as the configuration says, and may be off. */
+  readonly insecure?: boolean | undefined;
 }
 
 export interface AddressedMemory {

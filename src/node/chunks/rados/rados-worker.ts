@@ -5,8 +5,9 @@
 import { constants } from "node:os";
 import { z } from "zod";
 import { asPointer } from "../../../../ffi/libc/libc.ts";
-import { RadosCluster, RadosError } from "../../../../ffi/librados/librados.ts";
+import { type RadosCluster, RadosError } from "../../../../ffi/librados/librados.ts";
 import { type RadosAnswer, type RadosOperation, RadosPool } from "../../../../ffi/librados/pool.ts";
+import { connect } from "./connect.ts";
 import type { FromRadosWorker, RadosJob, RadosObject, RadosPlace, RadosResult, ToRadosWorker } from "./messages.ts";
 
 declare const self: Worker;
@@ -154,10 +155,10 @@ async function perform(namespace: string, work: RadosJob): Promise<RadosResult |
 
 const FULL: ReadonlySet<number> = new Set([constants.errno.ENOSPC, constants.errno.EDQUOT]);
 
-function open({ pool, user, conf }: RadosPlace): void {
+function open(place: RadosPlace): void {
   try {
-    cluster = new RadosCluster(user, conf, OPTIONS);
-    poolName = pool;
+    cluster = connect(place, OPTIONS);
+    poolName = place.pool;
     poolOf("");
     say({ kind: "opened", error: null });
   } catch (error) {

@@ -20,6 +20,8 @@ const QUIET_FIRST_MS = 100;
 const QUIET_MAX_MS = 5_000;
 /** Clocks that differ by more are the store's from then on: at 15 minutes it refuses, and below 2 s whole seconds can't tell. */
 const SKEW_MIN_MS = 2_000;
+/** Codes of a failed certificate check, which another attempt would fail too. */
+const UNTRUSTED = /^CERT_|^UNABLE_TO_(GET_ISSUER|VERIFY)|SELF_SIGNED|ALTNAME_INVALID/;
 const SHA256_OF_NOTHING = createHash("sha256").digest("hex");
 
 export interface S3Place {
@@ -155,7 +157,12 @@ export class S3Client {
       return { status: response.status, headers: response.headers, bytes };
     } catch (error) {
       if (error instanceof Broken) throw error;
-      throw new Broken(reasonOf(error), { cause: error });
+      const reason = reasonOf(error);
+      if (!UNTRUSTED.test(reason)) throw new Broken(reason, { cause: error });
+      const remedy = "it must be valid for this host; NODE_EXTRA_CA_CERTS=FILE adds a certificate authority";
+      throw new NodeError("io", `the certificate of the object store ${this.#name} is not trusted (${reason}): ${remedy}`, {
+        cause: error,
+      });
     }
   }
 

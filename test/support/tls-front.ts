@@ -1,0 +1,31 @@
+/** A TLS terminator in front of an HTTP server, with a certificate authority of its own. */
+import { writeFileSync } from "node:fs";
+import { createConnection } from "node:net";
+import { join } from "node:path";
+import { createServer } from "node:tls";
+import { issueNode, makeCa } from "../../src/pki/certificates.ts";
+import { onCleanUp, tempFolder } from "./resources.ts";
+
+const VALID_DAYS = 1;
+
+/** `host`: what its certificate is for. `receivedBytes` counts what clients have sent through it. */
+export async function tlsFront(upstream: string, host: string): Promise<{ url: string; caFile: string; receivedBytes: number }> {
+  const { hostname, port } = new URL(upstream);
+  const ca = await makeCa(crypto.randomUUID());
+  const { cert, key } = await issueNode(ca, "s3", "front", [host], VALID_DAYS);
+  const front = { url: "", caFile: join(tempFolder("front-"), "ca.pem"), receivedBytes: 0 };
+  writeFileSync(front.caFile, ca.cert);
+  const server = createServer({ cert, key }, (client) => {
+    const backend = createConnection(Number(port), hostname).on("error", () => client.destroy());
+    client.on("error", () => backend.destroy());
+    client.on("data", (data: Buffer) => {
+      front.receivedBytes += data.length;
+    });
+    client.pipe(backend).pipe(client);
+  });
+  await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
+  const end = (): void => void server.close();
+  onCleanUp({ end, endNow: end });
+  front.url = `https://127.0.0.1:${(server.address() as { port: number }).port}`;
+  return front;
+}
