@@ -1,6 +1,7 @@
 /**
  * kill -9 of whoever a cluster consists of, in random order, while several processes write: owner of the tenant, a replica, all nodes at once, etcd's leader, another
- * member of etcd, the client, two at once, a replica that loses its disk. Two more mounts race all the while, for a history checker.
+ * member of etcd, the client, two at once, a replica that loses its disk, Ceph's OSD, radosgw. One tenant's chunks are in S3, another's in RADOS.
+ * Two more mounts race all the while, for a history checker.
  * What close(), fsync() and rename() acknowledged is there afterwards, the rest is old or new and never torn.
  * KISEKI_TEST_SEED repeats a run (as far as time repeats), KISEKI_TEST_CLUSTER_KILLS sets how many.
  */
@@ -10,9 +11,11 @@ import { join } from "node:path";
 import { Driver } from "./random/driver.ts";
 import { History } from "./random/history.ts";
 import { Chance, CLUSTER_KILLS, howToRepeat, SEED } from "./random/settings.ts";
-import { cleanUp, TestMount, tempFolder } from "./support/harness.ts";
+import { TestCeph } from "./support/ceph.ts";
+import { cleanUp, KISEKI, runOk, TestMount, tempFolder } from "./support/harness.ts";
 import { TestCluster, until } from "./support/test-cluster.ts";
 
+/** Each is killed once before any is killed again. scripts/test asks for as many rounds as there are here. */
 const VICTIMS = [
   "owner",
   "replica",
@@ -23,11 +26,15 @@ const VICTIMS = [
   "all nodes",
   "owner and etcd's leader",
   "replica's disk",
+  "OSD",
+  "radosgw",
 ] as const;
 type Victim = (typeof VICTIMS)[number];
 /** With them, names are as old as their timeouts allow. */
 const NO_KERNEL_CACHES = ["-o", "attr_timeout=0,entry_timeout=0"];
-const WRITERS = 2;
+/** The name of the tenant in RADOS, and of its writer. */
+const POOLED = "pooled";
+const WRITERS = ["writer-0", "writer-1", POOLED];
 const KILL_AFTER_MAX_MS = 1_000;
 /** The writers go on: long enough for another node to take over, where this machine has time for it. */
 const GO_ON_MS = 3_000;
@@ -44,8 +51,32 @@ interface Verified {
 
 afterAll(cleanUp);
 
+/** Without chunk caches: what is read comes from Ceph. */
+async function startCluster({ settings, s3Environment: env }: TestCeph): Promise<TestCluster> {
+  const cluster = await TestCluster.start({
+    init: ["--chunks", `s3://${settings.S3_BUCKET}`, "--s3-endpoint", settings.S3_ENDPOINT],
+    serve: () => ["--chunk-cache-max", "0"],
+    env,
+  });
+  const pool = ["--chunks", `rados://${settings.CEPH_POOL}`, "--ceph-conf", settings.CEPH_CONF, "--ceph-user", "kiseki"];
+  await runOk(KISEKI, ["tenant", "place", POOLED, "--data-dir", cluster.node("a").dataDir, ...pool], { env });
+  return cluster;
+}
+
 /** Kills a process of this kind. @returns what brings it back */
-async function kill(victim: Exclude<Victim, "client" | "mount's process">, cluster: TestCluster): Promise<() => Promise<void>> {
+async function kill(
+  victim: Exclude<Victim, "client" | "mount's process">,
+  cluster: TestCluster,
+  ceph: TestCeph,
+): Promise<() => Promise<void>> {
+  if (victim === "OSD" || victim === "radosgw") {
+    const part = victim === "OSD" ? "osd" : "rgw";
+    expect(ceph.isRunning(part)).toBeTrue();
+    await ceph.kill(part);
+    // There is only one, so programs wait for it.
+    await ceph.resume(part);
+    return async () => undefined;
+  }
   if (victim === "all nodes") {
     await Promise.all([...cluster.nodes.values()].map((node) => node.kill()));
     // Programs wait for them: they are back before the writers' time is over.
@@ -90,14 +121,16 @@ test(
   async () => {
     console.log(howToRepeat("cluster-crash"));
     const chance = new Chance(SEED);
-    const cluster = await TestCluster.start();
+    const ceph = await TestCeph.start();
+    const cluster = await startCluster(ceph);
+    let pooled = await TestMount.mount(cluster, { tenant: POOLED });
     let mount = await TestMount.mount(cluster);
     const racers = await Promise.all([0, 1].map(() => TestMount.mount(cluster, { args: NO_KERNEL_CACHES })));
     for (const { path } of racers) mkdirSync(join(path, "race"), { recursive: true });
     const history = new History(racers.map(({ path }) => join(path, "race")));
     const journals = tempFolder("journals-");
-    const names = Array.from({ length: WRITERS }, (_, i) => `writer-${i}`);
-    const writers = names.map(() => new Driver("crasher.py"));
+    const root = (who: string) => (who === POOLED ? pooled : mount).path;
+    const writers = WRITERS.map(() => new Driver("crasher.py"));
     await Promise.all(writers.map((one) => one.call("ready", [])));
     const journal = (who: string) => join(journals, who);
     const killed = new Map<Victim, number>();
@@ -105,7 +138,11 @@ test(
     let acknowledged = 0;
     let left: Victim[] = [];
     for (let round = 0; round < CLUSTER_KILLS; round++) {
-      if (left.length === 0) left = [...VICTIMS];
+      if (left.length === 0) {
+        left = [...VICTIMS];
+        // The OSD has room for any number of rounds that way, and the collector is at work during the kills.
+        for (const who of WRITERS) await runOk("rm", ["-rf", join(root(who), who), journal(who)], { timeoutMs: TIMEOUT_MS });
+      }
       const victim = left.splice(chance.below(left.length), 1)[0] as Victim;
       if (victim === "client") {
         // With its keeper: closed files outlive that only without write-behind.
@@ -114,12 +151,12 @@ test(
       }
       const waitMs = chance.below(KILL_AFTER_MAX_MS);
       const worked = Promise.all(
-        names.map((who, i) =>
+        WRITERS.map((who, i) =>
           (writers[i] as Driver).call<Worked>("work", [
-            mount.path,
+            root(who),
             who,
             journal(who),
-            SEED + round * WRITERS + i,
+            SEED + round * WRITERS.length + i,
             next,
             (waitMs + GO_ON_MS) / 1_000,
           ]),
@@ -135,21 +172,27 @@ test(
       else if (victim === "mount's process") {
         process.kill(mount.pid, "SIGKILL");
         struck.resolve();
-      } else back = await kill(victim, cluster).finally(struck.resolve);
+      } else back = await kill(victim, cluster, ceph).finally(struck.resolve);
       killed.set(victim, (killed.get(victim) ?? 0) + 1);
       const results = await worked;
       await raced;
       // Writers notice the death of their client, and of nobody else.
       if (victim !== "client")
-        expect({ victim, errors: results.map(({ error }) => error) }).toEqual({ victim, errors: names.map(() => null) });
+        expect({ victim, errors: results.map(({ error }) => error) }).toEqual({ victim, errors: WRITERS.map(() => null) });
       next = Math.max(...results.map((one) => one.next));
       await back();
       if (victim === "client") mount = await TestMount.mount(cluster, { path: mount.path });
+      const isLastOfSeries = left.length === 0 || round === CLUSTER_KILLS - 1;
+      if (isLastOfSeries) {
+        // New mounts have nothing cached that could hide a loss.
+        await Promise.all([mount.unmount(), pooled.unmount()]);
+        [mount, pooled] = await Promise.all([TestMount.mount(cluster), TestMount.mount(cluster, { tenant: POOLED })]);
+      }
       const verified = await Promise.all(
-        names.map((who, i) => (writers[i] as Driver).call<Verified>("verify", [mount.path, who, journal(who)])),
+        WRITERS.map((who, i) => (writers[i] as Driver).call<Verified>("verify", [root(who), who, journal(who)])),
       );
       expect({ victim, wrong: verified.flatMap(({ wrong }) => wrong) }).toEqual({ victim, wrong: [] });
-      acknowledged = verified.reduce((sum, { counts }) => sum + counts.close + counts.fsync, 0);
+      if (isLastOfSeries) acknowledged += verified.reduce((sum, { counts }) => sum + counts.close + counts.fsync, 0);
       await cluster.whole();
     }
     console.log(`killed ${JSON.stringify(Object.fromEntries(killed))}, acknowledged ${acknowledged}`);
@@ -158,7 +201,7 @@ test(
     for (const racer of racers) await racer.unmount();
     expect(await history.violations(join(mount.path, "race"))).toEqual([]);
     expect(history.winners).toBe(racers.length);
-    await mount.unmount();
+    await Promise.all([mount.unmount(), pooled.unmount()]);
   },
   TIMEOUT_MS,
 );

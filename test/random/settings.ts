@@ -23,8 +23,8 @@ export const LIES_TOLD = integer("KISEKI_TEST_LIES", 100);
 /** How often the crash test kills somebody. */
 export const CRASHES = integer("KISEKI_TEST_CRASHES", 9);
 
-/** How often the cluster's crash test does: with the default each kind of process once. */
-export const CLUSTER_KILLS = integer("KISEKI_TEST_CLUSTER_KILLS", 9);
+/** How often the cluster's crash test does. scripts/test sets the short form: each kind of process once. */
+export const CLUSTER_KILLS = integer("KISEKI_TEST_CLUSTER_KILLS", 50);
 
 /** Faults of the network between a cluster's hosts: 18 are all kinds. */
 export const PARTITIONS = integer("KISEKI_TEST_PARTITIONS", 3);
