@@ -4,18 +4,18 @@
  */
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, setSystemTime, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { ChunkStore } from "../src/node/chunks/chunk-store.ts";
-import { chunkStoreConformance } from "../src/node/chunks/conformance.ts";
+import { chunkStoreConformance, codeOf } from "../src/node/chunks/conformance.ts";
 import { ObjectChunkStores } from "../src/node/chunks/objects/object-chunk-stores.ts";
 import { RadosPlace } from "../src/node/chunks/rados/rados-place.ts";
 import { S3Client } from "../src/node/chunks/s3/s3-client.ts";
 import { S3Credentials } from "../src/node/chunks/s3/s3-credentials.ts";
 import { S3Place } from "../src/node/chunks/s3/s3-place.ts";
-import { NodeError } from "../src/protocol/errors.ts";
 import { SEALED_CHUNK_MAX_BYTES } from "../src/protocol/limits.ts";
 import { type CephPart, TestCeph } from "./support/ceph.ts";
+import { chunkStoreFaults } from "./support/chunk-faults.ts";
 import { type Flaw, FlawedLink, LATE_MS } from "./support/flawed-link.ts";
 import { cleanUp, run, runOk, TestMount, tempFolder } from "./support/harness.ts";
 import { TestCluster, until } from "./support/test-cluster.ts";
@@ -39,25 +39,17 @@ afterAll(async () => {
   await cleanUp();
 });
 
-function s3(tenant: string, credentials = new S3Credentials(null, ceph.s3Environment)): ChunkStore {
+function s3Place(credentials = new S3Credentials(null, ceph.s3Environment)): S3Place {
   const bucket = ceph.settings.S3_BUCKET;
-  return new ObjectChunkStores(
-    new S3Place(new S3Client({ bucket, endpoint: link.url, region: "us-east-1" }, credentials), bucket, "faults"),
-    null,
-  ).of(tenant);
+  return new S3Place(new S3Client({ bucket, endpoint: link.url, region: "us-east-1" }, credentials), bucket, "faults");
+}
+
+function s3(tenant: string, credentials?: S3Credentials): ChunkStore {
+  return new ObjectChunkStores(s3Place(credentials), null).of(tenant);
 }
 
 const chunkId = (n: number) => new Uint8Array(32).fill(n);
 const body = new Uint8Array(300_000).map((_, i) => (i * 31) & 0xff);
-
-async function codeOf(work: Promise<unknown>): Promise<string> {
-  try {
-    await work;
-    return "done";
-  } catch (error) {
-    return error instanceof NodeError ? error.code : String(error);
-  }
-}
 
 /** Tries until it is done; every failure on the way must be one of these. */
 async function untilDone(work: () => Promise<unknown>, failures: readonly string[]): Promise<void> {
@@ -112,6 +104,50 @@ describe("a bad way to S3", () => {
   });
 });
 
+describe("a bad way to RADOS", () => {
+  /** Ceph's own fault injection: one in 500 socket calls resets the connection, one in 200 answers is up to 0.1 s late. */
+  const FLAWS = [
+    "ms inject socket failures = 500",
+    "ms inject delay type = osd",
+    "ms inject delay probability = 0.005",
+    "ms inject delay max = 0.1",
+    "debug ms = 1",
+  ];
+  let place: RadosPlace;
+  let log: string;
+  let stores = 0;
+  beforeAll(async () => {
+    const conf = join(tempFolder("conf-"), "ceph.conf");
+    log = `${conf}.log`;
+    writeFileSync(conf, [readFileSync(ceph.settings.CEPH_CONF, "utf8"), "[client.kiseki]", ...FLAWS, `log file = ${log}`, ""].join("\n"));
+    place = await RadosPlace.open({ pool: ceph.settings.CEPH_POOL, user: "client.kiseki", conf }, "flawed");
+  });
+  afterAll(() => place.close());
+  chunkStoreConformance("rados with resets and delays", () => {
+    const tenant = `${stores++}`;
+    return { open: () => new ObjectChunkStores(place, null).of(tenant), destroy: () => {} };
+  });
+  test("each kind of harm was done", () => {
+    const logged = readFileSync(log, "utf8");
+    expect(["injecting socket failure", "will delay"].filter((harm) => !logged.includes(harm))).toEqual([]);
+  });
+});
+
+test("a Ceph key that may no longer write fails puts and still reads; a removed one is refused", async () => {
+  const { CEPH_CONF: conf, CEPH_POOL: pool } = ceph.settings;
+  const user = "client.ending";
+  const auth = (verb: string, ...args: string[]) => runOk("ceph", ["-c", conf, "auth", verb, user, ...args]);
+  await new ObjectChunkStores(rados, null).of("ending").put(chunkId(1), body);
+  await auth("get-or-create", "mon", "allow r", "osd", `allow r pool=${pool}`, "-o", join(ceph.folder, `${user}.keyring`));
+  const place = await RadosPlace.open({ pool, user, conf }, "faults");
+  const store = new ObjectChunkStores(place, null).of("ending");
+  const codes = [await codeOf(store.put(chunkId(2), body)), await codeOf(store.delete(chunkId(1), () => false))];
+  expect([...codes, await store.exists(chunkId(2)), await store.verify(chunkId(1))]).toEqual(["io", "io", false, null]);
+  await place.close();
+  await auth("rm");
+  expect(await RadosPlace.open({ pool, user, conf }, "faults").catch(String)).toContain(`check the keyring of ${user}`);
+});
+
 test("a node whose clock is an hour off goes by the store's, from its first request on", async () => {
   setSystemTime(Date.now() - 3_600_000);
   try {
@@ -153,6 +189,20 @@ async function setFull(kind: "s3" | "rados", isFull: boolean): Promise<void> {
     ? { nearfull: "0.000001", backfillfull: "0.000002", full: "0.000003" }
     : { full: "0.95", backfillfull: "0.9", nearfull: "0.85" };
   for (const [name, ratio] of Object.entries(ratios)) await runOk("ceph", ["-c", CEPH_CONF, "osd", `set-${name}-ratio`, ratio]);
+}
+
+for (const kind of ["s3", "rados"] as const) {
+  const place = () => (kind === "s3" ? s3Place() : rados);
+  chunkStoreFaults(kind, {
+    open: () => new ObjectChunkStores(place(), null).of("faulty"),
+    overwrite: (id, stored) => place().objects("faulty").put(id.toHex(), stored, new Uint8Array(0)),
+    setFull: (isFull) => setFull(kind, isFull),
+    interrupt: async (meanwhile) => {
+      await ceph.kill("mon", "osd");
+      meanwhile();
+      await ceph.resume("mon", "osd");
+    },
+  });
 }
 
 describe.each(["s3", "rados"] as const)("a mount of three nodes with chunks in %s", (kind) => {

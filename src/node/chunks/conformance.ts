@@ -21,7 +21,7 @@ function content(length: number, seed = 1): Uint8Array {
 }
 
 /** How it fails. Not by `rejects`, which lets no message of a Worker in while it waits. */
-async function codeOf(work: MaybePromise<unknown>): Promise<string> {
+export async function codeOf(work: MaybePromise<unknown>): Promise<string> {
   try {
     await work;
     return "done";

@@ -221,6 +221,8 @@ export class LocalChunkStore implements ChunkStore {
   async #write(path: string, body: Uint8Array): Promise<void> {
     const aside = join(this.#aside, `${RUN}-${asideCount++}`);
     await this.#writer.write(aside, path, body, trailerOf(body));
+    // A file server dates the file by its own clock, and the collector goes by the nodes'.
+    if (this.#names !== PLAIN_NAMES) await this.#touch(path, body.length);
   }
 
   /** What the page cache has is read at once, but for large parts: those would hold the event loop for a millisecond. */
