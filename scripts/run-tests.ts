@@ -98,7 +98,7 @@ const WSYNC = { KISEKI_TEST_MOUNT_OPTIONS: "wsync" };
 const WSYNC_SUITES = ["model", "two-mounts", "two-mounts-names"].map((name) => `test/${name}.test.ts`);
 /** On three nodes with etcd: the suites about crashes and two mounts. */
 const IN_CLUSTER = { KISEKI_TEST_CLUSTER: "1" };
-const CLUSTER_SUITES = ["crash", "power-failure", "model-two-mounts", "two-mounts", "two-mounts-open-files"].map(
+const CLUSTER_SUITES = ["crash", "power-failure", "model-two-mounts", "two-mounts", "two-mounts-names", "two-mounts-open-files"].map(
   (name) => `test/${name}.test.ts`,
 );
 
