@@ -60,6 +60,8 @@ test(
       const { status, stderr } = await run(KISEKI, ["cluster", "status", "--cluster", cluster.file]);
       return status === 1 && stderr === `kiseki: node ${owner} does not run\n`;
     });
+    const { stdout } = await run(KISEKI, ["cluster", "status", "--cluster", cluster.file]);
+    expect(stdout).toMatch(new RegExp(`LAG\\nt .*${owner}:1`));
     await cluster.node(owner).restart();
     await cluster.whole();
   },
@@ -91,7 +93,8 @@ test(
     // It has not everything, and would take others' chunks for nobody's.
     for (const command of [["gc"], ["serve", "--listen", "127.0.0.1:0"], ["backup", "--to", `${node.dataDir}-backup`]]) {
       const refused = await run(KISEKI, [...command, "--data-dir", node.dataDir]);
-      expect(refused).toMatchObject({ status: 1, stderr: expect.stringContaining("a node of a cluster has this folder") });
+      expect([refused.status, refused.stderr]).toEqual([1, expect.stringContaining("a node of a cluster has this folder")]);
+      expect(refused.stderr).toEndWith(command[0] === "gc" ? "kiseki gc --data-addr HOST:PORT --tenant NAME\n" : "--cluster FILE\n");
     }
     rmSync(node.dataDir, { recursive: true });
     await node.restart();
@@ -249,9 +252,10 @@ test(
       const file = `${cluster.node(name).dataDir}/limits.json`;
       await until(`node ${name} to know the limit`, async () => (await run("grep", ["-q", '"u"', file])).status === 0);
     }
-    // A node looks at that file now and then, not with each request.
-    await Bun.sleep(2_000);
     await cluster.command("drain", await cluster.owner("u"));
+    // A node looks at that file now and then, not with each request.
+    const inForce = ["tenant", "limit", "u", "--data-addr", cluster.addr, "--ca", join(cluster.node("a").dataDir, "pki"), "--json"];
+    await until("the new owner to apply the limit", async () => JSON.parse(await runOk(KISEKI, inForce)).namespaces === 1);
     expect(await run(KISEKI, create)).toMatchObject({ status: 1, stderr: expect.stringContaining("may have 1 namespaces") });
 
     await using mount = await TestMount.mount(cluster, { tenant: "u" });

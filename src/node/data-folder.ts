@@ -122,13 +122,11 @@ export class DataFolder {
 
   /**
    * What a node of a cluster has may be old, and is not all: who takes it for everything deletes chunks that only the other nodes know of.
-   * @throws Error where the folder is such a node's
+   * @throws Error where the folder is such a node's; it ends with `instead`, what to do
    */
-  requireAlone(): void {
+  requireAlone(instead = "serve, verify and back it up with --cluster FILE"): void {
     if (!existsSync(this.member)) return;
-    throw new Error(
-      `${this.path}: a node of a cluster has this folder, and not all of its data; serve, verify and back it up with --cluster FILE, and ask the cluster by --data-addr`,
-    );
+    throw new Error(`${this.path}: a node of a cluster has this folder, and not all of its data; ${instead}`);
   }
 
   /** Tenants that have data here. */

@@ -19,7 +19,7 @@ const SILENT = { info: () => undefined, error: () => undefined };
 export async function gcDataFolder(dataDir: string, dryRun: boolean, onPart: (tenant: string, part: GcReport) => void): Promise<void> {
   const folder = new DataFolder(dataDir);
   if (!existsSync(folder.database)) throw new Error(`${dataDir}: not a storage node's data folder`);
-  folder.requireAlone();
+  folder.requireAlone("run for each tenant, while the cluster is up: kiseki gc --data-addr HOST:PORT --tenant NAME");
   const database = new NodeDatabase(folder.database);
   const engine = new SqliteEngine(folder.tenants);
   let chunks: ChunkStores | null = null;

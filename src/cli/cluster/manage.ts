@@ -21,12 +21,13 @@ export async function clusterStatus(options: ClusterStatusOptions): Promise<void
       ...report.nodes.map((node) => [node.name, node.address, nodeState(node), storeState(node)]),
     ]);
     say([
-      ["TENANT", "OWNER", "EPOCH", "REPLICAS"],
+      ["TENANT", "OWNER", "EPOCH", "REPLICAS", "LAG"],
       ...report.tenants.map(({ name, owner, epoch, replicas }) => [
         name,
         owner ?? "none",
         String(epoch),
         replicas.map(({ node }) => node).join(","),
+        replicas.map(({ node, behind, lost }) => `${node}:${Math.max(behind, lost)}`).join(","),
       ]),
     ]);
     say([["ETCD", "STATE", "BYTES"], ...report.etcd.map((member) => [member.endpoint, etcdState(member), String(member.bytes ?? "")])]);

@@ -5,8 +5,11 @@
 import { NodeError } from "../../protocol/errors.ts";
 import { type EntryWriter, findEntries, type JournalEntry } from "../engines/journal-entry.ts";
 import type { SharedLog } from "../engines/sqlite-writer.ts";
-import { type LogKey, logKey } from "./keys.ts";
-import { BATCH_MAX_BYTES, type TenantLog } from "./tenant-log.ts";
+import { LOG, type LogKey, logKey } from "./keys.ts";
+import { BATCH_MAX_BYTES, type Refusal, type TenantLog } from "./tenant-log.ts";
+
+/** After a permanent refusal, appends as large fail at once for this long: well beyond the reload, after which their senders repeat them. */
+const REFUSAL_HOLDS_MS = 30_000;
 
 /** What one append has brought. */
 interface Piece {
@@ -33,6 +36,8 @@ export class ShardLog implements SharedLog {
   #position = 0;
   /** What was appended is lost: the shard must be opened anew. */
   #refused = false;
+  /** etcd's last one for this log; `untilMs` by performance.now(). */
+  #refusal: (Refusal & { readonly untilMs: number }) | null = null;
   #turnedSeq = 0;
   #held = false;
   /** In etcd since it was last cut, roughly. */
@@ -59,6 +64,8 @@ export class ShardLog implements SharedLog {
     const owner = this.#owner;
     if (owner === null) return;
     this.#owner = null;
+    if (owner.refusal?.key.startsWith(`${LOG}${this.#tenant}/${this.#namespace}/`))
+      this.#refusal = { ...owner.refusal, untilMs: performance.now() + REFUSAL_HOLDS_MS };
     const confirmed = this.#pieces.filter(({ position }) => owner.has(position));
     this.#refused ||= confirmed.length < this.#pieces.length;
     this.#pieces = confirmed;
@@ -102,9 +109,13 @@ export class ShardLog implements SharedLog {
     this.#owner?.requireRoom();
   }
 
+  /** @throws NodeError "shutting_down"; "io" for what etcd would refuse again: the shard then tries each delta alone */
   append(entries: EntryWriter, lastSeq: number): void {
     const owner = this.#owner;
     if (owner === null || owner.ended) throw new NodeError("shutting_down", "another node is the tenant's owner");
+    const refusal = this.#refusal;
+    if (refusal !== null && entries.bytes.length >= refusal.bytes && performance.now() < refusal.untilMs)
+      throw new NodeError("io", `the cluster's etcd refuses this change: ${refusal.reason}`);
     const bytes = Buffer.from(entries.bytes);
     this.length += bytes.length;
     this.storedBytes += bytes.length;

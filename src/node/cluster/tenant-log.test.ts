@@ -9,7 +9,7 @@ import { makeDelta } from "../engines/test-delta.ts";
 import { TestNode } from "../test-node.ts";
 import { etcdOf } from "./cluster-report.ts";
 import { TenantLog } from "./tenant-log.ts";
-import { startEtcd, testClusterFile, until } from "./test-etcd.ts";
+import { startEtcd, testClusterFile } from "./test-etcd.ts";
 
 setDefaultTimeout(90_000);
 const REQUEST_MAX_BYTES = 16 * 1024;
@@ -42,7 +42,7 @@ test("a transaction that is too much for etcd is split, and all its changes are 
   expect(revisions).toEqual(revisions.toSorted((a, b) => a - b));
 });
 
-test("a change that etcd never takes is logged, not acknowledged and not applied, and the tenant is served again", async () => {
+test("a change that etcd never takes fails with etcd's reason, is logged and not applied, and the tenant is served again", async () => {
   const errors: object[] = [];
   const logger = { debug: nothing, info: nothing, warn: nothing, error: (fields: object) => void errors.push(fields) };
   const node = await TestNode.start({ cluster: { file, node: "a", address: null }, logger });
@@ -56,15 +56,13 @@ test("a change that etcd never takes is logged, not acknowledged and not applied
     }));
     return client.call("commit", { ns: "default", delta: makeDelta(id, { puts }) });
   };
-  const [bystander, sender] = [await node.client("t", { requestTimeoutMs: 60_000 }), await node.client("t")];
+  const [bystander, sender] = [await node.client("t", { requestTimeoutMs: 60_000 }), await node.client("t", { requestTimeoutMs: 60_000 })];
   await commit(bystander, 1, 1);
-  const refused = Promise.allSettled([commit(sender, 1, REQUEST_MAX_BYTES / VALUE_BYTES)]);
-  await until("the refusal to be logged", () => errors.length > 0);
-  // It would send the change again until its deadline.
-  sender.abandon();
-  expect(await refused).toMatchObject([{ status: "rejected" }]);
+  const refused = await commit(sender, 1, REQUEST_MAX_BYTES / VALUE_BYTES).catch((error: unknown) => error);
+  expect(refused).toMatchObject({ code: "io", message: "the cluster's etcd refuses this change: etcdserver: request is too large" });
+  await commit(sender, 2, 1);
   await commit(bystander, 2, 1);
   const { answer } = await bystander.call("range", { ns: "default", from: new Uint8Array(1), to: new Uint8Array(0), limit: 100 });
-  expect(answer.records).toHaveLength(2);
-  expect(errors).toEqual(errors.map(() => ({ tenant: "t", reason: "etcdserver: request is too large" })));
+  expect(answer.records).toHaveLength(3);
+  expect(errors.filter((fields) => Object.hasOwn(fields, "reason"))).toEqual([{ tenant: "t", reason: "etcdserver: request is too large" }]);
 });

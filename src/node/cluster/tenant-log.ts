@@ -37,6 +37,15 @@ export interface TenantLogOptions {
   readonly room: Pick<EtcdRoom, "isFull" | "refused" | "require">;
 }
 
+/** A put that etcd has refused permanently. */
+export interface Refusal {
+  readonly key: string;
+  /** Of its value. */
+  readonly bytes: number;
+  /** In etcd's words. */
+  readonly reason: string;
+}
+
 function sizeOf(change: Change): number {
   return "put" in change ? change.value.length : 0;
 }
@@ -61,10 +70,16 @@ export class TenantLog {
   #revision = 0;
   /** Removals for which etcd has had no room: nobody waits for them. */
   #later: Change[] = [];
+  #refusal: Refusal | null = null;
 
   constructor(options: TenantLogOptions) {
     this.#options = options;
     this.#head = options.head;
+  }
+
+  /** What has ended this log, if it was a refusal. */
+  get refusal(): Refusal | null {
+    return this.#refusal;
   }
 
   get ended(): boolean {
@@ -126,6 +141,9 @@ export class TenantLog {
       if (outcome !== "done") {
         changesMax = Math.floor(batch.length / 2);
         if (outcome !== "lost" && changesMax > 0) continue;
+        const [change] = batch;
+        if (outcome !== "lost" && change !== undefined && "put" in change)
+          this.#refusal = { key: change.put, bytes: sizeOf(change), reason: outcome.message };
         this.end();
         this.#options.onLost(outcome === "lost" ? undefined : outcome);
         return;
