@@ -47,11 +47,12 @@ const FOLLOWED_LOOSE_MAX = 256;
 /** When something may be done, and whose time it takes: a Lane is one. */
 export interface Turns {
   readonly mayRun: boolean;
+  ready(): Promise<void>;
   run<T>(work: () => T): T;
   /** `work` says whether more of it is left. */
   wait(work: () => boolean): void;
 }
-const AT_ONCE: Turns = { mayRun: true, run: (work) => work(), wait: (work) => void work() };
+const AT_ONCE: Turns = { mayRun: true, ready: () => Promise.resolve(), run: (work) => work(), wait: (work) => void work() };
 
 /** A log that several nodes write: the shard has one mark on all of them. */
 export interface SharedLog extends DeltaLog {
@@ -627,6 +628,8 @@ export class ShardWriter {
     try {
       while (this.#journal.unsettled !== null) await this.#journal.unsettled;
       if (this.#wal.wantsCheckpoint) await this.#wal.checkpointInBackground();
+      // Closing waits for the disk: dozens of shards that make room for others must not do so back to back.
+      while (!this.#turns.mayRun) await this.#turns.ready();
       this.#turns.run(() => {
         this.checkReadable();
         if (!this.#isUntouched) this.#recover();
