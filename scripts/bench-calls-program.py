@@ -11,6 +11,7 @@ import time
 
 TARBALL = sys.argv[2]
 BLOCK = os.urandom(4096)
+# Also the most that a file of the tree in memory may have.
 DATA_MIB = 64
 os.chdir(sys.argv[1])
 names, names_given, renamed, trees, commits = [], 0, 0, 0, 0
@@ -54,6 +55,8 @@ def unlink():
 def append():
     os.write(log, BLOCK)
     os.fsync(log)
+    if os.lseek(log, 0, os.SEEK_CUR) >= DATA_MIB << 20:
+        os.ftruncate(log, 0)
 
 
 def read():
