@@ -4,7 +4,7 @@ import { dentryKey, inodeKey, regionKey } from "../protocol/record-keys.ts";
 import { FILE_ID_BYTES, newFileId } from "./file-id.ts";
 import { IntegrityError } from "./integrity-error.ts";
 import { KeyRing } from "./key-ring.ts";
-import { carriedFileId, openRecord, RECORD_OVERHEAD_BYTES, sealRecord } from "./record-seal.ts";
+import { type ChainEnd, carriedFileId, epochOfRecord, openRecord, RECORD_OVERHEAD_BYTES, sealPiece, sealRecord } from "./record-seal.ts";
 
 const kek = new Uint8Array(32).fill(7);
 const ring = KeyRing.open(kek, [KeyRing.newDataKey(kek, 1)]);
@@ -124,4 +124,48 @@ test("a record that an earlier build of this format sealed still opens", () => {
 test("a record of the first format is refused by its version", () => {
   const record = Uint8Array.fromHex("0100000001a0a1a2a3a4a5a6a7a8a9aaab4d39ebc2560f08b6e359ee08e5e8d2b5d0194b680950");
   expect(() => openRecord(ns, regionKey(1, 0), 0, id, record)).toThrow("unknown format version: 1");
+});
+
+describe("a chain", () => {
+  const key = regionKey(77, 0);
+  const piece = (plain: string, after: ChainEnd | null) => sealPiece(ns, key, 0, id, text(plain), after);
+  const open = (...pieces: { value: Uint8Array }[]) =>
+    Buffer.from(openRecord(ns, key, 0, id, Buffer.concat(pieces.map(({ value }) => value)))).toString();
+  const a = piece("a", null);
+  const b = piece("b", a.end);
+  const c = piece("c", b.end);
+  const whole = Buffer.concat([a.value, b.value, c.value]);
+
+  test("opens to its pieces, joined, and names its epoch", () => {
+    expect([open(a), open(a, b), open(a, b, c)]).toEqual(["a", "ab", "abc"]);
+    expect(epochOfRecord(whole)).toBe(1);
+  });
+
+  test("pieces can't be skipped, repeated, reordered, or mixed with those of a refused commit", () => {
+    const header = { value: a.value.subarray(0, 5) };
+    for (const pieces of [
+      [a, c],
+      [a, b, b],
+      [a, c, b],
+      [header, b, c],
+      [piece("a", null), b],
+      [a, piece("x", a.end), c],
+    ])
+      expect(() => open(...pieces)).toThrow(IntegrityError);
+  });
+
+  test("no changed byte, cut within a piece, or other place opens", () => {
+    for (let at = 0; at < whole.length; at++) {
+      expect(() => open({ value: whole.map((byte, i) => (i === at ? byte ^ 1 : byte)) })).toThrow(IntegrityError);
+      if (at !== a.value.length && at !== a.value.length + b.value.length)
+        expect(() => open({ value: whole.subarray(0, at) })).toThrow(IntegrityError);
+    }
+    expect(() => openRecord(ns, regionKey(77, 1), 0, id, whole)).toThrow(IntegrityError);
+    expect(() => openRecord(ns, key, 0, newFileId(), whole)).toThrow(IntegrityError);
+  });
+
+  test("a piece does not pass for a whole record", () => {
+    for (const rest of [a.value.subarray(9), b.value.subarray(4)])
+      expect(() => open({ value: Uint8Array.of(2, 0, 0, 0, 1) }, { value: rest })).toThrow(IntegrityError);
+  });
 });

@@ -9,13 +9,20 @@
  * record, namespace or epoch, nor make a dentry lead to another inode; and what was sealed for a file opens for no other that ever has the same
  * number. (The file id of a dentry's AAD is its folder's.) It can answer with an older value of the same record: what notices that stands in the
  * attributes (fs/records/inode-record.ts). Attributes carry their file id in clear, so that they can be opened by who knows only a number.
+ *
+ * A region record may instead be a chain, to which the node can append pieces. Its plaintext is theirs, joined:
+ *
+ *     version u8 = 3 | epoch u32 | one or more of {ciphertext bytes u32 | nonce 12 | ciphertext | tag 16}
+ *
+ * A piece's AAD is a record's with version 3, then the tag of the piece before it (zeros for the first). So pieces can't be reordered, repeated, skipped
+ * or taken from another chain. A chain without its last pieces is an older value of the record.
  */
 import { createCipheriv, createDecipheriv, randomFillSync } from "node:crypto";
 import { freeMemory } from "../process/free-memory.ts";
 import { readU32, writeU32, writeU64 } from "../protocol/big-endian.ts";
 import { byteText } from "../protocol/byte-text.ts";
 import { RECORD_KEY_MAX_BYTES, TAG_BYTES } from "../protocol/limits.ts";
-import { INODE_SUB_ATTR, inodeOfKey, KEY_KIND_INODE } from "../protocol/record-keys.ts";
+import { INODE_SUB_ATTR, inodeOfKey, isRegionKey, KEY_KIND_INODE } from "../protocol/record-keys.ts";
 import { FILE_ID_BYTES, type FileId } from "./file-id.ts";
 import { IntegrityError } from "./integrity-error.ts";
 import { type NamespaceKeys, RECORD_VERSION, type RecordKeys } from "./namespace-keys.ts";
@@ -28,6 +35,12 @@ const CIPHERTEXT_OFFSET = NONCE_OFFSET + NONCE_BYTES;
 const FILE_ID_OFFSET = NONCE_OFFSET;
 /** What sealing adds to a record; to attributes FILE_ID_BYTES more. */
 export const RECORD_OVERHEAD_BYTES = CIPHERTEXT_OFFSET + TAG_BYTES;
+const CHAIN_VERSION = 3;
+const CHAIN_HEADER_BYTES = 5;
+const LENGTH_BYTES = 4;
+/** What sealing adds to a piece that is appended. */
+export const PIECE_OVERHEAD_BYTES = LENGTH_BYTES + NONCE_BYTES + TAG_BYTES;
+const NO_TAG = new Uint8Array(TAG_BYTES);
 
 // createCipheriv, update, final and getAuthTag are 0.9 us whatever the length, so the rest stays off the heap: scratch buffers, one set
 // a thread, since nothing here awaits. A subarray of a small fresh array is avoided for a reason: it moves the array out of the
@@ -46,7 +59,7 @@ function nextNonce(): void {
   for (let i = 0; i < NONCE_BYTES; i++) nonce[i] = randomPool[randomUsed++] as number;
 }
 
-const AAD_MAX_BYTES = 6 + 255 + 8 + FILE_ID_BYTES + RECORD_KEY_MAX_BYTES;
+const AAD_MAX_BYTES = 6 + 255 + 8 + FILE_ID_BYTES + RECORD_KEY_MAX_BYTES + TAG_BYTES;
 /** aadViews[n]: the first n bytes of one scratch buffer. */
 const aadViews = prefixViews(AAD_MAX_BYTES);
 const aad = aadViews[AAD_MAX_BYTES] as Uint8Array;
@@ -63,6 +76,47 @@ function recordAad(keys: RecordKeys, recordKey: Uint8Array, link: number, fileId
   for (let i = 0; i < FILE_ID_BYTES; i++) aad[fileIdAt + i] = fileId.charCodeAt(i);
   aad.set(recordKey, fileIdAt + FILE_ID_BYTES);
   return aadViews[fileIdAt + FILE_ID_BYTES + recordKey.length] as Uint8Array;
+}
+
+/** The same for a piece of a chain. */
+function pieceAad(keys: RecordKeys, recordKey: Uint8Array, link: number, fileId: FileId, previousTag: Uint8Array): Uint8Array {
+  const { length } = recordAad(keys, recordKey, link, fileId);
+  aad[0] = CHAIN_VERSION;
+  aad.set(previousTag, length);
+  return aadViews[length + TAG_BYTES] as Uint8Array;
+}
+
+type InodeKey = ReturnType<RecordKeys["key"]>;
+
+/** Writes nonce, ciphertext and tag into `sealed`, from `at` on. */
+function encrypt(key: InodeKey, associated: Uint8Array, plaintext: Uint8Array, sealed: Uint8Array, at: number): void {
+  nextNonce();
+  sealed.set(nonce, at);
+  const cipher = createCipheriv("aes-256-gcm", key, nonce);
+  cipher.setAAD(associated);
+  const ciphertext = cipher.update(plaintext);
+  sealed.set(ciphertext, at + NONCE_BYTES);
+  freeMemory(ciphertext);
+  // GCM is a stream mode: final() has no bytes, it makes the tag.
+  cipher.final();
+  sealed.set(cipher.getAuthTag(), at + NONCE_BYTES + plaintext.length);
+}
+
+/** Opens what encrypt wrote into bytes [at, end) of `sealed`. @throws IntegrityError */
+function decrypt(key: InodeKey, associated: Uint8Array, sealed: Uint8Array, at: number, end: number): Uint8Array {
+  const tagAt = end - TAG_BYTES;
+  for (let i = 0; i < NONCE_BYTES; i++) nonce[i] = sealed[at + i] as number;
+  for (let i = 0; i < TAG_BYTES; i++) tag[i] = sealed[tagAt + i] as number;
+  const decipher = createDecipheriv("aes-256-gcm", key, nonce);
+  decipher.setAAD(associated);
+  decipher.setAuthTag(tag);
+  const plaintext = decipher.update(sealed.subarray(at + NONCE_BYTES, tagAt));
+  try {
+    decipher.final();
+  } catch {
+    throw new IntegrityError("a sealed record does not open: it was changed, or belongs elsewhere");
+  }
+  return plaintext;
 }
 
 /** Whether a key is that of an inode's attributes, which carry their file id. */
@@ -83,49 +137,90 @@ export function sealRecord(keys: NamespaceKeys, recordKey: Uint8Array, link: num
   sealed[0] = RECORD_VERSION;
   writeU32(sealed, 1, epochKeys.epoch);
   for (let i = 0; i < shift; i++) sealed[FILE_ID_OFFSET + i] = fileId.charCodeAt(i);
-  nextNonce();
-  sealed.set(nonce, NONCE_OFFSET + shift);
-  const cipher = createCipheriv("aes-256-gcm", epochKeys.key(inodeOfKey(recordKey)), nonce);
-  cipher.setAAD(recordAad(epochKeys, recordKey, link, fileId));
-  const ciphertext = cipher.update(plaintext);
-  sealed.set(ciphertext, CIPHERTEXT_OFFSET + shift);
-  freeMemory(ciphertext);
-  // GCM is a stream mode: final() has no bytes, it makes the tag.
-  cipher.final();
-  sealed.set(cipher.getAuthTag(), CIPHERTEXT_OFFSET + shift + plaintext.length);
+  encrypt(epochKeys.key(inodeOfKey(recordKey)), recordAad(epochKeys, recordKey, link, fileId), plaintext, sealed, NONCE_OFFSET + shift);
   return sealed;
 }
 
+/** What the next piece of a chain is bound to. */
+export interface ChainEnd {
+  readonly epoch: number;
+  readonly tag: Uint8Array;
+}
+
 /**
- * Opens what sealRecord made for the same namespace, record key, link and file id.
+ * Seals a piece of a region record, as sealRecord does a whole record. `after` null: `value` is a new record; otherwise it is to be appended.
+ * @throws RangeError when `after` is not of the epoch that seals now
+ */
+export function sealPiece(
+  keys: NamespaceKeys,
+  recordKey: Uint8Array,
+  link: number,
+  fileId: FileId,
+  plaintext: Uint8Array,
+  after: ChainEnd | null,
+): { value: Uint8Array; end: ChainEnd } {
+  const epochKeys = keys.sealing;
+  const { epoch } = epochKeys;
+  if (after !== null && after.epoch !== epoch) throw new RangeError(`chain: expected epoch ${epoch}, got ${after.epoch}`);
+  const at = after === null ? CHAIN_HEADER_BYTES : 0;
+  const value = new Uint8Array(at + PIECE_OVERHEAD_BYTES + plaintext.length);
+  if (after === null) {
+    value[0] = CHAIN_VERSION;
+    writeU32(value, 1, epoch);
+  }
+  writeU32(value, at, plaintext.length);
+  const associated = pieceAad(epochKeys, recordKey, link, fileId, after?.tag ?? NO_TAG);
+  encrypt(epochKeys.key(inodeOfKey(recordKey)), associated, plaintext, value, at + LENGTH_BYTES);
+  return { value, end: { epoch, tag: value.slice(-TAG_BYTES) } };
+}
+
+function openChain(keys: NamespaceKeys, recordKey: Uint8Array, link: number, fileId: FileId, sealed: Uint8Array): Uint8Array {
+  const epochKeys = keys.opening(readU32(sealed, 1));
+  const key = epochKeys.key(inodeOfKey(recordKey));
+  const pieces: Uint8Array[] = [];
+  try {
+    for (let at = CHAIN_HEADER_BYTES; at < sealed.length; ) {
+      const room = sealed.length - at - PIECE_OVERHEAD_BYTES;
+      if (room < 0 || readU32(sealed, at) > room) throw new IntegrityError("a sealed record is cut short");
+      const end = at + PIECE_OVERHEAD_BYTES + readU32(sealed, at);
+      const previousTag = pieces.length === 0 ? NO_TAG : sealed.subarray(at - TAG_BYTES, at);
+      pieces.push(decrypt(key, pieceAad(epochKeys, recordKey, link, fileId, previousTag), sealed, at + LENGTH_BYTES, end));
+      at = end;
+    }
+    return Buffer.concat(pieces);
+  } finally {
+    // Freed memory keeps what is in it.
+    for (const piece of pieces) piece.fill(0);
+  }
+}
+
+/**
+ * Opens what sealRecord or sealPiece made for the same namespace, record key, link and file id.
  * @throws IntegrityError when the bytes are not that
  */
 export function openRecord(keys: NamespaceKeys, recordKey: Uint8Array, link: number, fileId: FileId, sealed: Uint8Array): Uint8Array {
   const shift = carriesFileId(recordKey) ? FILE_ID_BYTES : 0;
   if (sealed.length < RECORD_OVERHEAD_BYTES + shift) throw new IntegrityError("a sealed record is too short");
+  if (sealed[0] === CHAIN_VERSION && isRegionKey(recordKey)) return openChain(keys, recordKey, link, fileId, sealed);
   if (sealed[0] !== RECORD_VERSION) throw new IntegrityError(`a sealed record has an unknown format version: ${sealed[0]}`);
   for (let i = 0; i < shift; i++) {
     if (sealed[FILE_ID_OFFSET + i] !== fileId.charCodeAt(i)) throw new IntegrityError("sealed attributes are another file's");
   }
   const epochKeys = keys.opening(readU32(sealed, 1));
-  const tagAt = sealed.length - TAG_BYTES;
-  for (let i = 0; i < NONCE_BYTES; i++) nonce[i] = sealed[NONCE_OFFSET + shift + i] as number;
-  for (let i = 0; i < TAG_BYTES; i++) tag[i] = sealed[tagAt + i] as number;
-  const decipher = createDecipheriv("aes-256-gcm", epochKeys.key(inodeOfKey(recordKey)), nonce);
-  decipher.setAAD(recordAad(epochKeys, recordKey, link, fileId));
-  decipher.setAuthTag(tag);
-  const plaintext = decipher.update(sealed.subarray(CIPHERTEXT_OFFSET + shift, tagAt));
-  try {
-    decipher.final();
-  } catch {
-    throw new IntegrityError("a sealed record does not open: it was changed, or belongs elsewhere");
-  }
-  return plaintext;
+  return decrypt(
+    epochKeys.key(inodeOfKey(recordKey)),
+    recordAad(epochKeys, recordKey, link, fileId),
+    sealed,
+    NONCE_OFFSET + shift,
+    sealed.length,
+  );
 }
 
 /** The epoch that a sealed record names; null: the bytes are no such record. */
 export function epochOfRecord(sealed: Uint8Array): number | null {
-  return sealed.length >= RECORD_OVERHEAD_BYTES && sealed[0] === RECORD_VERSION ? readU32(sealed, 1) : null;
+  return sealed.length >= RECORD_OVERHEAD_BYTES && (sealed[0] === RECORD_VERSION || sealed[0] === CHAIN_VERSION)
+    ? readU32(sealed, 1)
+    : null;
 }
 
 /**

@@ -16,10 +16,11 @@ import { toNodeError } from "./engines/sqlite-errors.ts";
 import { overwriteFile } from "./overwrite-file.ts";
 
 /**
- * Of everything in the data folder, as user_version of node.db. 1 (no user_version): records and chunks without file ids. 2: the present one. A
- * format that this program does not read is refused before anything is changed.
+ * Of everything in the data folder, as user_version of node.db. 1 (no user_version): records and chunks without file ids. 2: no appends to
+ * records; it becomes 3, the present one, as it is. A format that this program does not read is refused before anything is changed.
  */
-const FORMAT_VERSION = 2;
+const FORMAT_VERSION = 3;
+const OLDEST_FORMAT_VERSION = 2;
 const SCHEMA = `
 CREATE TABLE IF NOT EXISTS sessions(session BLOB PRIMARY KEY, tenant TEXT NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS session_namespaces(session BLOB NOT NULL, namespace TEXT NOT NULL, PRIMARY KEY(session, namespace)) WITHOUT ROWID;
@@ -71,7 +72,7 @@ function requireFormat(db: Database, path: string): void {
   if ((tables.get()?.count ?? 0) === 0) return;
   using userVersion = db.prepare<{ user_version: number }, []>("PRAGMA user_version");
   const version = Math.max(1, userVersion.get()?.user_version ?? 0);
-  if (version === FORMAT_VERSION) return;
+  if (version >= OLDEST_FORMAT_VERSION && version <= FORMAT_VERSION) return;
   const remedy =
     version < FORMAT_VERSION
       ? "mount it with the kiseki that wrote it, and copy the files into a new data folder of this one"

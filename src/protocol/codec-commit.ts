@@ -62,12 +62,24 @@ function decodeCheck(input: unknown): Check {
 }
 
 function encodePut(put: Put): unknown[] {
-  return [key(put.key), link(put.link), each(items(put.chunks, RECORD_CHUNKS_MAX, "chunks"), chunkId), recordValue(put.value)];
+  return [
+    key(put.key),
+    link(put.link),
+    each(items(put.chunks, RECORD_CHUNKS_MAX, "chunks"), chunkId),
+    recordValue(put.value),
+    put.isAppend === true,
+  ];
 }
 
 function decodePut(input: unknown): Put {
-  const t = tuple(input, 4, "put");
-  return { key: key(t[0]), link: link(t[1]), chunks: each(items(t[2], RECORD_CHUNKS_MAX, "chunks"), chunkId), value: recordValue(t[3]) };
+  const t = tuple(input, 5, "put");
+  const put = {
+    key: key(t[0]),
+    link: link(t[1]),
+    chunks: each(items(t[2], RECORD_CHUNKS_MAX, "chunks"), chunkId),
+    value: recordValue(t[3]),
+  };
+  return flag(t[4], "isAppend") ? { ...put, isAppend: true } : put;
 }
 
 function encodeBump(bump: Bump): unknown[] {

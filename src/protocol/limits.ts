@@ -20,6 +20,8 @@ export const SEALED_CHUNK_MAX_BYTES = CHUNK_HEADER_BYTES + CHUNK_MAX_BYTES + (CH
 
 /** One sealed record value at most: an extent region with 64 KiB inline data and 16,384 extents is about 1 MiB. */
 export const RECORD_MAX_BYTES = 2 * MIB;
+/** A record does not grow beyond this by appends: the node writes all of it again for each. */
+export const APPENDED_RECORD_MAX_BYTES = 64 * KIB;
 /** A record key at most: kind, inode, sub key and a 16-byte hash need 33. */
 export const RECORD_KEY_MAX_BYTES = 64;
 /** Chunk ids that one record may refer to (one per 4 KiB page of a 64 MiB region). */

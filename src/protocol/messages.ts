@@ -8,7 +8,7 @@
 import type { RangeLock } from "./lock-ranges.ts";
 import type { EffectivePolicy } from "./policy.ts";
 
-export const PROTOCOL_VERSION = 11;
+export const PROTOCOL_VERSION = 12;
 
 /** Operation codes, one byte in the frame header. An answer carries the code of its request. */
 export const Op = {
@@ -145,6 +145,11 @@ export interface Put {
   /** The chunks that this record refers to, 32 bytes each, distinct; the node counts references by them. */
   chunks: Uint8Array[];
   value: Uint8Array;
+  /**
+   * `value` is added to the end of a region record that exists; its link and chunks stay, and `chunks` is empty. Only for the first put of a delta that
+   * deletes nothing, and up to APPENDED_RECORD_MAX_BYTES: otherwise "bad_request".
+   */
+  isAppend?: true;
 }
 
 /** Commutative change of a folder's counters. Time: the node keeps the greater of its own and this. */

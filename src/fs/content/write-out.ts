@@ -16,7 +16,7 @@ import { maxOffset, REGION_BYTES } from "../posix/offsets.ts";
 import { encodeRegion, type InlineSource, inlineBytes, type StoredMap, type StoredSource } from "../records/composition.ts";
 import { type Extent, ExtentMap } from "../records/extent-map.ts";
 import { type InodeAttributes, nextGeneration, withGenerations } from "../records/inode-record.ts";
-import type { PlainPut } from "../shard/change.ts";
+import type { PlainPut, RegionPatch } from "../shard/change.ts";
 import { DamageError } from "../shard/damage.ts";
 import type { FileRef } from "../shard/loaded.ts";
 import { isGoneFromNode } from "../shard/node-calls.ts";
@@ -193,7 +193,7 @@ async function commitFrozen(
     for (const region of left) {
       if (some.size >= REGIONS_PER_DELTA || bytes >= COMMIT_TARGET_BYTES || chunks >= COMMIT_TARGET_CHUNKS) break;
       const before = content.storedRegion(region);
-      const { after, put } = mergedPut(inode, region, frozen.regions.get(region) as DirtyMap, unsent, generation);
+      const { after, put } = mergedPut(inode, region, before, frozen.regions.get(region) as DirtyMap, unsent, generation);
       puts.push(put);
       bytes += put.plaintext.length;
       chunks += put.chunks?.length ?? 0;
@@ -210,6 +210,7 @@ async function commitFrozen(
     const result = await shard.commit({
       checks: [unchanged(inode)],
       puts: [...puts, inodePut(inode.number, attributes)],
+      patch: durable ? patchOf(inode, frozen, puts, generation) : undefined,
       leases: inode.leased ? [] : [inode.number],
       durable: durable && left.length === 0,
       ...(left.length === 0 ? { buffered: { number: inode.number, below, cutAt: null } } : {}),
@@ -232,6 +233,26 @@ async function commitFrozen(
 }
 
 type DirtyMap = DirtyLayer["regions"] extends Map<number, infer M> ? M : never;
+
+/** For a write-out of one region, whose put is the first of `puts`. */
+function patchOf(inode: Inode, { regions }: DirtyLayer, [put]: readonly PlainPut[], generation: number): RegionPatch | undefined {
+  const [only] = regions;
+  if (only === undefined || put === undefined || regions.size > 1) return undefined;
+  const [region, dirty] = only;
+  const stored = inode.content.storedRegion(region);
+  // An append leaves the node's references as they are: no chunk may come or go.
+  const isPatch =
+    dirty.extents.every((extent) => chunkOf(extent) === null) &&
+    ((dirty.extents[0]?.start ?? 0) >= stored.end || chunkCount(stored) === put.chunks.length);
+  const plaintext = isPatch ? mergedPut(inode, region, new ExtentMap(), dirty, undefined, generation).put.plaintext : null;
+  return { baseGeneration: inode.stored.generation, generation, plaintext };
+}
+
+function chunkCount(map: StoredMap): number {
+  const keys = new Set<string>();
+  for (const { source } of map.extents) if (source.kind === "chunk") keys.add(source.key);
+  return keys.size;
+}
 
 function attributesToCommit(inode: Inode, frozen: DirtyLayer, allocated: number): InodeAttributes {
   const attributes = inode.merged();
@@ -256,11 +277,12 @@ const inlineScratch = new Uint8Array(INLINE_MAX_BYTES);
 function mergedPut(
   inode: Inode,
   region: number,
+  before: StoredMap,
   dirty: DirtyMap,
   unsent: UnsentSegment | undefined,
   generation: number,
 ): { after: StoredMap; put: PlainPut } {
-  const { after, inline, used } = mergeRegion(inode.content.storedRegion(region), dirty, unsent);
+  const { after, inline, used } = mergeRegion(before, dirty, unsent);
   const gathered = inline.data;
   try {
     const put = regionPut(inode, region, after, generation);

@@ -75,3 +75,16 @@ test("a cut or changed record is refused or describes extents inside its region 
     }),
   );
 });
+
+test("patches are laid over a region in their order, and the last gives the generation", () => {
+  const inline = piece.map((one) => ({ ...one, chunk: one.chunk + CHUNKS.length }));
+  fc.assert(
+    fc.property(fc.array(piece), fc.array(fc.array(inline, { maxLength: 3 })), (base, patches) => {
+      const { map, generation } = decodeRegion(
+        Buffer.concat([base, ...patches].map((pieces, i) => encodeRegion(build(pieces), i).plaintext)),
+      );
+      expect(generation).toBe(patches.length);
+      expect(describe(map)).toEqual(describe(build([...base, ...patches.flat()])));
+    }),
+  );
+});

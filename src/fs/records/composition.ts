@@ -5,6 +5,8 @@
  *     chunks x {id 32 bytes, epoch u32, plaintext bytes u32},
  *     extents x {start u32, length u32, chunk index u32 (0xffffffff: inline), offset u32},
  *     inline bytes
+ *
+ * Patches of the same form may follow (fs/shard/record-appends.ts). Each is laid over what comes before it, and the last has the record's generation.
  */
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import { byteText } from "../../protocol/byte-text.ts";
@@ -94,8 +96,23 @@ export function encodeRegion(map: StoredMap, generation: number): { plaintext: U
   return { plaintext: bytes, chunks: refs.map((ref) => ref.id) };
 }
 
-/** Decodes what `encodeRegion` made; inline extents are views of `plaintext`. Throws RecordFormatError. */
+/** Decodes what `encodeRegion` made, with its patches; inline extents may be views of `plaintext`. Throws RecordFormatError. */
 export function decodeRegion(plaintext: Uint8Array): { map: StoredMap; generation: number } {
+  let { map, generation, length } = decodeFirst(plaintext);
+  if (length === plaintext.length) return { map, generation };
+  while (length < plaintext.length) {
+    const patch = decodeFirst(plaintext.subarray(length));
+    if (inlineBytes(patch.map) !== patch.map.coveredBytes) throw new RecordFormatError("region: a patch refers to a chunk");
+    map.overlay(patch.map);
+    generation = patch.generation;
+    length += patch.length;
+  }
+  // Joins inline bytes that touch: a log is one extent again, and not one for each line.
+  return decodeRegion(encodeRegion(map, generation).plaintext);
+}
+
+/** The region or patch that `plaintext` begins with, and its length in bytes. */
+function decodeFirst(plaintext: Uint8Array): { map: StoredMap; generation: number; length: number } {
   const bytes = Buffer.from(plaintext.buffer, plaintext.byteOffset, plaintext.byteLength);
   if (bytes.length < REGION_HEADER_BYTES || bytes.readUInt32LE(0) !== REGION_VERSION)
     throw new RecordFormatError("region: unknown version");
@@ -104,7 +121,7 @@ export function decodeRegion(plaintext: Uint8Array): { map: StoredMap; generatio
   const inline = bytes.readUInt32LE(12);
   const extentsAt = REGION_HEADER_BYTES + chunkCount * CHUNK_ENTRY_BYTES;
   const inlineAt = extentsAt + extentCount * EXTENT_ENTRY_BYTES;
-  if (inlineAt + inline !== bytes.length) throw new RecordFormatError(`region: expected ${inlineAt + inline} bytes, got ${bytes.length}`);
+  if (inlineAt + inline > bytes.length) throw new RecordFormatError(`region: expected ${inlineAt + inline} bytes, got ${bytes.length}`);
   const sources: ChunkSource[] = [];
   for (let i = 0; i < chunkCount; i++) {
     const at = REGION_HEADER_BYTES + i * CHUNK_ENTRY_BYTES;
@@ -113,7 +130,7 @@ export function decodeRegion(plaintext: Uint8Array): { map: StoredMap; generatio
     const id = new Uint8Array(bytes.subarray(at, at + CHUNK_ID_BYTES));
     sources.push(chunkSource({ id, epoch: bytes.readUInt32LE(at + CHUNK_ID_BYTES), bytes: chunkBytes }));
   }
-  const inlineSource: InlineSource = { kind: "inline", data: bytes.subarray(inlineAt) };
+  const inlineSource: InlineSource = { kind: "inline", data: bytes.subarray(inlineAt, inlineAt + inline) };
   const map: StoredMap = new ExtentMap();
   for (let i = 0; i < extentCount; i++) {
     const at = extentsAt + i * EXTENT_ENTRY_BYTES;
@@ -128,5 +145,5 @@ export function decodeRegion(plaintext: Uint8Array): { map: StoredMap; generatio
     }
     map.set(start, start + length, source, offset);
   }
-  return { map, generation: bytes.readDoubleLE(16) };
+  return { map, generation: bytes.readDoubleLE(16), length: inlineAt + inline };
 }

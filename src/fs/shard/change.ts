@@ -14,6 +14,15 @@ export interface PlainPut {
   plaintext: Uint8Array;
 }
 
+/** What a change does to a region record that is likely to be changed again (record-appends.ts). */
+export interface RegionPatch {
+  /** Of the file, before the change and after it. */
+  readonly baseGeneration: number;
+  readonly generation: number;
+  /** The new extents, all inline; null: the change is more than that. */
+  readonly plaintext: Uint8Array | null;
+}
+
 /** Of the writes of a file that the journal has below a position: they are stored, or cut at a size. */
 export interface BufferedEffect {
   readonly number: number;
@@ -39,6 +48,8 @@ export interface UnsentChunk {
 export interface Change {
   checks: Check[];
   puts?: PlainPut[];
+  /** May be sent in place of the first put. */
+  patch?: RegionPatch | undefined;
   deletes?: Uint8Array[];
   deletePrefixes?: Uint8Array[];
   bumps?: Bump[];

@@ -23,6 +23,7 @@ import { type DamageLog, DamageReport, hashOfStandIn, type KnownOfInode } from "
 import type { FileRef, LoadedEntry, LoadedInode, StoredRegion, Xattrs } from "./loaded.ts";
 import { type NodeCalls, toFsError } from "./node-calls.ts";
 import { RecallLog } from "./recall-log.ts";
+import { type ChainPut, RecordAppends } from "./record-appends.ts";
 import { type BatchSender, type ExclusiveStats, type GatheringHost, WriteBehind } from "./write-behind.ts";
 
 /** A change that the node refuses until leases were given up is sent again so many times at most; each time a change of another client came first. */
@@ -43,6 +44,7 @@ export class Shard {
   readonly #recalls = new RecallLog();
   readonly #damage: DamageReport;
   readonly #open: AnswerOpener;
+  readonly #appends: RecordAppends;
   #behind: WriteBehind | null = null;
   /**
    * Resolves when leases on these inodes, which the node wants back before it takes a change of them, have been given up. Rejects when the change is not
@@ -57,6 +59,7 @@ export class Shard {
   constructor(calls: NodeCalls, keys: NamespaceKeys, log: DamageLog | null = null, journal: NamespaceJournal | null = null) {
     this.#calls = calls;
     this.#keys = keys;
+    this.#appends = new RecordAppends(keys);
     this.journal = journal;
     this.#nextId = (journal?.firstCount ?? 0) + 1;
     this.#inFlight = new Set(journal?.unansweredIds);
@@ -312,12 +315,15 @@ export class Shard {
   }
 
   async #commitNow(change: Change): Promise<ChangeResult> {
-    const delta = this.#toDelta(change);
+    const first = change.puts?.[0];
+    const chained = first && change.patch && this.#appends.seal(first, change.patch);
+    const delta = this.#toDelta(change, this.#nextId++, chained);
     let isApplied = false;
     this.journal?.sent(change, delta.id);
     try {
       const result = await this.#send(delta);
       isApplied = result.ok;
+      if (result.ok) chained?.applied(result.seq);
       return result;
     } finally {
       this.#inFlight.delete(delta.id);
@@ -349,23 +355,22 @@ export class Shard {
     return result;
   }
 
-  #toDelta(change: Change, id = this.#nextId++): Delta {
+  /** `chained`: the change's first put, sealed already. */
+  #toDelta(change: Change, id = this.#nextId++, chained?: ChainPut): Delta {
     this.#inFlight.add(id);
     // A Set keeps the order of insertion: its first element is the oldest delta without an answer.
     const answeredBelow = this.#inFlight.values().next().value ?? id;
-    const puts = (change.puts ?? []).map(({ key, link, chunks, fileId, plaintext }) => ({
-      key,
-      link,
-      chunks,
-      value: sealRecord(this.#keys, key, link, fileId, plaintext),
-    }));
+    const puts = (change.puts ?? []).map(({ key, link, chunks, fileId, plaintext }, i) =>
+      i === 0 && chained !== undefined ? chained.put : { key, link, chunks, value: sealRecord(this.#keys, key, link, fileId, plaintext) },
+    );
+    const checks = chained === undefined ? change.checks : [...change.checks, ...chained.checks];
     const behind = this.#behind;
     const real = (check: Check): Check =>
       check.kind === "version" ? { ...check, version: behind?.real(check.version) ?? check.version } : check;
     return {
       id,
       answeredBelow,
-      checks: behind === null ? change.checks : change.checks.map(real),
+      checks: behind === null ? checks : checks.map(real),
       puts,
       deletes: change.deletes ?? [],
       deletePrefixes: change.deletePrefixes ?? [],

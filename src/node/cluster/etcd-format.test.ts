@@ -29,14 +29,28 @@ test(
     await start();
     await start();
 
-    await client.txn([], [{ put: `${prefix}format`, value: "3" }]);
+    const format = async (): Promise<string> => Buffer.from((await client.get(`${prefix}format`))?.value ?? []).toString();
+    await client.txn(
+      [],
+      [
+        { put: `${prefix}format`, value: "2" },
+        { put: `${prefix}node/b`, value: "b:9100" },
+      ],
+    );
+    await expect(start()).rejects.toThrow("nodes of an older kiseki are running (b)");
+    expect(await format()).toBe("2");
+    await client.txn([], [{ remove: `${prefix}node/b` }]);
+    await start();
+    expect(await format()).toBe("3");
+
+    await client.txn([], [{ put: `${prefix}format`, value: "4" }]);
     const later = await keys();
-    await expect(start()).rejects.toThrow("format 3, and this kiseki reads format 2: use a newer kiseki");
+    await expect(start()).rejects.toThrow("format 4, and this kiseki reads format 3: use a newer kiseki");
     expect(await keys()).toEqual(later);
 
     await client.txn([], [{ remove: `${prefix}format` }, { put: `${prefix}head/t`, value: "5-1" }]);
     const before = await keys();
-    await expect(start()).rejects.toThrow("format 1, and this kiseki reads format 2: start its nodes with the kiseki that wrote it");
+    await expect(start()).rejects.toThrow("format 1, and this kiseki reads format 3: start its nodes with the kiseki that wrote it");
     expect(await keys()).toEqual(before);
     client.close();
   },

@@ -1,4 +1,6 @@
 /** When the open transaction is to be committed: how much has come together, how long ago, and whether the last attempt went well. */
+import { byteText } from "../../protocol/byte-text.ts";
+import { APPENDED_RECORD_MAX_BYTES } from "../../protocol/limits.ts";
 import { toNodeError } from "./sqlite-errors.ts";
 
 /**
@@ -19,6 +21,8 @@ export class CommitPace {
   #writtenMs = 0;
   #deltas = 0;
   #rows = 0;
+  /** Keys of records that were appended to: a commit writes them whole, however little the journal has of them. */
+  readonly #appended = new Set<string>();
   #failedMs = Number.NEGATIVE_INFINITY;
   #error: unknown = null;
 
@@ -27,12 +31,19 @@ export class CommitPace {
     this.#openedMs = performance.now();
     this.#deltas = 0;
     this.#rows = 0;
+    this.#appended.clear();
   }
 
   /** A delta that changes so many rows is in the transaction. */
   count(rows: number): void {
     this.#deltas++;
     this.#rows += rows;
+  }
+
+  /** A record was appended to. @returns the most bytes that this adds to the commit */
+  countAppend(key: Uint8Array): number {
+    const before = this.#appended.size;
+    return (this.#appended.add(byteText(key)).size - before) * APPENDED_RECORD_MAX_BYTES;
   }
 
   /** What has come together is answered now. */
@@ -52,7 +63,8 @@ export class CommitPace {
   }
 
   isFull(journalBytes: number): boolean {
-    return this.#deltas >= COMMIT_DELTAS || this.#rows >= COMMIT_ROWS || journalBytes >= COMMIT_JOURNAL_BYTES;
+    const bytes = journalBytes + this.#appended.size * APPENDED_RECORD_MAX_BYTES;
+    return this.#deltas >= COMMIT_DELTAS || this.#rows >= COMMIT_ROWS || bytes >= COMMIT_JOURNAL_BYTES;
   }
 
   get isDue(): boolean {

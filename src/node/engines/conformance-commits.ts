@@ -1,6 +1,7 @@
 /** What every metadata engine promises of deltas: checks, order, counters, repetition, and who is told. */
 import { expect, test } from "bun:test";
 import { NodeError } from "../../protocol/errors.ts";
+import { APPENDED_RECORD_MAX_BYTES } from "../../protocol/limits.ts";
 import { dentryKey, dentryPrefix, inodeKey, inodePrefix, regionKey, xattrKey } from "../../protocol/record-keys.ts";
 import { ANY_BYTES, bump, bytes, type EngineUnderTest, hashOf, put, SESSION, textOf } from "./conformance-fixture.ts";
 
@@ -12,6 +13,35 @@ export function commitConformance(tested: EngineUnderTest): void {
     expect(outcome).toMatchObject({ ok: true, counters: [], replayed: false });
     expect(await read(inodeKey(5))).toEqual({ version: outcome.ok ? outcome.seq : 0, link: 9, value: bytes("five") });
     expect(await tested.shard.get([inodeKey(6), inodeKey(5)])).toMatchObject([null, { link: 9 }]);
+  });
+
+  const append = (key: Uint8Array, value: string) => ({ ...put(key, value), isAppend: true as const });
+
+  test("an append is added once, and leaves link and chunks as they are", async () => {
+    const first = put(regionKey(5, 0), "one", 9, [new Uint8Array(32).fill(1)]);
+    await commit({ puts: [first] });
+    const request = { session: SESSION, delta: delta({ puts: [append(first.key, " two")] }) };
+    const outcome = await tested.shard.commit(request);
+    await reopen();
+    await tested.shard.commit(request);
+    expect(await read(first.key)).toEqual({ version: outcome.ok ? outcome.seq : 0, link: 9, value: bytes("one two") });
+    expect((await tested.shard.newChunks([first])).added).toEqual([]);
+  });
+
+  test("an append that has no record, no room, or is not alone is refused", async () => {
+    const key = regionKey(5, 0);
+    await commit({ puts: [put(key, "a"), put(inodeKey(5), "five")] });
+    for (const parts of [
+      { puts: [append(regionKey(5, 1), "b")] },
+      { puts: [append(inodeKey(5), "b")] },
+      { puts: [append(key, "b".repeat(APPENDED_RECORD_MAX_BYTES))] },
+      { puts: [append(key, "b"), append(key, "c")] },
+      { puts: [{ ...append(key, "b"), chunks: [new Uint8Array(32)] }] },
+      { puts: [append(key, "b")], deletes: [key] },
+      { puts: [append(key, "b")], deletePrefixes: [inodePrefix(5)] },
+    ])
+      await expect(commit(parts)).rejects.toMatchObject({ code: "bad_request" });
+    expect(textOf(await read(key))).toBe("a");
   });
 
   test("empty values and the largest link are kept", async () => {

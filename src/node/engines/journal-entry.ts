@@ -13,7 +13,7 @@
  * An entry says what was done, not what was asked: there are no checks in it, and the time that was read from a clock is.
  */
 import { CHUNK_ID_BYTES, SESSION_ID_BYTES } from "../../protocol/limits.ts";
-import type { Delta } from "../../protocol/messages.ts";
+import type { Delta, Put } from "../../protocol/messages.ts";
 
 export const MARK_BYTES = 8;
 const HEADER_BYTES = MARK_BYTES + 8;
@@ -23,6 +23,8 @@ const FIXED_BYTES = HEADER_BYTES + 6 * NUMBER_BYTES + SESSION_ID_BYTES + 4 * 4;
 const BUMP_BYTES = 5 * NUMBER_BYTES;
 /** Beside key, chunks and value: key length, link, number of chunks, value length. */
 const PUT_FIXED_BYTES = 1 + NUMBER_BYTES + 4 + 4;
+/** In place of the number of chunks, for a put that appends. */
+const APPEND = 0xffffffff;
 const BUFFER_MIN_BYTES = 64 * 1024;
 
 /** What of a delta changes the shard. */
@@ -87,7 +89,7 @@ export class EntryWriter {
     for (const put of delta.puts) {
       this.#key(put.key);
       this.#number(put.link);
-      this.#u32(put.chunks.length);
+      this.#u32(put.isAppend ? APPEND : put.chunks.length);
       for (const id of put.chunks) this.#bytes(id);
       this.#u32(put.value.length);
       this.#bytes(put.value);
@@ -196,12 +198,7 @@ class EntryReader {
     const session = this.#bytes(SESSION_ID_BYTES);
     const deletePrefixes = this.#list(() => this.#key());
     const deletes = this.#list(() => this.#key());
-    const puts = this.#list(() => ({
-      key: this.#key(),
-      link: this.#number(),
-      chunks: this.#list(() => this.#bytes(CHUNK_ID_BYTES)),
-      value: this.#bytes(this.#u32()),
-    }));
+    const puts = this.#list(() => this.#put());
     const bumps = this.#list(() => ({
       ino: this.#number(),
       links: this.#number(),
@@ -211,6 +208,15 @@ class EntryReader {
     }));
     if (this.#at !== this.#end) throw new RangeError(`journal entry: ${this.#end - this.#at} bytes trail`);
     return { session, delta: { id, answeredBelow, deletePrefixes, deletes, puts, bumps }, seq, previousSeq, syncedSeq, timeMs };
+  }
+
+  #put(): Put {
+    const key = this.#key();
+    const link = this.#number();
+    const length = this.#u32();
+    if (length === APPEND) return { key, link, chunks: [], value: this.#bytes(this.#u32()), isAppend: true };
+    const chunks = Array.from({ length }, () => this.#bytes(CHUNK_ID_BYTES));
+    return { key, link, chunks, value: this.#bytes(this.#u32()) };
   }
 
   #take(bytes: number): number {

@@ -1,8 +1,10 @@
 /** Applies deltas inside the transaction that the shard has begun. */
+import { freeMemory } from "../../process/free-memory.ts";
 import { byteText } from "../../protocol/byte-text.ts";
 import { bumped } from "../../protocol/counters.ts";
 import { NodeError } from "../../protocol/errors.ts";
-import type { Check, Counters, Delta } from "../../protocol/messages.ts";
+import { APPENDED_RECORD_MAX_BYTES } from "../../protocol/limits.ts";
+import type { Check, Counters, Delta, Put } from "../../protocol/messages.ts";
 import {
   dentryPrefix,
   inodeOfKey,
@@ -28,6 +30,9 @@ const STEP_ITEMS = 128;
 const STEP_BYTES = 256 * 1024;
 /** Names that are compared in one step. */
 const NAMES_STEP_ITEMS = 2_048;
+/** A record and what is appended to it, on their way into SQLite, which copies them. */
+const joined = new Uint8Array(APPENDED_RECORD_MAX_BYTES);
+
 /** A delta to write: a JournalEntry is one. */
 export type WriteRequest = Pick<JournalEntry, "session" | "delta" | "seq" | "timeMs">;
 
@@ -78,6 +83,7 @@ export class DeltaApplier {
     }
     if (failed.length > 0) return { ok: false, failed };
     if (delta.isGathered) this.#requireEmptied(delta);
+    this.#requireAppendable(delta);
     this.#applied.checkRoom(session);
     return null;
   }
@@ -92,6 +98,18 @@ export class DeltaApplier {
       const entries = this.#sql.keysInRange.all(dentryPrefix(ino), dentryPrefix(ino + 1), deleted.size + 1);
       if (entries.some(({ key }) => !deleted.has(byteText(key)))) throw new NodeError("not_empty", `folder ${ino} is not empty`);
     }
+  }
+
+  #requireAppendable({ puts, deletes, deletePrefixes }: Delta): void {
+    const index = puts.findLastIndex((put) => put.isAppend);
+    if (index < 0) return;
+    const { key, chunks, value } = puts[index] as Put;
+    if (index > 0 || !isRegionKey(key) || chunks.length + deletes.length + deletePrefixes.length > 0)
+      throw new NodeError("bad_request", "expected an append as the first put, to a region, without chunks or deletes");
+    const old = this.#drops.has(key) ? null : this.#sql.chunks.get(key);
+    // An honest record is longer than its list of chunks, which is written again with it.
+    if (old === null || Math.max(old.bytes + value.length, old.chunks?.length ?? 0) > APPENDED_RECORD_MAX_BYTES)
+      throw new NodeError("bad_request", `expected an append to a record that exists and stays within ${APPENDED_RECORD_MAX_BYTES} bytes`);
   }
 
   /** An inode that is deleted in slices would have to be deleted at once to be written again, and no client ever does: numbers are not used again. */
@@ -163,6 +181,10 @@ export class DeltaApplier {
     let bytes = 0;
     for (const key of delta.deletes) this.#delete(key, timeMs);
     for (const put of delta.puts) {
+      if (put.isAppend) {
+        this.#append(put, seq);
+        continue;
+      }
       if (this.#drops.has(put.key)) this.#drops.finish(put.key);
       const old = this.#sql.chunks.get(put.key);
       if (put.chunks.length > 0 || (old !== null && old.chunks !== null)) yield* this.#moveRefs(old?.chunks ?? null, put.chunks, timeMs);
@@ -176,6 +198,20 @@ export class DeltaApplier {
       }
     }
     this.#applied.add(session, delta, seq);
+  }
+
+  #append({ key, value }: Put, seq: number): void {
+    const old = this.#sql.get.get(key);
+    if (old === null || old.value.length + value.length > joined.length)
+      throw new NodeError("damaged", `a record of inode ${inodeOfKey(key)} is not what delta ${seq} was appended to`);
+    joined.set(old.value);
+    joined.set(value, old.value.length);
+    const whole = joined.subarray(0, old.value.length + value.length);
+    // A record that the disk has changed must go on failing its checksum.
+    const error = old.crc ^ recordCrc(key, old.version, old.link, old.value);
+    this.#sql.setValue.run(seq, (recordCrc(key, seq, old.link, whole) ^ error) >>> 0, whole, key);
+    this.bytes += value.length;
+    freeMemory(old.value);
   }
 
   /** A batch bumps one folder hundreds of times: its row is read and written once. */

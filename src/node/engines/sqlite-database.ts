@@ -67,6 +67,7 @@ export interface Statements {
   range: Statement<KeyedRecordRow, [Blob, Blob, number]>;
   rangeOpen: Statement<KeyedRecordRow, [Blob, number]>;
   put: Statement<unknown, [Blob, number, number, number, Blob | null, Blob]>;
+  setValue: Statement<unknown, [number, number, Blob, Blob]>;
   remove: Statement<unknown, [Blob]>;
   rangeChunks: Statement<{ key: Blob; chunks: Blob | null; bytes: number }, [Blob, Blob]>;
   removeRange: Statement<unknown, [Blob, Blob]>;
@@ -171,6 +172,7 @@ export function prepareStatements(db: Database): Statements {
     put: db.prepare(`INSERT INTO records(key, version, link, crc, chunks, value) VALUES(?, ?, ?, ?, ?, ?)
       ON CONFLICT(key) DO UPDATE SET version = excluded.version, link = excluded.link, crc = excluded.crc, chunks = excluded.chunks,
         value = excluded.value`),
+    setValue: db.prepare("UPDATE records SET version = ?, crc = ?, value = ? WHERE key = ?"),
     remove: db.prepare("DELETE FROM records WHERE key = ?"),
     rangeChunks: db.prepare("SELECT key, chunks, length(value) AS bytes FROM records WHERE key >= ? AND key < ?"),
     removeRange: db.prepare("DELETE FROM records WHERE key >= ? AND key < ?"),

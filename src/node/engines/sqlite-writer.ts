@@ -326,7 +326,7 @@ export class ShardWriter {
   #count({ delta }: { delta: Pick<CommitRequest["delta"], "puts" | "deletes" | "bumps"> }): void {
     const rows = 1 + delta.puts.length + delta.deletes.length + delta.bumps.length;
     let bytes = 0;
-    for (const put of delta.puts) bytes += put.value.length + put.chunks.length;
+    for (const put of delta.puts) bytes += put.isAppend ? this.#pace.countAppend(put.key) : put.value.length + put.chunks.length;
     this.#pace.count(rows);
     this.#wal.count(rows, bytes);
   }
