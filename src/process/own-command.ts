@@ -1,6 +1,6 @@
 /** How this program starts itself again, and with which settings of its JavaScript engine. */
 
-import { statSync } from "node:fs";
+import { closeSync, openSync, readSync, statSync } from "node:fs";
 
 /** How to start this program again: the binary, or bun and the script when it runs from source. After an update it is the new one. */
 export function ownCommand(): [string, ...string[]] {
@@ -34,10 +34,33 @@ const ENGINE_OPTIONS: Readonly<Record<string, string>> = { BUN_JSC_useFTLJIT: "0
  */
 export const NODE_OPTIONS: Readonly<Record<string, string>> = { UV_THREADPOOL_SIZE: "24" };
 
+/**
+ * On AMD's Zen 3 and later, glibc's memcpy (`rep movsb`) is up to 20 times slower where the target lies a few bytes after the source within a page, as it
+ * does behind a 16-byte tag (sourceware.org, bug 30994). This has it use vector instructions for all sizes.
+ */
+const AMD_OPTIONS: Readonly<Record<string, string>> = { GLIBC_TUNABLES: "glibc.cpu.x86_rep_movsb_threshold=0x40000000" };
+/** The vendor is in the second line; the whole file takes long on a machine with many cores. */
+const CPUINFO_HEAD_BYTES = 128;
+
+function isAmd(): boolean {
+  const head = Buffer.alloc(CPUINFO_HEAD_BYTES);
+  try {
+    const fd = openSync("/proc/cpuinfo", "r");
+    try {
+      readSync(fd, head);
+    } finally {
+      closeSync(fd);
+    }
+  } catch {
+    // Hidden, as by systemd's ProcSubset=pid: glibc's own choice stays.
+  }
+  return head.includes("AuthenticAMD");
+}
+
 /** The environment for a process that serves requests. What the user has set stays. */
 export function servingEnvironment(more: Readonly<Record<string, string>> = {}): Record<string, string> {
   const own = Object.entries(process.env).filter((entry): entry is [string, string] => entry[1] !== undefined);
-  return { ...ENGINE_OPTIONS, ...more, ...Object.fromEntries(own) };
+  return { ...ENGINE_OPTIONS, ...(isAmd() ? AMD_OPTIONS : {}), ...more, ...Object.fromEntries(own) };
 }
 
 /** Makes sure that this process runs with the environment above: where it does not, execve(2) starts it again under the same pid. */
