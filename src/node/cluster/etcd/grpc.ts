@@ -136,7 +136,8 @@ export class GrpcConnection {
       return { done: promise, cancel: () => undefined, send: () => undefined };
     }
     const reader = new MessageReader();
-    let status: GrpcError | null = new GrpcError(UNAVAILABLE, "the connection to etcd ended");
+    /** null: OK; undefined: none has come. */
+    let status: GrpcError | null | undefined;
     const onHeaders = (headers: Record<string, unknown>): void => {
       const code = headers["grpc-status"];
       if (code === undefined) return;
@@ -154,7 +155,7 @@ export class GrpcConnection {
       }
     });
     stream.on("error", fail);
-    stream.on("close", () => (status === null ? resolve() : fail(status)));
+    stream.on("close", () => (status === null ? resolve() : fail(status ?? new GrpcError(UNAVAILABLE, "the connection to etcd ended"))));
     if (isOpen) stream.write(frame(request));
     else stream.end(frame(request));
     return { done: promise, cancel: () => stream.close(), send: (message) => void stream.write(frame(message)) };

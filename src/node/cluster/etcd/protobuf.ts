@@ -5,43 +5,71 @@ const FIXED64 = 1;
 const DELIMITED = 2;
 const FIXED32 = 5;
 
+/** Byte strings are copied once, by finish(), however deep they are nested. */
 export class ProtoWriter {
-  readonly #parts: Uint8Array[] = [];
+  /** A number is one byte. */
+  readonly #parts: (number | Uint8Array | ProtoWriter)[] = [];
+  #length = 0;
 
-  #varint(value: bigint): void {
-    const bytes: number[] = [];
-    let rest = BigInt.asUintN(64, value);
-    do {
-      const low = Number(rest & 0x7fn);
-      rest >>= 7n;
-      bytes.push(rest === 0n ? low : low | 0x80);
-    } while (rest !== 0n);
-    this.#parts.push(Uint8Array.from(bytes));
+  #byte(byte: number): void {
+    this.#parts.push(byte);
+    this.#length++;
+  }
+
+  /** Of a tag or a length: below 2^32. */
+  #varint(value: number): void {
+    let rest = value;
+    for (; rest >= 0x80; rest >>>= 7) this.#byte((rest & 0x7f) | 0x80);
+    this.#byte(rest);
   }
 
   /** Zero, the default, is left out. */
   number(field: number, value: number | bigint | boolean): this {
-    if (BigInt(value) === 0n) return this;
-    this.#varint(BigInt((field << 3) | VARINT));
-    this.#varint(BigInt(value));
+    let rest = BigInt.asUintN(64, BigInt(value));
+    if (rest === 0n) return this;
+    this.#varint((field << 3) | VARINT);
+    for (; rest > 0xffffffffn; rest >>= 7n) this.#byte(Number(rest & 0x7fn) | 0x80);
+    this.#varint(Number(rest));
     return this;
   }
 
   /** An empty value is written, too: in a repeated field, or a choice, it means something. */
   bytes(field: number, value: Uint8Array | string): this {
     const bytes = typeof value === "string" ? Buffer.from(value) : value;
-    this.#varint(BigInt((field << 3) | DELIMITED));
-    this.#varint(BigInt(bytes.length));
-    this.#parts.push(bytes);
+    return this.#delimited(field, bytes, bytes.length);
+  }
+
+  /** Nothing may be added to `value` afterwards. */
+  message(field: number, value: ProtoWriter): this {
+    return this.#delimited(field, value, value.#length);
+  }
+
+  #delimited(field: number, value: Uint8Array | ProtoWriter, length: number): this {
+    this.#varint((field << 3) | DELIMITED);
+    this.#varint(length);
+    this.#parts.push(value);
+    this.#length += length;
     return this;
   }
 
-  message(field: number, value: ProtoWriter): this {
-    return this.bytes(field, value.finish());
+  finish(): Uint8Array {
+    const bytes = Buffer.allocUnsafe(this.#length);
+    this.#copyTo(bytes, 0);
+    return bytes;
   }
 
-  finish(): Uint8Array {
-    return Buffer.concat(this.#parts);
+  /** Returns where it ends. */
+  #copyTo(target: Uint8Array, from: number): number {
+    let at = from;
+    for (const part of this.#parts) {
+      if (typeof part === "number") target[at++] = part;
+      else if (part instanceof ProtoWriter) at = part.#copyTo(target, at);
+      else {
+        target.set(part, at);
+        at += part.length;
+      }
+    }
+    return at;
   }
 }
 
@@ -61,17 +89,19 @@ export class ProtoFields {
         if (byte < 0x80) return value;
       }
     };
+    /** A tag or a length: as a rule one byte. */
+    const small = (): number => ((message[at] ?? 0x80) < 0x80 ? (message[at++] as number) : Number(varint()));
     const take = (length: number): Uint8Array => {
       if (at + length > message.length) throw new RangeError("a message of etcd ends in a field");
       at += length;
       return message.subarray(at - length, at);
     };
     while (at < message.length) {
-      const tag = Number(varint());
+      const tag = small();
       const kind = tag & 7;
       let value: bigint | Uint8Array;
       if (kind === VARINT) value = varint();
-      else if (kind === DELIMITED) value = take(Number(varint()));
+      else if (kind === DELIMITED) value = take(small());
       else if (kind === FIXED64) value = take(8);
       else if (kind === FIXED32) value = take(4);
       else throw new RangeError(`a message of etcd has a field of kind ${kind}`);
