@@ -238,7 +238,7 @@ export class Volume implements LockedContent {
   #readNow(handle: FileHandle, offset: Offset, size: number): MaybePromise<ReadResult> {
     const { inode, isDirect } = handle;
     const result = this.#reader.read(this.namespace, inode, offset, size, isDirect);
-    if (!isDirect) this.#reader.readAhead(inode, handle.pattern, offset, size);
+    if (!isDirect) this.#reader.readAhead(this.namespace, inode, handle.pattern, offset, size);
     if (!(result instanceof Promise)) return result;
     return result.catch((error) => {
       // A chunk that the node no longer has: another mount has replaced the content since we learned of it.

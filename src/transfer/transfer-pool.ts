@@ -19,9 +19,9 @@ import { spawnChunkWorker, type WorkerLike, WorkerThread } from "./worker-thread
 
 /**
  * Of each Worker: 4 whole chunks (17 MiB) keep a connection busy while chunks are sealed, and 16 small transfers (2 MiB). Gets need no
- * memory but their cells; 16 MiB of them on their way hide the node's disk.
+ * memory but their cells; 32 MiB of them on their way hide the node's disk or object store.
  */
-const WORKER_LIMITS: JobLimits = { put: 4, get: 16, small: 16 };
+const WORKER_LIMITS: JobLimits = { put: 4, get: 32, small: 16 };
 /** Small transfers at a time on the calling thread: more would hold up its request loop. */
 const INLINE_IN_FLIGHT_MAX = 2;
 const INLINE_BUFFERS: PipelineBuffers = { large: 0, small: 8 };

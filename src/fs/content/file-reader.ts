@@ -1,18 +1,18 @@
 /** Reading: collects the pieces of a byte range, fetches what is missing, and reads ahead of sequential readers. */
-import { BLOCK_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { Namespace } from "../inodes/namespace.ts";
 import { FsError } from "../posix/errno.ts";
-import { addOffset, distance, REGION_BYTES, regionSpans } from "../posix/offsets.ts";
+import { addOffset, distance, REGION_BYTES, regionOf, regionSpans } from "../posix/offsets.ts";
 import type { MaybePromise, Offset, ReadResult } from "../posix/vfs.ts";
 import { regionFits } from "../records/inode-record.ts";
 import { isGoneFromNode } from "../shard/node-calls.ts";
 import { type BlockWant, type BroughtBlocks, blockKey, type ContentStore } from "./content-store.ts";
 import { loadFirstRegion } from "./sibling-prefetch.ts";
 
-/** The first window of a sequential reader, and the greatest: deep enough for the round trip at full speed. */
+/** The first window of a sequential reader, and the greatest: deep enough for eight whole chunks from an object store at once. */
 const READ_AHEAD_MIN_BYTES = 256 * 1024;
-const READ_AHEAD_MAX_BYTES = 16 * 1024 * 1024;
+const READ_AHEAD_MAX_BYTES = 32 * 1024 * 1024;
 /** The kernel sends a sequential reader's requests in parallel, so they arrive somewhat out of order. */
 const REORDER_BYTES = 2 * 1024 * 1024;
 /** A read whose blocks were evicted before it could use them tries again this often. */
@@ -26,6 +26,8 @@ export class ReadPattern {
   windowBytes = 0;
   /** How far ahead has been asked for. */
   aheadEnd: Offset = 0;
+  /** The last region whose record was asked for ahead; -1: none. */
+  aheadRegion = -1;
 }
 
 export class FileReader {
@@ -158,7 +160,7 @@ export class FileReader {
   }
 
   /** Asks for what a sequential reader will read next. */
-  readAhead(inode: Inode, pattern: ReadPattern, offset: Offset, size: number): void {
+  readAhead(namespace: Namespace, inode: Inode, pattern: ReadPattern, offset: Offset, size: number): void {
     const end = addOffset(offset, size);
     const isSequential =
       distance(pattern.expected, offset, REORDER_BYTES) + distance(offset, pattern.expected, REORDER_BYTES) < REORDER_BYTES;
@@ -171,20 +173,29 @@ export class FileReader {
     if (end > pattern.expected) pattern.expected = end;
     if (pattern.aheadEnd < end) pattern.aheadEnd = end;
     const ahead = distance(end, pattern.aheadEnd, READ_AHEAD_MAX_BYTES);
-    if (ahead > pattern.windowBytes / 2) return;
+    // A full window is topped up a chunk at a time, so that it never runs half empty.
+    const stepBytes = pattern.windowBytes === this.#readAheadMaxBytes ? CHUNK_MAX_BYTES : Number.POSITIVE_INFINITY;
+    if (pattern.windowBytes - ahead < Math.min(pattern.windowBytes / 2, stepBytes)) return;
     pattern.windowBytes = Math.min(Math.max(pattern.windowBytes * 2, READ_AHEAD_MIN_BYTES), this.#readAheadMaxBytes);
     const wanted = distance(pattern.aheadEnd, inode.size, pattern.windowBytes - ahead);
     if (wanted === 0) return;
     for (const { region, start, end: last } of regionSpans(pattern.aheadEnd, wanted)) {
-      if (!inode.content.isRegionKnown(region)) return;
+      if (!inode.content.isRegionKnown(region)) {
+        // The read itself asks for its own region, and reports a failure.
+        if (region > regionOf(end) && region !== pattern.aheadRegion) {
+          pattern.aheadRegion = region;
+          loadRegionList(namespace, inode, [region]).catch(() => undefined);
+        }
+        return;
+      }
       inode.content.visit(region, start, last, (from, to, extent) => {
         if (extent === null) return;
         const source = extent.source.kind === "segment" ? extent.source.stored : extent.source;
         const at = extent.offset + (from - extent.start);
         if (source?.kind === "chunk") this.#store.readAhead(source, at, at + (to - from));
       });
+      pattern.aheadEnd = addOffset(pattern.aheadEnd, last - start);
     }
-    pattern.aheadEnd = addOffset(pattern.aheadEnd, wanted);
   }
 }
 
