@@ -15,16 +15,23 @@ const SIZES_BYTES = [BLOCK_BYTES, CHUNK_MAX_BYTES / 4, CHUNK_MAX_BYTES / 2, CHUN
 const FREE_MAX = 16;
 
 const free: ArrayBufferLike[][] = SIZES_BYTES.map(() => []);
-/** Those that are lent out; who never gives one back loses it to the collector. */
-const lent = new WeakSet<ArrayBufferLike>();
+/** Those that are lent out, with the length that was asked for; who never gives one back loses it to the collector. */
+const lent = new WeakMap<ArrayBufferLike, number>();
 
 /** `length` bytes (at most CHUNK_MAX_BYTES and a few pages) of any content. */
 export function takeBuffer(length: number): Uint8Array {
   const size = length < POOLED_MIN_BYTES ? -1 : SIZES_BYTES.findIndex((bytes) => bytes >= length);
   if (size < 0) return Buffer.allocUnsafeSlow(length);
   const memory = free[size]?.pop() ?? Buffer.allocUnsafeSlow(SIZES_BYTES[size] as number).buffer;
-  lent.add(memory);
+  lent.set(memory, length);
   return Buffer.from(memory, 0, length);
+}
+
+/** All that takeBuffer gave as `bytes`, and `more` bytes behind it that nobody uses; null: it is of another origin, or has no such room. */
+export function withSpare(bytes: Uint8Array, more: number): Uint8Array | null {
+  const { buffer, byteOffset, length } = bytes;
+  const hasRoom = lent.get(buffer) === length && byteOffset === 0 && length + more <= buffer.byteLength;
+  return hasRoom ? new Uint8Array(buffer, 0, length + more) : null;
 }
 
 /** Nobody reads or writes `bytes`, or any other view of the same memory, after this. Memory of another origin is left alone. */

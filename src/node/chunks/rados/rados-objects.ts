@@ -2,7 +2,7 @@
 import { ptr } from "bun:ffi";
 import { NodeError } from "../../../protocol/errors.ts";
 import { CHUNK_PARTS } from "../../../protocol/limits.ts";
-import { giveBuffer, takeBuffer } from "../../../transport/buffer-pool.ts";
+import { giveBuffer, takeBuffer, withSpare } from "../../../transport/buffer-pool.ts";
 import type { TakeMemory } from "../chunk-store.ts";
 import type { IsWanted, ObjectFolder, ObjectInfo, ObjectPart } from "../objects/object-folder.ts";
 import type { AddressedMemory } from "./messages.ts";
@@ -25,11 +25,12 @@ export class RadosObjects implements ObjectFolder {
   /** `isNew`: one that is there stays as it is. */
   async put(name: string, body: Uint8Array, trailer: Uint8Array, isNew = false): Promise<void> {
     const length = body.length + trailer.length;
-    const memory = takeBuffer(Math.max(MEMORY_MIN_BYTES, length));
-    memory.set(body);
+    const inPlace = withSpare(body, trailer.length);
+    const memory = inPlace ?? takeBuffer(Math.max(MEMORY_MIN_BYTES, length));
+    if (inPlace === null) memory.set(body);
     memory.set(trailer, body.length);
     await this.#transfers.do(this.#namespace, { what: "put", name, isNew, memory: addressed(memory, length) }, memory);
-    giveBuffer(memory);
+    if (inPlace === null) giveBuffer(memory);
   }
 
   async touch(name: string): Promise<boolean> {
