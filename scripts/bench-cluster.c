@@ -1,7 +1,7 @@
 /*
  * What programs do with names, for scripts/bench-cluster.ts:  bench-cluster FOLDER WHAT THREADS SECONDS
- * WHAT: create (a file of 4 KiB, closed), append (512 bytes, then fdatasync), overwrite (the same in one place: the smallest durable delta),
- * stat (of what create has made). Prints how many, and in how many seconds.
+ * WHAT: create (a file of 4 KiB, closed), empty (the same without content), append (512 bytes, then fdatasync), overwrite (the same in one place: the smallest durable delta),
+ * stat (of what create has made). Prints how many, in how many seconds, and the seconds of the first thread's longest.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -14,7 +14,7 @@
 #include <unistd.h>
 
 static const char *what;
-static double end;
+static double end, longest;
 static char block[4096];
 
 static double now(void)
@@ -41,7 +41,7 @@ static void *work(void *argument)
     mkdir(folder, 0755);
     snprintf(path, sizeof path, "%s/log", folder);
     int log = appends || overwrites ? open(path, O_WRONLY | O_CREAT | (appends ? O_APPEND : 0), 0644) : -1;
-    for (; now() < end; count++) {
+    for (double begin; (begin = now()) < end; count++) {
         snprintf(path, sizeof path, "%s/%ld", folder, count);
         if (log >= 0) {
             check((appends ? write(log, block, 512) : pwrite(log, block, 512, 0)) == 512, "write");
@@ -51,9 +51,10 @@ static void *work(void *argument)
         } else {
             int fd = open(path, O_WRONLY | O_CREAT | O_EXCL, 0644);
             check(fd >= 0, "open");
-            check(write(fd, block, sizeof block) == sizeof block, "write");
+            if (strcmp(what, "empty") != 0) check(write(fd, block, sizeof block) == sizeof block, "write");
             check(close(fd) == 0, "close");
         }
+        if (thread == 0 && now() - begin > longest) longest = now() - begin;
     }
     return (void *)count;
 }
@@ -75,6 +76,6 @@ int main(int argc, char **argv)
         pthread_join(ids[i], &done);
         count += (long)done;
     }
-    printf("%ld %f\n", count, now() - begin);
+    printf("%ld %f %f\n", count, now() - begin, longest);
     return 0;
 }

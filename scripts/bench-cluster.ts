@@ -1,10 +1,15 @@
 /**
  * A cluster beside a single node, in turns on this machine: files made, fsyncs and stats a second, and the CPU that each takes of whom. The cluster is three
  * nodes and three members of etcd, which sync to disk; chunks are in a folder. docs/SCALING.md says what follows from the numbers.
+ * Then what etcd does alone, which bounds all of it, and how long a create waits when the owner is killed or drained.
  *
  *     bun scripts/bench-cluster.ts [seconds of each figure, default 2] [option of mount ...]        for example: 2 nowsync
  */
+import { randomBytes } from "node:crypto";
 import { join } from "node:path";
+import { readClusterFile } from "../src/node/cluster/cluster-file.ts";
+import { etcdOf } from "../src/node/cluster/cluster-report.ts";
+import { BATCH_MAX_BYTES } from "../src/node/cluster/tenant-log.ts";
 import { cleanUp, runOk, TestMount, TestNode, tempFolder } from "../test/support/harness.ts";
 import { TestCluster } from "../test/support/test-cluster.ts";
 import { cpuMicroseconds } from "./cpu-time.ts";
@@ -12,12 +17,18 @@ import { cpuMicroseconds } from "./cpu-time.ts";
 const PHASES = [
   { name: "create 4 KiB, 1 thread", what: "create", threads: 1 },
   { name: "create 4 KiB, 16 threads", what: "create", threads: 16 },
+  { name: "create empty, 16 threads", what: "empty", threads: 16 },
   { name: "append 512 B + fdatasync", what: "append", threads: 1 },
   { name: "overwrite 512 B + fdatasync", what: "overwrite", threads: 1 },
   { name: "stat, nothing cached", what: "stat", threads: 1 },
 ] as const;
 
 const WARM_SECONDS = "2";
+/** About what the log takes for an append of 512 bytes. */
+const SMALL_ENTRY_BYTES = 1_024;
+/** Each takeover is measured so often, under creates that begin a second before it and last for so many seconds. */
+const TAKEOVERS = 3;
+const TAKEOVER_SECONDS = "4";
 
 interface Figures {
   readonly perSecond: number;
@@ -60,6 +71,38 @@ async function measure(
   return figures;
 }
 
+/** Transactions a second, one after the other, each with a value of so many bytes. */
+async function etcdAlone(cluster: TestCluster, bytes: number): Promise<number> {
+  const etcd = etcdOf(readClusterFile(cluster.file));
+  await etcd.findLeader();
+  const value = randomBytes(bytes);
+  const seconds = Number(secondsText);
+  let count = 0;
+  for (const endMs = performance.now() + 1_000 * seconds; performance.now() < endMs; count++)
+    await etcd.txn([], [{ put: `bench/${count}`, value }]);
+  etcd.close();
+  return count / seconds;
+}
+
+/** Seconds of the longest create while `remove` takes the owner away, for each time. */
+async function pauses(program: string, cluster: TestCluster, remove: (owner: string) => Promise<unknown>): Promise<string> {
+  const mount = await TestMount.mount(cluster, { args: ["-o", "wsync"] });
+  const longest: string[] = [];
+  for (let i = 0; i < TAKEOVERS; i++) {
+    await cluster.whole();
+    const owner = await cluster.owner();
+    const folder = (await runOk("mktemp", ["-d", "-p", mount.path])).trim();
+    const [printed] = await Promise.all([
+      runOk(program, [folder, "empty", "1", TAKEOVER_SECONDS]),
+      Bun.sleep(1_000).then(() => remove(owner)),
+    ]);
+    longest.push(Number(printed.split(" ")[2]).toFixed(2));
+    await cluster.node(owner).restart();
+  }
+  await mount.unmount();
+  return longest.join(", ");
+}
+
 try {
   const program = join(tempFolder("bench-"), "bench-cluster");
   await runOk("cc", ["-O2", "-pthread", "-o", program, join(import.meta.dir, "bench-cluster.c")]);
@@ -90,6 +133,11 @@ try {
     });
     console.log(`| ${[name, ...cells].join(" | ")} |`);
   }
+  console.log();
+  for (const bytes of [SMALL_ENTRY_BYTES, BATCH_MAX_BYTES])
+    console.log(`etcd alone, values of ${bytes / 1_024} KiB: ${round(await etcdAlone(cluster, bytes))} transactions/s`);
+  console.log(`longest create (wsync), owner killed: ${await pauses(program, cluster, (owner) => cluster.node(owner).kill())} s`);
+  console.log(`longest create (wsync), owner drained: ${await pauses(program, cluster, (owner) => cluster.command("drain", owner))} s`);
 } finally {
   await cleanUp();
 }
