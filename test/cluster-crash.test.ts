@@ -1,15 +1,18 @@
 /**
  * kill -9 of whoever a cluster consists of, in random order, while several processes write: owner of the tenant, a replica, all nodes at once, etcd's leader, another
  * member of etcd, the client, two at once, a replica that loses its disk, Ceph's OSD, radosgw. One tenant's chunks are in S3, another's in RADOS.
- * Two more mounts race all the while, for a history checker.
+ * Two more mounts race all the while, for a history checker, and do random operations that must do the same as on a local folder.
  * What close(), fsync() and rename() acknowledged is there afterwards, the rest is old or new and never torn.
  * KISEKI_TEST_SEED repeats a run (as far as time repeats), KISEKI_TEST_CLUSTER_KILLS sets how many.
  */
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import fc from "fast-check";
 import { Driver } from "./random/driver.ts";
 import { History } from "./random/history.ts";
+import { MountsModel } from "./random/mounts-model.ts";
+import { anyOperationViaMounts } from "./random/operations.ts";
 import { Chance, CLUSTER_KILLS, howToRepeat, SEED } from "./random/settings.ts";
 import { TestCeph } from "./support/ceph.ts";
 import { cleanUp, KISEKI, runOk, TestMount, tempFolder } from "./support/harness.ts";
@@ -38,6 +41,8 @@ const WRITERS = ["writer-0", "writer-1", POOLED];
 const KILL_AFTER_MAX_MS = 1_000;
 /** The writers go on: long enough for another node to take over, where this machine has time for it. */
 const GO_ON_MS = 3_000;
+/** Operations in each folder of the model. */
+const SEQUENCE = 40;
 const TIMEOUT_MS = 120_000 + CLUSTER_KILLS * 30_000;
 
 interface Worked {
@@ -61,6 +66,14 @@ async function startCluster({ settings, s3Environment: env }: TestCeph): Promise
   const pool = ["--chunks", `rados://${settings.CEPH_POOL}`, "--ceph-conf", settings.CEPH_CONF, "--ceph-user", "kiseki"];
   await runOk(KISEKI, ["tenant", "place", POOLED, "--data-dir", cluster.node("a").dataDir, ...pool], { env });
   return cluster;
+}
+
+/** @returns how many operations were compared until `over` had settled */
+async function modelUntil(model: MountsModel, seed: number, over: Promise<unknown>): Promise<number> {
+  let count = 0;
+  for (; Bun.peek.status(over) === "pending"; count += SEQUENCE)
+    await model.check(fc.sample(anyOperationViaMounts, { seed: seed + count, numRuns: SEQUENCE }));
+  return count;
 }
 
 /** Kills a process of this kind. @returns what brings it back */
@@ -128,6 +141,8 @@ test(
     const racers = await Promise.all([0, 1].map(() => TestMount.mount(cluster, { args: NO_KERNEL_CACHES })));
     for (const { path } of racers) mkdirSync(join(path, "race"), { recursive: true });
     const history = new History(racers.map(({ path }) => join(path, "race")));
+    const model = new MountsModel(racers.map(({ path }) => path));
+    let compared = 0;
     const journals = tempFolder("journals-");
     const root = (who: string) => (who === POOLED ? pooled : mount).path;
     const writers = WRITERS.map(() => new Driver("crasher.py"));
@@ -165,7 +180,10 @@ test(
       // Awaited below: a failure in between must not be an unhandled one.
       worked.catch(() => undefined);
       const struck = Promise.withResolvers<void>();
-      const raced = history.race(Promise.all([worked, struck.promise]));
+      const over = Promise.all([worked, struck.promise]);
+      const raced = history.race(over);
+      const modelled = modelUntil(model, SEED + compared, over);
+      modelled.catch(() => undefined);
       await Bun.sleep(waitMs);
       let back = async (): Promise<void> => undefined;
       if (victim === "client") await mount.kill().finally(struck.resolve);
@@ -176,6 +194,9 @@ test(
       killed.set(victim, (killed.get(victim) ?? 0) + 1);
       const results = await worked;
       await raced;
+      compared += await modelled.catch((error: unknown) =>
+        Promise.reject(new Error(`the model differs, killed: ${victim}`, { cause: error })),
+      );
       // Writers notice the death of their client, and of nobody else.
       if (victim !== "client")
         expect({ victim, errors: results.map(({ error }) => error) }).toEqual({ victim, errors: WRITERS.map(() => null) });
@@ -195,7 +216,8 @@ test(
       if (isLastOfSeries) acknowledged += verified.reduce((sum, { counts }) => sum + counts.close + counts.fsync, 0);
       await cluster.whole();
     }
-    console.log(`killed ${JSON.stringify(Object.fromEntries(killed))}, acknowledged ${acknowledged}`);
+    console.log(`killed ${JSON.stringify(Object.fromEntries(killed))}, acknowledged ${acknowledged}, compared ${compared}`);
+    await model.end();
     expect(acknowledged).toBeGreaterThan(0);
     expect(killed.size).toBe(Math.min(CLUSTER_KILLS, VICTIMS.length));
     for (const racer of racers) await racer.unmount();
