@@ -8,11 +8,9 @@ import type { MaybePromise, Offset, ReadResult } from "../posix/vfs.ts";
 import { regionFits } from "../records/inode-record.ts";
 import { isGoneFromNode } from "../shard/node-calls.ts";
 import { type BlockWant, type BroughtBlocks, blockKey, type ContentStore } from "./content-store.ts";
+import { ReadAheadBudget, WINDOW_MIN_BYTES } from "./read-ahead-budget.ts";
 import { loadFirstRegion } from "./sibling-prefetch.ts";
 
-/** The first window of a sequential reader, and the greatest: deep enough for eight whole chunks from an object store at once. */
-const READ_AHEAD_MIN_BYTES = 256 * 1024;
-const READ_AHEAD_MAX_BYTES = 32 * 1024 * 1024;
 /** The kernel sends a sequential reader's requests in parallel, so they arrive somewhat out of order. */
 const REORDER_BYTES = 2 * 1024 * 1024;
 /** A read whose blocks were evicted before it could use them tries again this often. */
@@ -32,11 +30,11 @@ export class ReadPattern {
 
 export class FileReader {
   readonly #store: ContentStore;
-  readonly #readAheadMaxBytes: number;
+  readonly #budget: ReadAheadBudget;
 
   constructor(store: ContentStore) {
     this.#store = store;
-    this.#readAheadMaxBytes = Math.min(READ_AHEAD_MAX_BYTES, Math.floor((store.arena.cellCount * BLOCK_BYTES) / 8));
+    this.#budget = new ReadAheadBudget(store.arena.cellCount * BLOCK_BYTES);
   }
 
   /** Bytes [offset, offset + size) of a file, cut at its end. `fresh`: O_DIRECT, past the caches. */
@@ -165,6 +163,7 @@ export class FileReader {
     const isSequential =
       distance(pattern.expected, offset, REORDER_BYTES) + distance(offset, pattern.expected, REORDER_BYTES) < REORDER_BYTES;
     if (!isSequential) {
+      this.#budget.ended(pattern);
       pattern.windowBytes = 0;
       pattern.expected = end;
       pattern.aheadEnd = end;
@@ -172,12 +171,16 @@ export class FileReader {
     }
     if (end > pattern.expected) pattern.expected = end;
     if (pattern.aheadEnd < end) pattern.aheadEnd = end;
-    const ahead = distance(end, pattern.aheadEnd, READ_AHEAD_MAX_BYTES);
+    const { windowMaxBytes } = this.#budget;
+    pattern.windowBytes = Math.min(pattern.windowBytes, windowMaxBytes);
+    const ahead = distance(end, pattern.aheadEnd, windowMaxBytes);
     // A full window is topped up a chunk at a time, so that it never runs half empty.
-    const stepBytes = pattern.windowBytes === this.#readAheadMaxBytes ? CHUNK_MAX_BYTES : Number.POSITIVE_INFINITY;
+    const stepBytes = pattern.windowBytes === windowMaxBytes ? CHUNK_MAX_BYTES : Number.POSITIVE_INFINITY;
     if (pattern.windowBytes - ahead < Math.min(pattern.windowBytes / 2, stepBytes)) return;
-    pattern.windowBytes = Math.min(Math.max(pattern.windowBytes * 2, READ_AHEAD_MIN_BYTES), this.#readAheadMaxBytes);
+    pattern.windowBytes = Math.min(Math.max(pattern.windowBytes * 2, WINDOW_MIN_BYTES), windowMaxBytes);
     const wanted = distance(pattern.aheadEnd, inode.size, pattern.windowBytes - ahead);
+    if (wanted < pattern.windowBytes - ahead) this.#budget.ended(pattern);
+    else if (wanted > 0) this.#budget.asked(pattern, wanted);
     if (wanted === 0) return;
     for (const { region, start, end: last } of regionSpans(pattern.aheadEnd, wanted)) {
       if (!inode.content.isRegionKnown(region)) {
