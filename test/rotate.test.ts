@@ -77,6 +77,23 @@ test("a running mount takes a new data key up and seals with it; a mount that ha
   expect(second).toBeGreaterThanOrEqual(11);
 });
 
+test("a log that is synced line by line goes on over a rotation, and over a rewrite of its record", async () => {
+  const node = await TestNode.start();
+  await interval(node, "200");
+  const mount = await TestMount.mount(node);
+  const append = () =>
+    runOk("bash", ["-ec", "seq 1000 | dd of=log bs=512 oflag=append,dsync conv=notrunc status=none"], { cwd: mount.path });
+  await append();
+  expect(await rotate(node)).toMatchObject({ status: 0 });
+  await until(() => mount.log().includes("a new data key was taken up"));
+  await append();
+  expect(await rotate(node, "--rewrite")).toMatchObject({ status: 0 });
+  await append();
+  await mount.unmount();
+  const again = await TestMount.mount(node);
+  expect(await runOk("cat", ["log"], { cwd: again.path })).toBe((await runOk("seq", ["1000"])).repeat(3));
+});
+
 test("a mount that was away while the key was rotated goes on when it is back", async () => {
   const node = await TestNode.start();
   await interval(node, "1h");

@@ -309,3 +309,17 @@ test("a shard that is frozen during a checkpoint does not change its file any mo
   expect([fileBytes(), writer.thaw()]).toEqual([frozenBytes, true]);
   await writer.close();
 }, 60_000);
+
+test("an append does not make a record pass its checksum that the disk has changed", async () => {
+  const writer = await openWriter();
+  const put = { key: regionKey(5, 0), link: 0, chunks: [], value: Uint8Array.of(1) };
+  writer.apply([{ session: SESSION, delta: { ...makeDelta(1, 0), puts: [put] } }]);
+  writer.run(() => writer.db.run("UPDATE records SET value = x'02'"));
+  expect(writer.apply([{ session: SESSION, delta: { ...makeDelta(2, 0), puts: [{ ...put, isAppend: true }] } }])).toMatchObject([
+    { ok: true },
+  ]);
+  await writer.close();
+  const shard = new SqliteShard(join(folder, "shard.db"));
+  expect(await Array.fromAsync(shard.verify(() => {}))).toEqual([expect.stringContaining("checksum")]);
+  await shard.close();
+});
