@@ -1,10 +1,11 @@
 /** kiseki cluster: makes a cluster of storage nodes, and looks after it. */
 import type { Command } from "commander";
+import { withStoreOptions } from "../shared/store-options.ts";
 import type { ClusterImportOptions, ClusterInitOptions, ClusterOptions, ClusterStatusOptions } from "./options.ts";
 
 export function registerCluster(program: Command): void {
   const cluster = program.command("cluster").description("make a cluster of storage nodes, and look after it");
-  cluster
+  const init = cluster
     .command("init")
     .description("make a new cluster's file, which each of its nodes needs: kiseki serve --cluster FILE")
     .requiredOption("--etcd <urls>", "etcd's members, http://HOST:PORT or https://HOST:PORT, comma-separated")
@@ -15,12 +16,8 @@ export function registerCluster(program: Command): void {
     .requiredOption(
       "--chunks <place>",
       "where chunks are kept: rados://POOL/NAMESPACE, s3://BUCKET/PREFIX, or a folder that all nodes share",
-    )
-    .option("--s3-endpoint <url>", "address of the S3 store (default: Amazon's)")
-    .option("--s3-credentials <file>", "in AWS's format, mode 0600, at this path on every node (default: as for kiseki serve)")
-    .option("--ceph-conf <file>", "Ceph's configuration, at this path on every node (default: /etc/ceph/ceph.conf)")
-    .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
-    .option("--insecure-store", "allow S3 without TLS, and Ceph without cephx or secure mode")
+    );
+  withStoreOptions(init, { isForAllNodes: true })
     .option("--replicas <n>", "nodes that keep each tenant's metadata", "3")
     .option("--lease <time>", "another node takes over from one that has been silent for this long, in whole seconds", "2s")
     .option(
@@ -40,18 +37,11 @@ export function registerCluster(program: Command): void {
       const { clusterStatus } = await import("./manage.ts");
       await clusterStatus(options);
     });
-  withFile(cluster.command("import"))
+  const importing = withFile(cluster.command("import"))
     .description("make a single node's data a cluster's, while that node does not run; the folder becomes that of a node of the cluster")
     .requiredOption("--data-dir <dir>", "the single node's data folder")
-    .requiredOption("--node-id <name>", "the name that its node gets in the cluster")
-    .option("--s3-endpoint <url>", "address of the cluster's S3 store (default: Amazon's)")
-    .option(
-      "--s3-credentials <file>",
-      "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, ~/.aws/credentials, the machine's role)",
-    )
-    .option("--ceph-conf <file>", "Ceph's configuration, which names the keyring (default: /etc/ceph/ceph.conf)")
-    .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
-    .option("--insecure-store", "allow S3 without TLS, and Ceph without cephx or secure mode")
+    .requiredOption("--node-id <name>", "the name that its node gets in the cluster");
+  withStoreOptions(importing)
     .option("--json", "print JSON")
     .addHelpText(
       "after",

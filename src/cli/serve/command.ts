@@ -1,23 +1,17 @@
 /** kiseki serve: runs a storage node in the foreground, or verifies its data. */
 import { type Command, Option } from "commander";
 import { enterServingEnvironment, NODE_OPTIONS } from "../../process/own-command.ts";
+import { withStoreOptions } from "../shared/store-options.ts";
 import type { ServeOptions } from "./options.ts";
 
 export function registerServe(program: Command): void {
-  program
+  const serve = program
     .command("serve")
     .description("run a storage node; the first start makes its data folder, with a new cluster's keys")
     .requiredOption("--data-dir <dir>", "folder of all the node's data")
     .option("--listen <host:port>", "address to listen on; port 0 takes a free one (see DIR/listen)", "0.0.0.0:9100")
-    .option("--chunks <place>", "where chunks are kept: s3://BUCKET/PREFIX or rados://POOL/NAMESPACE (default: in the data folder)")
-    .option("--s3-endpoint <url>", "address of the S3 store (default: Amazon's)")
-    .option(
-      "--s3-credentials <file>",
-      "in AWS's format, mode 0600 (default: AWS_ACCESS_KEY_ID and its like, ~/.aws/credentials, the machine's role)",
-    )
-    .option("--ceph-conf <file>", "Ceph's configuration, which names the keyring (default: /etc/ceph/ceph.conf)")
-    .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
-    .option("--insecure-store", "allow S3 without TLS, and Ceph without cephx or secure mode")
+    .option("--chunks <place>", "where chunks are kept: s3://BUCKET/PREFIX or rados://POOL/NAMESPACE (default: in the data folder)");
+  withStoreOptions(serve)
     .option("--cluster <file>", "take part in a cluster: the file that kiseki cluster init made")
     .option("--node-id <name>", "this node's name in the cluster (default: the host's name)")
     .option("--advertise <host:port>", "address by which clients and other nodes reach this one (default: the one of --listen)")

@@ -1,6 +1,7 @@
 /** kiseki tenant: makes tenants of a cluster and lists them, in the CA's folder, for which no node has to run; shreds them on a running one. */
 import { type Command, Option } from "commander";
 import { withNodeOptions } from "../shared/node-options.ts";
+import { withStoreOptions } from "../shared/store-options.ts";
 import type {
   TenantCreateOptions,
   TenantLimitOptions,
@@ -94,23 +95,18 @@ export function registerTenant(program: Command): void {
       const { limitTenantCommand } = await import("./limit.ts");
       await limitTenantCommand(name, options);
     });
-  tenant
+  const place = tenant
     .command("place")
     .description(
       "choose the object store for a tenant's chunks, once, before the tenant is first used; without --chunks, print where they are",
     )
     .argument("<name>")
     .requiredOption("--data-dir <dir>", "a storage node's data folder, on its host; in a cluster, of a node that runs")
-    .option("--chunks <place>", "s3://BUCKET/PREFIX or rados://POOL/NAMESPACE")
-    .option("--s3-endpoint <url>", "address of the S3 store (default: Amazon's)")
-    .option("--s3-credentials <file>", "in AWS's format, mode 0600, at this path on every node (default: as for kiseki serve)")
-    .option("--ceph-conf <file>", "Ceph's configuration, at this path on every node (default: /etc/ceph/ceph.conf)")
-    .option("--ceph-user <name>", "NAME of Ceph's client.NAME (default: admin)")
-    .option("--insecure-store", "allow S3 without TLS, and Ceph without cephx or secure mode")
-    .action(async (name: string, options: TenantPlaceOptions) => {
-      const { placeTenantCommand } = await import("./place.ts");
-      await placeTenantCommand(name, options);
-    });
+    .option("--chunks <place>", "s3://BUCKET/PREFIX or rados://POOL/NAMESPACE");
+  withStoreOptions(place, { isForAllNodes: true }).action(async (name: string, options: TenantPlaceOptions) => {
+    const { placeTenantCommand } = await import("./place.ts");
+    await placeTenantCommand(name, options);
+  });
   tenant
     .command("passphrase")
     .description("set, change or remove the passphrase of a credentials file")
