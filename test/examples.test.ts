@@ -192,7 +192,7 @@ function exampleIn(line: string): string | null {
   return text.startsWith("#") ? text : text.replace(/\s{2,}#.*$| # in job\.sh.*$/, "").trim();
 }
 
-/** bash in namespaces of its own. */
+/** bash in namespaces of its own: `kiseki status` must not see the nodes of other suites. */
 class Machine {
   readonly #folder = tempFolder("examples-");
   readonly #shell: Bun.Subprocess<"pipe", "ignore", "inherit">;
@@ -202,13 +202,16 @@ class Machine {
     const work = join(this.#folder, "work");
     mkdirSync(work);
     symlinkSync(dirname(KISEKI), join(work, "dist"));
-    this.#shell = Bun.spawn(["unshare", "-m", "-n", "--propagation", "private", "bash", "--norc", "--noprofile"], {
-      cwd: work,
-      stdin: "pipe",
-      stdout: "ignore",
-      stderr: "inherit",
-      env: { ...process.env, PATH: `/usr/local/bin:${dirname(KISEKI)}:/usr/sbin:/usr/bin:/sbin:/bin`, HOME: "/root" },
-    });
+    this.#shell = Bun.spawn(
+      ["unshare", "-m", "-n", "-p", "--kill-child", "--mount-proc", "--propagation", "private", "bash", "--norc", "--noprofile"],
+      {
+        cwd: work,
+        stdin: "pipe",
+        stdout: "ignore",
+        stderr: "inherit",
+        env: { ...process.env, PATH: `/usr/local/bin:${dirname(KISEKI)}:/usr/sbin:/usr/bin:/sbin:/bin`, HOME: "/root" },
+      },
+    );
     onCleanUp({ end: () => this.end(), endNow: () => this.#shell.kill("SIGKILL") });
   }
 
