@@ -8,7 +8,9 @@ import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { type Appended, expectUndamaged, Writers } from "./random/writers.ts";
 import { type DiskRange, FailingDisk } from "./support/disk.ts";
+import { freePort } from "./support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "./support/harness.ts";
+import { sampleOf, scrape } from "./support/metrics.ts";
 
 setDefaultTimeout(120_000);
 afterAll(cleanUp);
@@ -27,6 +29,7 @@ const EIO = /^(write|fsync|close|open) EIO$/;
 
 let disk: FailingDisk;
 let node: TestNode;
+let metricsPort: number;
 let writers: Writers;
 /** By writer: how many records of its log were fsynced. */
 let synced: number[];
@@ -35,7 +38,8 @@ let synced: number[];
 beforeEach(async () => {
   synced = Array.from({ length: WRITERS }, () => 0);
   disk = await FailingDisk.make(DISK);
-  node = await TestNode.start({ dataDir: join(disk.path, "data") });
+  metricsPort = await freePort();
+  node = await TestNode.start({ dataDir: join(disk.path, "data"), args: ["--http", `127.0.0.1:${metricsPort}`] });
   await node.credentials("t");
   await runOk("sync", ["-f", disk.path]);
   writers = await Writers.start(WRITERS);
@@ -145,6 +149,7 @@ test("a checkpoint in the background that the disk refuses loses nothing, though
   await appendUntilCheckpoint();
   disk.heal();
   await appendUntilCheckpoint();
+  expect(sampleOf(await scrape(metricsPort), "kiseki_node_sync_failures_total")).toBeGreaterThan(0);
   expect((await append(mount, AFTER_S)).flatMap(({ failures }) => failures)).toEqual([]);
   await losePower(mount);
   await expectAllSynced();

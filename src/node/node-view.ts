@@ -100,7 +100,7 @@ export function problemsOf(node: ViewedNode, cluster: ClusterView | null): strin
   const disk = diskOf(node);
   const problems: string[] = [];
   if (disk !== null && disk.freeBytes < (1 - FULL_PART) * disk.totalBytes) problems.push("the disk is nearly full");
-  if (nodeCounts.syncFailures > 0) problems.push("the disk has failed to store what was written: see the log");
+  if (nodeCounts.syncFailures > 0) problems.push("the disk has failed to store what was written: see the log, and the kernel's (dmesg)");
   const storeFailure = node.probe?.failure ?? null;
   const isReported = cluster?.hasLease === true && cluster.report.chunks.reachable === false;
   if (storeFailure !== null && !isReported) problems.push(`the chunk store can't be reached: ${storeFailure}`);

@@ -2,6 +2,7 @@
 import type { Database } from "bun:sqlite";
 import { constants, fdatasyncSync, openSync, statSync } from "node:fs";
 import { copyFile } from "node:fs/promises";
+import { nodeCounts } from "../node-counts.ts";
 import { CheckpointState, stateAfter } from "./checkpoint-job.ts";
 import { BackgroundCheckpoint } from "./checkpointer.ts";
 import { FileSync, whileWriting } from "./file-sync.ts";
@@ -159,7 +160,7 @@ export class ShardWal {
       this.#db.run(renew ? "PRAGMA wal_checkpoint(TRUNCATE)" : "PRAGMA wal_checkpoint(PASSIVE)");
       this.#failed = false;
     } catch (error) {
-      if (stateAfter(error) === CheckpointState.FAILED) this.#failed = true;
+      if (stateAfter(error) === CheckpointState.FAILED) this.#checkpointFailed();
       throw error;
     }
     this.#bytes = 0;
@@ -185,11 +186,17 @@ export class ShardWal {
     if (this.#background === null) return;
     const state = this.#background.end();
     this.#background = null;
-    if (state === CheckpointState.FAILED) this.#failed = true;
+    if (state === CheckpointState.FAILED) this.#checkpointFailed();
     // Only a transaction that begins after a whole checkpoint writes the log from its start (sqlite.org/wal.html, section 2.2).
     const goesOn = this.#db.inTransaction || (state === CheckpointState.SKIPPED && this.needsCheckpoint);
     this.#isOverdue = goesOn && this.needsCheckpoint;
     if (!goesOn) this.#bytes = 0;
+  }
+
+  /** No client waits for it, so only the count tells an operator of the disk. */
+  #checkpointFailed(): void {
+    this.#failed = true;
+    nodeCounts.syncFailures++;
   }
 
   #rewrite(): void {
