@@ -242,6 +242,7 @@ function patchOf(inode: Inode, { regions }: DirtyLayer, [put]: readonly PlainPut
   const stored = inode.content.storedRegion(region);
   // An append leaves the node's references as they are: no chunk may come or go.
   const isPatch =
+    !stored.isEmpty &&
     dirty.extents.every((extent) => chunkOf(extent) === null) &&
     ((dirty.extents[0]?.start ?? 0) >= stored.end || chunkCount(stored) === put.chunks.length);
   const plaintext = isPatch ? mergedPut(inode, region, new ExtentMap(), dirty, undefined, generation).put.plaintext : null;

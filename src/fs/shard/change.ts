@@ -19,7 +19,7 @@ export interface RegionPatch {
   /** Of the file, before the change and after it. */
   readonly baseGeneration: number;
   readonly generation: number;
-  /** The new extents, all inline; null: the change is more than that. */
+  /** The new extents, all inline; null: the change is more than that, or the region is new. */
   readonly plaintext: Uint8Array | null;
 }
 

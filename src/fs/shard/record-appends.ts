@@ -2,6 +2,7 @@
  * A program that calls fsync after each line would send all inline bytes of its file each time, up to 32 KiB, and a cluster would write them six times.
  * So the region record of such a file is sealed as a chain (crypto/record-seal.ts), and later commits append only their patch to it.
  */
+import { GenerationCache } from "../../crypto/generation-cache.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import { type ChainEnd, PIECE_OVERHEAD_BYTES, sealPiece } from "../../crypto/record-seal.ts";
 import { APPENDED_RECORD_MAX_BYTES } from "../../protocol/limits.ts";
@@ -9,8 +10,8 @@ import type { Check, Put } from "../../protocol/messages.ts";
 import { inodeOfKey, regionOfKey } from "../../protocol/record-keys.ts";
 import type { PlainPut, RegionPatch } from "./change.ts";
 
-/** Files whose chain is remembered, some 200 bytes each; the next commit of another one sends its whole record. */
-const CHAINS_MAX = 1_024;
+/** Files whose chain is remembered, up to twice as many, some 200 bytes each; the next commit of another one sends its whole record. */
+const CHAINS_KEPT = 1_024;
 /** A reader opens each piece, in some 3 us. */
 const PIECES_MAX = 128;
 /** A patch that saves fewer bytes is not worth the longer record. */
@@ -36,8 +37,8 @@ export interface ChainPut {
 
 export class RecordAppends {
   readonly #keys: NamespaceKeys;
-  /** By inode number, the least recently used first. */
-  readonly #chains = new Map<number, Chain>();
+  /** By inode number; null: forgotten. */
+  readonly #chains = new GenerationCache<number, Chain | null>(CHAINS_KEPT);
 
   constructor(keys: NamespaceKeys) {
     this.#keys = keys;
@@ -53,7 +54,6 @@ export class RecordAppends {
       put: chain === null ? { key, link, chunks: whole.chunks, value } : { key, link, chunks: [], value, isAppend: true },
       checks: chain === null ? [] : [{ kind: "version", key, version: chain.version }],
       applied: (version) => {
-        if (this.#chains.size >= CHAINS_MAX) for (const oldest of this.#chains.keys()) if (this.#chains.delete(oldest)) break;
         const pieces = (chain?.pieces ?? 0) + 1;
         const bytes = (chain?.bytes ?? 0) + value.length;
         this.#chains.set(inodeOfKey(key), { region: regionOfKey(key), generation: patch.generation, version, end, pieces, bytes });
@@ -64,9 +64,9 @@ export class RecordAppends {
   /** Forgets the file's chain; returns it if the patch can follow it. */
   #take(whole: PlainPut, { baseGeneration, plaintext }: RegionPatch): Chain | null {
     const number = inodeOfKey(whole.key);
-    const chain = this.#chains.get(number);
-    this.#chains.delete(number);
-    if (chain === undefined || plaintext === null || plaintext.length + SAVING_MIN_BYTES > whole.plaintext.length) return null;
+    const chain = this.#chains.get(number) ?? null;
+    this.#chains.set(number, null);
+    if (chain === null || plaintext === null || plaintext.length + SAVING_MIN_BYTES > whole.plaintext.length) return null;
     const isBase = chain.region === regionOfKey(whole.key) && chain.generation === baseGeneration;
     const hasRoom = chain.pieces < PIECES_MAX && chain.bytes + plaintext.length + PIECE_OVERHEAD_BYTES <= APPENDED_RECORD_MAX_BYTES;
     return isBase && hasRoom && chain.end.epoch === this.#keys.sealing.epoch ? chain : null;
