@@ -1,0 +1,15 @@
+import { expect, test } from "bun:test";
+import { BLOCK_BYTES } from "../protocol/limits.ts";
+import { giveBuffer, takeBuffer, withSpare } from "./buffer-pool.ts";
+
+test("spare room is given only behind a whole buffer that is lent out: never bytes that somebody uses", () => {
+  const body = takeBuffer(BLOCK_BYTES);
+  const longer = withSpare(body, 8);
+  expect(longer?.buffer).toBe(body.buffer);
+  expect(longer?.length).toBe(BLOCK_BYTES + 8);
+  const foreign = new Uint8Array(2 * BLOCK_BYTES).subarray(0, BLOCK_BYTES);
+  for (const other of [body.subarray(0, -8), body.subarray(8), foreign]) expect(withSpare(other, 8)).toBeNull();
+  expect(withSpare(body, BLOCK_BYTES)).toBeNull();
+  giveBuffer(body);
+  expect(withSpare(body, 8)).toBeNull();
+});
