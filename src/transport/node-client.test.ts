@@ -269,6 +269,34 @@ test("a recall that fails tells the node so", async () => {
   expect(await failure(node.last.call("recall", { ns: "a", inos: [1], keepsLeases: false }, 5_000))).toBeInstanceOf(NodeError);
 });
 
+test.each([
+  ["before hello is answered", (ask: () => void) => ask()],
+  ["in one piece with the answer to hello", queueMicrotask],
+])("what the node asks %s is answered once the client is connected", async (_, when) => {
+  const asked: Promise<unknown>[] = [];
+  const node: ScriptedNode = await startNode(
+    () =>
+      void when(() => {
+        asked.push(node.last.call("discovered", { members: [{ address: "b:1", role: "replica", fabrics: [] }], ttlMs: 1 }, 2_000));
+        asked.push(node.last.call("recall", { ns: "a", inos: [1], keepsLeases: false }, 2_000));
+      }),
+  );
+  const events: string[] = [];
+  const client = clientOf(node, { onState: (state) => void events.push(state), onRecall: () => void events.push("recall") });
+  await client.connect();
+  expect(await Promise.all(asked)).toEqual([{}, {}]);
+  expect(events).toEqual(["connected", "recall"]);
+  expect(client.members).toEqual(["b:1"]);
+});
+
+test("a node that asks and asks, and does not answer hello, is left", async () => {
+  const node: ScriptedNode = await startNode(() => {
+    for (let i = 0; i < 2_000; i++) void failure(node.last.call("lockRecall", { ns: "a", ino: 1 }, 2_000));
+    return new Promise(() => {});
+  });
+  expect((await failure(clientOf(node).connect())).message).toEndWith("the node asks too much before it answers hello");
+});
+
 test("shutting_down is retried until the node is back", async () => {
   let down = true;
   const node = await startNode((op) => {
@@ -387,6 +415,28 @@ test("the first connection says why it failed", async () => {
   node.stop();
   expect((await kinds({}))[0]).toBe("unreachable");
   expect(() => clientOf(node, { addrs: ["nonsense"] })).toThrow(RangeError);
+});
+
+test("a tenant without an owner is waited for, and is not blamed for what goes wrong afterwards", async () => {
+  let hellos = 0;
+  const node = await startNode(() => {
+    throw ++hellos < 3 ? new NodeError("moved", "") : new NodeError("too_many", "too many sessions");
+  });
+  expect(await failure(clientOf(node).connect())).toMatchObject({ code: "too_many" });
+  node.answer = () => {
+    throw new NodeError("moved", "");
+  };
+  expect(await failure(clientOf(node, { connectTimeoutMs: 1_000 }).connect())).toMatchObject({ code: "moved" });
+});
+
+test("while the owner that a node names is dead, the two are asked with pauses", async () => {
+  const dead = await startNode();
+  dead.stop();
+  const node = await startNode(() => {
+    throw new NodeError("moved", dead.addr);
+  });
+  expect(await failure(clientOf(node, { connectTimeoutMs: 1_000 }).connect())).toMatchObject({ code: "moved" });
+  expect(node.sessions.length).toBeLessThan(25);
 });
 
 test("a connection that breaks the protocol is closed with a reason, and harms no other", async () => {

@@ -133,7 +133,7 @@ export class NodeClient {
   }
 
   /**
-   * The first connection: tries each address once.
+   * The first connection: tries each address once, and waits for a cluster's tenant to have an owner.
    * @throws TransportError "unreachable", "tls", "not_authorized", "timeout", "closed"; NodeError when hello is refused otherwise
    */
   async connect(): Promise<AnswerOf<"hello">> {
@@ -142,6 +142,7 @@ export class NodeClient {
     if (this.#connecting !== null || this.#everConnected) throw new Error("connect: already called");
     const deadlineMs = performance.now() + this.#options.connectTimeoutMs;
     const failures: Error[] = [];
+    let wasMoved = false;
     for (let left = this.#addrs.count; left > 0; left--) {
       const leftMs = deadlineMs - performance.now();
       if (leftMs <= 0) break;
@@ -154,10 +155,14 @@ export class NodeClient {
         if (!isMoved(error)) continue;
         // The cluster is there, and its tenant between two nodes, or at another one.
         left = this.#addrs.count + 1;
-        if (error.message === "") await Bun.sleep(BETWEEN_NODES_MS);
+        // Sent on for the second time: the owner that was named is dead, and its lease not over yet.
+        if (error.message === "" || wasMoved) await Bun.sleep(BETWEEN_NODES_MS);
+        wasMoved = true;
       }
     }
-    throw worstFailure(failures);
+    // With time left, each node has failed for another reason since. A timer may fire a moment early.
+    const isLate = deadlineMs - performance.now() < BETWEEN_NODES_MS;
+    throw worstFailure(isLate ? failures : failures.filter((error) => !isMoved(error)));
   }
 
   /** After a connect() that failed: goes on trying, as when a connection was lost. */
@@ -473,6 +478,7 @@ export class NodeClient {
       this.#learn(addr, link.hello.members);
       if (verdict.lost.length > 0) this.#options.onTailLost?.(verdict.lost);
       this.#established(link);
+      for (const frame of link.takeEarlyRequests()) this.#received(frame, link);
       return link;
     } catch (error) {
       if (isMoved(error)) this.#follow(error.message);

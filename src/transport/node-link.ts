@@ -1,7 +1,8 @@
 /** One connection to a storage node that has said hello. NodeClient makes a new one whenever the last is lost. */
 import { decodeAnswer, decodeError, encodeRequestFrame } from "../protocol/codec.ts";
-import { NodeError, TransportError } from "../protocol/errors.ts";
+import { NodeError, ProtocolError, TransportError } from "../protocol/errors.ts";
 import { type BodyTarget, type Frame, FrameDecoder, REQUEST_ID_MAX } from "../protocol/frame.ts";
+import { FRAME_HEADER_MAX_BYTES, IN_FLIGHT_MAX } from "../protocol/limits.ts";
 import type { AnswerOf, RequestOf } from "../protocol/messages.ts";
 import { parseAddress } from "./address.ts";
 import { identityProblem } from "./tcp-tls-identity.ts";
@@ -20,10 +21,35 @@ export interface LinkOptions {
   readonly timeoutMs: number;
   readonly signal: AbortSignal;
   readonly bodyTarget: (requestId: number, length: number) => BodyTarget;
-  /** Every frame but the answer to hello. What it throws closes the link. */
+  /** Every frame but the answer to hello, and the node's requests before NodeLink.takeEarlyRequests. What it throws closes the link. */
   readonly onFrame: (frame: Frame, link: NodeLink) => void;
   /** Once, and only when openLink has resolved. */
   readonly onClose: (reason: string, link: NodeLink) => void;
+}
+
+/**
+ * What the node asks before the client can listen. A node of a cluster answers hello when etcd has the session, and may tell of its members meanwhile; and what
+ * comes in one piece with the answer is read before openLink resolves.
+ */
+class EarlyRequests {
+  /** null: they were taken. */
+  #frames: Frame[] | null = [];
+  #bytes = 0;
+
+  /** @returns false: the client listens by now @throws ProtocolError beyond what a node has in flight, or what one frame can hold */
+  keep(frame: Frame): boolean {
+    if (this.#frames === null) return false;
+    this.#bytes += frame.header.length;
+    if (this.#frames.push(frame) > IN_FLIGHT_MAX || this.#bytes > FRAME_HEADER_MAX_BYTES)
+      throw new ProtocolError("the node asks too much before it answers hello");
+    return true;
+  }
+
+  take(): Frame[] {
+    const frames = this.#frames ?? [];
+    this.#frames = null;
+    return frames;
+  }
 }
 
 export class NodeLink {
@@ -35,14 +61,28 @@ export class NodeLink {
   /** performance.now() when bytes last came. */
   receivedAtMs: number;
   readonly #decoder: FrameDecoder;
+  readonly #early: EarlyRequests;
 
-  constructor(addr: string, connection: Connection, decoder: FrameDecoder, hello: AnswerOf<"hello">, helloSentAtMs: number) {
+  constructor(
+    addr: string,
+    connection: Connection,
+    decoder: FrameDecoder,
+    early: EarlyRequests,
+    hello: AnswerOf<"hello">,
+    helloSentAtMs: number,
+  ) {
     this.addr = addr;
     this.connection = connection;
     this.hello = hello;
     this.helloSentAtMs = helloSentAtMs;
     this.receivedAtMs = performance.now();
     this.#decoder = decoder;
+    this.#early = early;
+  }
+
+  /** What the node has asked so far, in its order. Later requests go to onFrame. */
+  takeEarlyRequests(): Frame[] {
+    return this.#early.take();
   }
 
   /** The memory that bodyTarget gave for this answer is the caller's again. */
@@ -64,23 +104,25 @@ export async function openLink(options: LinkOptions): Promise<NodeLink> {
   const { promise, resolve, reject } = Promise.withResolvers<NodeLink>();
   let link: NodeLink | null = null;
   let goodbye: string | null = null;
+  const early = new EarlyRequests();
 
   const fail = (error: Error): void => {
     reject(error);
     connection.destroy(error.message);
   };
   const onFrame = (frame: Frame): void => {
+    if (!frame.answer && early.keep(frame)) return;
     if (link !== null && frame.requestId !== GOODBYE_ID) {
       options.onFrame(frame, link);
     } else if (frame.requestId === GOODBYE_ID && frame.error) {
       goodbye = decodeError(frame.header).message;
     } else if (frame.op !== "hello" || frame.requestId !== HELLO_REQUEST_ID) {
-      fail(new TransportError("unreachable", `${addr}: the node spoke before it answered hello`));
+      fail(new TransportError("unreachable", `${addr}: the node answered something else than hello`));
     } else if (frame.error) {
       const error = decodeError(frame.header);
       fail(error.code === "not_authorized" ? new TransportError("not_authorized", `${addr}: ${error.message}`) : error);
     } else {
-      link = new NodeLink(addr, connection, decoder, decodeAnswer("hello", frame.header), sentAtMs);
+      link = new NodeLink(addr, connection, decoder, early, decodeAnswer("hello", frame.header), sentAtMs);
       resolve(link);
     }
   };
