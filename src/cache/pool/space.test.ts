@@ -1,5 +1,5 @@
 import { afterAll, afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
-import { lstatSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statfsSync } from "node:fs";
+import { lstatSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statfsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import fc from "fast-check";
 import { smallDisk } from "../../../test/support/disk.ts";
@@ -107,6 +107,20 @@ test("whatever is reserved, settled, cancelled and released: what others read is
     }),
     { numRuns: 60 },
   );
+});
+
+test("what another pool writes while this one looks for room is not overlooked", async () => {
+  folder = CacheFolder.open(join(await smallDisk("96M"), "cache"));
+  using other = newSpace(1, { maxBytes: 500 * MIB, nodeLimitBytes: () => 500 * MIB });
+  expect(other.reserve(40 * MIB)).toBe(true);
+  const meanwhile = (): number => {
+    writeFileSync(join(poolFolder(1), "file"), Buffer.alloc(40 * MIB));
+    other.settle(40 * MIB);
+    other.trim();
+    return 500 * MIB;
+  };
+  using space = newSpace(2, { maxBytes: 500 * MIB, nodeLimitBytes: meanwhile });
+  expect(space.reserve(40 * MIB)).toBe(false);
 });
 
 test("a disk block is the unit", () => {

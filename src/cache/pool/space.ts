@@ -207,8 +207,6 @@ export class Space implements Disposable {
   /** Makes the slab at least `bytes` large. Under node.lock. False: some limit forbids it. */
   #grow(bytes: number): boolean {
     if (this.#closed) return false;
-    const filesystem = readFilesystem(this.#folder.path);
-    const nodeLimit = this.#nodeLimitBytes(filesystem.totalBytes);
     const own = this.#settled + this.#pending + this.#free;
     let nodeReserved = own;
     let unwritten = this.#pending + this.#free;
@@ -218,6 +216,9 @@ export class Space implements Disposable {
       nodeReserved += other.reservedBytes;
       unwritten += other.unwrittenBytes;
     }
+    // After the pools: what one of them writes and trims meanwhile is then counted twice, not never.
+    const filesystem = readFilesystem(this.#folder.path);
+    const nodeLimit = this.#nodeLimitBytes(filesystem.totalBytes);
     const unused = filesystem.usableBytes * FILESYSTEM_MAX_USED - filesystem.usedBytes;
     const room = Math.min(this.maxBytes - own, nodeLimit - nodeReserved, Math.floor(unused / (1 + OVERHEAD)) - unwritten);
     const slab = Math.min(SLAB_BYTES, Math.floor(this.maxBytes / SLAB_FRACTION), Math.floor(nodeLimit / SLAB_FRACTION));
