@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { kiseki } from "./support/cli.ts";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempFolder } from "./support/harness.ts";
 import { cacheDirOf, poolsIn } from "./support/staging.ts";
+import { TestCluster } from "./support/test-cluster.ts";
 
 setDefaultTimeout(90_000);
 
@@ -128,6 +129,26 @@ test("a daemon stages, and a mount takes its pool over, with the node stopped; a
     await node.restart();
   }
   expect(readdirSync(cacheDir)).toEqual(["node.lock"]);
+});
+
+test("a pool is taken over while a cluster's nodes run and its etcd does not, and the mount finds the cluster when it is back", async () => {
+  const cluster = await TestCluster.start({ names: ["a"] });
+  const first = await TestMount.mount(cluster);
+  await runOk("sh", ["-ec", "mkdir data; echo staged > data/file; echo not staged > other"], { cwd: first.path });
+  await first.unmount();
+  const cacheDir = newCacheDir();
+  const where = ["--data-addr", cluster.addr, "--tenant", "t", "--credentials", await cluster.credentials("t"), "--cache-dir", cacheDir];
+  const id = (await runOk(KISEKI, ["stage", "--dataset", "/data", "--daemon", "--log-file", logFile, ...where])).trim();
+  await Promise.all(cluster.etcd.urls.map((url) => cluster.etcd.kill(url)));
+  await until("the node's lease to end", () => cluster.node("a").log().includes("this node serves the tenant no more"));
+
+  await using mount = await TestMount.mount(cluster, { cacheDir, env: { KISEKI_CACHE_POOL_ID: id } });
+  expect(await runOk("cat", [join(mount.path, "data/file")])).toBe("staged\n");
+  for (const url of cluster.etcd.urls) cluster.etcd.startMember(url);
+  const other = ["-c", "until cat other 2> /dev/null; do sleep 0.1; done"];
+  expect(await runOk("sh", other, { cwd: mount.path, timeoutMs: 60_000 })).toBe("not staged\n");
+  await mount.unmount();
+  await cluster.kill();
 });
 
 test("the same command again is done at once, in the same pool", async () => {

@@ -298,13 +298,18 @@ function introduction(namespaces: ClientConfig["namespaces"], { kind }: PoolUser
   return { kind, host: hostname(), namespaces: few };
 }
 
+/** No node serves the tenant now, and none has refused it: nobody answers, the one that does is stopping, or a cluster has no owner for it. */
+function isAway(error: unknown): boolean {
+  if (error instanceof NodeError) return error.code === "moved" || error.code === "shutting_down";
+  return error instanceof TransportError && (error.kind === "unreachable" || error.kind === "timeout");
+}
+
 /** A mount that takes a pool over may begin without a node: what is staged needs none, and the rest waits for one. */
 async function connect(node: NodeClient, adopted: string | null, log: ClientJob["log"]): Promise<AnswerOf<"hello"> | null> {
   try {
     return await node.connect();
   } catch (error) {
-    const isAway = error instanceof TransportError && (error.kind === "unreachable" || error.kind === "timeout");
-    if (!isAway || adopted === null || readWrappedKeys(adopted) === null) throw error;
+    if (!isAway(error) || adopted === null || readWrappedKeys(adopted) === null) throw error;
     log.warn({ err: error }, "no storage node can be reached: the mount begins with what is in its pool");
     node.connectLater();
     return null;
@@ -317,8 +322,7 @@ async function connectAgain(node: NodeClient, log: ClientJob["log"]): Promise<An
     try {
       return await node.connect();
     } catch (error) {
-      const isAway = error instanceof TransportError && (error.kind === "unreachable" || error.kind === "timeout");
-      if (!isAway || performance.now() > deadline) throw error;
+      if (!isAway(error) || performance.now() > deadline) throw error;
       log.debug({ err: error }, "no storage node can be reached: trying again");
     }
     await Bun.sleep(CONNECT_REST_MS);
