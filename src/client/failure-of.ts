@@ -27,6 +27,8 @@ function transportFailure(error: TransportError): Failure {
     case "closed":
     case "aborted":
       return { exitStatus: ExitStatus.unreachable, message: `${said}; is the storage node running, and is --data-addr right?` };
+    case "version":
+      return { exitStatus: ExitStatus.unreachable, message: said };
     case "refused":
       return { exitStatus: ExitStatus.failure, message: said };
     case "untrue":

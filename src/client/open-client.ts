@@ -298,10 +298,10 @@ function introduction(namespaces: ClientConfig["namespaces"], { kind }: PoolUser
   return { kind, host: hostname(), namespaces: few };
 }
 
-/** No node serves the tenant now, and none has refused it: nobody answers, the one that does is stopping, or a cluster has no owner for it. */
+/** No node serves the tenant now, and none has refused it: nobody answers, the one that does is stopping or of another version, or a cluster has no owner for it. */
 function isAway(error: unknown): boolean {
   if (error instanceof NodeError) return error.code === "moved" || error.code === "shutting_down";
-  return error instanceof TransportError && (error.kind === "unreachable" || error.kind === "timeout");
+  return error instanceof TransportError && ["unreachable", "timeout", "version"].includes(error.kind);
 }
 
 /** A mount that takes a pool over may begin without a node: what is staged needs none, and the rest waits for one. */

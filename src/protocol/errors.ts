@@ -6,6 +6,9 @@ export class ProtocolError extends Error {
   override readonly name = "ProtocolError";
 }
 
+/** The other side is a kiseki whose frames have another PROTOCOL_VERSION. */
+export class ProtocolVersionError extends ProtocolError {}
+
 /** The node refused a request. Handlers of the node throw it; NodeClient.call rejects with it. */
 export class NodeError extends Error {
   override readonly name = "NodeError";
@@ -22,6 +25,7 @@ export type TransportErrorKind =
   | "unreachable" // nobody answers at any address
   | "tls" // certificates do not fit: the message says whose and why
   | "not_authorized" // the node knows the certificate and refuses it
+  | "version" // the node speaks another version of the protocol
   | "timeout" // the deadline of the request (or of connecting) has passed
   | "refused" // the node that answers has other data than this client works with, or has lost some
   | "untrue" // the node answered what can't be: something else than was asked

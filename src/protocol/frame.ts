@@ -13,7 +13,7 @@
  * Everything that a peer can get wrong here is a ProtocolError, found before memory is set aside for it.
  */
 import { readU32, writeU32 } from "./big-endian.ts";
-import { ProtocolError } from "./errors.ts";
+import { ProtocolError, ProtocolVersionError } from "./errors.ts";
 import { FRAME_BODY_MAX_BYTES, FRAME_HEADER_MAX_BYTES } from "./limits.ts";
 import { NODE_CALLS, Op, type OpName, PROTOCOL_VERSION } from "./messages.ts";
 
@@ -162,7 +162,8 @@ export class FrameDecoder {
     const flags = bytes[at + 6] as number;
     const zero = bytes[at + 7] as number;
     const headerBytes = readU32(bytes, at + 12);
-    if (version !== PROTOCOL_VERSION) throw new ProtocolError(`frame: version ${version}, expected ${PROTOCOL_VERSION}`);
+    if (version !== PROTOCOL_VERSION)
+      throw new ProtocolVersionError(`it speaks protocol ${version}, and this kiseki ${PROTOCOL_VERSION}: use the same version of kiseki`);
     const op = OP_NAMES[code];
     if (op === undefined) throw new ProtocolError(`frame: unknown operation ${code}`);
     const answer = (flags & FLAG_ANSWER) !== 0;

@@ -1,5 +1,6 @@
 import { afterEach, beforeAll, expect, test } from "bun:test";
 import { makeCa, makeIdentity, type TestCa } from "../pki/test-pki.ts";
+import { encodeErrorFrame } from "../protocol/codec.ts";
 import { NodeError, TransportError } from "../protocol/errors.ts";
 import { type OpName, PROTOCOL_VERSION } from "../protocol/messages.ts";
 import type { Reply } from "./frame-server.ts";
@@ -417,6 +418,28 @@ test("the first connection says why it failed", async () => {
   expect(() => clientOf(node, { addrs: ["nonsense"] })).toThrow(RangeError);
 });
 
+test("a node of another version is named as that, to a running client once, and its requests wait for the right one", async () => {
+  const node = await startNode();
+  const warnings: string[] = [];
+  const running = clientOf(node, { logger: { debug: () => {}, warn: (_, message) => void warnings.push(message) } });
+  await running.connect();
+  const { answer } = node;
+  node.answer = () => {
+    const goodbye = Buffer.concat(encodeErrorFrame("ping", 0, "bad_request", "another version"));
+    goodbye[4] = PROTOCOL_VERSION + 1;
+    node.last.connection.send([goodbye]);
+    return new Promise(() => {});
+  };
+  const message = `${node.addr}: it speaks protocol ${PROTOCOL_VERSION + 1}, and this kiseki ${PROTOCOL_VERSION}: use the same version of kiseki`;
+  expect(await failure(clientOf(node).connect())).toMatchObject({ kind: "version", message });
+  node.sessions[0]?.connection.destroy("upgraded");
+  const asked = running.call("ping", {});
+  await until(() => node.seen.filter(({ op }) => op === "hello").length >= 4);
+  node.answer = answer;
+  await asked;
+  expect(warnings).toEqual([message]);
+});
+
 test("a tenant without an owner is waited for, and is not blamed for what goes wrong afterwards", async () => {
   let hellos = 0;
   const node = await startNode(() => {
@@ -455,7 +478,9 @@ test("a connection that breaks the protocol is closed with a reason, and harms n
     await closed;
   }
   expect(node.warnings.length).toBe(20);
-  expect(node.warnings[0]).toMatchObject({ reason: `frame: version 77, expected ${PROTOCOL_VERSION}` });
+  expect(node.warnings[0]).toMatchObject({
+    reason: `it speaks protocol 77, and this kiseki ${PROTOCOL_VERSION}: use the same version of kiseki`,
+  });
   await client.call("ping", {});
   expect(node.closedBecause.length).toBe(20);
 });

@@ -60,6 +60,8 @@ export class NodeClient {
   readonly #store: StoreMemory;
   /** Why the last node that said hello is not used; null: it is, or none has. */
   #refusal: TransportError | null = null;
+  /** The log has been told of a node of another version since the last connection. */
+  #isVersionTold = false;
   /** Answers that could not be true. */
   lies = 0;
   /** Each request from when it was sent until its answer came. */
@@ -134,7 +136,7 @@ export class NodeClient {
 
   /**
    * The first connection: tries each address once, and waits for a cluster's tenant to have an owner.
-   * @throws TransportError "unreachable", "tls", "not_authorized", "timeout", "closed"; NodeError when hello is refused otherwise
+   * @throws TransportError "unreachable", "tls", "not_authorized", "version", "timeout", "closed"; NodeError when hello is refused otherwise
    */
   async connect(): Promise<AnswerOf<"hello">> {
     if (this.#closed) throw new TransportError("closed", "the client is closed");
@@ -482,10 +484,17 @@ export class NodeClient {
       return link;
     } catch (error) {
       if (isMoved(error)) this.#follow(error.message);
+      if (error instanceof TransportError && error.kind === "version" && this.#everConnected) this.#tellVersion(addr, error);
       throw error;
     } finally {
       this.#connecting = null;
     }
+  }
+
+  /** Requests go on waiting, as for a node that is away: the upgrade may be taken back, or another node serve. */
+  #tellVersion(addr: string, error: TransportError): void {
+    if (!this.#isVersionTold) this.#logger?.warn({ addr }, error.message);
+    this.#isVersionTold = true;
   }
 
   /** Another node serves the tenant: it is asked next. `addr` "": nobody knows which. */
@@ -507,6 +516,7 @@ export class NodeClient {
   #established(link: NodeLink): void {
     this.#link = link;
     this.lostSince = null;
+    this.#isVersionTold = false;
     this.#lastAnswerAtMs = performance.now();
     this.#leaseValidUntilMs = link.helloSentAtMs + link.hello.leaseMs;
     this.#heartbeat = new Heartbeat({

@@ -1,6 +1,6 @@
 /** One connection to a storage node that has said hello. NodeClient makes a new one whenever the last is lost. */
 import { decodeAnswer, decodeError, encodeRequestFrame } from "../protocol/codec.ts";
-import { NodeError, ProtocolError, TransportError } from "../protocol/errors.ts";
+import { NodeError, ProtocolError, ProtocolVersionError, TransportError } from "../protocol/errors.ts";
 import { type BodyTarget, type Frame, FrameDecoder, REQUEST_ID_MAX } from "../protocol/frame.ts";
 import { FRAME_HEADER_MAX_BYTES, IN_FLIGHT_MAX } from "../protocol/limits.ts";
 import type { AnswerOf, RequestOf } from "../protocol/messages.ts";
@@ -93,7 +93,7 @@ export class NodeLink {
 
 /**
  * Connects and says hello.
- * @throws TransportError "unreachable", "tls", "not_authorized", "timeout", "aborted"; NodeError when the node refuses hello otherwise
+ * @throws TransportError "unreachable", "tls", "not_authorized", "version", "timeout", "aborted"; NodeError when the node refuses hello otherwise
  */
 export async function openLink(options: LinkOptions): Promise<NodeLink> {
   const { transport, addr, tls, hello, timeoutMs, signal } = options;
@@ -133,7 +133,7 @@ export async function openLink(options: LinkOptions): Promise<NodeLink> {
       decoder.push(bytes);
     } catch (error) {
       const reason = error instanceof Error ? error.message : String(error);
-      fail(new TransportError("unreachable", `${addr}: ${reason}`, { cause: error }));
+      fail(new TransportError(error instanceof ProtocolVersionError ? "version" : "unreachable", `${addr}: ${reason}`, { cause: error }));
     }
   };
   connection.onClose = (reason) => {
@@ -171,7 +171,7 @@ export function worstFailure(errors: readonly Error[]): Error {
   const rank = (error: Error): number => {
     if (error instanceof NodeError) return 5;
     if (!(error instanceof TransportError)) return 6;
-    return { closed: 0, aborted: 0, unreachable: 1, timeout: 2, untrue: 2, refused: 5, not_authorized: 4, tls: 3 }[error.kind];
+    return { closed: 0, aborted: 0, unreachable: 1, timeout: 2, untrue: 2, refused: 5, not_authorized: 4, version: 3, tls: 3 }[error.kind];
   };
   let worst: Error = new TransportError("unreachable", "no address to connect to");
   for (const [index, error] of errors.entries()) if (index === 0 || rank(error) > rank(worst)) worst = error;
