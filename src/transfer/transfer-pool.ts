@@ -29,6 +29,11 @@ import { spawnChunkWorker, type WorkerLike, WorkerThread } from "./worker-thread
  * memory but their cells, and 32 MiB of them in flight hide the latency of the node's disk or object store.
  */
 const WORKER_LIMITS: JobLimits = { put: 4, get: 32, small: 16 };
+/**
+ * For all Workers together. A node writes four of a tenant's chunks at a time, and they tend to complete together, so its disk idles unless
+ * the next four have arrived.
+ */
+const PUTS_MIN = 8;
 /** Concurrent small transfers on the calling thread. More would delay its request loop. */
 const INLINE_IN_FLIGHT_MAX = 2;
 /** The same with one Worker, that is on two cores. Applications and Worker share the other core, so the round trip buys no parallelism. */
@@ -76,6 +81,7 @@ interface Waiting {
 export class TransferPool implements ReplyWorkers {
   readonly replySlots = new ReplySlots();
   readonly #options: TransferPoolOptions;
+  readonly #limits: JobLimits;
   readonly #keys: KeyRing;
   readonly #threads = new Set<WorkerThread>();
   readonly #waiting: Record<JobKind, Waiting[]> = { small: [], get: [], put: [] };
@@ -93,6 +99,7 @@ export class TransferPool implements ReplyWorkers {
       throw new RangeError(`workers: expected 1 to ${WORKERS_MAX}, got ${workers}`);
     }
     this.#options = options;
+    this.#limits = { ...WORKER_LIMITS, put: Math.max(WORKER_LIMITS.put, Math.ceil(PUTS_MIN / workers)) };
     this.#keys = KeyRing.fromMaterial(options.keys);
   }
 
@@ -177,7 +184,7 @@ export class TransferPool implements ReplyWorkers {
     this.#replyTurn++;
     for (let i = 0; i < threads.length; i++) {
       const thread = threads[(this.#replyTurn + i) % threads.length] as WorkerThread;
-      if (thread.free("put") === WORKER_LIMITS.put && (best === null || thread.free("get") > best.free("get"))) best = thread;
+      if (thread.free("put") === this.#limits.put && (best === null || thread.free("get") > best.free("get"))) best = thread;
     }
     best?.wakeForReply();
     return best !== null;
@@ -226,7 +233,7 @@ export class TransferPool implements ReplyWorkers {
     const counts = this.#newCounts();
     const thread = new WorkerThread(
       spawn(),
-      { kind: "start", arena, keys, node, limits: WORKER_LIMITS, counts: counts.memory, replies: this.replySlots.memory },
+      { kind: "start", arena, keys, node, limits: this.#limits, counts: counts.memory, replies: this.replySlots.memory },
       {
         onLost: (lost, reason) => {
           counts.isOpen = false;
