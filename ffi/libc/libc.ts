@@ -113,6 +113,12 @@ export function write(fd: number, bytes: Uint8Array): number {
   return put < 0 ? -errno() : put;
 }
 
+/** write(2) of memory at an address. Returns the number of bytes, or -errno. */
+export function writeFrom(fd: number, from: Pointer, length: number): number {
+  const put = Number(libc.write(fd, from, length));
+  return put < 0 ? -errno() : put;
+}
+
 /** ioctl(2) with an address as its argument. Returns its result, or -errno. */
 export function ioctl(fd: number, request: number, argument: Uint8Array): number {
   const result = libc.ioctl(fd, request, argument);

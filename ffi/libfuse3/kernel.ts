@@ -1,7 +1,7 @@
 /**
  * The FUSE kernel protocol: structs, opcodes and flags of linux/fuse.h, and the forwarded ioctls of linux/fs.h. Names are as in the
  * headers, and offsets in bytes. All belong to the stable interface of protocol 7.23 (Linux 3.15) and later. A request is a fuse_in_header,
- * its opcode's struct, and then names or data. libfuse passes its callbacks pointers into the same bytes.
+ * its opcode's struct, and then names or data.
  */
 
 export const fuse_in_header = { SIZE: 40, len: 0, opcode: 4, unique: 8, nodeid: 16, uid: 24, gid: 28, pid: 32 } as const;
@@ -117,15 +117,47 @@ export const fuse_notify_inval_entry_out = { SIZE: 16, parent: 0, namelen: 8, fl
 /** Expires a dentry, so that it is revalidated (Linux 6.2). Older kernels drop it, together with any mounts on it. */
 export const FUSE_EXPIRE_ONLY = 1;
 
-/** enum fuse_opcode: the values that the session checks itself. */
+/** enum fuse_opcode */
+export const FUSE_LOOKUP = 1;
 export const FUSE_FORGET = 2;
 export const FUSE_GETATTR = 3;
+export const FUSE_SETATTR = 4;
+export const FUSE_READLINK = 5;
+export const FUSE_SYMLINK = 6;
+export const FUSE_MKNOD = 8;
+export const FUSE_MKDIR = 9;
+export const FUSE_UNLINK = 10;
+export const FUSE_RMDIR = 11;
+export const FUSE_RENAME = 12;
+export const FUSE_LINK = 13;
+export const FUSE_OPEN = 14;
+export const FUSE_READ = 15;
+export const FUSE_WRITE = 16;
+export const FUSE_STATFS = 17;
+export const FUSE_RELEASE = 18;
+export const FUSE_FSYNC = 20;
+export const FUSE_SETXATTR = 21;
+export const FUSE_GETXATTR = 22;
+export const FUSE_LISTXATTR = 23;
+export const FUSE_REMOVEXATTR = 24;
+export const FUSE_FLUSH = 25;
 export const FUSE_INIT = 26;
+export const FUSE_OPENDIR = 27;
+export const FUSE_READDIR = 28;
+export const FUSE_RELEASEDIR = 29;
+export const FUSE_FSYNCDIR = 30;
+export const FUSE_GETLK = 31;
+export const FUSE_SETLK = 32;
 export const FUSE_SETLKW = 33;
 export const FUSE_CREATE = 35;
 export const FUSE_INTERRUPT = 36;
+export const FUSE_IOCTL = 39;
 export const FUSE_BATCH_FORGET = 42;
+export const FUSE_FALLOCATE = 43;
+export const FUSE_READDIRPLUS = 44;
 export const FUSE_RENAME2 = 45;
+export const FUSE_LSEEK = 46;
+export const FUSE_COPY_FILE_RANGE = 47;
 export const FUSE_TMPFILE = 51;
 
 /** enum fuse_notify_code: the `error` of an out header whose `unique` is 0. */

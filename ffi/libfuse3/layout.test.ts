@@ -14,7 +14,7 @@ const FLAGS = ["-I/usr/include/fuse3", "-D_FILE_OFFSET_BITS=64"];
 
 test("layout.ts agrees with the installed libfuse3 headers", async () => {
   const wanted = expressions(layout, OUR_NAMES);
-  expect(wanted.size).toBeGreaterThan(60);
+  expect(wanted.size).toBeGreaterThan(40);
   const include =
     "#define FUSE_USE_VERSION 310\n#include <fuse_lowlevel.h>\n#include <fuse_log.h>\n#include <poll.h>\n#include <sys/uio.h>";
   expect(await compiled(include, wanted.keys(), FLAGS)).toEqual(wanted);

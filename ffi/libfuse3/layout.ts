@@ -4,59 +4,10 @@
  * kernel.ts.
  */
 
-/**
- * The operation table up to `lseek`, its last member in 3.10. fuse_session_new gets this size, so later members count as
- * absent. libfuse replies ENOSYS for a NULL member.
- */
-export const fuse_lowlevel_ops = {
-  init: 0,
-  destroy: 8,
-  lookup: 16,
-  forget: 24,
-  getattr: 32,
-  setattr: 40,
-  readlink: 48,
-  mknod: 56,
-  mkdir: 64,
-  unlink: 72,
-  rmdir: 80,
-  symlink: 88,
-  rename: 96,
-  link: 104,
-  open: 112,
-  read: 120,
-  write: 128,
-  flush: 136,
-  release: 144,
-  fsync: 152,
-  opendir: 160,
-  readdir: 168,
-  releasedir: 176,
-  fsyncdir: 184,
-  statfs: 192,
-  setxattr: 200,
-  getxattr: 208,
-  listxattr: 216,
-  removexattr: 224,
-  access: 232,
-  create: 240,
-  getlk: 248,
-  setlk: 256,
-  bmap: 264,
-  ioctl: 272,
-  poll: 280,
-  write_buf: 288,
-  retrieve_reply: 296,
-  forget_multi: 304,
-  flock: 312,
-  fallocate: 320,
-  readdirplus: 328,
-  copy_file_range: 336,
-  lseek: 344,
-} as const;
-/** The size of the table, including lseek. */
+/** The start of the operation table, whose other members stay NULL. */
+export const fuse_lowlevel_ops = { init: 0 } as const;
+/** The table's size in 3.10, where `lseek` is its last member. */
 export const fuse_lowlevel_ops_size = 352;
-export type LowlevelOp = keyof typeof fuse_lowlevel_ops;
 
 /** Grew inside its reserved words (capable_ext, want_ext in 3.17): these members and the size stayed. */
 export const fuse_conn_info = {

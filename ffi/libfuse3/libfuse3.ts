@@ -1,19 +1,11 @@
 /**
- * libfuse's low-level API (fuse_lowlevel.h), versions 3.10 to 3.17. libfuse's own loops call back from foreign threads, which crashes Bun's
- * JSCallbacks. So the caller reads the device itself, and passes each request to `processBuf`.
+ * libfuse's low-level API (fuse_lowlevel.h), versions 3.10 to 3.17. It mounts, negotiates INIT and unmounts. The caller serves all other
+ * requests on the device itself: libfuse's own loops call back from foreign threads, which crashes Bun's JSCallbacks.
  */
 import { dlopen, JSCallback, type Pointer, ptr } from "bun:ffi";
 import { asPointer, formatVaList } from "../libc/libc.ts";
 import { MappedMemory } from "../libc/memory.ts";
-import {
-  fuse_args,
-  fuse_buf,
-  fuse_buf_room,
-  fuse_lowlevel_ops,
-  fuse_lowlevel_ops_size,
-  type LowlevelOp,
-  libfuse_version_size,
-} from "./layout.ts";
+import { fuse_args, fuse_buf, fuse_buf_room, fuse_lowlevel_ops, fuse_lowlevel_ops_size, libfuse_version_size } from "./layout.ts";
 
 /** fuse_version() of the oldest supported library: major * 100 + minor below 3.11, and so on. */
 const OLDEST_FUSE_VERSION = 310;
@@ -28,10 +20,6 @@ const SYMBOLS = {
   fuse_session_unmount: { args: ["ptr"], returns: "void" },
   fuse_session_destroy: { args: ["ptr"], returns: "void" },
   fuse_opt_free_args: { args: ["ptr"], returns: "void" },
-  fuse_reply_err: { args: ["ptr", "int"], returns: "int" },
-  fuse_reply_buf: { args: ["ptr", "ptr", "u64"], returns: "int" },
-  fuse_reply_iov: { args: ["ptr", "ptr", "int"], returns: "int" },
-  fuse_reply_none: { args: ["ptr"], returns: "void" },
 } as const;
 
 /** 3.17 made fuse_session_new an inline function of the header over a versioned one; its library may lack the plain name. */
@@ -76,24 +64,12 @@ export class Libfuse {
     this.version = this.#symbols.fuse_version();
     if (this.version < OLDEST_FUSE_VERSION) throw new Error(`libfuse ${this.version} is too old: expected at least ${OLDEST_FUSE_VERSION}`);
     this.sessionNew = bindSessionNew(path);
-    const symbols = this.#symbols;
-    this.replyErr = symbols.fuse_reply_err;
-    this.replyBuf = symbols.fuse_reply_buf;
-    this.replyIov = symbols.fuse_reply_iov;
-    this.replyNone = symbols.fuse_reply_none;
-    this.processBuf = symbols.fuse_session_process_buf;
   }
 
-  /** fuse_reply_err(req, errno), where errno 0 is an empty success reply. All replies free the request and return 0 or -errno. */
-  readonly replyErr: (req: Pointer, errno: number) => number;
-  /** fuse_reply_buf(req, bytes, length in bytes). */
-  readonly replyBuf: (req: Pointer, bytes: Pointer | null, length: number) => number;
-  /** fuse_reply_iov(req, struct iovec array, count). */
-  readonly replyIov: (req: Pointer, iov: Pointer, count: number) => number;
-  /** fuse_reply_none(req): writes nothing. */
-  readonly replyNone: (req: Pointer) => void;
   /** fuse_session_process_buf(session, struct fuse_buf): calls the operation's callback before it returns. */
-  readonly processBuf: (session: Pointer, buffer: Pointer) => void;
+  processBuf(session: Pointer, buffer: Pointer): void {
+    this.#symbols.fuse_session_process_buf(session, buffer);
+  }
 
   /** Receives the lines that libfuse would print to stderr; `level` as in syslog(3). Called on this thread. */
   onLog(listener: (level: number, message: string) => void): void {
@@ -139,49 +115,31 @@ export class Libfuse {
   }
 }
 
-/** libfuse's callbacks: `init` gets struct fuse_conn_info, and each operation its fuse_req_t. */
-export interface SessionCallbacks {
-  init(connection: Pointer): void;
-  operations: Partial<Record<Exclude<LowlevelOp, "init" | "destroy">, (req: Pointer) => void>>;
-}
-
-/**
- * A fuse_session with its table of JSCallbacks. The callbacks take the request handle alone: an argument that a C caller passes and
- * the callee does not take is harmless on both ABIs, and everything is in the request's bytes.
- */
+/** A fuse_session whose only callback is `init`. */
 export class LowlevelSession implements Disposable {
   readonly #library: Libfuse;
   readonly #session: Pointer;
-  readonly #callbacks: JSCallback[] = [];
+  readonly #onInit: JSCallback;
   readonly #table: MappedMemory;
-  readonly #buffer: MappedMemory;
   #mounted = false;
   #closed = false;
 
-  /** `args`: libfuse's argv, including argv[0]. Throws an Error if libfuse rejects them, after it has logged why. */
-  constructor(library: Libfuse, args: readonly string[], callbacks: SessionCallbacks) {
+  /**
+   * `args`: libfuse's argv, including argv[0]. Throws an Error if libfuse rejects them, after it has logged why. `onInit` gets struct
+   * fuse_conn_info.
+   */
+  constructor(library: Libfuse, args: readonly string[], onInit: (connection: Pointer) => void) {
     this.#library = library;
+    this.#onInit = new JSCallback((_userdata: Pointer, connection: Pointer) => onInit(connection), { args: ["ptr", "ptr"] });
+    if (this.#onInit.ptr === null) throw new Error("no memory for a JSCallback");
     this.#table = new MappedMemory(fuse_lowlevel_ops_size);
-    this.#buffer = new MappedMemory(fuse_buf_room);
-    this.#install(
-      "init",
-      new JSCallback((_userdata: Pointer, connection: Pointer) => callbacks.init(connection), { args: ["ptr", "ptr"] }),
-    );
-    for (const [name, callback] of Object.entries(callbacks.operations)) {
-      this.#install(name as LowlevelOp, new JSCallback(callback, { args: ["ptr"], returns: "void" }));
-    }
+    this.#table.view.setBigUint64(fuse_lowlevel_ops.init, BigInt(this.#onInit.ptr), true);
     const session = this.#create(args);
     if (session === null) {
       this.#free();
       throw new Error("fuse_session_new failed");
     }
     this.#session = session;
-  }
-
-  #install(name: LowlevelOp, callback: JSCallback): void {
-    if (callback.ptr === null) throw new Error("no memory for a JSCallback");
-    this.#callbacks.push(callback);
-    this.#table.view.setBigUint64(fuse_lowlevel_ops[name], BigInt(callback.ptr), true);
   }
 
   /** libfuse copies the arguments and the table. */
@@ -225,23 +183,17 @@ export class LowlevelSession implements Disposable {
     return this.#library.fd(this.#session);
   }
 
-  get exited(): boolean {
-    return this.#library.exited(this.#session);
+  /** Replies to the INIT request of `length` bytes at `request`. Returns false if libfuse has refused it and ended the session. */
+  processInit(request: Pointer, length: number): boolean {
+    using buffer = new MappedMemory(fuse_buf_room);
+    buffer.view.setUint32(fuse_buf.size, length, true);
+    buffer.view.setBigUint64(fuse_buf.mem, BigInt(request), true);
+    buffer.view.setInt32(fuse_buf.fd, -1, true);
+    this.#library.processBuf(this.#session, buffer.address);
+    return !this.#library.exited(this.#session);
   }
 
-  /** Sets the request buffer. `process` then takes each request's length. */
-  set requestMemory(memory: MappedMemory) {
-    this.#buffer.view.setBigUint64(fuse_buf.mem, BigInt(memory.address), true);
-    this.#buffer.view.setInt32(fuse_buf.fd, -1, true);
-  }
-
-  /** fuse_session_process_buf for the request of `length` bytes in the request memory. */
-  process(length: number): void {
-    this.#buffer.view.setUint32(fuse_buf.size, length, true);
-    this.#library.processBuf(this.#session, this.#buffer.address);
-  }
-
-  /** Unmounts unless the kernel has already, closes the device, frees everything. No request handle may be used after this. */
+  /** Unmounts unless the kernel has already, closes the device, frees everything. */
   close(): void {
     if (this.#closed) return;
     this.#closed = true;
@@ -251,9 +203,8 @@ export class LowlevelSession implements Disposable {
   }
 
   #free(): void {
-    for (const callback of this.#callbacks) callback.close();
+    this.#onInit.close();
     this.#table.close();
-    this.#buffer.close();
   }
 
   [Symbol.dispose](): void {

@@ -1,9 +1,8 @@
 /** FUSE_STATX (protocol 7.39, Linux 6.6), from linux/fuse.h and linux/stat.h. Debian 12's headers lack it. Offsets are in bytes. */
 
+/** The request's first 16 bytes are those of fuse_getattr_in. */
 export const FUSE_STATX = 52;
 
-/** Its first 16 bytes are those of fuse_getattr_in. */
-export const fuse_statx_in = { SIZE: 24 } as const;
 export const fuse_statx_out = { SIZE: 288, attr_valid: 0, attr_valid_nsec: 8, stat: 32 } as const;
 export const fuse_sx_time = { tv_sec: 0, tv_nsec: 8 } as const;
 export const fuse_statx = {

@@ -7,10 +7,10 @@
  *   invalidate/    keeps the kernel's dentry, attribute and page caches coherent with other mounts
  *   passthrough/   lets the kernel read staged files directly
  *
- * loop/reactor.ts polls /dev/fuse together with Bun's event loop. loop/session.ts reads each request into one reused buffer, and libfuse
- * dispatches it to its entry in ops/operations.ts. The entry decodes it and calls the Vfs. A synchronous result is replied to at once, and
- * a Promise when it settles. Invalidations go the other way through worker threads, because writing one can block until a request has its
- * reply.
+ * libfuse mounts, and negotiates INIT. loop/reactor.ts then polls /dev/fuse together with Bun's event loop. loop/session.ts reads each
+ * request into one reused buffer, and dispatches it to its entry in ops/operations.ts. The entry decodes it and calls the Vfs. A
+ * synchronous result is replied to at once, and a Promise when it settles. Invalidations go the other way through worker threads, because
+ * writing one can block until a request has its reply.
  */
 import { MNT_DETACH } from "../../ffi/libc/constants.ts";
 import { FUSE_LOG_ERR } from "../../ffi/libfuse3/layout.ts";

@@ -108,6 +108,9 @@ test(
     const squashed = await TestMount.mount(node, { args: ["-o", "root_squash,anonuid=1234,anongid=5678"] });
     const allowed = "cd open; echo x > own; mkdir d; mv own d; chmod 600 d/own; touch d/own; stat -c %u:%g d d/own; cat d/own; rm -r d";
     expect(await sh(squashed, `cat outside; ${allowed}`)).toBe("top\n1234:5678\n1234:5678\nx\n");
+    // A writable descriptor outlasts the permission.
+    const truncates = `python3 -c 'import os; fd = os.open("open/kept", os.O_WRONLY | os.O_CREAT, 0o444); os.ftruncate(fd, 3)'`;
+    expect(await sh(squashed, `${truncates}; stat -c %s open/kept; rm -f open/kept`)).toBe("3\n");
     const refused = {
       "Permission denied": ["cat secret", "ls private", "stat private/f", "touch file", "echo >> outside", "rm outside", "mkdir d"],
       "Operation not permitted": [

@@ -52,7 +52,7 @@ test("[SHARE-8] a frozen mount loses its locks to another mount; its holders get
   expect(await next.all("read f", "write f after", "fsync f")).toEqual(["before", "5", "ok"]);
   frozen.resume();
   await until(holder, "write f again", "EIO");
-  expect(await holder.all("read f", "fsync f", "range f ex 0 10")).toEqual(["EIO", "EIO", "EIO"]);
+  expect(await holder.all("read f", "fsync f", "truncate f", "range f ex 0 10")).toEqual(["EIO", "EIO", "EIO", "EIO"]);
   await until(reader, "read f", "EIO");
   expect(await bystander.all("write f still", "fsync f")).toEqual(["5", "ok"]);
   expect(frozen.log().match(/locks on this file went to another mount/g)?.length).toBe(1);

@@ -18,10 +18,4 @@ export class RequestWatch {
   readonly times = new OperationTimes<string>();
   /** Called for each completed request. */
   readonly watchers = new Set<(request: WatchedRequest) => void>();
-
-  replied(request: WatchedRequest): void {
-    const { operation, ms, error, bytes } = request;
-    this.times.of(operation).ended(ms, error, bytes);
-    if (this.watchers.size > 0) for (const watcher of this.watchers) watcher(request);
-  }
 }

@@ -1,22 +1,11 @@
-import type { Pointer } from "bun:ffi";
 import { EAGAIN, EINTR, ENODEV, ENOENT } from "../../../ffi/libc/constants.ts";
 import { read, setNonBlocking } from "../../../ffi/libc/libc.ts";
-import {
-  FUSE_BATCH_FORGET,
-  FUSE_CREATE,
-  FUSE_FORGET,
-  FUSE_GETATTR,
-  FUSE_INIT,
-  FUSE_INTERRUPT,
-  FUSE_SETLKW,
-  FUSE_TMPFILE,
-  fuse_interrupt_in,
-} from "../../../ffi/libfuse3/kernel.ts";
-import { type Libfuse, LowlevelSession, type SessionCallbacks } from "../../../ffi/libfuse3/libfuse3.ts";
-import { FUSE_STATX } from "../../../ffi/libfuse3/statx.ts";
+import { FUSE_BATCH_FORGET, FUSE_FORGET, FUSE_INIT, FUSE_INTERRUPT, FUSE_SETLKW, fuse_interrupt_in } from "../../../ffi/libfuse3/kernel.ts";
+import { type Libfuse, LowlevelSession } from "../../../ffi/libfuse3/libfuse3.ts";
 import type { BackingFile } from "../../cache/images/backing-file.ts";
 import { Errno, FsError } from "../../fs/posix/errno.ts";
 import type { ReadResult, Vfs } from "../../fs/posix/vfs.ts";
+import type { OperationRecord } from "../../metrics/operation-times.ts";
 import type { ReplyWorkers } from "../../process/reply-slots.ts";
 import { Kernel } from "../../process/system/kernel-features.ts";
 import { KernelNames } from "../invalidate/dentry-tracker.ts";
@@ -25,6 +14,7 @@ import { bypassesPageCache, PageCache, writesPastPageCache } from "../invalidate
 import { PageStore } from "../invalidate/page-store.ts";
 import type { MountLog } from "../log.ts";
 import { IMMUTABLE_OPERATIONS } from "../ops/immutable-operations.ts";
+import { OpcodeTable } from "../ops/opcodes.ts";
 import type { OperationContext } from "../ops/operation-context.ts";
 import { OPERATIONS, type Operation } from "../ops/operations.ts";
 import { RootSquash } from "../ops/root-squash.ts";
@@ -33,8 +23,9 @@ import { type HandedModes, IoModes } from "../passthrough/io-modes.ts";
 import { NodeIdTable } from "../passthrough/nodeids.ts";
 import { timeout } from "../wire/attributes.ts";
 import { DirectoryBufferPool } from "../wire/directory-buffer.ts";
-import { type InitWishes, type LockOptions, repeatInit, replyToInit, wishFor } from "../wire/init.ts";
+import { type InitWishes, type LockOptions, replyToInit, wishFor } from "../wire/init.ts";
 import { needsLease, Replies, type ReplySettings } from "../wire/replies.ts";
+import { ReplyWriter, type RequestId } from "../wire/reply-writer.ts";
 import { type Account, BODY, RequestCaller, RequestReader } from "../wire/requests.ts";
 import { discardResult, type Effect, effectOf } from "./effects.ts";
 import type { RequestSource } from "./reactor.ts";
@@ -87,12 +78,19 @@ export interface SessionSettings {
   readonly replyWorkers?: ReplyWorkers;
 }
 
+/** An operation, with what each of its requests would otherwise look up by name. All have one shape, which keeps the dispatch fast. */
+interface Route extends Required<Operation> {
+  readonly isPathWalk: boolean;
+  readonly times: OperationRecord;
+}
+
+function routeOf({ name, call, reply, moved = () => 0 }: Operation, watch: RequestWatch): Route {
+  return { name, call, reply, moved, isPathWalk: PATH_WALK.has(name), times: watch.times.of(name) };
+}
+
 /** A request in flight. */
-interface FuseCall extends WaitingCall {
-  readonly operation: Operation;
-  readonly req: Pointer;
-  /** The kernel has resent it, under an id that only libfuse keeps. */
-  readonly isRepeated: boolean;
+interface FuseCall extends WaitingCall, RequestId {
+  readonly operation: Route;
 }
 
 /** The state shared by the kernel and a session, for a handover. */
@@ -112,8 +110,8 @@ export interface HandedSession {
 type Writable<T> = { -readonly [K in keyof T]: T[K] };
 
 /**
- * One FUSE session. It reads requests from the device, dispatches them through libfuse and the operation table, and replies at once or when
- * their Promise settles. Every request gets exactly one reply.
+ * One FUSE session. It reads requests from the device, dispatches them through the operation table, and replies at once or when their
+ * Promise settles. Every request gets exactly one reply.
  */
 export class FuseSession implements RequestSource, Disposable {
   readonly #log: MountLog;
@@ -121,6 +119,8 @@ export class FuseSession implements RequestSource, Disposable {
   readonly #notes: SessionNotes | null;
   readonly #session: LowlevelSession;
   readonly #request = new RequestReader();
+  readonly #routes: OpcodeTable<Route>;
+  readonly #writer = new ReplyWriter();
   readonly #replies: Replies;
   readonly #workerReplies: WorkerReplies | null;
   readonly #directories: DirectoryBufferPool;
@@ -187,7 +187,7 @@ export class FuseSession implements RequestSource, Disposable {
     this.#squash = settings.anonymous === null ? null : new RootSquash(vfs, settings.anonymous, replySettings.owner);
     // The kernel ignores passthrough when the writeback cache is on.
     this.#wishes = { passthrough: settings.passthrough && !settings.writebackCache, sharedMappings: settings.sharedMappings };
-    this.#replies = new Replies(library, replySettings);
+    this.#replies = new Replies(this.#writer, replySettings);
     const { replyWorkers } = settings;
     this.#workerReplies = replyWorkers === undefined ? null : new WorkerReplies(replyWorkers, (...written) => this.#written(...written));
     this.#directories = new DirectoryBufferPool(replySettings, this.names, this.pages);
@@ -213,18 +213,16 @@ export class FuseSession implements RequestSource, Disposable {
         return this.#caller;
       },
     };
-    const operations: SessionCallbacks["operations"] = {};
-    for (const operation of settings.isImmutable ? IMMUTABLE_OPERATIONS : OPERATIONS)
-      operations[operation.name] = (req) => this.#dispatch(operation, req);
-    const init = (connection: Pointer): void => wishFor(connection, settings, this.#kernel);
-    this.#session = new LowlevelSession(library, args, { init, operations });
-    this.#session.requestMemory = this.#request.memory;
+    this.#routes = new OpcodeTable(
+      (settings.isImmutable ? IMMUTABLE_OPERATIONS : OPERATIONS).map((operation) => routeOf(operation, watch)),
+    );
+    this.#session = new LowlevelSession(library, args, (connection) => wishFor(connection, settings, this.#kernel));
   }
 
   /** Mounts. Returns false when that failed; libfuse has logged why. */
   mount(mountpoint: string): boolean {
     if (!this.#session.mount(mountpoint)) return false;
-    this.#fd = this.#session.fd;
+    this.#fd = this.#writer.fd = this.#session.fd;
     setNonBlocking(this.#fd);
     if (!this.#hasWritebackCache && this.#kernel.has("zeroingStore")) this.#context.pageStore = new PageStore(this.#fd);
     return true;
@@ -237,11 +235,9 @@ export class FuseSession implements RequestSource, Disposable {
     fileAt: (path: string, bytes: number) => BackingFile,
   ): void {
     if (!this.#session.adopt(device)) throw new Error("libfuse cannot adopt the FUSE device of the previous process");
-    this.#fd = device;
+    this.#fd = this.#writer.fd = device;
     this.#init = Buffer.from(init, "base64");
     this.#adaptToKernel();
-    this.#request.memory.bytes.set(this.#init);
-    repeatInit(device, () => this.#session.process(this.#init.length));
     this.nodeIds.adopt(moved);
     if (knownInodes !== undefined) this.immutable?.inodes.bytes.set(Uint8Array.fromBase64(knownInodes));
     this.immutable
@@ -341,7 +337,7 @@ export class FuseSession implements RequestSource, Disposable {
 
   #handle(length: number): void {
     switch (this.#request.opcode) {
-      // Lookups are not counted and neither request has a reply, so libfuse need not see them.
+      // Lookups are not counted and neither request has a reply.
       case FUSE_FORGET:
       case FUSE_BATCH_FORGET:
         // They consume request ids, and the next process may have to guess the id of a request that this one read.
@@ -356,21 +352,17 @@ export class FuseSession implements RequestSource, Disposable {
       case FUSE_INIT:
         this.#start(length);
         return;
-      // libfuse 3.10 knows neither request. Each begins like an older one, whose operation tells them apart.
-      case FUSE_TMPFILE:
-        this.#request.opcode = FUSE_CREATE;
-        break;
-      case FUSE_STATX:
-        this.#request.opcode = FUSE_GETATTR;
-        break;
     }
-    this.#session.process(length);
-    if (this.#session.exited) this.#ended = true;
+    const operation = this.#routes.find(this.#request);
+    if (operation === undefined) this.#writer.status(this.#request, Errno.ENOSYS);
+    else this.#dispatch(operation);
   }
 
   #start(length: number): void {
     this.#init = new Uint8Array(this.#request.data(0, length));
-    const { passthrough } = replyToInit(this.#fd, this.#adaptToKernel(), this.#wishes, () => this.#session.process(length));
+    const { passthrough } = replyToInit(this.#fd, this.#adaptToKernel(), this.#wishes, () => {
+      if (!this.#session.processInit(this.#request.memory.address, length)) this.#ended = true;
+    });
     if (passthrough) this.#context.modes = this.#newModes();
     this.onStarted?.();
   }
@@ -393,13 +385,11 @@ export class FuseSession implements RequestSource, Disposable {
     return new IoModes(new BackingTable(this.#fd, this.#log), this.nodeIds, outdated, undefined, this.#notes);
   }
 
-  /** Called by libfuse, inside `process`: must not throw. */
-  #dispatch(operation: Operation, req: Pointer): void {
+  #dispatch(operation: Route): void {
     const { ino, pid, unique } = this.#request;
     const fuseCall: FuseCall = {
       unique,
       operation,
-      req,
       isRepeated: this.#request.isRepeated,
       ino,
       pid,
@@ -411,7 +401,7 @@ export class FuseSession implements RequestSource, Disposable {
     };
     this.#notes?.begun(unique, ino);
     this.#caller = null;
-    this.#replies.hasReplied = false;
+    this.#writer.hasReplied = false;
     try {
       const { vfs } = this.#context;
       if (isRefused(vfs) && !RELEASES.has(operation.name)) throw vfs.refusal;
@@ -452,7 +442,7 @@ export class FuseSession implements RequestSource, Disposable {
   #abandon(fuseCall: FuseCall, error: FsError): void {
     // The next process must not inherit it as a blocked lock.
     this.#lockWaits.delete(fuseCall.unique);
-    this.#replies.hasReplied = false;
+    this.#writer.hasReplied = false;
     this.#fail(fuseCall, error);
   }
 
@@ -465,14 +455,14 @@ export class FuseSession implements RequestSource, Disposable {
   }
 
   #response(fuseCall: FuseCall, result: unknown): void {
-    const { operation, req } = fuseCall;
+    const { operation } = fuseCall;
     // Count before the reply, which may release the read buffers.
-    const bytes = operation.moved?.(result as never) ?? 0;
+    const bytes = operation.moved(result as never);
     if (bytes >= WORKER_REPLY_MIN_BYTES) this.#largeAtMs = performance.now();
     if (operation.name === "read" && this.#passReply(fuseCall, result as ReadResult, bytes)) {
-      this.#replies.none(req);
+      this.#writer.hasReplied = true;
     } else {
-      this.#check(fuseCall, operation.reply(this.#context, req, result as never));
+      this.#check(fuseCall, operation.reply(this.#context, fuseCall, result as never));
       this.#notes?.replied(fuseCall.unique);
     }
     this.#count(fuseCall, null, bytes);
@@ -492,11 +482,14 @@ export class FuseSession implements RequestSource, Disposable {
 
   #count({ operation, ino, pid, atMs }: FuseCall, error: string | null, bytes: number): void {
     // All threads of other pid namespaces have the pid 0.
-    if (error !== "ESTALE" && pid !== 0 && !PATH_WALK.has(operation.name)) {
+    if (error !== "ESTALE" && pid !== 0 && !operation.isPathWalk) {
       this.names.finished(pid);
       this.#context.vfs.endRetry?.(pid);
     }
-    this.#watch.replied({ operation: operation.name, ino, pid, ms: performance.now() - atMs, error, bytes });
+    const ms = performance.now() - atMs;
+    operation.times.ended(ms, error, bytes);
+    if (this.#watch.watchers.size === 0) return;
+    for (const watcher of this.#watch.watchers) watcher({ operation: operation.name, ino, pid, ms, error, bytes });
   }
 
   #replyLater(fuseCall: FuseCall, result: Promise<unknown>): void {
@@ -514,8 +507,8 @@ export class FuseSession implements RequestSource, Disposable {
       this.#waiting.delete(unique);
       caller?.replied();
       this.#inFlight--;
-      this.#replies.hasReplied = false;
-      // After close() the request handle is freed, and the kernel has already failed the call.
+      this.#writer.hasReplied = false;
+      // After close() the kernel has already failed the call.
       return !this.#closed;
     };
     result.then(
@@ -550,20 +543,20 @@ export class FuseSession implements RequestSource, Disposable {
 
   /** Maps failures to errnos: an FsError to its own, and anything else to EIO with a log line. */
   #fail(fuseCall: FuseCall, failure: unknown): void {
-    const { operation, ino, req } = fuseCall;
+    const { operation, ino } = fuseCall;
     const error = this.#context.vfs.refusal ?? failure;
     if (!(error instanceof FsError)) {
       this.#log.error({ op: operation.name, ino, err: error }, "unexpected failure of an operation");
     } else if (error.cause !== undefined) {
       this.#log.warn({ op: operation.name, ino, errno: error.code, err: error }, "operation failed");
     }
-    if (this.#replies.hasReplied) return;
+    if (this.#writer.hasReplied) return;
     const errno = error instanceof FsError ? error.errno : Errno.EIO;
     if (errno === Errno.ESTALE) {
       this.names.repeats(fuseCall.pid);
       this.#context.vfs.expectRetry?.(fuseCall.pid);
     }
-    this.#check(fuseCall, this.#replies.error(req, errno));
+    this.#check(fuseCall, this.#writer.status(fuseCall, errno));
     this.#notes?.replied(fuseCall.unique);
     this.#count(fuseCall, error instanceof FsError ? error.code : "EIO", 0);
   }
@@ -583,7 +576,7 @@ export class FuseSession implements RequestSource, Disposable {
     if (!this.isHandedOver) this.#context.modes?.close();
     this.#session.close();
     this.#request.close();
-    this.#replies.close();
+    this.#writer.close();
     this.#directories.close();
   }
 

@@ -1,13 +1,10 @@
 /**
- * The operation table: one entry for each supported member of fuse_lowlevel_ops. `call` decodes the request, whose bytes are valid only
- * until it returns, and calls the Vfs. `reply` encodes the result. libfuse replies ENOSYS to absent members (access, poll, bmap), and the
- * kernel then stops sending them.
+ * The operation table: one entry for each supported request. `call` decodes the request, whose bytes are valid only until it returns, and
+ * calls the Vfs. `reply` encodes the result. Other requests (ACCESS, POLL, BMAP) get ENOSYS, and the kernel then stops sending them.
  */
 
-import type { Pointer } from "bun:ffi";
 import * as k from "../../../ffi/libfuse3/kernel.ts";
-import type { LowlevelOp } from "../../../ffi/libfuse3/layout.ts";
-import { fuse_statx_in } from "../../../ffi/libfuse3/statx.ts";
+import { FUSE_STATX } from "../../../ffi/libfuse3/statx.ts";
 import {
   type Attr,
   after,
@@ -22,9 +19,11 @@ import {
 import type { MaybePromise } from "../../maybe-promise.ts";
 import { changing, mayKeepName, type NamedAttr } from "../invalidate/directory-changes.ts";
 import type { DirectoryBuffer } from "../wire/directory-buffer.ts";
+import type { RequestId } from "../wire/reply-writer.ts";
 import { BODY, type RequestReader } from "../wire/requests.ts";
 import { ioctl, isChangingIoctl } from "./ioctls.ts";
 import { getLock, lockOwner, setLock } from "./locks.ts";
+import type { OperationName } from "./opcodes.ts";
 import { type CreateReply, createFile, type OpendirReply, type OpenReply, openDirectory, openFile, releaseFile } from "./open.ts";
 import type { OperationContext } from "./operation-context.ts";
 import { write } from "./write.ts";
@@ -32,9 +31,9 @@ import { checkXattrName, listReply, valueReply, type XattrReply } from "./xattrs
 
 /** A table entry. Its result type is erased, because the session only passes results from `call` to `reply`. */
 export interface Operation {
-  readonly name: Exclude<LowlevelOp, "init" | "destroy">;
+  readonly name: OperationName;
   call(context: OperationContext): MaybePromise<unknown>;
-  reply(context: OperationContext, req: Pointer, result: never): number;
+  reply(context: OperationContext, req: RequestId, result: never): number;
   /** Bytes of file content transferred. Absent: none. */
   moved?(result: never): number;
 }
@@ -42,7 +41,7 @@ export interface Operation {
 interface TypedOperation<T> {
   readonly name: Operation["name"];
   call(context: OperationContext): MaybePromise<T>;
-  reply(context: OperationContext, req: Pointer, result: T): number;
+  reply(context: OperationContext, req: RequestId, result: T): number;
   moved?(result: T): number;
 }
 
@@ -156,7 +155,7 @@ function readDirectory({ vfs, request, directories }: OperationContext, plus: bo
 
 const replyDirectory: Reply<DirectoryBuffer> = ({ replies, directories }, req, buffer) => {
   buffer.finish();
-  const result = replies.memory(req, buffer.memory.address, buffer.used);
+  const result = replies.bytes(req, buffer.memory.bytes.subarray(0, buffer.used));
   directories.giveBack(buffer);
   return result;
 };
@@ -218,7 +217,7 @@ export const OPERATIONS: readonly Operation[] = [
   operation<{ attr: Attr; isStatx: boolean }>({
     name: "getattr",
     call: ({ vfs, request, pages }) => {
-      const isStatx = request.length === BODY + fuse_statx_in.SIZE;
+      const isStatx = request.opcode === FUSE_STATX;
       const ofHandle = request.u32(BODY + k.fuse_getattr_in.getattr_flags) & k.FUSE_GETATTR_FH;
       const found = vfs.getattr(request.ino, ofHandle ? request.u64(BODY + k.fuse_getattr_in.fh) : null);
       return after(found, (attr) => pages.beforeSize(attr)?.then(() => ({ attr, isStatx })) ?? { attr, isStatx });

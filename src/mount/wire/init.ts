@@ -163,19 +163,6 @@ export function replyToInit(fd: number, kernel: Kernel, wishes: InitWishes, proc
   return { flags: given, passthrough: false };
 }
 
-/** Replays into libfuse an INIT that another process has replied to, and discards libfuse's reply. */
-export function repeatInit(fd: number, process: () => void): void {
-  const detour = openDetour(fd);
-  if (detour === null) throw new Error("cannot create sockets for libfuse's reply to INIT");
-  try {
-    replace(detour.inner, fd);
-    process();
-  } finally {
-    replace(detour.device, fd);
-    for (const descriptor of Object.values(detour)) close(descriptor);
-  }
-}
-
 /** The flags in a reply; 0 when it has none: the kernel's first INIT may be for a newer major version. */
 function flagsOf(view: DataView, length: number): number {
   const failed = view.getInt32(fuse_out_header.error, true) !== 0;

@@ -1,5 +1,3 @@
-import { type Pointer, ptr } from "bun:ffi";
-import { MappedMemory } from "../../../ffi/libc/memory.ts";
 import {
   F_RDLCK,
   F_UNLCK,
@@ -20,19 +18,13 @@ import {
   fuse_open_out,
   fuse_write_out,
 } from "../../../ffi/libfuse3/kernel.ts";
-import { iovec } from "../../../ffi/libfuse3/layout.ts";
-import type { Libfuse } from "../../../ffi/libfuse3/libfuse3.ts";
 import { FOPEN_PASSTHROUGH, fuse_open_out_passthrough } from "../../../ffi/libfuse3/passthrough.ts";
 import { fuse_statx_out } from "../../../ffi/libfuse3/statx.ts";
 import type { Attr, ConflictingLock, HandleId, ListingCache, Offset, Opened, ReadResult, StatFs } from "../../fs/posix/vfs.ts";
 import type { KnownInodes } from "../invalidate/known-inodes.ts";
 import { generationBits, type NodeIdTable, swapRoot } from "../passthrough/nodeids.ts";
 import { type OwnerOverride, putAttr, putStatx, putU64, storeU64, type Timeout } from "./attributes.ts";
-
-/** Ample space for the largest fixed-size reply (entry and open together). */
-const STRUCT_BYTES = 4096;
-/** Linux's IOV_MAX is 1024, including libfuse's header. Replies with more pieces are concatenated. */
-const MAX_PIECES = 1000;
+import type { ReplyWriter, RequestId } from "./reply-writer.ts";
 
 const LISTING_FLAGS: Record<ListingCache, number> = { none: 0, refill: FOPEN_CACHE_DIR, keep: FOPEN_CACHE_DIR | FOPEN_KEEP_CACHE };
 
@@ -101,88 +93,68 @@ function putTimeouts(words: Uint32Array, at: number, entry: Timeout, attr: Timeo
   words[(at + fuse_entry_out.attr_valid_nsec) >>> 2] = attr.nsec;
 }
 
-/**
- * Encodes replies as the kernel's structs in one reused buffer. libfuse writes each to the device before it returns. Methods return 0 or
- * -errno, and consume the request in either case.
- */
-export class Replies implements Disposable {
+/** Encodes replies as the kernel's structs, and sends them. Methods return the number of bytes written, or -errno. */
+export class Replies {
   readonly settings: ReplySettings;
-  readonly #library: Libfuse;
-  readonly #memory: MappedMemory;
-  readonly #view: DataView;
+  readonly #writer: ReplyWriter;
+  /** Two views of the reply's body. */
   readonly #words: Uint32Array;
-  readonly #vectors: MappedMemory;
-  /** Set when a reply is sent, so that a later error (a release that throws) does not cause a second one. */
-  hasReplied = false;
+  readonly #view: DataView;
 
-  constructor(library: Libfuse, settings: ReplySettings) {
-    this.#library = library;
+  constructor(writer: ReplyWriter, settings: ReplySettings) {
+    this.#writer = writer;
     this.settings = settings;
-    this.#memory = new MappedMemory(STRUCT_BYTES);
-    this.#view = this.#memory.view;
-    this.#words = new Uint32Array(this.#view.buffer);
-    this.#vectors = new MappedMemory(MAX_PIECES * iovec.SIZE);
+    this.#words = writer.body;
+    this.#view = new DataView(writer.body.buffer, writer.body.byteOffset);
   }
 
-  error(req: Pointer, errno: number): number {
-    this.hasReplied = true;
-    return this.#library.replyErr(req, errno);
+  ok(req: RequestId): number {
+    return this.#writer.status(req, 0);
   }
 
-  ok(req: Pointer): number {
-    this.hasReplied = true;
-    return this.#library.replyErr(req, 0);
-  }
-
-  /** Frees a request whose reply another thread writes. */
-  none(req: Pointer): void {
-    this.hasReplied = true;
-    this.#library.replyNone(req);
-  }
-
-  entry(req: Pointer, attr: Attr | null, isKept: boolean): number {
+  entry(req: RequestId, attr: Attr | null, isKept: boolean): number {
     putEntry(this.#words, 0, attr, this.settings, isKept);
-    return this.#struct(req, fuse_entry_out.SIZE);
+    return this.#writer.struct(req, fuse_entry_out.SIZE);
   }
 
-  attr(req: Pointer, attr: Attr): number {
+  attr(req: RequestId, attr: Attr): number {
     const { nodeIds, owner } = this.settings;
     const attrTimeout = attr.isCorrupt === true || nodeIds.hasMoved(attr.ino) ? NO_TIME : attrTimeoutOf(attr, this.settings);
     putU64(this.#view, fuse_attr_out.attr_valid, attrTimeout.sec);
     this.#view.setUint32(fuse_attr_out.attr_valid_nsec, attrTimeout.nsec, true);
     this.#view.setUint32(fuse_attr_out.attr_valid_nsec + 4, 0, true);
     putAttr(this.#words, fuse_attr_out.attr, attr, owner);
-    return this.#struct(req, fuse_attr_out.SIZE);
+    return this.#writer.struct(req, fuse_attr_out.SIZE);
   }
 
   /** The reply to STATX. */
-  statx(req: Pointer, attr: Attr): number {
+  statx(req: RequestId, attr: Attr): number {
     const { nodeIds, owner } = this.settings;
     const attrTimeout = attr.isCorrupt === true || nodeIds.hasMoved(attr.ino) ? NO_TIME : attrTimeoutOf(attr, this.settings);
-    this.#memory.bytes.fill(0, 0, fuse_statx_out.SIZE);
+    this.#words.fill(0, 0, fuse_statx_out.SIZE / 4);
     putU64(this.#view, fuse_statx_out.attr_valid, attrTimeout.sec);
     this.#view.setUint32(fuse_statx_out.attr_valid_nsec, attrTimeout.nsec, true);
     putStatx(this.#view, fuse_statx_out.stat, attr, owner);
-    return this.#struct(req, fuse_statx_out.SIZE);
+    return this.#writer.struct(req, fuse_statx_out.SIZE);
   }
 
   /** `backingId`: the passthrough backing file, or 0. */
-  opened(req: Pointer, opened: Opened, backingId = 0): number {
+  opened(req: RequestId, opened: Opened, backingId = 0): number {
     this.#putOpened(0, opened, backingId);
-    return this.#struct(req, fuse_open_out.SIZE);
+    return this.#writer.struct(req, fuse_open_out.SIZE);
   }
 
-  openedDirectory(req: Pointer, handle: HandleId, cache: ListingCache): number {
-    this.#memory.bytes.fill(0, 0, fuse_open_out.SIZE);
+  openedDirectory(req: RequestId, handle: HandleId, cache: ListingCache): number {
+    this.#words.fill(0, 0, fuse_open_out.SIZE / 4);
     putU64(this.#view, fuse_open_out.fh, handle);
     this.#view.setUint32(fuse_open_out.open_flags, LISTING_FLAGS[cache], true);
-    return this.#struct(req, fuse_open_out.SIZE);
+    return this.#writer.struct(req, fuse_open_out.SIZE);
   }
 
-  created(req: Pointer, attr: Attr, opened: Opened, backingId: number, isKept: boolean): number {
+  created(req: RequestId, attr: Attr, opened: Opened, backingId: number, isKept: boolean): number {
     putEntry(this.#words, 0, attr, this.settings, isKept);
     this.#putOpened(fuse_entry_out.SIZE, opened, backingId);
-    return this.#struct(req, fuse_entry_out.SIZE + fuse_open_out.SIZE);
+    return this.#writer.struct(req, fuse_entry_out.SIZE + fuse_open_out.SIZE);
   }
 
   #putOpened(at: number, opened: Opened, backingId: number): void {
@@ -192,36 +164,36 @@ export class Replies implements Disposable {
       (backingId > 0 ? FOPEN_PASSTHROUGH : 0) |
       (opened.directIo ? FOPEN_DIRECT_IO : 0) |
       (opened.directIo && opened.isSerial !== true ? FOPEN_PARALLEL_DIRECT_WRITES : 0);
-    putU64(this.#view, at + fuse_open_out.fh, opened.handle);
-    this.#view.setUint32(at + fuse_open_out.open_flags, flags, true);
-    this.#view.setInt32(at + fuse_open_out_passthrough.backing_id, backingId, true);
+    storeU64(this.#words, at + fuse_open_out.fh, opened.handle);
+    this.#words[(at + fuse_open_out.open_flags) >>> 2] = flags;
+    this.#words[(at + fuse_open_out_passthrough.backing_id) >>> 2] = backingId;
   }
 
-  written(req: Pointer, bytes: number): number {
+  written(req: RequestId, bytes: number): number {
     this.#view.setUint32(fuse_write_out.size, bytes, true);
     this.#view.setUint32(fuse_write_out.size + 4, 0, true);
-    return this.#struct(req, fuse_write_out.SIZE);
+    return this.#writer.struct(req, fuse_write_out.SIZE);
   }
 
   /** The size of an xattr value or list. */
-  size(req: Pointer, bytes: number): number {
+  size(req: RequestId, bytes: number): number {
     this.#view.setUint32(fuse_getxattr_out.size, bytes, true);
     this.#view.setUint32(fuse_getxattr_out.size + 4, 0, true);
-    return this.#struct(req, fuse_getxattr_out.SIZE);
+    return this.#writer.struct(req, fuse_getxattr_out.SIZE);
   }
 
   /** A successful ioctl and its output. */
-  ioctl(req: Pointer, data: Uint8Array): number {
+  ioctl(req: RequestId, data: Uint8Array): number {
     return this.bytes(req, Buffer.concat([new Uint8Array(fuse_ioctl_out.SIZE), data]));
   }
 
-  position(req: Pointer, offset: Offset): number {
+  position(req: RequestId, offset: Offset): number {
     putU64(this.#view, fuse_lseek_out.offset, offset);
-    return this.#struct(req, fuse_lseek_out.SIZE);
+    return this.#writer.struct(req, fuse_lseek_out.SIZE);
   }
 
   /** The conflicting lock, or null. */
-  lock(req: Pointer, lock: ConflictingLock | null): number {
+  lock(req: RequestId, lock: ConflictingLock | null): number {
     const at = fuse_lk_out.lk;
     const view = this.#view;
     const last = lock === null ? 0 : typeof lock.end === "number" ? lock.end - 1 : lock.end - 1n;
@@ -229,12 +201,12 @@ export class Replies implements Disposable {
     putU64(view, at + fuse_file_lock.end, last);
     view.setUint32(at + fuse_file_lock.type, lock === null ? F_UNLCK : lock.isExclusive ? F_WRLCK : F_RDLCK, true);
     view.setUint32(at + fuse_file_lock.pid, lock?.pid ?? 0, true);
-    return this.#struct(req, fuse_lk_out.SIZE);
+    return this.#writer.struct(req, fuse_lk_out.SIZE);
   }
 
-  statfs(req: Pointer, stat: StatFs): number {
+  statfs(req: RequestId, stat: StatFs): number {
     const view = this.#view;
-    this.#memory.bytes.fill(0, 0, fuse_kstatfs.SIZE);
+    this.#words.fill(0, 0, fuse_kstatfs.SIZE / 4);
     putU64(view, fuse_kstatfs.blocks, stat.totalBlocks);
     putU64(view, fuse_kstatfs.bfree, stat.freeBlocks);
     putU64(view, fuse_kstatfs.bavail, stat.freeBlocks);
@@ -243,60 +215,19 @@ export class Replies implements Disposable {
     view.setUint32(fuse_kstatfs.bsize, stat.blockSize, true);
     view.setUint32(fuse_kstatfs.namelen, stat.nameMax, true);
     view.setUint32(fuse_kstatfs.frsize, stat.blockSize, true);
-    return this.#struct(req, fuse_kstatfs.SIZE);
+    return this.#writer.struct(req, fuse_kstatfs.SIZE);
   }
 
-  #struct(req: Pointer, length: number): number {
-    return this.#reply(req, this.#memory.address, length);
+  bytes(req: RequestId, data: Uint8Array): number {
+    return this.#writer.pieces(req, [data]);
   }
 
-  #reply(req: Pointer, address: Pointer | null, length: number): number {
-    this.hasReplied = true;
-    return this.#library.replyBuf(req, address, length);
-  }
-
-  /** Memory at an address, which the caller keeps alive. */
-  memory(req: Pointer, address: Pointer, length: number): number {
-    return this.#reply(req, address, length);
-  }
-
-  bytes(req: Pointer, data: Uint8Array): number {
-    // ptr() of an empty array is an Error object.
-    return data.length === 0 ? this.#reply(req, null, 0) : this.#reply(req, ptr(data), data.length);
-  }
-
-  /** Sends the pieces in one writev(2), without copying them together, then releases them. */
-  pieces(req: Pointer, result: ReadResult): number {
+  /** Sends the pieces, then releases them. */
+  pieces(req: RequestId, result: ReadResult): number {
     try {
-      return this.#pieces(req, result.pieces);
+      return this.#writer.pieces(req, result.pieces);
     } finally {
       result.release?.();
     }
-  }
-
-  #pieces(req: Pointer, pieces: readonly Uint8Array[]): number {
-    const [first] = pieces;
-    if (first === undefined) return this.#reply(req, null, 0);
-    if (pieces.length === 1) return this.bytes(req, first);
-    if (pieces.length > MAX_PIECES) return this.bytes(req, Buffer.concat(pieces));
-    const view = this.#vectors.view;
-    let count = 0;
-    for (const piece of pieces) {
-      if (piece.length === 0) continue;
-      putU64(view, count * iovec.SIZE + iovec.iov_base, ptr(piece));
-      putU64(view, count * iovec.SIZE + iovec.iov_len, piece.length);
-      count++;
-    }
-    this.hasReplied = true;
-    return this.#library.replyIov(req, this.#vectors.address, count);
-  }
-
-  close(): void {
-    this.#memory.close();
-    this.#vectors.close();
-  }
-
-  [Symbol.dispose](): void {
-    this.close();
   }
 }

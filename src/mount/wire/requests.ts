@@ -21,7 +21,7 @@ const TWO_TO_32 = 2 ** 32;
 /** Interval for polling the signals of a caller that was woken without one. The kernel interrupts a request only once. */
 const SIGNAL_CHECK_MS = 250;
 /** The high word of FUSE_UNIQUE_RESEND, which marks a request resent after its reader died. */
-const FUSE_UNIQUE_RESEND_HIGH = 0x8000_0000;
+export const FUSE_UNIQUE_RESEND_HIGH = 0x8000_0000;
 /** With a high word below this, the value is a safe integer. */
 const SAFE_HIGH_WORD = 2 ** 21;
 
@@ -48,10 +48,6 @@ export class RequestReader implements Disposable {
 
   get opcode(): number {
     return this.#view.getUint32(fuse_in_header.opcode, true);
-  }
-
-  set opcode(opcode: number) {
-    this.#view.setUint32(fuse_in_header.opcode, opcode, true);
   }
 
   /** The request id. */

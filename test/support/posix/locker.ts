@@ -25,6 +25,7 @@ def do(what, *words):
     if what == "read": return os.pread(fd, 1_000, 0).decode() or "nothing"
     if what == "write": return os.pwrite(fd, more[0].encode(), 0)
     if what == "fsync": os.fsync(fd); return "ok"
+    if what == "truncate": os.ftruncate(fd, 0); return "ok"
     if what == "close": os.close(fds.pop(name)); return "ok"
 for line in sys.stdin:
     try: print(do(*line.split()), flush=True)
