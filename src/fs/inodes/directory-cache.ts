@@ -178,7 +178,9 @@ export class DirectoryCache {
   /** Drops entries that were cached before the lease, as they may be stale. Returns the `askedAt` for those that came with it. */
   #leaseDirectory(directory: Directory, leased: boolean, askedAt: number): number {
     if (!leased || directory.isLeased || askedAt !== directory.changes) return askedAt;
+    const { missCount } = directory;
     directory.forget();
+    directory.missCount = missCount;
     directory.isLeased = true;
     return directory.changes;
   }

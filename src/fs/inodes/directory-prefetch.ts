@@ -82,6 +82,10 @@ function walkOf(dir: Inode): DirectoryWalk | null {
   return directory.walk;
 }
 
+function isListed(dir: Inode | undefined): boolean {
+  return dir?.cachedDirectory?.isComplete === true;
+}
+
 /**
  * Prefetches the next directories. Call it when a directory is listed on demand, or a prefetched one is first used.
  * @param credit null for readdir, which uses every entry
@@ -91,6 +95,8 @@ export function listAhead(inodes: CachedInodes, lister: DirectoryLister, dir: In
   const wasAhead = directory.isAhead;
   directory.isAhead = false;
   const walk = dir.foundIn === null ? null : walkOf(dir.foundIn);
+  // A walk by lookups has left its first directory before their parent is listed.
+  if (walk?.isNew === true) for (const number of walk.after(0)) if (isListed(inodes.peek(number))) walk.read(number, false);
   walk?.read(dir.number, wasAhead);
   if (walk === null || !walk.isWalk) return;
   let directories = walk.ahead;

@@ -52,6 +52,10 @@ export class DirectoryWalk {
     this.#last = number;
   }
 
+  get isNew(): boolean {
+    return this.#reads === 0;
+  }
+
   get isWalk(): boolean {
     return this.#reads >= READS_BEFORE;
   }

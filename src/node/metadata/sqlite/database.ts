@@ -67,6 +67,7 @@ export interface ReplacedRow {
 
 export interface Statements {
   begin: Statement<unknown, []>;
+  beginRead: Statement<unknown, []>;
   commit: Statement<unknown, []>;
   rollback: Statement<unknown, []>;
   get: Statement<RecordRow, [Blob]>;
@@ -172,6 +173,7 @@ export function openShardDatabase(path: string): Database {
 export function prepareStatements(db: Database): Statements {
   return {
     begin: db.prepare("BEGIN IMMEDIATE"),
+    beginRead: db.prepare("BEGIN DEFERRED"),
     commit: db.prepare("COMMIT"),
     rollback: db.prepare("ROLLBACK"),
     get: db.prepare("SELECT version, link, crc, value FROM records WHERE key = ?"),

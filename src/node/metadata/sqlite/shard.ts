@@ -193,7 +193,19 @@ export class SqliteShard implements Shard {
     return this.#readSettled(() => this.#reads.lookup(key, region0MaxBytes));
   }
   list(dir: number, after: Uint8Array, limit: number, maxBytes: number, region0MaxBytes: number | null): MaybePromise<Listing> {
-    return this.#readSettled(() => this.#reads.list(dir, after, limit, maxBytes, region0MaxBytes));
+    return this.#readSettled(() => this.#inOneTransaction(() => this.#reads.list(dir, after, limit, maxBytes, region0MaxBytes)));
+  }
+  /** Otherwise each statement starts a transaction of its own, which costs a system call. */
+  #inOneTransaction<T>(read: () => T): T {
+    const { db, sql } = this.#writer;
+    if (db.inTransaction) return read();
+    sql.beginRead.run();
+    try {
+      return read();
+    } finally {
+      // SQLite ends the transaction itself after some errors.
+      if (db.inTransaction) sql.commit.run();
+    }
   }
   snapshots(): MaybePromise<readonly StoredSnapshot[]> {
     return this.#readSettled(() => this.#writer.history.snapshots);
