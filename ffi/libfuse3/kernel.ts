@@ -109,6 +109,8 @@ export const fuse_lseek_in = { SIZE: 24, fh: 0, offset: 8, whence: 16 } as const
 export const fuse_copy_file_range_in = { SIZE: 56, fh_in: 0, off_in: 8, nodeid_out: 16, fh_out: 24, off_out: 32, len: 40 } as const;
 export const fuse_ioctl_in = { SIZE: 32, fh: 0, flags: 8, cmd: 12, arg: 16, in_size: 24, out_size: 28 } as const;
 export const fuse_ioctl_out = { SIZE: 16, result: 0, flags: 4, in_iovs: 8, out_iovs: 12 } as const;
+export const fuse_batch_forget_in = { SIZE: 8, count: 0 } as const;
+export const fuse_forget_one = { SIZE: 16, nodeid: 0 } as const;
 export const fuse_interrupt_in = { SIZE: 8, unique: 0 } as const;
 
 export const fuse_notify_inval_inode_out = { SIZE: 24, ino: 0, off: 8, len: 16 } as const;

@@ -39,11 +39,11 @@ export class TieredReads {
   }
 
   /** @throws the node's error; DiskStallError, after which the read succeeds with other cells; never for another fault of the cache */
-  async read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
+  read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
     const disk = this.#disk;
     if (disk === null) {
       this.#stats.misses += cells.length;
-      return await this.#canonical(ref, first, cells);
+      return this.#canonical(ref, first, cells);
     }
     const parts: Promise<void>[] = [];
     for (let at = 0; at < cells.length; ) {
@@ -54,10 +54,7 @@ export class TieredReads {
       parts.push(there ? this.#fromDisk(disk, ref, first + at, part) : this.#fromNode(disk, ref, first + at, part));
       at = end;
     }
-    if (parts.length === 1) return await parts[0];
-    // Wait for all parts: the caller may reuse the cells only when nothing writes to them.
-    const failed = (await Promise.allSettled(parts)).find((result) => result.status === "rejected");
-    if (failed !== undefined) throw failed.reason;
+    return parts.length === 1 ? (parts[0] as Promise<void>) : allParts(parts);
   }
 
   /** Bypasses both tiers (O_DIRECT). Falls back to L2 for a staged chunk that the node has since deleted. */
@@ -84,4 +81,10 @@ export class TieredReads {
     await this.#canonical(ref, first, cells);
     disk.insert(ref, first, cells);
   }
+}
+
+/** Waits for all parts, even after a failure: the caller may reuse the cells only when nothing writes to them. */
+async function allParts(parts: readonly Promise<void>[]): Promise<void> {
+  const failed = (await Promise.allSettled(parts)).find((result) => result.status === "rejected");
+  if (failed !== undefined) throw failed.reason;
 }

@@ -84,7 +84,9 @@ export class FileOpener {
   /** Creates the handle, without any check. */
   register(volume: Volume, inode: Inode, flags: number): MaybePromise<OpenedFile> {
     const handle = this.#handles.register(volume.openHandle(inode, flags));
-    const keepCache = inode.kernelGeneration === inode.stored.generation;
+    // Mapped pages are merged with other mounts' changes only if this mount knows what the kernel has cached.
+    const lacksBases = inode.content.isMappable && !inode.content.isRegionKnown(0);
+    const keepCache = inode.kernelGeneration === inode.stored.generation && !lacksBases;
     inode.kernelGeneration = inode.stored.generation;
     if (!keepCache) inode.laggingSize?.invalidated();
     const access = flags & OpenFlag.O_ACCMODE;

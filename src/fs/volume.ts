@@ -126,6 +126,7 @@ export class Volume implements LockedContent {
     this.trash = trash && new Trash(namespace, tree, trash, ({ ino }) => void this.#kernel?.invalidateInode(ino).catch(() => undefined));
     this.#reader = reader;
     namespace.directories.prefetchFiles = (dir) => reader.siblings.loadAhead(namespace, dir);
+    namespace.adoptCachedRegion = (inode) => reader.siblings.adoptCached(namespace, inode);
     this.#writer = writer;
     this.#log = log;
     this.#locks = locks;
@@ -164,6 +165,7 @@ export class Volume implements LockedContent {
     const isWritable = (flags & OpenFlag.O_ACCMODE) !== OpenFlag.O_RDONLY;
     const isMappable = isWritable && (flags & OpenFlag.O_ACCMODE) !== OpenFlag.O_WRONLY;
     this.#countHandle({ inode, isWritable, isMappable }, 1);
+    if (isWritable) this.namespace.adoptCachedRegion(inode);
     if ((flags & OpenFlag.O_ACCMODE) === OpenFlag.O_RDONLY) this.namespace.directories.dataCredit.fileIsRead(inode);
     return {
       id: 0,
@@ -655,10 +657,16 @@ function interruptible(caller: Caller, result: Promise<ReadResult>): Promise<Rea
         reject(new FsError("EINTR"));
       }, INTERRUPTED_READ_MS);
     });
-    const settled = result.finally(() => clearTimeout(timeout));
-    settled.then((read) => {
-      if (interrupted) read.release?.();
-      else resolve(read);
-    }, reject);
+    result.then(
+      (read) => {
+        clearTimeout(timeout);
+        if (interrupted) read.release?.();
+        else resolve(read);
+      },
+      (error: unknown) => {
+        clearTimeout(timeout);
+        reject(error);
+      },
+    );
   });
 }

@@ -1,4 +1,4 @@
-/** The first open of a small file puts its content into the page cache. */
+/** The open of a small file puts its content into the page cache, if the kernel has none of it. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { requestsDuring } from "../support/mount/request-counts.ts";
@@ -30,6 +30,43 @@ test(
     expect(requests.read ?? 0).toBeLessThan(FILES / 4);
     await sh(writer, "for file in d/*0; do echo short > $file; done; for file in d/*1; do echo longer >> $file; done");
     expect(await sh(reader, "cksum d/*")).toBe(await sh(writer, "cksum d/*"));
+  },
+  TEST_MS,
+);
+
+test(
+  "files that the kernel has evicted are read with few READ requests again",
+  async () => {
+    const expected = await sh(reader, "cksum d/*; cksum d/* > /dev/null");
+    await sh(reader, "echo 2 > /proc/sys/vm/drop_caches");
+    const { read = 0, lookup } = await requestsDuring(reader.path, async () => {
+      expect(await sh(reader, `cksum $(seq ${FILES} | sed s,^,d/, | sort)`)).toBe(expected);
+    });
+    expect(lookup).toBeGreaterThan(FILES / 2);
+    expect(read).toBeLessThan(FILES / 4);
+  },
+  TEST_MS,
+);
+
+/** Changes one byte of each file through a mapping, and another through the second mount, before the page is written back. */
+const MAP_AND_WRITE = `
+import mmap, os, sys
+here, there = sys.argv[1:]
+for name in sorted(os.listdir(here), key=int):
+    if int(name) % 2: open(f"{here}/{name}", "rb").read()
+    with open(f"{here}/{name}", "r+b") as file, mmap.mmap(file.fileno(), 0) as page:
+        page[0:1] = b"A"
+        with open(f"{there}/{name}", "r+b") as other: other.seek(5); other.write(b"B")
+        page.flush()
+    print(open(f"{there}/{name}").read())
+`;
+
+test(
+  "[DIFF-1] a mapped page of a prefetched file is merged with another mount's change",
+  async () => {
+    await sh(writer, "mkdir mapped; for i in $(seq 12); do printf 0123456789 > mapped/$i; done; sync .");
+    const contents = await runOk("python3", ["-c", MAP_AND_WRITE, `${reader.path}/mapped`, `${writer.path}/mapped`]);
+    expect(contents).toBe("A1234B6789\n".repeat(12));
   },
   TEST_MS,
 );

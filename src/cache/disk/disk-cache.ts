@@ -172,9 +172,9 @@ export class DiskCache implements StagingDisk {
    * Fills cells with the blocks from `first` on. Returns false on a miss or a fault, possibly after writing to the cells.
    * @throws only DiskStallError
    */
-  async read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
-    if (!this.has(ref, first, cells.length)) return false;
-    return await this.#watch.run(cells.length, () => this.#read(ref, first, cells));
+  read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
+    if (!this.has(ref, first, cells.length)) return Promise.resolve(false);
+    return this.#watch.run(cells.length, () => this.#read(ref, first, cells));
   }
 
   async #read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {

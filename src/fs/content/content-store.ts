@@ -66,7 +66,7 @@ export class ContentStore {
   readonly arena: BlockArena;
   readonly #transfer: NamingTransfer;
   /** L1 caches reads and writes (cache_mode other than bypass). */
-  readonly #caches: boolean;
+  readonly caches: boolean;
   readonly #tiers: TieredReads;
   readonly reads = new ReadStats();
   /** 1: read-ahead filled the cell, and no reader has used it yet. */
@@ -90,7 +90,7 @@ export class ContentStore {
   constructor(arena: BlockArena, transfer: NamingTransfer, options: { caches: boolean; disk?: DiskCache | null }) {
     this.arena = arena;
     this.#transfer = transfer;
-    this.#caches = options.caches;
+    this.caches = options.caches;
     this.#tiers = new TieredReads(options.disk ?? null, (ref, first, cells) => transfer.get(ref, first, cells), this.reads);
     this.#ahead = new Uint8Array(arena.cellCount);
     this.packer = new SegmentPacker(arena, () => this.dirtyCells--);
@@ -99,7 +99,7 @@ export class ContentStore {
 
   /** A sequential pass over a larger file would replace all of L1. In bypass mode there is nothing to replace. */
   get cacheableBytes(): number {
-    return this.#caches ? this.arena.cellCount * BLOCK_BYTES : Number.POSITIVE_INFINITY;
+    return this.caches ? this.arena.cellCount * BLOCK_BYTES : Number.POSITIVE_INFINITY;
   }
 
   /** Whether a record may reference this segment before its upload. False while another such upload awaits a retry. */
@@ -183,13 +183,52 @@ export class ContentStore {
     this.packer.released(segment);
     // A packed segment has no cell of its own, but has used space at the node.
     if (segment.isPacked) this.releasedCells++;
-    const released = segment.releaseCells(this.#caches);
+    const released = segment.releaseCells(this.caches);
     this.dirtyCells -= released;
     this.releasedCells += released;
   }
 
   /** Fetches and pins blocks. Those that another reader was already fetching may be missing. `fresh` bypasses the cache (O_DIRECT). */
-  async pinBlocks(wants: readonly BlockWant[], fresh: boolean): Promise<PinnedBlocks> {
+  pinBlocks(wants: readonly BlockWant[], fresh: boolean): Promise<PinnedBlocks> {
+    const run = fresh ? null : soleRun(wants);
+    const cells = run !== null && this.#isAbsent(run) ? this.arena.tryTake(run.count) : null;
+    return run === null || cells === null ? this.#pinAny(wants, fresh) : this.#pinRun(run, cells, wants);
+  }
+
+  /** None of its blocks is cached or being fetched. */
+  #isAbsent({ source: { key }, first, count }: Run): boolean {
+    for (let block = first; block < first + count; block++)
+      if (this.arena.has(key, block) || this.#fetching.of(key, block) !== undefined) return false;
+    return true;
+  }
+
+  /** The usual miss, which has nothing to wait for and takes one request. */
+  async #pinRun(run: Run, own: readonly number[], wants: readonly BlockWant[]): Promise<PinnedBlocks> {
+    try {
+      await this.#fetchRun(run, own, false, this.caches);
+    } catch (error) {
+      this.arena.unpinAll(own);
+      return await this.#afterFailure(error, wants, false);
+    }
+    const cells = new Map<string, number>();
+    for (let i = 0; i < own.length; i++) cells.set(blockKey(run.source, run.first + i), own[i] as number);
+    return this.#pinned(cells);
+  }
+
+  #pinned(cells: Map<string, number>): PinnedBlocks {
+    const release = (): void => {
+      for (const cell of cells.values()) this.arena.unpin(cell);
+      cells.clear();
+    };
+    return { cells, release };
+  }
+
+  #afterFailure(error: unknown, wants: readonly BlockWant[], fresh: boolean): Promise<PinnedBlocks> {
+    if (error instanceof DiskStallError) return this.pinBlocks(wants, fresh);
+    throw toFsError(error, "fetching a chunk");
+  }
+
+  async #pinAny(wants: readonly BlockWant[], fresh: boolean): Promise<PinnedBlocks> {
     if (fresh && this.unsent.size > 0) await this.#sendUnsent(wants);
     const blocks = runsOf(wants).flatMap(({ source, first, count }) =>
       Array.from({ length: count }, (_, i) => ({ source, block: first + i })),
@@ -202,10 +241,6 @@ export class ContentStore {
     }
     const find = ({ source, block }: BlockWant): number => this.arena.find(cacheKey(source, fresh), block);
     const cells = new Map<string, number>();
-    const release = (): void => {
-      for (const cell of cells.values()) this.arena.unpin(cell);
-      cells.clear();
-    };
     // Take all cells at once, while holding none: readers that each held some and waited for more would deadlock.
     let spare = await this.arena.take(blocks.filter((want) => find(want) < 0).length);
     if (blocks.filter((want) => find(want) < 0).length > spare.length) {
@@ -234,15 +269,14 @@ export class ContentStore {
       own.forEach((cell, i) => {
         cells.set(blockKey(run.source, run.first + i), cell);
       });
-      return this.#fetchRun(run, own, fresh, this.#caches && !fresh);
+      return this.#fetchRun(run, own, fresh, this.caches && !fresh);
     });
     this.arena.unpinAll(spare);
     // All fetches must finish before the cells are released.
     const failed = (await Promise.allSettled([...fetches, ...joined])).find((result) => result.status === "rejected");
-    if (failed === undefined) return { cells, release };
-    release();
-    if (failed.reason instanceof DiskStallError) return await this.pinBlocks(wants, fresh);
-    throw toFsError(failed.reason, "fetching a chunk");
+    if (failed === undefined) return this.#pinned(cells);
+    this.#pinned(cells).release();
+    return await this.#afterFailure(failed.reason, wants, fresh);
   }
 
   /** Resolves when the fetches of these blocks have ended, with or without success. null: some block is not being fetched. */
@@ -268,7 +302,7 @@ export class ContentStore {
 
   /** Fetches blocks into pinned cells, and adds them to the cache if `publish` is set. The caller keeps its pins. */
   async #fetchRun({ source, first, count }: Run, cells: readonly number[], fresh: boolean, publish: boolean): Promise<void> {
-    const fetching = this.#read(source, first, cells, this.#caches && !fresh);
+    const fetching = this.#read(source, first, cells, this.caches && !fresh);
     const key = cacheKey(source, fresh);
     const wipes = this.#wipes;
     for (const cell of cells) this.#ahead[cell] = 0;
@@ -314,19 +348,19 @@ export class ContentStore {
       for (const cell of cells) this.#ahead[cell] = 1;
       const ended = (): void => {
         this.arena.unpinAll(cells);
-        if (fresh || !this.#caches) this.#forgetUnread();
+        if (fresh || !this.caches) this.#forgetUnread();
       };
       fetch.then(ended, ended);
     }
   }
 
-  /** Adds an empty cell to the cache under this key, for prefetched records. False if demand reads need the memory. */
+  /** Adds an empty cell to the cache under this key, for region records. False if demand reads need the memory. */
   addAhead(key: string): boolean {
     const [cell] = (this.arena.availableCount >= this.arena.cellCount / 4 && this.arena.tryTake(1)) || [];
     if (cell === undefined) return false;
     this.arena.publish(cell, key, 0, 1);
     this.arena.unpin(cell);
-    if (!this.#caches) this.#forgetUnread();
+    if (!this.caches) this.#forgetUnread();
     return true;
   }
 
@@ -335,13 +369,13 @@ export class ContentStore {
     this.#forgetTimer ??= setTimeout(() => {
       this.#forgetTimer = null;
       this.arena.zeroSpent();
-      if (this.arena.forgetStale((key) => !this.#caches || key.startsWith(DIRECT_PREFIX)) > 0) this.#forgetUnread();
+      if (this.arena.forgetStale((key) => !this.caches || key.startsWith(DIRECT_PREFIX)) > 0) this.#forgetUnread();
     }, UNREAD_MS).unref();
   }
 
   /** Evicts blocks that were read to their end, if L1 is not to keep them. The reader still has them pinned. */
   onReadToEnd(cells: readonly number[], { fresh, isLarge, exceedsL1 }: ReadKind): void {
-    if (this.#caches && !fresh && !exceedsL1) return;
+    if (this.caches && !fresh && !exceedsL1) return;
     for (const cell of cells) {
       if (isLarge) this.arena.spend(cell);
       else this.arena.forget(cell);
@@ -381,6 +415,14 @@ interface Run {
   source: ChunkSource;
   first: number;
   count: number;
+}
+
+/** null unless the blocks are neighbours in one chunk, and few enough for one request. */
+function soleRun(wants: readonly BlockWant[]): Run | null {
+  const head = wants[0];
+  if (head === undefined || wants.length > FETCH_BLOCKS_MAX) return null;
+  const isRun = wants.every(({ source, block }, i) => source === head.source && block === head.block + i);
+  return isRun ? { source: head.source, first: head.block, count: wants.length } : null;
 }
 
 /** Groups neighbouring blocks of one chunk into requests; each block once. */

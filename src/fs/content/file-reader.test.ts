@@ -11,7 +11,7 @@ function readAfterAppend(storedSize: number) {
   const arena = new BlockArena(ARENA_MIN_BYTES);
   const content = new FileContent({ bytes: 0 });
   content.allRegionsKnown = true;
-  content.active.appendFrom = 0;
+  content.noteAppend(0);
   content.write(0, LINE, arena.tryTake(1), arena);
   const store = { arena, reads: { latency: { l1: { observe() {} } } } };
   const inode = { content, stored: { size: storedSize }, size: Math.max(storedSize, LINE.length) };

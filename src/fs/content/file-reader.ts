@@ -12,6 +12,7 @@ import { isGoneFromNode } from "../shard/node-calls.ts";
 import { DISPLACED, isDisplaced } from "./appends.ts";
 import { type BlockWant, blockKey, type ContentStore, cacheKey, type PinnedBlocks, type ReadKind } from "./content-store.ts";
 import { ReadAheadBudget, WINDOW_MIN_BYTES } from "./read-ahead-budget.ts";
+import { RegionCache } from "./region-cache.ts";
 import { SiblingPrefetch } from "./sibling-prefetch.ts";
 
 /** The kernel sends a sequential reader's requests in parallel, so they arrive somewhat out of order. */
@@ -42,11 +43,13 @@ export class ReadPattern {
 export class FileReader {
   readonly siblings: SiblingPrefetch;
   readonly #store: ContentStore;
+  readonly #regions: RegionCache;
   readonly #budget: ReadAheadBudget;
 
   constructor(store: ContentStore) {
     this.#store = store;
-    this.siblings = new SiblingPrefetch(store);
+    this.#regions = new RegionCache(store);
+    this.siblings = new SiblingPrefetch(this.#regions);
     this.#budget = new ReadAheadBudget(store.arena.cellCount * BLOCK_BYTES);
   }
 
@@ -61,6 +64,8 @@ export class FileReader {
   ): MaybePromise<ReadResult> {
     const length = distance(offset, inode.size, size);
     if (length === 0) return served(inode, offset, size, fresh, { pieces: [] });
+    const whole = this.#readWholeFile(namespace, inode, Number(offset), length);
+    if (whole !== null) return served(inode, offset, size, fresh, whole);
     const begin = performance.now();
     if (!inode.content.isRegionKnown(0)) this.siblings.adopt(namespace, inode);
     const isLarge = length >= LARGE_READ_BYTES;
@@ -78,11 +83,28 @@ export class FileReader {
 
   /** The first `length` bytes of a file without dirty bytes; null unless they are in memory. */
   readCached(namespace: NamespaceCache, inode: Inode, length: number): ReadResult | null {
+    const whole = this.#readWholeFile(namespace, inode, 0, length);
+    if (whole !== null) return whole;
     if (!inode.content.isRegionKnown(0)) this.siblings.adopt(namespace, inode);
     const collected = this.#assemble(inode, 0, length, null, { fresh: false, isLarge: false, exceedsL1: false });
     if (Array.isArray(collected)) return null;
     inode.content.noteCached(0, length);
     return collected;
+  }
+
+  /** Reads an unchanged small file straight from its record in L1. Its extents then need no memory. null: it is not there. */
+  #readWholeFile(namespace: NamespaceCache, inode: Inode, offset: number, length: number): ReadResult | null {
+    const { content } = inode;
+    if (inode.pending !== null || content.isDirty || content.isMappable || content.isRegionKnown(0)) return null;
+    let whole = this.#regions.pinWholeFile(inode);
+    if (whole === null && inode.regionPlace === null) {
+      this.siblings.loadStaged(namespace, inode);
+      whole = this.#regions.pinWholeFile(inode);
+    }
+    if (whole === null) return null;
+    const { bytes, cell } = whole;
+    const piece = length === bytes.length ? bytes : bytes.subarray(offset, offset + length);
+    return { pieces: [piece], release: () => this.#store.arena.unpin(cell) };
   }
 
   /** Returns the pieces if all are cached. Otherwise returns the missing blocks, or an empty list if a region is missing. */
@@ -221,6 +243,8 @@ export class FileReader {
   /** Prefetches ahead of a sequential reader. With O_DIRECT (`fresh`) it starts once large, adjacent reads exceed a chunk. */
   readAhead(namespace: NamespaceCache, inode: Inode, pattern: ReadPattern, offset: Offset, size: number, fresh = false): void {
     const end = addOffset(offset, size);
+    // A file that takes one read has nothing to read ahead.
+    if (offset === 0 && end >= inode.size && pattern.expected === 0) return;
     const isSequential =
       distance(pattern.expected, offset, REORDER_BYTES) + distance(offset, pattern.expected, REORDER_BYTES) < REORDER_BYTES;
     if (fresh) pattern.directRunBytes = size < LARGE_READ_BYTES ? 0 : size + (offset === pattern.expected ? pattern.directRunBytes : 0);

@@ -352,7 +352,7 @@ export class FileWriter implements Owed {
     const { content } = inode;
     const taken = cells.length;
     try {
-      if (isAppended) content.active.appendFrom ??= offset;
+      if (isAppended) content.noteAppend(offset);
       const complete = content.write(offset, data, cells, this.#store.arena);
       this.#wasWritten(inode, namespace, data.length);
       this.#store.packer.written(content.active.open);

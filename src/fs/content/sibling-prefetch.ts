@@ -1,7 +1,7 @@
 /**
  * Applications that read small files (data loaders, tar, grep, compilers) read most files of a directory, in any order. From the second
  * miss in a directory on, the same round trip also fetches region 0 of the file's siblings, which holds a small file's data. Their number
- * grows with each miss, and prefetched-regions.ts bounds their total.
+ * grows with each miss, and region-cache.ts bounds their total.
  */
 import { freeMemory } from "../../process/free-memory.ts";
 import type { StoredRecord } from "../../protocol/messages.ts";
@@ -9,9 +9,9 @@ import type { DirectoryEntry } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
+import { wholeFileGeneration } from "../records/composition.ts";
 import { regionFits } from "../records/inode-record.ts";
-import type { ContentStore } from "./content-store.ts";
-import { PrefetchedRegions } from "./prefetched-regions.ts";
+import type { RegionCache } from "./region-cache.ts";
 
 /** Siblings in one round trip, by the number of misses in their directory. The last value holds for all further misses. */
 const FILES_BY_MISS = [0, 32, 128, 256];
@@ -40,19 +40,33 @@ interface Pass {
 }
 
 export class SiblingPrefetch {
-  readonly #regions: PrefetchedRegions;
+  readonly #regions: RegionCache;
   readonly #passes = new WeakMap<Inode, Pass>();
   /** The files of the requests in flight. The promises never reject. */
   readonly #fetching = new Map<Inode, Promise<unknown>>();
   #fetchingBytes = 0;
 
-  constructor(store: ContentStore) {
-    this.#regions = new PrefetchedRegions(store);
+  constructor(regions: RegionCache) {
+    this.#regions = regions;
   }
 
-  /** Caches region 0 of a file if it was prefetched or is staged. */
+  /** Makes region 0 of a file known if it is in L1 or staged. */
   adopt(namespace: NamespaceCache, inode: Inode): void {
-    adoptPlaintext(namespace, inode, this.#regions.take(inode) ?? (inode.size <= REGION_BYTES ? namespace.stagedRegion(inode) : null));
+    adoptPlaintext(namespace, inode, this.#regions.copy(inode) ?? (inode.size <= REGION_BYTES ? namespace.stagedRegion(inode) : null));
+  }
+
+  /** The same from L1 alone. */
+  adoptCached(namespace: NamespaceCache, inode: Inode): void {
+    if (inode.regionPlace !== null && !inode.content.isRegionKnown(0)) adoptPlaintext(namespace, inode, this.#regions.copy(inode));
+  }
+
+  /** Puts the record of a small staged file into L1 if it holds the file's content. Any other record makes region 0 known. */
+  loadStaged(namespace: NamespaceCache, inode: Inode): void {
+    const plaintext = inode.size <= INLINE_FILE_MAX_BYTES ? namespace.stagedRegion(inode) : null;
+    if (plaintext === null) return;
+    if (wholeFileGeneration(plaintext, inode.size) !== null) this.#regions.add(inode, plaintext);
+    if (this.#regions.has(inode)) freeMemory(plaintext.fill(0));
+    else adoptPlaintext(namespace, inode, plaintext);
   }
 
   /** Tries to cache region 0 of a file, and prefetches its siblings if others in the directory were read before. */
@@ -60,7 +74,7 @@ export class SiblingPrefetch {
     const running = this.#fetching.get(inode);
     if (running !== undefined) {
       await running;
-      this.adopt(namespace, inode);
+      if (!inode.content.isRegionKnown(0)) this.adopt(namespace, inode);
       return;
     }
     const { version, content } = inode;

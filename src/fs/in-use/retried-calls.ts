@@ -100,6 +100,7 @@ export class RetriedCalls {
 
   /** The thread's call has succeeded, or has failed permanently. */
   end(pid: number): void {
+    if (this.#retries.size === 0) return;
     this.#retries.get(pid)?.end();
     this.#retries.delete(pid);
   }

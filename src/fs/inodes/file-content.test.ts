@@ -96,7 +96,8 @@ test("writes, truncates and write-outs that fail or succeed read back as a byte 
         } else if (one.kind === "truncate") {
           // Truncation waits for a running write-out, then also truncates the stored data.
           h.commit();
-          h.content.active.truncate(BASE + one.at);
+          h.content.freeze().truncate(BASE + one.at);
+          h.content.thaw();
           const stored = new Map<number, StoredMap>();
           for (const { region, start, end } of regionSpans(BASE + one.at, WINDOW - one.at)) {
             const cut = h.content.storedRegion(region).clone();
@@ -124,11 +125,11 @@ test("a buffered append moves behind another mount's earlier append", () => {
     fc.property(fc.integer({ min: 1, max: 200 }), fc.integer({ min: 1, max: 300 }), fc.boolean(), (foreign, length, freezeBetween) => {
       const h = new Harness();
       const data = new Uint8Array(length).map((_, i) => i + 1);
-      h.content.active.appendFrom = BASE + 400;
+      h.content.noteAppend(BASE + 400);
       h.write(400, data);
       h.content.freeze();
       if (freezeBetween) {
-        h.content.active.appendFrom = BASE + 400 + length;
+        h.content.noteAppend(BASE + 400 + length);
         h.write(400 + length, Uint8Array.of(77));
       }
       h.content.moveAppended(foreign);

@@ -111,6 +111,9 @@ export class DirtyLayer {
   }
 }
 
+/** The active layer of every file that has no buffered writes. It is never changed. Most files are only read, and a layer is six objects. */
+const CLEAN = Object.freeze(new DirtyLayer()) as DirtyLayer;
+
 /** The memory used by the stored maps of a namespace's files, including inline data. */
 export interface ContentMemory {
   readonly namespace: string;
@@ -127,7 +130,7 @@ export class FileContent {
   /** Every stored region is cached, because this mount created or emptied the file. */
   allRegionsKnown = false;
   readonly #stored = new Map<number, StoredMap>();
-  #active = new DirtyLayer();
+  #active = CLEAN;
   #frozen: DirtyLayer | null = null;
   /** Incremented when stored regions are replaced or invalidated, so that responses to older requests are ignored. */
   changes = 0;
@@ -153,7 +156,13 @@ export class FileContent {
     return this.#memory.namespace;
   }
 
-  get active(): DirtyLayer {
+  get active(): Readonly<DirtyLayer> {
+    return this.#active;
+  }
+
+  /** Call it before changing the active layer. */
+  #ownActive(): DirtyLayer {
+    if (this.#active === CLEAN) this.#active = new DirtyLayer();
     return this.#active;
   }
 
@@ -257,6 +266,7 @@ export class FileContent {
 
   /** The uppermost first. */
   #dirtyMaps(region: number): ExtentMap<Source>[] {
+    if (this.#active === CLEAN && this.#frozen === null) return [];
     return [this.#active.regions.get(region), this.#frozen?.regions.get(region)].filter((layer) => layer !== undefined);
   }
 
@@ -278,7 +288,7 @@ export class FileContent {
    */
   write(offset: Offset, data: Uint8Array, cells: number[], arena: BlockArena): Segment[] {
     const complete: Segment[] = [];
-    if (this.#active.isEmpty) this.dirtySinceMs = performance.now();
+    if (this.#ownActive().isEmpty) this.dirtySinceMs = performance.now();
     this.#active.writes++;
     this.#isHidden = false;
     let done = 0;
@@ -342,6 +352,11 @@ export class FileContent {
     }
   }
 
+  /** Call it before the write of an append. */
+  noteAppend(offset: Offset): void {
+    this.#ownActive().appendFrom ??= offset;
+  }
+
   /** The start of the uncommitted appends; null: there are none. */
   get appendedFrom(): Offset | null {
     return this.#frozen?.appendFrom ?? this.#active.appendFrom;
@@ -362,7 +377,7 @@ export class FileContent {
     const from = this.appendedFrom;
     if (from === null) return;
     if (this.#frozen?.appendFrom != null) this.#frozen.move(from, bytes);
-    this.#active.move(from, bytes);
+    this.#ownActive().move(from, bytes);
   }
 
   /** If the last append is the only dirty write, readers do not see it before it is committed, its commit fails or another write arrives. */
@@ -377,10 +392,10 @@ export class FileContent {
   /** Begins a write-out by freezing the active layer. Throws if one is running. */
   freeze(): DirtyLayer {
     if (this.#frozen !== null) throw new Error("content: a write-out is already running");
-    const layer = this.#active;
+    const layer = this.#ownActive();
     layer.open = null;
     this.#frozen = layer;
-    this.#active = new DirtyLayer();
+    this.#active = CLEAN;
     return layer;
   }
 
@@ -427,7 +442,7 @@ export class FileContent {
   /** Discards all dirty bytes. Returns the segments, whose cells the caller releases. */
   discardDirty(): Segment[] {
     const segments = [...this.#active.segments, ...(this.#frozen?.segments ?? [])];
-    this.#active = new DirtyLayer();
+    this.#active = CLEAN;
     this.#frozen = null;
     this.#isHidden = false;
     return segments;
@@ -439,6 +454,11 @@ export class FileContent {
   countMappable(change: 1 | -1): void {
     this.#mappableCount += change;
     if (this.#mappableCount === 0) this.#stalePages = null;
+  }
+
+  /** A shared mapping may dirty its pages. Their bases must then be among the known regions. */
+  get isMappable(): boolean {
+    return this.#mappableCount > 0;
   }
 
   /** Some open handle can fill the kernel's page cache. */
@@ -471,7 +491,7 @@ export class FileContent {
   noteWriteback(offset: Offset, length: number): void {
     if (this.#mappableCount === 0) return;
     for (const { region, start, end } of regionSpans(offset, length)) {
-      const bases = mapOf(this.#active.bases, region);
+      const bases = mapOf(this.#ownActive().bases, region);
       const layers = [this.#stalePages?.of(region), this.#frozen?.regions.get(region), this.#stored.get(region)];
       const known = layers.filter((layer) => layer !== undefined) as ExtentMap<Source | Base>[];
       mapOf(this.#active.regions, region).visit(start, end, (cleanStart, cleanEnd, dirty) => {

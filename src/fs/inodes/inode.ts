@@ -6,6 +6,7 @@
 import type { FileId } from "../../crypto/file-id.ts";
 import { fileIdTag } from "../../crypto/file-id.ts";
 import type { Counters } from "../../protocol/messages.ts";
+import type { RegionPlace } from "../content/region-cache.ts";
 import { isLater } from "../posix/clock.ts";
 import type { CrashNotes } from "../posix/crash-notes.ts";
 import { maxOffset, regionOf } from "../posix/offsets.ts";
@@ -91,6 +92,8 @@ export class Inode implements Attr {
   namedIn: Inode | null = null;
   name: Name = "";
   xattrs: Xattrs | null = null;
+  /** Maintained by RegionCache. */
+  regionPlace: RegionPlace | null = null;
 
   constructor(ino: number, loaded: LoadedInode, nowMs: number, memory: InodeMemory) {
     this.ino = ino;
@@ -137,6 +140,7 @@ export class Inode implements Attr {
     if (loaded.version < this.version && !wasCorrupt) return;
     if (loaded.version !== this.version || wasCorrupt) {
       if (wasCorrupt || loaded.attributes.generation !== this.stored.generation) this.#content?.forgetStored();
+      if (wasCorrupt) this.regionPlace = null;
       if (loaded.attributes.size > this.stored.size) this.laggingSize ??= new LaggingSize(this.stored.size);
       this.laggingSize?.mayBe(this.stored.size);
       this.laggingSize?.mayBe(loaded.attributes.size);
@@ -227,6 +231,7 @@ export class Inode implements Attr {
   tailLost(survivedSeq: number): void {
     if (this.committedSeq > survivedSeq || this.#content?.appendedFrom != null) this.fenceWrites();
     this.committedSeq = Math.min(this.committedSeq, survivedSeq);
+    this.regionPlace = null;
     this.version = 0;
     this.stored = { ...this.stored, generation: 0 };
   }
@@ -330,6 +335,7 @@ export class Inode implements Attr {
   wipe(): void {
     this.markStale();
     this.#content?.wipe();
+    this.regionPlace = null;
     this.xattrs = null;
     this.kernelGeneration = -1;
   }

@@ -74,6 +74,8 @@ export class NamespaceCache {
   kernel: KernelCache | null = null;
   /** The highest directory that the mount shows: the root, or the one that the subdir option names. */
   topNumber = ROOT_INO;
+  /** Makes region 0 of a small file known if L1 has its record, which reads use without that. Set by the volume. */
+  adoptCachedRegion: (inode: Inode) => void = () => {};
   readonly #removed = new RemovedInodes();
   readonly #calls: NodeCalls;
   readonly #metaTtlMs: number;

@@ -127,6 +127,7 @@ export class Entries {
       return (seq) => {
         // Keep the attributes of a FIFO, socket or device, because only the kernel knows whether it is open. Also keep a fully cached file,
         // so that an open that raced with the removal can still read it.
+        this.namespace.adoptCachedRegion(inode);
         if (inode.isRegular && !inode.isWholeKnown) this.namespace.drop(inode.number);
         else inode.committed(seq, attributes);
         inode.markGone();

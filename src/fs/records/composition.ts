@@ -13,6 +13,7 @@ import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import { byteText } from "../../protocol/codec/byte-text.ts";
 import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES, RECORD_CHUNKS_MAX } from "../../protocol/limits.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
+import type { Offset } from "../posix/vfs.ts";
 import { ExtentMap } from "./extent-map.ts";
 import { RecordFormatError } from "./inode-record.ts";
 
@@ -21,6 +22,11 @@ const REGION_HEADER_BYTES = 24;
 const CHUNK_ENTRY_BYTES = CHUNK_ID_BYTES + 8;
 const EXTENT_ENTRY_BYTES = 16;
 const INLINE_INDEX = 0xffffffff;
+
+/** Where the data begins in a record that has one inline extent. */
+export const WHOLE_FILE_AT = REGION_HEADER_BYTES + EXTENT_ENTRY_BYTES;
+const wholeFileHead = new Uint8Array(WHOLE_FILE_AT);
+const wholeFileFields = new DataView(wholeFileHead.buffer);
 
 /** Content stored in a chunk. */
 export interface ChunkSource {
@@ -109,6 +115,17 @@ export function decodeRegion(plaintext: Uint8Array, namespace: string): { map: S
   }
   // Re-encoding merges adjacent inline bytes, so that a log is one extent instead of one per line.
   return decodeRegion(encodeRegion(map, generation).plaintext, namespace);
+}
+
+/** The generation of a record that is nothing but the `size` bytes of a file, inline from WHOLE_FILE_AT on. null: it has another form. */
+export function wholeFileGeneration(plaintext: Uint8Array, size: Offset): number | null {
+  if (size === 0 || plaintext.length - WHOLE_FILE_AT !== size) return null;
+  for (let i = 0; i < WHOLE_FILE_AT; i++) wholeFileHead[i] = plaintext[i] as number;
+  const u32 = (at: number): number => wholeFileFields.getUint32(at, true);
+  const hasOneExtent = u32(0) === REGION_VERSION && u32(4) === 0 && u32(8) === 1 && u32(12) === size;
+  const at = REGION_HEADER_BYTES;
+  const isWhole = u32(at) === 0 && u32(at + 4) === size && u32(at + 8) === INLINE_INDEX && u32(at + 12) === 0;
+  return hasOneExtent && isWhole ? wholeFileFields.getFloat64(16, true) : null;
 }
 
 /** The region or patch that `plaintext` begins with, and its length in bytes. */

@@ -342,6 +342,7 @@ export class FuseSession implements RequestSource, Disposable {
       case FUSE_BATCH_FORGET:
         // They consume request ids, and the next process may have to guess the id of a request that this one read.
         this.#notes?.begun(this.#request.unique, 0);
+        this.#context.pageStore?.forgotten(this.#request);
         return;
       case FUSE_INTERRUPT: {
         const unique = this.#request.requestAt(BODY + fuse_interrupt_in.unique);

@@ -42,7 +42,8 @@ function withContent({ vfs, pages, pageStore, replies }: OperationContext, ino: 
   const { opened, backingId } = reply;
   const { nodeIds } = replies.settings;
   if (opened.isSerial === true) return reply;
-  if (pageStore?.opened(ino) !== true || backingId !== 0 || opened.directIo || nodeIds.hasMoved(ino) || pages.mayBeStale(ino)) return reply;
+  if (pageStore?.opened(ino, opened.keepCache) !== true || backingId !== 0 || opened.directIo) return reply;
+  if (nodeIds.hasMoved(ino) || pages.mayBeStale(ino)) return reply;
   const content = vfs.cachedContent?.(opened.handle, STORED_MAX_BYTES) ?? null;
   if (content === null) return reply;
   pages.forget(ino);

@@ -10,8 +10,10 @@ export class StagedChunks implements StagedChunkSource {
   readonly #onFault: (error: ManifestError) => void;
   /** Replaced, not changed, so that a loop over it survives the removal of a corrupt manifest. */
   #manifests: readonly Manifest[] = [];
+  /** The chunks that were found. A reference lives as long as its file's extents are cached, so later epochs need no query. */
+  #found = new WeakMap<ChunkRef, StagedChunk>();
   /** L2 asks for each block of a read, and again when it reads. */
-  #last: { ref: ChunkRef; chunk: StagedChunk | null } | null = null;
+  #lastMissing: ChunkRef | null = null;
 
   /** `onFault` must remove the manifest. */
   constructor(files: PoolFiles, onFault: (error: ManifestError) => void) {
@@ -25,18 +27,27 @@ export class StagedChunks implements StagedChunkSource {
 
   add(manifest: Manifest): void {
     this.#manifests = [manifest, ...this.#manifests];
-    this.#last = null;
+    this.#forgetResults();
   }
 
   remove(manifest: Manifest): void {
     this.#manifests = this.#manifests.filter((other) => other !== manifest);
-    this.#last = null;
+    this.#forgetResults();
   }
 
   find(ref: ChunkRef): StagedChunk | null {
-    if (this.#manifests.length === 0) return null;
-    if (this.#last?.ref !== ref) this.#last = { ref, chunk: this.#find(ref) };
-    return this.#last.chunk;
+    if (this.#manifests.length === 0 || ref === this.#lastMissing) return null;
+    const known = this.#found.get(ref);
+    if (known !== undefined) return known;
+    const chunk = this.#find(ref);
+    if (chunk === null) this.#lastMissing = ref;
+    else this.#found.set(ref, chunk);
+    return chunk;
+  }
+
+  #forgetResults(): void {
+    this.#found = new WeakMap();
+    this.#lastMissing = null;
   }
 
   #find(ref: ChunkRef): StagedChunk | null {
@@ -55,7 +66,7 @@ export class StagedChunks implements StagedChunkSource {
 
   /** Removes a place of `owner` from every dataset that shares it. Its chunk then comes from the node, until the next run fetches it. */
   discard(owner: Manifest, place: Place): void {
-    this.#last = null;
+    this.#forgetResults();
     const path = this.#files.pathOf(owner.name, place);
     for (const manifest of new Set([owner, ...this.#manifests])) {
       try {
