@@ -20,7 +20,7 @@ import type { ReplyWorkers } from "../process/reply-slots.ts";
 import { Notifier } from "./invalidate/notifier.ts";
 import type { MountLog } from "./log.ts";
 import { Handable, type IncomingHandover } from "./loop/handover.ts";
-import { serve } from "./loop/reactor.ts";
+import { IdleTime, serve } from "./loop/reactor.ts";
 import { RequestWatch } from "./loop/request-watch.ts";
 import { FuseSession } from "./loop/session.ts";
 import type { SessionNotes } from "./loop/session-notes.ts";
@@ -87,6 +87,7 @@ export interface Mounted {
   readonly mountpoint: string;
   readonly kernelCache: KernelCache;
   readonly handable: Handable;
+  readonly idle: Pick<IdleTime, "nextStep">;
 }
 
 /** How long a stopped mount keeps serving applications that still have files open. */
@@ -135,10 +136,11 @@ async function serveUntilEnd(session: FuseSession, mountpoint: string, options: 
     notifier.invalidateInode(ino).catch(() => undefined);
   };
   const stopping = new AbortController();
+  const idle = new IdleTime();
   try {
     session.onStarted = () => {
       if (options.incomingHandover == null) raiseReadAhead(mountpoint, options.log);
-      options.onReady?.({ mountpoint, kernelCache: notifier, handable: new Handable(session) });
+      options.onReady?.({ mountpoint, kernelCache: notifier, handable: new Handable(session), idle });
     };
     // The kernel sends INIT only once for each mount.
     if (options.incomingHandover != null) session.onStarted();
@@ -147,10 +149,11 @@ async function serveUntilEnd(session: FuseSession, mountpoint: string, options: 
     };
     options.stop?.addEventListener("abort", stop, { once: true, signal: stopping.signal });
     if (options.stop?.aborted) stop();
-    await serve(session);
+    await serve(session, idle);
     await drained(session, options.log);
   } finally {
     stopping.abort();
+    idle.end();
     await notifier.close();
   }
 }

@@ -8,8 +8,8 @@ import { outputOf } from "./tools.ts";
 /** The dataset's path in a mount. */
 const DATASET = "data";
 const SNAPSHOT = "bench";
-/** The JIT warm-up of a fresh mount takes at most this long. No job starts sooner after its mount. */
-const MOUNT_SETTLE_MS = 300;
+/** A job starts about this long after its mount, which uses the time for its JIT warm-up. */
+const MOUNT_SETTLE_MS = 1_000;
 
 export interface Subject {
   readonly name: string;

@@ -3,7 +3,7 @@ import { toFsError } from "../../fs/shard/node-calls.ts";
 import type { NodeState } from "../../mount/loop/waiting-calls.ts";
 import type { Client } from "../core/open-client.ts";
 
-export function nodeStateOf({ node, lifecycle: { wait } }: Client): NodeState {
+export function nodeStateOf({ node, lifecycle: { wait } }: Pick<Client, "node" | "lifecycle">): NodeState {
   return {
     get isAway() {
       return wait.isAway;

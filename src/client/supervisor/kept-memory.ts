@@ -123,9 +123,14 @@ export class KeptMemory implements CrashNotes, SessionNotes {
     this.journal = new Uint8Array(bytes.buffer, bytes.byteOffset + JOURNAL_AT, bytes.length - JOURNAL_AT);
   }
 
-  /** For a new mount. @throws LibcError */
-  static create(journalBytes: number): KeptMemory {
-    return new KeptMemory(SharedMemory.create(MEMORY_NAME, JOURNAL_AT + journalBytes));
+  /** For a new mount. Memory that a forced handover must not find needs another `name`. @throws LibcError */
+  static create(journalBytes: number, name = MEMORY_NAME): KeptMemory {
+    return new KeptMemory(SharedMemory.create(name, JOURNAL_AT + journalBytes));
+  }
+
+  /** Unmaps the memory without wiping it. */
+  [Symbol.dispose](): void {
+    this.#memory.close();
   }
 
   /** Maps a crashed process's memory, and takes ownership of `fd`. @throws LibcError */

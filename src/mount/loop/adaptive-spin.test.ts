@@ -16,6 +16,10 @@ class Simulation {
   #waitedMs = 0;
   readonly #spin = new AdaptiveSpin({ nowMs: () => this.#nowMs, waitedMs: () => this.#waitedMs });
 
+  rest(ms: number): void {
+    this.#nowMs += ms;
+  }
+
   /** Returns the fraction of time spent spinning. */
   run(ms: number, { isBusy, crowded }: Machine): number {
     let spun = 0;
@@ -52,6 +56,14 @@ test("spinning costs almost nothing if the contention shows only while it spins"
   expect(machine.run(60_000, { isBusy: true, crowded: { spinning: 0.5, sleeping: 0 } })).toBeLessThan(0.02);
   machine.run(1_000, IDLE_CPUS);
   expect(machine.run(1_000, IDLE_CPUS)).toBe(1);
+});
+
+test("after an idle time, a new workload spins at once, and a disturbance costs it no long pause", () => {
+  const machine = new Simulation();
+  machine.run(5_000, { isBusy: false });
+  machine.rest(2_000);
+  expect(machine.run(10, { isBusy: true, crowded: { spinning: 0.5, sleeping: 0 } })).toBe(1);
+  expect(machine.run(1_000, IDLE_CPUS)).toBeGreaterThan(0.95);
 });
 
 test("a short disturbance interrupts spinning only briefly", () => {

@@ -11,8 +11,8 @@ import { readFileSync } from "node:fs";
 const PERIOD_MS = 10;
 /** With the longest pause, failed attempts spin for 2% of the time. */
 const PAUSE_MAX_MS = 640;
-/** Fraction of time on the run queue above which the CPU counts as shared. */
-const CROWDED_PART = 0.1;
+/** Fraction of time on the run queue above which the CPU counts as shared. A busy neighbour causes a half, and the JIT compiler less. */
+const CROWDED_PART = 0.25;
 
 export interface SpinSettings {
   /** The thread's total run queue wait, in milliseconds. */
@@ -55,7 +55,10 @@ export class AdaptiveSpin {
   #decide(nowMs: number): void {
     const waitedMs = this.#waitedMs();
     const isCrowded = waitedMs - this.#waitedBeforeMs > CROWDED_PART * (nowMs - this.#sinceMs);
-    const wasSpinning = this.#isSpinning;
+    // After an idle time, earlier failures say nothing about the new workload.
+    const wasIdle = nowMs - this.#untilMs > PAUSE_MAX_MS / 2;
+    if (wasIdle) this.#pauseMs = PERIOD_MS;
+    const wasSpinning = this.#isSpinning && !wasIdle;
     this.#isSpinning = !isCrowded && (!wasSpinning || this.#balance > 0);
     if (wasSpinning) this.#pauseMs = this.#isSpinning ? Math.max(this.#pauseMs / 2, PERIOD_MS) : Math.min(this.#pauseMs * 2, PAUSE_MAX_MS);
     this.#untilMs = nowMs + (wasSpinning && !this.#isSpinning ? this.#pauseMs : PERIOD_MS);

@@ -29,6 +29,12 @@ const WAIT_FOR_RESPONSE_MS = 5;
  */
 const SPIN_FOR_REQUEST_MS = 0.2;
 const SPIN_FOR_RESPONSE_MS = 0.6;
+/**
+ * How long a burst waits for its next request, and until when in the burst. A sequential application's next request then needs neither
+ * poll(2) nor two rounds of the event loop.
+ */
+const LINGER_MS = 0.05;
+const LINGERING_BURST_MS = 0.25;
 /** Poll interval when Bun's epoll descriptor was not found. It bounds the delay of Bun's events. */
 const BLIND_WAIT_MS = 1;
 /** poll(2) ignores negative descriptors. */
@@ -78,8 +84,36 @@ export interface RequestSource {
   readonly isPaused: boolean;
 }
 
+/** Lets one background task use the time in which the mount has nothing else to do. */
+export class IdleTime {
+  #waiter: PromiseWithResolvers<boolean> | null = null;
+  #isOver = false;
+
+  /** Resolves to true once the mount is idle, for a step of a millisecond or so. false: the mount has ended. */
+  readonly nextStep = (): Promise<boolean> => {
+    if (this.#isOver) return Promise.resolve(false);
+    this.#waiter ??= Promise.withResolvers();
+    return this.#waiter.promise;
+  };
+
+  get isWanted(): boolean {
+    return this.#waiter !== null;
+  }
+
+  /** For serve(). */
+  grant(): void {
+    this.#waiter?.resolve(!this.#isOver);
+    this.#waiter = null;
+  }
+
+  end(): void {
+    this.#isOver = true;
+    this.grant();
+  }
+}
+
 /** Serves until the source has ended. Rejects if `handleOne` throws. */
-export function serve(source: RequestSource): Promise<void> {
+export function serve(source: RequestSource, idle: IdleTime): Promise<void> {
   const { promise, resolve, reject } = Promise.withResolvers<void>();
   const pollfds = new PollSet(source.fd, findEventLoopFd());
   let idleRounds = 0;
@@ -87,11 +121,24 @@ export function serve(source: RequestSource): Promise<void> {
   let active = true;
 
   const spins = new AdaptiveSpin();
+  /** Busy-polls the device alone, unless something waits for the event loop. Returns whether it has handled a request. */
+  const linger = (latestMs: number): boolean => {
+    if (source.inFlight > 0 || source.isStreaming || !spins.maySpin()) return false;
+    const untilMs = Math.min(performance.now() + LINGER_MS, latestMs);
+    while (performance.now() < untilMs) {
+      if (!source.handleOne()) continue;
+      spins.spun(true);
+      return true;
+    }
+    return false;
+  };
+
   const burst = (): boolean => {
     let handled = 0;
+    let lingersUntilMs = 0;
     const wasIdle = source.inFlight === 0;
-    while (handled < BURST_REQUESTS && source.handleOne()) {
-      handled++;
+    while (handled < BURST_REQUESTS && (source.handleOne() || (handled > 0 && linger(lingersUntilMs)))) {
+      if (handled++ === 0) lingersUntilMs = performance.now() + LINGERING_BURST_MS;
       // Most such results settle at the end of this tick, and their application sends nothing before the reply.
       if (wasIdle && source.inFlight > 0) break;
     }
@@ -113,8 +160,12 @@ export function serve(source: RequestSource): Promise<void> {
     active = false;
     pollfds.watch(source.isPaused ? NO_FD : source.fd);
     // After a timeout only timers can have become due, and they run in the one round before the next wait.
-    const ready = (wasActive && !source.isStreaming && spin()) || pollfds.wait(source.inFlight === 0 ? WAIT_MS : WAIT_FOR_RESPONSE_MS);
-    if (!ready) return;
+    const timeoutMs = source.inFlight > 0 ? WAIT_FOR_RESPONSE_MS : idle.isWanted && !wasActive ? 0 : WAIT_MS;
+    const ready = (wasActive && !source.isStreaming && spin()) || pollfds.wait(timeoutMs);
+    if (!ready) {
+      if (source.inFlight === 0) idle.grant();
+      return;
+    }
     idleRounds = 0;
     active = true;
     // Handle a new request without first running the event loop.

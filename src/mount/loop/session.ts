@@ -191,6 +191,9 @@ export class FuseSession implements RequestSource, Disposable {
     const { replyWorkers } = settings;
     this.#workerReplies = replyWorkers === undefined ? null : new WorkerReplies(replyWorkers, (...written) => this.#written(...written));
     this.#directories = new DirectoryBufferPool(replySettings, this.names, this.pages);
+    // Requests read these, and `settings` has no fixed shape.
+    const { anonymous } = settings;
+    const pageSettings = { writebackCache: settings.writebackCache, sharedMappings: settings.sharedMappings };
     this.#context = {
       vfs,
       request: this.#request,
@@ -201,15 +204,15 @@ export class FuseSession implements RequestSource, Disposable {
       pageStore: null,
       responses: new Map(),
       hasAcls: settings.acls === true,
-      isDirectIo: (flags) => bypassesPageCache(flags, settings, this.#hasDirectIoMappings),
-      isDirectWriter: (flags, hasReaders) => writesPastPageCache(flags, settings, hasReaders),
+      isDirectIo: (flags) => bypassesPageCache(flags, pageSettings, this.#hasDirectIoMappings),
+      isDirectWriter: (flags, hasReaders) => writesPastPageCache(flags, pageSettings, hasReaders),
       killsPrivileges: (flagged) => flagged || (!this.#kernelFlagsKillPriv && this.#request.uid !== 0),
       // root_squash checks permissions at each open.
       maySkip: (feature) => this.#squash === null && this.#kernel.has(feature),
       modes: null,
       caller: (umask = 0, killPriv = false) => {
         const fuseCall = this.#fuseCall as FuseCall;
-        this.#caller = new RequestCaller(this.#request, umask, killPriv, () => this.#calls.beforeEffect(fuseCall), settings.anonymous);
+        this.#caller = new RequestCaller(this.#request, umask, killPriv, () => this.#calls.beforeEffect(fuseCall), anonymous);
         return this.#caller;
       },
     };
