@@ -15,7 +15,7 @@ export interface Outage {
 }
 
 /** For a node that is always there. */
-export const NO_OUTAGE: Outage = { isOn: false, onBegin: () => () => {} };
+const NO_OUTAGE: Outage = { isOn: false, onBegin: () => () => {} };
 
 /** The part of NodeClient (transport/rpc-client/node-client.ts) that src/fs uses. */
 export interface NodeCalls {
