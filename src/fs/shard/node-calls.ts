@@ -14,9 +14,6 @@ export interface Outage {
   onBegin(listener: () => void): () => void;
 }
 
-/** For a node that is always there. */
-const NO_OUTAGE: Outage = { isOn: false, onBegin: () => () => {} };
-
 /** The part of NodeClient (transport/rpc-client/node-client.ts) that src/fs uses. */
 export interface NodeCalls {
   call<O extends ClientRequestOp>(op: O, request: RequestOf<O>): Promise<{ response: ResponseOf<O>; body: Uint8Array }>;
