@@ -59,6 +59,10 @@ function backUp(node: TestNode): string {
 
 test("[TRUST-4, TRUST-7] after a restore, running mounts get EIO and can be unmounted, and new mounts see the backup", async () => {
   const node = await TestNode.start();
+  // Names in it need the node. Those in the root may not: a refused mount serves the listings that it has cached (OUTAGE-1).
+  const first = await TestMount.mount(node);
+  await runOk("mkdir", [join(first.path, "unread")]);
+  await first.unmount();
   const [one, other] = [await TestMount.mount(node), await TestMount.mount(node)];
   await put(one, "old", "before the backup");
   await put(one, "changed", "1");
@@ -76,7 +80,7 @@ test("[TRUST-4, TRUST-7] after a restore, running mounts get EIO and can be unmo
     await until(() => mount.log().includes("its data has gone back"));
     const made = await run("bash", ["-c", `echo mine > ${join(mount.path, "made")}`]);
     expect(made.stderr).toContain("Input/output error");
-    expect((await run("ls", [join(mount.path, "never-looked-at")])).stderr).toContain("Input/output error");
+    expect((await run("ls", [join(mount.path, "unread/name")])).stderr).toContain("Input/output error");
     expect(["2", ""]).toContain(await get(mount, "changed"));
     expect(mount.log()).toContain("start the node with --restored, and then unmount, and mount again");
   }
@@ -90,8 +94,8 @@ test("[TRUST-4, TRUST-7] after a restore, running mounts get EIO and can be unmo
   // New mounts use the older data. Their writes do not make it count as the newer data.
   const later = await TestMount.mount(node);
   expect(await get(later, "changed")).toBe("1");
-  for (let i = 0; i < 20; i++) await put(later, `later-${i}`, "x");
-  expect((await run("ls", [join(one.path, "later-3")])).stderr).toContain("Input/output error");
+  for (let i = 0; i < 20; i++) await put(later, `unread/later-${i}`, "x");
+  expect((await run("ls", [join(one.path, "unread/later-3")])).stderr).toContain("Input/output error");
   for (const mount of [one, other, later]) expect((await run(KISEKI, ["umount", mount.path])).status).toBe(0);
 });
 
