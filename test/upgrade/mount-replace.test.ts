@@ -1,6 +1,6 @@
 /** `kiseki mount --replace`: a live upgrade to a new mount process. Applications notice only a pause. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmdirSync, statSync, writeFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 import { readMounts } from "../../src/process/system/mountinfo.ts";
 import { SEED } from "../random/settings.ts";
@@ -158,7 +158,9 @@ if end == "hang": time.sleep(600)
 async function controlOf(path: string): Promise<string> {
   const directory = process.geteuid?.() === 0 ? "/run/kiseki" : join(process.env.XDG_RUNTIME_DIR ?? "/tmp", "kiseki");
   const pid = await pidOf(path);
-  return (await runOk("find", [directory, "-name", `*-${pid}.sock`])).trim();
+  // A killed mount leaves its socket behind, and its pid may since have been reused.
+  const sockets = readdirSync(directory).flatMap((name) => (name.endsWith(`-${pid}.sock`) ? [join(directory, name)] : []));
+  return sockets.reduce((newest, socket) => (statSync(socket).mtimeMs > statSync(newest).mtimeMs ? socket : newest));
 }
 
 test("[UPGRADE-2] if the new process fails, dies or hangs, the old one keeps the mount", async () => {
