@@ -26,6 +26,8 @@ export class ReplyWriter {
   fd = -1;
   /** Set when a reply is sent, so that a later error (a release that throws) does not cause a second one. */
   hasReplied = false;
+  /** Keeps the pieces alive during writev(2): the vectors hold only their addresses, and a caller may have no further use for them. */
+  sending: readonly Uint8Array[] | null = null;
   readonly #memory = new MappedMemory(MEMORY_BYTES);
   readonly #header = new Uint32Array(this.#memory.view.buffer, 0, fuse_out_header.SIZE / 4);
   /** The body that struct() sends. */
@@ -50,6 +52,7 @@ export class ReplyWriter {
   /** Sends the pieces without copying them together. */
   pieces(to: RequestId, pieces: readonly Uint8Array[]): number {
     if (pieces.length > MAX_PIECES) return this.pieces(to, [Buffer.concat(pieces)]);
+    this.sending = pieces;
     let count = 1;
     let length = 0;
     for (const piece of pieces) {
@@ -59,7 +62,9 @@ export class ReplyWriter {
       length += piece.length;
     }
     this.#putHeader(to, 0, length);
-    return writev(this.fd, this.#vectors.address, count);
+    const written = writev(this.fd, this.#vectors.address, count);
+    this.sending = null;
+    return written;
   }
 
   /** Returns the length of the whole reply. */
