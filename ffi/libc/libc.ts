@@ -81,8 +81,9 @@ function cString(text: string): Uint8Array {
   return Buffer.from(`${text}\0`, "utf8");
 }
 
-/** Addresses for Workers: see the comment at the top. */
-export const addresses: { readonly write: number; readonly umount2: number; readonly lseek: number; readonly setpriority: number } = {
+/** Addresses for Workers (see the comment at the top) and for callbacks. */
+export const addresses: Readonly<Record<"write" | "umount2" | "lseek" | "setpriority" | "munmap", number>> = {
+  munmap: Number(addressOf(libc.munmap)),
   write: Number(addressOf(libc.write)),
   lseek: Number(addressOf(libc.lseek)),
   setpriority: Number(addressOf(libc.setpriority)),

@@ -1,8 +1,10 @@
 import { type Pointer, ptr, toArrayBuffer } from "bun:ffi";
-import { adviseHugePages, asPointer, mapAnonymous, unmap } from "./libc.ts";
+import { addresses, adviseHugePages, asPointer, mapAnonymous, unmap } from "./libc.ts";
 
 /** A huge page of x86_64, and of aarch64 with pages of 4 KiB. */
-const HUGE_PAGE_BYTES = 2 * 1024 * 1024;
+export const HUGE_PAGE_BYTES = 2 * 1024 * 1024;
+/** Every page size divides it. */
+const PAGE_MAX_BYTES = 64 * 1024;
 
 /**
  * Asks the kernel to back a large buffer with huge pages on first touch (MADV_HUGEPAGE), if it can. `memory` must not move: use a
@@ -13,6 +15,23 @@ export function preferHugePages(memory: SharedArrayBuffer | ArrayBuffer): void {
   const first = Math.ceil(address / HUGE_PAGE_BYTES) * HUGE_PAGE_BYTES;
   const end = Math.floor((address + memory.byteLength) / HUGE_PAGE_BYTES) * HUGE_PAGE_BYTES;
   if (first < end) adviseHugePages(asPointer(first), end - first);
+}
+
+/** bun:ffi's types lack this documented form. The garbage collector calls `free(address, context)`. */
+const toOwnedBuffer = toArrayBuffer as (address: Pointer, offset: number, length: number, context: number, free: number) => ArrayBuffer;
+
+/**
+ * A zeroed buffer that starts at a huge page, and is backed by huge pages as far as it fills them. A direct read or write of 4 MiB is then
+ * a few segments for the disk instead of a thousand, which halves the time of a virtual disk. Throws LibcError when there is no memory.
+ */
+export function contiguousBuffer(length: number): ArrayBuffer {
+  const keptBytes = Math.ceil(length / PAGE_MAX_BYTES) * PAGE_MAX_BYTES;
+  const mapped = mapAnonymous(keptBytes + HUGE_PAGE_BYTES);
+  const start = asPointer(Math.ceil(mapped / HUGE_PAGE_BYTES) * HUGE_PAGE_BYTES);
+  if (start > mapped) unmap(mapped, start - mapped);
+  unmap(asPointer(start + keptBytes), mapped + HUGE_PAGE_BYTES - start);
+  adviseHugePages(start, keptBytes);
+  return toOwnedBuffer(start, 0, length, keptBytes, addresses.munmap);
 }
 
 /**

@@ -2,6 +2,7 @@
  * Reusable buffers for block and chunk bodies. Allocating 4 MiB costs 1,024 page faults, and more in a virtual machine that returns idle
  * memory to its host.
  */
+import { contiguousBuffer, HUGE_PAGE_BYTES } from "../../ffi/libc/memory.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../protocol/limits.ts";
 
 /** Below this size, the runtime's allocator is as fast. */
@@ -18,11 +19,15 @@ const free: ArrayBufferLike[][] = SIZES_BYTES.map(() => []);
 /** Buffers in use, with their requested length. One that is never returned is garbage collected. */
 const lent = new WeakMap<ArrayBufferLike, number>();
 
+function allocate(bytes: number): ArrayBufferLike {
+  return bytes >= HUGE_PAGE_BYTES ? contiguousBuffer(bytes) : Buffer.allocUnsafeSlow(bytes).buffer;
+}
+
 /** Returns `length` uninitialized bytes (at most CHUNK_MAX_BYTES and a few pages). */
 export function takeBuffer(length: number): Uint8Array {
   const size = length < POOLED_MIN_BYTES ? -1 : SIZES_BYTES.findIndex((bytes) => bytes >= length);
   if (size < 0) return Buffer.allocUnsafeSlow(length);
-  const memory = free[size]?.pop() ?? Buffer.allocUnsafeSlow(SIZES_BYTES[size] as number).buffer;
+  const memory = free[size]?.pop() ?? allocate(SIZES_BYTES[size] as number);
   lent.set(memory, length);
   return Buffer.from(memory, 0, length);
 }

@@ -5,7 +5,7 @@
  */
 import { closeSync } from "node:fs";
 import type { FileRange } from "../../../ffi/fabric-endpoint.ts";
-import { MappedMemory } from "../../../ffi/libc/memory.ts";
+import { MappedMemory, preferHugePages } from "../../../ffi/libc/memory.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { bodyMac } from "../../protocol/fabric/body-mac.ts";
 import { fabricProvider, TCP_DIRECT } from "../../protocol/fabric/providers.ts";
@@ -65,6 +65,8 @@ export class RdmaService {
   private constructor(logger: RdmaLogger) {
     this.#logger = logger;
     this.#memory = new MappedMemory(BUFFERS * BUFFER_BYTES);
+    // The disk reads and writes these buffers directly, and is faster with few segments.
+    preferHugePages(this.#memory.bytes.buffer);
     this.#worker = new Worker(workerUrl("node/fabric/rdma-worker.ts"));
     this.#worker.addEventListener("message", ({ data }: MessageEvent<FromRdmaWorker>) => this.#onMessage(data));
     this.#worker.addEventListener("error", (event) => this.#lost(event.message));
