@@ -221,7 +221,7 @@ export class BlockArena {
   }
 
   /**
-   * Like forget, for a block that a stream has read. The stream's next block overwrites the cell, and zeroing it first would take the main
+   * Like forget, for a block that a stream is done with. The stream's next block overwrites the cell, and zeroing it first would take the main
    * thread as long as the rest of the read. The caller must call zeroSpent() soon.
    */
   spend(cell: number): void {

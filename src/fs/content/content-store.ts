@@ -9,7 +9,7 @@
  *   file-shape.ts                        truncate, fallocate, SEEK_HOLE and copy_file_range
  *
  * A block comes from L1, else from L2, else from a node. A write stays in its segment until close, fsync, a timeout or memory pressure
- * starts a write-out. Once a segment is uploaded, its cells become cached blocks.
+ * starts a write-out. Once a segment is uploaded, its cells become cached blocks, unless it is part of a stream.
  */
 
 import { ReadStats } from "../../cache/control/read-stats.ts";
@@ -183,7 +183,8 @@ export class ContentStore {
     this.packer.released(segment);
     // A packed segment has no cell of its own, but has used space at the node.
     if (segment.isPacked) this.releasedCells++;
-    const released = segment.releaseCells(this.caches);
+    if (segment.isOfStream) this.#spend(segment.cells);
+    const released = segment.releaseCells(this.caches && !segment.isOfStream);
     this.dirtyCells -= released;
     this.releasedCells += released;
   }
@@ -376,11 +377,14 @@ export class ContentStore {
   /** Evicts blocks that were read to their end, if L1 is not to keep them. The reader still has them pinned. */
   onReadToEnd(cells: readonly number[], { fresh, isLarge, exceedsL1 }: ReadKind): void {
     if (this.caches && !fresh && !exceedsL1) return;
-    for (const cell of cells) {
-      if (isLarge) this.arena.spend(cell);
-      else this.arena.forget(cell);
-    }
-    if (isLarge) this.#forgetUnread();
+    if (isLarge) this.#spend(cells);
+    else for (const cell of cells) this.arena.forget(cell);
+  }
+
+  /** Leaves a stream's pinned cells to its next blocks. */
+  #spend(cells: readonly number[]): void {
+    for (const cell of cells) this.arena.spend(cell);
+    this.#forgetUnread();
   }
 
   /** Counts an L1 hit. The first use after read-ahead is not one: that block was counted for its source tier. */

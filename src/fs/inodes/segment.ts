@@ -27,6 +27,8 @@ export class Segment {
   #length = 0;
   /** All bytes belong to one run of the file, in order. */
   isOneRun = true;
+  /** It is part of a long sequential write, which L1 does not keep. */
+  isOfStream = false;
   /** Set once it is uploaded. The cells then belong to the cache. */
   stored: ChunkSource | null = null;
   /** Set while it is being sent: its bytes must not change. */
