@@ -7,7 +7,7 @@
  * triggers.
  */
 import { ptr } from "bun:ffi";
-import { closeSync, constants, fdatasync, ftruncate, open, openSync, rename, unlink, write, writev } from "node:fs";
+import { closeSync, constants, fdatasync, open, openSync, rename, unlink, write } from "node:fs";
 import { dirname } from "node:path";
 import { FileSync } from "../../metadata/journal/file-sync.ts";
 import { PIECE_BYTES, type TenantDisk } from "./disk-share.ts";
@@ -29,8 +29,6 @@ function isUnsupported(error: unknown): boolean {
 export class ChunkWriter {
   /** Directories being fsynced. Concurrent puts share the sync. */
   readonly #directories = new Map<string, OpenDirectory>();
-  /** Last blocks of files, page-aligned. */
-  readonly #tails: Buffer[] = [];
   /** tmpfs, for one, has no O_DIRECT before Linux 6.6. */
   #direct = true;
   readonly #disk: TenantDisk;
@@ -39,7 +37,7 @@ export class ChunkWriter {
     this.#disk = disk;
   }
 
-  /** Resolves when `path` holds `body` and `trailer` (shorter than a block) and survives power loss. @throws the system's errors */
+  /** Resolves when `path` holds `body` and `trailer`, and survives power loss. @throws the system's errors */
   async write(temporaryPath: string, path: string, body: Uint8Array, trailer: Uint8Array): Promise<void> {
     try {
       await this.#writeFile(temporaryPath, body, trailer);
@@ -55,53 +53,31 @@ export class ChunkWriter {
   async #writeFile(temporaryPath: string, body: Uint8Array, trailer: Uint8Array): Promise<void> {
     if (this.#direct && body.length >= DIRECT_MIN_BYTES && ptr(body) % BLOCK_BYTES === 0) {
       try {
-        await this.#writeDirect(temporaryPath, body, trailer);
+        await this.#writeParts(temporaryPath, body, trailer, true);
         return;
       } catch (error) {
         if (!isUnsupported(error)) throw error;
         this.#direct = false;
       }
     }
-    const fd = await openNew(temporaryPath, 0);
-    try {
-      const written = await this.#writePieces(fd, body);
-      await this.#writeLast(body, async () => {
-        await writeAll(fd, body.subarray(written), written);
-        await writeAll(fd, trailer, body.length);
-        await done((callback) => fdatasync(fd, callback));
-      });
-    } finally {
-      closeSync(fd);
-    }
+    await this.#writeParts(temporaryPath, body, trailer, false);
   }
 
-  /** Writes the body's whole blocks in place and the rest with the trailer as a padded tail, then truncates the padding. */
-  async #writeDirect(temporaryPath: string, body: Uint8Array, trailer: Uint8Array): Promise<void> {
-    const wholeBytes = body.length - (body.length % BLOCK_BYTES);
-    const rest = body.subarray(wholeBytes);
-    const tailBytes = rest.length + trailer.length > BLOCK_BYTES ? 2 * BLOCK_BYTES : BLOCK_BYTES;
-    const memory = this.#tails.pop() ?? alignedBuffer(2 * BLOCK_BYTES);
-    const tail = memory.subarray(0, tailBytes).fill(0);
-    tail.set(rest, 0);
-    tail.set(trailer, rest.length);
-    const fd = await openNew(temporaryPath, constants.O_DIRECT);
-    try {
-      const before = await this.#writePieces(fd, body.subarray(0, wholeBytes));
-      await this.#writeLast(body, async () => {
-        const written = before + (await writeBoth(fd, body.subarray(before, wholeBytes), tail, before));
-        // A short direct write ends at a block: go on from there.
-        if (written < wholeBytes) await writeAll(fd, body.subarray(written, wholeBytes), written);
-        if (written < wholeBytes + tailBytes) {
-          const inTail = Math.max(0, written - wholeBytes);
-          await writeAll(fd, tail.subarray(inTail), wholeBytes + inTail);
-        }
-        await done((callback) => ftruncate(fd, body.length + trailer.length, callback));
-        await done((callback) => fdatasync(fd, callback));
-      });
-    } finally {
-      closeSync(fd);
-    }
-    this.#tails.push(memory);
+  /**
+   * The last partial block and the trailer always use the page cache. Writing them padded and truncating the file would make the filesystem
+   * read that block back, behind all queued writes.
+   */
+  async #writeParts(temporaryPath: string, body: Uint8Array, trailer: Uint8Array, isDirect: boolean): Promise<void> {
+    using descriptors = new DisposableStack();
+    const fd = descriptors.adopt(await openFile(temporaryPath, constants.O_CREAT | constants.O_TRUNC), closeSync);
+    const headFd = isDirect ? descriptors.adopt(await openFile(temporaryPath, constants.O_DIRECT), closeSync) : fd;
+    const head = isDirect ? body.subarray(0, body.length - (body.length % BLOCK_BYTES)) : body;
+    const written = await this.#writePieces(headFd, head);
+    await this.#writeLast(body, async () => {
+      await writeAll(headFd, head.subarray(written), written);
+      await writeAll(fd, Buffer.concat([body.subarray(head.length), trailer]), head.length);
+      await done((callback) => fdatasync(fd, callback));
+    });
   }
 
   /**
@@ -149,13 +125,6 @@ export class ChunkWriter {
   }
 }
 
-/** A block-aligned buffer. */
-function alignedBuffer(bytes: number): Buffer {
-  const memory = Buffer.allocUnsafeSlow(bytes + BLOCK_BYTES);
-  const start = (BLOCK_BYTES - (ptr(memory) % BLOCK_BYTES)) % BLOCK_BYTES;
-  return memory.subarray(start, start + bytes);
-}
-
 async function writeAll(fd: number, bytes: Uint8Array, position: number): Promise<void> {
   for (let done = 0; done < bytes.length; ) {
     done += await new Promise<number>((resolve, reject) => {
@@ -164,17 +133,9 @@ async function writeAll(fd: number, bytes: Uint8Array, position: number): Promis
   }
 }
 
-function writeBoth(fd: number, first: Uint8Array, second: Uint8Array, position: number): Promise<number> {
+function openFile(path: string, flags: number): Promise<number> {
   return new Promise((resolve, reject) => {
-    writev(fd, [first, second], position, (error, count) => (error ? reject(error) : resolve(count)));
-  });
-}
-
-function openNew(path: string, flags: number): Promise<number> {
-  return new Promise((resolve, reject) => {
-    open(path, constants.O_WRONLY | constants.O_CREAT | constants.O_TRUNC | flags, 0o600, (error, fd) =>
-      error ? reject(error) : resolve(fd),
-    );
+    open(path, constants.O_WRONLY | flags, 0o600, (error, fd) => (error ? reject(error) : resolve(fd)));
   });
 }
 

@@ -3,9 +3,11 @@ import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
+import { takeBuffer } from "../../../transport/buffer-pool.ts";
 import { DataDirectory } from "../../datadir/data-directory.ts";
 import { PLAIN_NAMES } from "../chunk-names.ts";
 import { chunkStoreConformance } from "../testing/conformance.ts";
+import { trailerOf } from "../trailer.ts";
 import { DiskShare } from "./disk-share.ts";
 import { LocalChunkStore } from "./local.ts";
 import { LocalChunkStores } from "./local-stores.ts";
@@ -41,6 +43,18 @@ test("a modified or truncated file is corrupt, and a new put repairs it", async 
   expect(await store.verify(ID)).toBeNull();
   rmSync(directory, { recursive: true });
 });
+
+test.each([0, 1, 4_088, 4_089, 4_095])(
+  "a directly written chunk with %i bytes in its last block ends at its trailer",
+  async (tailBytes) => {
+    const { directory, open } = makeStore();
+    const body = takeBuffer(CHUNK_MAX_BYTES / 2 + tailBytes);
+    for (let at = 0; at < body.length; at++) body[at] = at % 251;
+    await open().put(ID, body);
+    expect(readFileSync(join(directory, PATH)).equals(Buffer.concat([body, trailerOf(body)]))).toBeTrue();
+    rmSync(directory, { recursive: true });
+  },
+);
 
 test("a chunk half written before a restart is never visible, and is deleted", async () => {
   const { directory, open } = makeStore();
