@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import type { Pool } from "../pool/pool.ts";
-import { TRAILER_BYTES } from "./chunk-trailer.ts";
+import { chunkBytesOf } from "./chunk-trailer.ts";
 import type { DiskWriter } from "./disk-writer.ts";
 
 const NAME = /^[0-9a-f]{64}$/;
@@ -40,8 +40,9 @@ export async function adoptChunks(pool: Pool, index: ChunkIndex, writer: DiskWri
 
 async function adoptChunk(path: string, name: string, index: ChunkIndex, writer: DiskWriter): Promise<boolean> {
   const stat = lstatSync(path);
-  const bytes = stat.size - TRAILER_BYTES;
-  if (!NAME.test(name) || !stat.isFile() || bytes < 1 || bytes > CHUNK_MAX_BYTES) return false;
+  if (!NAME.test(name) || !stat.isFile()) return false;
+  const bytes = await chunkBytesOf(path, stat.size).catch(() => 0);
+  if (bytes < 1 || bytes > CHUNK_MAX_BYTES) return false;
   const id = Uint8Array.fromHex(name);
   if (id.length !== CHUNK_ID_BYTES || index.find(id) >= 0) return false;
   const crcs = await writer.verify({ path, id, chunkBytes: bytes }).catch(() => null);

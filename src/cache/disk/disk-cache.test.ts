@@ -232,3 +232,17 @@ test("close waits for running writes, and nothing is read or cached afterwards",
   disk.insert(one.ref, 0, cells);
   expect(arena.availableCount).toBe(arena.cellCount);
 });
+
+test("a pool is adopted whatever its chunks leave of their last sector, also with files that end at the trailer", async () => {
+  const spares = [0, 1, 3, 4, 5, 7, 8, 9, 2_000, 4_095];
+  const chunks = [...spares, ...spares].map((spare, i) => chunk(i, BLOCK_BYTES + 8_192 - spare));
+  for (const one of chunks) await insert(one);
+  for (const one of chunks.slice(spares.length)) truncateSync(fileOf(one), one.ref.bytes + 4);
+  await disk.close();
+  await pool.close({ wipe: false });
+  pool = await Pool.adopt(CacheDirectory.open(path), pool.id, OWNER, { maxBytes: 256 * MIB });
+  disk = new DiskCache({ pool, index: new ChunkIndex(), mode: "organic", arena, log });
+  await disk.adopt();
+  for (const one of chunks) expect((await read(one))?.equals(one.data)).toBe(true);
+  expect(warnings).toEqual([]);
+});

@@ -18,7 +18,7 @@ import {
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
-import { chunkCrc32, TRAILER_BYTES } from "./chunk-trailer.ts";
+import { chunkCrc32, LENGTH_BYTES, TRAILER_BYTES } from "./chunk-trailer.ts";
 import type {
   DestroyJob,
   DiskJob,
@@ -30,6 +30,7 @@ import type {
   VerifyJob,
   WriteJob,
 } from "./disk-jobs.ts";
+import { padded } from "./staging-disk.ts";
 
 declare const self: Worker;
 
@@ -41,8 +42,6 @@ const PRIO_PROCESS = 0;
 /** About a tenth of the CPU share of a normal thread; see nice(2). */
 const NICE = 10;
 const STAT_BLOCK_BYTES = 512;
-/** An O_DIRECT alignment that suits every device. */
-const SECTOR_BYTES = 4_096;
 
 type Seek = (fd: number, offset: number, whence: number) => number | bigint;
 
@@ -81,11 +80,13 @@ function write({ path, id, create, chunkBytes, firstBlock, cells: numbers }: Wri
 function writeChunk(path: string, flags: number, views: readonly Uint8Array[], chunkBytes: number, crc: number): void {
   const whole = views.filter((view) => view.length === BLOCK_BYTES);
   const tailBytes = chunkBytes % BLOCK_BYTES;
-  const rest = end.subarray(0, Math.ceil((tailBytes + TRAILER_BYTES) / SECTOR_BYTES) * SECTOR_BYTES).fill(0);
+  const rest = end.subarray(0, padded(tailBytes + TRAILER_BYTES)).fill(0);
   if (tailBytes > 0) rest.set(views.at(-1) as Uint8Array);
   rest.writeUInt32LE(crc, tailBytes);
+  const fitsLength = tailBytes + TRAILER_BYTES + LENGTH_BYTES <= rest.length;
+  if (fitsLength) rest.writeUInt32LE(chunkBytes, rest.length - LENGTH_BYTES);
   try {
-    if (whole.length > 0) writeWhole(path, flags, [...whole, rest], 0, chunkBytes + TRAILER_BYTES);
+    if (whole.length > 0) writeWhole(path, flags, [...whole, rest], 0, fitsLength ? null : chunkBytes + TRAILER_BYTES);
     // Small files use the page cache, since waiting for the device would dominate.
     else withFile(path, flags, (fd) => writeAll(fd, [rest.subarray(0, tailBytes + TRAILER_BYTES)], 0));
   } finally {

@@ -3,7 +3,7 @@ import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { FaultKind } from "./disk-faults.ts";
 
 /** An alignment that satisfies O_DIRECT on any device. */
-const SECTOR_BYTES = 4_096;
+export const SECTOR_BYTES = 4_096;
 
 /** The length that a staged chunk occupies in its file. */
 export function padded(bytes: number): number {
