@@ -13,7 +13,9 @@ const OPEN_MAX = 256;
 export type FileKey = number | string;
 
 interface OpenFile {
-  readonly fd: Promise<number>;
+  readonly opening: Promise<number>;
+  /** Set once it is open, so that a read is submitted in the tick of its request. */
+  fd: number | null;
   readonly isDirect: boolean;
   readers: number;
   /** Removed from the map. The last reader closes it. */
@@ -36,7 +38,8 @@ export class ChunkFiles {
     const file = this.#open(key, path, aligned);
     file.readers++;
     try {
-      return await readAll(await file.fd, views, offset);
+      file.fd ??= await file.opening;
+      return await readAll(file.fd, views, offset);
     } catch (error) {
       if (this.#files.get(key) === file) this.drop(key);
       if (!(file.isDirect && codeOf(error) === "EINVAL")) throw error;
@@ -57,7 +60,7 @@ export class ChunkFiles {
     }
     const isDirect = aligned && this.#direct;
     const flags = constants.O_RDONLY | constants.O_NOFOLLOW | (isDirect ? constants.O_DIRECT : 0);
-    const file = { fd: openFd(path, flags), isDirect, readers: 0, dropped: false };
+    const file = { opening: openFd(path, flags), fd: null, isDirect, readers: 0, dropped: false };
     this.#files.set(key, file);
     if (this.#files.size > OPEN_MAX) for (const oldest of this.#files.keys()) if (this.drop(oldest)) break;
     return file;
@@ -78,9 +81,9 @@ export class ChunkFiles {
   }
 }
 
-function closeFile({ fd }: OpenFile): void {
+function closeFile({ opening }: OpenFile): void {
   // A failed open was reported to its reader.
-  fd.then((opened) => close(opened, () => {})).catch(() => undefined);
+  opening.then((fd) => close(fd, () => {})).catch(() => undefined);
 }
 
 async function readAll(fd: number, views: readonly Uint8Array[], offset: number): Promise<number> {

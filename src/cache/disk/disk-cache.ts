@@ -24,7 +24,7 @@ import { DiskChunks } from "./disk-chunks.ts";
 import { DiskFaults, type FaultKind, faultKind } from "./disk-faults.ts";
 import { DiskWriter } from "./disk-writer.ts";
 import { InsertQueue } from "./insert-queue.ts";
-import { padded, type StagedChunk, type StagedChunkSource, type StagingDisk } from "./staging-disk.ts";
+import { crcAt, padded, type StagedChunk, type StagedChunkSource, type StagingDisk } from "./staging-disk.ts";
 import { DiskStallError, StallWatch } from "./stall-watch.ts";
 
 export interface DiskCacheOptions {
@@ -154,8 +154,9 @@ export class DiskCache implements StagingDisk {
 
   /** Whether all these blocks are cached. */
   has(ref: ChunkRef, first: number, count: number): boolean {
+    if (this.#findStaged(ref) !== null) return true;
     const slot = this.#find(ref);
-    return (slot >= 0 && this.#index.hasBlocks(slot, first, count)) || this.#findStaged(ref) !== null;
+    return slot >= 0 && this.#index.hasBlocks(slot, first, count);
   }
 
   #findStaged(ref: ChunkRef): StagedChunk | null {
@@ -177,9 +178,12 @@ export class DiskCache implements StagingDisk {
     return this.#watch.run(cells.length, () => this.#read(ref, first, cells));
   }
 
-  async #read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
+  #read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
     const staged = this.#findStaged(ref);
-    if (staged !== null) return await this.#readStaged(staged, ref, first, cells);
+    return staged === null ? this.#readOwnFile(ref, first, cells) : this.#readStaged(staged, ref, first, cells);
+  }
+
+  async #readOwnFile(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
     const slot = this.#find(ref);
     if (slot < 0 || !this.#index.hasBlocks(slot, first, cells.length)) return false;
     this.#index.hold(slot);
@@ -204,8 +208,7 @@ export class DiskCache implements StagingDisk {
 
   async #readStaged(chunk: StagedChunk, ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
     const { path, offset, crcs } = chunk;
-    const table = new DataView(crcs.buffer, crcs.byteOffset, crcs.length);
-    const crcOf = (block: number): number => (block < crcs.length >> 2 ? table.getUint32(block << 2, true) : -1);
+    const crcOf = (block: number): number => crcAt(crcs, block);
     const fault = await this.#readBlocks({ key: path, path, offset, isAligned: true, crcOf }, ref, first, cells);
     if (fault === null) return true;
     // A restaged dataset may still have the chunk.
@@ -218,8 +221,10 @@ export class DiskCache implements StagingDisk {
 
   async #readBlocks(location: Location, ref: ChunkRef, first: number, cells: readonly number[]): Promise<Fault | null> {
     const { key, path, offset, isAligned } = location;
-    const views = cells.map((cell, i) => this.#view(ref, first + i, cell));
-    const targets = isAligned ? views.map(({ buffer, byteOffset, length }) => new Uint8Array(buffer, byteOffset, padded(length))) : views;
+    const targets = cells.map((cell, i) => {
+      const bytes = blockBytes(ref.bytes, first + i);
+      return this.#view(cell, isAligned ? padded(bytes) : bytes);
+    });
     const wanted = Math.min(ref.bytes, (first + cells.length) * BLOCK_BYTES) - first * BLOCK_BYTES;
     // The read may outlive its caller.
     for (const cell of cells) this.#arena.pin(cell);
@@ -227,8 +232,13 @@ export class DiskCache implements StagingDisk {
     try {
       const got = await this.#files.read(key, path, targets, offset + first * BLOCK_BYTES, isAligned);
       if (got < wanted) return { kind: "short", detail: `${path} is truncated` };
-      const bad = views.findIndex((view, i) => Bun.hash.crc32(view) !== location.crcOf(first + i));
-      return bad < 0 ? null : { kind: "crc", detail: `${path}: block ${first + bad} fails its checksum` };
+      let block = first;
+      for (const cell of cells) {
+        if (Bun.hash.crc32(this.#view(cell, blockBytes(ref.bytes, block))) !== location.crcOf(block))
+          return { kind: "crc", detail: `${path}: block ${block} fails its checksum` };
+        block++;
+      }
+      return null;
     } catch (error) {
       return { kind: faultKind(error), detail: `${path}: ${messageOf(error)}` };
     } finally {
@@ -237,9 +247,8 @@ export class DiskCache implements StagingDisk {
     }
   }
 
-  #view(ref: ChunkRef, block: number, cell: number): Uint8Array {
+  #view(cell: number, bytes: number): Uint8Array {
     const view = this.#arena.bytes(cell);
-    const bytes = blockBytes(ref.bytes, block);
     return bytes === BLOCK_BYTES ? view : view.subarray(0, bytes);
   }
 

@@ -22,6 +22,14 @@ export interface StagedChunk {
   discard(): void;
 }
 
+/** A block's entry in StagedChunk.crcs, or -1. Bytewise, because a DataView would move the small array out of the JavaScript heap. */
+export function crcAt(crcs: Uint8Array, block: number): number {
+  if (4 * block + 4 > crcs.length) return -1;
+  let crc = 0;
+  for (let at = 4 * block + 3; at >= 4 * block; at--) crc = (crc << 8) | (crcs[at] as number);
+  return crc >>> 0;
+}
+
 export interface StagedChunkSource {
   /** The data of all datasets. */
   readonly bytes: number;

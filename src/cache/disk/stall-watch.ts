@@ -49,26 +49,29 @@ export class StallWatch {
    */
   run<T>(cells: number, work: () => Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {
-      const start = (): void =>
-        void work()
-          .then(resolve, reject)
-          .then(() => this.#ended(read));
+      const ending =
+        <V>(settle: (value: V) => void) =>
+        (value: V): void => {
+          settle(value);
+          this.#ended(read);
+        };
+      const start = (): void => void work().then(ending(resolve), ending(reject));
       const read: Read = { cells, startedAtTick: 0, start, reject };
-      this.#queued.add(read);
-      this.#startQueued();
+      if (this.#queued.size === 0 && this.#fits(read)) this.#start(read);
+      else this.#queued.add(read);
     });
   }
 
-  #startQueued(): void {
-    for (const read of this.#queued) {
-      if (this.#running.size > 0 && this.#cells + read.cells > this.#options.cellsMax) return;
-      this.#queued.delete(read);
-      this.#running.add(read);
-      this.#cells += read.cells;
-      read.startedAtTick = this.#tick;
-      this.#timer ??= setInterval(() => this.#check(), TICK_MS).unref();
-      read.start();
-    }
+  #fits({ cells }: Read): boolean {
+    return this.#running.size === 0 || this.#cells + cells <= this.#options.cellsMax;
+  }
+
+  #start(read: Read): void {
+    this.#running.add(read);
+    this.#cells += read.cells;
+    read.startedAtTick = this.#tick;
+    this.#timer ??= setInterval(() => this.#check(), TICK_MS).unref();
+    read.start();
   }
 
   #ended(read: Read): void {
@@ -78,7 +81,11 @@ export class StallWatch {
       this.#isStalled = false;
       this.#options.onRecovery();
     }
-    this.#startQueued();
+    for (const next of this.#queued) {
+      if (!this.#fits(next)) return;
+      this.#queued.delete(next);
+      this.#start(next);
+    }
   }
 
   #check(): void {

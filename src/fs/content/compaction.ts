@@ -11,7 +11,8 @@ import { FsError } from "../posix/errno.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 import type { ChunkSource, InlineSource } from "../records/composition.ts";
 import type { Extent, ExtentMap } from "../records/extent-map.ts";
-import { type BlockWant, blockKey, type ContentStore, type PinnedBlocks } from "./content-store.ts";
+import type { BlockWant, ContentStore } from "./content-store.ts";
+import type { PinnedBlocks } from "./pinned-blocks.ts";
 
 /** The limit per region. A file written page by page in random order has 16,384. */
 const REGION_EXTENTS_MAX = 20_000;
@@ -118,7 +119,7 @@ async function rewrite(
     const pinned = await pinAll(store, wants);
     for (const piece of pieces.slice(from, to)) {
       const at = segment.length;
-      for (const part of bytesOf(store, piece, pinned.cells)) segment.append(part);
+      for (const part of bytesOf(store, piece, pinned)) segment.append(part);
       dirty.set(piece.start, piece.end, segment, at);
       if (piece.source.kind !== "segment") frozen.copied.push({ region, start: piece.start, end: piece.end });
     }
@@ -133,7 +134,7 @@ async function rewrite(
 export async function readExtent(store: ContentStore, extent: Extent<Source>): Promise<Uint8Array> {
   // Without an await for a segment that is in memory: its upload may end, and free its cells.
   const pinned = chunkOf(extent) === null ? null : await pinAll(store, blocksOf(extent));
-  const bytes = Buffer.concat([...bytesOf(store, extent, pinned?.cells ?? new Map())]);
+  const bytes = Buffer.concat([...bytesOf(store, extent, pinned)]);
   pinned?.release();
   return bytes;
 }
@@ -142,7 +143,7 @@ export async function readExtent(store: ContentStore, extent: Extent<Source>): P
 async function pinAll(store: ContentStore, wants: readonly BlockWant[]): Promise<PinnedBlocks> {
   for (let tries = 0; tries < FETCH_TRIES_MAX; tries++) {
     const pinned = await store.pinBlocks(wants, false);
-    if (wants.every(({ source, block }) => pinned.cells.has(blockKey(source, block)))) return pinned;
+    if (wants.every(({ source, block }) => pinned.cellOf(source, block) !== undefined)) return pinned;
     pinned.release();
   }
   throw new FsError("EIO", "compaction: blocks were evicted before they could be rewritten; raise cache_l1_max");
@@ -163,7 +164,7 @@ function blocksOf(piece: Extent<Source>): BlockWant[] {
   return wants;
 }
 
-function* bytesOf(store: ContentStore, piece: Extent<Source>, cells: ReadonlyMap<string, number>): Generator<Uint8Array> {
+function* bytesOf(store: ContentStore, piece: Extent<Source>, pinned: PinnedBlocks | null): Generator<Uint8Array> {
   const { source, offset } = piece;
   const length = piece.end - piece.start;
   const chunk = chunkOf(piece);
@@ -176,7 +177,7 @@ function* bytesOf(store: ContentStore, piece: Extent<Source>, cells: ReadonlyMap
     const block = Math.floor(position / BLOCK_BYTES);
     const within = position % BLOCK_BYTES;
     const count = Math.min(BLOCK_BYTES - within, offset + length - position);
-    const cell = cells.get(blockKey(chunk, block));
+    const cell = pinned?.cellOf(chunk, block);
     if (cell === undefined) throw new Error("compaction: a fetched block is missing");
     yield store.arena.bytes(cell).subarray(within, within + count);
     position += count;

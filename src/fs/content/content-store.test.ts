@@ -29,8 +29,9 @@ test("readers that together need more than the cache holds get their blocks in s
   const { arena, store } = storeOf(() => Bun.sleep(1));
   // Each wants 100 of 256 cells, in several requests.
   const readers = Array.from({ length: 8 }, async (_, n) => {
-    const pinned = await store.pinBlocks([...blocks(n, 0, 50), ...blocks(n + 100, 0, 50)], n % 2 === 0);
-    expect(pinned.cells.size).toBe(100);
+    const wants = [...blocks(n, 0, 50), ...blocks(n + 100, 0, 50)];
+    const pinned = await store.pinBlocks(wants, n % 2 === 0);
+    expect(new Set(wants.flatMap(({ source, block }) => pinned.cellOf(source, block) ?? [])).size).toBe(100);
     await Bun.sleep(1);
     pinned.release();
   });

@@ -24,6 +24,7 @@ import { type ChunkSource, chunkSource } from "../records/composition.ts";
 import type { NamingTransfer } from "../shard/chunk-transfer.ts";
 import { toFsError } from "../shard/node-calls.ts";
 import { BlockFetches } from "./block-fetches.ts";
+import { PinnedBlocks } from "./pinned-blocks.ts";
 import { SegmentPacker } from "./segment-packer.ts";
 
 /** A block that a read needs. */
@@ -39,12 +40,6 @@ export interface ReadKind {
   readonly isLarge: boolean;
   /** It is part of a sequential pass that would replace all of L1. Keeping its blocks would only evict others and touch new memory. */
   readonly exceedsL1: boolean;
-}
-
-/** Blocks fetched for one reader, pinned until it calls `release`. */
-export interface PinnedBlocks {
-  cells: Map<string, number>;
-  release: () => void;
 }
 
 /** Blocks in one request to the node: 1 MiB keeps several requests of one stream in flight without holding many cells. */
@@ -211,17 +206,9 @@ export class ContentStore {
       this.arena.unpinAll(own);
       return await this.#afterFailure(error, wants, false);
     }
-    const cells = new Map<string, number>();
-    for (let i = 0; i < own.length; i++) cells.set(blockKey(run.source, run.first + i), own[i] as number);
-    return this.#pinned(cells);
-  }
-
-  #pinned(cells: Map<string, number>): PinnedBlocks {
-    const release = (): void => {
-      for (const cell of cells.values()) this.arena.unpin(cell);
-      cells.clear();
-    };
-    return { cells, release };
+    const pinned = new PinnedBlocks(this.arena);
+    pinned.add(run.source, run.first, own);
+    return pinned;
   }
 
   #afterFailure(error: unknown, wants: readonly BlockWant[], fresh: boolean): Promise<PinnedBlocks> {
@@ -241,7 +228,7 @@ export class ContentStore {
       if (fetching !== undefined) await fetching;
     }
     const find = ({ source, block }: BlockWant): number => this.arena.find(cacheKey(source, fresh), block);
-    const cells = new Map<string, number>();
+    const pinned = new PinnedBlocks(this.arena);
     // Take all cells at once, while holding none: readers that each held some and waited for more would deadlock.
     let spare = await this.arena.take(blocks.filter((want) => find(want) < 0).length);
     if (blocks.filter((want) => find(want) < 0).length > spare.length) {
@@ -256,7 +243,7 @@ export class ContentStore {
       const fetching = cell < 0 ? fetchOf(want) : undefined;
       if (cell >= 0) {
         this.arena.pin(cell);
-        cells.set(blockKey(want.source, want.block), cell);
+        pinned.add(want.source, want.block, [cell]);
         if (!fresh) this.countHit(cell);
       } else if (fetching !== undefined) {
         // Another reader started to fetch it meanwhile. The caller finds it afterwards, or retries.
@@ -267,16 +254,14 @@ export class ContentStore {
     }
     const fetches = runsOf(missing).map((run) => {
       const own = spare.splice(0, run.count);
-      own.forEach((cell, i) => {
-        cells.set(blockKey(run.source, run.first + i), cell);
-      });
+      pinned.add(run.source, run.first, own);
       return this.#fetchRun(run, own, fresh, this.caches && !fresh);
     });
     this.arena.unpinAll(spare);
     // All fetches must finish before the cells are released.
     const failed = (await Promise.allSettled([...fetches, ...joined])).find((result) => result.status === "rejected");
-    if (failed === undefined) return this.#pinned(cells);
-    this.#pinned(cells).release();
+    if (failed === undefined) return pinned;
+    pinned.release();
     return await this.#afterFailure(failed.reason, wants, fresh);
   }
 
@@ -311,9 +296,8 @@ export class ContentStore {
     try {
       await fetching;
       if (!publish || wipes !== this.#wipes) return;
-      cells.forEach((cell, i) => {
-        this.arena.publish(cell, key, first + i, blockCount(source.ref.bytes));
-      });
+      const blocks = blockCount(source.ref.bytes);
+      for (let i = 0; i < count; i++) this.arena.publish(cells[i] as number, key, first + i, blocks);
     } finally {
       end?.();
     }
@@ -410,11 +394,6 @@ export function cacheKey({ key }: ChunkSource, fresh: boolean): string {
   return fresh ? DIRECT_PREFIX + key : key;
 }
 
-/** The map key for one block of a chunk. */
-export function blockKey(source: ChunkSource, block: number): string {
-  return source.key + String.fromCharCode(block);
-}
-
 interface Run {
   source: ChunkSource;
   first: number;
@@ -434,7 +413,7 @@ function runsOf(wants: readonly BlockWant[]): Run[] {
   const runs: Run[] = [];
   const seen = new Set<string>();
   for (const { source, block } of wants) {
-    const key = blockKey(source, block);
+    const key = source.key + String.fromCharCode(block);
     if (seen.has(key)) continue;
     seen.add(key);
     addBlock(runs, source, block, FETCH_BLOCKS_MAX);

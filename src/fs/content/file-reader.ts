@@ -10,7 +10,8 @@ import type { Offset, ReadResult } from "../posix/vfs.ts";
 import { regionFits } from "../records/inode-record.ts";
 import { isGoneFromNode } from "../shard/node-calls.ts";
 import { DISPLACED, isDisplaced } from "./appends.ts";
-import { type BlockWant, blockKey, type ContentStore, cacheKey, type PinnedBlocks, type ReadKind } from "./content-store.ts";
+import { type BlockWant, type ContentStore, cacheKey, type ReadKind } from "./content-store.ts";
+import type { PinnedBlocks } from "./pinned-blocks.ts";
 import { ReadAheadBudget, WINDOW_MIN_BYTES } from "./read-ahead-budget.ts";
 import { RegionCache } from "./region-cache.ts";
 import { SiblingPrefetch } from "./sibling-prefetch.ts";
@@ -149,7 +150,7 @@ export class FileReader {
           const block = Math.floor(position / BLOCK_BYTES);
           const within = position % BLOCK_BYTES;
           const count = Math.min(BLOCK_BYTES - within, last - position);
-          let cell = fetched?.cells.get(blockKey(source, block)) ?? -1;
+          let cell = fetched?.cellOf(source, block) ?? -1;
           if (cell < 0) {
             cell = arena.find(key, block);
             if (cell >= 0 && !fresh) found.push(cell);

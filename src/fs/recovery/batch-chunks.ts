@@ -4,7 +4,7 @@
  */
 import { blockCount } from "../../crypto/chunk-seal.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { blockKey, type ContentStore } from "../content/content-store.ts";
+import type { ContentStore } from "../content/content-store.ts";
 import { type ChunkSource, chunkSource, type StoredMap } from "../records/composition.ts";
 import { isGoneFromNode, type NodeCalls } from "../shard/node-calls.ts";
 
@@ -65,11 +65,11 @@ export class BatchChunks {
     const blocks: Uint8Array[] = [];
     while (blocks.length < blockCount(source.ref.bytes)) {
       const block = blocks.length;
-      const { cells, release } = await this.#store.pinBlocks([{ source, block }], false);
+      const pinned = await this.#store.pinBlocks([{ source, block }], false);
       // It is absent if another reader was fetching it.
-      const cell = cells.get(blockKey(source, block));
+      const cell = pinned.cellOf(source, block);
       if (cell !== undefined) blocks.push(new Uint8Array(this.#store.blockView(source, block, cell)));
-      release();
+      pinned.release();
     }
     return blocks;
   }
