@@ -1,6 +1,7 @@
 /** For tests: a mount's Filesystem in this process, without a kernel and without caches. */
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
+import type { BlockArena } from "../../cache/memory/block-arena.ts";
 import { resolveMountConfig } from "../../config/mount-config.ts";
 import type { Filesystem } from "../../fs/filesystem.ts";
 import { journalBytes } from "../../fs/journal/journal.ts";
@@ -78,6 +79,10 @@ export class TestFilesystem {
 
   get fs(): Filesystem {
     return this.#opened.filesystem;
+  }
+
+  get arena(): BlockArena {
+    return this.#opened.client.arena;
   }
 
   get tenant(): string {

@@ -1,7 +1,6 @@
 import { expect, test } from "bun:test";
 import { ARENA_MIN_BYTES, BlockArena } from "../../cache/memory/block-arena.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES, MIB } from "../../protocol/limits.ts";
-import { FileContent } from "../inodes/file-content.ts";
+import { CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
 import { chunkSource } from "../records/composition.ts";
 import { ContentStore } from "./content-store.ts";
 
@@ -37,24 +36,4 @@ test("readers that together need more than the cache holds get their blocks in s
   });
   await Promise.all(readers);
   expect(arena.availableCount).toBe(arena.cellCount);
-});
-
-test("L1 keeps the first 32 MiB of a sequential write, and the rest evicts nothing and leaves no plaintext", async () => {
-  const arena = new BlockArena(64 * MIB);
-  let uploads = 0;
-  const unused = () => {
-    throw new Error("nothing is read here");
-  };
-  const store = new ContentStore(arena, { put: async () => chunk(uploads++).ref, refOf: unused, get: unused }, { caches: true });
-  const content = new FileContent({ namespace: "default", bytes: 0 });
-  const data = new Uint8Array(CHUNK_MAX_BYTES).fill(7);
-  for (let offset = 0; offset < 128 * MIB; offset += data.length) {
-    const cells = await arena.take(data.length / BLOCK_BYTES);
-    for (const segment of content.write(offset, data, cells, arena)) await store.upload(segment);
-  }
-  const cached = Array.from({ length: uploads }, (_, n) => n).filter((n) => arena.has(chunk(n).key, 0));
-  expect([uploads, cached]).toEqual([32, [0, 1, 2, 3, 4, 5, 6, 7]]);
-  expect([arena.evictions, arena.availableCount]).toEqual([0, arena.cellCount]);
-  store.wipe();
-  expect(Buffer.from(arena.memory).includes(7)).toBe(false);
 });

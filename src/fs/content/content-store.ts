@@ -9,7 +9,7 @@
  *   file-shape.ts                        truncate, fallocate, SEEK_HOLE and copy_file_range
  *
  * A block comes from L1, else from L2, else from a node. A write stays in its segment until close, fsync, a timeout or memory pressure
- * starts a write-out. Once a segment is uploaded, its cells become cached blocks, unless it is part of a stream.
+ * starts a write-out. Once a segment is uploaded, its cells become cached blocks.
  */
 
 import { ReadStats } from "../../cache/control/read-stats.ts";
@@ -178,8 +178,7 @@ export class ContentStore {
     this.packer.released(segment);
     // A packed segment has no cell of its own, but has used space at the node.
     if (segment.isPacked) this.releasedCells++;
-    if (segment.isOfStream) this.#spend(segment.cells);
-    const released = segment.releaseCells(this.caches && !segment.isOfStream);
+    const released = segment.releaseCells(this.caches);
     this.dirtyCells -= released;
     this.releasedCells += released;
   }
@@ -363,6 +362,14 @@ export class ContentStore {
     if (this.caches && !fresh && !exceedsL1) return;
     if (isLarge) this.#spend(cells);
     else for (const cell of cells) this.arena.forget(cell);
+  }
+
+  /** Evicts a chunk that a stream has written, so that its next blocks reuse the cells. */
+  evictWritten({ key, ref }: ChunkSource): void {
+    const cells = Array.from({ length: blockCount(ref.bytes) }, (_, block) => this.arena.find(key, block)).filter((cell) => cell >= 0);
+    for (const cell of cells) this.arena.pin(cell);
+    this.#spend(cells);
+    this.arena.unpinAll(cells);
   }
 
   /** Leaves a stream's pinned cells to its next blocks. */

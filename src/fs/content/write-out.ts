@@ -92,6 +92,7 @@ export async function writeOutLocked(
     else if (!store.unsent.has(segment)) store.release(segment);
   }
   if (sent.length > 0) namespace.shard.releaseChunks(unnamed(sent, layer));
+  evictStream(namespace, store, sent);
   // Unless the node's disk failed, the last delta was durable.
   await settle(namespace, inode, durable);
 }
@@ -119,6 +120,17 @@ async function prepare(
     if (!namespace.shard.isSameVersion(inode.version, basis)) return null;
     throw new CorruptionError(`a chunk of inode ${inode.ino}`);
   }
+}
+
+/** Only once the node has the record. Until then, a long outage can cost the node these chunks, and a rebase needs L1's copy. */
+function evictStream({ shard }: NamespaceCache, store: ContentStore, sent: readonly Segment[]): void {
+  const chunks = sent.flatMap(({ isOfStream, stored }) => (isOfStream && stored !== null ? [stored] : []));
+  if (chunks.length === 0) return;
+  const evict = (): void => {
+    for (const chunk of chunks) store.evictWritten(chunk);
+  };
+  // A failed flush is repeated, and reported to fsync.
+  shard.flush().then(evict, () => undefined);
 }
 
 /** Chunks of segments that were sent and overwritten before the commit. */

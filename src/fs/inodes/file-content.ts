@@ -347,10 +347,10 @@ export class FileContent {
       layer.runEnd = addOffset(position, count);
       layer.bytes += count;
       done += count;
+      segment.isOfStream = position >= STREAM_AFTER_BYTES && segment.isOneRun && segment.length >= ALIGN_AFTER_BYTES;
       if (segment.spareBytes === 0 || endsAtBoundary) {
         layer.open = null;
         if (segment.isOneRun) complete.push(segment);
-        segment.isOfStream = segment.isOneRun && position >= STREAM_AFTER_BYTES;
       }
     }
   }

@@ -106,12 +106,12 @@ const RUN = randomBytes(MIB).toString("latin1");
 const RUN_OFFSET = CHUNK_MAX_BYTES - MIB;
 
 /** Opens B's file on A, and writes RUN and "tail". The node then collects RUN's chunk. */
-async function writeCollectedChunk(): Promise<OpenFile> {
+async function writeCollectedChunk(offset = RUN_OFFSET): Promise<OpenFile> {
   await b.put("f", "");
   await b.fs.syncAll();
   const file = await a.open("f");
   using puts = spyOn(Tenant.prototype, "putChunk");
-  await a.write(file, `${RUN}tail`, RUN_OFFSET);
+  await a.write(file, `${RUN}tail`, offset);
   await until(() => a.opened.client.store.uploadCount === 0, "the upload");
   const [{ chunks }] = puts.mock.contexts as [Tenant];
   for (const [, id] of puts.mock.calls) expect(await chunks.delete(id, () => false)).toBe(true);
@@ -127,6 +127,21 @@ test(
     await a.close(file);
     expect((await b.read("f")).slice(RUN_OFFSET) === `${RUN}tail more`).toBe(true);
     expect(await a.fsync("")).toBe("ok");
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "[BUFFER-7] a stream's chunk stays in the cache until the node has its record, and leaves no plaintext then",
+  async () => {
+    const offset = RUN_OFFSET + 32 * MIB;
+    const file = await writeCollectedChunk(offset);
+    const { arena } = a.opened.client;
+    await a.close(file);
+    expect(await a.fsync("")).toBe("ok");
+    expect((await b.read("f")).slice(offset) === `${RUN}tail`).toBe(true);
+    expect(arena.cachedCount).toBe(0);
+    await until(() => !Buffer.from(arena.memory).includes(RUN.slice(0, 64), 0, "latin1"), "the zeroing of its cells");
   },
   TIMEOUT_MS,
 );
