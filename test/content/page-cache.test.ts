@@ -132,6 +132,42 @@ for (const [form, env] of FORMS) {
       `,
     );
 
+    test.each([
+      ["an O_DIRECT write", "os.pwrite(direct, block, 0)", "dd"],
+      ["a punched hole", "fallocate(fd, 3, 0, 512)", "\\x00\\x00"],
+      ["copy_file_range", "os.copy_file_range(source, fd, 512, 0, 0)", "ss"],
+    ])(
+      "a mapping's writeback does not undo %s that waits for the node, in the same page",
+      async (_, change, changed) => {
+        const lines = await lab.python(
+          lab.mount.path,
+          py`
+            import threading
+            node, mount = ${lab.node.pid}, ${lab.mount.pid}; threads = []
+            def start(work):
+                threads.append(threading.Thread(target=work)); threads[-1].start(); threads[-1].join(0.2)
+            libc = ctypes.CDLL(None); block = mmap.mmap(-1, 512); block[:] = b"d" * 512
+            put("raced", b"o" * 4096); put("other", b"o"); other = os.open("other", os.O_WRONLY)
+            put("source", b"s" * 512); source = os.open("source", os.O_RDONLY)
+            direct = os.open("raced", os.O_WRONLY | os.O_DIRECT); fd = os.open("raced", os.O_RDWR); os.fsync(fd)
+            shared = mmap.mmap(fd, 4096); address = ctypes.addressof(ctypes.c_char.from_buffer(shared))
+            os.write(other, b"n"); os.kill(node, signal.SIGSTOP)
+            try:
+                # With a request in flight, the mount serves the fault's READ before the change takes effect.
+                start(lambda: os.fsync(other)); os.kill(mount, signal.SIGSTOP)
+                start(lambda: ${change}); start(lambda: ctypes.memset(address + 4000, ord("m"), 1))
+                os.kill(mount, signal.SIGCONT); threads[-1].join(0.2)
+                start(lambda: libc.sync_file_range(fd, ctypes.c_int64(0), ctypes.c_int64(0), 7))
+            finally: os.kill(mount, signal.SIGCONT); os.kill(node, signal.SIGCONT)
+            for thread in threads: thread.join()
+            shared.flush(); os.fsync(fd); data = get("raced"); show("bytes", data[:1] + data[511:513] + data[3999:4002])
+          `,
+        );
+        expect(lines).toEqual([`bytes: b'${changed}oomo'`]);
+      },
+      2 * HOOK_TIMEOUT_MS,
+    );
+
     lab.same(
       "an append, a write and O_TRUNC by another user clear set-id bits",
       py`

@@ -21,11 +21,12 @@ function slowKernel() {
 }
 
 const file = (size: number) => ({ ino: INO, mode: 0o100644, size }) as Attr & { size: number };
+const replacing = (bytes: number) => ({ bytes, caller: { hasEffect: false } });
 const statusOf = (value: unknown) => Bun.peek.status(value);
 
 test("a write that bypasses the page cache gets its reply only after the invalidation", async () => {
   const { pages, asked, finish } = slowKernel();
-  const reply = pages.bypassed(INO, 100, 5);
+  const reply = pages.bypassed(INO, 100, 5, replacing(5));
   await new Promise(setImmediate);
   expect([asked, statusOf(reply)]).toEqual([[100], "pending"]);
   await finish();
@@ -34,19 +35,19 @@ test("a write that bypasses the page cache gets its reply only after the invalid
 
 test("further appends cost no invalidation until the next read", async () => {
   const { pages, asked, finish } = slowKernel();
-  pages.bypassed(INO, 100, 5);
+  pages.bypassed(INO, 100, 5, replacing(5));
   await finish();
-  expect(pages.bypassed(INO, 105, 5)).toBe(5);
-  pages.bypassed(INO, 0, 5);
+  expect(pages.bypassed(INO, 105, 5, replacing(5))).toBe(5);
+  pages.bypassed(INO, 0, 5, replacing(5));
   pages.forget(INO);
-  pages.bypassed(INO, 110, 5);
+  pages.bypassed(INO, 110, 5, replacing(5));
   expect(asked).toEqual([100, 0, 110]);
 });
 
 test("a page that is read during a slow write is dropped, also when the write fails", async () => {
   const { pages, asked, finish } = slowKernel();
   const write = Promise.withResolvers<number>();
-  const reply = Promise.resolve(pages.bypassed(INO, 0, write.promise)).catch((error) => error.message);
+  const reply = Promise.resolve(pages.bypassed(INO, 0, write.promise, replacing(5))).catch((error) => error.message);
   pages.forget(INO);
   write.reject(new Error("refused"));
   await new Promise(setImmediate);
@@ -59,7 +60,7 @@ test("a size reply waits for stale pages to be dropped, again if the size change
   const { pages, asked, finish } = slowKernel();
   const attr = file(100);
   expect(pages.beforeSize(attr)).toBeNull();
-  pages.bypassed(INO, 100, new Promise(() => {}));
+  pages.bypassed(INO, 100, new Promise(() => {}), replacing(5));
   const told = pages.beforeSize(attr);
   pages.forget(INO);
   attr.size = 200;
@@ -73,7 +74,7 @@ test("an open that empties the page cache spares only its own writes the invalid
   const { pages, asked } = slowKernel();
   const write = (handle: number, offset: number) => {
     pages.writesThrough(INO, handle);
-    pages.bypassed(INO, offset, 5);
+    pages.bypassed(INO, offset, 5, replacing(5));
   };
   pages.openedEmpty(INO, 1);
   write(2, 100);
@@ -86,9 +87,9 @@ test("an open that empties the page cache spares only its own writes the invalid
 
 test("a writeback skips the bytes of a write until that has its reply, but not those of an append", async () => {
   const { pages, finish } = slowKernel();
-  pages.bypassed(INO, 4_100, 10);
-  pages.bypassed(INO, 8_000, 500);
-  pages.bypassed(INO, 5_000, 10, true);
+  pages.bypassed(INO, 4_100, 10, replacing(10));
+  pages.bypassed(INO, 8_000, 500, replacing(500));
+  pages.bypassed(INO, 5_000, 10, replacing(0));
   expect(pages.currentParts(INO, 4_096, 4_096)).toEqual([
     { start: 0, end: 4 },
     { start: 14, end: 3_904 },
@@ -96,4 +97,19 @@ test("a writeback skips the bytes of a write until that has its reply, but not t
   expect(pages.currentParts(INO, 0, 4_096)).toEqual([{ start: 0, end: 4_096 }]);
   await finish();
   expect(pages.currentParts(INO, 4_096, 4_096)).toBeNull();
+});
+
+test.each(["succeeds", "fails"])("a write that waits and then %s is skipped by a writeback only once it is buffered", async (outcome) => {
+  const { pages, finish } = slowKernel();
+  const [write, replacement] = [Promise.withResolvers<number>(), replacing(10)];
+  Promise.resolve(pages.bypassed(INO, 0, write.promise, replacement)).catch(() => undefined);
+  expect(pages.currentParts(INO, 0, 4_096)).toEqual([{ start: 0, end: 4_096 }]);
+  replacement.caller.hasEffect = true;
+  expect(pages.currentParts(INO, 0, 4_096)).toEqual([{ start: 10, end: 4_096 }]);
+  if (outcome === "succeeds") write.resolve(10);
+  else write.reject(new Error("refused"));
+  await new Promise(setImmediate);
+  expect(pages.currentParts(INO, 0, 4_096)).toEqual([{ start: 10, end: 4_096 }]);
+  await finish();
+  expect(pages.currentParts(INO, 0, 4_096)).toBeNull();
 });

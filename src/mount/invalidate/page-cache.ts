@@ -6,8 +6,8 @@
  * 2. A write that bypasses it gets its reply only after the pages from its offset on are invalidated. Kernels do not do this reliably:
  *    before 6.6 not at all, later only before the write, when a concurrent reader can load the old page again.
  * 3. The kernel does not learn a file's size while it may have stale pages. It would serve the zeros past the old end of the file as data.
- * 4. Until such a write has its reply, the writeback of a mapped page skips the written range, where the page has older bytes. Before 6.6
- *    the kernel does not write dirty pages back first, and later a mapping can dirty them again.
+ * 4. From when such a write is buffered until its reply, the writeback of a mapped page skips the written range, where the page has older
+ *    bytes. Before 6.6 the kernel does not write dirty pages back first, and later a mapping can dirty them again.
  */
 import { addOffset, distance } from "../../fs/posix/offsets.ts";
 import { type Attr, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
@@ -52,9 +52,19 @@ export interface DataPart {
   readonly end: number;
 }
 
+/** The bytes that a write past the page cache replaces. */
+export interface Replacement {
+  /** 0 for an append. */
+  readonly bytes: number;
+  /** `hasEffect` is set once the bytes are buffered. The write may then still wait for the node. */
+  readonly caller: { readonly hasEffect: boolean };
+}
+
 interface FileRange {
   readonly start: Offset;
   readonly end: Offset;
+  /** null: the write has succeeded. */
+  caller: Replacement["caller"] | null;
 }
 
 /** Invalidates a file's pages from an offset on. Resolves when done, and never rejects. */
@@ -101,40 +111,45 @@ export class PageCache {
     return all;
   }
 
-  /**
-   * Applies rules 2 and 4 to a write in flight. The kernel holds no page lock for such a write, so the reply can wait. An append replaces
-   * nothing.
-   */
-  bypassed(ino: number, offset: Offset, written: MaybePromise<number>, append = false): MaybePromise<number> {
-    if (typeof written === "number") return this.#dropReplaced(ino, offset, append ? 0 : written)?.then(() => written) ?? written;
+  /** Applies rules 2 and 4 to a write in flight. The kernel holds no page lock for such a write, so the reply can wait. */
+  bypassed(ino: number, offset: Offset, written: MaybePromise<number>, { bytes, caller }: Replacement): MaybePromise<number> {
+    if (typeof written !== "number") return this.#bypassedLater(ino, offset, written, { bytes, caller });
+    const dropped = this.#drop(ino, offset);
+    if (dropped === undefined) return written;
+    const range = this.#protect(ino, { start: offset, end: addOffset(offset, bytes), caller: null });
+    return dropped.then(() => {
+      this.#unprotect(ino, range);
+      return written;
+    });
+  }
+
+  async #bypassedLater(ino: number, offset: Offset, writing: Promise<number>, { bytes, caller }: Replacement): Promise<number> {
     const offsets = this.#writing.get(ino) ?? [];
     offsets.push(offset);
     this.#writing.set(ino, offsets);
-    const ended = (replacedBytes: number): Promise<void> | undefined => {
+    const range = this.#protect(ino, { start: offset, end: addOffset(offset, bytes), caller });
+    try {
+      const written = await writing;
+      range.caller = null;
+      return written;
+    } finally {
       offsets.splice(offsets.indexOf(offset), 1);
       if (offsets.length === 0) this.#writing.delete(ino);
-      return this.#dropReplaced(ino, offset, replacedBytes);
-    };
-    return written.then(
-      (bytes) => ended(append ? 0 : bytes)?.then(() => bytes) ?? bytes,
-      async (error: unknown) => {
-        // The bytes may have been buffered before the node refused them.
-        await ended(0);
-        throw error;
-      },
-    );
+      // Also after a failure: the bytes may have been buffered before the node refused them.
+      await this.#drop(ino, offset);
+      this.#unprotect(ino, range);
+    }
   }
 
-  #dropReplaced(ino: number, offset: Offset, bytes: number): Promise<void> | undefined {
-    const dropped = this.#drop(ino, offset);
-    if (dropped === undefined || bytes === 0) return dropped;
-    const range = { start: offset, end: addOffset(offset, bytes) };
-    const ranges = this.#replaced.get(ino) ?? new Set();
-    this.#replaced.set(ino, ranges.add(range));
-    return dropped.then(() => {
-      ranges.delete(range);
-      if (ranges.size === 0) this.#replaced.delete(ino);
-    });
+  #protect(ino: number, range: FileRange): FileRange {
+    if (range.start < range.end) this.#replaced.set(ino, (this.#replaced.get(ino) ?? new Set<FileRange>()).add(range));
+    return range;
+  }
+
+  #unprotect(ino: number, range: FileRange): void {
+    const ranges = this.#replaced.get(ino);
+    ranges?.delete(range);
+    if (ranges?.size === 0) this.#replaced.delete(ino);
   }
 
   /** Rule 4: the parts of a writeback that no other write has replaced. null: all of it. */
@@ -143,6 +158,8 @@ export class PageCache {
     if (ranges === undefined) return null;
     let parts: DataPart[] = [{ start: 0, end: length }];
     for (const range of ranges) {
+      // That write may still fail.
+      if (range.caller?.hasEffect === false) continue;
       const [from, to] = [distance(offset, range.start, length), distance(offset, range.end, length)];
       parts = parts
         .flatMap(({ start, end }) => [

@@ -212,8 +212,13 @@ export class FuseSession implements RequestSource, Disposable {
       modes: null,
       caller: (umask = 0, killPriv = false) => {
         const fuseCall = this.#fuseCall as FuseCall;
-        this.#caller = new RequestCaller(this.#request, umask, killPriv, () => this.#calls.beforeEffect(fuseCall), anonymous);
-        return this.#caller;
+        const beforeEffect = (): void => {
+          this.#calls.beforeEffect(fuseCall);
+          caller.hasEffect = true;
+        };
+        const caller = new RequestCaller(this.#request, umask, killPriv, beforeEffect, anonymous);
+        this.#caller = caller;
+        return caller;
       },
     };
     this.#routes = new OpcodeTable(

@@ -23,7 +23,8 @@ export function write(context: OperationContext): MaybePromise<number> {
   const append = (flags & OpenFlag.O_APPEND) !== 0;
   if ((writeFlags & k.FUSE_WRITE_LOCKOWNER) !== 0) {
     pages.writesThrough(ino, handle);
-    const written = pages.bypassed(ino, offset, vfs.write(who, ino, handle, offset, data, append), append);
+    const replacement = { bytes: append ? 0 : data.length, caller: who };
+    const written = pages.bypassed(ino, offset, vfs.write(who, ino, handle, offset, data, append), replacement);
     // With FOPEN_DIRECT_IO the kernel sends no FSYNC for O_SYNC, O_DSYNC and RWF_DSYNC.
     if ((flags & OpenFlag.O_DSYNC) === 0) return written;
     return after(written, (bytes) => after(vfs.fsync(who, ino, handle, false), () => bytes));

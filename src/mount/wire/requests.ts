@@ -171,6 +171,8 @@ export class RequestCaller implements Caller {
   mayContinue = false;
   isCached = false;
   isWriteback = false;
+  /** It has passed beforeEffect. */
+  hasEffect = false;
   #listener: (() => void) | null = null;
   #interrupted = false;
   #signalCheck: ReturnType<typeof setInterval> | null = null;
