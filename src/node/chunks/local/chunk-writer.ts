@@ -68,13 +68,19 @@ export class ChunkWriter {
    * read that block back, behind all queued writes.
    */
   async #writeParts(temporaryPath: string, body: Uint8Array, trailer: Uint8Array, isDirect: boolean): Promise<void> {
-    using descriptors = new DisposableStack();
-    const fd = descriptors.adopt(await openFile(temporaryPath, constants.O_CREAT | constants.O_TRUNC), closeSync);
-    const headFd = isDirect ? descriptors.adopt(await openFile(temporaryPath, constants.O_DIRECT), closeSync) : fd;
     const head = isDirect ? body.subarray(0, body.length - (body.length % BLOCK_BYTES)) : body;
+    using opened = new DisposableStack();
+    const headFd = opened.adopt(
+      await openFile(temporaryPath, constants.O_CREAT | constants.O_TRUNC | (isDirect ? constants.O_DIRECT : 0)),
+      closeSync,
+    );
     const written = await this.#writePieces(headFd, head);
     await this.#writeLast(body, async () => {
       await writeAll(headFd, head.subarray(written), written);
+      // First, because the node reserves one descriptor for each write (../../datadir/descriptors.ts).
+      if (isDirect) opened.dispose();
+      using reopened = new DisposableStack();
+      const fd = isDirect ? reopened.adopt(await openFile(temporaryPath, 0), closeSync) : headFd;
       await writeAll(fd, Buffer.concat([body.subarray(head.length), trailer]), head.length);
       await done((callback) => fdatasync(fd, callback));
     });
