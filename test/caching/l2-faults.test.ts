@@ -57,12 +57,15 @@ async function fill(mount: TestMount, file: string): Promise<void> {
   throw new Error("the disk never had all of the file");
 }
 
-test("a chunk file holds the plaintext, followed by the CRC32 of id and data", async () => {
+test("a chunk file holds the plaintext, followed by the CRC32 of id and data, and any padding ends with its length", async () => {
   const { mount, file } = await filledMount();
+  const padding = Buffer.alloc(PAGE - 4);
+  padding.writeUInt32LE(4 * MIB, padding.length - 4);
   for (const path of chunkFiles(mount)) {
     const bytes = readFileSync(path);
     expect(statSync(path).mode & 0o777).toBe(0o600);
-    expect(bytes.length).toBe(4 * MIB + 4);
+    // Only a chunk that arrived in one piece is padded.
+    expect(["", padding.toString("hex")]).toContain(bytes.toString("hex", 4 * MIB + 4));
     const id = Buffer.from(path.slice(-64), "hex");
     expect(bytes.readUInt32LE(4 * MIB)).toBe(Bun.hash.crc32(Buffer.concat([id, bytes.subarray(0, 4 * MIB)])));
   }
