@@ -26,7 +26,7 @@ import { getLock, lockOwner, setLock } from "./locks.ts";
 import type { OperationName } from "./opcodes.ts";
 import { type CreateReply, createFile, type OpendirReply, type OpenReply, openDirectory, openFile, releaseFile } from "./open.ts";
 import type { OperationContext } from "./operation-context.ts";
-import { write } from "./write.ts";
+import { copyFileRange, fallocate, write } from "./write.ts";
 import { checkXattrName, listReply, valueReply, type XattrReply } from "./xattrs.ts";
 
 /** A table entry. Its result type is erased, because the session only passes results from `call` to `reply`. */
@@ -48,9 +48,6 @@ interface TypedOperation<T> {
 function operation<T>(typed: TypedOperation<T>): Operation {
   return typed;
 }
-
-/** Limit of one copy_file_range: the kernel's result has 32 bits, and it expects whole pages. */
-const MAX_COPY_BYTES = 0xffff_f000;
 
 type EmptyCall = (context: OperationContext) => MaybePromise<void>;
 type Reply<T> = TypedOperation<T>["reply"];
@@ -192,13 +189,6 @@ function setxattr({ vfs, request, caller, hasAcls }: OperationContext): MaybePro
   return vfs.setxattr(caller(), request.ino, name, value, request.u32(BODY + k.fuse_setxattr_in.flags));
 }
 
-function copyFileRange({ vfs, request, caller }: OperationContext): MaybePromise<number> {
-  const at = k.fuse_copy_file_range_in;
-  const from = { ino: request.ino, handle: request.u64(BODY + at.fh_in), offset: request.offset(BODY + at.off_in) };
-  const to = { ino: request.inoAt(BODY + at.nodeid_out), handle: request.u64(BODY + at.fh_out), offset: request.offset(BODY + at.off_out) };
-  return vfs.copyFileRange(caller(), from, to, Math.min(request.u64(BODY + at.len), MAX_COPY_BYTES));
-}
-
 export const OPERATIONS: readonly Operation[] = [
   operation<NamedAttr>({
     name: "lookup",
@@ -289,11 +279,7 @@ export const OPERATIONS: readonly Operation[] = [
     const dataOnly = (request.u32(BODY + k.fuse_fsync_in.fsync_flags) & k.FUSE_FSYNC_FDATASYNC) !== 0;
     return vfs.fsync(caller(), request.ino, request.u64(BODY + k.fuse_fsync_in.fh), dataOnly);
   }),
-  empty("fallocate", ({ vfs, request, caller }) => {
-    const at = k.fuse_fallocate_in;
-    const range: [Offset, Offset] = [request.offset(BODY + at.offset), request.offset(BODY + at.length)];
-    return vfs.fallocate(caller(), request.ino, request.u64(BODY + at.fh), request.u32(BODY + at.mode), ...range);
-  }),
+  empty("fallocate", fallocate),
   operation<Offset>({
     name: "lseek",
     call: ({ vfs, request }) => {

@@ -1,13 +1,15 @@
-/** WRITE requests: through the page cache, past it, or the writeback of dirty pages. */
+/** Requests that replace content: writes through the page cache or past it, the writeback of dirty pages, copies and holes. */
 import * as k from "../../../ffi/libfuse3/kernel.ts";
 import { addOffset } from "../../fs/posix/offsets.ts";
-import { after, type Caller, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
+import { after, type Caller, FallocateMode, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
 import { BODY } from "../wire/requests.ts";
 import type { OperationContext } from "./operation-context.ts";
 
 /** Every page size is a multiple of it. */
 const SMALLEST_PAGE_BYTES = 4096n;
+/** Limit of one copy_file_range: the kernel's result has 32 bits, and it expects whole pages. */
+const MAX_COPY_BYTES = 0xffff_f000;
 
 export function write(context: OperationContext): MaybePromise<number> {
   const { vfs, request, caller, pages, killsPrivileges } = context;
@@ -54,4 +56,35 @@ function writeBack(context: OperationContext, who: Caller, handle: HandleId, off
     async ({ start, end }) => await vfs.write(who, ino, handle, addOffset(offset, start), data.subarray(start, end), false),
   );
   return Promise.all(writes).then(() => length);
+}
+
+/**
+ * Applies the rules of page-cache.ts to bytes that were just replaced. The kernel updates its pages only after the reply, and a mapping's
+ * writeback could bring the old bytes back until then.
+ */
+function replaced({ pages }: OperationContext, ino: number, handle: HandleId, offset: Offset, bytes: number): MaybePromise<number> {
+  pages.writesThrough(ino, handle);
+  return pages.bypassed(ino, offset, bytes, { bytes, caller: { hasEffect: true } });
+}
+
+export function copyFileRange(context: OperationContext): MaybePromise<number> {
+  const { vfs, request, caller } = context;
+  const at = k.fuse_copy_file_range_in;
+  const from = { ino: request.ino, handle: request.u64(BODY + at.fh_in), offset: request.offset(BODY + at.off_in) };
+  const to = { ino: request.inoAt(BODY + at.nodeid_out), handle: request.u64(BODY + at.fh_out), offset: request.offset(BODY + at.off_out) };
+  const copied = vfs.copyFileRange(caller(), from, to, Math.min(request.u64(BODY + at.len), MAX_COPY_BYTES));
+  return after(copied, (bytes) => (bytes === 0 ? 0 : replaced(context, to.ino, to.handle, to.offset, bytes)));
+}
+
+export function fallocate(context: OperationContext): MaybePromise<void> {
+  const { vfs, request, caller } = context;
+  const at = k.fuse_fallocate_in;
+  const { ino } = request;
+  const [handle, mode] = [request.u64(BODY + at.fh), request.u32(BODY + at.mode)];
+  const [offset, length] = [request.offset(BODY + at.offset), request.offset(BODY + at.length)];
+  const done = vfs.fallocate(caller(), ino, handle, mode, offset, length);
+  // A hole of whole pages shares none with bytes that a mapping may change meanwhile. It must not cost the file its later pages.
+  const sharesPage = (BigInt(offset) | BigInt(length)) % SMALLEST_PAGE_BYTES !== 0n;
+  if ((mode & (FallocateMode.PUNCH_HOLE | FallocateMode.ZERO_RANGE)) === 0 || !sharesPage || typeof length !== "number") return done;
+  return after(done, () => after(replaced(context, ino, handle, offset, length), () => undefined));
 }
