@@ -191,10 +191,12 @@ test("each generic option of mount(8) is accepted through mount(8), fstab and ki
       (word) => runOk(KISEKI, ["mount", byKiseki, ...direct, "-o", `${word},log_file=${join(directory, "words.log")}`]),
     ],
   ];
-  for (const [word, shows, hides] of WORDS) {
+  for (const [index, [word, shows, hides]] of WORDS.entries()) {
     writeFileSync(fstab, `${source}  ${byFstab}  kiseki  ${options(word)}  0  0\n`);
+    // mount(8) and fstab reach the same helper, so a short run alternates between them.
+    const chosen = process.env.KISEKI_TEST_LONG === "1" ? ways : ways.toSpliced(index % 2, 1);
     await Promise.all(
-      ways.map(async ([way, path, mount]) => {
+      chosen.map(async ([way, path, mount]) => {
         await mount(word);
         // The per-mount options and the filesystem's options.
         const [, , , , , own, ...rest] = mountinfo(path).split(" ");

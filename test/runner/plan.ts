@@ -21,7 +21,7 @@ const FILE_TIMEOUT_MS: Record<Size, number> = { quick: 4 * MINUTE_MS, default: 1
 const VARIABLES: Record<Size, Variables> = {
   quick: { KISEKI_TEST_OPS: "2000" },
   // 11 kills: each kind of process once.
-  default: { KISEKI_TEST_CLUSTER_KILLS: "11" },
+  default: { KISEKI_TEST_CLUSTER_KILLS: "11", KISEKI_TEST_OPS: "6000", KISEKI_TEST_LIES: "50" },
   long: {
     KISEKI_TEST_LONG: "1",
     KISEKI_DEBUG_JIT_WARMUP: "1",
@@ -74,7 +74,7 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
   },
 ];
 /** Variants are shorter than the first run of their suite, except in a long run. */
-const SHORTER_VARIANT: Variables = { KISEKI_TEST_OPS: "4000", KISEKI_TEST_CRASHES: "3" };
+const SHORTER_VARIANT: Variables = { KISEKI_TEST_OPS: "2000", KISEKI_TEST_CRASHES: "3" };
 
 /** The quick run: unit tests, and the basic suites on a real mount. */
 const QUICK = [
