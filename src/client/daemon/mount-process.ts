@@ -23,7 +23,7 @@ import { RequestWatch } from "../../mount/loop/request-watch.ts";
 import { runMount } from "../../mount/run.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { writePidFile } from "../../process/lifecycle/pid-file.ts";
-import { noteSupervisor, writeRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
+import { noteSupervisor, removeDeadRuntimeFiles, writeRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
 import { joinControlGroup } from "../../process/system/control-group.ts";
 import { formatAddress } from "../../protocol/address.ts";
 import { ROOT_INO } from "../../protocol/limits.ts";
@@ -214,6 +214,7 @@ async function serveMount(job: MountJob, incomingHandover: FormerProcess | null)
         if (job.dead != null) for (const { ino } of kept?.handles ?? []) void kernelCache.invalidateInode(ino);
         if (incomingHandover === null || job.dead != null) void warmUpOnce(opened, idle.nextStep, log);
         else void settle(incomingHandover, opened, log);
+        removeDeadRuntimeFiles().catch((error) => log.warn({ err: error }, "cannot remove the runtime files of killed mounts"));
       },
     });
     isWell = true;

@@ -1,6 +1,13 @@
 import { expect, test } from "bun:test";
-import { readFileSync } from "node:fs";
-import { findRuntimeEntry, isRunning, runtimeEntries, writeRuntimeEntry } from "./runtime-file.ts";
+import { existsSync, readFileSync, rmSync } from "node:fs";
+import {
+  findRuntimeEntry,
+  isRunning,
+  removeDeadRuntimeFiles,
+  runtimeEntries,
+  runtimeSocketPath,
+  writeRuntimeEntry,
+} from "./runtime-file.ts";
 
 test("a mount is found by its mountpoint until its process takes the entry back", () => {
   const mountpoint = `/nonexistent/${crypto.randomUUID()}`;
@@ -11,6 +18,19 @@ test("a mount is found by its mountpoint until its process takes the entry back"
   expect(runtimeEntries().map((one) => one.mountpoint)).toContain(mountpoint);
   forget();
   expect(findRuntimeEntry(mountpoint)).toBeNull();
+});
+
+test("a socket that listens stays, though its pid exists only in another pid namespace", async () => {
+  const ABOVE_PID_MAX = 2 ** 22 + 1;
+  const path = runtimeSocketPath(`/nonexistent/${crypto.randomUUID()}`).replace(/\d+\.sock$/, `${ABOVE_PID_MAX}.sock`);
+  const server = Bun.listen({ unix: path, socket: { data() {} } });
+  try {
+    await removeDeadRuntimeFiles();
+    expect(existsSync(path)).toBe(true);
+  } finally {
+    server.stop(true);
+    rmSync(path, { force: true });
+  }
 });
 
 test("a pid that was used again is not the mount's process", () => {

@@ -1,11 +1,12 @@
 /**
  * A mount's runtime entry, <runtime directory>/<hash of the mountpoint>.json, by which commands such as `kiseki umount` find its process.
- * It is written just before the mount becomes visible, and removed when the process exits.
+ * It is written just before the mount becomes visible, and removed when the process exits, or by a later mount if it was killed.
  */
 import { createHash } from "node:crypto";
 import { existsSync, lstatSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { connect } from "node:net";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { z } from "zod";
 import { startTicksOf } from "../system/start-ticks.ts";
 
@@ -29,16 +30,38 @@ const schema = z.object({
 });
 export type RuntimeEntry = z.infer<typeof schema>;
 
-/** The path of this mount's control socket in the runtime directory. Also removes the sockets of dead mounts and handovers. */
+/** The path of this mount's control socket in the runtime directory. */
 export function runtimeSocketPath(mountpoint: string): string {
-  const directory = ownRuntimeDirectory();
-  const name = fileName(mountpoint).replace(/\.json$/, "");
-  for (const left of readdirSync(directory)) {
-    const pid = left.startsWith(`${name}-`) || left.startsWith("next-") ? /-(\d+)\.sock$/.exec(left)?.[1] : undefined;
-    if (pid !== undefined && startTicksOf(Number(pid)) === null) rmSync(join(directory, left), { force: true });
-  }
   // Include the pid, so that an exiting mount does not remove the next one's socket.
-  return join(directory, `${name}-${process.pid}.sock`);
+  return join(ownRuntimeDirectory(), fileName(mountpoint).replace(/\.json$/, `-${process.pid}.sock`));
+}
+
+/** Removes the sockets, entries and marks of killed mounts and handovers. Each job may have another mountpoint, so they would pile up. */
+export async function removeDeadRuntimeFiles(): Promise<void> {
+  const directory = ownRuntimeDirectory();
+  const paths = readdirSync(directory).map((name) => join(directory, name));
+  // A pid alone is no proof, because the process may be in another pid namespace. Its socket is.
+  for (const path of paths) {
+    const pid = /-(\d+)\.sock$/.exec(path)?.[1];
+    if (pid !== undefined && startTicksOf(Number(pid)) === null && (await refusesConnections(path))) rmSync(path, { force: true });
+  }
+  for (const path of paths) {
+    const entry = path.endsWith(".json") ? readEntry(path) : null;
+    if (entry?.control == null || dirname(entry.control) !== directory || existsSync(entry.control)) continue;
+    if (isRunning(entry) || (entry.keeper !== null && isRunning(entry.keeper)) || isMountHeld(entry.mountpoint)) continue;
+    rmSync(join(directory, holdName(entry.mountpoint)), { force: true });
+    rmSync(path, { force: true });
+  }
+}
+
+function refusesConnections(path: string): Promise<boolean> {
+  return new Promise((resolve) => {
+    const socket = connect(path, () => {
+      socket.destroy();
+      resolve(false);
+    });
+    socket.on("error", (error: NodeJS.ErrnoException) => resolve(error.code === "ECONNREFUSED"));
+  });
 }
 
 /** /run/kiseki for root, else $XDG_RUNTIME_DIR/kiseki, else a private directory in $TMPDIR. */
