@@ -48,6 +48,7 @@ export class ChunkPipeline {
   readonly #large: BufferPool | null;
   readonly #small: BufferPool;
   readonly #betweenBlocks: (() => void) | undefined;
+  #lastTurn: Promise<void> = Promise.resolve();
 
   constructor({ arena, keys, node, buffers, betweenBlocks }: ChunkPipelineOptions) {
     if (!Number.isInteger(buffers.small) || buffers.small < 1) throw new RangeError("expected at least one small buffer");
@@ -67,6 +68,7 @@ export class ChunkPipeline {
   async put(cells: ArrayLike<number>, bytes: number, timeoutMs: number, under?: ChunkKeyName): Promise<ChunkRef> {
     if (cells.length !== blockCount(bytes)) throw new RangeError(`expected ${blockCount(bytes)} cells, got ${cells.length}`);
     const blocks = Array.from(cells, (cell, index) => this.#cell(cell, blockBytes(bytes, index)));
+    if (cells.length > SMALL_BLOCKS_MAX) await this.#ownTurn();
     return await this.#withBuffer(cells.length, timeoutMs, async (buffer, leftMs) => {
       const ref = sealChunk(this.#keys.forChunk(under), blocks, buffer);
       await this.#node.put(ref.id, buffer.subarray(0, sealedChunkBytes(bytes)), leftMs);
@@ -88,6 +90,12 @@ export class ChunkPipeline {
       throw new IntegrityError(`a stored chunk has ${totalBytes} bytes instead of ${sealedChunkBytes(ref.bytes)}`);
     }
     opener.finish();
+  }
+
+  /** Lets the event loop send the earlier chunks between two encryptions. Otherwise a burst of them would reach the node only at its end. */
+  #ownTurn(): Promise<void> {
+    this.#lastTurn = this.#lastTurn.then(() => new Promise((resolve) => setImmediate(resolve)));
+    return this.#lastTurn;
   }
 
   #cell(cell: number, bytes: number): Uint8Array {

@@ -66,9 +66,9 @@ export class ByteStream {
   }
 
   /** @throws Error, also from a callback: the stream must be closed */
-  advance(): void {
-    if (this.#mayReceive) this.#mayReceive = turn(this.#receives, this.#receiveSome);
-    if (this.#maySend) this.#maySend = turn(this.#sends, this.#sendSome);
+  advance(sendBytes = TURN_BYTES): void {
+    if (this.#mayReceive) this.#mayReceive = turn(this.#receives, this.#receiveSome, TURN_BYTES);
+    if (this.#maySend) this.#maySend = turn(this.#sends, this.#sendSome, sendBytes);
   }
 
   readonly #receiveSome = ({ place, done }: Span<Pointer>, length: number): number => read(this.fd, asPointer(place + done), length);
@@ -87,8 +87,8 @@ export class ByteStream {
 }
 
 /** Works on the queue for one turn. Returns false if the socket would block. @throws Error */
-function turn<Place>(queue: Span<Place>[], transfer: (span: Span<Place>, length: number) => number): boolean {
-  for (let bytes = 0, span = queue[0]; span !== undefined && bytes < TURN_BYTES; span = queue[0]) {
+function turn<Place>(queue: Span<Place>[], transfer: (span: Span<Place>, length: number) => number, maxBytes: number): boolean {
+  for (let bytes = 0, span = queue[0]; span !== undefined && bytes < maxBytes; span = queue[0]) {
     const count = transfer(span, Math.min(span.length - span.done, 2 * TURN_BYTES));
     if (count === -EAGAIN) return false;
     if (count === -EINTR) continue;

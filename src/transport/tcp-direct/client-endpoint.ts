@@ -6,6 +6,7 @@ import { adviseHugePages, asPointer } from "../../../ffi/libc/libc.ts";
 import { MappedMemory } from "../../../ffi/libc/memory.ts";
 import { Epoll, socketError, startConnect } from "../../../ffi/libc/sockets.ts";
 import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
 import { ByteStream } from "./byte-stream.ts";
 import { ACKNOWLEDGEMENT_BYTES, COMMAND_BYTES, CommandKind, causeOf, decodeCommand, decodeListener, TOKEN_BYTES } from "./wire.ts";
 
@@ -125,7 +126,8 @@ export class TcpClientEndpoint implements TargetEndpoint {
     if (!stream.canAdvance && this.#epoll.ready().length === 0) return 0;
     stream.wake();
     try {
-      stream.advance();
+      // The thread may encrypt another chunk before its next turn, and the node's disk would wait meanwhile.
+      stream.advance(SEALED_CHUNK_MAX_BYTES);
     } catch {
       this.#disconnect();
     }
