@@ -153,7 +153,7 @@ export class FileWriter implements Owed {
   write(namespace: NamespaceCache, inode: Inode, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
     const cellsWanted = Math.ceil(data.length / BLOCK_BYTES) + SPARE_CELLS;
     if (
-      this.#journal.hasSpaceFor(data.length) &&
+      this.#journal.admits(inode, offset, data.length) &&
       this.#store.dirtyCells + cellsWanted <= this.#store.dirtyCellsMax &&
       this.#hasCredit(namespace, inode, offset, data.length, append, cellsWanted)
     ) {
@@ -178,7 +178,7 @@ export class FileWriter implements Owed {
     try {
       for (;;) {
         while (this.#store.dirtyCells + cellsWanted > this.#store.dirtyCellsMax) await this.#relieve();
-        while (!this.#journal.hasSpaceFor(data.length)) await this.#journal.relieve();
+        await this.#journal.wait(inode, offset, data.length);
         while (!this.#hasCredit(namespace, inode, offset, data.length, append, cellsWanted)) {
           const position = positionOf(inode, offset, append);
           await this.#obtainBoth(

@@ -1,11 +1,25 @@
 /** Frees journal space for writers by writing out the files and batches that hold the oldest entries. */
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
+import { STREAM_AFTER_BYTES } from "../inodes/file-content.ts";
 import { Inode } from "../inodes/inode.ts";
 import type { CrashJournal } from "../journal/journal.ts";
+import type { Offset } from "../posix/vfs.ts";
 import { Batch } from "../shard/batch.ts";
 import { writeOutEach } from "./write-out-queue.ts";
 
 /** The poll interval while a delta in flight, rather than a file or batch, holds the journal's head. */
 const REST_MS = 1;
+/** Above this fill level, the holder of the head is written out, so that later writers need not wait. */
+const FULL_PART = 1 / 2;
+/**
+ * The same for a stream. A write-out waits for its newest chunk, so the next one must start before the writer adds more. Otherwise uploaded
+ * chunks occupy half of the journal, and writer, network and disk take turns.
+ */
+const STREAM_FULL_PART = 1 / 4;
+/** A chunk, and the entries' headers. */
+const STREAM_STEP_BYTES = CHUNK_MAX_BYTES + BLOCK_BYTES;
+/** Two write-outs and their batches. A stream then stops waiting for a whole chunk's space, which smaller writers may keep taking. */
+const STREAM_WAITS_MAX = 4;
 
 export class JournalSpace {
   readonly #journal: CrashJournal | null;
@@ -18,17 +32,31 @@ export class JournalSpace {
     this.#writeOut = writeOut;
   }
 
-  hasSpaceFor(bytes: number): boolean {
+  /** Whether a write may proceed. A stream waits, and is written out, only between two chunks, so that they stay whole. */
+  admits(inode: Inode, offset: Offset, bytes: number): boolean {
     const journal = this.#journal;
     if (journal === null) return true;
-    const hasSpace = journal.hasSpaceFor(bytes);
-    // Start early, so that later writers need not wait.
-    if (journal.isFilling) this.relieve().catch(() => undefined);
+    const isStream = bytes >= BLOCK_BYTES && typeof offset === "number" && offset >= STREAM_AFTER_BYTES && offset === inode.size;
+    if (isStream && (offset + bytes - 1) % CHUNK_MAX_BYTES >= bytes) return journal.hasSpaceFor(bytes);
+    const fullBytes = journal.capacityBytes * (isStream ? STREAM_FULL_PART : FULL_PART);
+    const hasSpace = journal.hasSpaceFor(isStream ? Math.max(bytes, Math.min(STREAM_STEP_BYTES, fullBytes)) : bytes);
+    if (journal.usedBytes > fullBytes) this.#relieve().catch(() => undefined);
     return hasSpace;
   }
 
-  /** Concurrent callers share the work. Throws if the oldest holder cannot be written out. */
-  relieve(): Promise<void> {
+  /** Whether a write fits. */
+  hasSpaceFor(bytes: number): boolean {
+    return this.#journal?.hasSpaceFor(bytes) ?? true;
+  }
+
+  /** Resolves once a write fits. Throws if the oldest holder cannot be written out. */
+  async wait(inode: Inode, offset: Offset, bytes: number): Promise<void> {
+    for (let waits = 0; waits < STREAM_WAITS_MAX && !this.admits(inode, offset, bytes); waits++) await this.#relieve();
+    while (!this.hasSpaceFor(bytes)) await this.#relieve();
+  }
+
+  /** Concurrent callers share the work. */
+  #relieve(): Promise<void> {
     this.#relief ??= this.#writeOutOldest().finally(() => {
       this.#relief = null;
     });

@@ -15,7 +15,7 @@ import { Segment, type Source } from "./segment.ts";
 /** A run of at least this size is cut at the file's next 4 MiB boundary, so that later chunks are aligned. */
 const ALIGN_AFTER_BYTES = CHUNK_MAX_BYTES / 4;
 /** A file that is written sequentially beyond this size is rarely read back soon, and would evict the data that is: a checkpoint. */
-const STREAM_AFTER_BYTES = 8 * CHUNK_MAX_BYTES;
+export const STREAM_AFTER_BYTES = 8 * CHUNK_MAX_BYTES;
 
 /** A range in which a write-out has merged another mount's bytes. The kernel still has `cached` there. */
 export interface MergedRange {

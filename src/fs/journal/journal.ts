@@ -47,8 +47,6 @@ const LOOK_PART = 1 / 16;
  * twice.
  */
 const SPARE_PART = 1 / 8;
-/** Above this fill level, the holder of the head is written out. */
-const FULL_PART = 1 / 2;
 /** Each process of a mount gets its own range of delta ids and provisional versions. */
 const COUNTS_PER_PROCESS = 2 ** 32;
 
@@ -221,9 +219,12 @@ export class CrashJournal {
     return this.#ring.hasSpaceFor(WRITE_HEAD_BYTES + bytes, spare);
   }
 
-  /** The holder of the head should be written out. */
-  get isFilling(): boolean {
-    return this.#ring.usedBytes > this.#ring.capacity * FULL_PART;
+  get capacityBytes(): number {
+    return this.#ring.capacity;
+  }
+
+  get usedBytes(): number {
+    return this.#ring.usedBytes;
   }
 
   get isWiped(): boolean {
