@@ -22,31 +22,33 @@ import { requireAddress } from "../../../src/protocol/address.ts";
 import { MIB, ROOT_INO } from "../../../src/protocol/limits.ts";
 import { dentryKey } from "../../../src/protocol/model/record-keys.ts";
 
-/** One page, stored inline. */
-export const FILE_BYTES = 4_096;
 /** As in workload.c. */
 const FILES_PER_DIRECTORY = 500;
 /** About 1 MiB of records. */
 const FILES_PER_COMMIT = 250;
 const CALLER: Caller = { uid: 0, gid: 0, pid: 1, umask: 0, killPriv: false, onInterrupt: () => {} };
 
-const content = randomBytes(FILE_BYTES);
-
-async function filePuts(namespace: NamespaceCache, dir: Inode, file: number): Promise<PlainPut[]> {
+async function filePuts(namespace: NamespaceCache, dir: Inode, file: number, content: Buffer): Promise<PlainPut[]> {
   const name = `f${file}`;
   const created = new NewInode(await namespace.nextNumber(), CALLER, dir, null, FileType.REGULAR | 0o644, {});
   const hash = namespace.shard.nameHash(dir.number, name);
   created.named(hashText(hash));
-  Object.assign(created.attributes, { size: FILE_BYTES, allocated: FILE_BYTES, generation: 1, regionGenerations: [1] });
+  Object.assign(created.attributes, { size: content.length, allocated: content.length, generation: 1, regionGenerations: [1] });
   // The stamp that workload.c checks.
   content.writeBigUInt64LE(BigInt(file + 1) << 32n);
   const map: StoredMap = new ExtentMap();
-  map.set(0, FILE_BYTES, { kind: "inline", data: content }, 0);
+  map.set(0, content.length, { kind: "inline", data: content }, 0);
   return [dentryPut(dir, dentryKey(dir.number, hash), name, created), ...created.puts(namespace), regionPut(created, 0, map, 1)];
 }
 
-/** Fills the empty directory `name` in the root of the default namespace. */
-export async function populate(access: { address: string; credentials: string }, name: string, files: number): Promise<void> {
+/** Fills the empty directory `name` in the root of the default namespace, with files of one page at most. */
+export async function populate(
+  access: { address: string; credentials: string },
+  name: string,
+  files: number,
+  fileBytes: number,
+): Promise<void> {
+  const content = randomBytes(fileBytes);
   const client = await openToolClient({
     dataAddresses: [requireAddress(access.address)],
     credentials: await readCredentialsFile(access.credentials, () => Promise.reject(new Error("the credentials have a passphrase"))),
@@ -67,7 +69,7 @@ export async function populate(access: { address: string; credentials: string },
         dir = await tree.make(CALLER, top, `d${first / FILES_PER_DIRECTORY}`, FileType.DIRECTORY | 0o755);
       const count = Math.min(FILES_PER_COMMIT, files - first);
       const puts: PlainPut[] = [];
-      for (let file = first; file < first + count; file++) puts.push(...(await filePuts(namespace, dir, file)));
+      for (let file = first; file < first + count; file++) puts.push(...(await filePuts(namespace, dir, file, content)));
       await committing;
       committing = shard.commit({ checks: [], puts, bumps: [bump(dir, 0, count, now())] });
     }
