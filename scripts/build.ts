@@ -75,6 +75,8 @@ function compile(): void {
       // Stack traces in the log then name source files and lines. Costs 1.3 MB.
       "--sourcemap",
       "--format=esm",
+      // In one bundle, every command would load the Node modules that any command imports, which takes a third of its start.
+      "--splitting",
       `--define=KISEKI_COMMIT="${sourceCommit()}"`,
       // The binary runs in arbitrary directories, and must not load settings or preload code from them.
       "--no-compile-autoload-dotenv",
