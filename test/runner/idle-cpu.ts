@@ -3,8 +3,8 @@ import { readFileSync } from "node:fs";
 
 /** Long enough to span the start of a node and a mount, so that a file that has just begun does not look idle. */
 const WINDOW_MS = 1_500;
-/** In cores. A typical file waits for about half of its time, so this is what it needs. */
-const IDLE_CORES_MIN = 0.4;
+/** In cores. A little less than one, because a waiting test still polls. Less makes the run no shorter, and starves emulated machines. */
+const IDLE_CORES_MIN = 0.8;
 /** The unit of /proc/stat (USER_HZ is 100 on every architecture that kiseki runs on). */
 const TICK_MS = 10;
 
@@ -14,7 +14,7 @@ function idleMs(): number {
   return (Number(nice) + Number(idle)) * TICK_MS;
 }
 
-export async function hasIdleCpu(): Promise<boolean> {
+export async function hasIdleCore(): Promise<boolean> {
   const [before, startMs] = [idleMs(), performance.now()];
   await Bun.sleep(WINDOW_MS);
   return (idleMs() - before) / (performance.now() - startMs) >= IDLE_CORES_MIN;

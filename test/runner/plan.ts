@@ -63,14 +63,13 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
   {
     name: "on a cluster",
     variables: { KISEKI_TEST_CLUSTER: "1" },
-    suites: [
-      "crash/crash",
-      "crash/power-failure",
-      "consistency/model-two-mounts",
-      "consistency/two-mounts",
-      "consistency/two-mounts-names",
-      "consistency/two-mounts-open-files",
-    ],
+    suites: ["crash/crash", "crash/power-failure", "consistency/model-two-mounts", "consistency/two-mounts-open-files"],
+  },
+  {
+    name: "on a cluster",
+    variables: { KISEKI_TEST_CLUSTER: "1" },
+    suites: ["consistency/two-mounts", "consistency/two-mounts-names"],
+    isLong: true,
   },
 ];
 /** Variants are shorter than the first run of their suite, except in a long run. */

@@ -1,12 +1,12 @@
 /** Runs test files concurrently, stops at the first failure, and repeats the few that only timed out. */
-import { hasIdleCpu } from "./idle-cpu.ts";
+import { hasIdleCore } from "./idle-cpu.ts";
 import type { RunLog } from "./log.ts";
 import type { Job } from "./plan.ts";
 import { runFile } from "./run-file.ts";
 
 /** Files that always run at once. CI has two cores. */
 const CONCURRENT_FILES_MIN = 2;
-/** Many files mostly wait for a timeout, so a third starts while CPU time is left. With more, clusters miss their leases when all wake at once. */
+/** Many files mostly wait for a timeout, so a third starts while a core is idle. With more, clusters miss their leases when all wake at once. */
 const CONCURRENT_FILES_MAX = 3;
 /** More timeouts than this in one run are not an accident of a loaded machine. */
 const REPEATS_MAX = 2;
@@ -22,7 +22,7 @@ export interface Schedule {
 
 /** Starts `jobs` in their order. */
 export async function runJobs(jobs: readonly Job[], schedule: Schedule, log: RunLog): Promise<void> {
-  const { seed, keepGoing, interrupt, hasCapacity = hasIdleCpu } = schedule;
+  const { seed, keepGoing, interrupt, hasCapacity = hasIdleCore } = schedule;
   const failure = new AbortController();
   const abort = AbortSignal.any([interrupt, failure.signal]);
   const unfinished = new Set(jobs);
