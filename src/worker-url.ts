@@ -1,5 +1,5 @@
 /**
- * Locates a Worker's file. In the compiled binary all modules are one file at the root, and other entry points keep their path below src/
+ * Locates a Worker's file. In the compiled binary all modules are in chunks at the root, and entry points keep their path below src/
  * (scripts/build.ts lists them, and passes --root src). This file is directly in src/, so one relative path works in both cases.
  */
 
