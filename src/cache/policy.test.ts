@@ -191,6 +191,8 @@ test("without a connection the stored policy applies at once", async () => {
 });
 
 test("a client that is not authorized, or whose keys are revoked, gets no fallback", async () => {
-  expect(openPolicy(clientThat(new NodeError("key_revoked")), SUBJECT, null, log)).rejects.toMatchObject({ code: "key_revoked" });
-  expect(openPolicy(clientThat(new NodeError("not_authorized")), SUBJECT, null, log)).rejects.toMatchObject({ code: "not_authorized" });
+  await expect(openPolicy(clientThat(new NodeError("key_revoked")), SUBJECT, null, log)).rejects.toMatchObject({ code: "key_revoked" });
+  await expect(openPolicy(clientThat(new NodeError("not_authorized")), SUBJECT, null, log)).rejects.toMatchObject({
+    code: "not_authorized",
+  });
 });

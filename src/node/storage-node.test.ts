@@ -37,11 +37,11 @@ describe("operations", () => {
     const names = async () => (await client.call("namespaceList", {})).response.names;
     expect(await names()).toEqual(["default"]);
     await client.call("namespaceCreate", { name: "second" });
-    expect(client.call("namespaceCreate", { name: "second" })).rejects.toMatchObject({ code: "exists" });
+    await expect(client.call("namespaceCreate", { name: "second" })).rejects.toMatchObject({ code: "exists" });
     await client.call("commit", { ns: "second", delta: makeDelta(1, { puts: [put(dentryKey(1, hash(1)), "entry", 5)] }) });
-    expect(client.call("namespaceDelete", { name: "second", force: false })).rejects.toMatchObject({ code: "not_empty" });
+    await expect(client.call("namespaceDelete", { name: "second", force: false })).rejects.toMatchObject({ code: "not_empty" });
     await client.call("namespaceDelete", { name: "second", force: true });
-    expect(client.call("namespaceDelete", { name: "second", force: true })).rejects.toMatchObject({ code: "not_found" });
+    await expect(client.call("namespaceDelete", { name: "second", force: true })).rejects.toMatchObject({ code: "not_found" });
     expect(await names()).toEqual(["default"]);
     await client.call("namespaceDelete", { name: "default", force: false });
     await node.restart();
@@ -53,8 +53,8 @@ describe("operations", () => {
     const renamed = { version: 1, names: [{ ns: "default", name: "pictures" }], mac: new Uint8Array(32) };
     await client.call("namespaceRename", { renamed });
     const gone = { code: "not_found" };
-    expect(client.call("namespaceDelete", { name: "default", force: true })).rejects.toMatchObject(gone);
-    expect(client.call("namespaceRetire", { name: "default", keepSeconds: 60 })).rejects.toMatchObject(gone);
+    await expect(client.call("namespaceDelete", { name: "default", force: true })).rejects.toMatchObject(gone);
+    await expect(client.call("namespaceRetire", { name: "default", keepSeconds: 60 })).rejects.toMatchObject(gone);
     expect((await client.call("namespaceList", {})).response.names).toEqual(["default"]);
     await client.call("namespaceDelete", { name: "pictures", force: true });
     expect((await client.call("namespaceList", {})).response.names).toEqual([]);
@@ -112,7 +112,7 @@ describe("operations", () => {
   test("key epochs are never overwritten", async () => {
     const client = await node.client("acme");
     await client.call("keyPut", { epoch: 1, wrapped: value("one") });
-    expect(client.call("keyPut", { epoch: 1, wrapped: value("other") })).rejects.toMatchObject({ code: "exists" });
+    await expect(client.call("keyPut", { epoch: 1, wrapped: value("other") })).rejects.toMatchObject({ code: "exists" });
     await client.call("keyPut", { epoch: 2, wrapped: value("two") });
     await node.restart();
     expect((await client.call("keyList", {})).response.keys).toEqual([
@@ -124,7 +124,7 @@ describe("operations", () => {
   test("a delta may only reference chunks that exist", async () => {
     const client = await node.client("acme");
     const delta = { puts: [put(regionKey(5, 0), "x", 0, [chunkId(1)])] };
-    expect(commit(client, delta)).rejects.toMatchObject({ code: "missing_chunk" });
+    await expect(commit(client, delta)).rejects.toMatchObject({ code: "missing_chunk" });
     expect((await client.call("chunkPut", { id: chunkId(1) }, { body: [sealed(1_000)] })).response).toMatchObject({ existed: false });
     expect(await commit(client, delta)).toMatchObject({ ok: true });
     const { response, body } = await client.call("chunkGet", { id: chunkId(1), offset: 900, length: 500 });
@@ -176,7 +176,7 @@ describe("unreferenced chunks", () => {
     // Chunk 4 is uploaded, and its commit may still arrive.
     expect(await present(client)).toEqual([2, 3, 4]);
     // A delta cannot reference a collected chunk.
-    expect(commit(client, { puts: [put(regionKey(6, 0), "x", 0, [chunkId(1)])] })).rejects.toMatchObject({ code: "missing_chunk" });
+    await expect(commit(client, { puts: [put(regionKey(6, 0), "x", 0, [chunkId(1)])] })).rejects.toMatchObject({ code: "missing_chunk" });
     await client.call("chunkRelease", { ids: [chunkId(4)] });
     expect(await collect()).toBe(1);
     expect(await present(client)).toEqual([2, 3]);
@@ -370,7 +370,7 @@ describe("sessions", () => {
     const sessionId = randomSessionId();
     await node.client("acme", { sessionId });
     for (const role of ["meta", "data"] as const) {
-      expect(node.client("other", { sessionId, role })).rejects.toMatchObject({ name: expect.stringMatching(/Error$/) });
+      await expect(node.client("other", { sessionId, role })).rejects.toMatchObject({ name: expect.stringMatching(/Error$/) });
     }
   });
 

@@ -55,19 +55,19 @@ test("tenants are listed once recorded, and cannot be created twice", async () =
   issued.record();
   (await createTenant(pki, "beta.2", 30)).record();
   expect(listTenants(pki).map(({ tenant }) => tenant)).toEqual(["acme", "beta.2"]);
-  expect(createTenant(pki, "acme", 30)).rejects.toThrow(PkiError);
+  await expect(createTenant(pki, "acme", 30)).rejects.toThrow(PkiError);
   expect(() => issued.record()).toThrow(PkiError);
 });
 
 test.each(["", "..", "A", "a/b", "a b", "-a", "x".repeat(65)])("%p is not a valid tenant name", async (name) => {
   await ensureCluster(pki, "node-1");
-  expect(createTenant(pki, name, 30)).rejects.toThrow("not a tenant name");
+  await expect(createTenant(pki, name, 30)).rejects.toThrow("not a tenant name");
 });
 
 test("a directory that is missing or that others can read is refused", async () => {
-  expect(createTenant(pki, "acme", 30)).rejects.toThrow("no such file");
+  await expect(createTenant(pki, "acme", 30)).rejects.toThrow("no such file");
   await ensureCluster(pki, "node-1");
   chmodSync(pki, 0o755);
-  expect(createTenant(pki, "acme", 30)).rejects.toThrow("chmod 700");
+  await expect(createTenant(pki, "acme", 30)).rejects.toThrow("chmod 700");
   expect(readFileSync(join(pki, "cluster"), "utf8")).toMatch(/^kiseki-[0-9a-f]{16}\n$/);
 });

@@ -157,8 +157,8 @@ test(
     await until("the other node to have heard of the tenant", async () => {
       const strange = await connect("u", "chunks", other).catch(() => null);
       if (strange === null) return false;
-      expect(strange.call("chunkGet", { id, offset: 0, length: 1_000 })).rejects.toMatchObject({ code: "not_found" });
-      expect(strange.call("namespaceList", {})).rejects.toMatchObject({ code: "not_authorized" });
+      await expect(strange.call("chunkGet", { id, offset: 0, length: 1_000 })).rejects.toMatchObject({ code: "not_found" });
+      await expect(strange.call("namespaceList", {})).rejects.toMatchObject({ code: "not_authorized" });
       await strange.close();
       return true;
     });

@@ -144,7 +144,7 @@ test("the socket is private to its owner, and is deleted on close", async () => 
   expect(await client.status()).toMatchObject({ kind: "stage", tenant: "t", datasets: [] });
   await server.close();
   expect(readdirSync(join(path, ".."))).toEqual([]);
-  expect(client.stats()).rejects.toBeInstanceOf(ControlUnreachable);
+  await expect(client.stats()).rejects.toBeInstanceOf(ControlUnreachable);
 });
 
 test("replaces the stale socket of a dead process", async () => {
@@ -211,7 +211,7 @@ test("a client that disconnects cancels staging, and a timeout is passed on", as
   const leaving = (async () => {
     for await (const { type } of client.stage({ path: "/slow" }, leave.signal)) if (type === "progress") leave.abort();
   })();
-  expect(leaving).rejects.toThrow();
+  await expect(leaving).rejects.toThrow();
   await leaving.catch(() => undefined);
   while (staging.cancelled === 0) await Bun.sleep(1);
   const events = await eventsOf(client.stage({ path: "/slow", timeoutSeconds: 0.01 }, new AbortController().signal));
@@ -223,7 +223,7 @@ test("releases one dataset or all of them, after which the daemon exits", async 
   const { server, client } = serve();
   for (const path of ["/a", "/b", "/c"]) await eventsOf(client.stage({ path }, new AbortController().signal));
   expect(await client.release({ path: "/b" })).toEqual({ released: ["/b"], bytes: 20, ends: false });
-  expect(client.release({ path: "/b" })).rejects.toThrow("/b is not staged");
+  await expect(client.release({ path: "/b" })).rejects.toThrow("/b is not staged");
   expect(await client.release({ all: true })).toEqual({ released: ["/a", "/c"], bytes: 40, ends: true });
   while (ended === 0) await Bun.sleep(1);
   await server.close();
@@ -233,7 +233,7 @@ test("only a staging daemon hands over the pool's lock", async () => {
   const { server, client } = serve();
   await client.handOver("adopt-17.sock");
   expect(handedTo).toBe("adopt-17.sock");
-  expect(client.handOver("../../elsewhere")).rejects.toBeInstanceOf(ControlError);
+  await expect(client.handOver("../../elsewhere")).rejects.toBeInstanceOf(ControlError);
   await server.close();
 });
 

@@ -37,6 +37,6 @@ test("a failed operation releases its slot", async () => {
   const tenant = slots.tenant();
   const failed = tenant.use(() => Promise.reject(new Error("disk")));
   const after = tenant.use(async () => "done");
-  expect(failed).rejects.toThrow("disk");
+  await expect(failed).rejects.toThrow("disk");
   expect(await after).toBe("done");
 });

@@ -16,7 +16,7 @@ test("verify accepts intact data, and reports corrupt, missing and unreferenced 
   for (const n of [1, 2, 3]) await client.call("chunkPut", { id: id(n) }, { body: [new Uint8Array(1_000).fill(n)] });
   const puts = [{ key: regionKey(5, 0), link: 0, chunks: [id(1), id(2)], value: new Uint8Array(10) }];
   await client.call("commit", { ns: "default", delta: makeDelta(1, { puts }) });
-  expect(verifyDataDirectory(node.dataDir, () => {})).rejects.toThrow("in use");
+  await expect(verifyDataDirectory(node.dataDir, () => {})).rejects.toThrow("in use");
   client.abandon();
   await node.node.stop();
   cpSync(node.dataDir, directory, { recursive: true });
@@ -36,6 +36,6 @@ test("verify accepts intact data, and reports corrupt, missing and unreferenced 
     `tenant acme: chunk ${id(1).toHex()} fails its checksum`,
     `tenant acme: chunk ${id(2).toHex()} is missing, but a record refers to it`,
   ]);
-  expect(verifyDataDirectory(join(directory, "none"), () => {})).rejects.toThrow("not a storage node's data directory");
+  await expect(verifyDataDirectory(join(directory, "none"), () => {})).rejects.toThrow("not a storage node's data directory");
   rmSync(directory, { recursive: true });
 });

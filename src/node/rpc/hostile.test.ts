@@ -124,7 +124,7 @@ describe("another tenant", () => {
     const evil = await node.client("evil");
     expect(await attack(evil, "default", "chunkGet")).toMatchObject({ code: "not_found" });
     const puts = [{ key: regionKey(5, 0), link: 0, chunks: [CHUNK], value: new Uint8Array(1) }];
-    expect(evil.call("commit", { ns: "default", delta: makeDelta(1, { puts }) })).rejects.toMatchObject({ code: "missing_chunk" });
+    await expect(evil.call("commit", { ns: "default", delta: makeDelta(1, { puts }) })).rejects.toMatchObject({ code: "missing_chunk" });
     // "existed" would reveal that the victim has this content.
     expect(await attack(evil, "default", "chunkPut")).toMatchObject({ response: { existed: false } });
     expect(await attack(evil, "default", "chunkGet")).toMatchObject({ response: { totalBytes: ATTACK_BODY.length } });
@@ -223,7 +223,7 @@ describe("a certificate that names no tenant of this cluster", () => {
       // In TLS 1.3, the client finishes its handshake before the server has verified the certificate.
       await Promise.race([raw.ask("ping", {}), raw.closed.then((reason) => Promise.reject(new TransportError("tls", reason)))]);
     });
-    expect(client).rejects.toBeInstanceOf(TransportError);
+    await expect(client).rejects.toBeInstanceOf(TransportError);
     await client.catch(() => {});
     await expectUnharmed();
   });

@@ -235,7 +235,7 @@ test("connecting fails as unreachable, timeout or tls", async () => {
 test("an address in use is reported", async () => {
   const server = await serve(node);
   const second = tcpTls.listen({ host: "127.0.0.1", port: server.listener.port, tls: node }, () => {});
-  expect(second).rejects.toMatchObject({ code: "EADDRINUSE" });
+  await expect(second).rejects.toMatchObject({ code: "EADDRINUSE" });
 });
 
 test("URI names are read from plain entries only", () => {

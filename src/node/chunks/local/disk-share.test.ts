@@ -32,7 +32,7 @@ test("a lone tenant writes without limit, and competing tenants write one piece 
   // A failed piece does not block the others.
   const failing = heavy.piece(() => Promise.reject(new Error("disk")));
   const next = heavy.piece(() => Promise.resolve());
-  expect(failing).rejects.toThrow("disk");
+  await expect(failing).rejects.toThrow("disk");
   await next;
   isOver = true;
   await working;

@@ -33,7 +33,7 @@ test("a modified or truncated file is corrupt, and a new put repairs it", async 
   const file = readFileSync(join(directory, PATH));
   file[500] = 6;
   writeFileSync(join(directory, PATH), file);
-  expect(store.get(ID, 0, SEALED_CHUNK_MAX_BYTES)).rejects.toMatchObject({ code: "damaged" });
+  await expect(store.get(ID, 0, SEALED_CHUNK_MAX_BYTES)).rejects.toMatchObject({ code: "damaged" });
   expect(await store.verify(ID)).toContain("checksum");
   expect(await store.put(ID, body)).toEqual({ existed: false });
   expect(await store.verify(ID)).toBeNull();
@@ -73,7 +73,7 @@ test("a failed deletion may still take effect, but one that found no chunk canno
   const store = new LocalChunkStore(join(directory, "chunks"), join(directory, "tmp"), { names });
   // A directory, so that unlink fails.
   mkdirSync(join(directory, PATH), { recursive: true });
-  expect(store.delete(ID, () => false)).rejects.toThrow();
+  await expect(store.delete(ID, () => false)).rejects.toThrow();
   expect(ends).toEqual([false]);
   const removed = store.delete(ID, () => {
     rmSync(join(directory, PATH), { recursive: true });

@@ -18,8 +18,8 @@ test("checking thousands of chunks does not block other requests", async () => {
   expect(seen.size).toBeGreaterThan(10);
 });
 
-test("the error names the missing chunk", () => {
-  expect(requireChunks({ exists: (id) => id !== ids[9_999] }, ids)).rejects.toMatchObject({
+test("the error names the missing chunk", async () => {
+  await expect(requireChunks({ exists: (id) => id !== ids[9_999] }, ids)).rejects.toMatchObject({
     code: "missing_chunk",
     message: expect.stringContaining(ids[9_999]?.toHex() ?? "-"),
   });

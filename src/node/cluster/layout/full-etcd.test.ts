@@ -47,7 +47,7 @@ test(
     // Its changes are under way when etcd refuses them, or come later.
     const refused = await Promise.allSettled([commit(), commit()]);
     expect(refused.map((one) => one.status === "rejected" && one.reason.code)).toEqual(["no_space", "no_space"]);
-    expect(commit()).rejects.toMatchObject({ code: "no_space" });
+    await expect(commit()).rejects.toMatchObject({ code: "no_space" });
     expect(await count()).toBe(1);
     const starting = TestNode.start({ cluster: { file, node: "b", address: null } }).then((started) => nodes.push(started));
 

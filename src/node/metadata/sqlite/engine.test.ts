@@ -36,11 +36,11 @@ function putDelta(id: number, key: Uint8Array, value: Uint8Array, chunks: Uint8A
   };
 }
 
-test("invalid names never become paths", () => {
+test("invalid names never become paths", async () => {
   const engine = new SqliteEngine(makeDirectory());
   for (const name of ["..", "a/b", "", ".hidden", "a\0b", "A", "x".repeat(65)]) {
-    expect(engine.open("tenant", name)).rejects.toMatchObject({ code: "bad_request" });
-    expect(engine.open(name, "default")).rejects.toMatchObject({ code: "bad_request" });
+    await expect(engine.open("tenant", name)).rejects.toMatchObject({ code: "bad_request" });
+    await expect(engine.open(name, "default")).rejects.toMatchObject({ code: "bad_request" });
   }
 });
 
@@ -154,7 +154,7 @@ test("[NODE-5] a delete of many references is visible at once, and runs in slice
   shard = await engine.open("t", "default");
   await nothingLeft();
   // Checks see deleted records as absent. A rewritten record is distinct from the deleted one. A deleted inode cannot be rewritten.
-  expect(commit({ puts: [putOf(regionKey(5, 7), [chunk(2)])] })).rejects.toMatchObject({ code: "bad_request" });
+  await expect(commit({ puts: [putOf(regionKey(5, 7), [chunk(2)])] })).rejects.toMatchObject({ code: "bad_request" });
   await commit({ puts: [putOf(regionKey(8, 7), chunks)] });
   await commit({ deletes: [regionKey(8, 7)] });
   const check = { kind: "absent", key: regionKey(8, 7) } as const;

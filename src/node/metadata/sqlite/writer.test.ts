@@ -168,7 +168,7 @@ test("a database commit that fails loses nothing, in this process or the next", 
   apply(writer, 3);
   expect(await writer.sync()).toBe(writer.lastSeq);
   await reopened(async (copy) => expect(copy.usage().inodes).toBe(3));
-  expect(writer.runDurably(() => {})).rejects.toMatchObject({ code: "no_space" });
+  await expect(writer.runDurably(() => {})).rejects.toMatchObject({ code: "no_space" });
   expect(present(writer)).toEqual([1, 2, 3]);
   restore();
   apply(writer, 4);
