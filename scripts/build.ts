@@ -1,15 +1,39 @@
 /**
- * Bundles src/main.ts and its Workers into dist/kiseki. Run by scripts/build, which has installed what is needed. To build for aarch64,
- * scripts/package passes the bun of that architecture: build.ts BUN.
+ * Compiles src/main.ts and its Workers into dist/kiseki. Run by scripts/build, which has installed what is needed.
+ *
+ *   build.ts          on x86_64, to machine code (Bun's --aot); otherwise as with --jit
+ *   build.ts --jit    to bytecode, as dist/kiseki-jit. Comparing the two tells a fault of the compiler from one of kiseki
+ *   build.ts BUN      for aarch64, with the bun of that architecture; scripts/package uses this
  */
 import { copyFileSync, existsSync, mkdirSync, readFileSync, realpathSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { parseArgs } from "node:util";
 import { fetchPortableLibfuse } from "./debian/libfuse.ts";
 import { sourceCommit } from "./source-commit.ts";
 
 const REPO = join(import.meta.dir, "..");
-const OUTPUT = join(REPO, "dist/kiseki");
-const [otherBun] = process.argv.slice(2);
+const { values, positionals } = parseArgs({ options: { jit: { type: "boolean", default: false } }, allowPositionals: true });
+const [otherBun] = positionals;
+const OUTPUT_NAME = values.jit ? "dist/kiseki-jit" : "dist/kiseki";
+const OUTPUT = join(REPO, OUTPUT_NAME);
+/** Bun compiles ahead of time only for the machine that builds, and the tests run on x86_64. */
+const HAS_JIT = values.jit || otherBun !== undefined || process.arch !== "x64";
+
+const JIT_FLAGS = [
+  "--minify",
+  "--bytecode",
+  // Stack traces in the log then name source files and lines. Costs 1.3 MB.
+  "--sourcemap",
+  "--format=esm",
+  // In one bundle, every command would load the Node modules that any command imports, which takes a third of its start.
+  "--splitting",
+];
+/** Every job has a fresh mount, and would otherwise run on the interpreter while the JIT compiler competes for its cores. */
+const AOT_FLAGS = [
+  "--aot",
+  // perf and gdb then name kiseki's functions.
+  "--aot-symbols",
+];
 
 /** A Worker's file must be an entry point of its own. Inside the binary it is /$bunfs/root/<path below src>, with .js for .ts. */
 const WORKERS = [
@@ -70,13 +94,8 @@ function compile(): void {
       process.execPath,
       "build",
       "--compile",
-      "--minify",
-      "--bytecode",
-      // Stack traces in the log then name source files and lines. Costs 1.3 MB.
-      "--sourcemap",
-      "--format=esm",
-      // In one bundle, every command would load the Node modules that any command imports, which takes a third of its start.
-      "--splitting",
+      ...(HAS_JIT ? JIT_FLAGS : AOT_FLAGS),
+      `--define=KISEKI_HAS_JIT=${HAS_JIT}`,
       `--define=KISEKI_COMMIT="${sourceCommit()}"`,
       // The binary runs in arbitrary directories, and must not load settings or preload code from them.
       "--no-compile-autoload-dotenv",
@@ -120,7 +139,7 @@ try {
   compile();
   const sizeMib = statSync(OUTPUT).size / 2 ** 20;
   const speed = otherBun === undefined ? `starts in ${startTimeMs().toFixed(0)} ms (kiseki --version)` : "for another machine";
-  console.log(`dist/kiseki: ${sizeMib.toFixed(1)} MiB, ${speed}`);
+  console.log(`${OUTPUT_NAME}: ${sizeMib.toFixed(1)} MiB, ${speed}`);
 } catch (error) {
   console.error(`build: ${error instanceof Error ? error.message : String(error)}`);
   process.exit(1);

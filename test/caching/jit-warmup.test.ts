@@ -1,14 +1,17 @@
-/** The JIT warm-up of a real mount. Other tests switch it off, because it takes each mount half a second of CPU time. */
+/** The binary with a JIT compiler, as aarch64 gets it, and its warm-up on a real mount. */
 import { afterAll, expect, test } from "bun:test";
+import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { requestsDuring } from "../support/mount/request-counts.ts";
 
-const WARMING = { args: ["-o", "log_level=debug"], env: { KISEKI_DEBUG_JIT_WARMUP: "1" } };
+const REPO = join(import.meta.dir, "../..");
+const WARMING = { args: ["-o", "log_level=debug"], binary: join(REPO, "dist/kiseki-jit") };
 
 afterAll(cleanUp);
 
 test("a mount warms up without a trace in its namespace or statistics, and serves and unmounts meanwhile", async () => {
+  await runOk(join(REPO, "scripts/build"), ["--jit"]);
   const node = await TestNode.start();
   await using idle = await TestMount.mount(node, WARMING);
   const ended = () => until(() => /the JIT warm-up (has ended|failed)/.test(idle.log()), "the end of the warm-up");

@@ -24,7 +24,6 @@ const VARIABLES: Record<Size, Variables> = {
   default: { KISEKI_TEST_CLUSTER_KILLS: "11", KISEKI_TEST_OPS: "6000", KISEKI_TEST_LIES: "50" },
   long: {
     KISEKI_TEST_LONG: "1",
-    KISEKI_DEBUG_JIT_WARMUP: "1",
     KISEKI_TEST_OPS: "50000",
     KISEKI_TEST_RUNS: "1000",
     KISEKI_TEST_LIES: "1000",
@@ -57,7 +56,7 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
   { name: "with tcp-direct", variables: { KISEKI_TEST_TRANSPORT: "tcp-direct" }, suites: ["rdma/fabric"], isLong: true },
   {
     name: "with wsync",
-    variables: { KISEKI_TEST_MOUNT_OPTIONS: "wsync", KISEKI_DEBUG_JIT_WARMUP: "1" },
+    variables: { KISEKI_TEST_MOUNT_OPTIONS: "wsync" },
     suites: ["consistency/model", "consistency/two-mounts", "consistency/two-mounts-names"],
   },
   {

@@ -19,17 +19,13 @@ export interface RunResult {
   stderr: string;
 }
 
-/**
- * The environment without the caller's KISEKI_ variables, which would change a mount's behaviour.
- * Mounts skip their JIT warm-up unless the run asks for it: there are thousands of them.
- */
+/** The environment without the caller's KISEKI_ variables, which would change a mount's behaviour. */
 export function cleanEnvironment(more: Record<string, string> = {}): Record<string, string> {
   const kept = Object.entries(process.env).filter(([name, value]) => value !== undefined && !name.startsWith("KISEKI_"));
   const mark = process.env.KISEKI_TEST_FILE_RUN; // scripts/test uses this to find the processes that a file left running
   return {
     ...(Object.fromEntries(kept) as Record<string, string>),
     ...(mark === undefined ? {} : { KISEKI_TEST_FILE_RUN: mark }),
-    KISEKI_DEBUG_JIT_WARMUP: process.env.KISEKI_DEBUG_JIT_WARMUP ?? "0",
     ...more,
   };
 }

@@ -13,25 +13,22 @@ const IS_LONG = process.env.KISEKI_TEST_LONG === "1";
 const GUEST_TIMEOUT_MS = (IS_LONG ? 150 : 14) * 60_000;
 const BUILD_TIMEOUT_MS = 10 * 60_000;
 
-/**
- * The binary also serves as bun: it has the guest's architecture, and QEMU translates the runtime's code only once. Short runs do without
- * the optimizing JIT tiers, which cost more under emulation than they save.
- */
+/** Short runs do without bun's optimizing JIT tiers, which cost more under emulation than they save. */
 const PROLOGUE = `
 set -e
 echo "Linux $(uname -rm), pages of $(getconf PAGESIZE) bytes"
 export KISEKI_BIN=/tmp/kiseki KISEKI_TEST_SEED=${SEED} KISEKI_TEST_LONG=${IS_LONG ? 1 : 0} KISEKI_TEST_PAGE_ROUNDS=200 NO_COLOR=1
 ${IS_LONG ? "" : "export BUN_JSC_useDFGJIT=0"}
-run_tests() { BUN_BE_BUN=1 /tmp/kiseki test --timeout 600000 --preload ./test/vm/guest-preload.ts "$@"; }
+run_tests() { /tmp/bun test --timeout 600000 "$@"; }
 `;
 const SUITE = "run_tests ./test/vm/kernel-suite.ts";
 /** Ordinary suites that depend on the kernel. They use the host's programs, which only an x86_64 guest has. */
 const MORE_SUITES = ["run_tests ./test/content/page-cache.test.ts -t 'this kernel'", "run_tests ./test/posix/mmap.test.ts"];
 
-async function binaryFor(kernel: KernelName): Promise<string> {
-  if (KERNELS[kernel].architecture === "amd64") return KISEKI;
+async function binariesFor(kernel: KernelName): Promise<{ kiseki: string; bun: string }> {
+  if (KERNELS[kernel].architecture === "amd64") return { kiseki: KISEKI, bun: process.execPath };
   await runOk(join(REPO, "scripts/package"), ["--binary", "aarch64"], { timeoutMs: BUILD_TIMEOUT_MS });
-  return join(REPO, "dist/aarch64/kiseki");
+  return { kiseki: join(REPO, "dist/aarch64/kiseki"), bun: join(REPO, "dist/aarch64/bun") };
 }
 
 /** Defines the test of one kernel. */
@@ -41,7 +38,7 @@ export function testKernel(kernel: KernelName): void {
     `the kernel suite passes on Linux ${kernel}`,
     async () => {
       const [exchange, files] = [tempDirectory("exchange-"), tempDirectory("files-")];
-      copyFileSync(await binaryFor(kernel), join(files, "kiseki"));
+      for (const [name, path] of Object.entries(await binariesFor(kernel))) copyFileSync(path, join(files, name));
       const more = IS_LONG && KERNELS[kernel].architecture === "amd64" ? MORE_SUITES : [];
       writeFileSync(join(exchange, "run.sh"), [PROLOGUE, SUITE, ...more].join("\n"));
       const { status, output } = await boot(await buildGuest(kernel), {

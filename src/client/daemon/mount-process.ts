@@ -2,7 +2,7 @@
  * The mount process, and the entry to src/client, which assembles the lower layers into running clients.
  *   core/         the client: node session, keys, cache policy, L1, L2 pool and chunk workers
  *   daemon/       the mount process and the staging daemon
- *   jit-warmup/   the workload that a new mount process serves to itself
+ *   jit-warmup/   the workload that a new mount process serves to itself, in a binary that has a JIT compiler
  *   keys/, rdma/  data keys and certificate expiry; fabric selection
  *   supervisor/   crash recovery: the supervisor process, and the shared memory that it preserves
  *   upgrade/      live upgrade: the handover between two processes
@@ -27,6 +27,7 @@ import { noteSupervisor, removeDeadRuntimeFiles, writeRuntimeEntry } from "../..
 import { joinControlGroup } from "../../process/system/control-group.ts";
 import { formatAddress } from "../../protocol/address.ts";
 import { ROOT_INO } from "../../protocol/limits.ts";
+import { HAS_JIT } from "../../version.ts";
 import { warmUp } from "../jit-warmup/warm-up.ts";
 import { type MountControl, openMountControl } from "../status/mount-control.ts";
 import { KeptMemory, type KeptSettings } from "../supervisor/kept-memory.ts";
@@ -254,7 +255,7 @@ function nextTurn(): Promise<boolean> {
 }
 
 async function warmUpOnce({ client }: OpenedFilesystem, nextStep: () => Promise<boolean>, log: Logger): Promise<void> {
-  if (process.env.KISEKI_DEBUG_JIT_WARMUP === "0") return;
+  if (!HAS_JIT) return;
   const startedMs = performance.now();
   const inTime = async (): Promise<boolean> => (await nextStep()) && performance.now() - startedMs < WARM_UP_MAX_MS;
   try {

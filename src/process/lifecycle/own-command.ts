@@ -1,6 +1,7 @@
 /** The command and environment with which kiseki starts itself again. */
 
 import { closeSync, openSync, readSync, statSync } from "node:fs";
+import { HAS_JIT } from "../../version.ts";
 
 /** The binary, or bun and the script when run from source. After an update this is the new binary. */
 export function ownCommand(): [string, ...string[]] {
@@ -26,7 +27,7 @@ export function sameProgram(): { readonly command: [string, ...string[]]; readon
  * with requests, and the hot paths are native code. Measured on two cores, creating 4,000 files: 2.9 s instead of 3.4 for a fresh client,
  * and 2.4 s instead of 2.9 for a warm one.
  */
-const ENGINE_OPTIONS: Readonly<Record<string, string>> = { BUN_JSC_useFTLJIT: "0" };
+const ENGINE_OPTIONS: Readonly<Record<string, string>> = HAS_JIT ? { BUN_JSC_useFTLJIT: "0" } : {};
 
 /**
  * A storage node's thread pool for blocking disk calls. The default is one thread a core, so on two cores two chunk writes would delay

@@ -16,9 +16,9 @@ ip link add d0 type dummy && ip addr add $ADDRESS/24 dev d0 && ip link set d0 up
 rdma link add rxe0 type rxe netdev d0 || fail "an RDMA device"
 cd /tmp || exit 1
 
-BUN_BE_BUN=1 ./kiseki /repo/test/vm/rdma/queue-pairs.ts || fail "queue pairs"
+/repo/node_modules/.bin/bun /repo/test/vm/rdma/queue-pairs.ts || fail "queue pairs"
 chmod 666 /dev/infiniband/uverbs0
-(ulimit -l 64 && BUN_BE_BUN=1 ./kiseki /repo/test/vm/rdma/queue-pairs.ts memlock) || fail "queue pairs with little memory to pin"
+(ulimit -l 64 && /repo/node_modules/.bin/bun /repo/test/vm/rdma/queue-pairs.ts memlock) || fail "queue pairs with little memory to pin"
 
 ./kiseki serve --data-dir node --listen $NODE --fabric-interface $ADDRESS > serve.log 2>&1 &
 NODE_PID=$!
@@ -64,7 +64,7 @@ grep -q 'fabric verbs;ofi_rxm: [1-9][0-9.]* MiB; by TLS .*, 0 fallbacks' stats |
 echo "PASS what several wrote at a time by RDMA is read by TLS, and by libfabric"
 
 # One that may pin 40 MiB has fewer slots.
-mkdir low && (ulimit -l 40960 && BUN_BE_BUN=1 ./kiseki /repo/test/vm/rdma/without-ipc-lock.ts /tmp/kiseki mount low --data-addr $NODE --credentials t.json --cache-mode bypass \
+mkdir low && (ulimit -l 40960 && /repo/node_modules/.bin/bun /repo/test/vm/rdma/without-ipc-lock.ts /tmp/kiseki mount low --data-addr $NODE --credentials t.json --cache-mode bypass \
   -o transport=verbs --log-file low.log) || fail "a mount with little memory to pin"
 for _ in $(seq 60); do grep -q 'bodies go over the fabric' low.log && break; sleep 1; done
 cmp others low/others || fail "what it reads"

@@ -9,7 +9,5 @@ const CAP_IPC_LOCK = 14;
 
 const { prctl } = dlopen("libc.so.6", { prctl: { args: ["int", "u64", "u64", "u64", "u64"], returns: "int" } }).symbols;
 if (prctl(PR_CAPBSET_DROP, CAP_IPC_LOCK, 0, 0, 0) !== 0) throw new Error("prctl failed");
-// With this variable set, the compiled kiseki acts as Bun.
-const { BUN_BE_BUN: _, ...env } = process.env;
-const { exitCode } = Bun.spawnSync(process.argv.slice(2), { env, stdio: ["ignore", "inherit", "inherit"] });
+const { exitCode } = Bun.spawnSync(process.argv.slice(2), { stdio: ["ignore", "inherit", "inherit"] });
 process.exit(exitCode);

@@ -118,7 +118,7 @@ export function commitConformance(tested: EngineUnderTest): void {
   });
 
   test("a prefix that covers many inodes is refused", async () => {
-    expect(commit({ deletePrefixes: [new Uint8Array([1])] })).rejects.toMatchObject({ code: "bad_request" });
+    await expect(commit({ deletePrefixes: [new Uint8Array([1])] })).rejects.toMatchObject({ code: "bad_request" });
   });
 
   test("bumps add up, and the latest time wins", async () => {
@@ -184,7 +184,7 @@ export function commitConformance(tested: EngineUnderTest): void {
       if (i % 100 === 0) await result;
     }
     expect(await tested.shard.commit({ session: SESSION, delta: last })).toMatchObject({ replayed: true, counters: [{ bumps: 3_000 }] });
-    expect(tested.shard.commit({ session: SESSION, delta: { ...last, id: 5 } })).rejects.toBeInstanceOf(NodeError);
+    await expect(tested.shard.commit({ session: SESSION, delta: { ...last, id: 5 } })).rejects.toBeInstanceOf(NodeError);
   });
 
   test("a forgotten session starts with no applied deltas", async () => {

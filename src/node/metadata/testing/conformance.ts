@@ -98,7 +98,7 @@ export function engineConformance(name: string, makeFixture: () => EngineFixture
       expect(await tested.engine.open("tenant", "default")).toBe(tested.shard);
       await tested.engine.delete("tenant", "default");
       expect(tested.engine.list("tenant")).toEqual(["other"]);
-      expect(commit({})).rejects.toMatchObject({ code: "not_found" });
+      await expect(commit({})).rejects.toMatchObject({ code: "not_found" });
       const again = await tested.engine.open("tenant", "default");
       expect(await again.get([inodeKey(5)])).toEqual([null]);
     });
