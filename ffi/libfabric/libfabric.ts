@@ -36,7 +36,7 @@ export class FabricError extends Error {
   }
 }
 
-type Args = (Pointer | number | bigint | null | Uint8Array)[];
+type Args = (Pointer | number | bigint | null | Uint8Array | BigUint64Array)[];
 type Signature = { readonly args: readonly string[]; readonly returns: "int" | "i64" | "ptr" };
 
 /** Signatures of the inline functions, by their names in the headers. i64: ssize_t. */
@@ -81,7 +81,7 @@ export class Libfabric {
 
   /** Sets provider variables in the C environment, without overwriting existing ones (setenv(3)). Call it before the first fi_getinfo. */
   setEnvironment(variables: Readonly<Record<string, string>>): void {
-    for (const [name, value] of Object.entries(variables)) libc().setenv(ptr(Buffer.from(`${name}\0`)), ptr(Buffer.from(`${value}\0`)), 0);
+    for (const [name, value] of Object.entries(variables)) libc().setenv(Buffer.from(`${name}\0`), Buffer.from(`${value}\0`), 0);
   }
 
   /** fi_strerror(3). @param code positive */
@@ -109,7 +109,7 @@ export class Libfabric {
   /** fi_getinfo(3): a list that the caller frees; null: nothing fits (FI_ENODATA and its like). @throws FabricError */
   getInfo(node: string | null, service: string | null, flags: bigint, hints: Pointer): Pointer | null {
     const out = new BigUint64Array(1);
-    const text = (value: string | null) => (value === null ? null : ptr(Buffer.from(`${value}\0`)));
+    const text = (value: string | null) => (value === null ? null : Buffer.from(`${value}\0`));
     // The first call starts all providers.
     const status = keepingSignalHandlers(() =>
       this.#symbols.fi_getinfo(this.#apiVersion, text(node), text(service), flags, hints, ptr(out)),

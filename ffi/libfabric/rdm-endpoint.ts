@@ -196,7 +196,7 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
       const avAttr = new Uint8Array(layout.fi_av_attr.SIZE);
       new DataView(avAttr.buffer).setInt32(layout.fi_av_attr.type, layout.FI_AV_TABLE, true);
       new DataView(avAttr.buffer).setBigUint64(layout.fi_av_attr.count, BigInt(AV_COUNT), true);
-      this.#av = this.#keep(this.#open("fi_av_open", this.#domain, layout.fid_domain.ops, layout.fi_ops_domain.av_open, ptr(avAttr)));
+      this.#av = this.#keep(this.#open("fi_av_open", this.#domain, layout.fid_domain.ops, layout.fi_ops_domain.av_open, avAttr));
       const { cq, waitObject } = this.#openCq(options.operations);
       this.#cq = cq;
       this.#waited = new BigUint64Array([BigInt(cq)]);
@@ -231,7 +231,7 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
     object: Pointer,
     table: number,
     offset: number,
-    what: Pointer,
+    what: Pointer | Uint8Array,
   ): Pointer {
     const call = this.#lib.inline(name, object, table, offset);
     return this.#lib.opened(name, (out) => call(object, what, out, null));
@@ -246,14 +246,14 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
     for (const waitObject of [layout.FI_WAIT_FD, layout.FI_WAIT_UNSPEC]) {
       view.setInt32(layout.fi_cq_attr.wait_obj, waitObject, true);
       try {
-        const cq = this.#open("fi_cq_open", this.#domain, layout.fid_domain.ops, layout.fi_ops_domain.cq_open, ptr(attr));
+        const cq = this.#open("fi_cq_open", this.#domain, layout.fid_domain.ops, layout.fi_ops_domain.cq_open, attr);
         return { cq: this.#keep(cq), waitObject };
       } catch (error) {
         if (!(error instanceof FabricError)) throw error;
       }
     }
     view.setInt32(layout.fi_cq_attr.wait_obj, layout.FI_WAIT_NONE, true);
-    const cq = this.#open("fi_cq_open", this.#domain, layout.fid_domain.ops, layout.fi_ops_domain.cq_open, ptr(attr));
+    const cq = this.#open("fi_cq_open", this.#domain, layout.fid_domain.ops, layout.fi_ops_domain.cq_open, attr);
     return { cq: this.#keep(cq), waitObject: layout.FI_WAIT_NONE };
   }
 
@@ -284,7 +284,7 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
     // Pad the name: the provider reads its full address length.
     const padded = new Uint8Array(NAME_MAX_BYTES);
     padded.set(name);
-    const count = insert(this.#av, ptr(padded), 1, ptr(address), 0, null);
+    const count = insert(this.#av, padded, 1, ptr(address), 0, null);
     if (count !== 1) throw count < 0 ? this.#lib.error("fi_av_insert", count) : new Error("fi_av_insert: not an address of this fabric");
     return { peer: address[0] as bigint, name: NO_NAME };
   }
@@ -299,7 +299,7 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
     this.#requireOpen();
     for (const readBack of this.#readBacks.values()) readBack.isOrphan ||= readBack.peer === peer;
     const remove = this.#lib.inline("fi_av_remove", this.#av, layout.fid_av.ops, layout.fi_ops_av.remove);
-    const status = remove(this.#av, ptr(new BigUint64Array([peer])), 1, 0);
+    const status = remove(this.#av, new BigUint64Array([peer]), 1, 0);
     if (status !== 0) throw this.#lib.error("fi_av_remove", status);
   }
 

@@ -2,7 +2,7 @@
  * libfuse's low-level API (fuse_lowlevel.h), versions 3.10 to 3.17. It mounts, negotiates INIT and unmounts. The caller serves all other
  * requests on the device itself: libfuse's own loops call back from foreign threads, which crashes Bun's JSCallbacks.
  */
-import { dlopen, JSCallback, type Pointer, ptr } from "bun:ffi";
+import { dlopen, JSCallback, type Pointer } from "bun:ffi";
 import { asPointer, formatVaList } from "../libc/libc.ts";
 import { MappedMemory } from "../libc/memory.ts";
 import { fuse_args, fuse_buf, fuse_buf_room, fuse_lowlevel_ops, fuse_lowlevel_ops_size, libfuse_version_size } from "./layout.ts";
@@ -91,7 +91,7 @@ export class Libfuse {
   }
 
   mount(session: Pointer, mountpoint: string): boolean {
-    return this.#symbols.fuse_session_mount(session, ptr(Buffer.from(`${mountpoint}\0`))) === 0;
+    return this.#symbols.fuse_session_mount(session, Buffer.from(`${mountpoint}\0`)) === 0;
   }
 
   fd(session: Pointer): number {
