@@ -45,7 +45,7 @@ function startFailure(error: unknown, listen: string): unknown {
   if (code === "EADDRINUSE") return new CommandError(ExitStatus.failure, `${listen}: address already in use; give another --listen`);
   if (code === "EADDRNOTAVAIL")
     return new CommandError(ExitStatus.failure, `${listen}: not an address of this machine; give another --listen`);
-  if (code === undefined && error.message.startsWith("Failed to listen")) {
+  if (code === "ENOTFOUND" || code === "EAI_AGAIN") {
     return new CommandError(ExitStatus.failure, `${listen}: no such host; give an address of this machine as --listen`);
   }
   if (code === "EACCES" && error.message.includes("listen")) return new CommandError(ExitStatus.failure, `${listen}: permission denied`);
