@@ -108,8 +108,12 @@ export class InodePass {
       isOld ? decodeFormat1Region(bytes) : decodeRegion(bytes, this.#records.name).map,
     );
     if (map === null) return;
-    if (isOld) this.#batch.addRegion(item, map);
-    else this.#events.onPassed(map.coveredBytes - inlineBytes(map));
+    if (isOld) {
+      this.#batch.addRegion(item, map);
+      return;
+    }
+    this.#records.context.session.mayHaveLeftovers = true;
+    this.#events.onPassed(map.coveredBytes - inlineBytes(map));
   }
 
   #addXattr(item: KeyedRecord): void {
@@ -144,6 +148,9 @@ export class InodePass {
   async #commit(): Promise<void> {
     const { records, regions, chunks } = this.#batch;
     this.#batch = new Batch();
+    const { session } = this.#records.context;
+    // First, so that a resumed migration also needs space for only one batch.
+    if (chunks.size > 0) await session.releaseLeftovers(() => this.#events.onPaused());
     const lost = await this.#convertChunks(chunks);
     const converted = regions.map(({ map, ...item }): Replacement => {
       for (const extent of map.extents) {
@@ -156,7 +163,7 @@ export class InodePass {
     });
     await this.#records.replace([...converted, ...records]);
     const oldIds = [...chunks.values()].map(({ ref }) => ref.id);
-    await this.#records.context.session.release(oldIds, () => this.#events.onPaused());
+    await session.release(oldIds, () => this.#events.onPaused());
   }
 
   /** Returns the keys of the lost chunks. */

@@ -11,11 +11,15 @@ const PAUSE_MS = 500;
 const BEGIN_TIMEOUT_MS = 5_000;
 /** Covers a restart of the node. */
 const REQUEST_TIMEOUT_MS = 60_000;
+/** For a request that makes the node look at every chunk file of the tenant. */
+export const ALL_CHUNKS_TIMEOUT_MS = 3_600_000;
 
 /** A record changed after it was read: the last commit of a killed `kiseki migrate` arrived late, or the node deleted an orphan. */
 export class ConflictError extends Error {}
 
 export class MigrationSession {
+  /** An earlier run has converted regions, and may have been killed before it released their old chunks. */
+  mayHaveLeftovers = false;
   readonly #node: NodeClient;
   readonly #stop: AbortSignal;
   #nextDeltaId = 1;
@@ -64,12 +68,20 @@ export class MigrationSession {
    * meanwhile.
    */
   async release(ids: readonly Uint8Array[], onPaused: () => void): Promise<void> {
-    for (let at = 0; at < ids.length; at += CHUNK_RELEASE_MAX) {
-      const chunks = ids.slice(at, at + CHUNK_RELEASE_MAX);
-      while ((await this.call("migrate", { step: "release", chunks })).response.state === "paused") {
-        onPaused();
-        await Bun.sleep(PAUSE_MS);
-      }
+    for (let at = 0; at < ids.length; at += CHUNK_RELEASE_MAX) await this.#release(ids.slice(at, at + CHUNK_RELEASE_MAX), onPaused);
+  }
+
+  /** Has the node find and release the chunks of an earlier run's last batch, if there may be any. An empty list asks for that. */
+  async releaseLeftovers(onPaused: () => void): Promise<void> {
+    if (!this.mayHaveLeftovers) return;
+    await this.#release([], onPaused, { timeoutMs: ALL_CHUNKS_TIMEOUT_MS });
+    this.mayHaveLeftovers = false;
+  }
+
+  async #release(chunks: Uint8Array[], onPaused: () => void, options: CallOptions = {}): Promise<void> {
+    while ((await this.call("migrate", { step: "release", chunks }, options)).response.state === "paused") {
+      onPaused();
+      await Bun.sleep(PAUSE_MS);
     }
   }
 

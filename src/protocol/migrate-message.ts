@@ -6,7 +6,7 @@ export const MIGRATE_STEPS = ["begin", "release", "finish"] as const;
 export const MIGRATE_STATES = ["migrating", "paused", "migrated"] as const;
 
 export interface MigrateMessage {
-  /** `chunks`: format 1 ids, for "release". */
+  /** `chunks`: format 1 ids, for "release". An empty list stands for all of the tenant's. */
   request: { step: (typeof MIGRATE_STEPS)[number]; chunks: Uint8Array[] };
   response: { state: (typeof MIGRATE_STATES)[number] };
 }

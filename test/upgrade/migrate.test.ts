@@ -145,6 +145,36 @@ test("corruption stops the migration; with --accept-corrupt only the corrupt par
   expect(await read("data/size-65537", 0)).toMatchObject({ status: 0, stdout: expect.stringMatching(/^size 65537 00000000\n/) });
 });
 
+test("a resumed migration deletes the old chunks that a killed one has committed but not released", async () => {
+  await using node = await TestNode.start({ binary: FORMAT_1_BINARY });
+  const old = await TestMount.mount(node, { binary: FORMAT_1_BINARY });
+  const write = (name: string, size: string) =>
+    runOk("dd", ["if=/dev/urandom", `of=${join(old.path, name)}`, `bs=${size}`, "count=1", "iflag=fullblock", "conv=fsync"]);
+  await write("first batch", "40M");
+  const first = [...chunksOf(node.dataDir, "t").keys()];
+  await write("second batch", "1M");
+  const expected = await describeMounted(old.path);
+  await old.unmount();
+  const saved = new Map([...chunksOf(node.dataDir, "t").keys()].map((path) => [path, readFileSync(path)]));
+  const remaining = () => [...chunksOf(node.dataDir, "t").keys()].filter((path) => saved.has(path));
+  const migrate = async () => {
+    await node.restart("SIGKILL");
+    return await run(KISEKI, ["migrate", "--credentials", await node.credentials("t"), "--data-addr", node.addr]);
+  };
+
+  // A missing chunk stops the first run after one batch. Putting all chunks back leaves the state of a kill before that batch's release.
+  for (const path of saved.keys()) if (!first.includes(path)) rmSync(path);
+  node.binary = KISEKI;
+  expect(await migrate()).toMatchObject({ status: 1, stderr: expect.stringContaining("is missing") });
+  expect(remaining()).toEqual([]);
+  for (const [path, bytes] of saved) writeFileSync(path, bytes);
+
+  expect(await migrate()).toMatchObject({ status: 0 });
+  expect(remaining()).toEqual([]);
+  await using mount = await TestMount.mount(node);
+  expect(await describeMounted(mount.path)).toEqual(expected);
+});
+
 const KILLS = IS_LONG ? 60 : 6;
 const SMALL_FILES = IS_LONG ? 60_000 : 1_500;
 const LARGE_FILES = IS_LONG ? 60 : 12;

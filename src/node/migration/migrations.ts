@@ -3,6 +3,7 @@
  * finishes, the node admits that one session to the tenant's data and suspends the tenant's garbage collection.
  */
 import { NodeError } from "../../protocol/errors.ts";
+import { CHUNK_PARTS } from "../../protocol/limits.ts";
 import type { OpName, RequestOf, ResponseOf } from "../../protocol/messages.ts";
 import { migratedChunkId, unmigratedError } from "../../protocol/model/migration.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
@@ -68,7 +69,10 @@ export class Migrations {
       return { state: "migrating" };
     }
     if (migrator !== session) throw unmigratedError(tenant.name);
-    if (step === "release") return { state: (await this.#release(tenant, chunks)) ? "migrating" : "paused" };
+    if (step === "release") {
+      const isReleased = await (chunks.length === 0 ? this.#releaseAll(tenant) : this.#release(tenant, chunks));
+      return { state: isReleased ? "migrating" : "paused" };
+    }
     await this.#finish(tenant);
     return { state: "migrated" };
   }
@@ -85,11 +89,21 @@ export class Migrations {
     return !this.#collector.isHeld;
   }
 
+  /** The same for every chunk. A command that was killed after a commit has not released that batch, and no record names it any more. */
+  async #releaseAll(tenant: Tenant): Promise<boolean> {
+    for (let part = 0; part < CHUNK_PARTS && !this.#collector.isHeld; part++) {
+      const copied: Uint8Array[] = [];
+      for (const { id } of await tenant.chunks.listPart(part)) if (await tenant.chunks.exists(migratedChunkId(id))) copied.push(id);
+      if (copied.length > 0 && !(await this.#release(tenant, copied))) return false;
+    }
+    return !this.#collector.isHeld;
+  }
+
   async #finish(tenant: Tenant): Promise<void> {
     await syncAll(tenant);
     this.#database.recordMigrated(tenant.name);
     tenant.isUnmigrated = false;
-    // A crash between a commit and its release leaves old chunks that only a sweep finds.
+    // Chunks that no record names were not converted, and only a sweep finds them.
     tenant.holds.forget(Number.POSITIVE_INFINITY);
     this.#migrators.delete(tenant);
     this.#logger.info({ tenant: tenant.name }, "tenant migrated");
