@@ -2,6 +2,7 @@
 import { relative } from "node:path";
 import fc from "fast-check";
 import { Chance, SEED } from "../random/settings.ts";
+import { watchLateFailures } from "./late-failures.ts";
 
 const UINT32_VALUES = 2 ** 32;
 
@@ -10,6 +11,7 @@ process.env.KISEKI_TEST_SEED = String(SEED);
 process.env.PYTHONHASHSEED = String(SEED % UINT32_VALUES);
 
 fc.configureGlobal({ seed: SEED });
+watchLateFailures();
 
 // Each file has its own sequence, so files that run concurrently do not draw the same names or ports.
 const chance = new Chance(Bun.hash.crc32(`${SEED} ${relative(import.meta.dir, Bun.main)}`));

@@ -27,6 +27,8 @@ export interface Observation {
 const UNHANDLED_ERROR = /^# Unhandled error between tests\n-+\n([\s\S]*?)^-{10,}$/gm;
 const FAILED_TEST = /^\(fail\) /m;
 const FAILED_EXPECTATION = /^error: expect\(/m;
+/** late-failures.ts prints this before every failed expectation of an asynchronous test. */
+export const EXPECTATION_MARK = "# Failed expectation: ";
 
 /** The product's own timeouts are named TimeoutError too. They are results, and have other messages than Bun's. */
 function isBunTimeout({ type, message }: Failure): boolean {
@@ -68,5 +70,7 @@ export function judge(seen: Observation): Judgement {
   if (notes.length > 0) return { verdict: "failed", counts: { ...counts, failed: failed + 1 }, notes };
   if (failed + skipped === 0) return { verdict: "passed", counts, notes };
   const onlyTimeouts = skipped === 0 && failures.length >= failed && failures.every((each) => isBunTimeout(each) || isDeadline(each));
+  if (onlyTimeouts && seen.output.includes(EXPECTATION_MARK))
+    return { verdict: "failed", counts, notes: ["an expectation failed outside any test, after its own had timed out"] };
   return { verdict: onlyTimeouts ? "timeout" : "failed", counts, notes };
 }
