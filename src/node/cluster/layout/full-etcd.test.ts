@@ -39,10 +39,16 @@ test(
     const count = async (): Promise<number> =>
       (await client.call("range", { ns: "default", from: new Uint8Array(1), to: new Uint8Array(0), limit: 100 })).response.records.length;
     await commit();
+    let keys = 0;
     const fill = async (bytes: number): Promise<void> => {
-      for (let i = 0; ; i++) await others.txn([], [{ put: `others/${bytes}/${i}`, value: new Uint8Array(bytes) }]);
+      for (; ; keys++) await others.txn([], [{ put: `others/${keys}`, value: new Uint8Array(bytes) }]);
     };
-    for (const bytes of [64 * 1024, 1_024]) await fill(bytes).catch(() => undefined);
+    // Free pages count towards the quota too, so etcd is full only when a defragmentation gains nothing.
+    for (let before = -1; keys > before; ) {
+      before = keys;
+      await others.freeSpace();
+      for (const bytes of [64 * 1024, 1_024]) await fill(bytes).catch(() => undefined);
+    }
 
     // Its changes are under way when etcd refuses them, or come later.
     const refused = await Promise.allSettled([commit(), commit()]);
