@@ -103,7 +103,7 @@ export class Migrations {
     await syncAll(tenant);
     this.#database.recordMigrated(tenant.name);
     tenant.isUnmigrated = false;
-    // Chunks that no record names were not converted, and only a sweep finds them.
+    // Only a sweep finds unreferenced chunks, such as those of a final batch whose release a kill has prevented.
     tenant.holds.forget(Number.POSITIVE_INFINITY);
     this.#migrators.delete(tenant);
     this.#logger.info({ tenant: tenant.name }, "tenant migrated");
