@@ -98,6 +98,14 @@ describe("round trip", () => {
     );
   });
 
+  test("a sink gets exactly the sealed bytes", () => {
+    const plain = pattern(2 * BLOCK_BYTES + 5);
+    const parts = [];
+    const sealed = new Uint8Array(sealedChunkBytes(plain.length));
+    sealChunk(ring.forChunk(), cut(plain), sealed, { add: (part) => parts.push(part.slice()) });
+    expect(Buffer.concat(parts).equals(seal(plain).sealed)).toBeTrue();
+  });
+
   test("plaintext that another thread holds (SharedArrayBuffer) is left as it was", () => {
     const shared = new Uint8Array(new SharedArrayBuffer(BLOCK_BYTES));
     shared.set(pattern(BLOCK_BYTES));

@@ -111,13 +111,14 @@ export function parseChunkHeader(header: Uint8Array): { epoch: number; bytes: nu
   return { epoch, bytes };
 }
 
-/** The id of the chunk with these blocks. */
-function chunkId(keys: EpochKeys, bytes: number, parts: readonly Uint8Array[]): Uint8Array {
-  const message = new Uint8Array(LENGTH_BYTES + parts.length * TAG_BYTES);
+/** The id of a chunk. `blockAt` is called once for each block, in order. */
+function chunkId(keys: EpochKeys, bytes: number, blockAt: (index: number) => Uint8Array): Uint8Array {
+  const count = blockCount(bytes);
+  const message = new Uint8Array(LENGTH_BYTES + count * TAG_BYTES);
   writeU32(message, 0, bytes);
-  for (const [index, part] of parts.entries()) {
+  for (let index = 0; index < count; index++) {
     const mac = createCipheriv("aes-256-gcm", keys.chunkTag, blockNonce(index));
-    mac.setAAD(part);
+    mac.setAAD(blockAt(index));
     mac.final();
     message.set(mac.getAuthTag(), LENGTH_BYTES + index * TAG_BYTES);
   }
@@ -128,7 +129,7 @@ function chunkId(keys: EpochKeys, bytes: number, parts: readonly Uint8Array[]): 
 export function chunkRefOf(keys: EpochKeys, blocks: readonly Uint8Array[]): ChunkRef {
   const bytes = blocks.reduce((sum, { length }) => sum + length, 0);
   checkBytes(bytes);
-  return { id: chunkId(keys, bytes, blocks), epoch: keys.epoch, bytes };
+  return { id: chunkId(keys, bytes, (index) => blocks[index] as Uint8Array), epoch: keys.epoch, bytes };
 }
 
 /** The nonce of block `index`: its number as 96 bits. */
@@ -145,8 +146,14 @@ export function blockNonce(index: number): Uint8Array {
  * one plaintext under another's id and key. The copy costs 0.1 ms a MiB.
  * @param blocks BLOCK_BYTES each, the last one 1 to BLOCK_BYTES
  * @param out at least sealedChunkBytes(sum of the lengths); not shared with another thread
+ * @param sink gets the sealed chunk in parts, while they are in the CPU's cache
  */
-export function sealChunk(keys: EpochKeys, blocks: readonly Uint8Array[], out: Uint8Array): ChunkRef {
+export function sealChunk(
+  keys: EpochKeys,
+  blocks: readonly Uint8Array[],
+  out: Uint8Array,
+  sink: { add(part: Uint8Array): unknown } | null = null,
+): ChunkRef {
   let bytes = 0;
   for (const block of blocks) bytes += block.length;
   checkBytes(bytes);
@@ -154,18 +161,21 @@ export function sealChunk(keys: EpochKeys, blocks: readonly Uint8Array[], out: U
   const { epoch } = keys;
   const header = chunkHeader(epoch, bytes);
   out.set(header);
+  sink?.add(header);
   const parts: Uint8Array[] = [];
   let at = CHUNK_HEADER_BYTES;
   for (const [index, block] of blocks.entries()) {
     if (block.length !== blockBytes(bytes, index)) {
       throw new RangeError(`block ${index}: expected ${blockBytes(bytes, index)} bytes, got ${block.length}`);
     }
-    const part = out.subarray(at, at + block.length);
-    part.set(block);
-    parts.push(part);
+    parts.push(out.subarray(at, at + block.length));
     at += block.length + TAG_BYTES;
   }
-  const id = chunkId(keys, bytes, parts);
+  const id = chunkId(keys, bytes, (index) => {
+    const part = parts[index] as Uint8Array;
+    part.set(blocks[index] as Uint8Array);
+    return part;
+  });
   const key = keys.chunkKey(id, header);
   for (const [index, part] of parts.entries()) {
     const cipher = createCipheriv("aes-256-gcm", key, blockNonce(index));
@@ -175,7 +185,9 @@ export function sealChunk(keys: EpochKeys, blocks: readonly Uint8Array[], out: U
     part.set(ciphertext);
     freeMemory(ciphertext);
     cipher.final();
-    out.set(cipher.getAuthTag(), CHUNK_HEADER_BYTES + index * SEALED_BLOCK_BYTES + part.length);
+    const start = CHUNK_HEADER_BYTES + index * SEALED_BLOCK_BYTES;
+    out.set(cipher.getAuthTag(), start + part.length);
+    sink?.add(out.subarray(start, start + part.length + TAG_BYTES));
   }
   return { id, epoch, bytes };
 }

@@ -177,9 +177,9 @@ export class Tenant {
 
   // Chunks
 
-  putChunk(session: Uint8Array, id: Uint8Array, body: Uint8Array, bound?: UploadBound): Promise<{ existed: boolean }> {
+  putChunk(session: Uint8Array, id: Uint8Array, body: Uint8Array, bound?: UploadBound, crc?: number): Promise<{ existed: boolean }> {
     this.quotas.uploaded(id, body.length);
-    return this.#references.put(session, id, body, bound);
+    return this.#references.put(session, id, body, bound, crc);
   }
 
   takeChunk(session: Uint8Array, id: Uint8Array, stored: StoredElsewhere, bound?: UploadBound): Promise<boolean> {

@@ -1,4 +1,5 @@
 /** The storage node's operations on encrypted chunks, as src/transfer uses them. */
+import type { BodyMac } from "../protocol/fabric/body-mac.ts";
 import type { BodySink } from "../protocol/frame.ts";
 
 /** A sink that verifies its content at the end. */
@@ -8,8 +9,13 @@ export interface CheckedSink extends BodySink {
 }
 
 export interface ChunkNode {
-  /** Stores an encrypted chunk, and resolves when it is durable. `sealed` must not change until this settles. */
-  put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number): Promise<void>;
+  /** The MAC that a put of `bytes` will probably need. Absent or null: none. */
+  beginMac?(bytes: number): BodyMac | null;
+  /**
+   * Stores an encrypted chunk, and resolves when it is durable. `sealed` must not change until this settles.
+   * @param mac from beginMac, with all of `sealed` added
+   */
+  put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number, mac?: BodyMac | null): Promise<void>;
   /**
    * Reads `into.length` bytes of an encrypted chunk from `offset`. `into` is not written after this has settled.
    * @returns the length of the whole encrypted chunk

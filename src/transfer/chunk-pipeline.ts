@@ -70,8 +70,10 @@ export class ChunkPipeline {
     const blocks = Array.from(cells, (cell, index) => this.#cell(cell, blockBytes(bytes, index)));
     if (cells.length > SMALL_BLOCKS_MAX) await this.#ownTurn();
     return await this.#withBuffer(cells.length, timeoutMs, async (buffer, leftMs) => {
-      const ref = sealChunk(this.#keys.forChunk(under), blocks, buffer);
-      await this.#node.put(ref.id, buffer.subarray(0, sealedChunkBytes(bytes)), leftMs);
+      const sealed = buffer.subarray(0, sealedChunkBytes(bytes));
+      const mac = this.#node.beginMac?.(sealed.length) ?? null;
+      const ref = sealChunk(this.#keys.forChunk(under), blocks, sealed, mac);
+      await this.#node.put(ref.id, sealed, leftMs, mac);
       return { ...ref, namespace: under?.namespace };
     });
   }

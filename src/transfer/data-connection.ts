@@ -31,9 +31,10 @@ function chunkNodeOf(client: NodeClient, rdma: RdmaPath | null, others: OtherNod
     return (await client.call("chunkStored", { id, receipt }, { timeoutMs: deadlineMs - performance.now() })).response.isStored;
   };
   return {
-    async put(id, sealed, timeoutMs) {
+    beginMac: (bytes) => rdma?.beginMac(bytes) ?? null,
+    async put(id, sealed, timeoutMs, mac) {
       const deadlineMs = performance.now() + timeoutMs;
-      if (rdma !== null && (await rdma.put(id, sealed, firstTryMs(timeoutMs)))) return;
+      if (rdma !== null && (await rdma.put(id, sealed, firstTryMs(timeoutMs), mac))) return;
       if (rdma === null && sealed.length >= PUT_ELSEWHERE_MIN_BYTES && (await putElsewhere(id, sealed, deadlineMs))) {
         counts.byOtherNode(sealed.length);
         return;

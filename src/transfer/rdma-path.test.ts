@@ -7,7 +7,7 @@ import { IntegrityError } from "../crypto/integrity-error.ts";
 import { TestNode } from "../node/testing/node.ts";
 import { findEventLoopFd } from "../process/system/event-loop-fd.ts";
 import { NodeError } from "../protocol/errors.ts";
-import { bodyMac } from "../protocol/fabric/body-mac.ts";
+import { BodyMac } from "../protocol/fabric/body-mac.ts";
 import { type FabricProvider, fabricProvider, TCP_DIRECT } from "../protocol/fabric/providers.ts";
 import { CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "../protocol/limits.ts";
 import { FabricLibraries } from "../transport/rdma/fabric-libraries.ts";
@@ -268,7 +268,7 @@ describe.each(PROVIDERS.filter((name) => name === ANY || name === TCP_DIRECT))("
   test("[FABRIC-2] a body modified in transit is rejected and not stored", async () => {
     const { client, memory, macKey, close } = await introduce();
     const body = randomBytes(200_000);
-    const mac = bodyMac(macKey, 1, body);
+    const mac = new BodyMac(macKey, 1).add(body).finish();
     memory.bytes.set(body);
     memory.bytes[100_000] = (memory.bytes[100_000] as number) ^ 1;
     const put = { id: idOf(body), body: { at: 0, bytes: body.length, counter: 1, mac } };

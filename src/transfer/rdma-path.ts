@@ -6,7 +6,7 @@
 
 import { messageOf } from "../message-of.ts";
 import { NodeError, TransportError } from "../protocol/errors.ts";
-import { bodyMac } from "../protocol/fabric/body-mac.ts";
+import { BodyMac } from "../protocol/fabric/body-mac.ts";
 import type { FabricOptions } from "../protocol/fabric/options.ts";
 import { fabricProvider, sourceOf } from "../protocol/fabric/providers.ts";
 import { BLOCK_BYTES, TAG_BYTES } from "../protocol/limits.ts";
@@ -125,18 +125,23 @@ export class RdmaPath {
     }
   }
 
+  /** See ChunkNode. */
+  beginMac(bytes: number): BodyMac | null {
+    return this.#path === null || bytes < BODY_MIN_BYTES ? null : newMac(this.#path);
+  }
+
   /** Stores an encrypted chunk. Returns false if the caller must use TLS instead. @throws NodeError, TransportError */
-  async put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number): Promise<boolean> {
+  async put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number, begun: BodyMac | null = null): Promise<boolean> {
     const slot = this.#take(sealed.length);
     if (slot === null) return false;
     const { path, at } = slot;
     const endLoan = path.endpoint.lend?.(at, sealed);
     try {
-      const counter = ++path.counter;
       // Compute the MAC over the private copy, not the exposed slot.
-      const mac = bodyMac(path.macKey, counter, sealed);
+      const mac = begun?.key === path.macKey ? begun : newMac(path).add(sealed);
       if (endLoan === undefined) path.memory.bytes.set(sealed, at);
-      await this.#client.call("rdmaPut", { id, body: { at, bytes: sealed.length, counter, mac } }, { timeoutMs, signal: path.gone.signal });
+      const body = { at, bytes: sealed.length, counter: mac.counter, mac: mac.finish() };
+      await this.#client.call("rdmaPut", { id, body }, { timeoutMs, signal: path.gone.signal });
       this.#carried(path, at, sealed.length);
       return true;
     } catch (error) {
@@ -314,7 +319,7 @@ export class RdmaPath {
     try {
       const sent = crypto.getRandomValues(memory.bytes.subarray(0, PROBE_BYTES));
       const counter = ++path.counter;
-      const body = { at: 0, bytes: PROBE_BYTES, counter, mac: bodyMac(macKey, counter, sent) };
+      const body = { at: 0, bytes: PROBE_BYTES, counter, mac: new BodyMac(macKey, counter).add(sent).finish() };
       await this.#client.call("rdmaProbe", body, { timeoutMs: PROBE_MS });
       if (Buffer.compare(sent, memory.bytes.subarray(PROBE_BYTES, 2 * PROBE_BYTES)) !== 0)
         throw new Error("the probe returned different bytes than were sent");
@@ -377,4 +382,8 @@ function nameOf({ provider, source }: FabricCandidate): string {
 
 function textOf(error: unknown): string {
   return messageOf(error);
+}
+
+function newMac(path: OpenPath): BodyMac {
+  return new BodyMac(path.macKey, ++path.counter);
 }

@@ -57,9 +57,9 @@ export type TakeMemory = (bytes: number) => Uint8Array;
 export interface ChunkStore {
   /**
    * Resolves when the chunk is durable. An existing chunk is touched, not rewritten. `body` must not change meanwhile.
-   * `isPromised`: space was reserved for it, so it may also use the reserve for records.
+   * `isPromised`: space was reserved for it, so it may also use the reserve for records. `crc`: the CRC32 of `body`, if known.
    */
-  put(id: Uint8Array, body: Uint8Array, isPromised?: boolean): Promise<{ existed: boolean }>;
+  put(id: Uint8Array, body: Uint8Array, isPromised?: boolean, crc?: number): Promise<{ existed: boolean }>;
   /** Accepts a chunk that another cluster node has stored, as if it were just put. False if it is missing or differs, and must be put. */
   take(id: Uint8Array, stored: StoredElsewhere): Promise<boolean>;
   /**

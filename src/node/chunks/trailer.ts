@@ -9,10 +9,11 @@
 const TRAILER_MAGIC = 0x6b63686b;
 export const TRAILER_BYTES = 8;
 
-export function trailerOf(body: Uint8Array): Uint8Array {
+/** `crc`: the body's CRC32, if the caller has it. */
+export function trailerOf(body: Uint8Array, crc: number = Bun.hash.crc32(body)): Uint8Array {
   const trailer = Buffer.allocUnsafe(TRAILER_BYTES);
   trailer.writeUInt32BE(TRAILER_MAGIC, 0);
-  trailer.writeUInt32BE(Bun.hash.crc32(body), 4);
+  trailer.writeUInt32BE(crc, 4);
   return trailer;
 }
 

@@ -7,7 +7,7 @@ import { closeSync } from "node:fs";
 import type { FileRange } from "../../../ffi/fabric-endpoint.ts";
 import { MappedMemory, preferHugePages } from "../../../ffi/libc/memory.ts";
 import { NodeError } from "../../protocol/errors.ts";
-import { bodyMac } from "../../protocol/fabric/body-mac.ts";
+import { BodyMac } from "../../protocol/fabric/body-mac.ts";
 import { fabricProvider, TCP_DIRECT } from "../../protocol/fabric/providers.ts";
 import { CHUNK_MAX_BYTES, KIB } from "../../protocol/limits.ts";
 import type { FabricOffer, RdmaBody, RequestOf, ResponseOf } from "../../protocol/messages.ts";
@@ -233,6 +233,9 @@ export class RdmaService {
   }
 }
 
+/** Fits the L2 cache of any server CPU. */
+const VERIFIED_PART_BYTES = 128 * 1024;
+
 /** The memory of one client's connection. */
 export class RdmaPeer {
   readonly #service: RdmaService;
@@ -255,14 +258,13 @@ export class RdmaPeer {
     this.#takesFiles = provider === TCP_DIRECT;
   }
 
-  /** Fetches a body, verifies it, and passes it to `use`. Its memory is reused afterwards. @throws NodeError "fabric" */
-  async fetch<T>(body: RdmaBody, use: (bytes: Uint8Array, offset: number) => Promise<T>): Promise<T> {
+  /** Fetches a body, verifies it, and passes it to `use` with its CRC32. Its memory is reused afterwards. @throws NodeError "fabric" */
+  async fetch<T>(body: RdmaBody, use: (bytes: Uint8Array, crc: number) => Promise<T>): Promise<T> {
     this.#check(body.at, body.bytes);
     return await this.#service.withBuffer(this.#slots, async (buffer, started) => {
       await this.#transfer("fetch", buffer.offset, body.bytes, body.at, started);
       const bytes = buffer.bytes.subarray(0, body.bytes);
-      if (!this.#isAuthentic(bytes, body)) throw new NodeError("fabric", "an RDMA body failed authentication");
-      return await use(bytes, buffer.offset);
+      return await use(bytes, this.#verify(bytes, body));
     });
   }
 
@@ -301,8 +303,7 @@ export class RdmaPeer {
     this.#check(body.at, 2 * body.bytes);
     await this.#service.withBuffer(this.#slots, async (buffer, started) => {
       await this.#transfer("fetch", buffer.offset, body.bytes, body.at, started);
-      if (!this.#isAuthentic(buffer.bytes.subarray(0, body.bytes), body))
-        throw new NodeError("fabric", "an RDMA body failed authentication");
+      this.#verify(buffer.bytes.subarray(0, body.bytes), body);
       await this.#transfer("place", buffer.offset, body.bytes, body.at + body.bytes, started);
     });
   }
@@ -317,8 +318,17 @@ export class RdmaPeer {
       throw new NodeError("bad_request", `${bytes} bytes at offset ${at} exceed the registered memory of ${this.#bytes} bytes`);
   }
 
-  #isAuthentic(bytes: Uint8Array, { counter, mac }: RdmaBody): boolean {
-    return Buffer.compare(bodyMac(this.#macKey, counter, bytes), mac) === 0;
+  /** Returns the CRC32 of an authentic body. Computing both in one pass over the memory halves their cost. @throws NodeError "fabric" */
+  #verify(bytes: Uint8Array, { counter, mac }: RdmaBody): number {
+    const expected = new BodyMac(this.#macKey, counter);
+    let crc = 0;
+    for (let at = 0; at < bytes.length; at += VERIFIED_PART_BYTES) {
+      const part = bytes.subarray(at, at + VERIFIED_PART_BYTES);
+      crc = Bun.hash.crc32(part, crc);
+      expected.add(part);
+    }
+    if (Buffer.compare(expected.finish(), mac) !== 0) throw new NodeError("fabric", "an RDMA body failed authentication");
+    return crc;
   }
 
   close(): void {

@@ -89,7 +89,7 @@ export class ChunkReferences {
   }
 
   /** Stores a chunk, and holds it until the session has committed a record that references it. */
-  async put(session: Uint8Array, id: Uint8Array, body: Uint8Array, bound?: UploadBound): Promise<{ existed: boolean }> {
+  async put(session: Uint8Array, id: Uint8Array, body: Uint8Array, bound?: UploadBound, crc?: number): Promise<{ existed: boolean }> {
     const chunkBytes = body.length + this.#chunks.extraBytes;
     return await this.#holdChunk(session, id, async () => {
       const exists = await this.#chunks.exists(id);
@@ -97,7 +97,7 @@ export class ChunkReferences {
       // An existing chunk needs no space.
       const reserved = exists ? null : await this.#space.reserve(session, { chunkBytes });
       try {
-        const put = await this.#chunks.put(id, body, reserved?.isPromised ?? false);
+        const put = await this.#chunks.put(id, body, reserved?.isPromised ?? false, crc);
         if (!put.existed) reserved?.stored();
         return put;
       } finally {

@@ -159,7 +159,7 @@ export class LocalChunkStore implements ChunkStore {
     }
   }
 
-  async put(id: Uint8Array, body: Uint8Array, isPromised = false): Promise<{ existed: boolean }> {
+  async put(id: Uint8Array, body: Uint8Array, isPromised = false, crc?: number): Promise<{ existed: boolean }> {
     checkSealedSize(body);
     return await this.#alone(id, async () => {
       const path = this.#path(id);
@@ -172,7 +172,7 @@ export class LocalChunkStore implements ChunkStore {
         await this.#usage.change(
           id[0] ?? 0,
           () => this.#sizeOf(path),
-          () => this.#onDisk(() => this.#write(path, body), body.length > PIECE_BYTES ? this.#largeSlots : this.#slots),
+          () => this.#onDisk(() => this.#write(path, body, crc), body.length > PIECE_BYTES ? this.#largeSlots : this.#slots),
         );
         this.#open.drop(path);
         this.#corrupt.delete(chunkName(id));
@@ -225,9 +225,9 @@ export class LocalChunkStore implements ChunkStore {
     if (this.space().freeBytes < bytes) throw new NodeError("no_space", "the node's disk is full");
   }
 
-  async #write(path: string, body: Uint8Array): Promise<void> {
+  async #write(path: string, body: Uint8Array, crc: number | undefined): Promise<void> {
     const temporaryPath = join(this.#temporaryDirectory, `${RUN}-${temporaryCount++}`);
-    await this.#writer.write(temporaryPath, path, body, trailerOf(body));
+    await this.#writer.write(temporaryPath, path, body, trailerOf(body, crc));
     // A file server uses its own clock for the mtime, but garbage collection compares it with the nodes'.
     if (this.#names !== PLAIN_NAMES) await this.#touch(path, body.length);
   }

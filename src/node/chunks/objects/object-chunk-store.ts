@@ -80,7 +80,7 @@ export class ObjectChunkStore implements ChunkStore {
     }
   }
 
-  async put(chunk: Uint8Array, body: Uint8Array): Promise<{ existed: boolean }> {
+  async put(chunk: Uint8Array, body: Uint8Array, _isPromised?: boolean, crc?: number): Promise<{ existed: boolean }> {
     checkSealedSize(body);
     const id = hexOf(chunk);
     const bytes = body.length + TRAILER_BYTES;
@@ -92,7 +92,7 @@ export class ObjectChunkStore implements ChunkStore {
         this.#remember(id, Date.now());
         return { existed: true };
       }
-      const write = () => this.#objects.put(name, body, trailerOf(body));
+      const write = () => this.#objects.put(name, body, trailerOf(body, crc));
       await (there === null ? this.#usage.put(name, bytes, write) : write());
       this.#corrupt.delete(id);
       this.#remember(id, Date.now());

@@ -42,7 +42,7 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
       return DONE;
     },
     rdmaPut: async ({ id, body }) => {
-      return { response: await connection.rdma.fetch(body, (bytes) => putChunk(connection, id, bytes)) };
+      return { response: await connection.rdma.fetch(body, (bytes, crc) => putChunk(connection, id, bytes, crc)) };
     },
     rdmaGet: async (request) => {
       const { chunks } = connection.tenant;
@@ -51,10 +51,10 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
   };
 }
 
-async function putChunk(connection: ConnectionState, id: Uint8Array, body: Uint8Array): Promise<{ existed: boolean }> {
+async function putChunk(connection: ConnectionState, id: Uint8Array, body: Uint8Array, crc?: number): Promise<{ existed: boolean }> {
   const access = connection.greeted?.access ?? null;
-  if (access === null) return await connection.tenant.putChunk(connection.sessionId, id, body);
+  if (access === null) return await connection.tenant.putChunk(connection.sessionId, id, body, undefined, crc);
   const bound = await access.space();
   await access.requireOwnUpload(id, body);
-  return await connection.tenant.putChunk(connection.sessionId, id, body, bound);
+  return await connection.tenant.putChunk(connection.sessionId, id, body, bound, crc);
 }
