@@ -76,7 +76,7 @@ test("a freed cell is all zeros, even if only its written prefix is overwritten"
   expect(evicted.map(isClear)).toEqual([true, true, true]);
 });
 
-test("a spent cell is reused first, and is zeroed by zeroSpent or a wipe, also if it is still pinned then", () => {
+test("a spent cell is reused first, and is zeroed by a wipe, also if it is still pinned then", () => {
   const arena = new BlockArena(ARENA_MIN_BYTES);
   const spendOne = (): number => {
     const [cell = -1] = arena.tryTake(1) ?? [];
@@ -92,4 +92,26 @@ test("a spent cell is reused first, and is zeroed by zeroSpent or a wipe, also i
   arena.wipe();
   arena.unpin(pinned);
   expect([cell, pinned].map((each) => arena.bytes(each).includes(1))).toEqual([false, false]);
+});
+
+test("a spent cell is zeroed once it has been free for a whole period, and not while a stream reuses it", () => {
+  const arena = new BlockArena(ARENA_MIN_BYTES);
+  const spend = (count) => {
+    const cells = arena.tryTake(count);
+    for (const cell of cells) {
+      arena.bytes(cell).fill(1);
+      arena.spend(cell);
+    }
+    return cells;
+  };
+  const cells = spend(3);
+  const period = () => [arena.zeroIdleSpent(), ...cells.map((cell) => arena.bytes(cell)[0])];
+  arena.unpinAll(cells.slice(0, 2));
+  expect(period()).toEqual([true, 1, 1, 1]);
+  arena.unpinAll(spend(1));
+  expect(period()).toEqual([true, 0, 1, 1]);
+  expect(period()).toEqual([true, 0, 0, 1]);
+  arena.unpin(cells[2]);
+  period();
+  expect(period()).toEqual([false, 0, 0, 0]);
 });

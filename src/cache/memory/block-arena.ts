@@ -32,6 +32,8 @@ export class BlockArena {
   readonly #free: number[] = [];
   /** Free, but not zeroed yet. */
   readonly #spent: number[] = [];
+  /** The first of `#spent` that no stream has taken since the last zeroIdleSpent(). */
+  #idleSpentCount = 0;
   /** 1: the cell joins `#spent` when it is freed. */
   readonly #isSpent: Uint8Array;
   readonly #pins: Uint16Array;
@@ -182,6 +184,7 @@ export class BlockArena {
   #takeOne(): number {
     let isClear = this.#spent.length > 0 ? 0 : 1;
     let cell = this.#spent.pop() ?? this.#free.pop();
+    if (this.#spent.length < this.#idleSpentCount) this.#idleSpentCount = this.#spent.length;
     if (cell === undefined) {
       if (this.#untouched < this.cellCount) {
         cell = this.#untouched++;
@@ -201,7 +204,9 @@ export class BlockArena {
   /** Empties the cache, and returns the number of blocks. Pinned blocks leave the index now, and are freed when unpinned. */
   wipe(): number {
     const count = this.#cached;
-    this.zeroSpent();
+    for (const cell of this.#spent.splice(0)) this.#setFree(cell);
+    this.#idleSpentCount = 0;
+    this.#isSpent.fill(0);
     for (let cell = 0; cell < this.#untouched; cell++) {
       if (this.#chunkOf[cell] === null) continue;
       if (this.#pins[cell] === 0) {
@@ -222,17 +227,18 @@ export class BlockArena {
 
   /**
    * Like forget, for a block that a stream is done with. The stream's next block overwrites the cell, and zeroing it first would take the main
-   * thread as long as the rest of the read. The caller must call zeroSpent() soon.
+   * thread as long as the rest of the read. The caller must call zeroIdleSpent() periodically.
    */
   spend(cell: number): void {
     this.forget(cell);
     this.#isSpent[cell] = 1;
   }
 
-  /** Zeroes the spent cells that are free. Those that are pinned are zeroed when they are freed. */
-  zeroSpent(): void {
-    for (const cell of this.#spent.splice(0)) this.#setFree(cell);
-    this.#isSpent.fill(0);
+  /** Zeroes the spent cells that have been free since the previous call. Returns whether there are others. */
+  zeroIdleSpent(): boolean {
+    for (const cell of this.#spent.splice(0, this.#idleSpentCount)) this.#setFree(cell);
+    this.#idleSpentCount = this.#spent.length;
+    return this.#isSpent.includes(1);
   }
 
   /** Evicts the unpinned blocks of expiring chunks that were published before the previous call. Returns the number of their other blocks. */
@@ -260,6 +266,7 @@ export class BlockArena {
 
   #setFree(cell: number, writtenBytes = BLOCK_BYTES): void {
     if (writtenBytes > 0) this.bytes(cell).fill(0, 0, writtenBytes);
+    this.#isSpent[cell] = 0;
     this.#free.push(cell);
   }
 

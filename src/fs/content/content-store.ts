@@ -352,8 +352,8 @@ export class ContentStore {
   #forgetUnread(): void {
     this.#forgetTimer ??= setTimeout(() => {
       this.#forgetTimer = null;
-      this.arena.zeroSpent();
-      if (this.arena.forgetStale((key) => !this.caches || key.startsWith(DIRECT_PREFIX)) > 0) this.#forgetUnread();
+      const hasSpent = this.arena.zeroIdleSpent();
+      if (this.arena.forgetStale((key) => !this.caches || key.startsWith(DIRECT_PREFIX)) > 0 || hasSpent) this.#forgetUnread();
     }, UNREAD_MS).unref();
   }
 
