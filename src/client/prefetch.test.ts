@@ -1,5 +1,6 @@
 /** Prefetching of small files, as the number of records that a mount requests from the node. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { until } from "../../test/support/deadline.ts";
 import { OpenFlag } from "../fs/posix/vfs.ts";
 import { TestNode } from "../node/testing/node.ts";
 import { caller, ROOT, TestFilesystem } from "./testing/filesystem.ts";
@@ -75,6 +76,32 @@ test("a prefetched file that another mount overwrites is read with its new conte
     writer.fs.release(ino, handle);
   }
   for (const file of rest) expect(await read(mount, file)).toBe(`${contentOf(file).slice(0, -1)}y`);
+});
+
+test("files with a chunk are prefetched too, and one that another mount then overwrites is read with its new content", async () => {
+  const { ino: directory } = await writer.fs.mkdir(caller(), ROOT, "pictures", 0o755);
+  const picture = (file) => `${file} `.padEnd(60_000, "p");
+  const files = Array.from({ length: 10 }, (_, file) => file);
+  const inos = await Promise.all(files.map((file) => writer.put(directory, `p${file}`, picture(file))));
+  const mount = await freshMount();
+  const readPicture = async (file) => {
+    const { ino } = await mount.fs.lookup((await mount.fs.lookup(ROOT, "pictures")).ino, `p${file}`);
+    const { handle } = await mount.fs.open(caller(), ino, OpenFlag.O_RDONLY);
+    const text = await mount.read(ino, handle);
+    mount.fs.release(ino, handle);
+    return text;
+  };
+  for (const file of files.slice(0, 3)) await readPicture(file);
+  // One more cell has their records.
+  await until(() => mount.arena.cachedCount === files.length + 1);
+  const { handle } = await writer.fs.open(caller(), inos[9], OpenFlag.O_WRONLY);
+  await writer.fs.write(caller(), inos[9], handle, 0, Buffer.from(picture(10)), false);
+  await writer.fs.flush(caller(), inos[9], handle, "");
+  writer.fs.release(inos[9], handle);
+  const before = mount.recordsRequested;
+  for (const file of files.slice(3, 9)) expect(await readPicture(file)).toBe(picture(file));
+  expect([mount.recordsRequested, mount.arena.cachedCount]).toEqual([before, files.length + 1]);
+  expect(await readPicture(9)).toBe(picture(10));
 });
 
 test("many concurrent reads of the same blocks of a file that exceeds L1 all succeed", async () => {

@@ -314,28 +314,30 @@ export class ContentStore {
 
   /**
    * Starts fetching bytes [start, end) of a chunk if memory is free. Failures are left to the later read. In bypass mode, and for
-   * O_DIRECT (`fresh`), the blocks stay until they are read or expire.
+   * O_DIRECT (`fresh`), the blocks stay until they are read or expire. Returns the fetches, which never reject.
    */
-  readAhead(source: ChunkSource, start: number, end: number, fresh = false): void {
+  readAhead(source: ChunkSource, start: number, end: number, fresh = false): Promise<void>[] {
     const last = Math.ceil(Math.min(end, source.ref.bytes) / BLOCK_BYTES);
     const key = cacheKey(source, fresh);
     const runs: Run[] = [];
     for (let block = Math.floor(start / BLOCK_BYTES); block < last; block++) {
       if (this.arena.find(key, block) < 0 && this.#fetching.of(key, block) === undefined) addBlock(runs, source, block, AHEAD_BLOCKS_MAX);
     }
+    const fetches: Promise<void>[] = [];
     for (const run of runs) {
       // Leave cells for demand reads.
-      if (this.arena.availableCount < this.arena.cellCount / 4) return;
+      if (this.arena.availableCount < this.arena.cellCount / 4) break;
       const cells = this.arena.tryTake(run.count);
-      if (cells === null) return;
+      if (cells === null) break;
       const fetch = this.#fetchRun(run, cells, fresh, true);
       for (const cell of cells) this.#ahead[cell] = 1;
       const ended = (): void => {
         this.arena.unpinAll(cells);
         if (fresh || !this.caches) this.#forgetUnread();
       };
-      fetch.then(ended, ended);
+      fetches.push(fetch.then(ended, ended));
     }
+    return fetches;
   }
 
   /** Adds an empty cell to the cache under this key, for region records. False if demand reads need the memory. */

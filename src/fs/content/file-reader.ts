@@ -50,7 +50,7 @@ export class FileReader {
   constructor(store: ContentStore) {
     this.#store = store;
     this.#regions = new RegionCache(store);
-    this.siblings = new SiblingPrefetch(this.#regions);
+    this.siblings = new SiblingPrefetch(store, this.#regions);
     this.#budget = new ReadAheadBudget(store.arena.cellCount * BLOCK_BYTES);
   }
 
@@ -244,6 +244,7 @@ export class FileReader {
   /** Prefetches ahead of a sequential reader. With O_DIRECT (`fresh`) it starts once large, adjacent reads exceed a chunk. */
   readAhead(namespace: NamespaceCache, inode: Inode, pattern: ReadPattern, offset: Offset, size: number, fresh = false): void {
     const end = addOffset(offset, size);
+    if (offset === 0 && !fresh) this.siblings.onRead(inode);
     // A file that takes one read has nothing to read ahead.
     if (offset === 0 && end >= inode.size && pattern.expected === 0) return;
     const isSequential =

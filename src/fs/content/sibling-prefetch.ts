@@ -1,16 +1,17 @@
 /**
  * Applications that read small files (data loaders, tar, grep, compilers) read most files of a directory, in any order. From the second
- * miss in a directory on, the same round trip also fetches region 0 of the file's siblings, which holds a small file's data. Their number
- * grows with each miss, and region-cache.ts bounds their total.
+ * miss in a directory on, each miss also fetches region 0 of the file's siblings, which holds a small file's data. Their number grows with
+ * each miss, and region-cache.ts bounds their total. chunk-prefetch.ts then fetches the data of somewhat larger siblings.
  */
 import { freeMemory } from "../../process/free-memory.ts";
-import type { StoredRecord } from "../../protocol/messages.ts";
 import type { DirectoryEntry } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
-import { wholeFileGeneration } from "../records/composition.ts";
+import { type ChunkSource, wholeFileGeneration } from "../records/composition.ts";
 import { regionFits } from "../records/inode-record.ts";
+import { ChunkPrefetch, PREFETCHED_FILE_MAX_BYTES } from "./chunk-prefetch.ts";
+import type { ContentStore } from "./content-store.ts";
 import type { RegionCache } from "./region-cache.ts";
 
 /** Siblings in one round trip, by the number of misses in their directory. The last value holds for all further misses. */
@@ -41,13 +42,20 @@ interface Pass {
 
 export class SiblingPrefetch {
   readonly #regions: RegionCache;
+  readonly #chunks: ChunkPrefetch<Inode>;
   readonly #passes = new WeakMap<Inode, Pass>();
   /** The files of the requests in flight. The promises never reject. */
   readonly #fetching = new Map<Inode, Promise<unknown>>();
   #fetchingBytes = 0;
 
-  constructor(regions: RegionCache) {
+  constructor(store: ContentStore, regions: RegionCache) {
     this.#regions = regions;
+    this.#chunks = new ChunkPrefetch(store);
+  }
+
+  /** Records a read of the start of a file. */
+  onRead(file: Inode): void {
+    if (hasSmallChunk(file)) this.#chunks.onRead(file, Number(file.size));
   }
 
   /** Makes region 0 of a file known if it is in L1 or staged. */
@@ -79,29 +87,34 @@ export class SiblingPrefetch {
     }
     const { version, content } = inode;
     const { changes } = content;
-    const [record = null] = await this.#fetch(namespace, [inode], this.#siblingsOf(namespace, inode));
+    const [record = null] = await namespace.shard.firstRegions([inode]);
+    // Only now, so that the application goes on while the node reads the siblings.
+    this.#prefetch(namespace, this.#siblingsOf(namespace, inode));
     if (record === null || inode.version !== version || content.changes !== changes) return;
     adoptPlaintext(namespace, inode, namespace.shard.decryptFirstRegion(inode, record));
   }
 
-  /** Prefetches the first files of a directory that a walk is about to reach. Failures are left to the later reads. */
+  /** Prefetches the first files of a directory that a walk is about to reach. */
   loadAhead(namespace: NamespaceCache, dir: Inode): void {
     const pass = this.#passOf(namespace, dir);
-    const files = pass === null ? [] : this.#nextFiles(namespace, pass, FILES_MAX);
-    if (files.length > 0) this.#fetch(namespace, [], files).catch(() => undefined);
+    if (pass !== null) this.#prefetch(namespace, this.#nextFiles(namespace, pass, FILES_MAX));
   }
 
-  /** Returns the records of `wanted`, and keeps those of `ahead`. */
-  async #fetch(namespace: NamespaceCache, wanted: readonly Inode[], ahead: readonly Inode[]): Promise<(StoredRecord | null)[]> {
+  /** Failures are left to the later reads. */
+  #prefetch(namespace: NamespaceCache, files: readonly Inode[]): void {
+    if (files.length > 0) this.#fetch(namespace, files).catch(() => undefined);
+  }
+
+  async #fetch(namespace: NamespaceCache, ahead: readonly Inode[]): Promise<void> {
     const versions = ahead.map(({ version }) => version);
     const bytes = ahead.reduce((sum, file) => sum + recordBytes(file), 0);
     const done = Promise.withResolvers<void>();
     for (const file of ahead) this.#fetching.set(file, done.promise);
     this.#fetchingBytes += bytes;
     try {
-      const records = await namespace.shard.firstRegions([...wanted, ...ahead]);
+      const records = await namespace.shard.firstRegions(ahead);
       ahead.forEach((file, i) => {
-        const record = records[wanted.length + i];
+        const record = records[i];
         if (record == null || file.version !== versions[i] || !namespace.isCurrent(file)) return;
         // Now, because the readers are waiting for the node and leave this thread idle.
         const plaintext = namespace.shard.decryptFirstRegion(file, record);
@@ -109,12 +122,24 @@ export class SiblingPrefetch {
         this.#regions.add(file, plaintext);
         freeMemory(plaintext.fill(0));
       });
-      return records;
+      this.#chunks.offer(ahead.filter(hasSmallChunk), (file) => this.#unreadChunk(namespace, file));
     } finally {
       for (const file of ahead) this.#fetching.delete(file);
       this.#fetchingBytes -= bytes;
       done.resolve();
     }
+  }
+
+  /** The chunk that holds all of a file whose record no read has used yet. */
+  #unreadChunk(namespace: NamespaceCache, file: Inode): ChunkSource | null {
+    if (file.regionPlace?.isUnread !== true || !hasSmallChunk(file) || !namespace.isCurrent(file)) return null;
+    this.adoptCached(namespace, file);
+    if (!file.content.isRegionKnown(0)) return null;
+    let chunk: ChunkSource | null = null;
+    file.content.visit(0, 0, Number(file.size), (start, end, extent) => {
+      if (extent?.source.kind === "chunk" && extent.source.ref.bytes === end - start && end - start === file.size) chunk = extent.source;
+    });
+    return chunk;
   }
 
   get #spareBytes(): number {
@@ -184,6 +209,10 @@ function* inStoredOrder(entries: Iterable<DirectoryEntry>): Generator<number, un
   const window: number[] = [];
   for (const { number } of entries) if (window.push(number) === SORTED_ENTRIES) yield* window.splice(0).sort((a, b) => a - b);
   yield* window.sort((a, b) => a - b);
+}
+
+function hasSmallChunk({ size }: Inode): boolean {
+  return size > INLINE_FILE_MAX_BYTES && size <= PREFETCHED_FILE_MAX_BYTES;
 }
 
 /** An estimate of the size of a file's region 0. */

@@ -1,0 +1,125 @@
+/**
+ * Prefetches the chunks of the files whose records sibling-prefetch.ts has fetched: pictures, sound clips, Python modules. Only a few are
+ * in flight, so they fill the time in which the readers wait for the node.
+ *
+ * Reads earn the credit for it, a hit much more than a miss. In a shuffled epoch a file is read long after its prefetch, so the unread
+ * files are kept at the young end of L1.
+ */
+import { blockCount } from "../../crypto/chunk-seal.ts";
+import { KIB, MIB } from "../../protocol/limits.ts";
+import type { ChunkSource } from "../records/composition.ts";
+import type { ContentStore } from "./content-store.ts";
+
+/** A larger file's transfer takes longer than its round trip. */
+export const PREFETCHED_FILE_MAX_BYTES = 512 * KIB;
+/** The credit of a new mount, and the most that can be saved: the larger modules of a Python package. */
+const CREDIT_MAX_BYTES = 4 * MIB;
+/** Credit for each byte read. Prefetching grows while more than half of it is used, and otherwise adds a tenth to the traffic. */
+const CREDIT_FOR_HIT = 2;
+const CREDIT_FOR_MISS = 1 / 10;
+/** The fraction of L1 for unread files. */
+const ARENA_PART = 3 / 8;
+/** When that is full, each miss gives up this fraction of its size, so that a later workload can prefetch again. */
+const RETIRED_PART = 1 / 32;
+/** Unread cells that are renewed for each cell that a read fills. All are then renewed before L1 has turned over. */
+const RENEWALS = 2;
+/** Files that are requested together, which costs both sides fewer system calls. */
+const BATCH_FILES = 4;
+/** Bounds the memory of the waiting files, which may have left the inode cache. */
+const OFFERS_MAX = 16_384;
+
+/** Finds the chunk of a file. null: the file was read or has changed since it was offered. */
+export type ChunkOf<File> = (file: File) => ChunkSource | null;
+
+export class ChunkPrefetch<File> {
+  readonly #store: ContentStore;
+  readonly #cellsMax: number;
+  /** The latest last: its directory is the most likely to be in use. */
+  readonly #offers: { readonly file: File; readonly chunkOf: ChunkOf<File> }[] = [];
+  /** The least recently renewed first. */
+  readonly #unread = new Map<File, ChunkSource>();
+  #unreadCells = 0;
+  #retirableCells = 0;
+  #creditBytes = CREDIT_MAX_BYTES;
+  #isFetching = false;
+
+  constructor(store: ContentStore) {
+    this.#store = store;
+    this.#cellsMax = store.caches ? store.arena.cellCount * ARENA_PART : 0;
+  }
+
+  /** Adds files that may be prefetched, in this order. */
+  offer(files: readonly File[], chunkOf: ChunkOf<File>): void {
+    if (this.#cellsMax === 0) return;
+    for (const file of files.toReversed()) this.#offers.push({ file, chunkOf });
+    if (this.#offers.length > OFFERS_MAX) this.#offers.splice(0, OFFERS_MAX / 2);
+    this.#start();
+  }
+
+  /** Records a read of the start of a file that has `bytes` in a chunk. */
+  onRead(file: File, bytes: number): void {
+    const isHit = this.#remove(file);
+    this.#creditBytes = Math.min(this.#creditBytes + bytes * (isHit ? CREDIT_FOR_HIT : CREDIT_FOR_MISS), CREDIT_MAX_BYTES);
+    const cells = blockCount(bytes);
+    if (!isHit && this.#unreadCells >= this.#cellsMax) this.#retirableCells += cells * RETIRED_PART;
+    this.#renew(RENEWALS * cells);
+    if (this.#creditBytes >= BATCH_FILES * bytes) this.#start();
+  }
+
+  #remove(file: File): boolean {
+    const chunk = this.#unread.get(file);
+    if (chunk === undefined) return false;
+    this.#unread.delete(file);
+    this.#unreadCells -= blockCount(chunk.ref.bytes);
+    return true;
+  }
+
+  #add(file: File, chunk: ChunkSource): void {
+    this.#unread.set(file, chunk);
+    this.#unreadCells += blockCount(chunk.ref.bytes);
+  }
+
+  #renew(cells: number): void {
+    let left = Math.min(cells, this.#unreadCells);
+    for (const [file, chunk] of this.#unread) {
+      if (left <= 0) return;
+      const count = blockCount(chunk.ref.bytes);
+      left -= count;
+      this.#remove(file);
+      if (this.#retirableCells >= count) {
+        this.#retirableCells -= count;
+        continue;
+      }
+      // An evicted file still counts, so prefetching stops if its data does not stay.
+      for (let block = 0; block < count; block++) this.#store.arena.find(chunk.key, block);
+      this.#add(file, chunk);
+    }
+  }
+
+  #start(): void {
+    if (this.#isFetching || !this.#mayFetch) return;
+    this.#isFetching = true;
+    // After the reply to the current request.
+    setImmediate(() => void this.#fetchBatch());
+  }
+
+  get #mayFetch(): boolean {
+    return this.#offers.length > 0 && this.#creditBytes > 0 && this.#unreadCells < this.#cellsMax;
+  }
+
+  async #fetchBatch(): Promise<void> {
+    const fetches: Promise<void>[] = [];
+    for (let files = 0; files < BATCH_FILES && this.#mayFetch; ) {
+      const offer = this.#offers.pop();
+      const chunk = offer?.chunkOf(offer.file) ?? null;
+      if (offer === undefined || chunk === null || this.#unread.has(offer.file)) continue;
+      files++;
+      this.#creditBytes -= chunk.ref.bytes;
+      this.#add(offer.file, chunk);
+      fetches.push(...this.#store.readAhead(chunk, 0, chunk.ref.bytes));
+    }
+    await Promise.all(fetches);
+    this.#isFetching = false;
+    this.#start();
+  }
+}
