@@ -36,9 +36,12 @@ const WORKER_LIMITS: JobLimits = { put: 4, get: 32, small: 16 };
 const PUTS_MIN = 8;
 /** Concurrent small transfers on the calling thread. More would delay its request loop. */
 const INLINE_IN_FLIGHT_MAX = 2;
-/** The same with one Worker, that is on two cores. Applications and Worker share the other core, so the round trip buys no parallelism. */
-const INLINE_IN_FLIGHT_ONE_WORKER_MAX = 8;
-const INLINE_BUFFERS: PipelineBuffers = { large: 0, small: 8 };
+/**
+ * The same with one Worker, that is on two cores. Applications and Worker share the other core, so the round trip buys no parallelism. It
+ * covers a data loader's eight readers and their prefetches.
+ */
+const INLINE_IN_FLIGHT_ONE_WORKER_MAX = 16;
+const INLINE_BUFFERS: PipelineBuffers = { large: 0, small: INLINE_IN_FLIGHT_ONE_WORKER_MAX };
 /** More Workers than this don't help one mount, and each costs a connection and 19 MiB. */
 const WORKERS_MAX = 8;
 /** A Worker that keeps dying is given up after this many restarts within the window. */
