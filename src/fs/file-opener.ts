@@ -26,7 +26,10 @@ export class FileOpener {
     const volume = changes ? this.#volumes.writable(ino) : this.#volumes.stored(ino);
     const inode = volume.current(numberOf(ino));
     if (inode instanceof Inode) return this.#openCurrent(volume, inode, caller, flags);
-    return inode.then((current) => this.#openCurrent(volume, current, caller, flags));
+    return inode.then((current) =>
+      // It was deleted or evicted during the wait. No other call would see a handle of this copy.
+      volume.namespace.peek(current.number) === current ? this.#openCurrent(volume, current, caller, flags) : this.open(caller, ino, flags),
+    );
   }
 
   /**
@@ -53,7 +56,7 @@ export class FileOpener {
     // After ESTALE the kernel retries only once, so a reader gets the cached content of a deleted file.
     const readsCachedContent =
       inode.isGone && inode.isWholeKnown && (flags & (OpenFlag.O_ACCMODE | OpenFlag.O_TRUNC)) === OpenFlag.O_RDONLY;
-    if (inode.nlink === 0 && inode.openCount === 0 && !readsCachedContent) throw new FsError("ESTALE");
+    if (inode.isFreed && !readsCachedContent) throw new FsError("ESTALE");
     requireMayOpen(inode, flags);
     if (inode.isWriteLost && (flags & OpenFlag.O_ACCMODE) !== OpenFlag.O_RDONLY) return this.#reopen(volume, inode, caller, flags);
     if ((flags & OpenFlag.O_TRUNC) === 0) return this.register(volume, inode, flags);

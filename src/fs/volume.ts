@@ -533,7 +533,7 @@ export class Volume implements LockedContent {
   /** Counts a file as open without a handle, until `unpin`. @throws FsError ESTALE: it was freed first */
   async pin(inode: Inode): Promise<void> {
     while (inode.isVanishing) await inode.locked(async () => undefined);
-    if (inode.isOrphan && inode.openCount === 0) throw new FsError("ESTALE");
+    if (inode.isFreed) throw new FsError("ESTALE");
     inode.openCount++;
     try {
       await this.namespace.holds?.secure(this.namespace, inode);

@@ -257,6 +257,11 @@ export class Inode implements Attr {
     return this.#lifeCycle === "gone";
   }
 
+  /** Nothing keeps it on the node for this mount. A gone file may be open all the same, by readers of its cached content. */
+  get isFreed(): boolean {
+    return this.isGone || (this.nlink === 0 && this.openCount === 0);
+  }
+
   /** Its last name was removed. */
   markOrphan(): void {
     if (this.#lifeCycle === "linked") this.#lifeCycle = "orphan";

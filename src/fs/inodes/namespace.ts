@@ -242,6 +242,8 @@ export class NamespaceCache {
       parent: known?.stored.parent ?? 0,
       fileId: isRoot ? this.shard.rootFileId : (known?.fileId ?? ""),
     });
+    // This mount has deleted it meanwhile, and the response would revive it.
+    if (loaded !== null && known?.isOrphan === true && this.#inodes.get(number) !== known) return await this.#fetch(number);
     if (loaded !== null && isRoot && loaded.attributes.fileId !== this.shard.rootFileId) {
       throw this.shard.rejectResponse(number, "file id is not the root directory's");
     }
@@ -249,7 +251,8 @@ export class NamespaceCache {
       // A directory entry refers to this inode, but its record is missing.
       if (this.#inodes.get(number)?.corruptVersion === 0) throw new CorruptionError(`inode ${number}`);
       if (known !== undefined) this.#removed.add(known);
-      this.drop(number);
+      // Its readers have only the cached content.
+      if (known?.isGone !== true || known.openCount === 0) this.drop(number);
       throw new FsError("ESTALE");
     }
     const inode = this.absorb(loaded);

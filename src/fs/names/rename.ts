@@ -77,7 +77,7 @@ export class Renamer {
       const attempt = (): Promise<Inode | null | "conflict"> =>
         exchange && target !== null
           ? this.#exchange(from, name, source, to, newName, target, change)
-          : this.#replace(from, name, source, to, newName, target, change, whiteout);
+          : this.#replace(from, name, source, to, newName, target, change, whiteout).finally(() => target?.inode.endDelete());
       const [first, second] = involved as [Inode, Inode | undefined];
       const outcome = await first.locked(() => (second === undefined ? attempt() : second.locked(attempt)));
       if (outcome !== "conflict") return outcome;
@@ -147,9 +147,7 @@ export class Renamer {
       this.#entries.isKnown(from, name, source) &&
       this.#entries.isKnown(to, newName, target) &&
       (replaced?.isDirectory !== true || this.#entries.namespace.directories.isKnownEmpty(replaced));
-    const result = await this.#entries.namespace.shard.commit({ ...change, isKnown }).finally(() => {
-      replaced?.endDelete();
-    });
+    const result = await this.#entries.namespace.shard.commit({ ...change, isKnown });
     if (!result.ok) {
       if (result.failed.length === 1 && result.failed.every((check) => check === targetIsEmpty)) throw new FsError("ENOTEMPTY");
       return "conflict";
