@@ -52,23 +52,17 @@ test.each([
   await Promise.all([mount.end(), other.end()]);
 });
 
-test("[SHARE-4] the reader of a freed file keeps its content when a change of the file fails", async () => {
+test.each([
+  ["a change", (fs, ino) => fs.setattr(caller(), ino, { mode: 0o600 })],
+  ["the pin of a repeated call", (fs, ino) => fs.locate(ino).volume.pin(fs.locate(ino).volume.namespace.peek(ino))],
+  ["a lookup by file handle", (fs, ino) => fs.lookup(ino, ".")],
+])("[SHARE-4] %s fails on a freed file, whose reader keeps its content", async (_, call) => {
   const [mount, other] = await TestFilesystem.pair(node);
   const ino = await mount.put(ROOT, "f", "old");
   await mount.fs.unlink(caller(), ROOT, "f");
   const reader = await mount.fs.open(caller(), ino, OpenFlag.O_RDONLY);
-  expect(await outcome(() => mount.fs.setattr(caller(), ino, { mode: 0o600 }))).toBe("ESTALE");
+  expect(await outcome(() => call(mount.fs, ino))).toBe("ESTALE");
   expect(await mount.read(ino, reader.handle)).toBe("old");
-  await Promise.all([mount.end(), other.end()]);
-});
-
-test("[SHARE-4] a reader of a freed file does not let a repeated call pin it", async () => {
-  const [mount, other] = await TestFilesystem.pair(node);
-  const ino = await mount.put(ROOT, "f", "old");
-  await mount.fs.unlink(caller(), ROOT, "f");
-  await mount.fs.open(caller(), ino, OpenFlag.O_RDONLY);
-  const { volume } = mount.fs.locate(ino);
-  expect(await outcome(() => volume.pin(volume.namespace.peek(ino)))).toBe("ESTALE");
   await Promise.all([mount.end(), other.end()]);
 });
 

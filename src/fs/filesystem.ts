@@ -275,7 +275,7 @@ export class Filesystem implements Vfs {
   async #byNumber(ino: number): Promise<Attr> {
     const attr = await this.getattr(ino);
     // Only an open that raced with the unlink may still read the cached content.
-    if (attr instanceof Inode && attr.nlink === 0 && attr.openCount === 0) throw new FsError("ESTALE");
+    if (attr instanceof Inode && attr.isFreed) throw new FsError("ESTALE");
     return attr;
   }
 
