@@ -169,6 +169,7 @@ export const FUSE_NOTIFY_STORE = 4;
 export const FUSE_NOTIFY_RESEND = 7;
 
 /** fuse_init_in.flags and fuse_init_out.flags. */
+export const FUSE_PARALLEL_DIROPS = 1 << 18;
 export const FUSE_HANDLE_KILLPRIV_V2 = 1 << 28;
 
 /** fuse_setattr_in.valid */

@@ -52,7 +52,6 @@ export const FUSE_CAP_READDIRPLUS = 1 << 13;
 export const FUSE_CAP_READDIRPLUS_AUTO = 1 << 14;
 export const FUSE_CAP_ASYNC_DIO = 1 << 15;
 export const FUSE_CAP_WRITEBACK_CACHE = 1 << 16;
-export const FUSE_CAP_PARALLEL_DIROPS = 1 << 18;
 export const FUSE_CAP_POSIX_ACL = 1 << 19;
 export const FUSE_CAP_CACHE_SYMLINKS = 1 << 23;
 export const FUSE_CAP_EXPLICIT_INVAL_DATA = 1 << 25;

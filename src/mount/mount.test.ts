@@ -50,6 +50,12 @@ test("a read reply may have many pieces, each released once", async () => {
   expect(await mount.calls("release-of-read")).toBe(await mount.calls("read"));
 });
 
+test("a lookup does not wait for another one in its directory", async () => {
+  await using mount = await Mounted.start();
+  const lookups = ["paired-a", "paired-b"].map((name) => fs.promises.stat(mount.at(name)).catch(({ code }) => code));
+  expect(await Promise.all(lookups)).toEqual(["ENOENT", "ENOENT"]);
+});
+
 test("asynchronous writes get the right replies", async () => {
   await using mount = await Mounted.start();
   fs.writeFileSync(mount.at("file"), "");

@@ -42,6 +42,9 @@ interface MemoryInode {
   flags: number;
 }
 
+/** Below the timeout of a test. */
+const PAIRED_WAIT_MS = 3_000;
+
 export class MemoryVfs implements Vfs {
   readonly rootIno = 1;
   /** Calls, by the name of the operation. */
@@ -55,6 +58,8 @@ export class MemoryVfs implements Vfs {
   readonly #inodes = new Map<number, MemoryInode>();
   #nextIno = 2;
   #nextHandle = 1;
+  #pairedLookups = 0;
+  readonly #paired = Promise.withResolvers<boolean>();
 
   constructor() {
     this.#inodes.set(1, this.#inode(1, S_IFDIR | 0o777, { uid: 0, gid: 0 }));
@@ -154,9 +159,17 @@ export class MemoryVfs implements Vfs {
     this.#count("lookup");
     const bad = this.#misbehave(name);
     if (bad !== undefined) return bad;
+    if (name.startsWith("paired-")) return this.#pairedLookup();
     const ino = this.#get(parent).children.get(name);
     if (name.startsWith("later-")) return Bun.sleep(1).then(() => (ino === undefined ? null : this.#attr(this.#get(ino))));
     return ino === undefined ? null : this.#attr(this.#get(ino));
+  }
+
+  /** Finds nothing once a second such lookup is in flight, and fails if none comes. */
+  async #pairedLookup(): Promise<null> {
+    if (++this.#pairedLookups === 2) this.#paired.resolve(true);
+    if (!(await Promise.race([this.#paired.promise, Bun.sleep(PAIRED_WAIT_MS)]))) throw new FsError("EIO");
+    return null;
   }
 
   getattr(ino: number): Attr {

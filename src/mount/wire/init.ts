@@ -5,7 +5,7 @@
 import { type Pointer, toArrayBuffer } from "bun:ffi";
 import { close, duplicate, read, replace, seqpacketPair, write } from "../../../ffi/libc/libc.ts";
 import { MappedMemory } from "../../../ffi/libc/memory.ts";
-import { FUSE_HANDLE_KILLPRIV_V2, fuse_init_out, fuse_out_header } from "../../../ffi/libfuse3/kernel.ts";
+import { FUSE_HANDLE_KILLPRIV_V2, FUSE_PARALLEL_DIROPS, fuse_init_out, fuse_out_header } from "../../../ffi/libfuse3/kernel.ts";
 import {
   FUSE_CAP_ASYNC_DIO,
   FUSE_CAP_ASYNC_READ,
@@ -16,7 +16,6 @@ import {
   FUSE_CAP_EXPORT_SUPPORT,
   FUSE_CAP_FLOCK_LOCKS,
   FUSE_CAP_IOCTL_DIR,
-  FUSE_CAP_PARALLEL_DIROPS,
   FUSE_CAP_POSIX_ACL,
   FUSE_CAP_POSIX_LOCKS,
   FUSE_CAP_READDIRPLUS,
@@ -46,7 +45,6 @@ const WANTED =
   FUSE_CAP_ATOMIC_O_TRUNC |
   FUSE_CAP_READDIRPLUS |
   FUSE_CAP_READDIRPLUS_AUTO |
-  FUSE_CAP_PARALLEL_DIROPS |
   // File handles (name_to_handle_at(2), NFS) outlive the kernel's inode cache. The kernel then looks up "." and ".." by node id.
   FUSE_CAP_EXPORT_SUPPORT |
   // chattr and lsattr of directories.
@@ -86,12 +84,6 @@ export function wishFor(
 }
 
 /**
- * With HANDLE_KILLPRIV_V2 the kernel tells us when to clear set-id bits, instead of asking for security.capability before each write and
- * sending a SETATTR of its own.
- */
-const EXTRA_FLAGS = FUSE_HANDLE_KILLPRIV_V2;
-
-/**
  * Backing files may lie on any filesystem that is not itself stacked on another. Two, the kernel's limit, would allow overlayfs too, but
  * then nothing could be stacked on this mount.
  */
@@ -121,9 +113,15 @@ interface ExtraFlags {
   readonly flags2: number;
 }
 
-/** The wanted flags that the kernel offers. */
+/**
+ * The wanted flags that the kernel offers.
+ * - PARALLEL_DIROPS: a lookup that waits for the node does not block the others in its directory. libfuse up to 3.16 accepts the wish for
+ *   it, and leaves it out of the reply.
+ * - HANDLE_KILLPRIV_V2: the kernel tells us when to clear set-id bits, instead of asking for security.capability before each write and
+ *   sending a SETATTR of its own.
+ */
 function extraFlags(kernel: Kernel, wishes: InitWishes): ExtraFlags {
-  const flags = kernel.has("killPrivileges") ? EXTRA_FLAGS : 0;
+  const flags = FUSE_PARALLEL_DIROPS | (kernel.has("killPrivileges") ? FUSE_HANDLE_KILLPRIV_V2 : 0);
   const flags2 =
     (wishes.passthrough && kernel.has("passthrough") ? FUSE_PASSTHROUGH_FLAGS2 : 0) |
     (wishes.sharedMappings && kernel.has("directIoMappings") ? FUSE_DIRECT_IO_ALLOW_MMAP_FLAGS2 : 0);
@@ -170,13 +168,13 @@ function flagsOf(view: DataView, length: number): number {
   return length >= flagsAt + 4 && !failed ? view.getUint32(flagsAt, true) : 0;
 }
 
-/** Patches libfuse's reply. Returns null if it is unrecognized or there is nothing to add. */
+/** Patches libfuse's reply. Returns null if it is unrecognized. */
 function addFlags(view: DataView, length: number, given: number, extra: ExtraFlags): InitOutcome | null {
   const body = fuse_out_header.SIZE;
-  if (given === 0 || extra.flags === 0) return null;
+  if (given === 0) return null;
   const isExtended = extra.flags2 !== 0 && length >= body + fuse_init_out.SIZE;
   const passthrough = isExtended && (extra.flags2 & FUSE_PASSTHROUGH_FLAGS2) !== 0;
-  const flags = given | (isExtended ? extra.flags : extra.flags & EXTRA_FLAGS);
+  const flags = given | (isExtended ? extra.flags : extra.flags & ~FUSE_INIT_EXT);
   view.setUint32(body + fuse_init_out.flags, flags, true);
   if (isExtended) {
     // Without FUSE_INIT_EXT the kernel ignores flags2, so libfuse may not have cleared it.
