@@ -44,6 +44,7 @@ export class BlockArena {
   /** When each block was published, counted in calls of forgetStale. */
   readonly #age: Uint32Array;
   #now = 0;
+  readonly #stamps: Float64Array;
   /** LRU list of cells that are cached and not pinned; both ends at index cellCount. */
   readonly #next: Int32Array;
   readonly #previous: Int32Array;
@@ -70,6 +71,7 @@ export class BlockArena {
     this.#chunkOf = new Array(this.cellCount).fill(null);
     this.#blockOf = new Uint8Array(this.cellCount);
     this.#age = new Uint32Array(this.cellCount);
+    this.#stamps = new Float64Array(this.cellCount);
     this.#next = new Int32Array(this.cellCount + 1).fill(this.cellCount);
     this.#previous = new Int32Array(this.cellCount + 1).fill(this.cellCount);
   }
@@ -114,11 +116,20 @@ export class BlockArena {
     const chunk = this.#chunks.get(chunkKey);
     if (chunk === undefined) return NONE;
     const cell = chunk.cells[block] ?? NONE;
-    if (cell !== NONE && this.#pins[cell] === 0) {
-      this.#unlink(cell);
-      this.#linkFirst(cell);
-    }
+    if (cell !== NONE) this.touch(cell);
     return cell;
+  }
+
+  /** Makes a cached cell the most recently used. */
+  touch(cell: number): void {
+    if (this.#pins[cell] !== 0) return;
+    this.#unlink(cell);
+    this.#linkFirst(cell);
+  }
+
+  /** Changes when the cell's block leaves the cache. A caller that remembers both needs no lookup by key. */
+  stampOf(cell: number): number {
+    return this.#stamps[cell] as number;
   }
 
   /** Whether a block is cached. Does not change the LRU order. */
@@ -274,6 +285,7 @@ export class BlockArena {
     const chunk = this.#chunkOf[cell];
     if (chunk === null || chunk === undefined) throw new Error("arena: nothing to evict");
     this.#chunkOf[cell] = null;
+    this.#stamps[cell] = this.stampOf(cell) + 1;
     this.#cached--;
     chunk.cells[this.#blockOf[cell] as number] = NONE;
     if (--chunk.count === 0) this.#chunks.delete(chunk.key);

@@ -340,14 +340,14 @@ export class ContentStore {
     return fetches;
   }
 
-  /** Adds an empty cell to the cache under this key, for region records. False if demand reads need the memory. */
-  addAhead(key: string): boolean {
+  /** Adds an empty cell to the cache under this key, for region records. Returns it, or null if demand reads need the memory. */
+  addAhead(key: string): number | null {
     const [cell] = (this.arena.availableCount >= this.arena.cellCount / 4 && this.arena.tryTake(1)) || [];
-    if (cell === undefined) return false;
+    if (cell === undefined) return null;
     this.arena.publish(cell, key, 0, 1);
     this.arena.unpin(cell);
     if (!this.caches) this.#forgetUnread();
-    return true;
+    return cell;
   }
 
   /** Expires unused read-ahead that must not be cached, and zeroes the cells that streams have left. */

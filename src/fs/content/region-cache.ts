@@ -15,15 +15,19 @@ const ARENA_PART = 1 / 2;
 /** With the budget used up, prefetching adds at most this fraction to the bytes that reads fetch. */
 const RETIRED_PART = 1 / 16;
 
-interface Pack {
-  /** Its key in L1, shorter than any chunk's. */
-  readonly key: string;
+/** A cell of L1, which is cached for as long as it has this stamp. */
+interface StampedCell {
+  readonly cell: number;
+  readonly stamp: number;
+}
+
+interface Pack extends StampedCell {
   usedBytes: number;
   unreadCount: number;
 }
 
-/** Where a file's record is. */
-export interface RegionPlace {
+/** Where a file's record is. It repeats the pack's cell, which saves each read a CPU cache miss. */
+export interface RegionPlace extends StampedCell {
   readonly pack: Pack;
   readonly start: number;
   readonly end: number;
@@ -64,7 +68,11 @@ export class RegionCache {
   /** The file's record is cached, or was evicted unread and still counts against the budget. */
   has({ regionPlace: place, stored }: File): boolean {
     if (place?.generation !== stored.generation) return false;
-    return (place.isUnread && this.#unread.has(place.pack)) || this.#store.arena.has(place.pack.key, 0);
+    return (place.isUnread && this.#unread.has(place.pack)) || this.#isCached(place);
+  }
+
+  #isCached({ cell, stamp }: StampedCell): boolean {
+    return this.#store.arena.stampOf(cell) === stamp;
   }
 
   /** Keeps region 0 of a file, unless it is too large or L1 has no cell to spare. */
@@ -73,10 +81,11 @@ export class RegionCache {
     const { arena } = this.#store;
     if (file.regionPlace !== null) this.#markRead(file.regionPlace);
     let pack = this.#open;
-    if (pack === null || pack.usedBytes + plaintext.length > BLOCK_BYTES || !arena.has(pack.key, 0)) pack = this.#newPack();
+    if (pack === null || pack.usedBytes + plaintext.length > BLOCK_BYTES || !this.#isCached(pack)) pack = this.#newPack();
     if (pack === null) return;
-    const start = pack.usedBytes;
-    arena.bytes(arena.find(pack.key, 0)).set(plaintext, start);
+    const { cell, stamp, usedBytes: start } = pack;
+    arena.touch(cell);
+    arena.bytes(cell).set(plaintext, start);
     pack.usedBytes += plaintext.length;
     if (pack.unreadCount++ === 0) {
       this.#used.delete(pack);
@@ -85,15 +94,16 @@ export class RegionCache {
     const { stored } = file;
     const written = wholeFileGeneration(plaintext, stored.size);
     const isWholeFile = written !== null && regionFits(stored, 0, written);
-    file.regionPlace = { pack, start, end: pack.usedBytes, generation: stored.generation, isWholeFile, isUnread: true };
+    file.regionPlace = { pack, cell, stamp, start, end: pack.usedBytes, generation: stored.generation, isWholeFile, isUnread: true };
   }
 
   /** A copy of the file's record. null: there is none for its present content. */
   copy(file: File): Uint8Array | null {
     const place = file.regionPlace;
-    const cell = place === null ? -1 : this.#cellOf(file, place);
-    if (place === null || cell < 0) return null;
-    const plaintext = this.#store.arena.bytes(cell).slice(place.start, place.end);
+    if (place === null || !this.#isUsable(file, place)) return null;
+    const { arena } = this.#store;
+    arena.touch(place.cell);
+    const plaintext = arena.bytes(place.cell).slice(place.start, place.end);
     this.#markRead(place);
     return plaintext;
   }
@@ -101,21 +111,21 @@ export class RegionCache {
   /** The stored content of a file that lies wholly in its record, and the cell that the caller must unpin. */
   pinWholeFile(file: File): { bytes: Uint8Array; cell: number } | null {
     const place = file.regionPlace;
-    const cell = place?.isWholeFile === true ? this.#cellOf(file, place) : -1;
-    if (place === null || cell < 0) return null;
+    if (place?.isWholeFile !== true || !this.#isUsable(file, place)) return null;
     const { arena } = this.#store;
+    const { cell, start, end } = place;
     arena.pin(cell);
     this.#markRead(place);
-    return { bytes: arena.bytes(cell).subarray(place.start + WHOLE_FILE_AT, place.end), cell };
+    return { bytes: new Uint8Array(arena.memory, cell * BLOCK_BYTES + start + WHOLE_FILE_AT, end - start - WHOLE_FILE_AT), cell };
   }
 
-  /** -1: the record is outdated or evicted. */
-  #cellOf(file: File, place: RegionPlace): number {
-    const cell = this.#store.arena.find(place.pack.key, 0);
-    if (cell >= 0 && place.generation === file.stored.generation) return cell;
+  /** Forgets a record that is outdated or evicted. */
+  #isUsable(file: File, place: RegionPlace): boolean {
+    const isCached = this.#isCached(place);
+    if (isCached && place.generation === file.stored.generation) return true;
     file.regionPlace = null;
-    if (cell >= 0) this.#markRead(place);
-    return -1;
+    if (isCached) this.#markRead(place);
+    return false;
   }
 
   #markRead(place: RegionPlace): void {
@@ -139,9 +149,10 @@ export class RegionCache {
   #newPack(): Pack | null {
     const [oldest] = this.#used;
     if (oldest !== undefined && this.#unread.size + this.#used.size >= this.#packsMax) this.#drop(oldest);
-    const key = `pack ${this.#packCount++}`;
-    if (!this.#store.addAhead(key)) return null;
-    this.#open = { key, usedBytes: 0, unreadCount: 0 };
+    // Shorter than the key of any chunk.
+    const cell = this.#store.addAhead(`pack ${this.#packCount++}`);
+    if (cell === null) return null;
+    this.#open = { cell, stamp: this.#store.arena.stampOf(cell), usedBytes: 0, unreadCount: 0 };
     return this.#open;
   }
 
@@ -149,9 +160,9 @@ export class RegionCache {
     this.#unread.delete(pack);
     this.#used.delete(pack);
     if (this.#open === pack) this.#open = null;
+    if (!this.#isCached(pack)) return;
     const { arena } = this.#store;
-    const cell = arena.find(pack.key, 0);
-    if (cell < 0) return;
+    const { cell } = pack;
     arena.pin(cell);
     arena.forget(cell);
     arena.unpin(cell, pack.usedBytes);

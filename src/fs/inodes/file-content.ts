@@ -116,6 +116,9 @@ export class DirtyLayer {
 /** The active layer of every file that has no buffered writes. It is never changed. Most files are only read, and a layer is six objects. */
 const CLEAN = Object.freeze(new DirtyLayer()) as DirtyLayer;
 
+/** Likewise the stored maps of every file that has never cached one. A small file is read straight from L1. */
+const NO_REGIONS = new Map<number, StoredMap>();
+
 /** The memory used by the stored maps of a namespace's files, including inline data. */
 export interface ContentMemory {
   readonly namespace: string;
@@ -131,7 +134,7 @@ export class FileContent {
   readonly #memory: ContentMemory;
   /** Every stored region is cached, because this mount created or emptied the file. */
   allRegionsKnown = false;
-  readonly #stored = new Map<number, StoredMap>();
+  #stored = NO_REGIONS;
   #active = CLEAN;
   #frozen: DirtyLayer | null = null;
   /** Incremented when stored regions are replaced or invalidated, so that responses to older requests are ignored. */
@@ -219,6 +222,7 @@ export class FileContent {
 
   #store(region: number, map: StoredMap): void {
     this.#drop(region);
+    if (this.#stored === NO_REGIONS) this.#stored = new Map();
     this.#stored.set(region, map);
     this.#memory.bytes += weightOf(map);
   }

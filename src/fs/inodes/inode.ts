@@ -51,6 +51,7 @@ export class Inode implements Attr {
   /** In the shard. */
   readonly number: number;
   readonly fileId: FileId;
+  readonly handleTag: number;
   version: number;
   stored: InodeAttributes;
   counters: Counters | null;
@@ -99,6 +100,7 @@ export class Inode implements Attr {
     this.ino = ino;
     this.number = loaded.number;
     this.fileId = loaded.attributes.fileId;
+    this.handleTag = fileIdTag(this.fileId);
     this.version = loaded.version;
     this.stored = loaded.attributes;
     this.counters = loaded.counters;
@@ -357,10 +359,6 @@ export class Inode implements Attr {
   forgetMemory(): void {
     this.#directory?.forget();
     this.#content?.forgetStored();
-  }
-
-  get handleTag(): number {
-    return fileIdTag(this.fileId);
   }
 
   get isDirectory(): boolean {

@@ -17,6 +17,7 @@
  */
 
 import type { MaybePromise } from "../../maybe-promise.ts";
+import { requestNowMs } from "../../process/request-clock.ts";
 import { INO_MAX, ROOT_INO } from "../../protocol/limits.ts";
 import type { InodeWant } from "../../protocol/messages.ts";
 import type { FileHolds } from "../in-use/file-holds.ts";
@@ -132,7 +133,7 @@ export class NamespaceCache {
 
   /** The node has responded recently enough that it cannot have revoked the session's leases. */
   leasesHold(): boolean {
-    return performance.now() < this.#calls.leaseValidUntilMs;
+    return requestNowMs() < this.#calls.leaseValidUntilMs;
   }
 
   /** No other mount can have changed the inode since it was fetched. */

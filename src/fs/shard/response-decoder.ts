@@ -71,6 +71,8 @@ export class ResponseDecoder {
       throw this.#shard.rejectResponse(record.link, "file id does not match its directory entry");
     if (!this.#isNamedBy(inode, dentry, hash))
       throw this.#shard.rejectResponse(record.link, `inode does not match its entry in directory ${parent}`);
+    // One string for both saves memory, and each lookup then compares two addresses.
+    dentry.fileId = inode.attributes.fileId;
     return { dentry, inode };
   }
 

@@ -6,6 +6,7 @@
  *   yieldTo  breaks the deadlock when that call waits for another mount, which in turn waits for the expiry
  */
 import type { Name } from "../../fs/posix/vfs.ts";
+import { requestNowMs } from "../../process/request-clock.ts";
 import type { ImmutableCache } from "./immutable-cache.ts";
 
 /** Dentries tracked in one generation (about 80 bytes each). Further dentries are not cached. */
@@ -114,7 +115,7 @@ export class KernelNames {
   }
 
   #age(): void {
-    const ageMs = performance.now() - this.#youngSinceMs;
+    const ageMs = requestNowMs() - this.#youngSinceMs;
     if (ageMs < this.#keptMs) return;
     this.#old = ageMs < 2 * this.#keptMs ? this.#young : new Map();
     this.#young = new Map();

@@ -7,6 +7,7 @@ import { Errno, FsError } from "../../fs/posix/errno.ts";
 import type { ReadResult, Vfs } from "../../fs/posix/vfs.ts";
 import type { OperationRecord } from "../../metrics/operation-times.ts";
 import type { ReplyWorkers } from "../../process/reply-slots.ts";
+import { holdClock, releaseClock } from "../../process/request-clock.ts";
 import { Kernel } from "../../process/system/kernel-features.ts";
 import { KernelNames } from "../invalidate/dentry-tracker.ts";
 import { FOREVER_SEC, ImmutableCache } from "../invalidate/immutable-cache.ts";
@@ -411,6 +412,7 @@ export class FuseSession implements RequestSource, Disposable {
     this.#notes?.begun(unique, ino);
     this.#caller = null;
     this.#writer.hasReplied = false;
+    holdClock(fuseCall.atMs);
     try {
       const { vfs } = this.#context;
       if (isRefused(vfs) && !RELEASES.has(operation.name)) throw vfs.refusal;
@@ -424,6 +426,8 @@ export class FuseSession implements RequestSource, Disposable {
       else this.#response(fuseCall, result);
     } catch (error) {
       this.#fail(fuseCall, error);
+    } finally {
+      releaseClock();
     }
   }
 
