@@ -5,6 +5,8 @@ import { AdaptiveSpin } from "./adaptive-spin.ts";
 interface Machine {
   /** The next request arrives during the spin. */
   readonly isBusy: boolean;
+  /** Except in every such millisecond, when the application computes. */
+  readonly computesEveryMs?: number;
   /** The fraction of time that the thread waits for a CPU, with and without spinning. */
   readonly crowded?: { readonly spinning: number; readonly sleeping: number };
 }
@@ -21,13 +23,13 @@ class Simulation {
   }
 
   /** Returns the fraction of time spent spinning. */
-  run(ms: number, { isBusy, crowded }: Machine): number {
+  run(ms: number, { isBusy, computesEveryMs, crowded }: Machine): number {
     let spun = 0;
     for (let i = 0; i < ms; i++) {
       const spins = this.#spin.maySpin();
       if (spins) {
         spun++;
-        this.#spin.spun(isBusy);
+        this.#spin.spun(isBusy && (computesEveryMs === undefined || this.#nowMs % computesEveryMs !== 0));
       }
       this.#nowMs++;
       this.#waitedMs += (spins ? crowded?.spinning : crowded?.sleeping) ?? 0;
@@ -42,6 +44,15 @@ test("with idle CPUs, a busy mount spins from its first request on and without i
 
 test("occasional requests do not cause spinning", () => {
   expect(new Simulation().run(60_000, { isBusy: false })).toBeLessThan(0.02);
+});
+
+test("an application that computes between a quarter of its calls gets no spinning, and one that rarely does keeps it", () => {
+  expect(new Simulation().run(60_000, { isBusy: true, computesEveryMs: 4 })).toBeLessThan(0.02);
+  expect(new Simulation().run(60_000, { isBusy: true, computesEveryMs: 50 })).toBe(1);
+});
+
+test("three spins that find nothing end an attempt", () => {
+  expect(new Simulation().run(10, { isBusy: false })).toBe(0.3);
 });
 
 test("spinning stops at once under CPU contention, and resumes afterwards", () => {

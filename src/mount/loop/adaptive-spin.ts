@@ -1,7 +1,7 @@
 /**
  * Decides whether the request loop busy-polls before it sleeps. On a CPU of its own, spinning saves a wake-up per request. On a shared one,
- * it takes the time from the application. So the loop spins for as long as it rarely waits for a CPU and most spins find work. Otherwise it
- * pauses, and for longer after each failed attempt.
+ * it takes the time from the application. So the loop spins for as long as it rarely waits for a CPU and nearly all spins find work.
+ * Otherwise it pauses, and for longer after each failed attempt.
  *
  * Throughput is no basis for this decision: it varies more between two time slices than spinning changes it.
  */
@@ -13,6 +13,13 @@ const PERIOD_MS = 10;
 const PAUSE_MAX_MS = 640;
 /** Fraction of time on the run queue above which the CPU counts as shared. A busy neighbour causes a half, and the JIT compiler less. */
 const CROWDED_PART = 0.25;
+/**
+ * The cost of a spin that finds nothing, in saved wake-ups of 25 us. The kernel may have woken the application on the loop's own CPU, where
+ * it waits for all 200 us of the spin. The loop's run queue wait does not show that.
+ */
+const FAILURE_COST = 8;
+/** A period ends early below this balance, that is at its third failure unless successes have paid for it. */
+const BALANCE_MIN = -20;
 
 export interface SpinSettings {
   /** The thread's total run queue wait, in milliseconds. */
@@ -28,7 +35,7 @@ export class AdaptiveSpin {
   #sinceMs: number;
   #waitedBeforeMs: number;
   #untilMs: number;
-  /** Spins of this period that found work, minus those that found none. */
+  /** The wake-ups that this period has saved, minus the cost of its failures. */
   #balance = 0;
   #pauseMs = PERIOD_MS;
 
@@ -49,7 +56,8 @@ export class AdaptiveSpin {
 
   /** Records the outcome of a spin. */
   spun(hasFoundWork: boolean): void {
-    this.#balance += hasFoundWork ? 1 : -1;
+    this.#balance += hasFoundWork ? 1 : -FAILURE_COST;
+    if (this.#balance < BALANCE_MIN) this.#untilMs = this.#nowMs();
   }
 
   #decide(nowMs: number): void {
