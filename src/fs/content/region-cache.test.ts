@@ -51,6 +51,16 @@ test("a record outlives a change of its file's attributes, but no change of its 
   expect(regions.copy(wiped)).toBeNull();
 });
 
+test("a record is not read from a cell that holds another pack by now", () => {
+  const { arena, regions } = emptyCache();
+  const [first, second] = [fileOf(), fileOf()];
+  regions.add(first, Buffer.alloc(RECORD_BYTES, 1));
+  arena.wipe();
+  regions.add(second, Buffer.alloc(RECORD_BYTES, 2));
+  expect(second.regionPlace.cell).toBe(first.regionPlace.cell);
+  expect([regions.copy(first), regions.copy(second)]).toEqual([null, new Uint8Array(RECORD_BYTES).fill(2)]);
+});
+
 test("evicted records stop prefetching, until misses have fetched 16 times as much", () => {
   const { arena, regions } = emptyCache();
   const files = fill(regions);
