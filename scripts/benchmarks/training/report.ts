@@ -80,7 +80,9 @@ function figureOf({ row, samples }: Result, target: Target): [description: strin
 }
 
 export function printTargets(results: readonly Result[]): void {
-  const lines = results.flatMap((result) =>
+  // The targets are those of the first subject, so they mean nothing if that is a peer.
+  const ofKiseki = results.filter(({ samples }) => samples.values().next().value?.[0]?.fetchedBytes != null);
+  const lines = ofKiseki.flatMap((result) =>
     result.row.targets.flatMap((target) => {
       const [description, value] = figureOf(result, target);
       if (Number.isNaN(value)) return [];
