@@ -87,6 +87,8 @@ test("[CACHE-6] pinned: the data read first stays, and data that does not fit is
   await using mount = await mountWith("pinned", "cache_l2_max=16M");
   const file = join(mount.path, "file");
   await expectSameBytes(file, expected);
+  // A reader that outruns the disk Worker fills the insert queue, which then drops blocks. A pass inserts at least a queue's worth.
+  if (((await untilIdle(mount)).l2?.dropped ?? 0) > 0) await expectSameBytes(file, expected);
   await untilStats(mount, ({ l2 }) => (l2?.pinnedBytes ?? 0) > 4 * MIB);
   await untilIdle(mount);
   const kept = chunkFiles(mount);
