@@ -30,7 +30,7 @@ import type {
   VerifyJob,
   WriteJob,
 } from "./disk-jobs.ts";
-import { padded } from "./staging-disk.ts";
+import { padded, SECTOR_BYTES } from "./staging-disk.ts";
 
 declare const self: Worker;
 
@@ -50,7 +50,7 @@ let cells: Uint8Array[] = [];
 let memory = new SharedArrayBuffer(0);
 /** Use O_DIRECT: rereads hit L1, and a direct write costs half the CPU time. False if the filesystem refuses it. */
 let direct = true;
-/** The last block of a chunk, the trailer, and zeros to a whole sector: large enough to be page-aligned. */
+/** The last sector of a chunk, the trailer, and zeros to a whole sector. It is large enough to be page-aligned. */
 const end = Buffer.from(new ArrayBuffer(2 * BLOCK_BYTES));
 const zeros = new Uint8Array(CHUNK_MAX_BYTES);
 
@@ -76,19 +76,20 @@ function write({ path, id, create, chunkBytes, firstBlock, cells: numbers }: Wri
   return crcs;
 }
 
-/** Writes a whole chunk. Its partial last block and the trailer are padded to whole sectors. */
+/** Writes a whole chunk. Its partial last sector and the trailer are padded to whole sectors. */
 function writeChunk(path: string, flags: number, views: readonly Uint8Array[], chunkBytes: number, crc: number): void {
-  const whole = views.filter((view) => view.length === BLOCK_BYTES);
-  const tailBytes = chunkBytes % BLOCK_BYTES;
+  const last = views.at(-1) as Uint8Array;
+  const tailBytes = chunkBytes % SECTOR_BYTES;
+  const whole = views.with(-1, last.subarray(0, last.length - tailBytes));
   const rest = end.subarray(0, padded(tailBytes + TRAILER_BYTES)).fill(0);
-  if (tailBytes > 0) rest.set(views.at(-1) as Uint8Array);
+  rest.set(last.subarray(last.length - tailBytes));
   rest.writeUInt32LE(crc, tailBytes);
   const fitsLength = tailBytes + TRAILER_BYTES + LENGTH_BYTES <= rest.length;
   if (fitsLength) rest.writeUInt32LE(chunkBytes, rest.length - LENGTH_BYTES);
   try {
-    if (whole.length > 0) writeWhole(path, flags, [...whole, rest], 0, fitsLength ? null : chunkBytes + TRAILER_BYTES);
+    if (chunkBytes >= BLOCK_BYTES) writeWhole(path, flags, [...whole, rest], 0, fitsLength ? null : chunkBytes + TRAILER_BYTES);
     // Small files use the page cache, since waiting for the device would dominate.
-    else withFile(path, flags, (fd) => writeAll(fd, [rest.subarray(0, tailBytes + TRAILER_BYTES)], 0));
+    else withFile(path, flags, (fd) => writeAll(fd, [...whole, rest.subarray(0, tailBytes + TRAILER_BYTES)], 0));
   } finally {
     rest.fill(0);
   }
