@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
+import { closeSync, mkdirSync, mkdtempSync, openSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
+import { isPageCached } from "../../../../ffi/libc/libc.ts";
+import { CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
 import { takeBuffer } from "../../../transport/buffer-pool.ts";
 import { DataDirectory } from "../../datadir/data-directory.ts";
 import { PLAIN_NAMES } from "../chunk-names.ts";
@@ -55,6 +56,27 @@ test.each([0, 1, 4_088, 4_089, 4_095])(
     rmSync(directory, { recursive: true });
   },
 );
+
+test.each([40_000, 110_000, CHUNK_MAX_BYTES / 4])("a chunk of %i bytes enters the page cache at its second read", async (bytes) => {
+  // /tmp may be in memory.
+  const directory = mkdtempSync("/var/tmp/kiseki-chunks-");
+  const store = new LocalChunkStore(join(directory, "chunks"), join(directory, "tmp"));
+  const body = new Uint8Array(bytes).map((_, at) => at % 251);
+  await store.put(ID, body);
+  const path = join(directory, PATH);
+  expect(Bun.spawnSync(["dd", `of=${path}`, "oflag=nocache", "conv=notrunc,fdatasync", "count=0"]).exitCode).toBe(0);
+  const fd = openSync(path, "r");
+  const cached = [isPageCached(fd, 0)];
+  for (let i = 0; i < 2; i++) {
+    // As a mount does, which knows the header.
+    const part = await store.get(ID, CHUNK_HEADER_BYTES, SEALED_CHUNK_MAX_BYTES);
+    expect(Buffer.from(body.subarray(CHUNK_HEADER_BYTES)).equals(part.bytes)).toBeTrue();
+    cached.push(isPageCached(fd, bytes - 1));
+  }
+  closeSync(fd);
+  rmSync(directory, { recursive: true });
+  expect(cached).toEqual([false, false, true]);
+});
 
 test("a chunk half written before a restart is never visible, and is deleted", async () => {
   const { directory, open } = makeStore();

@@ -27,11 +27,11 @@ import {
 } from "../chunk-store.ts";
 import type { TenantSlots } from "../disk-slots.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
+import { CacheAdmission, PART_BYTES } from "./cache-admission.ts";
 import { ChunkUsage } from "./chunk-usage.ts";
 import { ChunkWriter } from "./chunk-writer.ts";
 import { DiskShare, PIECE_BYTES, type TenantDisk } from "./disk-share.ts";
 import { OpenFiles } from "./open-files.ts";
-import { ReadOnce } from "./read-once.ts";
 
 /** Cache of existing ids, which spares a commit the disk: about 8 MiB. */
 const KNOWN_MAX = 65_536;
@@ -43,8 +43,8 @@ const RESERVE_BYTES = 64 * MIB;
 const RESERVE_PART = 0.05;
 /** Cached reads up to this size are synchronous: 15 us for 64 KiB, compared with 50 through the thread pool. */
 const READ_AT_ONCE_MAX_BYTES = 1 * MIB;
-/** Uncached reads of at least this size may bypass the page cache. */
-const READ_DIRECT_MIN_BYTES = 512 * 1024;
+/** A whole chunk of at least this size may bypass the page cache. Smaller ones have no aligned buffer, and little to save. */
+const WHOLE_DIRECT_MIN_BYTES = 32 * 1024;
 /** Position, length and memory of such a read are multiples of this (open(2), O_DIRECT). */
 const DEVICE_BLOCK_BYTES = 4_096;
 
@@ -82,7 +82,7 @@ export class LocalChunkStore implements ChunkStore {
   readonly #names: ChunkNames;
   readonly #writer: ChunkWriter;
   readonly #disk: TenantDisk;
-  readonly #readOnce = new ReadOnce();
+  readonly #admission = new CacheAdmission();
   /** False once the filesystem has refused direct reads. */
   #canReadDirect = true;
   readonly #known = new Set<string>();
@@ -241,13 +241,18 @@ export class LocalChunkStore implements ChunkStore {
       const end = Math.min(totalBytes, offset + length);
       if (offset >= end) return { bytes: new Uint8Array(0), totalBytes };
       const whole = offset === 0 && end === totalBytes;
-      if (end - offset >= READ_DIRECT_MIN_BYTES && this.#passesCache(id, path, offset, end)) {
+      // Small parts of a chunk profit from the kernel's read-ahead.
+      const spansFile = offset < DEVICE_BLOCK_BYTES && end === totalBytes;
+      const mayBypass = this.#canReadDirect && end - offset >= (spansFile ? WHOLE_DIRECT_MIN_BYTES : PART_BYTES);
+      if (mayBypass && !this.#admission.admits(id, offset, this.#open.isCached(path, offset))) {
         return this.#onDisk(() => this.#disk.use(() => this.#readDirect(id, path, offset, end, totalBytes, take)));
       }
       const buffer = take(end - offset + (whole ? TRAILER_BYTES : 0));
       const done = buffer.length <= READ_AT_ONCE_MAX_BYTES ? this.#open.readCached(path, buffer, offset) : 0;
-      if (done === buffer.length) return this.#checked(id, buffer, totalBytes, whole);
-      return this.#onDisk(() => this.#disk.use(() => this.#readOn(id, path, buffer, done, offset, totalBytes, whole)));
+      if (done < buffer.length)
+        return this.#onDisk(() => this.#disk.use(() => this.#readOn(id, path, buffer, done, offset, totalBytes, whole)));
+      this.#admission.filled(id, offset);
+      return this.#checked(id, buffer, totalBytes, whole);
     } catch (error) {
       return Promise.reject(readError(id, error));
     }
@@ -267,11 +272,6 @@ export class LocalChunkStore implements ChunkStore {
     } catch (error) {
       throw readError(id, error);
     }
-  }
-
-  #passesCache(id: Uint8Array, path: string, offset: number, end: number): boolean {
-    if (!this.#readOnce.isFirst(chunkName(id), offset, end) || !this.#canReadDirect) return false;
-    return this.#open.readCached(path, probe, offset) === 0;
   }
 
   /** Reads whole blocks of the device around bytes [offset, end). */
@@ -309,6 +309,7 @@ export class LocalChunkStore implements ChunkStore {
     try {
       const count = await this.#open.read(path, buffer.subarray(done), offset + done);
       if (done + count < buffer.length) throw this.#corruption(id, "is truncated");
+      this.#admission.filled(id, offset);
       return this.#checked(id, buffer, totalBytes, whole);
     } catch (error) {
       giveBuffer(buffer);

@@ -1,0 +1,56 @@
+/**
+ * Decides which chunk reads fill the page cache. Filling it takes two thirds of a read's CPU time (0.4 s for a GiB, compared with 0.1 s for
+ * O_DIRECT), and pays only if the data is still there at its next read.
+ * - The first read of a part bypasses the cache, so that a single pass does not pollute it.
+ * - A later read fills it, so that clients that read the same data share it.
+ * - While most filled parts are evicted before their next read, as in epochs over a dataset larger than memory, only a sample is admitted.
+ */
+import { KIB } from "../../../protocol/limits.ts";
+
+/** Reads of a chunk are tracked by their start, in steps of this size. */
+export const PART_BYTES = 512 * KIB;
+/** Parts are hashed to this many slots of a byte: 200 GiB of pictures in 2 MiB. A collision only costs a poor decision. */
+const SLOTS = 2 ** 21;
+/** A slot has this flag, and above it a nonzero tag of its part. */
+const WAS_FILLED = 1;
+const TAGS = 127;
+/** The hit ratio is a moving average over about this many reads. */
+const AVERAGED_READS = 64;
+/** Below this ratio, fills cost more CPU time than hits save. */
+const HIT_RATIO_MIN = 1 / 4;
+/** One of this many repeated reads is admitted anyway, which shows when the cache works again. */
+const SAMPLE_EVERY = 16;
+
+export class CacheAdmission {
+  readonly #slots = new Uint8Array(SLOTS);
+  /** Of the reads of filled parts. */
+  #hitRatio = 1;
+  #repeatedCount = 0;
+
+  /** Records a read of a chunk from `offset`. Returns whether it should use the page cache. */
+  admits(id: Uint8Array, offset: number, isCached: boolean): boolean {
+    const slot = slotOf(id, offset);
+    const tag = tagOf(id);
+    const before = this.#slots[slot] as number;
+    if (before === (tag | WAS_FILLED)) this.#hitRatio += (Number(isCached) - this.#hitRatio) / AVERAGED_READS;
+    this.#slots[slot] = isCached ? tag | WAS_FILLED : tag;
+    if (isCached) return true;
+    if ((before & ~WAS_FILLED) !== tag) return false;
+    return this.#hitRatio >= HIT_RATIO_MIN || ++this.#repeatedCount % SAMPLE_EVERY === 0;
+  }
+
+  /** Call it when an admitted read has ended. Until then, other reads of the part are no sign of an eviction. */
+  filled(id: Uint8Array, offset: number): void {
+    const slot = slotOf(id, offset);
+    if (this.#slots[slot] === tagOf(id)) this.#slots[slot] = tagOf(id) | WAS_FILLED;
+  }
+}
+
+/** An id is a keyed hash, so any of its bytes are evenly distributed. */
+function slotOf([a = 0, b = 0, c = 0]: Uint8Array, offset: number): number {
+  return ((a << 16) + (b << 8) + c + Math.floor(offset / PART_BYTES)) % SLOTS;
+}
+
+function tagOf(id: Uint8Array): number {
+  return (((id[3] ?? 0) % TAGS) + 1) << 1;
+}
