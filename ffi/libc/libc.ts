@@ -48,8 +48,6 @@ const library = dlopen(LIBC, {
   socketpair: { args: ["int", "int", "int", "ptr"], returns: "int" },
   mmap: { args: ["ptr", "u64", "int", "int", "int", "i64"], returns: FFIType.i64_fast },
   madvise: { args: ["ptr", "u64", "int"], returns: "int" },
-  mincore: { args: ["ptr", "u64", "ptr"], returns: "int" },
-  getpagesize: { args: [], returns: "int" },
   munmap: { args: ["ptr", "u64"], returns: "int" },
   umount2: { args: ["ptr", "int"], returns: "int" },
   mount: { args: ["ptr", "ptr", "ptr", "u64", "ptr"], returns: "int" },
@@ -172,18 +170,6 @@ export function mapAnonymous(length: number): Pointer {
   const address = Number(libc.mmap(null, length, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0));
   if (address <= 0) throw new LibcError("mmap", errno());
   return asPointer(address);
-}
-
-const PAGE_BYTES = libc.getpagesize();
-const residency = new Uint8Array(1);
-
-/** Whether the page cache has a file's byte (mincore(2)). Also true if the kernel cannot or will not tell. */
-export function isPageCached(fd: number, position: number): boolean {
-  const address = Number(libc.mmap(null, 1, PROT_READ, MAP_PRIVATE, fd, position - (position % PAGE_BYTES)));
-  if (address <= 0) return true;
-  const isKnown = libc.mincore(asPointer(address), 1, residency) === 0;
-  libc.munmap(asPointer(address), 1);
-  return !isKnown || ((residency[0] as number) & 1) === 1;
 }
 
 export function unmap(address: Pointer, length: number): void {

@@ -7,9 +7,9 @@ import type { Connection, Peer } from "../transport.ts";
 const QUEUE_HIGH_BYTES = 8 * 1024 * 1024;
 /** Below this many, the caller may resume. */
 const QUEUE_LOW_BYTES = 2 * 1024 * 1024;
-/** Small parts are coalesced into writes of up to this size, since each write costs a system call and at least one TLS record. */
-const JOIN_BYTES = 64 * 1024;
-/** A part of at least this size is written in place. It is one TLS record (RFC 8446, 5.1). */
+/** Parts are coalesced into writes of up to this size. Copying a picture costs less than a second system call and wake-up of the peer. */
+const JOIN_BYTES = 128 * 1024;
+/** One TLS record (RFC 8446, 5.1). A part of at least this size is written in place, unless it follows a small one. */
 const RECORD_BYTES = 16 * 1024;
 /**
  * The write budget of all of a node's connections in one event loop iteration, beyond a minimum for each. Encrypting a MiB takes 0.6 to 1.2
@@ -226,14 +226,14 @@ export class TlsConnection implements Connection {
     }
   }
 
-  /** Copies queued parts into `join`: small ones, and as much of a large one as fills the record that they began. */
+  /** Copies queued parts into `join`: those that fit, and as much of a larger one as fills the record that they began. */
   #joinParts(): number {
     let length = 0;
     let offset = this.#headOffset;
     for (let i = this.#head; i < this.#queue.length; i++) {
       const part = this.#queue[i] as Uint8Array;
       const partBytes = part.length - offset;
-      if (partBytes >= RECORD_BYTES) {
+      if (partBytes >= RECORD_BYTES && length + partBytes > JOIN_BYTES) {
         const fill = Math.min(partBytes, Math.max(0, RECORD_BYTES - length));
         join.set(part.subarray(offset, offset + fill), length);
         return length + fill;

@@ -4,7 +4,7 @@
  */
 
 import { closeSync, constants, fstatSync, openSync, read, readv } from "node:fs";
-import { duplicate, isPageCached } from "../../../../ffi/libc/libc.ts";
+import { duplicate } from "../../../../ffi/libc/libc.ts";
 import { readCached } from "../../../../ffi/libc/preadv2.ts";
 
 const OPEN_DEFAULT = 128;
@@ -33,11 +33,6 @@ export class OpenFiles {
   /** Size of the file when it was opened. Files here never change: they are replaced. @throws the system's error */
   size(path: string): number {
     return this.#open(path).bytes;
-  }
-
-  /** Whether the page cache has the byte at `offset`. Unlike readCached, it starts no read-ahead. @throws system errors */
-  isCached(path: string, offset: number): boolean {
-    return isPageCached(this.#open(path).fd, offset);
   }
 
   /** Synchronously fills `target` from `offset`, as far as the page cache has the data. @returns the bytes read @throws system errors */
