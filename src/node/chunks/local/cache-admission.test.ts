@@ -8,7 +8,9 @@ const [ID] = IDS;
 function epoch(admission, cached) {
   let fills = 0;
   for (const id of IDS) {
-    if (!admission.admits(id, 0, cached.has(id)) || cached.has(id)) continue;
+    if (!admission.admits(id, 0)) continue;
+    admission.found(id, 0, cached.has(id));
+    if (cached.has(id)) continue;
     cached.add(id);
     admission.filled(id, 0);
     fills++;
@@ -18,13 +20,9 @@ function epoch(admission, cached) {
 
 test("the first pass over a chunk bypasses the cache, and the second fills it", () => {
   const admission = new CacheAdmission();
-  const pass = () => [0, 1, 3, 7].map((part) => admission.admits(ID, part * PART_BYTES, false));
+  const pass = () => [0, 1, 3, 7].map((part) => admission.admits(ID, part * PART_BYTES));
   expect(pass()).toEqual([false, false, false, false]);
   expect(pass()).toEqual([true, true, true, true]);
-});
-
-test("a cached part is read from the cache even the first time", () => {
-  expect(new CacheAdmission().admits(ID, 0, true)).toBeTrue();
 });
 
 test("a dataset that fits is cached by its second epoch", () => {
@@ -36,7 +34,7 @@ test("a dataset that fits is cached by its second epoch", () => {
 test("only a sample is admitted while parts are evicted before their next read, and all once they stay", () => {
   const admission = new CacheAdmission();
   const fills = [1, 2, 3, 4].map(() => epoch(admission, new Set()));
-  expect(fills[3]).toBe(IDS.length / 16);
+  expect(fills[3]).toBe(IDS.filter((id) => id[4] % 16 === 0).length);
   const cached = new Set();
   for (let i = 0; i < 3; i++) epoch(admission, cached);
   expect(cached.size).toBe(IDS.length);
@@ -44,6 +42,9 @@ test("only a sample is admitted while parts are evicted before their next read, 
 
 test("a thousand clients that wait for one slow fill share it", () => {
   const admission = new CacheAdmission();
-  admission.admits(ID, 0, false);
-  expect(Array.from({ length: 1_000 }, () => admission.admits(ID, 0, false))).not.toContain(false);
+  admission.admits(ID, 0);
+  for (let client = 0; client < 1_000; client++) {
+    expect(admission.admits(ID, 0)).toBeTrue();
+    admission.found(ID, 0, false);
+  }
 });

@@ -18,25 +18,29 @@ const TAGS = 127;
 const AVERAGED_READS = 64;
 /** Below this ratio, fills cost more CPU time than hits save. */
 const HIT_RATIO_MIN = 1 / 4;
-/** One of this many repeated reads is admitted anyway, which shows when the cache works again. */
+/** One of this many chunks is admitted anyway, which shows when the cache works again. */
 const SAMPLE_EVERY = 16;
 
 export class CacheAdmission {
   readonly #slots = new Uint8Array(SLOTS);
   /** Of the reads of filled parts. */
   #hitRatio = 1;
-  #repeatedCount = 0;
 
   /** Records a read of a chunk from `offset`. Returns whether it should use the page cache. */
-  admits(id: Uint8Array, offset: number, isCached: boolean): boolean {
+  admits(id: Uint8Array, offset: number): boolean {
     const slot = slotOf(id, offset);
     const tag = tagOf(id);
-    const before = this.#slots[slot] as number;
-    if (before === (tag | WAS_FILLED)) this.#hitRatio += (Number(isCached) - this.#hitRatio) / AVERAGED_READS;
-    this.#slots[slot] = isCached ? tag | WAS_FILLED : tag;
-    if (isCached) return true;
-    if ((before & ~WAS_FILLED) !== tag) return false;
-    return this.#hitRatio >= HIT_RATIO_MIN || ++this.#repeatedCount % SAMPLE_EVERY === 0;
+    const isRepeated = ((this.#slots[slot] as number) & ~WAS_FILLED) === tag;
+    if (isRepeated && (this.#hitRatio >= HIT_RATIO_MIN || (id[4] ?? 0) % SAMPLE_EVERY === 0)) return true;
+    this.#slots[slot] = tag;
+    return false;
+  }
+
+  /** Records whether an admitted read has found its part in the cache. */
+  found(id: Uint8Array, offset: number, isCached: boolean): void {
+    const slot = slotOf(id, offset);
+    if (this.#slots[slot] === (tagOf(id) | WAS_FILLED)) this.#hitRatio += (Number(isCached) - this.#hitRatio) / AVERAGED_READS;
+    this.#slots[slot] = tagOf(id) | (isCached ? WAS_FILLED : 0);
   }
 
   /** Call it when an admitted read has ended. Until then, other reads of the part are no sign of an eviction. */

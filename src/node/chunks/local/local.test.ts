@@ -1,8 +1,7 @@
 import { expect, test } from "bun:test";
-import { closeSync, mkdirSync, mkdtempSync, openSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { isPageCached } from "../../../../ffi/libc/libc.ts";
 import { CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
 import { takeBuffer } from "../../../transport/buffer-pool.ts";
 import { DataDirectory } from "../../datadir/data-directory.ts";
@@ -65,15 +64,14 @@ test.each([40_000, 110_000, CHUNK_MAX_BYTES / 4])("a chunk of %i bytes enters th
   await store.put(ID, body);
   const path = join(directory, PATH);
   expect(Bun.spawnSync(["dd", `of=${path}`, "oflag=nocache", "conv=notrunc,fdatasync", "count=0"]).exitCode).toBe(0);
-  const fd = openSync(path, "r");
-  const cached = [isPageCached(fd, 0)];
+  const isCached = () => Number.parseInt(Bun.spawnSync(["fincore", "--noheadings", "--output", "PAGES", path]).stdout.toString(), 10) > 0;
+  const cached = [isCached()];
   for (let i = 0; i < 2; i++) {
     // As a mount does, which knows the header.
     const part = await store.get(ID, CHUNK_HEADER_BYTES, SEALED_CHUNK_MAX_BYTES);
     expect(Buffer.from(body.subarray(CHUNK_HEADER_BYTES)).equals(part.bytes)).toBeTrue();
-    cached.push(isPageCached(fd, bytes - 1));
+    cached.push(isCached());
   }
-  closeSync(fd);
   rmSync(directory, { recursive: true });
   expect(cached).toEqual([false, false, true]);
 });

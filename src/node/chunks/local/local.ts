@@ -244,14 +244,14 @@ export class LocalChunkStore implements ChunkStore {
       // Small parts of a chunk profit from the kernel's read-ahead.
       const spansFile = offset < DEVICE_BLOCK_BYTES && end === totalBytes;
       const mayBypass = this.#canReadDirect && end - offset >= (spansFile ? WHOLE_DIRECT_MIN_BYTES : PART_BYTES);
-      if (mayBypass && !this.#admission.admits(id, offset, this.#open.isCached(path, offset))) {
+      if (mayBypass && !this.#admission.admits(id, offset)) {
         return this.#onDisk(() => this.#disk.use(() => this.#readDirect(id, path, offset, end, totalBytes, take)));
       }
       const buffer = take(end - offset + (whole ? TRAILER_BYTES : 0));
       const done = buffer.length <= READ_AT_ONCE_MAX_BYTES ? this.#open.readCached(path, buffer, offset) : 0;
+      if (mayBypass) this.#admission.found(id, offset, done > 0 || this.#open.readCached(path, probe, offset) > 0);
       if (done < buffer.length)
         return this.#onDisk(() => this.#disk.use(() => this.#readOn(id, path, buffer, done, offset, totalBytes, whole)));
-      this.#admission.filled(id, offset);
       return this.#checked(id, buffer, totalBytes, whole);
     } catch (error) {
       return Promise.reject(readError(id, error));
