@@ -24,6 +24,16 @@ const COLLECTED_MAX = 32;
 const SMALL_BATCH = 16;
 const SMALL_BLOCKS_MAX = 4;
 
+/**
+ * A short burst of reads, such as the start of a program, waits for each block, and writes would compete with it for the CPU and the disk.
+ * So writing starts this long after the first block that follows a pause, or earlier for a stream or a filling queue.
+ */
+const HOLD_MS = 400;
+const PAUSE_MS = 2_000;
+const HELD_PART_MAX = 7 / 8;
+/** Only read-ahead fetches more blocks at once. */
+const HELD_RUN_BLOCKS_MAX = 16;
+
 /** Blocks of a chunk that are to be written together. */
 interface Collected {
   readonly ref: ChunkRef;
@@ -69,6 +79,8 @@ export class InsertQueue {
   #timer: ReturnType<typeof setTimeout> | null = null;
   /** Insertions that wait for a space reservation. */
   readonly #waiting: Insertion[] = [];
+  #holdTimer: ReturnType<typeof setTimeout> | null = null;
+  #addedAtMs = Number.NEGATIVE_INFINITY;
   #isReserving = false;
   /** The first one waits for an eviction. */
   #isBlocked = false;
@@ -87,6 +99,7 @@ export class InsertQueue {
   /** Queues pinned cells whose content is final, and takes its own pin on them. Never throws. */
   add(ref: ChunkRef, first: number, cells: readonly number[]): void {
     if (!this.#parts.canWrite()) return;
+    this.#updateHold(cells.length);
     if (this.#cells + cells.length > this.#cellsMax) {
       this.dropped += cells.length;
       return;
@@ -114,6 +127,20 @@ export class InsertQueue {
       this.#write(collected, mayWait);
     }
     this.#timer ??= setTimeout(() => this.#collectedLongEnough(), COLLECT_MS);
+  }
+
+  #updateHold(addedCells: number): void {
+    const nowMs = performance.now();
+    if (nowMs - this.#addedAtMs > PAUSE_MS && this.#cells === 0) this.#holdTimer ??= setTimeout(() => this.#endHold(), HOLD_MS);
+    this.#addedAtMs = nowMs;
+    if (addedCells > HELD_RUN_BLOCKS_MAX || this.#cells + addedCells > this.#cellsMax * HELD_PART_MAX) this.#endHold();
+  }
+
+  #endHold(): void {
+    if (this.#holdTimer === null) return;
+    clearTimeout(this.#holdTimer);
+    this.#holdTimer = null;
+    void this.#reserveAndWrite();
   }
 
   #collectedLongEnough(): void {
@@ -151,7 +178,7 @@ export class InsertQueue {
 
   /** One statfs serves all insertions that fit into the slab. */
   async #reserveAndWrite(): Promise<void> {
-    if (this.#isReserving) return;
+    if (this.#isReserving || this.#holdTimer !== null) return;
     this.#isReserving = true;
     const { space, canWrite } = this.#parts;
     for (let first = this.#waiting[0]; first !== undefined && !this.#isBlocked; first = this.#waiting[0]) {
@@ -176,6 +203,7 @@ export class InsertQueue {
       this.#drop({ ref, first: 0, cells: Array.from(cells).filter((cell) => cell !== NO_CELL) });
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
+    this.#endHold();
   }
 
   /** Writes the blocks that fit. The rest waits for an eviction, or is refused. */
