@@ -16,7 +16,7 @@ import { type CachedInodes, DataCredit, ListingCredit, listAhead } from "./direc
 import { Inode } from "./inode.ts";
 import type { InodeTable } from "./inode-table.ts";
 
-/** The second miss in a directory lists it, when it has at most this many entries. */
+/** After its second miss a directory is listed, if it has at most this many entries. */
 const LIST_INSTEAD_ENTRIES_MAX = 4_096;
 const LIST_INSTEAD_MISSES = 2;
 /** The same limit for a staged directory, whose local snapshot lists an entry in 8 us, compared with 40 us for a lookup. */
@@ -127,6 +127,12 @@ export class DirectoryCache {
     const entries = dir.counters?.entries ?? 0;
     // Without a lease the listing would be stale at once.
     const worthListing = directory.isLeased && directory.missCount >= LIST_INSTEAD_MISSES && entries <= entriesMax;
+    if (worthListing && directory.listing === null && directory.missCount === LIST_INSTEAD_MISSES) {
+      const found = await this.lookupNow(dir, name);
+      // After the reply, so that the application works with its file meanwhile.
+      setImmediate(() => this.#listBehind(dir, entries));
+      return found?.inode ?? null;
+    }
     if (directory.listing !== null || (worthListing && this.#listingCredit.take(entries))) {
       const listed = this.listWhole(dir);
       listAhead(this.#cache, this, dir, this.#listingCredit);
@@ -141,6 +147,14 @@ export class DirectoryCache {
       }
     }
     return (await this.lookupNow(dir, name))?.inode ?? null;
+  }
+
+  /** Failures are left to the later lookups. */
+  #listBehind(dir: Inode, entries: number): void {
+    const { isLeased, isComplete, listing } = dir.directory;
+    if (!isLeased || isComplete || listing !== null || !this.#listingCredit.take(entries)) return;
+    this.listWhole(dir).catch(() => undefined);
+    listAhead(this.#cache, this, dir, this.#listingCredit);
   }
 
   /** Looks a name up at the node. */
