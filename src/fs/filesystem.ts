@@ -272,6 +272,14 @@ export class Filesystem implements Vfs {
     return ino === undefined || (entry.number === 0 ? null : namespace.mountIno(entry.number)) === ino;
   }
 
+  heldDirectory(ino: number): { entries: number; handleTag: number } | null {
+    if (this.#volumes.isSynthetic(ino)) return null;
+    const { namespace } = this.#volumes.of(ino);
+    const dir = namespace.peek(numberOf(ino));
+    if (dir?.cachedDirectory?.isComplete !== true || !namespace.directories.isDirectoryHeld(dir)) return null;
+    return { entries: dir.cachedDirectory.presentCount, handleTag: dir.handleTag };
+  }
+
   async #byNumber(ino: number): Promise<Attr> {
     const attr = await this.getattr(ino);
     // Only an open that raced with the unlink may still read the cached content.

@@ -39,6 +39,7 @@ type Rule<O extends Operation> =
 const RESEND_RULES: { readonly [O in Operation]: Rule<O> } = {
   lookup: "read-only",
   holdsName: "read-only",
+  heldDirectory: "read-only",
   getattr: "read-only",
   readlink: "read-only",
   read: "read-only",

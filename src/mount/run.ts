@@ -5,6 +5,7 @@
  *   ops/           the operation table, which maps each request to a Vfs call
  *   wire/          INIT negotiation, request decoding and reply encoding
  *   invalidate/    keeps the kernel's dentry, attribute and page caches coherent with other mounts
+ *   lookahead/     has a directory listed when its files are looked up one by one
  *   passthrough/   lets the kernel read staged files directly
  *
  * libfuse mounts, and negotiates INIT. loop/reactor.ts then polls /dev/fuse together with Bun's event loop. loop/session.ts reads each
@@ -19,6 +20,7 @@ import type { KernelCache, Vfs } from "../fs/posix/vfs.ts";
 import type { ReplyWorkers } from "../process/reply-slots.ts";
 import { Notifier } from "./invalidate/notifier.ts";
 import type { MountLog } from "./log.ts";
+import { ListerProcess } from "./lookahead/lister-process.ts";
 import { Handable, type IncomingHandover } from "./loop/handover.ts";
 import { IdleTime, serve } from "./loop/reactor.ts";
 import { RequestWatch } from "./loop/request-watch.ts";
@@ -137,6 +139,8 @@ async function serveUntilEnd(session: FuseSession, mountpoint: string, options: 
   };
   const stopping = new AbortController();
   const idle = new IdleTime();
+  const lister = new ListerProcess(mountpoint, options.log);
+  if (options.isImmutable === true || Math.min(options.attrTimeoutSec, options.entryTimeoutSec) > 0) session.lookAheadWith(lister);
   try {
     session.onStarted = () => {
       if (options.incomingHandover == null) raiseReadAhead(mountpoint, options.log);
@@ -154,6 +158,7 @@ async function serveUntilEnd(session: FuseSession, mountpoint: string, options: 
   } finally {
     stopping.abort();
     idle.end();
+    lister.close();
     await notifier.close();
   }
 }

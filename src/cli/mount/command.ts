@@ -48,6 +48,15 @@ export function registerMount(program: Command): void {
     });
 
   program
+    .command("mount-lister", { hidden: true })
+    .argument("<mountpoint>")
+    .argument("<minor>")
+    .action(async (mountpoint: string, minor: string) => {
+      const { runLister } = await import("../../mount/lookahead/lister.ts");
+      runLister(mountpoint, Number(minor));
+    });
+
+  program
     .command("mount-keeper", { hidden: true })
     .argument("<mountpoint>")
     .argument("[pid]")

@@ -227,6 +227,8 @@ export interface Vfs {
    * changes it. Only then may the kernel cache the name. Call it in the same event-loop turn as the reply. Absent: always true.
    */
   holdsName?(parent: number, name: Name, ino: number | null | undefined): boolean;
+  /** A directory whose entries are all cached and held; null for any other. */
+  heldDirectory?(ino: number): { readonly entries: number; readonly handleTag: number } | null;
   getattr(ino: number, handle: HandleId | null): MaybePromise<Attr>;
   setattr(caller: Caller, ino: number, change: SetAttr, handle: HandleId | null): MaybePromise<Attr>;
   readlink(ino: number): MaybePromise<Name>;

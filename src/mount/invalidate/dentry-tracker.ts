@@ -99,6 +99,12 @@ export class KernelNames {
     return true;
   }
 
+  /** Whether the kernel could cache `count` more dentries of a directory for this long. */
+  wouldKeep(directory: number, count: number, forMs: number): boolean {
+    if (this.#immutable !== null) return true;
+    return this.#keptMs >= forMs && !this.#isChanging(directory) && this.#youngCount + count <= NAMES_MAX;
+  }
+
   #isChanging(directory: number): boolean {
     if (this.#changingUntilMs.size === 0) return false;
     const untilMs = this.#changingUntilMs.get(directory);

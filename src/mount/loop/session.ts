@@ -14,6 +14,8 @@ import { FOREVER_SEC, ImmutableCache } from "../invalidate/immutable-cache.ts";
 import { bypassesPageCache, PageCache, writesPastPageCache } from "../invalidate/page-cache.ts";
 import { PageStore } from "../invalidate/page-store.ts";
 import type { MountLog } from "../log.ts";
+import type { ListerProcess } from "../lookahead/lister-process.ts";
+import { Lookahead } from "../lookahead/lookahead.ts";
 import { IMMUTABLE_OPERATIONS } from "../ops/immutable-operations.ts";
 import { OpcodeTable } from "../ops/opcodes.ts";
 import type { OperationContext } from "../ops/operation-context.ts";
@@ -203,6 +205,7 @@ export class FuseSession implements RequestSource, Disposable {
       names: this.names,
       pages: this.pages,
       pageStore: null,
+      lookahead: null,
       responses: new Map(),
       hasAcls: settings.acls === true,
       isDirectIo: (flags) => bypassesPageCache(flags, pageSettings, this.#hasDirectIoMappings),
@@ -305,6 +308,11 @@ export class FuseSession implements RequestSource, Disposable {
   /** Unmounted, or the device was closed. */
   get ended(): boolean {
     return this.#ended;
+  }
+
+  /** Starts to apply lookahead.ts. */
+  lookAheadWith(lister: ListerProcess): void {
+    this.#context.lookahead = new Lookahead({ vfs: this.#context.vfs, names: this.names, nodeIds: this.nodeIds, lister });
   }
 
   /** Records a lazy unmount. Applications with open files may keep using the mount. */

@@ -3,6 +3,7 @@ import type { HandleId, Vfs } from "../../fs/posix/vfs.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
 import type { PageCache } from "../invalidate/page-cache.ts";
 import type { PageStore } from "../invalidate/page-store.ts";
+import type { Lookahead } from "../lookahead/lookahead.ts";
 import type { IoModes } from "../passthrough/io-modes.ts";
 import type { DirectoryBufferPool } from "../wire/directory-buffer.ts";
 import type { Replies } from "../wire/replies.ts";
@@ -17,6 +18,8 @@ export interface OperationContext {
   readonly pages: PageCache;
   /** null: the mount was adopted from another process, or the kernel is too old or owns the sizes of files (writeback_cache). */
   readonly pageStore: PageStore | null;
+  /** null until the mount is ready, and if the kernel caches no attributes. */
+  readonly lookahead: Lookahead | null;
   /** The unfetched rest of each command's response, until its directory is closed (command-ioctl.ts). */
   readonly responses: Map<HandleId, Buffer>;
   /** The kernel enforces POSIX ACLs. */

@@ -192,12 +192,13 @@ function setxattr({ vfs, request, caller, hasAcls }: OperationContext): MaybePro
 export const OPERATIONS: readonly Operation[] = [
   operation<NamedAttr>({
     name: "lookup",
-    call: ({ vfs, request, names, pages }) => {
+    call: ({ vfs, request, names, pages, lookahead }) => {
       const directory = request.ino;
       const { pid } = request;
       const name = request.lastName(BODY);
       return after(vfs.lookup(directory, name, pid), (attr) => {
         const found = { directory, name, attr };
+        if (attr !== null) lookahead?.found(directory);
         const ending = attr === null ? null : (names.endingFor(pid, attr.ino) ?? pages.beforeSize(attr));
         return ending === null ? found : ending.then(() => found);
       });

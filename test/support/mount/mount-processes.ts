@@ -6,10 +6,15 @@ const EXIT_POLL_MS = 20;
 const DEATH_TIMEOUT_MS = 10_000;
 /** The subcommand that starts a mount's supervisor. */
 const SUPERVISOR = "mount-keeper";
+const LISTER = "mount-lister";
 
 /** Pids of living processes that serve a mount of exactly this directory. */
 export function mountProcesses(path: string): number[] {
-  return processesOf(path, (command) => command !== SUPERVISOR);
+  return processesOf(path, (command) => command !== SUPERVISOR && command !== LISTER);
+}
+
+export function listerProcesses(path: string): number[] {
+  return processesOf(path, (command) => command === LISTER);
 }
 
 /** kill -9 of both the mount process and its supervisor, as in a crash of the whole client. Returns their pids. */

@@ -1,0 +1,62 @@
+/** Directories that are opened by file handle, in a detached copy of a mount. Needs Linux 5.2, glibc 2.30 and root. */
+import { dlopen, FFIType } from "bun:ffi";
+import { constants } from "node:fs";
+import { O_CLOEXEC } from "./constants.ts";
+import { LibcError } from "./errors.ts";
+import { close, errno } from "./libc.ts";
+
+/** asm-generic/unistd.h, linux/mount.h, linux/fcntl.h, linux/stat.h: the same on every architecture. */
+const SYS_OPEN_TREE = 428;
+const OPEN_TREE_CLONE = 1;
+const AT_FDCWD = -100;
+const AT_SYMLINK_NOFOLLOW = 0x100;
+const AT_STATX_DONT_SYNC = 0x4000;
+const STATX_BYTES = 256;
+/** struct linux_dirent64; see getdents(2). */
+const linux_dirent64 = { d_reclen: 16, d_name: 19 } as const;
+
+const OPEN_FLAGS = constants.O_RDONLY | constants.O_DIRECTORY | O_CLOEXEC;
+
+const libc = dlopen("libc.so.6", {
+  // glibc has no wrapper for open_tree before 2.36.
+  syscall: { args: ["i64", "i64", "ptr", "i64"], returns: FFIType.i64_fast },
+  openat: { args: ["int", "ptr", "int"], returns: "int" },
+  open_by_handle_at: { args: ["int", "ptr", "int"], returns: "int" },
+  getdents64: { args: ["int", "ptr", "u64"], returns: FFIType.i64_fast },
+  statx: { args: ["int", "ptr", "int", "u32", "ptr"], returns: "int" },
+}).symbols;
+
+const status = new Uint8Array(STATX_BYTES);
+
+/** Opens a mount's root in a detached copy of it (open_tree(2)). Files below it do not make the original busy. @throws LibcError */
+export function openDetached(mountpoint: string): number {
+  const flags = OPEN_TREE_CLONE | O_CLOEXEC | AT_SYMLINK_NOFOLLOW;
+  const tree = Number(libc.syscall(SYS_OPEN_TREE, AT_FDCWD, Buffer.from(`${mountpoint}\0`), flags));
+  if (tree < 0) throw new LibcError("open_tree", errno());
+  try {
+    const root = libc.openat(tree, Buffer.from(".\0"), OPEN_FLAGS);
+    if (root < 0) throw new LibcError("openat", errno());
+    return root;
+  } finally {
+    close(tree);
+  }
+}
+
+/** open_by_handle_at(2) of a directory. `handle` is a struct file_handle. Returns the descriptor, or -errno. */
+export function openByHandle(root: number, handle: Uint8Array): number {
+  const fd = libc.open_by_handle_at(root, handle, OPEN_FLAGS);
+  return fd < 0 ? -errno() : fd;
+}
+
+/** Reads a directory's next entries into `buffer`, and returns the last one's name with its NUL. null: at the end, or after an error. */
+export function readEntries(fd: number, buffer: Buffer): Uint8Array | null {
+  const length = Number(libc.getdents64(fd, buffer, buffer.length));
+  let last = -1;
+  for (let at = 0; at < length; at += buffer.readUInt16LE(at + linux_dirent64.d_reclen)) last = at;
+  return last < 0 ? null : buffer.subarray(last + linux_dirent64.d_name, length);
+}
+
+/** Resolves a name in a directory, and ignores the result. */
+export function resolveName(fd: number, name: Uint8Array): void {
+  libc.statx(fd, name, AT_SYMLINK_NOFOLLOW | AT_STATX_DONT_SYNC, 0, status);
+}
