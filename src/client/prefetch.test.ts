@@ -63,6 +63,21 @@ test("a shuffled epoch with several readers fetches each file once, in few reque
   expect(mount.requests.filter((op) => op === "get").length).toBeLessThan(FILES / 2);
 });
 
+test("reads that alternate between two directories prefetch no others, unlike a walk", async () => {
+  const requestedFor = async (files) => {
+    const mount = await freshMount();
+    await mount.fs.readdir(ROOT, await mount.fs.opendir(ROOT), 0, false, () => true);
+    for (const file of files) await read(mount, file);
+    return { lists: mount.requests.filter((op) => op === "list").length, records: mount.recordsRequested };
+  };
+  const walk = Array.from({ length: 2 * FILES_EACH }, (_, file) => file);
+  const alternating = await requestedFor(walk.map((i) => (i % 2) * FILES_EACH + (i >> 1)));
+  expect(alternating.records).toBeLessThan(1.05 * walk.length);
+  // With the root.
+  expect(alternating.lists).toBe(3);
+  expect((await requestedFor(walk)).lists).toBe(1 + DIRECTORIES);
+});
+
 test("a prefetched file that another mount overwrites is read with its new content", async () => {
   const mount = await freshMount();
   const files = Array.from({ length: FILES_EACH }, (_, file) => file);

@@ -4,7 +4,7 @@
  * each miss, and region-cache.ts bounds their total. chunk-prefetch.ts then fetches the data of somewhat larger siblings.
  */
 import { freeMemory } from "../../process/free-memory.ts";
-import type { DirectoryEntry } from "../inodes/directory.ts";
+import { type DirectoryEntry, LOOKUPS_BEFORE_LISTING } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
@@ -168,7 +168,9 @@ export class SiblingPrefetch {
     if (directory === null || !directory.isComplete || namespace.isStaged(dir)) return null;
     let pass = this.#passes.get(dir);
     if (pass?.resets !== directory.resets) {
-      pass = { resets: directory.resets, numbers: inStoredOrder(directory.entries.values()), read: new Set(), missCount: 0 };
+      // Files that were looked up before the listing came with their records, and count as the first miss.
+      const missCount = pass === undefined && directory.readOpenCount > LOOKUPS_BEFORE_LISTING ? 1 : 0;
+      pass = { resets: directory.resets, numbers: inStoredOrder(directory.entries.values()), read: new Set(), missCount };
       this.#passes.set(dir, pass);
     }
     return pass;

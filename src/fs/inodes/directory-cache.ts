@@ -11,14 +11,13 @@ import type { LoadedEntry, LoadedInode } from "../shard/loaded.ts";
 import type { NodeCalls } from "../shard/node-calls.ts";
 import { withOutageFallback } from "../shard/outage-fallback.ts";
 import type { ShardClient } from "../shard/shard-client.ts";
-import { DIRECTORY_ENTRIES_MAX, type Directory, type DirectoryEntry } from "./directory.ts";
+import { DIRECTORY_ENTRIES_MAX, type Directory, type DirectoryEntry, LOOKUPS_BEFORE_LISTING } from "./directory.ts";
 import { type CachedInodes, DataCredit, ListingCredit, listAhead } from "./directory-prefetch.ts";
 import { Inode } from "./inode.ts";
 import type { InodeTable } from "./inode-table.ts";
 
-/** After its second miss a directory is listed, if it has at most this many entries. */
+/** Lookups list a directory only if it has at most this many entries. */
 const LIST_INSTEAD_ENTRIES_MAX = 4_096;
-const LIST_INSTEAD_MISSES = 2;
 /** The same limit for a staged directory, whose local snapshot lists an entry in 8 us, compared with 40 us for a lookup. */
 const LIST_STAGED_ENTRIES_MAX = 32_768;
 /** Entries per round trip of a listing. */
@@ -126,8 +125,8 @@ export class DirectoryCache {
     const entriesMax = this.#cache.isStaged(dir) ? LIST_STAGED_ENTRIES_MAX : LIST_INSTEAD_ENTRIES_MAX;
     const entries = dir.counters?.entries ?? 0;
     // Without a lease the listing would be stale at once.
-    const worthListing = directory.isLeased && directory.missCount >= LIST_INSTEAD_MISSES && entries <= entriesMax;
-    if (worthListing && directory.listing === null && directory.missCount === LIST_INSTEAD_MISSES) {
+    const worthListing = directory.isLeased && directory.missCount >= LOOKUPS_BEFORE_LISTING && entries <= entriesMax;
+    if (worthListing && directory.listing === null && directory.missCount === LOOKUPS_BEFORE_LISTING) {
       const found = await this.lookupNow(dir, name);
       // After the reply, so that the application works with its file meanwhile.
       setImmediate(() => this.#listBehind(dir, entries));

@@ -3,6 +3,7 @@
  * are listed, so the node and the client work in parallel and the walk hits the cache.
  */
 
+import { requestNowMs } from "../../process/request-clock.ts";
 import type { Directory } from "./directory.ts";
 import { DIRECTORIES_AHEAD_MAX, DirectoryWalk } from "./directory-walk.ts";
 import type { Inode } from "./inode.ts";
@@ -19,6 +20,8 @@ const CREDIT_MAX_ENTRIES = 65_536;
 const ENTRIES_FOR_HIT = 2;
 /** Unused entries then add about 2% to the traffic of 4 KiB files, and a later walk still gets its first listing. */
 const ENTRIES_FOR_MISS = 1 / 4;
+/** Lookups prefetch no directories for this long after a sign of shuffled reads. */
+const SHUFFLED_MS = 1_000;
 
 /**
  * Tracks whether a walk also reads files. Each directory in which a file is read earns the prefetch of two directories' files. A walk
@@ -26,12 +29,24 @@ const ENTRIES_FOR_MISS = 1 / 4;
  */
 export class DataCredit {
   #directories = 0;
+  /** The directory of the last file read, and its parent. */
+  #last = 0;
+  #lastParent: number | undefined;
+  #returnedAtMs = Number.NEGATIVE_INFINITY;
 
-  fileIsRead(file: Inode): void {
-    const directory = file.foundIn?.cachedDirectory;
-    if (directory == null || directory.areFilesRead) return;
-    directory.areFilesRead = true;
-    this.#directories = Math.min(this.#directories + 2, 2 * DIRECTORIES_AHEAD_MAX);
+  /** The reads return to sibling directories, which a walk never does. They may never reach the next ones. */
+  get isShuffled(): boolean {
+    return requestNowMs() - this.#returnedAtMs < SHUFFLED_MS;
+  }
+
+  fileIsRead({ foundIn: dir }: Inode): void {
+    const directory = dir?.cachedDirectory;
+    if (dir === null || directory == null) return;
+    const isFirst = directory.readOpenCount++ === 0;
+    if (!isFirst && dir.number !== this.#last && dir.foundIn?.number === this.#lastParent) this.#returnedAtMs = requestNowMs();
+    this.#last = dir.number;
+    this.#lastParent = dir.foundIn?.number;
+    if (isFirst) this.#directories = Math.min(this.#directories + 2, 2 * DIRECTORIES_AHEAD_MAX);
   }
 
   take(): boolean {
@@ -98,7 +113,7 @@ export function listAhead(inodes: CachedInodes, lister: DirectoryLister, dir: In
   // A walk by lookups has left its first directory before their parent is listed.
   if (walk?.isNew === true) for (const number of walk.after(0)) if (isListed(inodes.peek(number))) walk.read(number, false);
   walk?.read(dir.number, wasAhead);
-  if (walk === null || !walk.isWalk) return;
+  if (walk === null || !walk.isWalk || (credit !== null && lister.dataCredit.isShuffled)) return;
   let directories = walk.ahead;
   let entries = ENTRIES_AHEAD_MAX;
   let lookedAt = 0;

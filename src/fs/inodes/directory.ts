@@ -18,6 +18,9 @@ const ABSENT_NAMES_MAX = 4_096;
 /** Entries that one directory keeps in memory (some 150 bytes each); larger directories are read page by page. */
 export const DIRECTORY_ENTRIES_MAX = 131_072;
 
+/** After this many misses, a small directory is listed. */
+export const LOOKUPS_BEFORE_LISTING = 2;
+
 /** Counts the entries that all directories of a namespace hold. */
 export interface DirectoryMemory {
   entries: number;
@@ -35,8 +38,8 @@ export class Directory {
   resets = 0;
   /** The walk through its subdirectories; null: none so far. */
   walk: DirectoryWalk | null = null;
-  /** A file in it was opened for reading. */
-  areFilesRead = false;
+  /** How often its files were opened for reading. */
+  readOpenCount = 0;
   /** It was or is being prefetched, and has not been used yet. */
   isAhead = false;
   /** A listing in progress that others may wait for. */
@@ -211,7 +214,7 @@ export class Directory {
     this.missCount = 0;
     this.resets++;
     this.walk = null;
-    this.areFilesRead = false;
+    this.readOpenCount = 0;
     this.changes++;
   }
 
