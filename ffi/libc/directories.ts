@@ -1,4 +1,4 @@
-/** Directories that are opened by file handle, in a detached copy of a mount. Needs Linux 5.2, glibc 2.30 and root. */
+/** Directories that are opened by file handle, in a detached copy of a mount. Needs Linux 5.2 and root. */
 import { dlopen, FFIType } from "bun:ffi";
 import { constants } from "node:fs";
 import { O_CLOEXEC } from "./constants.ts";
@@ -12,17 +12,18 @@ const AT_FDCWD = -100;
 const AT_SYMLINK_NOFOLLOW = 0x100;
 const AT_STATX_DONT_SYNC = 0x4000;
 const STATX_BYTES = 256;
+/** asm/unistd_64.h, asm-generic/unistd.h */
+const SYS_GETDENTS64 = process.arch === "x64" ? 217 : 61;
 /** struct linux_dirent64; see getdents(2). */
 const linux_dirent64 = { d_reclen: 16, d_name: 19 } as const;
 
 const OPEN_FLAGS = constants.O_RDONLY | constants.O_DIRECTORY | O_CLOEXEC;
 
 const libc = dlopen("libc.so.6", {
-  // glibc has no wrapper for open_tree before 2.36.
+  // glibc has no wrapper for getdents64 before 2.30, and for open_tree before 2.36.
   syscall: { args: ["i64", "i64", "ptr", "i64"], returns: FFIType.i64_fast },
   openat: { args: ["int", "ptr", "int"], returns: "int" },
   open_by_handle_at: { args: ["int", "ptr", "int"], returns: "int" },
-  getdents64: { args: ["int", "ptr", "u64"], returns: FFIType.i64_fast },
   statx: { args: ["int", "ptr", "int", "u32", "ptr"], returns: "int" },
 }).symbols;
 
@@ -50,7 +51,7 @@ export function openByHandle(root: number, handle: Uint8Array): number {
 
 /** Reads a directory's next entries into `buffer`, and returns the last one's name with its NUL. null: at the end, or after an error. */
 export function readEntries(fd: number, buffer: Buffer): Uint8Array | null {
-  const length = Number(libc.getdents64(fd, buffer, buffer.length));
+  const length = Number(libc.syscall(SYS_GETDENTS64, fd, buffer, buffer.length));
   let last = -1;
   for (let at = 0; at < length; at += buffer.readUInt16LE(at + linux_dirent64.d_reclen)) last = at;
   return last < 0 ? null : buffer.subarray(last + linux_dirent64.d_name, length);
