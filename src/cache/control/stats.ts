@@ -50,6 +50,8 @@ export const cacheStatsSchema = z.object({
       entries: count,
       /** Blocks of 64 KiB. */
       insertions: count,
+      /** Blocks that are still to be written. Earlier releases do not report them. */
+      queued: count.default(0),
       /** Blocks that were not inserted, as the queue was full. */
       dropped: count,
       /** Blocks that were not inserted, because the cache was full of pinned or more valuable data. */

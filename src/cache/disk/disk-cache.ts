@@ -320,6 +320,7 @@ export class DiskCache implements StagingDisk {
       pinnedBytes: this.#index.pinnedBytes + (this.#stagedChunks?.bytes ?? 0),
       entries: this.#index.size,
       insertions: this.#chunks.insertedBlocks,
+      queued: this.#queue.queued,
       dropped: this.#queue.dropped,
       refused: this.#queue.refused,
       evictions: this.#chunks.evictedChunks,

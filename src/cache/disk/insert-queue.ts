@@ -96,6 +96,11 @@ export class InsertQueue {
     this.#cellsMax = Math.min(QUEUE_MAX_BYTES / BLOCK_BYTES, Math.floor(parts.arena.cellCount / QUEUE_ARENA_PART));
   }
 
+  /** Blocks that wait, or are being written. */
+  get queued(): number {
+    return this.#cells;
+  }
+
   /** Queues pinned cells whose content is final, and takes its own pin on them. Never throws. */
   add(ref: ChunkRef, first: number, cells: readonly number[]): void {
     if (!this.#parts.canWrite()) return;

@@ -55,7 +55,7 @@ export async function untilIdle(mount: TestMount): Promise<CacheStats> {
   return await untilStats(mount, (stats) => {
     const same = stats.l2?.insertions === last.l2?.insertions && stats.l2?.bytes === last.l2?.bytes;
     last = stats;
-    return same;
+    return same && (stats.l2?.queued ?? 0) === 0;
   });
 }
 
