@@ -20,7 +20,7 @@ const QUEUE_ARENA_PART = 4;
 const COLLECT_MS = 30;
 /** Limit on chunks being batched. Only random reads exceed it, and waiting does not help them, so the oldest half is then written. */
 const COLLECTED_MAX = 32;
-/** This many chunks of up to this size share a statfs and two messages to the disk Worker, which cost as much as writing one. */
+/** This many chunks of up to this size share two messages to the disk Worker, which cost as much as writing one. */
 const SMALL_BATCH = 16;
 const SMALL_BLOCKS_MAX = 4;
 
@@ -33,6 +33,9 @@ const PAUSE_MS = 2_000;
 const HELD_PART_MAX = 7 / 8;
 /** Only read-ahead fetches more blocks at once. */
 const HELD_RUN_BLOCKS_MAX = 16;
+
+/** One statfs serves the insertions of this long: less time than they may then wait for the disk. A stream saves a wake-up for most chunks. */
+const CHECKED_MS = 40;
 
 /** Blocks of a chunk that are to be written together. */
 interface Collected {
@@ -81,6 +84,8 @@ export class InsertQueue {
   readonly #waiting: Insertion[] = [];
   #holdTimer: ReturnType<typeof setTimeout> | null = null;
   #addedAtMs = Number.NEGATIVE_INFINITY;
+  /** The value of #freed at the last statfs, and until when its result is used. */
+  #checked = { freed: 0, untilMs: 0 };
   #isReserving = false;
   /** The first one waits for an eviction. */
   #isBlocked = false;
@@ -181,14 +186,17 @@ export class InsertQueue {
     void this.#reserveAndWrite();
   }
 
-  /** One statfs serves all insertions that fit into the slab. */
   async #reserveAndWrite(): Promise<void> {
     if (this.#isReserving || this.#holdTimer !== null) return;
     this.#isReserving = true;
     const { space, canWrite } = this.#parts;
     for (let first = this.#waiting[0]; first !== undefined && !this.#isBlocked; first = this.#waiting[0]) {
       const freed = this.#freed;
-      if (canWrite()) await space.replenish(spaceOf(first));
+      const isChecked = freed === this.#checked.freed && performance.now() < this.#checked.untilMs && space.slabBytes >= spaceOf(first);
+      if (canWrite() && !isChecked) {
+        this.#checked = { freed, untilMs: performance.now() + CHECKED_MS };
+        await space.replenish(spaceOf(first));
+      }
       for (let next = this.#waiting[0]; next !== undefined && !this.#isBlocked; next = this.#waiting[0]) {
         const wasReplenished = next === first && freed === this.#freed;
         if (canWrite() && !wasReplenished && space.slabBytes < spaceOf(next)) break;

@@ -4,7 +4,7 @@
  *   - all pools in the cache directory, including dead ones, together never exceed `nodeLimitBytes`;
  *   - no cache write takes the filesystem above 90% full.
  *
- * A pool takes space from the compute node's budget in slabs, under node.lock, and allocates from its slab after one statfs(2). A
+ * A pool takes space from the compute node's budget in slabs, under node.lock, and allocates from its slab after a recent statfs(2). A
  * reservation is *pending* until its bytes are on the disk, where the filesystem counts them:
  *
  *     reserve(n) --> settle(n)  --> release(n)       written, and later unlinked
