@@ -34,6 +34,13 @@ export function contiguousBuffer(length: number): ArrayBuffer {
   return toOwnedBuffer(start, 0, length, keptBytes, addresses.munmap);
 }
 
+/** Divides one huge page into zeroed buffers of `length` bytes, a multiple of the page size. Its memory is never freed. */
+export function hugePageParts(length: number): ArrayBuffer[] {
+  const start = asPointer(Math.ceil(mapAnonymous(2 * HUGE_PAGE_BYTES) / HUGE_PAGE_BYTES) * HUGE_PAGE_BYTES);
+  adviseHugePages(start, HUGE_PAGE_BYTES);
+  return Array.from({ length: Math.floor(HUGE_PAGE_BYTES / length) }, (_, part) => toArrayBuffer(start, part * length, length));
+}
+
 /**
  * Memory whose address C code may keep. It is mapped, so unlike a typed array's buffer it is never moved or garbage collected. Do not touch
  * the views after close().
