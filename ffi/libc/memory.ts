@@ -26,18 +26,21 @@ const toOwnedBuffer = toArrayBuffer as (address: Pointer, offset: number, length
  */
 export function contiguousBuffer(length: number): ArrayBuffer {
   const keptBytes = Math.ceil(length / PAGE_MAX_BYTES) * PAGE_MAX_BYTES;
+  return toOwnedBuffer(mapAtHugePage(keptBytes), 0, length, keptBytes, addresses.munmap);
+}
+
+function mapAtHugePage(keptBytes: number): Pointer {
   const mapped = mapAnonymous(keptBytes + HUGE_PAGE_BYTES);
   const start = asPointer(Math.ceil(mapped / HUGE_PAGE_BYTES) * HUGE_PAGE_BYTES);
   if (start > mapped) unmap(mapped, start - mapped);
   unmap(asPointer(start + keptBytes), mapped + HUGE_PAGE_BYTES - start);
   adviseHugePages(start, keptBytes);
-  return toOwnedBuffer(start, 0, length, keptBytes, addresses.munmap);
+  return start;
 }
 
 /** Divides one huge page into zeroed buffers of `length` bytes, a multiple of the page size. Its memory is never freed. */
 export function hugePageParts(length: number): ArrayBuffer[] {
-  const start = asPointer(Math.ceil(mapAnonymous(2 * HUGE_PAGE_BYTES) / HUGE_PAGE_BYTES) * HUGE_PAGE_BYTES);
-  adviseHugePages(start, HUGE_PAGE_BYTES);
+  const start = mapAtHugePage(HUGE_PAGE_BYTES);
   return Array.from({ length: Math.floor(HUGE_PAGE_BYTES / length) }, (_, part) => toArrayBuffer(start, part * length, length));
 }
 

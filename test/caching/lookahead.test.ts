@@ -106,5 +106,6 @@ test("a mount that may not open files by handle says so once, and serves each lo
   writeFileSync("/proc/sys/vm/drop_caches", "2");
   expect(await sizeOfFiles(directory, 0, FILES)).toBe(sum(0, FILES));
   expect(mount.log().match(/cannot list directories ahead/g)).toHaveLength(1);
+  expect(mount.log()).toContain("open_by_handle_at");
   expect(listerProcesses(mount.path)).toEqual([]);
 });

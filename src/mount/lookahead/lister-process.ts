@@ -44,9 +44,11 @@ export class ListerProcess {
     try {
       const { command, argv0 } = sameProgram();
       const words = ["mount-lister", this.#mountpoint, `${this.#minor}`];
-      const child = Bun.spawn([...command, ...words], { argv0, cwd: "/", env: {}, stdio: [input, "ignore", "ignore"] });
+      const child = Bun.spawn([...command, ...words], { argv0, cwd: "/", env: {}, stdio: [input, "ignore", "pipe"] });
       child.unref();
-      void child.exited.then((status) => status === 0 || this.#failed({ status }));
+      void child.exited.then(async (status) => {
+        if (status !== 0) this.#failed({ status, err: (await child.stderr.text().catch(String)).trim() });
+      });
     } catch (error) {
       close(socket);
       throw error;

@@ -18,7 +18,7 @@ export interface OperationContext {
   readonly pages: PageCache;
   /** null: the mount was adopted from another process, or the kernel is too old or owns the sizes of files (writeback_cache). */
   readonly pageStore: PageStore | null;
-  /** null until the mount is ready, and if the kernel caches no attributes. */
+  /** null: the kernel caches no names or no attributes. */
   readonly lookahead: Lookahead | null;
   /** The unfetched rest of each command's response, until its directory is closed (command-ioctl.ts). */
   readonly responses: Map<HandleId, Buffer>;

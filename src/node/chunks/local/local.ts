@@ -248,8 +248,9 @@ export class LocalChunkStore implements ChunkStore {
         return this.#onDisk(() => this.#disk.use(() => this.#readDirect(id, path, offset, end, totalBytes, take)));
       }
       const buffer = take(end - offset + (whole ? TRAILER_BYTES : 0));
-      const done = buffer.length <= READ_AT_ONCE_MAX_BYTES ? this.#open.readCached(path, buffer, offset) : 0;
-      if (mayBypass) this.#admission.found(id, offset, done > 0 || this.#open.readCached(path, probe, offset) > 0);
+      const isReadAtOnce = buffer.length <= READ_AT_ONCE_MAX_BYTES;
+      const done = isReadAtOnce ? this.#open.readCached(path, buffer, offset) : 0;
+      if (mayBypass) this.#admission.found(id, offset, (isReadAtOnce ? done : this.#open.readCached(path, probe, offset)) > 0);
       if (done < buffer.length)
         return this.#onDisk(() => this.#disk.use(() => this.#readOn(id, path, buffer, done, offset, totalBytes, whole)));
       return this.#checked(id, buffer, totalBytes, whole);
