@@ -1,8 +1,9 @@
 /** Ending a mount by kiseki umount, umount, fusermount3 or a signal, while the node is running, frozen or dead. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { createHash } from "node:crypto";
-import { chownSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { chownSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { readMounts } from "../../src/process/system/mountinfo.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { cleanEnvironment, cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcessEnded, mountProcesses } from "../support/mount/mount-processes.ts";
@@ -49,6 +50,18 @@ test("kiseki umount reports a complete flush, and the mount process has exited",
   expect(mountProcesses(path)).toEqual([]);
   expect((await readElsewhere("flushed")).split("\n").length).toBe(100_001);
   expect(await kiseki(["umount", path])).toMatchObject({ status: 1, stderr: expect.stringMatching(/^kiseki: .*not a kiseki mount.*\n$/) });
+});
+
+test("when kiseki umount returns, the mount's cgroup is empty", async () => {
+  const path = await mounted();
+  const group = join(readMounts().find(({ type }) => type === "cgroup2")?.mountpoint ?? "", `kiseki-test-${process.pid}`);
+  mkdirSync(group);
+  const { pid } = JSON.parse(await runOk(KISEKI, ["cache", "stats", path, "--json"]));
+  writeFileSync(join(group, "cgroup.procs"), String(pid));
+  // The more memory the process has, the longer its last thread outlives its main thread.
+  await runOk("bash", ["-c", "head -c 200M /dev/zero > large"], { cwd: path });
+  await runOk("bash", ["-c", '"$0" umount "$1" && rmdir "$2"', KISEKI, path, group]);
+  expect(existsSync(group)).toBe(false);
 });
 
 test("kiseki umount of a busy mount fails with status 1; --lazy detaches it, and it ends with its last user", async () => {

@@ -15,6 +15,7 @@ import { JOB_SIGNALS } from "../../process/lifecycle/stop-signal.ts";
 import { printable } from "../../process/printable.ts";
 import { holderOfMount } from "../../process/system/mount-holders.ts";
 import { mountAt } from "../../process/system/mountinfo.ts";
+import { hasThreads } from "../../process/system/start-ticks.ts";
 import { isKisekiMount, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
 import { DiskProbe } from "./disk-probe.ts";
@@ -22,6 +23,8 @@ import type { UmountOptions } from "./options.ts";
 
 /** The polling interval for the mount process's exit. */
 const EXIT_POLL_MS = 20;
+/** How long to wait for a process's other threads after its main thread. One that is inside a hung system call never exits. */
+const THREADS_TIMEOUT_MS = 5_000;
 /** After this time, the command reports why it is waiting. */
 const NOTICE_INTERVAL_MS = 3_000;
 /** How long to wait for another mount namespace, such as an exiting container, to release the mount. It may hold the mount for days. */
@@ -248,7 +251,14 @@ export async function untilEnded(entry: RuntimeEntry, device: string | null): Pr
     const what = holder === null ? describeShutdown(entry) : `waiting for ${holder}, which has the mount in another mount namespace`;
     process.stderr.write(`kiseki: ${what} ...\n`);
   }
+  await untilReleased(entry.keeper === null ? [entry] : [entry, entry.keeper]);
   return null;
+}
+
+/** The caller may next unmount the cache's disk or remove the job's cgroup, which the other threads use until they have exited too. */
+async function untilReleased(processes: readonly Pick<RuntimeEntry, "pid" | "startTicks">[]): Promise<void> {
+  const deadline = performance.now() + THREADS_TIMEOUT_MS;
+  while (processes.some(hasThreads) && performance.now() < deadline) await Bun.sleep(EXIT_POLL_MS);
 }
 
 function describeShutdown({ control, pid }: RuntimeEntry): string {

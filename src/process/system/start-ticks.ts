@@ -1,16 +1,34 @@
-/** A process's start time, which detects pid reuse. */
+/** A process's start time, which detects pid reuse, and how far the process has exited. */
 import { readFileSync } from "node:fs";
 
-/** When the process started, in clock ticks since boot; null when it has ended. */
-export function startTicksOf(pid: number): string | null {
+/** Indexes of proc_pid_stat(5)'s fields, counted from the state. */
+const STATE_AT = 0;
+const THREADS_AT = 17;
+const START_TICKS_AT = 19;
+
+/** null: there is no such process. */
+function statOf(pid: number): { isZombie: boolean; threads: number; startTicks: string | null } | null {
   try {
     // Read the main thread's entry, which has the same value: qemu-user fakes a process's own /proc/PID/stat.
     const stat = readFileSync(`/proc/${pid}/task/${pid}/stat`, "latin1");
-    // The second field is the command's name in parentheses, and may itself hold any character. The third is the state.
+    // The second field is the command's name in parentheses, and may itself hold any character.
     const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
-    // A zombie counts as exited. In a container it may never be reaped.
-    return fields[0] === "Z" || fields[0] === "X" ? null : (fields[19] ?? null);
+    const isZombie = fields[STATE_AT] === "Z" || fields[STATE_AT] === "X";
+    return { isZombie, threads: Number(fields[THREADS_AT]), startTicks: fields[START_TICKS_AT] ?? null };
   } catch {
     return null;
   }
+}
+
+/** When the process started, in clock ticks since boot; null when its main thread has exited. */
+export function startTicksOf(pid: number): string | null {
+  const stat = statOf(pid);
+  // A zombie counts as exited. In a container it may never be reaped.
+  return stat === null || stat.isZombie ? null : stat.startTicks;
+}
+
+/** Whether any thread is left. The last one frees the process's memory, closes its files and leaves its cgroup. */
+export function hasThreads({ pid, startTicks }: { readonly pid: number; readonly startTicks: string }): boolean {
+  const stat = statOf(pid);
+  return stat?.startTicks === startTicks && (!stat.isZombie || stat.threads > 1);
 }
