@@ -39,6 +39,9 @@ export const MAP_ANONYMOUS = 0x20;
 export const MFD_CLOEXEC = 0x1;
 export const MADV_HUGEPAGE = 14;
 
+/** linux/fs.h: fail with EAGAIN instead of blocking. */
+export const RWF_NOWAIT = 0x8;
+
 /** sys/mount.h */
 export const MNT_FORCE = 1;
 export const MNT_DETACH = 2;

@@ -16,6 +16,18 @@ export const msghdr = {
   msg_flags: 48,
 } as const;
 export const cmsghdr = { SIZE: 16, cmsg_len: 0, cmsg_level: 8, cmsg_type: 12 } as const;
+export const iocb = {
+  SIZE: 64,
+  aio_data: 0,
+  aio_rw_flags: 12,
+  aio_fildes: 20,
+  aio_buf: 24,
+  aio_nbytes: 32,
+  aio_offset: 40,
+  aio_flags: 56,
+  aio_resfd: 60,
+} as const;
+export const io_event = { SIZE: 32, data: 0, res: 16 } as const;
 export const timex = { SIZE: 208, status: 40 } as const;
 export const sigaction = { SIZE: 152 } as const;
 /** sigset_t has a bit for each signal, from 1 on. */

@@ -1,8 +1,6 @@
 /** Reads only from the page cache. Needs glibc 2.26 and Linux 4.14, and reads nothing without them. */
 import { dlopen, FFIType, ptr } from "bun:ffi";
-
-/** uio.h (linux/fs.h): fail with EAGAIN instead of waiting for the device. */
-const RWF_NOWAIT = 0x8;
+import { RWF_NOWAIT } from "./constants.ts";
 
 /** struct iovec: address and length. Held here as long as the process lives. */
 const iovec = new BigUint64Array(2);

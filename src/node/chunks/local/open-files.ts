@@ -6,10 +6,13 @@
 import { closeSync, constants, fstatSync, openSync, read, readv } from "node:fs";
 import { duplicate } from "../../../../ffi/libc/libc.ts";
 import { readCached } from "../../../../ffi/libc/preadv2.ts";
+import { readInKernel } from "./kernel-reads.ts";
 
 const OPEN_DEFAULT = 128;
 /** The target of reads whose bytes are not used. It stays in the CPU's cache, which makes the copy cheap. */
 const DISCARDED = Buffer.allocUnsafeSlow(64 * 1024);
+/** Starting a larger read is work enough for another thread. */
+const KERNEL_READ_MAX_BYTES = 1024 * 1024;
 
 interface OpenFile {
   readonly fd: number;
@@ -78,7 +81,8 @@ export class OpenFiles {
     try {
       let done = 0;
       while (done < target.length && offset + done < file.bytes) {
-        const count = await readOnce(fd, target, done, offset + done);
+        const isSmallDirect = fd === file.directFd && done === 0 && target.length <= KERNEL_READ_MAX_BYTES;
+        const count = (isSmallDirect ? await readInKernel(fd, target, offset) : null) ?? (await readOnce(fd, target, done, offset + done));
         if (count === 0) break;
         done += count;
       }
