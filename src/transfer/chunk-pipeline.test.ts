@@ -57,6 +57,14 @@ test("no more transfers run than there are buffers; the others follow, and each 
   for (let i = 0; i < 8; i++) expect(new Uint8Array(arena, (8 + i) * BLOCK_BYTES, 100 + i).every((byte) => byte === i + 1)).toBe(true);
 });
 
+test("populating cells keeps their content, and ends with the arena", () => {
+  const before = new Uint8Array(arena).slice();
+  const pipeline = new ChunkPipeline({ arena, keys, node, buffers: { large: 0, small: 1 } });
+  pipeline.populate(3, 100);
+  pipeline.populate(100, 200);
+  expect(Buffer.from(arena).equals(before)).toBe(true);
+});
+
 test("small transfers don't wait for the buffers of large ones", async () => {
   const pipeline = new ChunkPipeline({ arena, keys, node, buffers: { large: 1, small: 1 } });
   const gate = Promise.withResolvers<void>();

@@ -24,6 +24,7 @@ import type { ChunkNode } from "./chunk-node.ts";
 /** A transfer of at most this many blocks is small, and never waits behind whole chunks; a put takes a small buffer for it. */
 export const SMALL_BLOCKS_MAX = 2;
 const SMALL_BUFFER_BYTES = sealedChunkBytes(SMALL_BLOCKS_MAX * BLOCK_BYTES);
+const PAGE_MIN_BYTES = 4096;
 
 /** Buffers for encrypted chunks. Their number limits concurrent puts. */
 export interface PipelineBuffers {
@@ -92,6 +93,12 @@ export class ChunkPipeline {
       throw new IntegrityError(`a stored chunk has ${totalBytes} bytes instead of ${sealedChunkBytes(ref.bytes)}`);
     }
     opener.finish();
+  }
+
+  /** Makes cells resident, as far as the arena reaches. Their content stays, also while another thread writes to them. */
+  populate(firstCell: number, endCell: number): void {
+    const bytes = new Uint8Array(this.#arena).subarray(firstCell * BLOCK_BYTES, endCell * BLOCK_BYTES);
+    for (let at = 0; at < bytes.length; at += PAGE_MIN_BYTES) Atomics.add(bytes, at, 0);
   }
 
   /** Lets the event loop send the earlier chunks between two encryptions. Otherwise a burst of them would reach the node only at its end. */

@@ -57,6 +57,8 @@ self.onmessage = ({ data }: MessageEvent<ToWorker>): void => {
     void run(data.id, data.job, data.timeoutMs);
   } else if (data.kind === "reply") {
     running?.replySlots.writeQueued();
+  } else if (data.kind === "populate") {
+    running?.pipeline.populate(data.firstCell, data.endCell);
   } else if (data.kind === "start") {
     running = start(data);
     post({ kind: "ready" });

@@ -42,6 +42,8 @@ const INLINE_IN_FLIGHT_MAX = 2;
  */
 const INLINE_IN_FLIGHT_ONE_WORKER_MAX = 16;
 const INLINE_BUFFERS: PipelineBuffers = { large: 0, small: INLINE_IN_FLIGHT_ONE_WORKER_MAX };
+/** Up to 8 MiB of the arena are resident before their use. A page fault takes 2 ms for a huge page that a hypervisor has yet to provide. */
+const POPULATED_CELLS = 128;
 /** More Workers than this don't help one mount, and each costs a connection and 19 MiB. */
 const WORKERS_MAX = 8;
 /** A Worker that keeps dying is given up after this many restarts within the window. */
@@ -92,6 +94,7 @@ export class TransferPool implements ReplyWorkers {
   #inline: { readonly connection: DataConnection; readonly pipeline: ChunkPipeline } | null = null;
   #inlineInFlight = 0;
   #replyTurn = 0;
+  #populatedEnd = POPULATED_CELLS / 2 + 1;
   /** The counters of all threads, including dead ones. */
   readonly #counts: TransferCounts[] = [];
   #state: "new" | "running" | "closed" = "new";
@@ -167,7 +170,16 @@ export class TransferPool implements ReplyWorkers {
 
   /** get() on the calling thread, ignoring the concurrency limit. At most SMALL_BLOCKS_MAX blocks. */
   async getInline(ref: ChunkRef, firstBlock: number, cells: ArrayLike<number>, timeoutMs: number): Promise<void> {
+    this.#populateAfter(cells[0] ?? 0);
     await this.#runInline((pipeline) => pipeline.get(ref, firstBlock, cells, timeoutMs));
+  }
+
+  /** The arena's cells are first used in ascending order. A Worker takes the page faults of the next ones in place of this thread. */
+  #populateAfter(cell: number): void {
+    if (cell + POPULATED_CELLS / 2 < this.#populatedEnd) return;
+    const [thread] = this.#threads;
+    thread?.populate(Math.max(cell, this.#populatedEnd), cell + POPULATED_CELLS);
+    this.#populatedEnd = cell + POPULATED_CELLS;
   }
 
   /** Fails pending jobs as "closed", wipes the keys and terminates the Workers. */

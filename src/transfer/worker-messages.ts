@@ -52,6 +52,8 @@ export type ToWorker =
   | { readonly kind: "job"; readonly id: number; readonly job: Job; readonly timeoutMs: number }
   /** A reply is queued. */
   | { readonly kind: "reply" }
+  /** These cells will be written soon. */
+  | { readonly kind: "populate"; readonly firstCell: number; readonly endCell: number }
   | { readonly kind: "close" };
 
 /** An error as plain data, because structured clone drops classes. */

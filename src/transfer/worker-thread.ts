@@ -81,6 +81,10 @@ export class WorkerThread {
     this.#post({ kind: "reply" });
   }
 
+  populate(firstCell: number, endCell: number): void {
+    this.#post({ kind: "populate", firstCell, endCell });
+  }
+
   /** Sends keys for later jobs. They are wiped once the Worker has copied them. */
   addKeys(keys: KeyMaterial): void {
     this.#sentKeys.push(keys);
