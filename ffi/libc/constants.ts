@@ -39,6 +39,9 @@ export const MAP_ANONYMOUS = 0x20;
 export const MFD_CLOEXEC = 0x1;
 export const MADV_HUGEPAGE = 14;
 
+/** linux/falloc.h: FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE */
+export const FALLOC_PUNCH_HOLE = 0x03;
+
 /** linux/fs.h: fail with EAGAIN instead of blocking. */
 export const RWF_NOWAIT = 0x8;
 

@@ -1,10 +1,9 @@
 /** Calls for large files and directories that the runtime lacks. Its own opendir reads the whole directory into memory. */
 import { CString, dlopen, read } from "bun:ffi";
+import { FALLOC_PUNCH_HOLE } from "./constants.ts";
 import { LibcError } from "./errors.ts";
-import { errno } from "./libc.ts";
+import { addressOf, errno } from "./libc.ts";
 
-/** linux/falloc.h: FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE */
-const PUNCH_HOLE = 0x03;
 /** Offsets in struct dirent64, see getdents(2). */
 const D_TYPE = 18;
 const D_NAME = 19;
@@ -20,9 +19,12 @@ const { symbols } = dlopen("libc.so.6", {
   closedir: { args: ["ptr"], returns: "int" },
 });
 
+/** For the disk Worker, which opens no library. */
+export const FALLOCATE_ADDRESS: number = Number(addressOf(symbols.fallocate));
+
 /** Frees a range of a file, which then reads as zeros. Returns false if that failed, for example because the filesystem cannot. */
 export function punchHole(fd: number, offset: number, length: number): boolean {
-  return symbols.fallocate(fd, PUNCH_HOLE, offset, length) === 0;
+  return symbols.fallocate(fd, FALLOC_PUNCH_HOLE, offset, length) === 0;
 }
 
 export interface DirectoryEntry {

@@ -90,7 +90,7 @@ export const addresses: Readonly<Record<"write" | "umount2" | "lseek" | "setprio
   umount2: Number(addressOf(libc.umount2)),
 };
 
-function addressOf(symbol: object): Pointer | bigint {
+export function addressOf(symbol: object): Pointer | bigint {
   const { ptr: address } = symbol as { ptr?: Pointer | bigint };
   if (address === undefined) throw new Error("bun:ffi gave no address for a libc function");
   return address;

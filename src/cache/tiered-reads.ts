@@ -45,6 +45,7 @@ export class TieredReads {
       this.#stats.misses += cells.length;
       return this.#canonical(ref, first, cells);
     }
+    if (!disk.mayHave(ref)) return this.#fromNode(disk, ref, first, cells);
     if (disk.has(ref, first, cells.length)) return this.#fromDisk(disk, ref, first, cells);
     const parts: Promise<void>[] = [];
     for (let at = 0; at < cells.length; ) {

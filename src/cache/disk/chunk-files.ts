@@ -1,5 +1,5 @@
 /**
- * An LRU cache of read descriptors for a pool's files, keyed by a chunk's slot or a staged file's path. Every system call runs in the runtime's thread
+ * An LRU cache of read descriptors for a pool's files, keyed by a chunk's slot or by path. Every system call runs in the runtime's thread
  * pool, because the disk can hang. Reads go straight into the arena's cells, and cost the request loop 10 us per MiB.
  */
 import { close, constants, open, readv } from "node:fs";

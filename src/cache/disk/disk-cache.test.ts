@@ -1,6 +1,6 @@
-import { afterEach, beforeEach, expect, jest, test } from "bun:test";
+import { afterEach, beforeEach, expect, jest, spyOn, test } from "bun:test";
 import { createHash } from "node:crypto";
-import { existsSync, linkSync, mkdtempSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
+import { existsSync, linkSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { blockBytes, blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
@@ -10,6 +10,7 @@ import { BlockArena } from "../memory/block-arena.ts";
 import { CacheDirectory } from "../pool/cache-directory.ts";
 import { Pool, type PoolOwner } from "../pool/pool.ts";
 import { DiskCache } from "./disk-cache.ts";
+import { DiskError, DiskWriter } from "./disk-writer.ts";
 import type { StagedChunk } from "./staging-disk.ts";
 
 const OWNER: PoolOwner = { tenant: "t", cluster: "c", mode: "organic", kind: "mount", mountpoint: null };
@@ -43,6 +44,14 @@ async function reopen(maxBytes: number, mode: "organic" | "pinned"): Promise<voi
   await disk.close();
   await pool.close({ wipe: true });
   await open(maxBytes, mode);
+}
+
+async function adopt() {
+  await disk.close();
+  await pool.close({ wipe: false });
+  pool = await Pool.adopt(CacheDirectory.open(path), pool.id, OWNER, { maxBytes: 256 * MIB });
+  disk = new DiskCache({ pool, index: new ChunkIndex(), mode: "organic", arena, log });
+  await disk.adopt();
 }
 
 /** A chunk whose bytes are derived from a number. A name serves as its id. */
@@ -92,6 +101,43 @@ async function read({ ref }: { ref: ChunkRef }, first = 0, count = blockCount(re
 
 function fileOf({ ref }: { ref: ChunkRef }): string {
   return pool.chunkPath(Buffer.from(ref.id).toString("hex"));
+}
+
+/** Inserts whole chunks at one time, as the readers of small files do. */
+async function insertTogether(chunks) {
+  for (const one of chunks) {
+    const cells = filled(one, 0, blockCount(one.ref.bytes));
+    disk.insert(one.ref, 0, cells);
+    arena.unpinAll(cells);
+  }
+  await idle();
+}
+
+function poolFiles() {
+  const entries = readdirSync(pool.chunksPath, { recursive: true, withFileTypes: true });
+  return entries.filter((entry) => entry.isFile()).map(({ parentPath, name }) => join(parentPath, name));
+}
+
+function pictures(count, first = 0) {
+  return Array.from({ length: count }, (_, i) => chunk(first + i, 110_000));
+}
+
+async function expectCached(chunks) {
+  for (const one of chunks) expect((await read(one))?.equals(one.data)).toBe(true);
+}
+
+async function discard(chunks) {
+  for (const { ref } of chunks) {
+    const { bytes } = disk.stats();
+    disk.discard(ref);
+    while (disk.stats().bytes === bytes) await Bun.sleep(1);
+  }
+}
+
+function flipBit(file, at) {
+  const bytes = readFileSync(file);
+  bytes[at] ^= 1;
+  writeFileSync(file, bytes);
 }
 
 test("chunks of any length are read back unchanged", async () => {
@@ -221,11 +267,7 @@ test("adopting a pool keeps complete chunks, and discards corrupt or partial one
   const corrupt = readFileSync(fileOf(chunks[2] as (typeof chunks)[0]));
   corrupt[10] = 1 + (corrupt[10] ?? 0);
   writeFileSync(fileOf(chunks[2] as (typeof chunks)[0]), corrupt);
-  await disk.close();
-  await pool.close({ wipe: false });
-  pool = await Pool.adopt(CacheDirectory.open(path), pool.id, OWNER, { maxBytes: 256 * MIB });
-  disk = new DiskCache({ pool, index: new ChunkIndex(), mode: "organic", arena, log });
-  await disk.adopt();
+  await adopt();
   expect(disk.stats().entries).toBe(2);
   for (const i of [0, 3]) expect((await read(chunks[i] as (typeof chunks)[0]))?.equals((chunks[i] as (typeof chunks)[0]).data)).toBe(true);
   for (const i of [1, 2, 4]) expect(existsSync(fileOf(chunks[i] as (typeof chunks)[0]))).toBe(false);
@@ -260,11 +302,108 @@ test("a pool is adopted whatever its chunks leave of their last sector, also wit
   const chunks = [...spares, ...spares].map((spare, i) => chunk(i, BLOCK_BYTES + 8_192 - spare));
   for (const one of chunks) await insert(one);
   for (const one of chunks.slice(spares.length)) truncateSync(fileOf(one), one.ref.bytes + 4);
-  await disk.close();
-  await pool.close({ wipe: false });
-  pool = await Pool.adopt(CacheDirectory.open(path), pool.id, OWNER, { maxBytes: 256 * MIB });
-  disk = new DiskCache({ pool, index: new ChunkIndex(), mode: "organic", arena, log });
-  await disk.adopt();
+  await adopt();
   for (const one of chunks) expect((await read(one))?.equals(one.data)).toBe(true);
   expect(warnings).toEqual([]);
+});
+
+test("small chunks that arrive together share a pack, whatever they leave of their last sector", async () => {
+  const lengths = [1, 4_092, 4_093, 4_096, BLOCK_BYTES - 4, BLOCK_BYTES - 3, BLOCK_BYTES, BLOCK_BYTES + 1, 110_000, 8 * BLOCK_BYTES];
+  const chunks = lengths.map((length, i) => chunk(i, length));
+  await insertTogether(chunks);
+  expect(poolFiles()).toEqual([expect.stringMatching(/\.pack$/)]);
+  expect(disk.stats()).toMatchObject({ entries: lengths.length, bytes: statSync(poolFiles()[0]).size, dropped: 0, faults: {} });
+  await expectCached(chunks);
+  expect((await read(chunks[9], 3, 2))?.equals(chunks[9].data.subarray(3 * BLOCK_BYTES, 5 * BLOCK_BYTES))).toBe(true);
+  await adopt();
+  await expectCached(chunks);
+  expect(warnings).toEqual([]);
+});
+
+test("a burst fills several packs, and stores equal chunks once", async () => {
+  const tiny = Array.from({ length: 70 }, (_, i) => chunk(1_000 + i, 100));
+  const chunks = [...tiny, ...pictures(3), ...pictures(40), chunk(2_000, 9 * BLOCK_BYTES), ...pictures(8, 36)];
+  await insertTogether(chunks);
+  await expectCached(chunks);
+  const files = poolFiles();
+  expect(files.length).toBeLessThan(10);
+  expect(disk.stats()).toMatchObject({
+    entries: 70 + 44 + 1,
+    bytes: files.reduce((sum, file) => sum + statSync(file).size, 0),
+    faults: {},
+  });
+});
+
+test("a chunk that leaves a pack is zeroed and frees its space, and the last one deletes the pack", async () => {
+  const chunks = pictures(6);
+  await insertTogether(chunks);
+  const [pack] = poolFiles();
+  const link = join(path, "link");
+  linkSync(pack, link);
+  await discard([chunks[0], chunks[3]]);
+  const file = readFileSync(pack);
+  expect(chunks.map(({ data }) => file.includes(data))).toEqual([false, true, true, false, true, true]);
+  expect(file.subarray(4_096, 4_096 + 110_592).every((byte) => byte === 0)).toBe(true);
+  expect(disk.stats().bytes).toBe(4_096 + 4 * 110_592);
+  expect(statSync(pack).blocks * 512).toBeLessThan(5 * 110_592);
+
+  const kept = [1, 2, 4, 5].map((i) => chunks[i]);
+  await expectCached(kept);
+  rmSync(link);
+  await adopt();
+  expect([disk.stats().entries, warnings]).toEqual([4, []]);
+  await expectCached(kept);
+
+  linkSync(pack, link);
+  await discard(kept);
+  expect([poolFiles(), disk.stats().bytes]).toEqual([[], 0]);
+  expect(readFileSync(link).every((byte) => byte === 0)).toBe(true);
+});
+
+test("a full cache of packs evicts, and keeps its size limit", async () => {
+  await reopen(16 * MIB, "organic");
+  for (let round = 0; round < 4; round++) await insertTogether(pictures(30, 30 * round));
+  expect(await disk.freeSpace(10 * MIB)).toBe(true);
+  const cached = pictures(120).filter(({ ref }) => disk.has(ref, 0, 2));
+  expect(cached.length).toBe(120 - Math.ceil((10 * MIB) / 110_592));
+  await expectCached(cached);
+  expect(disk.stats().bytes).toBe(cached.length * 110_592 + poolFiles().length * 4_096);
+  expect(disk.stats().bytes).toBeLessThanOrEqual(6 * MIB);
+});
+
+test("on a filesystem that cannot punch holes, each chunk gets its own file", async () => {
+  using writePack = spyOn(DiskWriter.prototype, "writePack");
+  writePack.mockImplementation(() => Promise.reject(new DiskError("EOPNOTSUPP", "cannot punch a hole")));
+  const chunks = pictures(6);
+  await insertTogether(chunks);
+  await insertTogether(chunks);
+  await expectCached(chunks);
+  expect(poolFiles().sort()).toEqual(chunks.map(fileOf).sort());
+  expect(disk.stats()).toMatchObject({ bytes: 6 * 110_592, dropped: 12, faults: {} });
+});
+
+test("a corrupt pack counts as one fault, and its chunks can be cached again", async () => {
+  const chunks = pictures(12);
+  await insertTogether(chunks);
+  const [pack] = poolFiles();
+  writeFileSync(pack, Buffer.alloc(statSync(pack).size, 1));
+  expect(await Promise.all(chunks.map((one) => read(one)))).toEqual(chunks.map(() => null));
+  expect(disk.stats()).toMatchObject({ entries: 0, faults: { crc: 1 }, outOfUse: null });
+  await insertTogether(chunks);
+  await expectCached(chunks);
+  expect(existsSync(pack)).toBe(false);
+});
+
+test.each([
+  ["its header", (pack) => flipBit(pack, 40)],
+  ["its last chunk", (pack) => flipBit(pack, 5 * 110_592)],
+  ["its length", (pack) => truncateSync(pack, 3 * 110_592)],
+])("adopting a pool discards a pack if %s is wrong", async (_, corrupt) => {
+  await insertTogether(pictures(5));
+  const [pack] = poolFiles();
+  await insertTogether(pictures(5, 5));
+  corrupt(pack);
+  await adopt();
+  expect([existsSync(pack), disk.stats().entries, disk.stats().bytes, warnings.length]).toEqual([false, 5, 4_096 + 5 * 110_592, 1]);
+  await expectCached(pictures(5, 5));
 });

@@ -13,6 +13,7 @@ import type { DiskTierStats } from "../control/stats.ts";
 import { Eviction } from "../eviction/eviction.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import { decodeChunks, encodeChunks } from "../index/chunk-list.ts";
+import { NO_PACK } from "../index/pack-members.ts";
 import type { BlockArena } from "../memory/block-arena.ts";
 import type { Pool } from "../pool/pool.ts";
 import { bytesOnDisk } from "../pool/space.ts";
@@ -159,6 +160,11 @@ export class DiskCache implements StagingDisk {
     return slot >= 0 && this.#index.hasBlocks(slot, first, count);
   }
 
+  /** False if none of the chunk's blocks is cached. */
+  mayHave(ref: ChunkRef): boolean {
+    return this.#find(ref) >= 0 || this.#findStaged(ref) !== null;
+  }
+
   #findStaged(ref: ChunkRef): StagedChunk | null {
     return this.#state === "open" && this.#faults.canRead ? (this.#stagedChunks?.find(ref) ?? null) : null;
   }
@@ -180,17 +186,15 @@ export class DiskCache implements StagingDisk {
 
   #read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
     const staged = this.#findStaged(ref);
-    return staged === null ? this.#readOwnFile(ref, first, cells) : this.#readStaged(staged, ref, first, cells);
+    return staged === null ? this.#readIndexed(ref, first, cells) : this.#readStaged(staged, ref, first, cells);
   }
 
-  async #readOwnFile(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
+  async #readIndexed(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
     const slot = this.#find(ref);
     if (slot < 0 || !this.#index.hasBlocks(slot, first, cells.length)) return false;
     this.#index.hold(slot);
     try {
-      const crcOf = (block: number): number => this.#index.blockCrc(slot, block);
-      const location = { key: slot, path: this.#chunks.path(ref.id), offset: 0, isAligned: ref.bytes >= BLOCK_BYTES, crcOf };
-      const fault = await this.#readBlocks(location, ref, first, cells);
+      const fault = await this.#readBlocks(this.#locationOf(slot, ref), ref, first, cells);
       if (fault === null) {
         this.#eviction.onRead(slot, cells.length);
         return true;
@@ -198,12 +202,22 @@ export class DiskCache implements StagingDisk {
       // Removed meanwhile: its bytes may be zeros by now.
       if (this.#index.isRemoved(slot) || this.#state !== "open") return false;
       this.#faults.onRead(fault.kind, fault.detail);
-      this.#staged.delete(slot);
-      void this.#chunks.remove(slot);
+      // Otherwise each chunk of one bad pack would count as a fault, and together they would disable the cache.
+      const pack = this.#index.pack(slot);
+      for (const removed of pack === NO_PACK ? [slot] : this.#index.packMembers(pack)) this.#staged.delete(removed);
+      void (pack === NO_PACK ? this.#chunks.remove(slot) : this.#chunks.removePack(pack));
       return false;
     } finally {
       this.#index.release(slot);
     }
+  }
+
+  #locationOf(slot: number, ref: ChunkRef): Location {
+    const crcOf = (block: number): number => this.#index.blockCrc(slot, block);
+    const pack = this.#index.pack(slot);
+    if (pack === NO_PACK) return { key: slot, path: this.#chunks.path(ref.id), offset: 0, isAligned: ref.bytes >= BLOCK_BYTES, crcOf };
+    const path = this.#pool.packPath(pack);
+    return { key: path, path, offset: this.#index.offset(slot), isAligned: true, crcOf };
   }
 
   async #readStaged(chunk: StagedChunk, ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {

@@ -1,24 +1,31 @@
 /**
  * Writes and destroys a pool's chunk files. A file may have holes, and gets its trailer once it has every block. The caller reserves space
- * before a write (blockSpace), and the space is released once the file is deleted.
+ * before a write (blockSpace), and the space is released once the file is deleted. Small chunks may share a pack (pack-format.ts).
  */
 import { blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
 import { BLOCK_BYTES } from "../../protocol/limits.ts";
 import type { Eviction } from "../eviction/eviction.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
+import { NO_PACK } from "../index/pack-members.ts";
 import type { Pool } from "../pool/pool.ts";
 import { bytesOnDisk } from "../pool/space.ts";
 import type { ChunkFiles } from "./chunk-files.ts";
 import { chunkCrc32, TRAILER_BYTES } from "./chunk-trailer.ts";
 import { type DiskFaults, faultKind } from "./disk-faults.ts";
-import type { DiskWriter } from "./disk-writer.ts";
+import { DiskError, type DiskWriter } from "./disk-writer.ts";
+import { encodePackHeader, PACK_HEADER_BYTES, packedBytes } from "./pack-format.ts";
 
 /** Blocks of a chunk that are being written. */
 interface Write {
   readonly first: number;
   readonly end: number;
-  readonly done: Promise<void>;
+}
+
+/** A whole chunk in the arena. */
+export interface ChunkCells {
+  readonly ref: ChunkRef;
+  readonly cells: readonly number[];
 }
 
 /** The disk space of these blocks. The last block includes the trailer. */
@@ -45,6 +52,8 @@ export class DiskChunks {
   readonly #writing = new Map<number, Write[]>();
   /** Space of removed chunks that is not free yet. */
   #leavingBytes = 0;
+  /** False once the filesystem has refused to punch a hole. */
+  canPack = true;
   insertedBlocks = 0;
   evictedChunks = 0;
 
@@ -53,20 +62,16 @@ export class DiskChunks {
   }
 
   path(id: Uint8Array): string {
-    return this.#parts.pool.chunkPath(Buffer.from(id.buffer, id.byteOffset, id.byteLength).toString("hex"));
+    return this.#parts.pool.chunkPath(id.toHex());
   }
 
   /** Whether the block is stored or being written. @param slot -1 if the chunk is not in the index */
   isTaken(slot: number, block: number): boolean {
     if (slot < 0) return false;
+    if (this.#parts.index.pack(slot) !== NO_PACK) return true;
     const writes = this.#writing.get(slot);
     if (writes?.some(({ first, end }) => first <= block && block < end) === true) return true;
     return this.#parts.index.hasBlocks(slot, block, 1);
-  }
-
-  /** Resolves when the chunk's current writes have finished. */
-  async settled(slot: number): Promise<void> {
-    await Promise.allSettled((this.#writing.get(slot) ?? []).map(({ done }) => done));
   }
 
   /**
@@ -81,12 +86,12 @@ export class DiskChunks {
     if (create) slot = index.add(ref.id, ref.bytes);
     if (pinned) index.setPinned(slot, true);
     index.hold(slot);
-    const write = { first, end: first + cells.length, done: this.#writeBlocks(slot, ref, first, cells, create) };
+    const write = { first, end: first + cells.length };
     const writes = this.#writing.get(slot) ?? [];
     writes.push(write);
     this.#writing.set(slot, writes);
     try {
-      await write.done;
+      await this.#writeBlocks(slot, ref, first, cells, create);
     } catch (error) {
       // A removed chunk's file is gone too, so that error is no fault.
       if (!index.isRemoved(slot)) {
@@ -117,9 +122,65 @@ export class DiskChunks {
     }
   }
 
-  /** Removes a chunk from the index and destroys its file. Resolves when its space is free, or when that has failed. */
+  /**
+   * Like write, for whole chunks that are not in the index, into one pack. PACK_HEADER_BYTES must be reserved too.
+   * @returns false if it failed
+   */
+  async writePack(chunks: readonly ChunkCells[], pinned: boolean): Promise<boolean> {
+    const { index, pool, writer, faults } = this.#parts;
+    const pack = index.newPackNumber();
+    const slots: number[] = [];
+    const refs: ChunkRef[] = [];
+    const allCells: number[] = [];
+    let packBytes = PACK_HEADER_BYTES;
+    for (const { ref, cells } of chunks) {
+      // Two files with the same content.
+      if (index.find(ref.id) >= 0) {
+        pool.space.cancelInBackground(packedBytes(ref.bytes));
+        continue;
+      }
+      const slot = index.add(ref.id, ref.bytes);
+      index.setPack(slot, pack, packBytes);
+      if (pinned) index.setPinned(slot, true);
+      index.hold(slot);
+      packBytes += packedBytes(ref.bytes);
+      slots.push(slot);
+      refs.push(ref);
+      allCells.push(...cells);
+    }
+    const path = pool.packPath(pack);
+    try {
+      const crcs = await writer.writePack({ path, header: encodePackHeader(refs), cells: allCells });
+      let at = 0;
+      for (const slot of slots) {
+        const sums = crcs.slice(at, at + index.blockCount(slot));
+        at += sums.length;
+        if (index.isRemoved(slot)) continue;
+        index.setBlocks(slot, 0, sums);
+        this.insertedBlocks += sums.length;
+      }
+      return true;
+    } catch (error) {
+      if (error instanceof DiskError && error.code === "EOPNOTSUPP") this.canPack = false;
+      else faults.onWrite(faultKind(error), `${path}: ${messageOf(error)}`);
+      void this.removePack(pack);
+      return false;
+    } finally {
+      pool.space.settle(packBytes);
+      for (const slot of slots) index.release(slot);
+    }
+  }
+
+  /** Removes a chunk from the index and destroys its data. Resolves when its space is free, or when that has failed. */
   async remove(slot: number): Promise<void> {
-    const { index, files, writer, pool, faults } = this.#parts;
+    const { index, files, writer, pool } = this.#parts;
+    const pack = index.pack(slot);
+    if (pack !== NO_PACK) {
+      if (index.packMembers(pack).length === 1) return await this.removePack(pack);
+      const part = { path: pool.packPath(pack), offset: index.offset(slot), bytes: packedBytes(index.bytes(slot)) };
+      index.remove(slot);
+      return await this.#free(part.path, part.bytes, writer.erase(part));
+    }
     const path = this.path(index.id(slot));
     let bytes = 0;
     for (let block = 0; block < index.blockCount(slot); block++) {
@@ -127,12 +188,29 @@ export class DiskChunks {
     }
     index.remove(slot);
     files.drop(slot);
+    await this.#free(path, bytes, writer.destroy(path));
+  }
+
+  /** Like remove, for all chunks of a pack. */
+  async removePack(pack: number): Promise<void> {
+    const { index, files, writer, pool } = this.#parts;
+    const slots = index.packMembers(pack);
+    if (slots.length === 0) return;
+    const bytes = slots.reduce((sum, slot) => sum + packedBytes(index.bytes(slot)), PACK_HEADER_BYTES);
+    for (const slot of slots) index.remove(slot);
+    const path = pool.packPath(pack);
+    files.drop(path);
+    await this.#free(path, bytes, writer.destroy(path));
+  }
+
+  async #free(path: string, bytes: number, destroyed: Promise<void>): Promise<void> {
+    const { pool, faults } = this.#parts;
     this.#leavingBytes += bytes;
     try {
-      await writer.destroy(path);
+      await destroyed;
       pool.space.releaseInBackground(bytes);
     } catch (error) {
-      // The file is still on the disk, so its space stays reserved.
+      // The data is still on the disk, so its space stays reserved.
       faults.onWrite(faultKind(error), `${path}: ${messageOf(error)}`);
     } finally {
       this.#leavingBytes -= bytes;

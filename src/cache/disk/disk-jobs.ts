@@ -4,8 +4,9 @@ export interface StartDiskWorker {
   readonly kind: "start";
   /** Cells of BLOCK_BYTES. */
   readonly arena: SharedArrayBuffer;
-  /** Addresses of lseek(2) and setpriority(2): a Worker opens no library. */
+  /** Addresses of lseek(2), fallocate(2) and setpriority(2): a Worker opens no library. */
   readonly lseek: number;
+  readonly fallocate: number;
   readonly setpriority: number;
 }
 
@@ -19,6 +20,23 @@ export interface WriteJob {
   readonly chunkBytes: number;
   readonly firstBlock: number;
   readonly cells: readonly number[];
+}
+
+/** Creates a pack (pack-format.ts). It fails with EOPNOTSUPP on a filesystem that could not free a part of it later. */
+export interface PackJob {
+  readonly kind: "pack";
+  readonly path: string;
+  readonly header: Uint8Array;
+  /** The blocks of all chunks. */
+  readonly cells: readonly number[];
+}
+
+/** Overwrites a part of a pack with zeros, syncs it, and frees its space. */
+export interface EraseJob {
+  readonly kind: "erase";
+  readonly path: string;
+  readonly offset: number;
+  readonly bytes: number;
 }
 
 /** Writes the trailer of a complete chunk. */
@@ -35,15 +53,16 @@ export interface DestroyJob {
   readonly path: string;
 }
 
-/** Reads a whole chunk file, and checks it against its trailer. */
+/** Reads a whole chunk, and checks it against its trailer. An erased chunk of a pack has no blocks. */
 export interface VerifyJob {
   readonly kind: "verify";
   readonly path: string;
+  readonly offset: number;
   readonly id: Uint8Array;
   readonly chunkBytes: number;
 }
 
-export type DiskJob = WriteJob | TrailerJob | DestroyJob | VerifyJob;
+export type DiskJob = WriteJob | PackJob | TrailerJob | EraseJob | DestroyJob | VerifyJob;
 
 export interface NumberedJob {
   readonly id: number;

@@ -15,6 +15,7 @@ import {
   writeSync,
   writevSync,
 } from "node:fs";
+import { FALLOC_PUNCH_HOLE } from "../../../ffi/libc/constants.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
@@ -23,13 +24,16 @@ import type {
   DestroyJob,
   DiskJob,
   DiskJobResult,
+  EraseJob,
   FromDiskWorker,
   NumberedJob,
+  PackJob,
   ToDiskWorker,
   TrailerJob,
   VerifyJob,
   WriteJob,
 } from "./disk-jobs.ts";
+import { decodePackHeader, PACK_CHUNKS_MAX, PACK_HEADER_BYTES } from "./pack-format.ts";
 import { padded, SECTOR_BYTES } from "./staging-disk.ts";
 
 declare const self: Worker;
@@ -44,14 +48,16 @@ const NICE = 10;
 const STAT_BLOCK_BYTES = 512;
 
 type Seek = (fd: number, offset: number, whence: number) => number | bigint;
+type Fallocate = (fd: number, mode: number, offset: number, bytes: number) => number;
 
 let seek: Seek | null = null;
+let fallocate: Fallocate | null = null;
 let cells: Uint8Array[] = [];
 let memory = new SharedArrayBuffer(0);
 /** Use O_DIRECT: rereads hit L1, and a direct write costs half the CPU time. False if the filesystem refuses it. */
 let direct = true;
-/** The last sector of a chunk, the trailer, and zeros to a whole sector. It is large enough to be page-aligned. */
-const end = Buffer.from(new ArrayBuffer(2 * BLOCK_BYTES));
+/** The sectors that are not in cells: a pack's header, and up to two at the end of each chunk. It is large enough to be page-aligned. */
+const sectors = Buffer.from(new ArrayBuffer(PACK_HEADER_BYTES + PACK_CHUNKS_MAX * 2 * SECTOR_BYTES));
 const zeros = new Uint8Array(CHUNK_MAX_BYTES);
 
 function cellBytes(cell: number, bytes: number): Uint8Array {
@@ -76,14 +82,49 @@ function write({ path, id, create, chunkBytes, firstBlock, cells: numbers }: Wri
   return crcs;
 }
 
-/** Writes a whole chunk. Its partial last sector and the trailer are padded to whole sectors. */
-function writeChunk(path: string, flags: number, views: readonly Uint8Array[], chunkBytes: number, crc: number): void {
+/** Splits a chunk into its whole sectors and the rest. That is copied to `at` in `sectors`, with the trailer, and the caller zeroes it. */
+function inSectors(views: readonly Uint8Array[], chunkBytes: number, crc: number, at: number): { whole: Uint8Array[]; rest: Buffer } {
   const last = views.at(-1) as Uint8Array;
   const tailBytes = chunkBytes % SECTOR_BYTES;
-  const whole = views.with(-1, last.subarray(0, last.length - tailBytes));
-  const rest = end.subarray(0, padded(tailBytes + TRAILER_BYTES)).fill(0);
+  const rest = sectors.subarray(at, at + padded(tailBytes + TRAILER_BYTES));
   rest.set(last.subarray(last.length - tailBytes));
   rest.writeUInt32LE(crc, tailBytes);
+  return { whole: views.with(-1, last.subarray(0, last.length - tailBytes)), rest };
+}
+
+function writePack({ path, header, cells: numbers }: PackJob): number[] {
+  const crcs: number[] = [];
+  const pieces: Uint8Array[] = [sectors.subarray(0, PACK_HEADER_BYTES)];
+  let usedBytes = PACK_HEADER_BYTES;
+  try {
+    sectors.set(header);
+    for (const { id, bytes } of decodePackHeader(header)) {
+      const views = numbers.slice(crcs.length, crcs.length + blockCount(bytes)).map((cell, i) => cellBytes(cell, blockBytes(bytes, i)));
+      const sums = views.map((view) => Bun.hash.crc32(view));
+      const { whole, rest } = inSectors(views, bytes, chunkCrc32(id, bytes, sums), usedBytes);
+      usedBytes += rest.length;
+      pieces.push(...whole, rest);
+      crcs.push(...sums);
+    }
+    withDirectFile(path, constants.O_WRONLY | constants.O_NOFOLLOW | constants.O_CREAT | constants.O_EXCL, (fd) => {
+      punchHole(fd, 0, SECTOR_BYTES);
+      writeAll(fd, pieces, 0);
+    });
+    return crcs;
+  } finally {
+    sectors.fill(0, 0, usedBytes);
+  }
+}
+
+function punchHole(fd: number, offset: number, bytes: number): void {
+  if (fallocate?.(fd, FALLOC_PUNCH_HOLE, offset, bytes) !== 0)
+    throw Object.assign(new Error("cannot punch a hole"), { code: "EOPNOTSUPP" });
+}
+
+/** Writes a whole chunk. Its partial last sector and the trailer are padded to whole sectors. */
+function writeChunk(path: string, flags: number, views: readonly Uint8Array[], chunkBytes: number, crc: number): void {
+  const tailBytes = chunkBytes % SECTOR_BYTES;
+  const { whole, rest } = inSectors(views, chunkBytes, crc, 0);
   const fitsLength = tailBytes + TRAILER_BYTES + LENGTH_BYTES <= rest.length;
   if (fitsLength) rest.writeUInt32LE(chunkBytes, rest.length - LENGTH_BYTES);
   try {
@@ -107,10 +148,13 @@ function writeBlocks(path: string, flags: number, views: readonly Uint8Array[], 
 
 /** Writes whole sectors, with O_DIRECT if possible, and then truncates the file to `size` unless it is null. */
 function writeWhole(path: string, flags: number, views: readonly Uint8Array[], position: number, size: number | null): void {
-  const use = (fd: number): void => {
+  withDirectFile(path, flags, (fd) => {
     writeAll(fd, views, position);
     if (size !== null) ftruncateSync(fd, size);
-  };
+  });
+}
+
+function withDirectFile(path: string, flags: number, use: (fd: number) => void): void {
   if (direct) {
     try {
       withFile(path, flags | constants.O_DIRECT, use);
@@ -130,10 +174,9 @@ function writeAll(fd: number, views: readonly Uint8Array[], position: number): v
     let written = writevSync(fd, left, at);
     if (written === 0) throw Object.assign(new Error("write returned 0 bytes"), { code: "EIO" });
     at += written;
-    while (left[0] !== undefined && written >= left[0].length) {
-      written -= left[0].length;
-      left = left.slice(1);
-    }
+    let count = 0;
+    for (let view = left[0]; view !== undefined && written >= view.length; view = left[++count]) written -= view.length;
+    left = left.slice(count);
     if (left[0] !== undefined && written > 0) left[0] = left[0].subarray(written);
   }
 }
@@ -144,18 +187,31 @@ function writeTrailer({ path, chunkBytes, crc }: TrailerJob): void {
   withFile(path, constants.O_WRONLY | constants.O_NOFOLLOW, (fd) => writeAll(fd, [trailer], chunkBytes));
 }
 
-function verify({ path, id, chunkBytes }: VerifyJob): number[] {
+function verify({ path, offset, id, chunkBytes }: VerifyJob): number[] {
   const file = Buffer.allocUnsafe(chunkBytes + TRAILER_BYTES);
   let got = 0;
   withFile(path, constants.O_RDONLY | constants.O_NOFOLLOW, (fd) => {
-    for (let count = 1; got < file.length && count > 0; got += count) count = readSync(fd, file, got, file.length - got, got);
+    for (let count = 1; got < file.length && count > 0; got += count) count = readSync(fd, file, got, file.length - got, offset + got);
   });
   const data = file.subarray(0, chunkBytes);
+  if (offset > 0 && got === file.length && file.every((byte) => byte === 0)) return [];
   const crc = Bun.hash.crc32(data, Bun.hash.crc32(id));
   if (got < file.length || file.readUInt32LE(chunkBytes) !== crc) throw new Error(`${path} does not contain the expected chunk`);
   return Array.from({ length: blockCount(chunkBytes) }, (_, block) =>
     Bun.hash.crc32(data.subarray(block * BLOCK_BYTES, block * BLOCK_BYTES + blockBytes(chunkBytes, block))),
   );
+}
+
+function erase({ path, offset, bytes }: EraseJob): void {
+  try {
+    withFile(path, constants.O_WRONLY | constants.O_NOFOLLOW, (fd) => {
+      overwriteRange(fd, offset, offset + bytes);
+      fdatasyncSync(fd);
+      punchHole(fd, offset, bytes);
+    });
+  } catch (error) {
+    if (codeOf(error) !== "ENOENT") throw error;
+  }
 }
 
 /** A missing file counts as destroyed. */
@@ -222,8 +278,10 @@ function isExisting(error: unknown): boolean {
 
 function run(job: DiskJob): readonly number[] {
   if (job.kind === "write") return write(job);
+  if (job.kind === "pack") return writePack(job);
   if (job.kind === "verify") return verify(job);
   if (job.kind === "trailer") writeTrailer(job);
+  else if (job.kind === "erase") erase(job);
   else destroy(job);
   return [];
 }
@@ -239,6 +297,11 @@ function resultOf({ id, job }: NumberedJob): DiskJobResult {
 function handle(message: ToDiskWorker): FromDiskWorker | null {
   if (message.kind === "start") {
     seek = CFunction({ ptr: message.lseek as Pointer, args: ["int", "i64", "int"], returns: "i64" }) as unknown as Seek;
+    fallocate = CFunction({
+      ptr: message.fallocate as Pointer,
+      args: ["int", "int", "i64", "i64"],
+      returns: "int",
+    }) as unknown as Fallocate;
     memory = message.arena;
     // Lower this thread's priority (0: the caller). Readers come first, at the cost of more dropped insertions.
     const setPriority = CFunction({ ptr: message.setpriority as Pointer, args: ["int", "u32", "int"], returns: "int" });

@@ -1,7 +1,19 @@
 /** The main thread's handle on the disk Worker (disk-worker.ts). Jobs run in submission order. */
+import { FALLOCATE_ADDRESS } from "../../../ffi/libc/large-files.ts";
 import { addresses } from "../../../ffi/libc/libc.ts";
 import { workerUrl } from "../../worker-url.ts";
-import type { DiskJob, DiskJobResult, FromDiskWorker, NumberedJob, ToDiskWorker, TrailerJob, VerifyJob, WriteJob } from "./disk-jobs.ts";
+import type {
+  DiskJob,
+  DiskJobResult,
+  EraseJob,
+  FromDiskWorker,
+  NumberedJob,
+  PackJob,
+  ToDiskWorker,
+  TrailerJob,
+  VerifyJob,
+  WriteJob,
+} from "./disk-jobs.ts";
 
 /** How long close() waits for jobs. A hung disk must not block an unmount for ever. */
 const CLOSE_WAIT_MS = 10_000;
@@ -12,7 +24,7 @@ const MESSAGE_JOBS_MAX = 8;
 type DiskWorkerLike = Pick<Worker, "postMessage" | "terminate" | "addEventListener">;
 
 /** A system call on the cache's disk failed. */
-class DiskError extends Error {
+export class DiskError extends Error {
   override readonly name = "DiskError";
   /** As in NodeJS.ErrnoException; "" where it is no system error. */
   readonly code: string;
@@ -43,7 +55,7 @@ export class DiskWriter {
     this.#worker.addEventListener("message", (event) => this.#received((event as MessageEvent<FromDiskWorker>).data));
     this.#worker.addEventListener("error", () => this.#gone());
     this.#worker.addEventListener("close", () => this.#gone());
-    this.#post({ kind: "start", arena, lseek: addresses.lseek, setpriority: addresses.setpriority });
+    this.#post({ kind: "start", arena, lseek: addresses.lseek, fallocate: FALLOCATE_ADDRESS, setpriority: addresses.setpriority });
   }
 
   /** Jobs that are not done. */
@@ -56,6 +68,16 @@ export class DiskWriter {
     return this.#run({ kind: "write", ...job });
   }
 
+  /** Like write, for the chunks of a new pack. */
+  writePack(job: Omit<PackJob, "kind">): Promise<readonly number[]> {
+    return this.#run({ kind: "pack", ...job });
+  }
+
+  /** Overwrites and frees a part of a pack; one that is gone is no failure. @throws DiskError */
+  async erase(job: Omit<EraseJob, "kind">): Promise<void> {
+    await this.#run({ kind: "erase", ...job });
+  }
+
   /** Writes a chunk's trailer. @throws DiskError */
   async writeTrailer(job: Omit<TrailerJob, "kind">): Promise<void> {
     await this.#run({ kind: "trailer", ...job });
@@ -66,7 +88,7 @@ export class DiskWriter {
     await this.#run({ kind: "destroy", path });
   }
 
-  /** Resolves to the CRC32 of each block of a chunk file. @throws DiskError if it is unreadable or does not match its trailer */
+  /** Resolves to the CRC32 of each block of a chunk. @throws DiskError if it is unreadable or does not match its trailer */
   verify(job: Omit<VerifyJob, "kind">): Promise<readonly number[]> {
     return this.#run({ kind: "verify", ...job });
   }

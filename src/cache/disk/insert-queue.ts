@@ -8,6 +8,7 @@ import type { ChunkIndex } from "../index/chunk-index.ts";
 import type { BlockArena } from "../memory/block-arena.ts";
 import type { Space } from "../pool/space.ts";
 import { blockSpace, type DiskChunks } from "./disk-chunks.ts";
+import { PACK_CHUNKS_MAX, PACK_HEADER_BYTES } from "./pack-format.ts";
 
 /** Limit on queued blocks. Readers cannot use that memory, so it is also capped at a quarter of the arena. */
 const QUEUE_MAX_BYTES = 32 * MIB;
@@ -20,9 +21,18 @@ const QUEUE_ARENA_PART = 4;
 const COLLECT_MS = 30;
 /** Limit on chunks being batched. Only random reads exceed it, and waiting does not help them, so the oldest half is then written. */
 const COLLECTED_MAX = 32;
-/** This many chunks of up to this size share two messages to the disk Worker, which cost as much as writing one. */
-const SMALL_BATCH = 16;
-const SMALL_BLOCKS_MAX = 4;
+/**
+ * Whole chunks wait for each other until the interval ends, or until they fill this part of the queue. A batch costs the main thread little
+ * more than one chunk: it runs rarely, and most of its time goes into CPU cache misses.
+ */
+const BATCH_PART = 1 / 4;
+/** A batch of small chunks ends at this count. */
+const BATCH_CHUNKS = 16;
+/** Chunks of up to this many blocks are packed, if there are enough of them to outweigh the pack's header. */
+const PACKED_BLOCKS_MAX = 8;
+const PACK_CHUNKS_MIN = 4;
+/** A larger write would keep the reads of the same disk waiting for milliseconds. */
+const PACK_MAX_BYTES = 2 * MIB;
 
 /**
  * A short burst of reads, such as the start of a program, waits for each block, and writes would compete with it for the CPU and the disk.
@@ -82,6 +92,8 @@ export class InsertQueue {
   #timer: ReturnType<typeof setTimeout> | null = null;
   /** Insertions that wait for a space reservation. */
   readonly #waiting: Insertion[] = [];
+  /** Cells that have joined #waiting since it was last served. */
+  #batchCells = 0;
   #holdTimer: ReturnType<typeof setTimeout> | null = null;
   #addedAtMs = Number.NEGATIVE_INFINITY;
   /** The value of #freed at the last statfs, and until when its result is used. */
@@ -114,13 +126,25 @@ export class InsertQueue {
       this.dropped += cells.length;
       return;
     }
-    this.#pin(cells);
-    let collected = this.#collected.find((one) => one.ref === ref);
-    if (collected === undefined) {
-      if (this.#collected.length === COLLECTED_MAX) for (const oldest of this.#collected.splice(0, COLLECTED_MAX / 2)) this.#write(oldest);
-      collected = { ref, cells: new Int32Array(blockCount(ref.bytes)).fill(NO_CELL), count: 0, isNew: true };
-      this.#collected.push(collected);
-    }
+    for (const cell of cells) this.#parts.arena.pin(cell);
+    this.#cells += cells.length;
+    const collected = this.#collected.find((one) => one.ref === ref);
+    if (collected === undefined && cells.length === blockCount(ref.bytes)) this.#enqueue({ ref, first, cells });
+    else this.#collect(collected ?? this.#startCollecting(ref), first, cells);
+    const isBatchFull = this.#batchCells >= this.#cellsMax * BATCH_PART || this.#waiting.length >= BATCH_CHUNKS;
+    if (isBatchFull && !this.#isBlocked) void this.#reserveAndWrite();
+    this.#timer ??= setTimeout(() => this.#collectedLongEnough(), COLLECT_MS);
+  }
+
+  #startCollecting(ref: ChunkRef): Collected {
+    if (this.#collected.length === COLLECTED_MAX)
+      for (const oldest of this.#collected.splice(0, COLLECTED_MAX / 2)) this.#enqueueRuns(oldest);
+    const collected = { ref, cells: new Int32Array(blockCount(ref.bytes)).fill(NO_CELL), count: 0, isNew: true };
+    this.#collected.push(collected);
+    return collected;
+  }
+
+  #collect(collected: Collected, first: number, cells: readonly number[]): void {
     collected.isNew = true;
     for (const [i, cell] of cells.entries()) {
       if (collected.cells[first + i] === NO_CELL) {
@@ -130,13 +154,9 @@ export class InsertQueue {
         this.#unpin([cell]);
       }
     }
-    if (collected.count === collected.cells.length) {
-      this.#collected.splice(this.#collected.indexOf(collected), 1);
-      // While the timer runs, small chunks wait for each other.
-      const mayWait = this.#timer !== null && collected.count <= SMALL_BLOCKS_MAX && this.#waiting.length + 1 < SMALL_BATCH;
-      this.#write(collected, mayWait);
-    }
-    this.#timer ??= setTimeout(() => this.#collectedLongEnough(), COLLECT_MS);
+    if (collected.count < collected.cells.length) return;
+    this.#collected.splice(this.#collected.indexOf(collected), 1);
+    this.#enqueueRuns(collected);
   }
 
   #updateHold(addedCells: number): void {
@@ -157,15 +177,14 @@ export class InsertQueue {
     this.#timer = null;
     for (const collected of this.#collected.splice(0)) {
       if (collected.isNew) this.#collected.push(collected);
-      else this.#write(collected);
+      else this.#enqueueRuns(collected);
       collected.isNew = false;
     }
     if (!this.#isBlocked) void this.#reserveAndWrite();
     if (this.#collected.length > 0) this.#timer = setTimeout(() => this.#collectedLongEnough(), COLLECT_MS);
   }
 
-  /** Writes the batched blocks of a chunk. */
-  #write({ ref, cells }: Collected, mayWait = false): void {
+  #enqueueRuns({ ref, cells }: Collected): void {
     for (let first = 0; first < cells.length; ) {
       if (cells[first] === NO_CELL) {
         first++;
@@ -173,10 +192,14 @@ export class InsertQueue {
       }
       let end = first + 1;
       while (end < cells.length && cells[end] !== NO_CELL) end++;
-      this.#waiting.push({ ref, first, cells: Array.from(cells.subarray(first, end)) });
+      this.#enqueue({ ref, first, cells: Array.from(cells.subarray(first, end)) });
       first = end;
     }
-    if (!this.#isBlocked && !mayWait) void this.#reserveAndWrite();
+  }
+
+  #enqueue(insertion: Insertion): void {
+    this.#waiting.push(insertion);
+    this.#batchCells += insertion.cells.length;
   }
 
   /** Call it when space was freed. */
@@ -200,12 +223,38 @@ export class InsertQueue {
       for (let next = this.#waiting[0]; next !== undefined && !this.#isBlocked; next = this.#waiting[0]) {
         const wasReplenished = next === first && freed === this.#freed;
         if (canWrite() && !wasReplenished && space.slabBytes < spaceOf(next)) break;
+        if (canWrite() && this.#beginPack()) continue;
         this.#waiting.shift();
         if (canWrite()) this.#begin(next);
         else this.#drop(next);
       }
     }
     this.#isReserving = false;
+    this.#batchCells = 0;
+  }
+
+  /** Writes the first insertions as a pack. Returns false unless enough of them are small new chunks, and fit the slab. */
+  #beginPack(): boolean {
+    const { index, chunks, space, pinned } = this.#parts;
+    const bytesMax = chunks.canPack ? Math.min(PACK_MAX_BYTES, space.slabBytes) : 0;
+    let bytes = PACK_HEADER_BYTES;
+    let count = 0;
+    for (const insertion of this.#waiting) {
+      const { ref, cells } = insertion;
+      if (count === PACK_CHUNKS_MAX || cells.length > PACKED_BLOCKS_MAX || cells.length < blockCount(ref.bytes)) break;
+      if (bytes + spaceOf(insertion) > bytesMax || index.find(ref.id) >= 0) break;
+      bytes += spaceOf(insertion);
+      count++;
+    }
+    if (count < PACK_CHUNKS_MIN || !space.take(bytes)) return false;
+    const members = this.#waiting.splice(0, count);
+    void chunks.writePack(members, pinned).then((isWritten) => {
+      for (const member of members) {
+        if (isWritten) this.#unpin(member.cells);
+        else this.#drop(member);
+      }
+    });
+    return true;
   }
 
   /** Drops queued insertions. Running writes continue. */
@@ -229,14 +278,13 @@ export class InsertQueue {
     }
     for (let at = 0; at < cells.length; ) {
       if (chunks.isTaken(slot, first + at)) {
-        at++;
+        this.#unpin(cells.slice(at, ++at));
         continue;
       }
-      let end = at + 1;
+      let end = slot < 0 ? cells.length : at + 1;
       while (end < cells.length && !chunks.isTaken(slot, first + end)) end++;
       const neededBytes = blockSpace(ref.bytes, first + at, end - at);
       if (!space.take(neededBytes)) {
-        this.#unpin(cells.slice(0, at));
         const rest = { ref, first: first + at, cells: cells.slice(at) };
         this.#isBlocked = this.#freesSpace(ref, neededBytes);
         if (this.#isBlocked) this.#waiting.unshift(rest);
@@ -246,7 +294,6 @@ export class InsertQueue {
       void this.#writeRun(ref, first + at, cells.slice(at, end));
       at = end;
     }
-    this.#unpin(cells);
   }
 
   #freesSpace(ref: ChunkRef, bytes: number): boolean {
@@ -254,8 +301,8 @@ export class InsertQueue {
     return !pinned && admits(ref.id, bytes) && chunks.evict(bytes);
   }
 
+  /** Unpins the cells afterwards. */
   async #writeRun(ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
-    this.#pin(cells);
     try {
       await this.#parts.chunks.write(ref, first, cells, this.#parts.pinned);
     } catch {
@@ -273,11 +320,6 @@ export class InsertQueue {
   #drop({ cells }: Insertion): void {
     this.dropped += cells.length;
     this.#unpin(cells);
-  }
-
-  #pin(cells: readonly number[]): void {
-    for (const cell of cells) this.#parts.arena.pin(cell);
-    this.#cells += cells.length;
   }
 
   #unpin(cells: readonly number[]): void {

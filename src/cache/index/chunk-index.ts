@@ -9,6 +9,7 @@ import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import { BLOCK_BYTES, CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
 import { BlockSums } from "./block-sums.ts";
 import { ID_WORDS, IdTable } from "./id-table.ts";
+import { NO_PACK, PackMembers } from "./pack-members.ts";
 import { SlotRecords } from "./slot-records.ts";
 
 /** Notified after each change of the index, but before a removal. */
@@ -28,6 +29,8 @@ const HOLDS = 10;
 const NEXT = 11;
 const PREVIOUS = 12;
 const MARK = 13;
+const PACK = 14;
+const PACK_OFFSET = 15;
 
 /** META: the chunk's bytes (23 bits) and flags. */
 const BYTES_MASK = 2 ** 23 - 1;
@@ -43,6 +46,7 @@ export class ChunkIndex {
   readonly #records = new SlotRecords();
   readonly #table = new IdTable(this.#records);
   readonly #sums = new BlockSums();
+  readonly #packs = new PackMembers();
   readonly #idBytes = new Uint8Array(CHUNK_ID_BYTES);
   readonly #idWords = new Int32Array(this.#idBytes.buffer);
   #observer: ChunkIndexObserver | null = null;
@@ -89,7 +93,7 @@ export class ChunkIndex {
     page[at + META] = bytes | LIVE;
     const blocks = blockCount(bytes);
     page[at + SUMS] = blocks === 1 ? 0 : this.#sums.take(presenceWords(blocks) + blocks);
-    page.fill(0, at + HOLDS, at + MARK + 1);
+    page.fill(0, at + HOLDS, at + PACK_OFFSET + 1);
     this.#size++;
     this.#observer?.onAdd(slot);
     return slot;
@@ -104,6 +108,7 @@ export class ChunkIndex {
     this.#storedTotal -= stored;
     if (this.pinned(slot)) this.#pinnedTotal -= stored;
     this.#table.remove(slot);
+    if (this.pack(slot) !== NO_PACK) this.#packs.remove(this.pack(slot), slot);
     this.#size--;
     if (page[at + HOLDS] === 0) this.#free(slot);
     else page[at + META] = (page[at + META] as number) | DOOMED;
@@ -123,6 +128,35 @@ export class ChunkIndex {
   /** Blocks of the whole chunk, 1 to 64. */
   blockCount(slot: number): number {
     return blockCount(this.bytes(slot));
+  }
+
+  /** The number of the pack that contains the chunk, or NO_PACK. */
+  pack(slot: number): number {
+    const { page, at } = this.#record(slot);
+    return page[at + PACK] as number;
+  }
+
+  /** The chunk's position in its file. */
+  offset(slot: number): number {
+    const { page, at } = this.#record(slot);
+    return page[at + PACK_OFFSET] as number;
+  }
+
+  /** Places a new chunk in a pack. */
+  setPack(slot: number, pack: number, offset: number): void {
+    const { page, at } = this.#record(slot);
+    page[at + PACK] = pack;
+    page[at + PACK_OFFSET] = offset;
+    this.#packs.add(pack, slot);
+  }
+
+  /** The slots of a pack's chunks, as a copy. */
+  packMembers(pack: number): readonly number[] {
+    return this.#packs.of(pack);
+  }
+
+  newPackNumber(): number {
+    return this.#packs.newNumber();
   }
 
   /** Whether all of blocks [first, first + count) are cached. */

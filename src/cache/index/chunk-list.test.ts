@@ -25,6 +25,28 @@ test("a chunk list reproduces the index", () => {
   }
 });
 
+test("a chunk list keeps the places in packs, and has those chunks last for earlier releases", () => {
+  const index = new ChunkIndex();
+  const ids = [1, 2, 3].map((byte) => new Uint8Array(CHUNK_ID_BYTES).fill(byte));
+  const slots = ids.map((id) => index.add(id, 5));
+  for (const slot of slots) index.setBlock(slot, 0, 100 + slot);
+  index.setPack(slots[0], 2 ** 31 - 1, 4_096);
+  index.setPack(slots[2], 2 ** 31 - 1, 8_192);
+  const list = encodeChunks(index);
+  expect([...list.subarray(0, CHUNK_ID_BYTES)]).toEqual([...ids[1]]);
+  const other = new ChunkIndex();
+  decodeChunks(list, other);
+  const places = ids
+    .map((id) => other.find(id))
+    .map((slot) => [other.bytes(slot), other.pack(slot), other.offset(slot), other.blockCrc(slot, 0)]);
+  expect(places).toEqual([
+    [5, 2 ** 31 - 1, 4_096, 100 + slots[0]],
+    [5, 0, 0, 100 + slots[1]],
+    [5, 2 ** 31 - 1, 8_192, 100 + slots[2]],
+  ]);
+  expect(other.packMembers(2 ** 31 - 1).length).toBe(2);
+});
+
 test("a truncated list is refused", () => {
   const index = new ChunkIndex();
   index.setBlock(index.add(new Uint8Array(CHUNK_ID_BYTES), 5), 0, 1);

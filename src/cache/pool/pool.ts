@@ -5,7 +5,7 @@
  *     pool.lock      flock(2), held for the owner's lifetime; content: pool-record.ts
  *     reserved       its disk space reservation: space.ts
  *     policy.json    keys.json    names.json    store.json    control.sock
- *     chunks/<2 hex>/<64 hex>    files/    staging/
+ *     chunks/<2 hex>/<64 hex>    chunks/<2 hex>/<number>.pack    files/    staging/
  *
  * The holder of the lock owns the pool: its creator, an adopter, or a scrub after the owner's death. The creator locks it as .new-<id> and
  * then renames it, so it is never visible unlocked. The lock belongs to the open file description, so it can be passed to another process
@@ -260,6 +260,11 @@ export class Pool {
   /** The path of a chunk's own file. @param idHex 64 lowercase hexadecimal digits */
   chunkPath(idHex: string): string {
     return `${this.path}/chunks/${idHex.slice(0, 2)}/${idHex}`;
+  }
+
+  /** The path of a pack of small chunks. */
+  packPath(pack: number): string {
+    return `${this.path}/chunks/${(pack % CHUNK_DIRECTORIES).toString(16).padStart(2, "0")}/${pack}.pack`;
   }
 
   get chunksPath(): string {

@@ -228,6 +228,11 @@ export class Space implements Disposable {
     if (this.#keepOrReturn(moved)) this.#write();
   }
 
+  cancelInBackground(bytes: number): void {
+    this.settle(bytes);
+    this.releaseInBackground(bytes);
+  }
+
   /** Settled bytes have been unlinked. */
   release(bytes: number): void {
     if (this.#release(bytes)) this.#write();
