@@ -6,9 +6,10 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "../../src/process/lifecycle/runtime-file.ts";
+import { startTicksOf } from "../../src/process/system/start-ticks.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, Dialog, onCleanUp, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, Dialog, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 
 setDefaultTimeout(300_000);
 afterAll(cleanUp);
@@ -38,6 +39,14 @@ print(os.pread(reader, 2, size - 1).decode(), flush=True)
 
 function hasBlockedThread(pid: number): boolean {
   return readdirSync(`/proc/${pid}/task`).some((id) => readFileSync(`/proc/${pid}/task/${id}/wchan`, "utf8").match(WAITS_FOR_PAGE));
+}
+
+function hasThreads(pid: number): boolean {
+  try {
+    return readdirSync(`/proc/${pid}/task`).length > 1;
+  } catch {
+    return false;
+  }
 }
 
 let node: TestNode;
@@ -86,4 +95,29 @@ test("umount --force during an invalidation leaves no application blocked", asyn
   expect(await kiseki(["umount", "--force", path])).toMatchObject({ status: 0 });
   node.resume();
   expect(await application.end()).toContain("Transport endpoint is not connected");
+});
+
+test("umount --force ends a mount whose process and supervisor were killed during an invalidation", async () => {
+  const path = await mount();
+  const { application, pid } = await blockInvalidation(path, "orphaned");
+  process.kill(findRuntimeEntry(path).keeper.pid, "SIGKILL");
+  process.kill(pid, "SIGKILL");
+  node.resume();
+  await until(() => findRuntimeEntry(path) === null, "the process to die");
+  expect(await kiseki(["umount", "--force", path])).toMatchObject({ status: 0 });
+  await until(() => !hasThreads(pid), "the blocked thread to exit");
+  expect(await application.end()).toContain("Transport endpoint is not connected");
+});
+
+test("a supervisor that gives up leaves no application blocked", async () => {
+  const path = await mount();
+  const { application, pid } = await blockInvalidation(path, "abandoned");
+  const supervisor = findRuntimeEntry(path).keeper.pid;
+  process.kill(pid, "SIGKILL");
+  for (; startTicksOf(supervisor) !== null; await Bun.sleep(100)) await run("pkill", ["-KILL", "--parent", `${supervisor}`]);
+  node.resume();
+  await until(() => !hasThreads(pid), "the blocked thread to exit");
+  expect(await application.end()).toMatch(/Transport endpoint is not connected|Input\/output error|connection abort/);
+  expect((await run("stat", ["-f", path])).stderr).toContain("Transport endpoint is not connected");
+  expect(await kiseki(["umount", "--force", path])).toMatchObject({ status: 0 });
 });

@@ -8,6 +8,7 @@ import { umount2 } from "../../../ffi/libc/libc.ts";
 import { lockPath, readPoolRecord } from "../../cache/pool/pool-record.ts";
 import { Errno } from "../../fs/posix/errno.ts";
 import { describeLosses } from "../../fs/recovery/losses.ts";
+import { statError } from "../../mount/setup/mountpoint.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { endByForce } from "../../process/lifecycle/end-by-force.ts";
 import { findRuntimeEntry, findRuntimeFile, isRunning, type RuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
@@ -64,7 +65,9 @@ export async function unmount(text: string, options: UmountOptions): Promise<voi
   if (leftAlone !== null) process.stderr.write(`kiseki: process ${found?.entry.pid} was not killed: ${leftAlone}\n`);
   const device = mountAt(mountpoint)?.device ?? null;
   const wasKilled = found !== null && options.force === true && leftAlone === null;
-  if (!(wasKilled && abortAndDetach(mountpoint))) detach(mountpoint, options);
+  // A process that died earlier can have left a blocked thread too. The unmount itself would then wait for it.
+  const isStuck = found === null && options.force === true && (await statError(mountpoint)) === "ETIMEDOUT";
+  if (!((wasKilled || isStuck) && abortAndDetach(mountpoint))) detach(mountpoint, options);
   if (options.lazy === true) {
     console.log(`${printable(mountpoint)}: ${flushes ? "flushed; " : ""}unmounted, ends when its last file is closed`);
     return;

@@ -8,16 +8,14 @@ import type { FullKeyMaterial } from "../../crypto/key-ring.ts";
 import type { Filesystem } from "../../fs/filesystem.ts";
 import type { HandedFiles } from "../../fs/handover.ts";
 import type { MountLocks } from "../../fs/locks/mount-locks.ts";
-import { failedResponse, resendNotification } from "../../mount/invalidate/notifications.ts";
+import { resendNotification } from "../../mount/invalidate/notifications.ts";
 import { Kernel } from "../../process/system/kernel-features.ts";
 import type { FormerProcess, LentPool } from "../upgrade/former-process.ts";
 import type { HandOverResponse } from "../upgrade/handover-messages.ts";
 import { DEVICE_FD, KEPT_FD } from "./descriptors.ts";
+import { failReadRequests } from "./fail-requests.ts";
 import { KeptMemory } from "./kept-memory.ts";
 import { SOON_MS } from "./request-table.ts";
-
-/** Largest gap between consecutively read request ids: the kernel counts in twos, and queues at most a few thousand. */
-const UNNOTED_NUMBERS = 8_192;
 
 /** With no event asked for, poll(2) reports only POLLERR, which /dev/fuse has once its connection has ended. */
 function isDisconnected(device: number): boolean {
@@ -110,14 +108,8 @@ export class DeadProcess implements FormerProcess {
       if (result < 0 && !isDisconnected(this.device)) throw new LibcError("write(FUSE_NOTIFY_RESEND)", -result);
       return;
     }
-    // The kernel refuses these replies for requests that already have one, or that are still unread.
-    const fail = (unique: number): void => void write(this.device, failedResponse(unique));
-    for (const unique of unreplied) {
-      fail(unique);
-      requests.replied(unique);
-    }
-    // The process may have died between reading a request and noting it. Its number is close to the last one noted.
-    for (let unique = Math.max(1, last - UNNOTED_NUMBERS); unique <= last + UNNOTED_NUMBERS; unique++) fail(unique);
+    failReadRequests(this.device, unreplied, last);
+    for (const unique of unreplied) requests.replied(unique);
   }
 
   async finish(): Promise<void> {}

@@ -21,6 +21,8 @@ const PAUSE_MAX_MS = 5_000;
 const LOOK_MS = 20;
 /** Polling interval for a dead main thread; see untilDead(). */
 const MAIN_THREAD_POLL_MS = 500;
+/** How long to fail requests for dead processes that do not exit. One that waits for a hung disk never does. */
+const RELEASE_MS = 10_000;
 
 export interface KeptDescriptors {
   readonly device: number;
@@ -39,6 +41,8 @@ export class SupervisorProcess {
   readonly #fds: KeptDescriptors;
   /** The current mount process. */
   #pid: number;
+  /** Dead mount processes that have not exited; see untilDead(). */
+  #blocked: number[] = [];
 
   readonly #stopping = new AbortController();
   readonly #isWaitedFor: boolean;
@@ -101,6 +105,7 @@ export class SupervisorProcess {
   async run(first: Promise<void>): Promise<number> {
     await first;
     for (let failures = 0; !this.#isOver; ) {
+      this.#blocked = [...new Set([...this.#blocked, this.#pid])].filter(isBlockedZombie);
       if (failures === FAILURES_MAX) return await this.#giveUp();
       if (failures > 1) await Bun.sleep(Math.min(PAUSE_MIN_MS * 2 ** (failures - 2), PAUSE_MAX_MS));
       const next = this.#start();
@@ -151,7 +156,22 @@ export class SupervisorProcess {
       { mountpoint: this.#mountpoint, failures: FAILURES_MAX },
       `the mount's process died repeatedly and will not be restarted: unmount it (kiseki umount --force ${this.#mountpoint}) and mount it again`,
     );
+    if (this.#blocked.length > 0) await this.#releaseBlocked();
     return 1;
+  }
+
+  /** A blocked process keeps the connection open, so every call would hang instead of failing. It exits when its pages are unlocked. */
+  async #releaseBlocked(): Promise<void> {
+    const { KeptMemory } = await import("./kept-memory.ts");
+    const { failQueuedRequests, failReadRequests } = await import("./fail-requests.ts");
+    const { requests } = KeptMemory.restore(this.#fds.memory);
+    const { last } = requests;
+    failReadRequests(this.#fds.device, requests.restore(), last);
+    const deadlineMs = performance.now() + RELEASE_MS;
+    while (this.#blocked.some(isBlockedZombie) && performance.now() < deadlineMs) {
+      failQueuedRequests(this.#fds.device, deadlineMs);
+      await Bun.sleep(LOOK_MS);
+    }
   }
 }
 
@@ -174,13 +194,21 @@ async function untilDead(pid: number, exited: Promise<unknown>): Promise<void> {
   clearInterval(timer);
 }
 
+function statusOf(pid: number): string {
+  try {
+    return readFileSync(`/proc/${pid}/status`, "latin1");
+  } catch {
+    return "";
+  }
+}
+
 /** False when /proc cannot be read: only proof of death may start a second process on the same mount. */
 function isZombie(pid: number): boolean {
-  try {
-    return /^State:\tZ/m.test(readFileSync(`/proc/${pid}/status`, "latin1"));
-  } catch {
-    return false;
-  }
+  return /^State:\tZ/m.test(statusOf(pid));
+}
+
+function isBlockedZombie(pid: number): boolean {
+  return isZombie(pid) && Number(/^Threads:\t(\d+)/m.exec(statusOf(pid))?.[1]) > 1;
 }
 
 /** The parent holds the other end of standard input for as long as it lives. */

@@ -107,13 +107,15 @@ export async function clearDeadMount(mountpoint: string, isLive: (place: string)
   }
 }
 
-/** The error of statfs(2), which always reaches the server. stat(2) may be served from the attribute cache. */
-async function statError(path: string): Promise<string | null> {
+/** The error of statfs(2), which always reaches the server, or ETIMEDOUT. stat(2) may be served from the attribute cache. */
+export async function statError(path: string): Promise<string | null> {
   const failure = statfs(path).then(
     () => null,
     (error: NodeJS.ErrnoException) => error.code ?? null,
   );
-  return Promise.race([failure, Bun.sleep(STAT_TIMEOUT_MS).then(() => null)]);
+  const timeout = Promise.withResolvers<string>();
+  const timer = setTimeout(timeout.resolve, STAT_TIMEOUT_MS, "ETIMEDOUT");
+  return await Promise.race([failure, timeout.promise]).finally(() => clearTimeout(timer));
 }
 
 async function existingDirectory(path: string): Promise<string> {
