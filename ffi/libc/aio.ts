@@ -1,6 +1,6 @@
 /** Asynchronous reads of O_DIRECT files: io_submit(2). Unlike io_uring, container runtimes and hardened kernels allow it by default. */
 import { dlopen, FFIType, ptr } from "bun:ffi";
-import { O_CLOEXEC, O_NONBLOCK, RWF_NOWAIT } from "./constants.ts";
+import { EINTR, O_CLOEXEC, O_NONBLOCK, RWF_NOWAIT } from "./constants.ts";
 import { LibcError } from "./errors.ts";
 import { io_event, iocb } from "./layout.ts";
 import { close, errno } from "./libc.ts";
@@ -50,7 +50,7 @@ export class AioContext {
   }
 
   /**
-   * Starts a read. It never waits: where it would, it fails with EAGAIN, here or in its completion.
+   * Starts a read. One that would first wait for a lock or for metadata fails with EAGAIN, here or in its completion.
    * @param tag 32 bits that name it in collect()
    * @param target must stay alive until then
    * @returns 0 or -errno
@@ -69,7 +69,8 @@ export class AioContext {
   collect(onCompletion: (tag: number, result: number) => void): void {
     const { address, view } = this.#memory;
     const count = Number(symbols.syscall(SYSCALLS.getevents, this.#id, 0, this.#readsMax, address + AT_EVENTS, 0));
-    if (count < 0) throw new LibcError("io_getevents", errno());
+    // EINTR stands for "none" when a signal is pending.
+    if (count < 0 && errno() !== EINTR) throw new LibcError("io_getevents", errno());
     for (let at = AT_EVENTS; at < AT_EVENTS + count * io_event.SIZE; at += io_event.SIZE) {
       onCompletion(view.getUint32(at + io_event.data, true), view.getInt32(at + io_event.res, true));
     }
