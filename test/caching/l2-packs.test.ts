@@ -22,9 +22,10 @@ beforeAll(async () => {
   node = await TestNode.start();
   expected = tempDirectory("expected-");
   for (let file = 0; file < FILES; file++) writeFileSync(join(expected, `${file}`), randomBytes(FILE_BYTES));
-  await using writer = await TestMount.mount(node);
+  const writer = await TestMount.mount(node);
   mkdirSync(join(writer.path, "data"));
   await runOk("cp", ["-r", `${expected}/.`, join(writer.path, "data")]);
+  await writer.unmount();
 });
 
 const EPOCH = `
