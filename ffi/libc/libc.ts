@@ -16,6 +16,7 @@ import {
   F_SETLEASE,
   F_SETSIG,
   F_WRLCK,
+  FALLOC_PUNCH_HOLE,
   MADV_HUGEPAGE,
   MAP_ANONYMOUS,
   MAP_PRIVATE,
@@ -52,6 +53,7 @@ const library = dlopen(LIBC, {
   umount2: { args: ["ptr", "int"], returns: "int" },
   mount: { args: ["ptr", "ptr", "ptr", "u64", "ptr"], returns: "int" },
   lseek: { args: ["int", "i64", "int"], returns: FFIType.i64_fast },
+  fallocate: { args: ["int", "int", "i64", "i64"], returns: "int" },
   setpriority: { args: ["int", "u32", "int"], returns: "int" },
   vsnprintf: { args: ["ptr", "u64", "ptr", "ptr"], returns: "int" },
 });
@@ -82,15 +84,16 @@ function cString(text: string): Uint8Array {
 }
 
 /** Addresses for Workers (see the comment at the top) and for callbacks. */
-export const addresses: Readonly<Record<"write" | "umount2" | "lseek" | "setpriority" | "munmap", number>> = {
+export const addresses: Readonly<Record<"write" | "umount2" | "lseek" | "fallocate" | "setpriority" | "munmap", number>> = {
   munmap: Number(addressOf(libc.munmap)),
   write: Number(addressOf(libc.write)),
   lseek: Number(addressOf(libc.lseek)),
+  fallocate: Number(addressOf(libc.fallocate)),
   setpriority: Number(addressOf(libc.setpriority)),
   umount2: Number(addressOf(libc.umount2)),
 };
 
-export function addressOf(symbol: object): Pointer | bigint {
+function addressOf(symbol: object): Pointer | bigint {
   const { ptr: address } = symbol as { ptr?: Pointer | bigint };
   if (address === undefined) throw new Error("bun:ffi gave no address for a libc function");
   return address;
@@ -202,4 +205,9 @@ export function formatVaList(format: Pointer, args: Pointer): string {
 export function memfdCreate(name: string): number {
   const extra = dlopen(LIBC, { memfd_create: { args: ["ptr", "u32"], returns: "int" } });
   return check("memfd_create", extra.symbols.memfd_create(ptr(cString(name)), MFD_CLOEXEC));
+}
+
+/** Frees a range of a file, which then reads as zeros. Returns false if that failed, for example because the filesystem cannot. */
+export function punchHole(fd: number, offset: number, length: number): boolean {
+  return libc.fallocate(fd, FALLOC_PUNCH_HOLE, offset, length) === 0;
 }

@@ -24,6 +24,7 @@ import type { ChunkNode } from "./chunk-node.ts";
 /** A transfer of at most this many blocks is small, and never waits behind whole chunks; a put takes a small buffer for it. */
 export const SMALL_BLOCKS_MAX = 2;
 const SMALL_BUFFER_BYTES = sealedChunkBytes(SMALL_BLOCKS_MAX * BLOCK_BYTES);
+/** No architecture has smaller pages. */
 const PAGE_MIN_BYTES = 4096;
 
 /** Buffers for encrypted chunks. Their number limits concurrent puts. */

@@ -94,6 +94,7 @@ export class TransferPool implements ReplyWorkers {
   #inline: { readonly connection: DataConnection; readonly pipeline: ChunkPipeline } | null = null;
   #inlineInFlight = 0;
   #replyTurn = 0;
+  /** A mount that reads little populates nothing. */
   #populatedEnd = POPULATED_CELLS / 2 + 1;
   /** The counters of all threads, including dead ones. */
   readonly #counts: TransferCounts[] = [];

@@ -1,5 +1,4 @@
 /** The main thread's handle on the disk Worker (disk-worker.ts). Jobs run in submission order. */
-import { FALLOCATE_ADDRESS } from "../../../ffi/libc/large-files.ts";
 import { addresses } from "../../../ffi/libc/libc.ts";
 import { workerUrl } from "../../worker-url.ts";
 import type {
@@ -55,7 +54,7 @@ export class DiskWriter {
     this.#worker.addEventListener("message", (event) => this.#received((event as MessageEvent<FromDiskWorker>).data));
     this.#worker.addEventListener("error", () => this.#gone());
     this.#worker.addEventListener("close", () => this.#gone());
-    this.#post({ kind: "start", arena, lseek: addresses.lseek, fallocate: FALLOCATE_ADDRESS, setpriority: addresses.setpriority });
+    this.#post({ kind: "start", arena, lseek: addresses.lseek, fallocate: addresses.fallocate, setpriority: addresses.setpriority });
   }
 
   /** Jobs that are not done. */

@@ -4,10 +4,10 @@
  *
  * To a service manager or a foreground shell, the supervisor represents the mount: it lives as long, and terminating it unmounts.
  */
-import { readFileSync, readSync } from "node:fs";
+import { readSync } from "node:fs";
 import { ExitStatus } from "../../process/failure.ts";
 import { sameProgram } from "../../process/lifecycle/own-command.ts";
-import { startTicksOf } from "../../process/system/start-ticks.ts";
+import { isBlockedZombie, isZombie, startTicksOf } from "../../process/system/start-ticks.ts";
 import { DEVICE_FD, END, IS_OVER_AT, KEPT_FD, LISTENER_AT } from "./descriptors.ts";
 
 /** A process that has served this long resets the count of failures. */
@@ -166,8 +166,10 @@ export class SupervisorProcess {
     const { failQueuedRequests, failReadRequests } = await import("./fail-requests.ts");
     const { requests } = KeptMemory.restore(this.#fds.memory);
     const { last } = requests;
-    failReadRequests(this.#fds.device, requests.restore(), last);
     const deadlineMs = performance.now() + RELEASE_MS;
+    failQueuedRequests(this.#fds.device, deadlineMs);
+    // For kernels that cannot resend.
+    failReadRequests(this.#fds.device, requests.restore(), last);
     while (this.#blocked.some(isBlockedZombie) && performance.now() < deadlineMs) {
       failQueuedRequests(this.#fds.device, deadlineMs);
       await Bun.sleep(LOOK_MS);
@@ -192,23 +194,6 @@ async function untilDead(pid: number, exited: Promise<unknown>): Promise<void> {
   }, MAIN_THREAD_POLL_MS);
   await Promise.race([exited, dead.promise]);
   clearInterval(timer);
-}
-
-function statusOf(pid: number): string {
-  try {
-    return readFileSync(`/proc/${pid}/status`, "latin1");
-  } catch {
-    return "";
-  }
-}
-
-/** False when /proc cannot be read: only proof of death may start a second process on the same mount. */
-function isZombie(pid: number): boolean {
-  return /^State:\tZ/m.test(statusOf(pid));
-}
-
-function isBlockedZombie(pid: number): boolean {
-  return isZombie(pid) && Number(/^Threads:\t(\d+)/m.exec(statusOf(pid))?.[1]) > 1;
 }
 
 /** The parent holds the other end of standard input for as long as it lives. */

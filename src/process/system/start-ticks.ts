@@ -27,6 +27,17 @@ export function startTicksOf(pid: number): string | null {
   return stat === null || stat.isZombie ? null : stat.startTicks;
 }
 
+/** Whether the main thread has exited. False when /proc cannot be read, which is no proof of death. */
+export function isZombie(pid: number): boolean {
+  return statOf(pid)?.isZombie === true;
+}
+
+/** Whether the main thread has exited, and another has not. */
+export function isBlockedZombie(pid: number): boolean {
+  const stat = statOf(pid);
+  return stat?.isZombie === true && stat.threads > 1;
+}
+
 /** Whether any thread is left. The last one frees the process's memory, closes its files and leaves its cgroup. */
 export function hasThreads({ pid, startTicks }: { readonly pid: number; readonly startTicks: string }): boolean {
   const stat = statOf(pid);

@@ -6,7 +6,7 @@ import { closeSync, constants, fdatasync, fstatSync, ftruncateSync, openSync, re
 import { promisify } from "node:util";
 import { ENXIO } from "../../../ffi/libc/constants.ts";
 import { SEEK_DATA, SEEK_HOLE, seek } from "../../../ffi/libc/flock.ts";
-import { punchHole } from "../../../ffi/libc/large-files.ts";
+import { punchHole } from "../../../ffi/libc/libc.ts";
 import { padded } from "../../cache/disk/staging-disk.ts";
 import { MIB } from "../../protocol/limits.ts";
 

@@ -1,8 +1,7 @@
-/** Calls for large files and directories that the runtime lacks. Its own opendir reads the whole directory into memory. */
+/** Lists large directories. The runtime's own opendir reads the whole directory into memory. */
 import { CString, dlopen, read } from "bun:ffi";
-import { FALLOC_PUNCH_HOLE } from "./constants.ts";
 import { LibcError } from "./errors.ts";
-import { addressOf, errno } from "./libc.ts";
+import { errno } from "./libc.ts";
 
 /** Offsets in struct dirent64, see getdents(2). */
 const D_TYPE = 18;
@@ -13,19 +12,10 @@ const DT_DIR = 4;
 const DT_REG = 8;
 
 const { symbols } = dlopen("libc.so.6", {
-  fallocate: { args: ["int", "int", "i64", "i64"], returns: "int" },
   opendir: { args: ["buffer"], returns: "ptr" },
   readdir64: { args: ["ptr"], returns: "ptr" },
   closedir: { args: ["ptr"], returns: "int" },
 });
-
-/** For the disk Worker, which opens no library. */
-export const FALLOCATE_ADDRESS: number = Number(addressOf(symbols.fallocate));
-
-/** Frees a range of a file, which then reads as zeros. Returns false if that failed, for example because the filesystem cannot. */
-export function punchHole(fd: number, offset: number, length: number): boolean {
-  return symbols.fallocate(fd, FALLOC_PUNCH_HOLE, offset, length) === 0;
-}
 
 export interface DirectoryEntry {
   readonly name: string;
