@@ -2,6 +2,7 @@
  * The main thread's loop over both the FUSE device and Bun's event loop. Bun cannot watch a device, so the pump runs from setImmediate and,
  * when idle, blocks in poll(2) on both.
  */
+import { drainMicrotasks } from "bun:jsc";
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { POLLIN } from "../../../ffi/libc/constants.ts";
 import { poll } from "../../../ffi/libc/libc.ts";
@@ -76,6 +77,8 @@ export interface RequestSource {
   readonly inFlight: number;
   /** It has lately replied to a large read or write. The threads that move the data then need the CPU more than a spinning loop does. */
   readonly isStreaming: boolean;
+  /** Its last requests were all large reads, and no request waits for a result. */
+  readonly isAheadOfStream: boolean;
   /** Reads and handles one request. Returns false when none is waiting. */
   handleOne(): boolean;
   /** True once there will be no more requests. */
@@ -155,7 +158,8 @@ export function serve(source: RequestSource, idle: IdleTime): Promise<void> {
     return isReady;
   };
 
-  const wait = (): void => {
+  /** Returns whether it has handled requests, and the event loop has no event. */
+  const wait = (): boolean => {
     const wasActive = active;
     active = false;
     pollfds.watch(source.isPaused ? NO_FD : source.fd);
@@ -164,12 +168,24 @@ export function serve(source: RequestSource, idle: IdleTime): Promise<void> {
     const ready = (wasActive && !source.isStreaming && spin()) || pollfds.wait(timeoutMs);
     if (!ready) {
       if (source.inFlight === 0) idle.grant();
-      return;
+      return false;
     }
     idleRounds = 0;
     active = true;
     // Handle a new request without first running the event loop.
-    burst();
+    return burst() && !pollfds.isLoopReady;
+  };
+
+  /**
+   * A stream's requests come one by one, and each finds the CPU's caches empty, which makes a round of the event loop expensive. So rounds
+   * run only for an event, for a request that waits, or for the timers.
+   */
+  const waitThroughReads = (): void => {
+    const untilMs = performance.now() + WAIT_FOR_RESPONSE_MS;
+    while (wait() && source.isAheadOfStream && performance.now() < untilMs) {
+      drainMicrotasks();
+      if (source.ended) return;
+    }
   };
 
   const pump = (): void => {
@@ -178,7 +194,7 @@ export function serve(source: RequestSource, idle: IdleTime): Promise<void> {
         active = true;
         idleRounds = 0;
       } else if (!source.ended && ++idleRounds > IDLE_ROUNDS) {
-        wait();
+        waitThroughReads();
       }
     } catch (error) {
       pollfds.close();
@@ -221,6 +237,11 @@ class PollSet {
   wait(timeoutMs: number): boolean {
     const ready = poll(this.#memory.address, this.#count, this.#blind ? Math.min(timeoutMs, BLIND_WAIT_MS) : timeoutMs);
     return ready !== 0;
+  }
+
+  /** Whether Bun's event loop had an event at the end of the last wait, or may have had. */
+  get isLoopReady(): boolean {
+    return this.#blind || this.#memory.view.getInt16(pollfd.SIZE + pollfd.revents, true) !== 0;
   }
 
   close(): void {

@@ -1,6 +1,15 @@
 import { EAGAIN, EINTR, ENODEV, ENOENT } from "../../../ffi/libc/constants.ts";
 import { read, setNonBlocking } from "../../../ffi/libc/libc.ts";
-import { FUSE_BATCH_FORGET, FUSE_FORGET, FUSE_INIT, FUSE_INTERRUPT, FUSE_SETLKW, fuse_interrupt_in } from "../../../ffi/libfuse3/kernel.ts";
+import {
+  FUSE_BATCH_FORGET,
+  FUSE_FORGET,
+  FUSE_INIT,
+  FUSE_INTERRUPT,
+  FUSE_READ,
+  FUSE_SETLKW,
+  fuse_interrupt_in,
+  fuse_read_in,
+} from "../../../ffi/libfuse3/kernel.ts";
 import { type Libfuse, LowlevelSession } from "../../../ffi/libfuse3/libfuse3.ts";
 import type { BackingFile } from "../../cache/images/backing-file.ts";
 import { Errno, FsError } from "../../fs/posix/errno.ts";
@@ -45,6 +54,8 @@ const PATH_WALK: ReadonlySet<Operation["name"]> = new Set<Operation["name"]>(["l
 
 /** For this long after a large read or write, the mount counts as serving a stream. */
 const STREAM_MS = 20;
+/** More large reads in a row than a picture or a library takes. */
+const READ_RUN_MIN = 4;
 
 /** Whether the filesystem refuses all requests. */
 function isRefused({ refusal }: Vfs): boolean {
@@ -153,6 +164,7 @@ export class FuseSession implements RequestSource, Disposable {
   #inFlight = 0;
   /** The time of the last reply to a large read or write. */
   #largeAtMs = Number.NEGATIVE_INFINITY;
+  #largeReadRun = 0;
   #fd = -1;
   /** Called after the reply to the kernel's INIT. */
   onStarted: (() => void) | null = null;
@@ -302,7 +314,11 @@ export class FuseSession implements RequestSource, Disposable {
   }
 
   get isStreaming(): boolean {
-    return performance.now() - this.#largeAtMs < STREAM_MS;
+    return (this.#largeReadRun >= READ_RUN_MIN && this.#inFlight > 0) || performance.now() - this.#largeAtMs < STREAM_MS;
+  }
+
+  get isAheadOfStream(): boolean {
+    return this.#largeReadRun >= READ_RUN_MIN && this.#inFlight === 0;
   }
 
   /** Unmounted, or the device was closed. */
@@ -353,7 +369,10 @@ export class FuseSession implements RequestSource, Disposable {
   }
 
   #handle(length: number): void {
-    switch (this.#request.opcode) {
+    const { opcode } = this.#request;
+    const isLargeRead = opcode === FUSE_READ && this.#request.u32(BODY + fuse_read_in.size) >= WORKER_REPLY_MIN_BYTES;
+    this.#largeReadRun = isLargeRead ? this.#largeReadRun + 1 : 0;
+    switch (opcode) {
       // Lookups are not counted and neither request has a reply.
       case FUSE_FORGET:
       case FUSE_BATCH_FORGET:
