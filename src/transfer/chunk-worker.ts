@@ -13,6 +13,7 @@ interface Running {
   readonly connection: DataConnection;
   readonly pipeline: ChunkPipeline;
   readonly replySlots: ReplySlots;
+  readonly isWoken: Int32Array;
 }
 
 let running: Running | null = null;
@@ -21,14 +22,20 @@ function post(message: FromWorker): void {
   self.postMessage(message);
 }
 
-function start({ arena, keys: material, node, limits, counts, replies }: StartMessage): Running {
+function start({ arena, keys: material, node, limits, counts, replies, isWoken }: StartMessage): Running {
   const keys = KeyRing.fromMaterial(material);
   wipeMaterial(material);
   const connection = new DataConnection(node, new TransferCounts(counts), (message) => post({ kind: "log", message }));
   const buffers = { large: limits.put, small: limits.small };
   const replySlots = new ReplySlots(replies);
   const pipeline = new ChunkPipeline({ arena, keys, node: connection.node, buffers, betweenBlocks: replySlots.writeQueued });
-  return { keys, connection, pipeline, replySlots };
+  return { keys, connection, pipeline, replySlots, isWoken };
+}
+
+function writeReplies({ replySlots, isWoken }: Running): void {
+  // First, so that a reply which is queued from now on sends another message.
+  Atomics.store(isWoken, 0, 0);
+  replySlots.writeQueued();
 }
 
 async function run(id: number, job: Job, timeoutMs: number): Promise<void> {
@@ -56,7 +63,7 @@ self.onmessage = ({ data }: MessageEvent<ToWorker>): void => {
   if (data.kind === "job") {
     void run(data.id, data.job, data.timeoutMs);
   } else if (data.kind === "reply") {
-    running?.replySlots.writeQueued();
+    if (running !== null) writeReplies(running);
   } else if (data.kind === "populate") {
     running?.pipeline.populate(data.firstCell, data.endCell);
   } else if (data.kind === "start") {

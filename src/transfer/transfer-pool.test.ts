@@ -1,6 +1,8 @@
 import { afterEach, beforeAll, beforeEach, describe, expect, test } from "bun:test";
+import { closeSync, openSync } from "node:fs";
 import { type ChunkRef, sealedBlockRange, sealedChunkBytes } from "../crypto/chunk-seal.ts";
 import { IntegrityError } from "../crypto/integrity-error.ts";
+import { REPLY_HEAD_BYTES } from "../process/reply-slots.ts";
 import { NodeError, TransportError } from "../protocol/errors.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../protocol/limits.ts";
 import { startTestChunkNode, type TestChunkNode, type TestIdentities, testIdentities } from "./testing/chunk-node.ts";
@@ -241,4 +243,20 @@ test("a connection lost during a transfer is reopened", async () => {
   await pool.get(ref, 0, [5], TIMEOUT_MS);
   expect(same(cell(5, 1000), cell(0, 1000))).toBe(true);
   expect(node.connections).toBe(2);
+});
+
+test("a Worker writes every reply, whether or not an earlier wake-up is still on its way", async () => {
+  await start(1, false);
+  const fd = openSync("/dev/null", "w");
+  const { replySlots } = pool;
+  for (let round = 0; round < 200; round++) {
+    const slots = [0, 1, 2].slice(round % 3);
+    for (const slot of slots) {
+      replySlots.queue(slot, fd, new Int32Array(REPLY_HEAD_BYTES / 4), [cell(slot)]);
+      expect(pool.wakeForReply()).toBe(true);
+    }
+    while (slots.some((slot) => replySlots.resultOf(slot) === null)) await Bun.sleep(0);
+    for (const slot of slots) expect(replySlots.resultOf(slot)).toBe(REPLY_HEAD_BYTES + BLOCK_BYTES);
+  }
+  closeSync(fd);
 });

@@ -16,6 +16,8 @@ export interface StartMessage {
   readonly counts: SharedArrayBuffer;
   /** See ReplySlots. */
   readonly replies: SharedArrayBuffer;
+  /** One shared word, which is 1 while a "reply" message is on its way. */
+  readonly isWoken: Int32Array;
 }
 
 export interface PutJob {

@@ -43,12 +43,13 @@ export class WorkerThread {
   readonly #ready = Promise.withResolvers<void>();
   readonly #closed = Promise.withResolvers<void>();
   readonly #ended = Promise.withResolvers<void>();
+  readonly #isWoken = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   #lastId = 0;
   readonly #free: Record<JobKind, number>;
   #state: "starting" | "ready" | "closing" | "gone" = "starting";
 
   /** `start.keys` are wiped when the Worker has them. */
-  constructor(worker: WorkerLike, start: StartMessage, events: WorkerThreadEvents) {
+  constructor(worker: WorkerLike, start: Omit<StartMessage, "isWoken">, events: WorkerThreadEvents) {
     this.#worker = worker;
     this.#events = events;
     this.#free = { ...start.limits };
@@ -62,7 +63,7 @@ export class WorkerThread {
       void this.#fail("the thread ended");
     });
     this.#sentKeys.push(start.keys);
-    this.#post(start);
+    this.#post({ ...start, isWoken: this.#isWoken });
   }
 
   /** How many more jobs of a kind it takes; 0 while it isn't ready. */
@@ -78,7 +79,7 @@ export class WorkerThread {
   }
 
   wakeForReply(): void {
-    this.#post({ kind: "reply" });
+    if (Atomics.exchange(this.#isWoken, 0, 1) === 0) this.#post({ kind: "reply" });
   }
 
   populate(firstCell: number, endCell: number): void {
