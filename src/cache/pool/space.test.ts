@@ -46,6 +46,17 @@ test("a pool can use its whole limit, and no more", () => {
   expect(space.reserve(4096)).toBe(false);
 });
 
+test("a slab grows with its pool, from 64 to 256 MiB", () => {
+  using space = newSpace(1, { maxBytes: 2 ** 40 });
+  const slabs = Array.from({ length: 5 }, () => {
+    expect(space.reserve(MIB)).toBe(true);
+    const slabBytes = space.slabBytes + MIB;
+    expect(space.take(space.slabBytes)).toBe(true);
+    return slabBytes / MIB;
+  });
+  expect(slabs).toEqual([64, 64, 128, 256, 256]);
+});
+
 test("[OUTAGE-7] all pools together, including dead ones, stay within the node's limit", async () => {
   const limits = { maxBytes: 100 * MIB, nodeLimitBytes: () => 20 * MIB };
   const dead = newSpace(1, limits);

@@ -29,8 +29,9 @@ const RESERVED_FILE_BYTES = 16;
 
 /** The filesystem gives space in blocks of this size (ext4, XFS and tmpfs on machines with 4 KiB pages). */
 const DISK_BLOCK_BYTES = 4 * KIB;
-/** Large enough to make refills rare, and small enough to leave space for other processes. */
-const SLAB_BYTES = 64 * MIB;
+/** Within these bounds a slab is as large as the pool. Refills are then rare, and a small pool leaves the space to other processes. */
+const SLAB_MIN_BYTES = 64 * MIB;
+const SLAB_MAX_BYTES = 256 * MIB;
 /** A slab is at most this fraction of the pool's or the node's limit, so that small limits can be shared. */
 const SLAB_FRACTION = 16;
 /** Limit on the filesystem's total usage. */
@@ -375,7 +376,7 @@ export class Space implements Disposable {
     const nodeLimit = this.#nodeLimitBytes(filesystem.totalBytes);
     const unwritten = others.unwrittenBytes + this.#pending + this.#free;
     const headroom = Math.min(this.maxBytes - own, nodeLimit - others.reservedBytes - own, writableBytes(filesystem) - unwritten);
-    const slab = Math.min(SLAB_BYTES, Math.floor(this.maxBytes / SLAB_FRACTION), Math.floor(nodeLimit / SLAB_FRACTION));
+    const slab = Math.min(Math.max(own, SLAB_MIN_BYTES), SLAB_MAX_BYTES, Math.floor(Math.min(this.maxBytes, nodeLimit) / SLAB_FRACTION));
     const missing = bytes - this.#free;
     if (missing <= 0) return true;
     if (headroom < missing) return false;

@@ -263,8 +263,8 @@ export class FileReader {
     const { windowMaxBytes } = this.#budget;
     pattern.windowBytes = Math.min(pattern.windowBytes, windowMaxBytes);
     const ahead = distance(end, pattern.aheadEnd, windowMaxBytes);
-    // A full window is topped up a chunk at a time, so that it never runs half empty.
-    const stepBytes = pattern.windowBytes === windowMaxBytes ? CHUNK_MAX_BYTES : Number.POSITIVE_INFINITY;
+    // A full window is topped up by a quarter, so that it never runs half empty.
+    const stepBytes = pattern.windowBytes === windowMaxBytes ? Math.max(CHUNK_MAX_BYTES, windowMaxBytes / 4) : Number.POSITIVE_INFINITY;
     if (pattern.windowBytes - ahead < Math.min(pattern.windowBytes / 2, stepBytes)) return;
     pattern.windowBytes = Math.min(Math.max(pattern.windowBytes * 2, fresh ? CHUNK_MAX_BYTES : WINDOW_MIN_BYTES), windowMaxBytes);
     const lacking = pattern.windowBytes - ahead;
