@@ -5,6 +5,7 @@
  * - A later read fills it, so that clients that read the same data share it.
  * - While most filled parts are evicted before their next read, as in epochs over a dataset larger than memory, only a sample is admitted.
  */
+import { readU32 } from "../../../protocol/codec/big-endian.ts";
 import { KIB } from "../../../protocol/limits.ts";
 
 /** Reads of a chunk are tracked by their start, in steps of this size. */
@@ -28,12 +29,13 @@ export class CacheAdmission {
 
   /** Records a read of a chunk from `offset`. Returns whether it should use the page cache. */
   admits(id: Uint8Array, offset: number): boolean {
-    const slot = slotOf(id, offset);
-    const tag = tagOf(id);
-    const isRepeated = ((this.#slots[slot] as number) & ~WAS_FILLED) === tag;
-    if (isRepeated && (this.#hitRatio >= HIT_RATIO_MIN || (id[4] ?? 0) % SAMPLE_EVERY === 0)) return true;
-    this.#slots[slot] = tag;
+    if (this.wasRead(id, offset) && (this.#hitRatio >= HIT_RATIO_MIN || (id[4] ?? 0) % SAMPLE_EVERY === 0)) return true;
+    this.#slots[slotOf(id, offset)] = tagOf(id);
     return false;
+  }
+
+  wasRead(id: Uint8Array, offset: number): boolean {
+    return ((this.#slots[slotOf(id, offset)] as number) & ~WAS_FILLED) === tagOf(id);
   }
 
   /** Records whether an admitted read has found its part in the cache. */
@@ -51,8 +53,8 @@ export class CacheAdmission {
 }
 
 /** An id is a keyed hash, so any of its bytes are evenly distributed. */
-function slotOf([a = 0, b = 0, c = 0]: Uint8Array, offset: number): number {
-  return ((a << 16) + (b << 8) + c + Math.floor(offset / PART_BYTES)) % SLOTS;
+function slotOf(id: Uint8Array, offset: number): number {
+  return ((readU32(id, 0) >>> 8) + Math.floor(offset / PART_BYTES)) % SLOTS;
 }
 
 function tagOf(id: Uint8Array): number {

@@ -9,15 +9,17 @@ import { readCached } from "../../../../ffi/libc/preadv2.ts";
 import { readInKernel } from "./kernel-reads.ts";
 
 const OPEN_DEFAULT = 128;
+const DIRECT_FLAGS = constants.O_RDONLY | constants.O_DIRECT;
 /** The target of reads whose bytes are not used. It stays in the CPU's cache, which makes the copy cheap. */
 const DISCARDED = Buffer.allocUnsafeSlow(64 * 1024);
 /** Starting a larger read is work enough for another thread. */
 const KERNEL_READ_MAX_BYTES = 1024 * 1024;
 
 interface OpenFile {
-  readonly fd: number;
+  readonly path: string;
   readonly bytes: number;
-  /** An O_DIRECT descriptor of the same file, opened on demand. */
+  /** Descriptors without and with O_DIRECT, each opened on demand. */
+  fd: number | null;
   directFd: number | null;
   readers: number;
   /** Evicted from the map. The last reader closes it. */
@@ -33,20 +35,24 @@ export class OpenFiles {
     this.#max = max;
   }
 
-  /** Size of the file when it was opened. Files here never change: they are replaced. @throws the system's error */
-  size(path: string): number {
-    return this.#open(path).bytes;
+  /**
+   * Size of the file when it was opened. Files here never change: they are replaced.
+   * @param expectsDirect readDirect will probably follow, and then need not open the file again
+   * @throws the system's error
+   */
+  size(path: string, expectsDirect = false): number {
+    return this.#open(path, expectsDirect).bytes;
   }
 
   /** Synchronously fills `target` from `offset`, as far as the page cache has the data. @returns the bytes read @throws system errors */
   readCached(path: string, target: Uint8Array, offset: number): number {
-    return readCached(this.#open(path).fd, target, offset);
+    return readCached(bufferedFd(this.#open(path)), target, offset);
   }
 
   /** Fills `target` from `offset`. @returns the bytes read, fewer at the file's end */
   read(path: string, target: Uint8Array, offset: number): Promise<number> {
     const file = this.#open(path);
-    return this.#read(file, file.fd, target, offset);
+    return this.#read(file, bufferedFd(file), target, offset);
   }
 
   /**
@@ -55,7 +61,7 @@ export class OpenFiles {
    */
   async readDirect(path: string, target: Uint8Array, offset: number): Promise<number> {
     const file = this.#open(path);
-    file.directFd ??= openSync(path, constants.O_RDONLY | constants.O_DIRECT);
+    file.directFd ??= openSync(path, DIRECT_FLAGS);
     return await this.#read(file, file.directFd, target, offset);
   }
 
@@ -65,7 +71,9 @@ export class OpenFiles {
     const targets = new Array<Buffer>(Math.ceil((end - offset) / DISCARDED.length)).fill(DISCARDED);
     file.readers++;
     try {
-      await new Promise<void>((resolve, reject) => readv(file.fd, targets, offset, (error) => (error ? reject(error) : resolve())));
+      await new Promise<void>((resolve, reject) =>
+        readv(bufferedFd(file), targets, offset, (error) => (error ? reject(error) : resolve())),
+      );
     } finally {
       leave(file);
     }
@@ -73,7 +81,7 @@ export class OpenFiles {
 
   /** A descriptor that the caller closes. @throws system errors */
   duplicate(path: string): number {
-    return duplicate(this.#open(path).fd);
+    return duplicate(bufferedFd(this.#open(path)));
   }
 
   async #read(file: OpenFile, fd: number, target: Uint8Array, offset: number): Promise<number> {
@@ -92,14 +100,15 @@ export class OpenFiles {
     }
   }
 
-  #open(path: string): OpenFile {
+  #open(path: string, expectsDirect = false): OpenFile {
     const known = this.#files.get(path);
     if (known !== undefined) {
       this.#files.delete(path);
       this.#files.set(path, known);
       return known;
     }
-    const fd = openSync(path, "r");
+    const directFd = expectsDirect ? tryOpenDirect(path) : null;
+    const fd = directFd ?? openSync(path, "r");
     let bytes: number;
     try {
       bytes = fstatSync(fd).size;
@@ -107,7 +116,7 @@ export class OpenFiles {
       closeSync(fd);
       throw error;
     }
-    const file = { fd, bytes, directFd: null, readers: 0, dropped: false };
+    const file = { path, bytes, fd: directFd === null ? fd : null, directFd, readers: 0, dropped: false };
     this.#files.set(path, file);
     if (this.#files.size > this.#max) for (const oldest of this.#files.keys()) if (this.drop(oldest)) break;
     return file;
@@ -128,13 +137,27 @@ export class OpenFiles {
   }
 }
 
+function bufferedFd(file: OpenFile): number {
+  file.fd ??= openSync(file.path, "r");
+  return file.fd;
+}
+
+/** null: it failed, perhaps because the filesystem lacks O_DIRECT. An ordinary open reports any other cause. */
+function tryOpenDirect(path: string): number | null {
+  try {
+    return openSync(path, DIRECT_FLAGS);
+  } catch {
+    return null;
+  }
+}
+
 function leave(file: OpenFile): void {
   file.readers--;
   if (file.dropped && file.readers === 0) closeFile(file);
 }
 
 function closeFile({ fd, directFd }: OpenFile): void {
-  closeSync(fd);
+  if (fd !== null) closeSync(fd);
   if (directFd !== null) closeSync(directFd);
 }
 
