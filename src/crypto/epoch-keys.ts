@@ -28,6 +28,7 @@ export const KeyLabel = {
   namespaceData: "kiseki/v3/namespace-data",
   grant: "kiseki/v3/grant",
 } as const;
+const CHUNK_LABEL = Buffer.from(`${KeyLabel.chunk}\0`);
 export type KeyLabelName = (typeof KeyLabel)[keyof typeof KeyLabel];
 
 /** @throws RangeError for an invalid epoch */
@@ -93,7 +94,9 @@ export class EpochKeys {
    * another header (a new format) gets another key, and no nonce is used twice under one key.
    */
   chunkKey(chunkId: Uint8Array, header: Uint8Array): KeyObject {
-    const info = Buffer.concat([Buffer.from(`${KeyLabel.chunk}\0`), header]);
+    const info = new Uint8Array(CHUNK_LABEL.length + header.length);
+    info.set(CHUNK_LABEL);
+    info.set(header, CHUNK_LABEL.length);
     const prk = hkdfExtract(chunkId, this.#dataKey);
     const raw = hkdfExpand32(new HmacSha256(prk), info);
     prk.fill(0);

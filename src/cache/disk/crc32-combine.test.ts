@@ -11,8 +11,8 @@ test("equals the checksum of the concatenation", () => {
   );
 });
 
-test("combines across a 64 KiB block", () => {
-  const block = Buffer.alloc(65_536, 7);
+test.each([255, 256, 44_464, 65_535, 65_536, 65_537, 4_194_303])("combines across %d bytes", (bytes) => {
+  const block = Buffer.alloc(bytes, 7);
   const id = Buffer.alloc(32, 9);
   const together = Bun.hash.crc32(Buffer.concat([id, block]));
   expect(combineCrc32(Bun.hash.crc32(id), Bun.hash.crc32(block), shiftOf(block.length))).toBe(together);

@@ -8,6 +8,8 @@ const POLYNOMIAL = 0xedb88320;
 const ONE = 0x80000000;
 /** The polynomial x^8: what one more byte multiplies by. */
 const ONE_BYTE = 0x00800000;
+/** Lengths are split into digits of this base, so that a part of a block takes two multiplications. */
+const RADIX = 256;
 
 /** a * b modulo the CRC's polynomial. */
 function multiply(a: number, b: number): number {
@@ -20,15 +22,27 @@ function multiply(a: number, b: number): number {
   return product >>> 0;
 }
 
+/** [n][digit]: the shift of digit * RADIX^n bytes. Rows are added on demand. */
+const shifts: Uint32Array[] = [];
+
+function shiftsOfDigit(place: number): Uint32Array {
+  while (shifts.length <= place) {
+    const lower = shifts.at(-1);
+    const unit = lower === undefined ? ONE_BYTE : multiply(lower[RADIX - 1] as number, lower[1] as number);
+    const row = new Uint32Array(RADIX).fill(ONE);
+    for (let digit = 1; digit < RADIX; digit++) row[digit] = multiply(row[digit - 1] as number, unit);
+    shifts.push(row);
+  }
+  return shifts[place] as Uint32Array;
+}
+
 /** x^(8 * bytes): what `bytes` more bytes multiply a checksum by. */
 export function shiftOf(bytes: number): number {
   let power = ONE;
-  let square = ONE_BYTE;
-  for (let left = bytes; left > 0; left = Math.floor(left / 2)) {
-    if (left % 2 === 1) power = multiply(power, square);
-    square = multiply(square, square);
+  for (let left = bytes, place = 0; left > 0; left = Math.floor(left / RADIX), place++) {
+    power = multiply(power, shiftsOfDigit(place)[left % RADIX] as number);
   }
-  return power >>> 0;
+  return power;
 }
 
 /** The CRC32 of A followed by B, from theirs. @param shiftOfB shiftOf(length of B in bytes) */

@@ -36,8 +36,9 @@ export class ChunkPrefetch<File> {
   readonly #cellsMax: number;
   /** The latest last: its directory is the most likely to be in use. */
   readonly #offers: { readonly file: File; readonly chunkOf: ChunkOf<File> }[] = [];
-  /** The least recently renewed first. */
   readonly #unread = new Map<File, ChunkSource>();
+  /** The files that the current round has yet to renew, the oldest last. Some may have been read since it began. */
+  #round: File[] = [];
   #unreadCells = 0;
   #retirableCells = 0;
   #creditBytes = CREDIT_MAX_BYTES;
@@ -80,19 +81,21 @@ export class ChunkPrefetch<File> {
   }
 
   #renew(cells: number): void {
-    let left = Math.min(cells, this.#unreadCells);
-    for (const [file, chunk] of this.#unread) {
-      if (left <= 0) return;
+    for (let left = Math.min(cells, this.#unreadCells); left > 0; ) {
+      if (this.#round.length === 0) this.#round = [...this.#unread.keys()].reverse();
+      const file = this.#round.pop();
+      if (file === undefined) return;
+      const chunk = this.#unread.get(file);
+      if (chunk === undefined) continue;
       const count = blockCount(chunk.ref.bytes);
       left -= count;
-      this.#remove(file);
       if (this.#retirableCells >= count) {
         this.#retirableCells -= count;
+        this.#remove(file);
         continue;
       }
       // An evicted file still counts, so prefetching stops if its data does not stay.
       for (let block = 0; block < count; block++) this.#store.arena.find(chunk.key, block);
-      this.#add(file, chunk);
     }
   }
 

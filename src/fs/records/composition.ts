@@ -18,6 +18,7 @@ import { ExtentMap } from "./extent-map.ts";
 import { RecordFormatError } from "./inode-record.ts";
 
 const REGION_VERSION = 2;
+const GENERATION_AT = 16;
 const REGION_HEADER_BYTES = 24;
 const CHUNK_ENTRY_BYTES = CHUNK_ID_BYTES + 8;
 const EXTENT_ENTRY_BYTES = 16;
@@ -25,8 +26,7 @@ const INLINE_INDEX = 0xffffffff;
 
 /** Where the data begins in a record that has one inline extent. */
 export const WHOLE_FILE_AT = REGION_HEADER_BYTES + EXTENT_ENTRY_BYTES;
-const wholeFileHead = new Uint8Array(WHOLE_FILE_AT);
-const wholeFileFields = new DataView(wholeFileHead.buffer);
+const generationField = new DataView(new ArrayBuffer(8));
 
 /** Content stored in a chunk. */
 export interface ChunkSource {
@@ -120,41 +120,40 @@ export function decodeRegion(plaintext: Uint8Array, namespace: string): { map: S
 /** The generation of a record that is nothing but the `size` bytes of a file, inline from WHOLE_FILE_AT on. null: it has another form. */
 export function wholeFileGeneration(plaintext: Uint8Array, size: Offset): number | null {
   if (size === 0 || plaintext.length - WHOLE_FILE_AT !== size) return null;
-  for (let i = 0; i < WHOLE_FILE_AT; i++) wholeFileHead[i] = plaintext[i] as number;
-  const u32 = (at: number): number => wholeFileFields.getUint32(at, true);
+  const u32 = (at: number): number => u32At(plaintext, at);
   const hasOneExtent = u32(0) === REGION_VERSION && u32(4) === 0 && u32(8) === 1 && u32(12) === size;
   const at = REGION_HEADER_BYTES;
   const isWhole = u32(at) === 0 && u32(at + 4) === size && u32(at + 8) === INLINE_INDEX && u32(at + 12) === 0;
-  return hasOneExtent && isWhole ? wholeFileFields.getFloat64(16, true) : null;
+  return hasOneExtent && isWhole ? generationOf(plaintext) : null;
 }
 
 /** The region or patch that `plaintext` begins with, and its length in bytes. */
-function decodeFirst(plaintext: Uint8Array, namespace: string): { map: StoredMap; generation: number; length: number } {
-  const bytes = Buffer.from(plaintext.buffer, plaintext.byteOffset, plaintext.byteLength);
-  if (bytes.length < REGION_HEADER_BYTES || bytes.readUInt32LE(0) !== REGION_VERSION)
-    throw new RecordFormatError("region: unknown version");
-  const chunkCount = bytes.readUInt32LE(4);
-  const extentCount = bytes.readUInt32LE(8);
-  const inline = bytes.readUInt32LE(12);
+function decodeFirst(bytes: Uint8Array, namespace: string): { map: StoredMap; generation: number; length: number } {
+  if (bytes.length < REGION_HEADER_BYTES || u32At(bytes, 0) !== REGION_VERSION) throw new RecordFormatError("region: unknown version");
+  const chunkCount = u32At(bytes, 4);
+  const extentCount = u32At(bytes, 8);
+  const inline = u32At(bytes, 12);
   const extentsAt = REGION_HEADER_BYTES + chunkCount * CHUNK_ENTRY_BYTES;
   const inlineAt = extentsAt + extentCount * EXTENT_ENTRY_BYTES;
   if (inlineAt + inline > bytes.length) throw new RecordFormatError(`region: expected ${inlineAt + inline} bytes, got ${bytes.length}`);
   const sources: ChunkSource[] = [];
   for (let i = 0; i < chunkCount; i++) {
     const at = REGION_HEADER_BYTES + i * CHUNK_ENTRY_BYTES;
-    const chunkBytes = bytes.readUInt32LE(at + CHUNK_ID_BYTES + 4);
+    const chunkBytes = u32At(bytes, at + CHUNK_ID_BYTES + 4);
     if (chunkBytes === 0 || chunkBytes > CHUNK_MAX_BYTES) throw new RecordFormatError(`region: chunk of ${chunkBytes} bytes`);
-    const id = new Uint8Array(bytes.subarray(at, at + CHUNK_ID_BYTES));
-    sources.push(chunkSource({ id, epoch: bytes.readUInt32LE(at + CHUNK_ID_BYTES), bytes: chunkBytes, namespace }));
+    const id = new Uint8Array(CHUNK_ID_BYTES);
+    for (let byte = 0; byte < CHUNK_ID_BYTES; byte++) id[byte] = bytes[at + byte] as number;
+    sources.push(chunkSource({ id, epoch: u32At(bytes, at + CHUNK_ID_BYTES), bytes: chunkBytes, namespace }));
   }
-  const inlineSource: InlineSource = { kind: "inline", data: bytes.subarray(inlineAt, inlineAt + inline) };
+  const inlineSource: InlineSource | undefined =
+    inline === 0 ? undefined : { kind: "inline", data: bytes.subarray(inlineAt, inlineAt + inline) };
   const map: StoredMap = new ExtentMap();
   for (let i = 0; i < extentCount; i++) {
     const at = extentsAt + i * EXTENT_ENTRY_BYTES;
-    const start = bytes.readUInt32LE(at);
-    const length = bytes.readUInt32LE(at + 4);
-    const index = bytes.readUInt32LE(at + 8);
-    const offset = bytes.readUInt32LE(at + 12);
+    const start = u32At(bytes, at);
+    const length = u32At(bytes, at + 4);
+    const index = u32At(bytes, at + 8);
+    const offset = u32At(bytes, at + 12);
     const source = index === INLINE_INDEX ? inlineSource : sources[index];
     const limit = index === INLINE_INDEX ? inline : (sources[index]?.ref.bytes ?? 0);
     if (source === undefined || length === 0 || start < map.end || start + length > REGION_BYTES || offset + length > limit) {
@@ -162,5 +161,17 @@ function decodeFirst(plaintext: Uint8Array, namespace: string): { map: StoredMap
     }
     map.set(start, start + length, source, offset);
   }
-  return { map, generation: bytes.readDoubleLE(16), length: inlineAt + inline };
+  return { map, generation: generationOf(bytes), length: inlineAt + inline };
+}
+
+/** These two read single bytes. A view of a small array would first move it out of the JavaScript heap, which takes longer than decoding. */
+function u32At(bytes: Uint8Array, at: number): number {
+  const low = (bytes[at] as number) | ((bytes[at + 1] as number) << 8);
+  return (low | ((bytes[at + 2] as number) << 16) | ((bytes[at + 3] as number) << 24)) >>> 0;
+}
+
+function generationOf(bytes: Uint8Array): number {
+  generationField.setUint32(0, u32At(bytes, GENERATION_AT), true);
+  generationField.setUint32(4, u32At(bytes, GENERATION_AT + 4), true);
+  return generationField.getFloat64(0, true);
 }
