@@ -84,14 +84,16 @@ function cString(text: string): Uint8Array {
 }
 
 /** Addresses for Workers (see the comment at the top) and for callbacks. */
-export const addresses: Readonly<Record<"write" | "umount2" | "lseek" | "fallocate" | "setpriority" | "munmap", number>> = {
-  munmap: Number(addressOf(libc.munmap)),
-  write: Number(addressOf(libc.write)),
-  lseek: Number(addressOf(libc.lseek)),
-  fallocate: Number(addressOf(libc.fallocate)),
-  setpriority: Number(addressOf(libc.setpriority)),
-  umount2: Number(addressOf(libc.umount2)),
-};
+export const addresses: Readonly<Record<"write" | "umount2" | "lseek" | "fallocate" | "setpriority" | "munmap" | "errnoLocation", number>> =
+  {
+    errnoLocation: Number(addressOf(libc.__errno_location)),
+    munmap: Number(addressOf(libc.munmap)),
+    write: Number(addressOf(libc.write)),
+    lseek: Number(addressOf(libc.lseek)),
+    fallocate: Number(addressOf(libc.fallocate)),
+    setpriority: Number(addressOf(libc.setpriority)),
+    umount2: Number(addressOf(libc.umount2)),
+  };
 
 function addressOf(symbol: object): Pointer | bigint {
   const { ptr: address } = symbol as { ptr?: Pointer | bigint };

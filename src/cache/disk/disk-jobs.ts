@@ -4,7 +4,8 @@ export interface StartDiskWorker {
   readonly kind: "start";
   /** Cells of BLOCK_BYTES. */
   readonly arena: SharedArrayBuffer;
-  /** Addresses of lseek(2), fallocate(2) and setpriority(2): a Worker opens no library. */
+  /** Addresses of libc functions: a Worker opens no library. */
+  readonly errnoLocation: number;
   readonly lseek: number;
   readonly fallocate: number;
   readonly setpriority: number;

@@ -2,7 +2,7 @@
  * The Worker that writes and destroys chunk files. Jobs run one at a time, which keeps the operations on a file in order. Reads bypass it
  * (chunk-files.ts), so they never wait for a write.
  */
-import { CFunction, type Pointer } from "bun:ffi";
+import { CFunction, type Pointer, read as peek } from "bun:ffi";
 import {
   closeSync,
   constants,
@@ -15,6 +15,8 @@ import {
   writeSync,
   writevSync,
 } from "node:fs";
+import { constants as os } from "node:os";
+import { getSystemErrorName } from "node:util";
 import { FALLOC_PUNCH_HOLE } from "../../../ffi/libc/constants.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
@@ -46,12 +48,16 @@ const PRIO_PROCESS = 0;
 /** About a tenth of the CPU share of a normal thread; see nice(2). */
 const NICE = 10;
 const STAT_BLOCK_BYTES = 512;
+/** How a filesystem or a sandbox refuses to punch holes at all. Any other error is a fault of the disk. */
+const UNSUPPORTED_ERRNOS = [os.errno.EOPNOTSUPP, os.errno.ENOSYS, os.errno.EINVAL, os.errno.EPERM];
 
 type Seek = (fd: number, offset: number, whence: number) => number | bigint;
 type Fallocate = (fd: number, mode: number, offset: number, bytes: number) => number;
 
 let seek: Seek | null = null;
 let fallocate: Fallocate | null = null;
+/** Of this thread's errno. */
+let errnoAddress = 0 as Pointer;
 let cells: Uint8Array[] = [];
 let memory = new SharedArrayBuffer(0);
 /** Use O_DIRECT: rereads hit L1, and a direct write costs half the CPU time. False if the filesystem refuses it. */
@@ -117,8 +123,10 @@ function writePack({ path, header, cells: numbers }: PackJob): number[] {
 }
 
 function punchHole(fd: number, offset: number, bytes: number): void {
-  if (fallocate?.(fd, FALLOC_PUNCH_HOLE, offset, bytes) !== 0)
-    throw Object.assign(new Error("cannot punch a hole"), { code: "EOPNOTSUPP" });
+  if (fallocate?.(fd, FALLOC_PUNCH_HOLE, offset, bytes) === 0) return;
+  const errno = peek.i32(errnoAddress, 0);
+  const code = UNSUPPORTED_ERRNOS.includes(errno) ? "EOPNOTSUPP" : getSystemErrorName(-errno);
+  throw Object.assign(new Error(`${code}: cannot punch a hole`), { code });
 }
 
 /** Writes a whole chunk. Its partial last sector and the trailer are padded to whole sectors. */
@@ -303,6 +311,7 @@ function handle(message: ToDiskWorker): FromDiskWorker | null {
       returns: "int",
     }) as unknown as Fallocate;
     memory = message.arena;
+    errnoAddress = CFunction({ ptr: message.errnoLocation as Pointer, args: [], returns: "ptr" })() as Pointer;
     // Lower this thread's priority (0: the caller). Readers come first, at the cost of more dropped insertions.
     const setPriority = CFunction({ ptr: message.setpriority as Pointer, args: ["int", "u32", "int"], returns: "int" });
     setPriority(PRIO_PROCESS, 0, NICE);

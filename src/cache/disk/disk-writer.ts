@@ -54,7 +54,8 @@ export class DiskWriter {
     this.#worker.addEventListener("message", (event) => this.#received((event as MessageEvent<FromDiskWorker>).data));
     this.#worker.addEventListener("error", () => this.#gone());
     this.#worker.addEventListener("close", () => this.#gone());
-    this.#post({ kind: "start", arena, lseek: addresses.lseek, fallocate: addresses.fallocate, setpriority: addresses.setpriority });
+    const { errnoLocation, lseek, fallocate, setpriority } = addresses;
+    this.#post({ kind: "start", arena, errnoLocation, lseek, fallocate, setpriority });
   }
 
   /** Jobs that are not done. */
