@@ -26,6 +26,8 @@ const LARGE_READ_BYTES = 256 * KIB;
 const PASS_START_BYTES = 1024 * KIB;
 /** From this window on, read-ahead ends at a multiple of the chunk size, where a sequential writer has cut its chunks. */
 const WHOLE_CHUNKS_WINDOW_BYTES = 4 * CHUNK_MAX_BYTES;
+/** A full window is topped up in steps of this fraction: they are rare, and it never runs half empty. */
+const TOP_UP_PART = 1 / 4;
 const ZEROS = new Uint8Array(BLOCK_BYTES);
 
 /** The read-ahead state of one handle. */
@@ -263,8 +265,8 @@ export class FileReader {
     const { windowMaxBytes } = this.#budget;
     pattern.windowBytes = Math.min(pattern.windowBytes, windowMaxBytes);
     const ahead = distance(end, pattern.aheadEnd, windowMaxBytes);
-    // A full window is topped up by a quarter, so that it never runs half empty.
-    const stepBytes = pattern.windowBytes === windowMaxBytes ? Math.max(CHUNK_MAX_BYTES, windowMaxBytes / 4) : Number.POSITIVE_INFINITY;
+    const stepBytes =
+      pattern.windowBytes === windowMaxBytes ? Math.max(CHUNK_MAX_BYTES, windowMaxBytes * TOP_UP_PART) : Number.POSITIVE_INFINITY;
     if (pattern.windowBytes - ahead < Math.min(pattern.windowBytes / 2, stepBytes)) return;
     pattern.windowBytes = Math.min(Math.max(pattern.windowBytes * 2, fresh ? CHUNK_MAX_BYTES : WINDOW_MIN_BYTES), windowMaxBytes);
     const lacking = pattern.windowBytes - ahead;

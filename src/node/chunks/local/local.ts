@@ -236,8 +236,9 @@ export class LocalChunkStore implements ChunkStore {
   get(id: Uint8Array, offset: number, length: number, take: TakeMemory = takeBuffer): MaybePromise<ChunkPart> {
     const path = this.#path(id);
     try {
-      const isFirstPass = this.#canReadDirect && length >= WHOLE_DIRECT_MIN_BYTES && !this.#admission.wasRead(id, offset);
-      const totalBytes = this.#open.size(path, isFirstPass) - TRAILER_BYTES;
+      const isLarge = length >= (offset < DEVICE_BLOCK_BYTES ? WHOLE_DIRECT_MIN_BYTES : PART_BYTES);
+      const expectsDirect = this.#canReadDirect && isLarge && !this.#admission.wasRead(id, offset);
+      const totalBytes = this.#open.size(path, expectsDirect) - TRAILER_BYTES;
       if (totalBytes < 0) throw this.#corruption(id, "is truncated");
       const end = Math.min(totalBytes, offset + length);
       if (offset >= end) return { bytes: new Uint8Array(0), totalBytes };
