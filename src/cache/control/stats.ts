@@ -52,7 +52,7 @@ export const cacheStatsSchema = z.object({
       insertions: count,
       /** Blocks that are still to be written. Earlier releases do not report them. */
       queued: count.default(0),
-      /** Blocks that were not inserted, as the queue was full. */
+      /** Blocks that were not inserted, because the disk did not keep up. */
       dropped: count,
       /** Blocks that were not inserted, because the cache was full of pinned or more valuable data. */
       refused: count,

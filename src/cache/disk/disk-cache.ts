@@ -96,7 +96,7 @@ export class DiskCache implements StagingDisk {
       },
       onRecovery: () => this.#faults.onRecovery(),
     });
-    this.#writer = new DiskWriter(arena.memory);
+    this.#writer = new DiskWriter(arena.memory, (ms) => this.#queue.onSlowWrite(ms));
     this.#chunks = new DiskChunks({
       pool,
       index,

@@ -80,5 +80,5 @@ export type DiskJobResult =
 export type ToDiskWorker = StartDiskWorker | { readonly kind: "jobs"; readonly jobs: readonly NumberedJob[] } | { readonly kind: "close" };
 
 export type FromDiskWorker =
-  /** Of all jobs of one message. */
-  { readonly kind: "results"; readonly results: readonly DiskJobResult[] } | { readonly kind: "closed" };
+  /** Of all jobs of one message. `slowMs`: the time of their writes if those were slow (write-pacer.ts), else 0. */
+  { readonly kind: "results"; readonly results: readonly DiskJobResult[]; readonly slowMs: number } | { readonly kind: "closed" };

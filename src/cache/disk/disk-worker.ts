@@ -20,6 +20,7 @@ import { getSystemErrorName } from "node:util";
 import { FALLOC_PUNCH_HOLE } from "../../../ffi/libc/constants.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
+import { runQueueWaitMs } from "../../process/system/run-queue-wait.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
 import { chunkCrc32, LENGTH_BYTES, TRAILER_BYTES } from "./chunk-trailer.ts";
 import type {
@@ -37,6 +38,7 @@ import type {
 } from "./disk-jobs.ts";
 import { decodePackHeader, PACK_CHUNKS_MAX, PACK_HEADER_BYTES } from "./pack-format.ts";
 import { padded, SECTOR_BYTES } from "./staging-disk.ts";
+import { isSlowWrite } from "./write-pacer.ts";
 
 declare const self: Worker;
 
@@ -302,6 +304,24 @@ function resultOf({ id, job }: NumberedJob): DiskJobResult {
   }
 }
 
+function runAll(jobs: readonly NumberedJob[]): FromDiskWorker {
+  const waitedBeforeMs = runQueueWaitMs();
+  let bytes = 0;
+  let ms = 0;
+  const results = jobs.map((numbered) => {
+    const startMs = performance.now();
+    const result = resultOf(numbered);
+    if ("cells" in numbered.job) {
+      bytes += numbered.job.cells.length * BLOCK_BYTES;
+      ms += performance.now() - startMs;
+    }
+    return result;
+  });
+  // On busy CPUs this thread waits long for its turn, which says nothing about the disk.
+  if (isSlowWrite(bytes, ms)) ms -= runQueueWaitMs() - waitedBeforeMs;
+  return { kind: "results", results, slowMs: isSlowWrite(bytes, ms) ? ms : 0 };
+}
+
 function handle(message: ToDiskWorker): FromDiskWorker | null {
   if (message.kind === "start") {
     seek = CFunction({ ptr: message.lseek as Pointer, args: ["int", "i64", "int"], returns: "i64" }) as unknown as Seek;
@@ -321,7 +341,7 @@ function handle(message: ToDiskWorker): FromDiskWorker | null {
     cells = [];
     return { kind: "closed" };
   }
-  return { kind: "results", results: message.jobs.map(resultOf) };
+  return runAll(message.jobs);
 }
 
 self.onmessage = ({ data }: MessageEvent<ToDiskWorker>): void => {

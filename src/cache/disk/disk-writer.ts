@@ -41,6 +41,7 @@ interface Pending {
 
 export class DiskWriter {
   readonly #worker: DiskWorkerLike;
+  readonly #onSlow: (ms: number) => void;
   readonly #pending = new Map<number, Pending>();
   /** Jobs submitted in this tick. */
   #unsent: NumberedJob[] = [];
@@ -48,8 +49,12 @@ export class DiskWriter {
   #lastId = 0;
   #state: "running" | "closing" | "gone" = "running";
 
-  /** @param arena cells of BLOCK_BYTES, from which blocks are written */
-  constructor(arena: SharedArrayBuffer) {
+  /**
+   * @param arena cells of BLOCK_BYTES, from which blocks are written
+   * @param onSlow gets the time of slow writes (write-pacer.ts), before their jobs settle
+   */
+  constructor(arena: SharedArrayBuffer, onSlow: (ms: number) => void) {
+    this.#onSlow = onSlow;
     this.#worker = new Worker(workerUrl("cache/disk/disk-worker.ts"));
     this.#worker.addEventListener("message", (event) => this.#received((event as MessageEvent<FromDiskWorker>).data));
     this.#worker.addEventListener("error", () => this.#gone());
@@ -127,8 +132,12 @@ export class DiskWriter {
   }
 
   #received(message: FromDiskWorker): void {
-    if (message.kind === "closed") this.#closed.resolve();
-    else for (const result of message.results) this.#done(result);
+    if (message.kind === "closed") {
+      this.#closed.resolve();
+      return;
+    }
+    if (message.slowMs > 0) this.#onSlow(message.slowMs);
+    for (const result of message.results) this.#done(result);
   }
 
   #done(result: DiskJobResult): void {

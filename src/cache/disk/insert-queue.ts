@@ -1,14 +1,16 @@
 /**
- * The queue of blocks to insert into L2. Their cells stay pinned until they are written. When the queue is full, new blocks are dropped, so
- * that insertion never delays a reader.
+ * The queue of blocks to insert into L2. Their cells stay pinned until they are written. When the queue is full, new blocks are deferred
+ * (deferred-blocks.ts), so that insertion never delays a reader.
  */
 import { blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
 import { BLOCK_BYTES, MIB } from "../../protocol/limits.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import type { BlockArena } from "../memory/block-arena.ts";
 import type { Space } from "../pool/space.ts";
+import { DeferredBlocks, type Insertion } from "./deferred-blocks.ts";
 import { blockSpace, type DiskChunks } from "./disk-chunks.ts";
 import { PACK_CHUNKS_MAX, PACK_HEADER_BYTES } from "./pack-format.ts";
+import { WritePacer } from "./write-pacer.ts";
 
 /** Limit on queued blocks. Readers cannot use that memory, so it is also capped at a quarter of the arena. */
 const QUEUE_MAX_BYTES = 32 * MIB;
@@ -59,12 +61,6 @@ interface Collected {
 
 const NO_CELL = -1;
 
-interface Insertion {
-  readonly ref: ChunkRef;
-  readonly first: number;
-  readonly cells: readonly number[];
-}
-
 function spaceOf({ ref, first, cells }: Insertion): number {
   return blockSpace(ref.bytes, first, cells.length);
 }
@@ -87,6 +83,7 @@ export class InsertQueue {
   readonly #cellsMax: number;
   /** Cells that are pinned here. */
   #cells = 0;
+  readonly #deferred: DeferredBlocks;
   /** Oldest first. */
   readonly #collected: Collected[] = [];
   #timer: ReturnType<typeof setTimeout> | null = null;
@@ -98,12 +95,13 @@ export class InsertQueue {
   #addedAtMs = Number.NEGATIVE_INFINITY;
   /** The value of #freed at the last statfs, and until when its result is used. */
   #checked = { freed: 0, untilMs: 0 };
+  readonly #pacer = new WritePacer(() => void this.#reserveAndWrite());
   #isReserving = false;
   /** The first one waits for an eviction. */
   #isBlocked = false;
   /** Counts completed evictions. */
   #freed = 0;
-  /** Blocks dropped because the queue was full or cleared. */
+  /** Blocks dropped because they left L1 while the queue was full, or because it was cleared. */
   dropped = 0;
   /** Blocks that the full cache did not admit. */
   refused = 0;
@@ -111,29 +109,39 @@ export class InsertQueue {
   constructor(parts: InsertQueueParts) {
     this.#parts = parts;
     this.#cellsMax = Math.min(QUEUE_MAX_BYTES / BLOCK_BYTES, Math.floor(parts.arena.cellCount / QUEUE_ARENA_PART));
+    this.#deferred = new DeferredBlocks(parts.arena, (blocks) => {
+      this.dropped += blocks;
+    });
   }
 
   /** Blocks that wait, or are being written. */
   get queued(): number {
-    return this.#cells;
+    return this.#cells + this.#deferred.blocks;
   }
 
   /** Queues pinned cells whose content is final, and takes its own pin on them. Never throws. */
   add(ref: ChunkRef, first: number, cells: readonly number[]): void {
     if (!this.#parts.canWrite()) return;
     this.#updateHold(cells.length);
-    if (this.#cells + cells.length > this.#cellsMax) {
-      this.dropped += cells.length;
-      return;
-    }
-    for (const cell of cells) this.#parts.arena.pin(cell);
-    this.#cells += cells.length;
-    const collected = this.#collected.find((one) => one.ref === ref);
-    if (collected === undefined && cells.length === blockCount(ref.bytes)) this.#enqueue({ ref, first, cells });
-    else this.#collect(collected ?? this.#startCollecting(ref), first, cells);
+    if (this.#cells + cells.length > this.#cellsMax) this.#deferred.add({ ref, first, cells });
+    else this.#admit({ ref, first, cells });
     const isBatchFull = this.#batchCells >= this.#cellsMax * BATCH_PART || this.#waiting.length >= BATCH_CHUNKS;
     if (isBatchFull && !this.#isBlocked) void this.#reserveAndWrite();
     this.#timer ??= setTimeout(() => this.#collectedLongEnough(), COLLECT_MS);
+  }
+
+  #admit(insertion: Insertion): void {
+    const { ref, first, cells } = insertion;
+    for (const cell of cells) this.#parts.arena.pin(cell);
+    this.#cells += cells.length;
+    const collected = this.#collected.find((one) => one.ref === ref);
+    if (collected === undefined && cells.length === blockCount(ref.bytes)) this.#enqueue(insertion);
+    else this.#collect(collected ?? this.#startCollecting(ref), first, cells);
+  }
+
+  #admitDeferred(): void {
+    const take = (): Insertion | null => this.#deferred.take(this.#cellsMax - this.#cells);
+    for (let insertion = take(); insertion !== null; insertion = take()) this.#admit(insertion);
   }
 
   #startCollecting(ref: ChunkRef): Collected {
@@ -175,13 +183,14 @@ export class InsertQueue {
 
   #collectedLongEnough(): void {
     this.#timer = null;
+    this.#admitDeferred();
     for (const collected of this.#collected.splice(0)) {
       if (collected.isNew) this.#collected.push(collected);
       else this.#enqueueRuns(collected);
       collected.isNew = false;
     }
     if (!this.#isBlocked) void this.#reserveAndWrite();
-    if (this.#collected.length > 0) this.#timer = setTimeout(() => this.#collectedLongEnough(), COLLECT_MS);
+    if (this.#collected.length > 0 || this.#deferred.blocks > 0) this.#timer = setTimeout(() => this.#collectedLongEnough(), COLLECT_MS);
   }
 
   #enqueueRuns({ ref, cells }: Collected): void {
@@ -209,18 +218,28 @@ export class InsertQueue {
     void this.#reserveAndWrite();
   }
 
+  /** See WritePacer.slow. */
+  onSlowWrite(ms: number): void {
+    this.#pacer.slow(ms);
+  }
+
+  /** undefined: nothing may be written now. */
+  get #next(): Insertion | undefined {
+    return this.#isBlocked || !this.#pacer.isOpen ? undefined : this.#waiting[0];
+  }
+
   async #reserveAndWrite(): Promise<void> {
     if (this.#isReserving || this.#holdTimer !== null) return;
     this.#isReserving = true;
     const { space, canWrite } = this.#parts;
-    for (let first = this.#waiting[0]; first !== undefined && !this.#isBlocked; first = this.#waiting[0]) {
+    for (let first = this.#next; first !== undefined; first = this.#next) {
       const freed = this.#freed;
       const isChecked = freed === this.#checked.freed && performance.now() < this.#checked.untilMs && space.slabBytes >= spaceOf(first);
       if (canWrite() && !isChecked) {
         this.#checked = { freed, untilMs: performance.now() + CHECKED_MS };
         await space.replenish(spaceOf(first));
       }
-      for (let next = this.#waiting[0]; next !== undefined && !this.#isBlocked; next = this.#waiting[0]) {
+      for (let next = this.#next; next !== undefined; next = this.#next) {
         const wasReplenished = next === first && freed === this.#freed;
         if (canWrite() && !wasReplenished && space.slabBytes < spaceOf(next)) break;
         if (canWrite() && this.#beginPack()) continue;
@@ -236,7 +255,7 @@ export class InsertQueue {
   /** Writes the first insertions as a pack. Returns false unless enough of them are small new chunks, and fit the slab. */
   #beginPack(): boolean {
     const { index, chunks, space, pinned } = this.#parts;
-    const bytesMax = chunks.canPack ? Math.min(PACK_MAX_BYTES, space.slabBytes) : 0;
+    const bytesMax = chunks.canPack ? Math.min(PACK_MAX_BYTES, space.slabBytes, this.#pacer.windowBytes) : 0;
     let bytes = PACK_HEADER_BYTES;
     let count = 0;
     for (const insertion of this.#waiting) {
@@ -248,7 +267,9 @@ export class InsertQueue {
     }
     if (count < PACK_CHUNKS_MIN || !space.take(bytes)) return false;
     const members = this.#waiting.splice(0, count);
+    this.#pacer.begun(bytes);
     void chunks.writePack(members, pinned).then((isWritten) => {
+      this.#pacer.ended(bytes);
       for (const member of members) {
         if (isWritten) this.#unpin(member.cells);
         else this.#drop(member);
@@ -260,6 +281,7 @@ export class InsertQueue {
   /** Drops queued insertions. Running writes continue. */
   clear(): void {
     this.#isBlocked = false;
+    this.#deferred.clear();
     for (const insertion of this.#waiting.splice(0)) this.#drop(insertion);
     for (const { ref, cells } of this.#collected.splice(0))
       this.#drop({ ref, first: 0, cells: Array.from(cells).filter((cell) => cell !== NO_CELL) });
@@ -303,11 +325,13 @@ export class InsertQueue {
 
   /** Unpins the cells afterwards. */
   async #writeRun(ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
+    this.#pacer.begun(cells.length * BLOCK_BYTES);
     try {
       await this.#parts.chunks.write(ref, first, cells, this.#parts.pinned);
     } catch {
       // DiskChunks has counted the fault.
     } finally {
+      this.#pacer.ended(cells.length * BLOCK_BYTES);
       this.#unpin(cells);
     }
   }

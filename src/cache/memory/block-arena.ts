@@ -127,9 +127,14 @@ export class BlockArena {
     this.#linkFirst(cell);
   }
 
-  /** Changes when the cell's block leaves the cache. A caller that remembers both needs no lookup by key. */
+  /** Changes when the cell is taken, and when its block leaves the cache. A caller that remembers both needs no lookup by key. */
   stampOf(cell: number): number {
     return this.#stamps[cell] as number;
+  }
+
+  /** Whether a cell caches the block that it held at the time of `stamp`. */
+  caches(cell: number, stamp: number): boolean {
+    return this.#stamps[cell] === stamp && this.#chunkOf[cell] !== null;
   }
 
   /** Whether a block is cached. Does not change the LRU order. */
@@ -207,6 +212,7 @@ export class BlockArena {
       }
     }
     this.#pins[cell] = 1;
+    this.#stamps[cell] = this.stampOf(cell) + 1;
     this.#wasClear[cell] = isClear;
     this.#isSpent[cell] = 0;
     return cell;

@@ -72,7 +72,7 @@ export class RegionCache {
   }
 
   #isCached({ cell, stamp }: StampedCell): boolean {
-    return this.#store.arena.stampOf(cell) === stamp;
+    return this.#store.arena.caches(cell, stamp);
   }
 
   /** Keeps region 0 of a file, unless it is too large or L1 has no cell to spare. */

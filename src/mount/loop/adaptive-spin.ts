@@ -5,7 +5,7 @@
  *
  * Throughput is no basis for this decision: it varies more between two time slices than spinning changes it.
  */
-import { readFileSync } from "node:fs";
+import { runQueueWaitMs } from "../../process/system/run-queue-wait.ts";
 
 /** The time between two decisions: a few hundred requests of a sequential application. */
 const PERIOD_MS = 10;
@@ -22,7 +22,7 @@ const FAILURE_COST = 8;
 const BALANCE_MIN = -20;
 
 export interface SpinSettings {
-  /** The thread's total run queue wait, in milliseconds. */
+  /** The thread's total run queue wait, in milliseconds. If it stays 0, the outcomes of the spins alone decide. */
   readonly waitedMs: () => number;
   readonly nowMs: () => number;
 }
@@ -39,7 +39,7 @@ export class AdaptiveSpin {
   #balance = 0;
   #pauseMs = PERIOD_MS;
 
-  constructor({ waitedMs, nowMs }: SpinSettings = { waitedMs: waitedForProcessorMs, nowMs: () => performance.now() }) {
+  constructor({ waitedMs, nowMs }: SpinSettings = { waitedMs: runQueueWaitMs, nowMs: () => performance.now() }) {
     this.#waitedMs = waitedMs;
     this.#nowMs = nowMs;
     this.#sinceMs = nowMs();
@@ -73,14 +73,5 @@ export class AdaptiveSpin {
     this.#sinceMs = nowMs;
     this.#waitedBeforeMs = waitedMs;
     this.#balance = 0;
-  }
-}
-
-/** The main thread's run queue wait. 0 if the kernel does not count it: then the outcomes of the spins alone decide. */
-function waitedForProcessorMs(): number {
-  try {
-    return Number(readFileSync("/proc/self/schedstat", "latin1").split(" ")[1]) / 1e6;
-  } catch {
-    return 0;
   }
 }
