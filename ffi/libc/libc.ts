@@ -54,7 +54,6 @@ const library = dlopen(LIBC, {
   mount: { args: ["ptr", "ptr", "ptr", "u64", "ptr"], returns: "int" },
   lseek: { args: ["int", "i64", "int"], returns: FFIType.i64_fast },
   fallocate: { args: ["int", "int", "i64", "i64"], returns: "int" },
-  setpriority: { args: ["int", "u32", "int"], returns: "int" },
   vsnprintf: { args: ["ptr", "u64", "ptr", "ptr"], returns: "int" },
 });
 const libc = library.symbols;
@@ -84,16 +83,14 @@ function cString(text: string): Uint8Array {
 }
 
 /** Addresses for Workers (see the comment at the top) and for callbacks. */
-export const addresses: Readonly<Record<"write" | "umount2" | "lseek" | "fallocate" | "setpriority" | "munmap" | "errnoLocation", number>> =
-  {
-    errnoLocation: Number(addressOf(libc.__errno_location)),
-    munmap: Number(addressOf(libc.munmap)),
-    write: Number(addressOf(libc.write)),
-    lseek: Number(addressOf(libc.lseek)),
-    fallocate: Number(addressOf(libc.fallocate)),
-    setpriority: Number(addressOf(libc.setpriority)),
-    umount2: Number(addressOf(libc.umount2)),
-  };
+export const addresses: Readonly<Record<"write" | "umount2" | "lseek" | "fallocate" | "munmap" | "errnoLocation", number>> = {
+  errnoLocation: Number(addressOf(libc.__errno_location)),
+  munmap: Number(addressOf(libc.munmap)),
+  write: Number(addressOf(libc.write)),
+  lseek: Number(addressOf(libc.lseek)),
+  fallocate: Number(addressOf(libc.fallocate)),
+  umount2: Number(addressOf(libc.umount2)),
+};
 
 function addressOf(symbol: object): Pointer | bigint {
   const { ptr: address } = symbol as { ptr?: Pointer | bigint };

@@ -8,7 +8,6 @@ export interface StartDiskWorker {
   readonly errnoLocation: number;
   readonly lseek: number;
   readonly fallocate: number;
-  readonly setpriority: number;
 }
 
 /** Writes blocks of a chunk to its file, and the trailer if the job has all blocks. */

@@ -21,7 +21,7 @@ import { FALLOC_PUNCH_HOLE } from "../../../ffi/libc/constants.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
 import { runQueueWaitMs } from "../../process/system/run-queue-wait.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB } from "../../protocol/limits.ts";
 import { chunkCrc32, LENGTH_BYTES, TRAILER_BYTES } from "./chunk-trailer.ts";
 import type {
   DestroyJob,
@@ -45,10 +45,8 @@ declare const self: Worker;
 /** unistd.h */
 const SEEK_DATA = 3;
 const SEEK_HOLE = 4;
-/** sys/resource.h */
-const PRIO_PROCESS = 0;
-/** About a tenth of the CPU share of a normal thread; see nice(2). */
-const NICE = 10;
+/** Reads of the same disk queue behind a write. One of this size takes well under a millisecond. */
+const WRITE_MAX_BYTES = 512 * KIB;
 const STAT_BLOCK_BYTES = 512;
 /** How a filesystem or a sandbox refuses to punch holes at all. Any other error is a fault of the disk. */
 const UNSUPPORTED_ERRNOS = [os.errno.EOPNOTSUPP, os.errno.ENOSYS, os.errno.EINVAL, os.errno.EPERM];
@@ -181,7 +179,7 @@ function writeAll(fd: number, views: readonly Uint8Array[], position: number): v
   let left = [...views];
   let at = position;
   while (left.length > 0) {
-    let written = writevSync(fd, left, at);
+    let written = writevSync(fd, firstPart(left), at);
     if (written === 0) throw Object.assign(new Error("write returned 0 bytes"), { code: "EIO" });
     at += written;
     let count = 0;
@@ -189,6 +187,18 @@ function writeAll(fd: number, views: readonly Uint8Array[], position: number): v
     left = left.slice(count);
     if (left[0] !== undefined && written > 0) left[0] = left[0].subarray(written);
   }
+}
+
+/** The first views, up to WRITE_MAX_BYTES. */
+function firstPart(views: readonly Uint8Array[]): Uint8Array[] {
+  let bytes = 0;
+  let count = 0;
+  for (const view of views) {
+    bytes += view.length;
+    if (bytes > WRITE_MAX_BYTES && count > 0) break;
+    count++;
+  }
+  return views.slice(0, count);
 }
 
 function writeTrailer({ path, chunkBytes, crc }: TrailerJob): void {
@@ -332,9 +342,6 @@ function handle(message: ToDiskWorker): FromDiskWorker | null {
     }) as unknown as Fallocate;
     memory = message.arena;
     errnoAddress = CFunction({ ptr: message.errnoLocation as Pointer, args: [], returns: "ptr" })() as Pointer;
-    // Lower this thread's priority (0: the caller). Readers come first, at the cost of more dropped insertions.
-    const setPriority = CFunction({ ptr: message.setpriority as Pointer, args: ["int", "u32", "int"], returns: "int" });
-    setPriority(PRIO_PROCESS, 0, NICE);
     return null;
   }
   if (message.kind === "close") {

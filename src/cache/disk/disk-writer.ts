@@ -59,8 +59,8 @@ export class DiskWriter {
     this.#worker.addEventListener("message", (event) => this.#received((event as MessageEvent<FromDiskWorker>).data));
     this.#worker.addEventListener("error", () => this.#gone());
     this.#worker.addEventListener("close", () => this.#gone());
-    const { errnoLocation, lseek, fallocate, setpriority } = addresses;
-    this.#post({ kind: "start", arena, errnoLocation, lseek, fallocate, setpriority });
+    const { errnoLocation, lseek, fallocate } = addresses;
+    this.#post({ kind: "start", arena, errnoLocation, lseek, fallocate });
   }
 
   /** Jobs that are not done. */

@@ -20,20 +20,20 @@ const QUEUE_ARENA_PART = 4;
  * A sequential reader fetches a chunk in parts, whose responses arrive out of order. They are batched until none has arrived for one to two
  * of these intervals. Writing a chunk at once costs a third as much as writing its parts.
  */
-const COLLECT_MS = 30;
+const COLLECT_MS = 100;
 /** Limit on chunks being batched. Only random reads exceed it, and waiting does not help them, so the oldest half is then written. */
 const COLLECTED_MAX = 32;
 /**
  * Whole chunks wait for each other until the interval ends, or until they fill this part of the queue. A batch costs the main thread little
  * more than one chunk: it runs rarely, and most of its time goes into CPU cache misses.
  */
-const BATCH_PART = 1 / 4;
+const BATCH_PART = 1 / 2;
 /** A batch of small chunks ends at this count. */
 const BATCH_CHUNKS = 16;
 /** Chunks of up to this many blocks are packed, if there are enough of them to outweigh the pack's header. */
 const PACKED_BLOCKS_MAX = 8;
 const PACK_CHUNKS_MIN = 4;
-/** A larger write would keep the reads of the same disk waiting for milliseconds. */
+/** A larger pack would save little, and a fault in it costs all its chunks. */
 const PACK_MAX_BYTES = 2 * MIB;
 
 /**
@@ -46,8 +46,8 @@ const HELD_PART_MAX = 7 / 8;
 /** Only read-ahead fetches more blocks at once. */
 const HELD_RUN_BLOCKS_MAX = 16;
 
-/** One statfs serves the insertions of this long: less time than they may then wait for the disk. A stream saves a wake-up for most chunks. */
-const CHECKED_MS = 40;
+/** One statfs serves the insertions of this long: less time than they may wait in the queue. A stream saves a wake-up for most batches. */
+const CHECKED_MS = 2 * COLLECT_MS;
 
 /** Blocks of a chunk that are to be written together. */
 interface Collected {
@@ -140,6 +140,7 @@ export class InsertQueue {
   }
 
   #admitDeferred(): void {
+    if (this.#deferred.blocks === 0) return;
     const take = (): Insertion | null => this.#deferred.take(this.#cellsMax - this.#cells);
     for (let insertion = take(); insertion !== null; insertion = take()) this.#admit(insertion);
   }
@@ -183,7 +184,6 @@ export class InsertQueue {
 
   #collectedLongEnough(): void {
     this.#timer = null;
-    this.#admitDeferred();
     for (const collected of this.#collected.splice(0)) {
       if (collected.isNew) this.#collected.push(collected);
       else this.#enqueueRuns(collected);
@@ -231,6 +231,7 @@ export class InsertQueue {
   async #reserveAndWrite(): Promise<void> {
     if (this.#isReserving || this.#holdTimer !== null) return;
     this.#isReserving = true;
+    this.#admitDeferred();
     const { space, canWrite } = this.#parts;
     for (let first = this.#next; first !== undefined; first = this.#next) {
       const freed = this.#freed;

@@ -34,7 +34,7 @@ export class WritePacer {
 
   /** Whether another write may begin. Its size is not known yet, so half of the window must be free. */
   get isOpen(): boolean {
-    return this.#pause === null && this.#writingBytes < this.#windowBytes / 2;
+    return this.#pause === null && this.#writingBytes <= this.#windowBytes / 2;
   }
 
   /** For a writer that can choose the size of its write. */
