@@ -1,7 +1,7 @@
 /** Mounting and unmounting, also while requests are waiting. */
 import { expect, test } from "bun:test";
 import * as fs from "node:fs";
-import { tmpdir } from "node:os";
+import { getPriority, tmpdir } from "node:os";
 import { join } from "node:path";
 import { mountAt } from "../process/system/mountinfo.ts";
 import { Mounted, sys } from "./testing/mounted.ts";
@@ -157,6 +157,16 @@ test("the kernel reads ahead a megabyte when root mounts", async () => {
   await using mount = await Mounted.start();
   const device = mountAt(mount.path)?.device;
   expect(fs.readFileSync(`/sys/class/bdi/${device}/read_ahead_kb`, "utf8").trim()).toBe("1024");
+});
+
+test("root's request loop runs at nice -10, and no other thread inherits that", async () => {
+  await using mount = await Mounted.start();
+  const { pid } = mount.child;
+  const others = fs.readdirSync(`/proc/${pid}/task`).filter((thread) => Number(thread) !== pid);
+  // The test runner may itself have another priority, which the mount then keeps.
+  const own = getPriority();
+  expect(getPriority(pid)).toBe(own === 0 ? -10 : own);
+  expect(new Set(others.map((thread) => getPriority(Number(thread))))).toEqual(new Set([own]));
 });
 
 test("a mount that a killed server left behind is replaced", async () => {

@@ -1,7 +1,25 @@
 import { readFileSync, writeFileSync } from "node:fs";
+import { getPriority, setPriority } from "node:os";
+import { resetPriorityOnFork } from "../../../ffi/libc/sched.ts";
 import { mountAt } from "../../process/system/mountinfo.ts";
 import type { MountLog } from "../log.ts";
 import { MAX_READAHEAD_BYTES } from "../wire/init.ts";
+
+/** Nine times the CPU share of a normal thread. */
+const REQUEST_LOOP_NICE = -10;
+
+/**
+ * Raises the priority of the calling thread, on which all applications of the mount wait. Otherwise each application that it wakes may
+ * preempt it, and delay the others. Workers and child processes keep the normal priority. It is without effect if the process lacks the
+ * privilege, or was started with another priority.
+ */
+export function raisePriority(log: MountLog): void {
+  try {
+    if (getPriority() === 0 && resetPriorityOnFork()) setPriority(REQUEST_LOOP_NICE);
+  } catch (cause) {
+    log.debug({ err: cause }, "cannot raise the priority of the request loop");
+  }
+}
 
 /**
  * Raises the kernel's read-ahead for a mount: INIT can only lower it, from 128 KiB. Needs root, and is without effect otherwise. The
