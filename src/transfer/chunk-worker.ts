@@ -3,20 +3,24 @@ import { KeyRing, wipeMaterial } from "../crypto/key-ring.ts";
 import { ReplySlots } from "../process/reply-slots.ts";
 import { ChunkPipeline } from "./chunk-pipeline.ts";
 import { DataConnection } from "./data-connection.ts";
+import { ResultGroups } from "./result-groups.ts";
 import { TransferCounts } from "./transfer-counts.ts";
-import { type FromWorker, type Job, packError, type StartMessage, type ToWorker } from "./worker-messages.ts";
+import { type FromWorker, type JobOutcome, type NumberedJob, packError, type StartMessage, type ToWorker } from "./worker-messages.ts";
 
 declare const self: Worker;
+
+/** A read fetches at most 1 MiB in one job. Larger gets are read-ahead or staging. */
+const DEMAND_BLOCKS_MAX = 16;
 
 interface Running {
   readonly keys: KeyRing;
   readonly connection: DataConnection;
   readonly pipeline: ChunkPipeline;
-  readonly replySlots: ReplySlots;
-  readonly isWoken: Int32Array;
+  readonly writeReplies: () => void;
 }
 
 let running: Running | null = null;
+const groups = new ResultGroups<JobOutcome>((outcomes) => post({ kind: "outcomes", outcomes }));
 
 function post(message: FromWorker): void {
   self.postMessage(message);
@@ -28,28 +32,38 @@ function start({ arena, keys: material, node, limits, counts, replies, isWoken }
   const connection = new DataConnection(node, new TransferCounts(counts), (message) => post({ kind: "log", message }));
   const buffers = { large: limits.put, small: limits.small };
   const replySlots = new ReplySlots(replies);
-  const pipeline = new ChunkPipeline({ arena, keys, node: connection.node, buffers, betweenBlocks: replySlots.writeQueued });
-  return { keys, connection, pipeline, replySlots, isWoken };
+  const writeReplies = (): void => {
+    // First, so that a reply which is queued from now on sends another message.
+    Atomics.store(isWoken, 0, 0);
+    replySlots.writeQueued();
+  };
+  const betweenBlocks = (): void => {
+    groups.progressed();
+    // While it decrypts, the Worker wakes itself, which saves the main thread a message for each reply.
+    if (Atomics.exchange(isWoken, 0, 1) === 0) setImmediate(writeReplies);
+    replySlots.writeQueued();
+  };
+  const pipeline = new ChunkPipeline({ arena, keys, node: connection.node, buffers, betweenBlocks });
+  return { keys, connection, pipeline, writeReplies };
 }
 
-function writeReplies({ replySlots, isWoken }: Running): void {
-  // First, so that a reply which is queued from now on sends another message.
-  Atomics.store(isWoken, 0, 0);
-  replySlots.writeQueued();
-}
-
-async function run(id: number, job: Job, timeoutMs: number): Promise<void> {
+async function outcomeOf({ id, job, timeoutMs }: NumberedJob): Promise<JobOutcome> {
   try {
     if (running === null) throw new Error("the chunk worker got a job before its start message");
-    if (job.kind === "put") {
-      post({ kind: "done", id, ref: await running.pipeline.put(job.cells, job.bytes, timeoutMs, job.under) });
-    } else {
-      await running.pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs);
-      post({ kind: "done", id, ref: null });
-    }
+    if (job.kind === "put") return { id, ref: await running.pipeline.put(job.cells, job.bytes, timeoutMs, job.under) };
+    await running.pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs);
+    return { id, ref: null };
   } catch (error) {
-    post({ kind: "failed", id, error: packError(error) });
+    return { id, error: packError(error) };
   }
+}
+
+async function run(numbered: NumberedJob): Promise<void> {
+  const isAhead = numbered.job.kind === "get" && numbered.job.cells.length > DEMAND_BLOCKS_MAX;
+  if (isAhead) groups.begun();
+  const outcome = await outcomeOf(numbered);
+  if (isAhead) groups.ended(outcome);
+  else post({ kind: "outcomes", outcomes: [outcome] });
 }
 
 async function close(): Promise<void> {
@@ -60,10 +74,10 @@ async function close(): Promise<void> {
 }
 
 self.onmessage = ({ data }: MessageEvent<ToWorker>): void => {
-  if (data.kind === "job") {
-    void run(data.id, data.job, data.timeoutMs);
+  if (data.kind === "jobs") {
+    for (const job of data.jobs) void run(job);
   } else if (data.kind === "reply") {
-    if (running !== null) writeReplies(running);
+    running?.writeReplies();
   } else if (data.kind === "populate") {
     running?.pipeline.populate(data.firstCell, data.endCell);
   } else if (data.kind === "start") {

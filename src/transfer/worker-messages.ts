@@ -16,7 +16,7 @@ export interface StartMessage {
   readonly counts: SharedArrayBuffer;
   /** See ReplySlots. */
   readonly replies: SharedArrayBuffer;
-  /** One shared word, which is 1 while a "reply" message is on its way. */
+  /** One shared word, which is 1 while the Worker will look at the replies without a further "reply" message. */
   readonly isWoken: Int32Array;
 }
 
@@ -36,6 +36,12 @@ export interface GetJob {
 
 export type Job = PutJob | GetJob;
 
+export interface NumberedJob {
+  readonly id: number;
+  readonly job: Job;
+  readonly timeoutMs: number;
+}
+
 /** Jobs of each kind that run at a time in one Worker. */
 export interface JobLimits {
   /** Puts of more than SMALL_BLOCKS_MAX blocks, each with a buffer for a whole chunk. */
@@ -51,7 +57,7 @@ export type ToWorker =
   | StartMessage
   /** Epochs were added. */
   | { readonly kind: "keys"; readonly keys: KeyMaterial }
-  | { readonly kind: "job"; readonly id: number; readonly job: Job; readonly timeoutMs: number }
+  | { readonly kind: "jobs"; readonly jobs: readonly NumberedJob[] }
   /** A reply is queued. */
   | { readonly kind: "reply" }
   /** These cells will be written soon. */
@@ -66,10 +72,11 @@ export interface ErrorMessage {
   readonly code: string;
 }
 
+export type JobOutcome = { readonly id: number; readonly ref: ChunkRef | null } | { readonly id: number; readonly error: ErrorMessage };
+
 export type FromWorker =
   | { readonly kind: "ready" }
-  | { readonly kind: "done"; readonly id: number; readonly ref: ChunkRef | null }
-  | { readonly kind: "failed"; readonly id: number; readonly error: ErrorMessage }
+  | { readonly kind: "outcomes"; readonly outcomes: readonly JobOutcome[] }
   /** A log message that is not a job's failure. */
   | { readonly kind: "log"; readonly message: string }
   | { readonly kind: "closed" };

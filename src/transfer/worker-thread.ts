@@ -4,7 +4,15 @@ import type { ChunkRef } from "../crypto/chunk-seal.ts";
 import { type KeyMaterial, wipeMaterial } from "../crypto/key-ring.ts";
 import { TransportError } from "../protocol/errors.ts";
 import { workerUrl } from "../worker-url.ts";
-import { type FromWorker, type Job, type JobKind, type StartMessage, type ToWorker, unpackError } from "./worker-messages.ts";
+import {
+  type FromWorker,
+  type Job,
+  type JobKind,
+  type NumberedJob,
+  type StartMessage,
+  type ToWorker,
+  unpackError,
+} from "./worker-messages.ts";
 
 /** A Worker is assumed dead this long after terminate(). */
 const TERMINATE_WAIT_MS = 2_000;
@@ -44,6 +52,8 @@ export class WorkerThread {
   readonly #closed = Promise.withResolvers<void>();
   readonly #ended = Promise.withResolvers<void>();
   readonly #isWoken = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+  /** The gets of one tick share a message: read-ahead starts several. */
+  readonly #unsent: NumberedJob[] = [];
   #lastId = 0;
   readonly #free: Record<JobKind, number>;
   #state: "starting" | "ready" | "closing" | "gone" = "starting";
@@ -75,7 +85,14 @@ export class WorkerThread {
     const id = ++this.#lastId;
     this.#jobs.set(id, { result, kind });
     this.#free[kind]--;
-    this.#post({ kind: "job", id, job, timeoutMs });
+    this.#unsent.push({ id, job, timeoutMs });
+    if (job.kind === "put") this.#sendJobs();
+    else if (this.#unsent.length === 1) queueMicrotask(() => this.#sendJobs());
+  }
+
+  #sendJobs(): void {
+    const jobs = this.#unsent.splice(0);
+    if (jobs.length > 0 && this.#state === "ready") this.#post({ kind: "jobs", jobs });
   }
 
   wakeForReply(): void {
@@ -117,11 +134,11 @@ export class WorkerThread {
       case "closed":
         this.#closed.resolve();
         break;
-      case "done":
-        this.#settle(message.id)?.done(message.ref);
-        break;
-      case "failed":
-        this.#settle(message.id)?.failed(unpackError(message.error));
+      case "outcomes":
+        for (const outcome of message.outcomes) {
+          if ("error" in outcome) this.#settle(outcome.id)?.failed(unpackError(outcome.error));
+          else this.#settle(outcome.id)?.done(outcome.ref);
+        }
         break;
     }
   }

@@ -12,6 +12,7 @@ import { BLOCK_BYTES } from "../../protocol/limits.ts";
 /** The minimum for one writer, one reader and their transfers. */
 export const ARENA_MIN_BYTES = 16 * 1024 * 1024;
 const NONE = -1;
+const NO_CELLS = new Int32Array(0);
 
 interface CachedChunk {
   readonly key: string;
@@ -118,6 +119,11 @@ export class BlockArena {
     const cell = chunk.cells[block] ?? NONE;
     if (cell !== NONE) this.touch(cell);
     return cell;
+  }
+
+  /** The cell of each block of a chunk, or -1; empty if none is cached. For a caller that pins those it uses, before it awaits anything. */
+  cellsOf(chunkKey: string): ArrayLike<number> {
+    return this.#chunks.get(chunkKey)?.cells ?? NO_CELLS;
   }
 
   /** Makes a cached cell the most recently used. */

@@ -26,8 +26,6 @@ const LARGE_READ_BYTES = 256 * KIB;
 const PASS_START_BYTES = 1024 * KIB;
 /** From this window on, read-ahead ends at a multiple of the chunk size, where a sequential writer has cut its chunks. */
 const WHOLE_CHUNKS_WINDOW_BYTES = 4 * CHUNK_MAX_BYTES;
-/** A full window is topped up in steps of this fraction: they are rare, and it never runs half empty. */
-const TOP_UP_PART = 1 / 4;
 const ZEROS = new Uint8Array(BLOCK_BYTES);
 
 /** The read-ahead state of one handle. */
@@ -147,14 +145,14 @@ export class FileReader {
           pieces.push(source.data.subarray(at, at + (to - from)));
           return;
         }
-        const key = cacheKey(source, fresh);
+        const cached = arena.cellsOf(cacheKey(source, fresh));
         for (let position = at, last = at + (to - from); position < last; ) {
           const block = Math.floor(position / BLOCK_BYTES);
           const within = position % BLOCK_BYTES;
           const count = Math.min(BLOCK_BYTES - within, last - position);
           let cell = fetched?.cellOf(source, block) ?? -1;
           if (cell < 0) {
-            cell = arena.find(key, block);
+            cell = cached[block] ?? -1;
             if (cell >= 0 && !fresh) found.push(cell);
           }
           if (cell < 0) {
@@ -265,9 +263,8 @@ export class FileReader {
     const { windowMaxBytes } = this.#budget;
     pattern.windowBytes = Math.min(pattern.windowBytes, windowMaxBytes);
     const ahead = distance(end, pattern.aheadEnd, windowMaxBytes);
-    const stepBytes =
-      pattern.windowBytes === windowMaxBytes ? Math.max(CHUNK_MAX_BYTES, windowMaxBytes * TOP_UP_PART) : Number.POSITIVE_INFINITY;
-    if (pattern.windowBytes - ahead < Math.min(pattern.windowBytes / 2, stepBytes)) return;
+    // Rare, large steps: each finds the CPU's caches empty, and costs little more than a small one.
+    if (ahead > pattern.windowBytes / 2) return;
     pattern.windowBytes = Math.min(Math.max(pattern.windowBytes * 2, fresh ? CHUNK_MAX_BYTES : WINDOW_MIN_BYTES), windowMaxBytes);
     const lacking = pattern.windowBytes - ahead;
     const beyondChunk = pattern.windowBytes < WHOLE_CHUNKS_WINDOW_BYTES ? 0 : inChunk(pattern.aheadEnd, lacking);

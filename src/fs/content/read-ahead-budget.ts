@@ -1,11 +1,10 @@
 /** Shares memory among sequential readers. With a full window each, a data loader's workers would evict each other's read-ahead. */
 import { KIB, MIB } from "../../protocol/limits.ts";
 
-/** The initial and maximum window. The maximum keeps eight whole chunks in flight from an object store. */
+/** The initial and maximum window. Half of the maximum keeps eight whole chunks in flight from an object store. */
 export const WINDOW_MIN_BYTES = 256 * KIB;
-const WINDOW_MAX_BYTES = 32 * MIB;
-/** The fraction of L1 for one reader and for all. It stays below half, because a block remains cached as long again after it is read. */
-const ONE_PART = 1 / 8;
+const WINDOW_MAX_BYTES = 64 * MIB;
+/** The fraction of L1 for all readers. It stays below half, because a block remains cached as long again after it is read. */
 const ALL_PART = 1 / 4;
 
 export class ReadAheadBudget {
@@ -22,7 +21,7 @@ export class ReadAheadBudget {
 
   /** The current limit on a reader's window. */
   get windowMaxBytes(): number {
-    const share = Math.min(WINDOW_MAX_BYTES, this.#memoryBytes * Math.min(ONE_PART, ALL_PART / this.#readers.size));
+    const share = Math.min(WINDOW_MAX_BYTES, (this.#memoryBytes * ALL_PART) / Math.max(1, this.#readers.size));
     return Math.max(WINDOW_MIN_BYTES, share - (share % WINDOW_MIN_BYTES));
   }
 

@@ -19,7 +19,7 @@ const BURST_REQUESTS = 64;
 const IDLE_ROUNDS = 1;
 /**
  * Timeouts of poll(2). Bun keeps timers out of its epoll set, so these also bound how late a timer fires. Fifty wake-ups a second cost
- * under 1% of a core. The timeout is shorter while a request is in flight, as it may wait for a timer. 1 ms is too short: on busy CPUs, the
+ * under 1% of a core. The timeout is shorter while a request is in flight, as it may wait for a timer; those of a stream wait for chunks. 1 ms is too short: on busy CPUs, the
  * extra wake-ups took a quarter of the CPU time of appends with fsync.
  */
 const WAIT_MS = 20;
@@ -136,7 +136,7 @@ export function serve(source: RequestSource, idle: IdleTime): Promise<void> {
     return false;
   };
 
-  const burst = (): boolean => {
+  const burst = (isForStream = false): boolean => {
     let handled = 0;
     let lingersUntilMs = 0;
     const wasIdle = source.inFlight === 0;
@@ -144,6 +144,8 @@ export function serve(source: RequestSource, idle: IdleTime): Promise<void> {
       if (handled++ === 0) lingersUntilMs = performance.now() + LINGERING_BURST_MS;
       // Most such results settle at the end of this tick, and their application sends nothing before the reply.
       if (wasIdle && source.inFlight > 0) break;
+      // A stream sends one request at a time.
+      if (isForStream && source.isAheadOfStream) break;
     }
     return handled > 0;
   };
@@ -164,7 +166,12 @@ export function serve(source: RequestSource, idle: IdleTime): Promise<void> {
     active = false;
     pollfds.watch(source.isPaused ? NO_FD : source.fd);
     // After a timeout only timers can have become due, and they run in the one round before the next wait.
-    const timeoutMs = source.inFlight > 0 ? WAIT_FOR_RESPONSE_MS : idle.isWanted && !wasActive ? 0 : WAIT_MS;
+    const timeoutMs =
+      source.inFlight > 0 && !source.isStreaming
+        ? WAIT_FOR_RESPONSE_MS
+        : source.inFlight === 0 && idle.isWanted && !wasActive
+          ? 0
+          : WAIT_MS;
     const ready = (wasActive && !source.isStreaming && spin()) || pollfds.wait(timeoutMs);
     if (!ready) {
       if (source.inFlight === 0) idle.grant();
@@ -173,7 +180,7 @@ export function serve(source: RequestSource, idle: IdleTime): Promise<void> {
     idleRounds = 0;
     active = true;
     // Handle a new request without first running the event loop.
-    return burst() && !pollfds.isLoopReady;
+    return burst(true) && !pollfds.isLoopReady;
   };
 
   /**
@@ -181,7 +188,7 @@ export function serve(source: RequestSource, idle: IdleTime): Promise<void> {
    * run only for an event, for a request that waits, or for the timers.
    */
   const waitThroughReads = (): void => {
-    const untilMs = performance.now() + WAIT_FOR_RESPONSE_MS;
+    const untilMs = performance.now() + WAIT_MS;
     while (wait() && source.isAheadOfStream && performance.now() < untilMs) {
       drainMicrotasks();
       if (source.ended) return;
