@@ -46,11 +46,11 @@ export class DeferredBlocks {
 
   /** The oldest run that L1 still has, unless it exceeds `blocksMax`. The caller pins its cells before it awaits anything. */
   take(blocksMax: number): Insertion | null {
-    for (let run = this.#runs[0]; run !== undefined; run = this.#runs[0]) {
-      const { cells, stamps } = run;
-      const isCached = cells.every((cell, i) => this.#arena.caches(cell, stamps[i] as number));
-      if (isCached) return cells.length <= blocksMax ? this.#shift() : null;
-      this.#onLost(this.#shift().cells.length);
+    // The size comes first: a run that has just found the queue full is not cached yet.
+    while (this.#runs[0] !== undefined && this.#runs[0].cells.length <= blocksMax) {
+      const run = this.#shift();
+      if (run.cells.every((cell, i) => this.#arena.caches(cell, run.stamps[i] as number))) return run;
+      this.#onLost(run.cells.length);
     }
     return null;
   }
