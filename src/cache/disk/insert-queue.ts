@@ -46,7 +46,7 @@ const HELD_PART_MAX = 7 / 8;
 /** Only read-ahead fetches more blocks at once. */
 const HELD_RUN_BLOCKS_MAX = 16;
 
-/** One statfs serves the insertions of this long: less time than they may wait in the queue. A stream saves a wake-up for most batches. */
+/** One statfs serves the insertions of this long: as long as they may wait in the queue. A stream saves a wake-up for most batches. */
 const CHECKED_MS = 2 * COLLECT_MS;
 
 /** Blocks of a chunk that are to be written together. */

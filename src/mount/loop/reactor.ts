@@ -19,7 +19,7 @@ const BURST_REQUESTS = 64;
 const IDLE_ROUNDS = 1;
 /**
  * Timeouts of poll(2). Bun keeps timers out of its epoll set, so these also bound how late a timer fires. Fifty wake-ups a second cost
- * under 1% of a core. The timeout is shorter while a request is in flight, as it may wait for a timer; those of a stream wait for chunks. 1 ms is too short: on busy CPUs, the
+ * under 1% of a core. The timeout is shorter while a request is in flight, as it may wait for a timer. 1 ms is too short: on busy CPUs, the
  * extra wake-ups took a quarter of the CPU time of appends with fsync.
  */
 const WAIT_MS = 20;
@@ -160,19 +160,19 @@ export function serve(source: RequestSource, idle: IdleTime): Promise<void> {
     return isReady;
   };
 
+  const timeoutMs = (wasActive: boolean): number => {
+    // A stream's requests wait for chunks, not for timers.
+    if (source.inFlight > 0) return source.isStreaming ? WAIT_MS : WAIT_FOR_RESPONSE_MS;
+    return idle.isWanted && !wasActive ? 0 : WAIT_MS;
+  };
+
   /** Returns whether it has handled requests, and the event loop has no event. */
   const wait = (): boolean => {
     const wasActive = active;
     active = false;
     pollfds.watch(source.isPaused ? NO_FD : source.fd);
     // After a timeout only timers can have become due, and they run in the one round before the next wait.
-    const timeoutMs =
-      source.inFlight > 0 && !source.isStreaming
-        ? WAIT_FOR_RESPONSE_MS
-        : source.inFlight === 0 && idle.isWanted && !wasActive
-          ? 0
-          : WAIT_MS;
-    const ready = (wasActive && !source.isStreaming && spin()) || pollfds.wait(timeoutMs);
+    const ready = (wasActive && !source.isStreaming && spin()) || pollfds.wait(timeoutMs(wasActive));
     if (!ready) {
       if (source.inFlight === 0) idle.grant();
       return false;
