@@ -350,8 +350,9 @@ test("[CRASH-4] the mount recovers although its binary was replaced and its log 
 
 const WAITER = `
 import fcntl
-try: fcntl.lockf(open("lock-c", "r+"), fcntl.LOCK_EX); print("locked")
-except OSError as error: print(error.strerror)
+file = open("lock-c", "r+"); print(end="1", flush=True)
+try: fcntl.lockf(file, fcntl.LOCK_EX); print(end="locked")
+except OSError as error: print(end=error.strerror)
 `;
 
 test("[CRASH-3] a request that kills one process after another fails with EIO, and the mount continues", async () => {
@@ -362,6 +363,9 @@ test("[CRASH-3] a request that kills one process after another fails with EIO, a
   await holder.stdout.getReader().read();
   // Its request waits in every mount process, so each new process must suspect that it crashed the previous one.
   const waiter = start(WAITER);
+  const output = waiter.stdout.getReader();
+  // Python's start lists the directory. A listing that the kills overtook would fail in place of the lock.
+  await output.read();
   for (let last = 0; waiter.exitCode === null; await Bun.sleep(5)) {
     const pid = findRuntimeEntry(path)?.pid ?? last;
     if (pid === last) continue;
@@ -370,7 +374,7 @@ test("[CRASH-3] a request that kills one process after another fails with EIO, a
     process.kill(pid, "SIGKILL");
     last = pid;
   }
-  expect(await new Response(waiter.stdout).text()).toBe("Input/output error\n");
+  expect(new TextDecoder().decode((await output.read()).value)).toBe("Input/output error");
   holder.stdin.end();
   expect(await holder.exited).toBe(0);
   await runOk("bash", ["-c", "echo > after"], { cwd: path });
