@@ -46,6 +46,18 @@ test("a pool can use its whole limit, and no more", () => {
   expect(space.reserve(4096)).toBe(false);
 });
 
+test("a slab grows although another holder had the node lock at first", async () => {
+  using space = newSpace(1, { maxBytes: 2 ** 30 });
+  const held = Promise.withResolvers();
+  const holding = dir.tryWithNodeLockInBackground(async () => {
+    held.resolve();
+    await Bun.sleep(10);
+  });
+  await held.promise;
+  await Promise.all([space.replenish(MIB), holding]);
+  expect(space.take(MIB)).toBe(true);
+});
+
 test("a slab grows with its pool, from 64 to 256 MiB", () => {
   using space = newSpace(1, { maxBytes: 2 ** 40 });
   const slabs = Array.from({ length: 5 }, () => {

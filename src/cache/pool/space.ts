@@ -44,6 +44,9 @@ const CONTROL_FILES_BYTES = MIB;
 const DEFAULT_NODE_SHARE = 0.8;
 /** Backoff after a refused reservation, so that a full disk costs readers nothing. */
 const REFUSAL_MS = 100;
+/** A scrub or another mount holds node.lock for milliseconds. Giving up at once would leave a whole batch uncached. */
+const LOCK_TRIES_MAX = 10;
+const LOCK_RETRY_MS = 5;
 
 export interface SpaceLimits {
   /** This pool's limit, in bytes. */
@@ -189,8 +192,13 @@ export class Space implements Disposable {
         if (this.#shrinkTo(filesystemOf(await statfs(this.#directory.path)), ofOthers)) await this.#writeInBackground();
       }
       if (bytes <= this.#free || !this.#couldGrow(bytes) || performance.now() < this.#refusedUntil) return;
-      const grown = await this.#directory.tryWithNodeLockInBackground(() => this.#growInBackground(bytes));
-      if (grown?.result === false) this.#refusedUntil = performance.now() + REFUSAL_MS;
+      for (let tries = 0; tries < LOCK_TRIES_MAX; tries++) {
+        if (tries > 0) await Bun.sleep(LOCK_RETRY_MS);
+        const grown = await this.#directory.tryWithNodeLockInBackground(() => this.#growInBackground(bytes));
+        if (grown?.result === true) return;
+        if (grown !== null) break;
+      }
+      this.#refusedUntil = performance.now() + REFUSAL_MS;
     } catch {
       // The cache directory is gone or the disk fails. Writes into the rest of the slab will report the fault.
       this.#refusedUntil = performance.now() + REFUSAL_MS;
