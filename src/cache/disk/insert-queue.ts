@@ -20,14 +20,14 @@ const QUEUE_ARENA_PART = 4;
  * A sequential reader fetches a chunk in parts, whose responses arrive out of order. They are batched until none has arrived for one to two
  * of these intervals. Writing a chunk at once costs a third as much as writing its parts.
  */
-const COLLECT_MS = 100;
+const COLLECT_MS = 30;
 /** Limit on chunks being batched. Only random reads exceed it, and waiting does not help them, so the oldest half is then written. */
 const COLLECTED_MAX = 32;
 /**
  * Whole chunks wait for each other until the interval ends, or until they fill this part of the queue. A batch costs the main thread little
  * more than one chunk: it runs rarely, and most of its time goes into CPU cache misses.
  */
-const BATCH_PART = 1 / 2;
+const BATCH_PART = 1 / 4;
 /** A batch of small chunks ends at this count. */
 const BATCH_CHUNKS = 16;
 /** Chunks of up to this many blocks are packed, if there are enough of them to outweigh the pack's header. */
@@ -46,8 +46,8 @@ const HELD_PART_MAX = 7 / 8;
 /** Only read-ahead fetches more blocks at once. */
 const HELD_RUN_BLOCKS_MAX = 16;
 
-/** One statfs serves the insertions of this long: as long as they may wait in the queue. A stream saves a wake-up for most batches. */
-const CHECKED_MS = 2 * COLLECT_MS;
+/** One statfs serves the insertions of this long: less time than they may then wait for the disk. A stream saves a wake-up for most chunks. */
+const CHECKED_MS = 40;
 
 /** Blocks of a chunk that are to be written together. */
 interface Collected {
