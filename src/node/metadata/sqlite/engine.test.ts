@@ -1,11 +1,12 @@
 import { Database } from "bun:sqlite";
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Delta } from "../../../protocol/messages.ts";
 import { inodeKey, inodePrefix, regionKey, xattrKey } from "../../../protocol/model/record-keys.ts";
 import { FairScheduler } from "../../../transport/rpc-server/fair-scheduler.ts";
+import { Drops } from "../tables/drops.ts";
 import { engineConformance } from "../testing/conformance.ts";
 import { SqliteEngine } from "./engine.ts";
 
@@ -138,8 +139,13 @@ test("[NODE-5] a delete of many references is visible at once, and runs in slice
   for (const region of [0, 1, 7]) await commit({ puts: [putOf(regionKey(5, region), chunks)] });
   await commit({ puts: [putOf(inodeKey(5)), putOf(xattrKey(5, new Uint8Array(16))), putOf(regionKey(6, 0), [chunk(1)])] });
 
+  // The background would otherwise finish the delete while the test waits for the disk.
+  const { slice } = Drops.prototype;
+  using heldSlices = spyOn(Drops.prototype, "slice").mockReturnValue(true).mockImplementationOnce(slice);
+
   // Delete one record, then the whole inode while that record's chunk references are only partly released.
   await commit({ deletes: [regionKey(5, 1)] });
+  while (heldSlices.mock.calls.length === 0) await Bun.sleep(1);
   expect(await shard.get([regionKey(5, 1), regionKey(5, 0)])).toMatchObject([null, { link: 0 }]);
   await commit({ deletePrefixes: [inodePrefix(5)] });
   const nothingLeft = async () => {
@@ -160,6 +166,7 @@ test("[NODE-5] a delete of many references is visible at once, and runs in slice
   const check = { kind: "absent", key: regionKey(8, 7) } as const;
   expect(await commit({ checks: [check], puts: [putOf(regionKey(8, 7), [chunk(2)])] })).toMatchObject({ ok: true });
   expect(await shard.get([regionKey(8, 7)])).toMatchObject([{ link: 0 }]);
+  heldSlices.mockRestore();
   const deadline = performance.now() + 10_000;
   while ((await shard.holdsChunk(chunk(REFS - 1), 0)) && performance.now() < deadline) await Bun.sleep(5);
   const held = await Promise.all(chunks.map((one) => shard.holdsChunk(one, 0)));
