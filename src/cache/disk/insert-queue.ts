@@ -15,6 +15,8 @@ import { WritePacer } from "./write-pacer.ts";
 /** Limit on queued blocks. Readers cannot use that memory, so it is also capped at a quarter of the arena. */
 const QUEUE_MAX_BYTES = 32 * MIB;
 const QUEUE_ARENA_PART = 4;
+/** Writes pause only until this part of the arena is deferred. L1 keeps little more beside the queue and the prefetched files. */
+const PAUSED_ARENA_PART = 1 / 4;
 
 /**
  * A sequential reader fetches a chunk in parts, whose responses arrive out of order. They are batched until none has arrived for one to two
@@ -125,6 +127,7 @@ export class InsertQueue {
     this.#updateHold(cells.length);
     if (this.#cells + cells.length > this.#cellsMax) this.#deferred.add({ ref, first, cells });
     else this.#admit({ ref, first, cells });
+    if (this.#deferred.blocks > this.#parts.arena.cellCount * PAUSED_ARENA_PART) this.#pacer.hurry();
     const isBatchFull = this.#batchCells >= this.#cellsMax * BATCH_PART || this.#waiting.length >= BATCH_CHUNKS;
     if (isBatchFull && !this.#isBlocked) void this.#reserveAndWrite();
     this.#timer ??= setTimeout(() => this.#collectedLongEnough(), COLLECT_MS);

@@ -10,7 +10,7 @@ const SLOW_MIN_MS = 15;
 const SLOW_MS_PER_MIB = 25;
 /** A pause lasts this many times as long as the slow write, which leaves most of the disk's time to reads. */
 const PAUSE_FACTOR = 6;
-/** L1 must keep the blocks of this time, and of the next pause. */
+/** After this long, a small write finds out whether the congestion is over. */
 const PAUSE_MAX_MS = 250;
 /** The first write after a pause only probes the disk, so it is small: a few pictures. */
 const WINDOW_MIN_BYTES = MIB / 2;
@@ -58,6 +58,15 @@ export class WritePacer {
     this.#windowBytes = WINDOW_MIN_BYTES;
     if (this.#pause !== null) clearTimeout(this.#pause);
     this.#pause = setTimeout(() => this.#endPause(), Math.min(ms * PAUSE_FACTOR, PAUSE_MAX_MS)).unref();
+  }
+
+  /** Gives up pacing until the next slow write. For a caller whose backlog would otherwise be lost. */
+  hurry(): void {
+    const wasOpen = this.isOpen;
+    this.#windowBytes = WINDOW_MAX_BYTES;
+    if (this.#pause !== null) clearTimeout(this.#pause);
+    this.#pause = null;
+    if (!wasOpen && this.isOpen) this.#onOpen();
   }
 
   #endPause(): void {
