@@ -1,7 +1,7 @@
 /** The keys derived from one epoch's data key. key-ring.ts shows the whole hierarchy. */
 
 import { createSecretKey, type KeyObject } from "node:crypto";
-import { HmacSha256, hkdf32, hkdfExpand32, hkdfExtract } from "./hmac.ts";
+import { HmacSha256, hkdf32, hkdfExpand32, hkdfExtract, hkdfOnce } from "./hmac.ts";
 import { IntegrityError } from "./integrity-error.ts";
 import { sharedCopy } from "./key-wrap.ts";
 
@@ -94,12 +94,7 @@ export class EpochKeys {
    * another header (a new format) gets another key, and no nonce is used twice under one key.
    */
   chunkKey(chunkId: Uint8Array, header: Uint8Array): KeyObject {
-    const info = new Uint8Array(CHUNK_LABEL.length + header.length);
-    info.set(CHUNK_LABEL);
-    info.set(header, CHUNK_LABEL.length);
-    const prk = hkdfExtract(chunkId, this.#dataKey);
-    const raw = hkdfExpand32(new HmacSha256(prk), info);
-    prk.fill(0);
+    const raw = hkdfOnce(this.#dataKey, chunkId, CHUNK_LABEL, header);
     const key = createSecretKey(raw);
     raw.fill(0);
     return key;

@@ -48,12 +48,22 @@ export function hkdfExpand32(prk: HmacSha256, info: Uint8Array): Uint8Array {
   return prk.digestShared(message).slice();
 }
 
-/** Both steps, for a key that derives few others. The caller must zero the result. */
-export function hkdf32(keyMaterial: Uint8Array, salt: Uint8Array, info: Uint8Array): Uint8Array {
+/** The counter of HKDF-Expand's first block. */
+const FIRST_BLOCK = Uint8Array.of(1);
+
+/** Both steps, for a salt that is used once. The caller must zero the result at once. */
+export function hkdfOnce(keyMaterial: Uint8Array, salt: Uint8Array, ...info: Uint8Array[]): Uint8Array {
   const prk = hkdfExtract(salt, keyMaterial);
-  const derived = hkdfExpand32(new HmacSha256(prk), info);
+  const expand = createHmac("sha256", prk);
+  prk.fill(0);
+  for (const part of info) expand.update(part);
+  return expand.update(FIRST_BLOCK).digest();
+}
+
+/** The same for a key that is kept. The caller must zero the result. */
+export function hkdf32(keyMaterial: Uint8Array, salt: Uint8Array, info: Uint8Array): Uint8Array {
+  const derived = hkdfOnce(keyMaterial, salt, info);
   const key = secretCopy(derived);
   derived.fill(0);
-  prk.fill(0);
   return key;
 }
