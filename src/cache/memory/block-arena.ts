@@ -121,7 +121,10 @@ export class BlockArena {
     return cell;
   }
 
-  /** The cell of each block of a chunk, or -1; empty if none is cached. For a caller that pins those it uses, before it awaits anything. */
+  /**
+   * The cell of each block of a chunk, or -1; empty if none is cached. An evicted block turns into -1, so a caller pins those that it uses
+   * before it awaits anything.
+   */
   cellsOf(chunkKey: string): ArrayLike<number> {
     return this.#chunks.get(chunkKey)?.cells ?? NO_CELLS;
   }

@@ -31,14 +31,23 @@ const OFFERS_MAX = 16_384;
 /** Finds the chunk of a file. null: the file was read or has changed since it was offered. */
 export type ChunkOf<File> = (file: File) => ChunkSource | null;
 
+/** A prefetched file. It carries all that a renewal needs, since lookups among thousands of files would miss the CPU's caches. */
+interface Prefetched<File> {
+  readonly file: File;
+  readonly cellCount: number;
+  /** BlockArena.cellsOf its chunk, once that has arrived. */
+  cells: ArrayLike<number>;
+  isUnread: boolean;
+}
+
 export class ChunkPrefetch<File> {
   readonly #store: ContentStore;
   readonly #cellsMax: number;
   /** The latest last: its directory is the most likely to be in use. */
   readonly #offers: { readonly file: File; readonly chunkOf: ChunkOf<File> }[] = [];
-  readonly #unread = new Map<File, ChunkSource>();
+  readonly #unread = new Map<File, Prefetched<File>>();
   /** The files that the current round has yet to renew, the oldest last. Some may have been read since it began. */
-  #round: File[] = [];
+  #round: Prefetched<File>[] = [];
   #unreadCells = 0;
   #retirableCells = 0;
   #creditBytes = CREDIT_MAX_BYTES;
@@ -68,34 +77,39 @@ export class ChunkPrefetch<File> {
   }
 
   #remove(file: File): boolean {
-    const chunk = this.#unread.get(file);
-    if (chunk === undefined) return false;
+    const prefetched = this.#unread.get(file);
+    if (prefetched === undefined) return false;
     this.#unread.delete(file);
-    this.#unreadCells -= blockCount(chunk.ref.bytes);
+    prefetched.isUnread = false;
+    this.#unreadCells -= prefetched.cellCount;
     return true;
   }
 
-  #add(file: File, chunk: ChunkSource): void {
-    this.#unread.set(file, chunk);
-    this.#unreadCells += blockCount(chunk.ref.bytes);
+  async #fetch(file: File, chunk: ChunkSource): Promise<void> {
+    const prefetched: Prefetched<File> = { file, cellCount: blockCount(chunk.ref.bytes), cells: [], isUnread: true };
+    this.#unread.set(file, prefetched);
+    this.#unreadCells += prefetched.cellCount;
+    for (const fetch of this.#store.readAhead(chunk, 0, chunk.ref.bytes)) await fetch;
+    prefetched.cells = this.#store.arena.cellsOf(chunk.key);
   }
 
   #renew(cells: number): void {
     for (let left = Math.min(cells, this.#unreadCells); left > 0; ) {
-      if (this.#round.length === 0) this.#round = [...this.#unread.keys()].reverse();
-      const file = this.#round.pop();
-      if (file === undefined) return;
-      const chunk = this.#unread.get(file);
-      if (chunk === undefined) continue;
-      const count = blockCount(chunk.ref.bytes);
-      left -= count;
-      if (this.#retirableCells >= count) {
-        this.#retirableCells -= count;
-        this.#remove(file);
+      if (this.#round.length === 0) this.#round = [...this.#unread.values()].reverse();
+      const next = this.#round.pop();
+      if (next === undefined) return;
+      if (!next.isUnread) continue;
+      left -= next.cellCount;
+      if (this.#retirableCells >= next.cellCount) {
+        this.#retirableCells -= next.cellCount;
+        this.#remove(next.file);
         continue;
       }
       // An evicted file still counts, so prefetching stops if its data does not stay.
-      for (let block = 0; block < count; block++) this.#store.arena.find(chunk.key, block);
+      for (let block = 0; block < next.cells.length; block++) {
+        const cell = next.cells[block] as number;
+        if (cell >= 0) this.#store.arena.touch(cell);
+      }
     }
   }
 
@@ -118,8 +132,7 @@ export class ChunkPrefetch<File> {
       if (offer === undefined || chunk === null || this.#unread.has(offer.file)) continue;
       files++;
       this.#creditBytes -= chunk.ref.bytes;
-      this.#add(offer.file, chunk);
-      fetches.push(...this.#store.readAhead(chunk, 0, chunk.ref.bytes));
+      fetches.push(this.#fetch(offer.file, chunk));
     }
     await Promise.all(fetches);
     this.#isFetching = false;
