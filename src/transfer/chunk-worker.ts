@@ -1,6 +1,7 @@
 /** A Worker that moves chunks: its own connection, its own keys, the shared arena. TransferPool starts it. */
 import { KeyRing, wipeMaterial } from "../crypto/key-ring.ts";
 import { ReplySlots } from "../process/reply-slots.ts";
+import { DEMAND_BLOCKS_MAX } from "../protocol/limits.ts";
 import { ChunkPipeline } from "./chunk-pipeline.ts";
 import { DataConnection } from "./data-connection.ts";
 import { ResultGroups } from "./result-groups.ts";
@@ -8,9 +9,6 @@ import { TransferCounts } from "./transfer-counts.ts";
 import { type FromWorker, type JobOutcome, type NumberedJob, packError, type StartMessage, type ToWorker } from "./worker-messages.ts";
 
 declare const self: Worker;
-
-/** A read fetches at most 1 MiB in one job. Larger gets are read-ahead or staging. */
-const DEMAND_BLOCKS_MAX = 16;
 
 interface Running {
   readonly keys: KeyRing;

@@ -18,7 +18,7 @@ import { DiskStallError } from "../../cache/disk/stall-watch.ts";
 import type { BlockArena } from "../../cache/memory/block-arena.ts";
 import { TieredReads } from "../../cache/tiered-reads.ts";
 import { blockBytes, blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES, MIB } from "../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES, DEMAND_BLOCKS_MAX, MIB } from "../../protocol/limits.ts";
 import { Segment } from "../inodes/segment.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
 import type { NamingTransfer } from "../shard/chunk-transfer.ts";
@@ -42,8 +42,6 @@ export interface ReadKind {
   readonly exceedsL1: boolean;
 }
 
-/** Blocks in one request to the node: 1 MiB keeps several requests of one stream in flight without holding many cells. */
-const FETCH_BLOCKS_MAX = 16;
 /** Read-ahead may request a whole chunk, which costs both sides a quarter of the requests. */
 const AHEAD_BLOCKS_MAX = CHUNK_MAX_BYTES / BLOCK_BYTES;
 
@@ -412,7 +410,7 @@ interface Run {
 /** null unless the blocks are neighbours in one chunk, and few enough for one request. */
 function soleRun(wants: readonly BlockWant[]): Run | null {
   const head = wants[0];
-  if (head === undefined || wants.length > FETCH_BLOCKS_MAX) return null;
+  if (head === undefined || wants.length > DEMAND_BLOCKS_MAX) return null;
   const isRun = wants.every(({ source, block }, i) => source === head.source && block === head.block + i);
   return isRun ? { source: head.source, first: head.block, count: wants.length } : null;
 }
@@ -425,7 +423,7 @@ function runsOf(wants: readonly BlockWant[]): Run[] {
     const key = source.key + String.fromCharCode(block);
     if (seen.has(key)) continue;
     seen.add(key);
-    addBlock(runs, source, block, FETCH_BLOCKS_MAX);
+    addBlock(runs, source, block, DEMAND_BLOCKS_MAX);
   }
   return runs;
 }
