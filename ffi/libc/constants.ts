@@ -61,3 +61,6 @@ export const MS_STRICTATIME = 0x1000000;
 /** sigprocmask(2) */
 export const SIG_BLOCK = 0;
 export const SIG_UNBLOCK = 1;
+
+/** unistd.h */
+export const SEEK_END = 2;

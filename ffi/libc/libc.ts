@@ -26,6 +26,7 @@ import {
   O_NONBLOCK,
   PROT_READ,
   PROT_WRITE,
+  SEEK_END,
   SIGURG,
   SOCK_CLOEXEC,
   SOCK_NONBLOCK,
@@ -131,6 +132,11 @@ export function ioctl(fd: number, request: number, argument: Uint8Array): number
 /** close(2). */
 export function close(fd: number): void {
   check("close", libc.close(fd));
+}
+
+/** The size of a regular file, without the Stats object of fstatSync. Moves the file's position to its end. */
+export function sizeOf(fd: number): number {
+  return check("lseek", Number(libc.lseek(fd, 0, SEEK_END)));
 }
 
 /** A second descriptor of the same open file, closed on exec. */

@@ -3,8 +3,8 @@
  * pool (40 us) instead of four (300 us).
  */
 
-import { closeSync, constants, fstatSync, openSync, read, readv } from "node:fs";
-import { duplicate } from "../../../../ffi/libc/libc.ts";
+import { closeSync, constants, openSync, read, readv } from "node:fs";
+import { duplicate, sizeOf } from "../../../../ffi/libc/libc.ts";
 import { readCached } from "../../../../ffi/libc/preadv2.ts";
 import { readInKernel } from "./kernel-reads.ts";
 
@@ -111,7 +111,7 @@ export class OpenFiles {
     const fd = directFd ?? openSync(path, "r");
     let bytes: number;
     try {
-      bytes = fstatSync(fd).size;
+      bytes = sizeOf(fd);
     } catch (error) {
       closeSync(fd);
       throw error;

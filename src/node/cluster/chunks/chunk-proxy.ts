@@ -12,6 +12,7 @@ import type { ChunkStore, ChunkStores } from "../../chunks/chunk-store.ts";
 import { requireSameContent } from "../../chunks/references/same-content.ts";
 import type { Grant } from "../../grants/grant.ts";
 import { type LimitsStore, limitsOfNamespace } from "../../quota/limits.ts";
+import { chunkReply } from "../../rpc/handlers/chunk-reply.ts";
 import type { ClusterMember } from "../cluster-member.ts";
 
 export interface ChunkProxyOptions {
@@ -92,8 +93,7 @@ export class ChunkProxy {
   }
 
   async #get(tenant: string, { id, offset, length }: RequestOf<"chunkGet">): Promise<Reply<"chunkGet">> {
-    const { bytes, totalBytes, release } = await this.#store(tenant).get(id, offset, length);
-    return { response: { totalBytes }, body: [bytes], ...(release === undefined ? {} : { onTaken: release }) };
+    return chunkReply(await this.#store(tenant).get(id, offset, length));
   }
 
   close(): void {

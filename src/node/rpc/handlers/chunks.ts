@@ -1,7 +1,9 @@
 /** Chunk transfers, in frame bodies or by RDMA. */
+
 import { NodeError } from "../../../protocol/errors.ts";
 import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
 import type { ConnectionState } from "../connection-state.ts";
+import { chunkReply } from "./chunk-reply.ts";
 import { DONE, then } from "./replies.ts";
 
 type ChunkOp = "chunkPut" | "chunkStored" | "chunkRelease" | "chunkGet" | "rdmaOpen" | "rdmaProbe" | "rdmaPut" | "rdmaGet";
@@ -24,12 +26,7 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
       connection.tenant.holds.settle(connection.sessionId, ids);
       return DONE;
     },
-    chunkGet: ({ id, offset, length }) =>
-      then(connection.tenant.chunks.get(id, offset, length), ({ bytes, totalBytes, release }) => ({
-        response: { totalBytes },
-        body: [bytes],
-        ...(release === undefined ? {} : { onTaken: release }),
-      })),
+    chunkGet: ({ id, offset, length }) => then(connection.tenant.chunks.get(id, offset, length), chunkReply),
 
     rdmaOpen: async (request) => {
       if (services.rdma === null) throw new NodeError("fabric", "this node uses no fabric");
