@@ -132,9 +132,10 @@ export function chunkRefOf(keys: EpochKeys, blocks: readonly Uint8Array[]): Chun
   return { id: chunkId(keys, bytes, (index) => blocks[index] as Uint8Array), epoch: keys.epoch, bytes };
 }
 
-/** The nonce of block `index`: its number as 96 bits. */
+const nonce = new Uint8Array(NONCE_BYTES);
+
+/** The nonce of block `index`: its number as 96 bits. The next call overwrites it. */
 export function blockNonce(index: number): Uint8Array {
-  const nonce = new Uint8Array(NONCE_BYTES);
   writeU32(nonce, NONCE_BYTES - 4, index);
   return nonce;
 }

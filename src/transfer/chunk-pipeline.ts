@@ -45,6 +45,7 @@ export interface ChunkPipelineOptions {
 
 export class ChunkPipeline {
   readonly #arena: SharedArrayBuffer;
+  readonly #cellCount: number;
   readonly #keys: KeyRing;
   readonly #node: ChunkNode;
   readonly #large: BufferPool | null;
@@ -55,6 +56,7 @@ export class ChunkPipeline {
   constructor({ arena, keys, node, buffers, betweenBlocks }: ChunkPipelineOptions) {
     if (!Number.isInteger(buffers.small) || buffers.small < 1) throw new RangeError("expected at least one small buffer");
     this.#arena = arena;
+    this.#cellCount = Math.floor(arena.byteLength / BLOCK_BYTES);
     this.#keys = keys;
     this.#node = node;
     this.#betweenBlocks = betweenBlocks;
@@ -69,7 +71,7 @@ export class ChunkPipeline {
    */
   async put(cells: ArrayLike<number>, bytes: number, timeoutMs: number, under?: ChunkKeyName): Promise<ChunkRef> {
     if (cells.length !== blockCount(bytes)) throw new RangeError(`expected ${blockCount(bytes)} cells, got ${cells.length}`);
-    const blocks = Array.from(cells, (cell, index) => this.#cell(cell, blockBytes(bytes, index)));
+    const blocks = Array.from(cells, (cell, index) => this.#cell(cell).subarray(0, blockBytes(bytes, index)));
     if (cells.length > SMALL_BLOCKS_MAX) await this.#ownTurn();
     return await this.#withBuffer(cells.length, timeoutMs, async (buffer, leftMs) => {
       const sealed = buffer.subarray(0, sealedChunkBytes(bytes));
@@ -87,7 +89,8 @@ export class ChunkPipeline {
    */
   async get(ref: ChunkRef, firstBlock: number, cells: ArrayLike<number>, timeoutMs: number): Promise<void> {
     const { offset } = sealedBlockRange(ref.bytes, firstBlock, cells.length);
-    const targets = Array.from(cells, (cell, i) => this.#cell(cell, blockBytes(ref.bytes, firstBlock + i)));
+    const targets: Uint8Array[] = [];
+    for (let i = 0; i < cells.length; i++) targets.push(this.#cell(cells[i] as number));
     const opener = new ChunkOpener(this.#keys, ref, firstBlock, targets, this.#betweenBlocks);
     const totalBytes = await this.#node.get(ref.id, offset, opener, timeoutMs);
     if (totalBytes !== sealedChunkBytes(ref.bytes)) {
@@ -108,11 +111,11 @@ export class ChunkPipeline {
     return this.#lastTurn;
   }
 
-  #cell(cell: number, bytes: number): Uint8Array {
-    if (!Number.isInteger(cell) || cell < 0 || (cell + 1) * BLOCK_BYTES > this.#arena.byteLength) {
-      throw new RangeError(`cell: expected one of ${this.#arena.byteLength / BLOCK_BYTES}, got ${cell}`);
+  #cell(cell: number): Uint8Array {
+    if (!Number.isInteger(cell) || cell < 0 || cell >= this.#cellCount) {
+      throw new RangeError(`cell: expected one of ${this.#cellCount}, got ${cell}`);
     }
-    return new Uint8Array(this.#arena, cell * BLOCK_BYTES, bytes);
+    return new Uint8Array(this.#arena, cell * BLOCK_BYTES, BLOCK_BYTES);
   }
 
   async #withBuffer<T>(blocks: number, timeoutMs: number, use: (buffer: Uint8Array, leftMs: number) => Promise<T>): Promise<T> {
