@@ -11,7 +11,6 @@ import { CacheDirectory } from "../pool/cache-directory.ts";
 import { Pool, type PoolOwner } from "../pool/pool.ts";
 import { DiskCache } from "./disk-cache.ts";
 import { DiskError, DiskWriter } from "./disk-writer.ts";
-import { InsertQueue } from "./insert-queue.ts";
 import type { StagedChunk } from "./staging-disk.ts";
 
 const OWNER: PoolOwner = { tenant: "t", cluster: "c", mode: "organic", kind: "mount", mountpoint: null };
@@ -177,9 +176,8 @@ test("the first blocks after a pause are written later, but at once when a strea
 });
 
 /** Inserts whole chunks at one time, and caches them in L1 as a read does. They exceed the insert queue from the fifth on. */
-function readBurst(count, isCached = () => true, first = 0) {
-  return Array.from({ length: count }, (_, i) => {
-    const number = first + i;
+function readBurst(count, isCached = () => true) {
+  return Array.from({ length: count }, (_, number) => {
     const one = chunk(number, CHUNK_MAX_BYTES);
     const cells = filled(one, 0, 64);
     disk.insert(one.ref, 0, cells);
@@ -210,25 +208,6 @@ test("deferred blocks are dropped if their cells have gone to other blocks, by e
   expect(disk.stats()).toMatchObject({ entries: 16, dropped: 3 * 64 });
   for (const number of lost) expect(await read(chunks[number])).toBeNull();
   await expectCached(chunks.filter((_, number) => !lost.includes(number)));
-});
-
-test("writes pause after a slow one, but only until a quarter of L1 is deferred", async () => {
-  const add = spyOn(InsertQueue.prototype, "add");
-  await insert(chunk(99, BLOCK_BYTES));
-  const [queue] = add.mock.contexts;
-  add.mockRestore();
-  using write = spyOn(DiskWriter.prototype, "write");
-  // The pause's timer never fires.
-  jest.useFakeTimers();
-  queue.onSlowWrite(1_000);
-  jest.useRealTimers();
-  const chunks = readBurst(8);
-  await Bun.sleep(100);
-  expect(write).not.toHaveBeenCalled();
-  chunks.push(...readBurst(1, undefined, 8));
-  await untilWritten();
-  expect(disk.stats()).toMatchObject({ entries: 10, dropped: 0 });
-  await expectCached(chunks);
 });
 
 test("a wipe drops deferred blocks", async () => {

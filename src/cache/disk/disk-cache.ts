@@ -96,7 +96,7 @@ export class DiskCache implements StagingDisk {
       },
       onRecovery: () => this.#faults.onRecovery(),
     });
-    this.#writer = new DiskWriter(arena.memory, (ms) => this.#queue.onSlowWrite(ms));
+    this.#writer = new DiskWriter(arena.memory);
     this.#chunks = new DiskChunks({
       pool,
       index,
@@ -131,6 +131,7 @@ export class DiskCache implements StagingDisk {
   async freeze(): Promise<Uint8Array> {
     this.#isFrozen = true;
     this.#queue.clear();
+    this.#writer.hurry();
     const deadline = performance.now() + QUIET_WAIT_MS;
     while (this.#isWriting) {
       if (performance.now() > deadline) throw new Error("cannot hand over the disk cache: its disk does not respond");
@@ -378,6 +379,7 @@ export class DiskCache implements StagingDisk {
   /** Drops queued insertions, and waits for running reads and writes. Returns false on timeout. */
   async #quiet(): Promise<boolean> {
     this.#queue.clear();
+    this.#writer.hurry();
     const deadline = performance.now() + QUIET_WAIT_MS;
     while (this.#users > 0 || this.#isWriting) {
       if (performance.now() > deadline) return false;

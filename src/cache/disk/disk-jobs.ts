@@ -4,6 +4,8 @@ export interface StartDiskWorker {
   readonly kind: "start";
   /** Cells of BLOCK_BYTES. */
   readonly arena: SharedArrayBuffer;
+  /** Shared. While its word is 1, the Worker does not pause (write-pacer.ts). */
+  readonly isUrgent: Int32Array;
   /** Addresses of libc functions: a Worker opens no library. */
   readonly errnoLocation: number;
   readonly lseek: number;
@@ -79,5 +81,5 @@ export type DiskJobResult =
 export type ToDiskWorker = StartDiskWorker | { readonly kind: "jobs"; readonly jobs: readonly NumberedJob[] } | { readonly kind: "close" };
 
 export type FromDiskWorker =
-  /** Of all jobs of one message. `slowMs`: the time of their writes if those were slow (write-pacer.ts), else 0. */
-  { readonly kind: "results"; readonly results: readonly DiskJobResult[]; readonly slowMs: number } | { readonly kind: "closed" };
+  /** Of all jobs of one message. */
+  { readonly kind: "results"; readonly results: readonly DiskJobResult[] } | { readonly kind: "closed" };

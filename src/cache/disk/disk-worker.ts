@@ -20,8 +20,7 @@ import { getSystemErrorName } from "node:util";
 import { FALLOC_PUNCH_HOLE } from "../../../ffi/libc/constants.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
-import { runQueueWaitMs } from "../../process/system/run-queue-wait.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB } from "../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
 import { chunkCrc32, LENGTH_BYTES, TRAILER_BYTES } from "./chunk-trailer.ts";
 import type {
   DestroyJob,
@@ -38,15 +37,13 @@ import type {
 } from "./disk-jobs.ts";
 import { decodePackHeader, PACK_CHUNKS_MAX, PACK_HEADER_BYTES } from "./pack-format.ts";
 import { padded, SECTOR_BYTES } from "./staging-disk.ts";
-import { isSlowWrite } from "./write-pacer.ts";
+import { WRITE_MAX_BYTES, WritePacer } from "./write-pacer.ts";
 
 declare const self: Worker;
 
 /** unistd.h */
 const SEEK_DATA = 3;
 const SEEK_HOLE = 4;
-/** Reads of the same disk queue behind a write. One of this size takes well under a millisecond. */
-const WRITE_MAX_BYTES = 512 * KIB;
 const STAT_BLOCK_BYTES = 512;
 /** How a filesystem or a sandbox refuses to punch holes at all. Any other error is a fault of the disk. */
 const UNSUPPORTED_ERRNOS = [os.errno.EOPNOTSUPP, os.errno.ENOSYS, os.errno.EINVAL, os.errno.EPERM];
@@ -60,6 +57,8 @@ let fallocate: Fallocate | null = null;
 let errnoAddress = 0 as Pointer;
 let cells: Uint8Array[] = [];
 let memory = new SharedArrayBuffer(0);
+let isUrgent: Int32Array = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+const pacer = new WritePacer((ms) => Atomics.wait(isUrgent, 0, 0, ms));
 /** Use O_DIRECT: rereads hit L1, and a direct write costs half the CPU time. False if the filesystem refuses it. */
 let direct = true;
 /** The sectors that are not in cells: a pack's header, and up to two at the end of each chunk. It is large enough to be page-aligned. */
@@ -179,7 +178,8 @@ function writeAll(fd: number, views: readonly Uint8Array[], position: number): v
   let left = [...views];
   let at = position;
   while (left.length > 0) {
-    let written = writevSync(fd, firstPart(left), at);
+    const part = firstPart(left);
+    let written = pacer.write(() => writevSync(fd, part, at));
     if (written === 0) throw Object.assign(new Error("write returned 0 bytes"), { code: "EIO" });
     at += written;
     let count = 0;
@@ -314,24 +314,6 @@ function resultOf({ id, job }: NumberedJob): DiskJobResult {
   }
 }
 
-function runAll(jobs: readonly NumberedJob[]): FromDiskWorker {
-  const waitedBeforeMs = runQueueWaitMs();
-  let bytes = 0;
-  let ms = 0;
-  const results = jobs.map((numbered) => {
-    const startMs = performance.now();
-    const result = resultOf(numbered);
-    if ("cells" in numbered.job) {
-      bytes += numbered.job.cells.length * BLOCK_BYTES;
-      ms += performance.now() - startMs;
-    }
-    return result;
-  });
-  // On busy CPUs this thread waits long for its turn, which says nothing about the disk.
-  if (isSlowWrite(bytes, ms)) ms -= runQueueWaitMs() - waitedBeforeMs;
-  return { kind: "results", results, slowMs: isSlowWrite(bytes, ms) ? ms : 0 };
-}
-
 function handle(message: ToDiskWorker): FromDiskWorker | null {
   if (message.kind === "start") {
     seek = CFunction({ ptr: message.lseek as Pointer, args: ["int", "i64", "int"], returns: "i64" }) as unknown as Seek;
@@ -341,6 +323,7 @@ function handle(message: ToDiskWorker): FromDiskWorker | null {
       returns: "int",
     }) as unknown as Fallocate;
     memory = message.arena;
+    isUrgent = message.isUrgent;
     errnoAddress = CFunction({ ptr: message.errnoLocation as Pointer, args: [], returns: "ptr" })() as Pointer;
     return null;
   }
@@ -348,7 +331,7 @@ function handle(message: ToDiskWorker): FromDiskWorker | null {
     cells = [];
     return { kind: "closed" };
   }
-  return runAll(message.jobs);
+  return { kind: "results", results: message.jobs.map(resultOf) };
 }
 
 self.onmessage = ({ data }: MessageEvent<ToDiskWorker>): void => {

@@ -1,4 +1,4 @@
-import { afterAll, expect, test } from "bun:test";
+import { afterAll, expect, spyOn, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp } from "../../../test/support/harness.ts";
 import { smallDisk } from "../../../test/support/node/disk.ts";
@@ -13,7 +13,7 @@ afterAll(cleanUp);
 test("a pack fails with EOPNOTSUPP on a filesystem that cannot punch holes", async () => {
   const directory = tempDirectory("ramfs-");
   await runOk("mount", ["-t", "ramfs", "none", directory]);
-  const writer = new DiskWriter(new SharedArrayBuffer(BLOCK_BYTES), () => {});
+  const writer = new DiskWriter(new SharedArrayBuffer(BLOCK_BYTES));
   const header = encodePackHeader([{ id: new Uint8Array(32), bytes: BLOCK_BYTES }]);
   const failure = await writer.writePack({ path: join(directory, "pack"), header, cells: [0] }).catch((error) => error);
   await writer.close();
@@ -21,20 +21,25 @@ test("a pack fails with EOPNOTSUPP on a filesystem that cannot punch holes", asy
   expect(failure).toMatchObject({ name: "DiskError", code: "EOPNOTSUPP" });
 });
 
-test("a write that the disk holds up is reported as slow before it settles", async () => {
+test("a write that the disk holds up is followed by a pause, also after an earlier one was hurried", async () => {
   const disk = await smallDisk("20M");
-  const events = [];
-  const writer = new DiskWriter(new SharedArrayBuffer(BLOCK_BYTES), (ms) => events.push(ms > 100 ? "slow" : "short"));
-  const write = (name) =>
-    writer.write({ path: join(disk, name), id: new Uint8Array(32), create: true, chunkBytes: BLOCK_BYTES, firstBlock: 0, cells: [0] });
-  // The Worker is running afterwards.
-  await write("first");
-  events.length = 0;
-  const freezer = Bun.spawn(["sh", "-c", 'fsfreeze -f "$0" && echo frozen && sleep 1 && fsfreeze -u "$0"', disk]);
-  await freezer.stdout.getReader().read();
-  await write("second");
-  events.push("settled");
+  using posted = spyOn(Worker.prototype, "postMessage");
+  const writer = new DiskWriter(new SharedArrayBuffer(BLOCK_BYTES));
+  const [[{ isUrgent }]] = posted.mock.calls;
+  const path = join(disk, "chunk");
+  const write = (create) => writer.write({ path, id: new Uint8Array(32), create, chunkBytes: BLOCK_BYTES, firstBlock: 0, cells: [0] });
+  const hurried = write(true);
+  writer.hurry();
+  expect(isUrgent[0]).toBe(1);
+  await hurried;
+  expect(isUrgent[0]).toBe(0);
+
+  await runOk("fsfreeze", ["-f", disk]);
+  const held = write(false);
+  await Bun.sleep(1_000);
+  const frozenUntilMs = performance.now();
+  await runOk("fsfreeze", ["-u", disk]);
+  await held;
+  expect(performance.now() - frozenUntilMs).toBeGreaterThanOrEqual(250);
   await writer.close();
-  expect(await freezer.exited).toBe(0);
-  expect(events).toEqual(["slow", "settled"]);
 });

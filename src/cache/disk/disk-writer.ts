@@ -41,7 +41,7 @@ interface Pending {
 
 export class DiskWriter {
   readonly #worker: DiskWorkerLike;
-  readonly #onSlow: (ms: number) => void;
+  readonly #isUrgent = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   readonly #pending = new Map<number, Pending>();
   /** Jobs submitted in this tick. */
   #unsent: NumberedJob[] = [];
@@ -49,18 +49,14 @@ export class DiskWriter {
   #lastId = 0;
   #state: "running" | "closing" | "gone" = "running";
 
-  /**
-   * @param arena cells of BLOCK_BYTES, from which blocks are written
-   * @param onSlow gets the time of slow writes (write-pacer.ts), before their jobs settle
-   */
-  constructor(arena: SharedArrayBuffer, onSlow: (ms: number) => void) {
-    this.#onSlow = onSlow;
+  /** @param arena cells of BLOCK_BYTES, from which blocks are written */
+  constructor(arena: SharedArrayBuffer) {
     this.#worker = new Worker(workerUrl("cache/disk/disk-worker.ts"));
     this.#worker.addEventListener("message", (event) => this.#received((event as MessageEvent<FromDiskWorker>).data));
     this.#worker.addEventListener("error", () => this.#gone());
     this.#worker.addEventListener("close", () => this.#gone());
     const { errnoLocation, lseek, fallocate } = addresses;
-    this.#post({ kind: "start", arena, errnoLocation, lseek, fallocate });
+    this.#post({ kind: "start", arena, isUrgent: this.#isUrgent, errnoLocation, lseek, fallocate });
   }
 
   /** Jobs that are not done. */
@@ -98,10 +94,18 @@ export class DiskWriter {
     return this.#run({ kind: "verify", ...job });
   }
 
+  /** Stops pausing for a congested disk until all jobs are done. For a caller that waits for them. */
+  hurry(): void {
+    if (this.#pending.size === 0) return;
+    Atomics.store(this.#isUrgent, 0, 1);
+    Atomics.notify(this.#isUrgent, 0);
+  }
+
   /** Waits for all submitted jobs, and terminates the Worker. */
   async close(): Promise<void> {
     if (this.#state === "gone") return;
     this.#state = "closing";
+    this.hurry();
     this.#send();
     this.#post({ kind: "close" });
     const timer = setTimeout(() => this.#gone(), CLOSE_WAIT_MS);
@@ -136,8 +140,8 @@ export class DiskWriter {
       this.#closed.resolve();
       return;
     }
-    if (message.slowMs > 0) this.#onSlow(message.slowMs);
     for (const result of message.results) this.#done(result);
+    if (this.#pending.size === 0) Atomics.store(this.#isUrgent, 0, 0);
   }
 
   #done(result: DiskJobResult): void {

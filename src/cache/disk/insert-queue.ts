@@ -10,13 +10,10 @@ import type { Space } from "../pool/space.ts";
 import { DeferredBlocks, type Insertion } from "./deferred-blocks.ts";
 import { blockSpace, type DiskChunks } from "./disk-chunks.ts";
 import { PACK_CHUNKS_MAX, PACK_HEADER_BYTES } from "./pack-format.ts";
-import { WritePacer } from "./write-pacer.ts";
 
 /** Limit on queued blocks. Readers cannot use that memory, so it is also capped at a quarter of the arena. */
 const QUEUE_MAX_BYTES = 32 * MIB;
 const QUEUE_ARENA_PART = 4;
-/** Writes pause only until this part of the arena is deferred. L1 keeps little more beside the queue and the prefetched files. */
-const PAUSED_ARENA_PART = 1 / 4;
 
 /**
  * A sequential reader fetches a chunk in parts, whose responses arrive out of order. They are batched until none has arrived for one to two
@@ -97,7 +94,6 @@ export class InsertQueue {
   #addedAtMs = Number.NEGATIVE_INFINITY;
   /** The value of #freed at the last statfs, and until when its result is used. */
   #checked = { freed: 0, untilMs: 0 };
-  readonly #pacer = new WritePacer(() => void this.#reserveAndWrite());
   #isReserving = false;
   /** The first one waits for an eviction. */
   #isBlocked = false;
@@ -127,7 +123,6 @@ export class InsertQueue {
     this.#updateHold(cells.length);
     if (this.#cells + cells.length > this.#cellsMax) this.#deferred.add({ ref, first, cells });
     else this.#admit({ ref, first, cells });
-    if (this.#deferred.blocks > this.#parts.arena.cellCount * PAUSED_ARENA_PART) this.#pacer.hurry();
     const isBatchFull = this.#batchCells >= this.#cellsMax * BATCH_PART || this.#waiting.length >= BATCH_CHUNKS;
     if (isBatchFull && !this.#isBlocked) void this.#reserveAndWrite();
     this.#timer ??= setTimeout(() => this.#collectedLongEnough(), COLLECT_MS);
@@ -221,14 +216,9 @@ export class InsertQueue {
     void this.#reserveAndWrite();
   }
 
-  /** See WritePacer.slow. */
-  onSlowWrite(ms: number): void {
-    this.#pacer.slow(ms);
-  }
-
   /** undefined: nothing may be written now. */
   get #next(): Insertion | undefined {
-    return this.#isBlocked || !this.#pacer.isOpen ? undefined : this.#waiting[0];
+    return this.#isBlocked ? undefined : this.#waiting[0];
   }
 
   async #reserveAndWrite(): Promise<void> {
@@ -259,7 +249,7 @@ export class InsertQueue {
   /** Writes the first insertions as a pack. Returns false unless enough of them are small new chunks, and fit the slab. */
   #beginPack(): boolean {
     const { index, chunks, space, pinned } = this.#parts;
-    const bytesMax = chunks.canPack ? Math.min(PACK_MAX_BYTES, space.slabBytes, this.#pacer.windowBytes) : 0;
+    const bytesMax = chunks.canPack ? Math.min(PACK_MAX_BYTES, space.slabBytes) : 0;
     let bytes = PACK_HEADER_BYTES;
     let count = 0;
     for (const insertion of this.#waiting) {
@@ -271,9 +261,7 @@ export class InsertQueue {
     }
     if (count < PACK_CHUNKS_MIN || !space.take(bytes)) return false;
     const members = this.#waiting.splice(0, count);
-    this.#pacer.begun(bytes);
     void chunks.writePack(members, pinned).then((isWritten) => {
-      this.#pacer.ended(bytes);
       for (const member of members) {
         if (isWritten) this.#unpin(member.cells);
         else this.#drop(member);
@@ -329,13 +317,11 @@ export class InsertQueue {
 
   /** Unpins the cells afterwards. */
   async #writeRun(ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
-    this.#pacer.begun(cells.length * BLOCK_BYTES);
     try {
       await this.#parts.chunks.write(ref, first, cells, this.#parts.pinned);
     } catch {
       // DiskChunks has counted the fault.
     } finally {
-      this.#pacer.ended(cells.length * BLOCK_BYTES);
       this.#unpin(cells);
     }
   }

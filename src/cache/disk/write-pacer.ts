@@ -1,76 +1,55 @@
 /**
- * Slows insertions down while the disk is congested, as an SSD is during its garbage collection, or a virtual disk during its host's
- * writeback. A write then takes tens of milliseconds, and every read of that disk waits behind it: L2 hits, staged files, and the chunks of
- * an embedded node. So a pause follows such a write, and then the window of concurrent writes grows again from a small one.
+ * Pauses the disk Worker's insertions while the disk is congested, as an SSD is during its garbage collection, or a virtual disk during its
+ * host's writeback. A write then takes tens of milliseconds, and every read of that disk waits behind it: L2 hits, staged files, and the
+ * chunks of an embedded node. Fetching a dropped block again costs the readers far less.
  */
-import { MIB } from "../../protocol/limits.ts";
+import { runQueueWaitMs } from "../../process/system/run-queue-wait.ts";
+import { BLOCK_BYTES, KIB } from "../../protocol/limits.ts";
 
-/** A write is slow if it exceeds both. A healthy disk, even a rotating one, is faster. */
-const SLOW_MIN_MS = 15;
-const SLOW_MS_PER_MIB = 25;
-/** A pause lasts this many times as long as the slow write, which leaves most of the disk's time to reads. */
+/** Reads of the same disk queue behind a write. One of this size takes well under a millisecond. */
+export const WRITE_MAX_BYTES = 512 * KIB;
+/** For WRITE_MAX_BYTES: 20 MiB/s. A healthy disk, even a rotating one, is faster. */
+const SLOW_MS = 25;
+/** A pause lasts this many times as long as the slow writes, which leaves most of the disk's time to reads. */
 const PAUSE_FACTOR = 6;
-/** After this long, a small write finds out whether the congestion is over. */
+/** After this long, the next write finds out whether the congestion is over. */
 const PAUSE_MAX_MS = 250;
-/** The first write after a pause only probes the disk, so it is small: a few pictures. */
-const WINDOW_MIN_BYTES = MIB / 2;
-/** Enough to keep the disk Worker busy between two batches. Writes that it has received can no longer be held back. */
-const WINDOW_MAX_BYTES = 32 * MIB;
 
-export function isSlowWrite(bytes: number, ms: number): boolean {
-  return ms > SLOW_MIN_MS && ms > (bytes / MIB) * SLOW_MS_PER_MIB;
+export interface PacerClock {
+  readonly nowMs: () => number;
+  /** The thread's total wait for a CPU. */
+  readonly waitedMs: () => number;
 }
 
 export class WritePacer {
-  readonly #onOpen: () => void;
-  #writingBytes = 0;
-  #windowBytes = WINDOW_MAX_BYTES;
-  #pause: ReturnType<typeof setTimeout> | null = null;
+  readonly #pause: (ms: number) => void;
+  readonly #clock: PacerClock;
+  /** Small writes are judged together: their bytes, their time, and the thread's wait before the first. */
+  #bytes = 0;
+  #ms = 0;
+  #waitedBeforeMs = 0;
 
-  /** @param onOpen called when isOpen has become true */
-  constructor(onOpen: () => void) {
-    this.#onOpen = onOpen;
+  /** @param pause blocks the thread */
+  constructor(pause: (ms: number) => void, clock: PacerClock = { nowMs: () => performance.now(), waitedMs: runQueueWaitMs }) {
+    this.#pause = pause;
+    this.#clock = clock;
   }
 
-  /** Whether another write may begin. Its size is not known yet, so half of the window must be free. */
-  get isOpen(): boolean {
-    return this.#pause === null && this.#writingBytes <= this.#windowBytes / 2;
-  }
-
-  /** For a writer that can choose the size of its write. */
-  get windowBytes(): number {
-    return this.#windowBytes;
-  }
-
-  begun(bytes: number): void {
-    this.#writingBytes += bytes;
-  }
-
-  ended(bytes: number): void {
-    const wasOpen = this.isOpen;
-    this.#writingBytes -= bytes;
-    if (this.#pause === null) this.#windowBytes = Math.min(this.#windowBytes + bytes, WINDOW_MAX_BYTES);
-    if (!wasOpen && this.isOpen) this.#onOpen();
-  }
-
-  /** Call it before the slow write has ended. */
-  slow(ms: number): void {
-    this.#windowBytes = WINDOW_MIN_BYTES;
-    if (this.#pause !== null) clearTimeout(this.#pause);
-    this.#pause = setTimeout(() => this.#endPause(), Math.min(ms * PAUSE_FACTOR, PAUSE_MAX_MS)).unref();
-  }
-
-  /** Gives up pacing until the next slow write. For a caller whose backlog would otherwise be lost. */
-  hurry(): void {
-    const wasOpen = this.isOpen;
-    this.#windowBytes = WINDOW_MAX_BYTES;
-    if (this.#pause !== null) clearTimeout(this.#pause);
-    this.#pause = null;
-    if (!wasOpen && this.isOpen) this.#onOpen();
-  }
-
-  #endPause(): void {
-    this.#pause = null;
-    if (this.isOpen) this.#onOpen();
+  /** Runs a write of at most WRITE_MAX_BYTES that returns its bytes, and pauses afterwards if the disk is slow. */
+  write(write: () => number): number {
+    const { nowMs, waitedMs } = this.#clock;
+    if (this.#bytes === 0) this.#waitedBeforeMs = waitedMs();
+    const startMs = nowMs();
+    const written = write();
+    this.#ms += nowMs() - startMs;
+    // A disk takes about as long for a smaller write.
+    this.#bytes += Math.max(written, BLOCK_BYTES);
+    if (this.#ms <= SLOW_MS && this.#bytes <= WRITE_MAX_BYTES / 2) return written;
+    // On busy CPUs this thread waits long for its turn, which says nothing about the disk.
+    const diskMs = this.#ms > SLOW_MS ? this.#ms - (waitedMs() - this.#waitedBeforeMs) : 0;
+    this.#bytes = 0;
+    this.#ms = 0;
+    if (diskMs > SLOW_MS) this.#pause(Math.min(diskMs * PAUSE_FACTOR, PAUSE_MAX_MS));
+    return written;
   }
 }
