@@ -11,6 +11,8 @@ export interface Sample {
   readonly cpuSeconds: Readonly<Record<string, number>>;
   /** Sent by the node, including metadata and TLS. null: there is no node. */
   readonly fetchedBytes: number | null;
+  /** Left out of L2 since the client mounted, in whole blocks. null: there is no L2. */
+  readonly droppedBytes: number | null;
   /** The client's peak resident set since it mounted. null: there is no client. */
   readonly clientPeakBytes: number | null;
 }
@@ -60,6 +62,7 @@ export function measure(subject: Subject, command: string[]): Sample {
     seconds: (JSON.parse(stdout.toString()) as { s: number }).s,
     cpuSeconds,
     fetchedBytes: node === undefined ? null : sentBytes(node) - sentBefore,
+    droppedBytes: subject.droppedBytes(),
     clientPeakBytes: client === undefined ? null : peakBytes(client),
   };
 }

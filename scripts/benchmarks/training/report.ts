@@ -51,11 +51,12 @@ export function printRow({ row, samples, stagingSeconds }: Result): void {
       `${format(median(speeds))} (${format(Math.min(...speeds))} to ${format(Math.max(...speeds))})`,
       format(pairedRatio(own, first, secondsOf)),
       format(fetchedOf(own) / MIB),
+      format(median(own.map((sample) => sample.droppedBytes ?? Number.NaN)) / MIB),
       format(median(own.map((sample) => sample.clientPeakBytes ?? Number.NaN)) / MIB),
       threadsOf(own),
     ];
   });
-  printTable([row.name, row.unit, "speed of the first, of this", "MiB fetched", "client's MiB", "CPU seconds"], lines);
+  printTable([row.name, row.unit, "speed of the first, of this", "MiB fetched", "MiB not cached", "client's MiB", "CPU seconds"], lines);
 }
 
 /** NaN: the subject of the comparison did not run. */

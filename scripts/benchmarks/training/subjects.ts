@@ -1,6 +1,7 @@
 /** The filesystems that the training benchmark compares. Each keeps one dataset in a directory of its own, and serves one row. */
 import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { BLOCK_BYTES } from "../../../src/protocol/limits.ts";
 import { isMounted, type MountedFilesystem, mountPassthroughOf, run, until } from "../filesystems.ts";
 import type { Row } from "./rows.ts";
 import { outputOf } from "./tools.ts";
@@ -25,6 +26,8 @@ export interface Subject {
   remount(): Promise<void>;
   /** Returns false if this filesystem cannot stage. */
   stage(): boolean;
+  /** What the mount has read and left out of L2. null: there is no such mount. */
+  droppedBytes(): number | null;
   stop(): Promise<void>;
 }
 
@@ -84,6 +87,10 @@ export class LocalSubject implements Subject {
 
   stage(): boolean {
     return false;
+  }
+
+  droppedBytes(): null {
+    return null;
   }
 
   async stop(): Promise<void> {
@@ -166,6 +173,12 @@ export class KisekiSubject implements Subject {
   stage(): boolean {
     this.#kiseki("stage", "--dataset", `/${DATASET}`, "--cache-dir", this.#path("cache"));
     return true;
+  }
+
+  droppedBytes(): number | null {
+    const stats = JSON.parse(outputOf([this.#build.binary, "cache", "stats", "--json", this.#path("mnt")]));
+    const blocks: number | undefined = stats.l2?.dropped;
+    return blocks === undefined ? null : blocks * BLOCK_BYTES;
   }
 
   async stop(): Promise<void> {
