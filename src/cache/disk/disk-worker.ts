@@ -20,7 +20,7 @@ import { getSystemErrorName } from "node:util";
 import { FALLOC_PUNCH_HOLE } from "../../../ffi/libc/constants.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES, DEMAND_BLOCKS_MAX } from "../../protocol/limits.ts";
 import { chunkCrc32, LENGTH_BYTES, TRAILER_BYTES } from "./chunk-trailer.ts";
 import type {
   DestroyJob,
@@ -58,7 +58,11 @@ let errnoAddress = 0 as Pointer;
 let cells: Uint8Array[] = [];
 let memory = new SharedArrayBuffer(0);
 let isUrgent: Int32Array = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
-const pacer = new WritePacer((ms) => Atomics.wait(isUrgent, 0, 0, ms));
+/** The running job is a stream's. Its blocks leave L1 once they are read, so a pause would lose all that arrive meanwhile. */
+let isOfStream = false;
+const pacer = new WritePacer((ms) => {
+  if (!isOfStream) Atomics.wait(isUrgent, 0, 0, ms);
+});
 /** Use O_DIRECT: rereads hit L1, and a direct write costs half the CPU time. False if the filesystem refuses it. */
 let direct = true;
 /** The sectors that are not in cells: a pack's header, and up to two at the end of each chunk. It is large enough to be page-aligned. */
@@ -297,6 +301,7 @@ function isExisting(error: unknown): boolean {
 }
 
 function run(job: DiskJob): readonly number[] {
+  isOfStream = job.kind === "write" && job.cells.length > DEMAND_BLOCKS_MAX;
   if (job.kind === "write") return write(job);
   if (job.kind === "pack") return writePack(job);
   if (job.kind === "verify") return verify(job);
