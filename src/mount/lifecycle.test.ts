@@ -169,6 +169,20 @@ test("root's request loop runs at nice -10, and no other thread inherits that", 
   expect(new Set(others.map((thread) => getPriority(Number(thread))))).toEqual(new Set([own]));
 });
 
+test("the request loop gives up its priority during a long stream, until any other request", async () => {
+  await using mount = await Mounted.start();
+  const own = getPriority();
+  const path = join(mount.path, "stream");
+  const buffer = Buffer.alloc(1024 * 1024);
+  fs.writeFileSync(path, Buffer.alloc(40 * buffer.length));
+  const fd = fs.openSync(path, fs.constants.O_RDONLY | fs.constants.O_DIRECT);
+  for (let i = 0; i < 39; i++) fs.readSync(fd, buffer);
+  const inStream = getPriority(mount.child.pid);
+  fs.closeSync(fd);
+  fs.mkdirSync(join(mount.path, "other"));
+  expect([inStream, getPriority(mount.child.pid)]).toEqual([own, own === 0 ? -10 : own]);
+});
+
 test("a mount that a killed server left behind is replaced", async () => {
   const first = await Mounted.start();
   first.child.kill("SIGKILL");

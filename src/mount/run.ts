@@ -30,7 +30,7 @@ import type { NodeState } from "./loop/waiting-calls.ts";
 import { loadLibfuse } from "./setup/libfuse-path.ts";
 import { MountError } from "./setup/mount-error.ts";
 import { detachAsUser, prepareMountpoint, SUBTYPE } from "./setup/mountpoint.ts";
-import { raisePriority, raiseReadAhead } from "./setup/tuning.ts";
+import { raisePriority, raiseReadAhead, setRaised } from "./setup/tuning.ts";
 import type { LockOptions } from "./wire/init.ts";
 import type { Account } from "./wire/requests.ts";
 
@@ -131,7 +131,8 @@ export async function runMount(vfs: Vfs, options: MountOptions): Promise<void> {
 }
 
 async function serveUntilEnd(session: FuseSession, mountpoint: string, options: MountOptions): Promise<void> {
-  raisePriority(options.log);
+  // A stream's reader has read-ahead to use, and preempting it or a Worker for each request costs both sides time.
+  if (raisePriority(options.log)) session.onOnlyStreams = (isSo) => setRaised(!isSo, options.log);
   const notifier = new Notifier(session, options.log);
   session.onOutdated = (ino, generation) => notifier.invalidateNodeId(ino, generation);
   session.onLateChange = (ino) => {

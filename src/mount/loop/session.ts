@@ -56,6 +56,8 @@ const PATH_WALK: ReadonlySet<Operation["name"]> = new Set<Operation["name"]>(["l
 const STREAM_MS = 20;
 /** More large reads in a row than a picture or a library takes. */
 const READ_RUN_MIN = 4;
+/** More large reads in a row than the start of a program takes. */
+const LONG_RUN_READS = 32;
 
 /** Whether the filesystem refuses all requests. */
 function isRefused({ refusal }: Vfs): boolean {
@@ -168,6 +170,8 @@ export class FuseSession implements RequestSource, Disposable {
   #fd = -1;
   /** Called after the reply to the kernel's INIT. */
   onStarted: (() => void) | null = null;
+  /** Called when the requests have long been nothing but large reads, and at the first other one. */
+  onOnlyStreams: ((isSo: boolean) => void) | null = null;
   #ended = false;
   #closed = false;
   #init: Uint8Array = new Uint8Array();
@@ -371,7 +375,9 @@ export class FuseSession implements RequestSource, Disposable {
   #handle(length: number): void {
     const { opcode } = this.#request;
     const isLargeRead = opcode === FUSE_READ && this.#request.u32(BODY + fuse_read_in.size) >= WORKER_REPLY_MIN_BYTES;
+    const wasLongRun = this.#largeReadRun >= LONG_RUN_READS;
     this.#largeReadRun = isLargeRead ? this.#largeReadRun + 1 : 0;
+    if (wasLongRun !== this.#largeReadRun >= LONG_RUN_READS) this.onOnlyStreams?.(!wasLongRun);
     switch (opcode) {
       // Lookups are not counted and neither request has a reply.
       case FUSE_FORGET:

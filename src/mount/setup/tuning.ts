@@ -10,14 +10,22 @@ const REQUEST_LOOP_NICE = -10;
 
 /**
  * Raises the priority of the calling thread, on which all applications of the mount wait. Otherwise each application that it wakes may
- * preempt it, and delay the others. Workers and child processes keep the normal priority. It is without effect if the process lacks the
+ * preempt it, and delay the others. Workers and child processes keep the normal priority. Returns false if the process lacks the
  * privilege, or was started with another priority.
  */
-export function raisePriority(log: MountLog): void {
+export function raisePriority(log: MountLog): boolean {
+  return getPriority() === 0 && resetPriorityOnFork() && setRaised(true, log);
+}
+
+/** Suspends or restores the effect of raisePriority. Returns false if it cannot, or if an operator has set another priority since. */
+export function setRaised(isRaised: boolean, log: MountLog): boolean {
   try {
-    if (getPriority() === 0 && resetPriorityOnFork()) setPriority(REQUEST_LOOP_NICE);
+    if (getPriority() !== (isRaised ? 0 : REQUEST_LOOP_NICE)) return false;
+    setPriority(isRaised ? REQUEST_LOOP_NICE : 0);
+    return true;
   } catch (cause) {
-    log.debug({ err: cause }, "cannot raise the priority of the request loop");
+    log.debug({ err: cause }, "cannot change the priority of the request loop");
+    return false;
   }
 }
 
