@@ -62,5 +62,7 @@ export const MS_STRICTATIME = 0x1000000;
 export const SIG_BLOCK = 0;
 export const SIG_UNBLOCK = 1;
 
-/** unistd.h */
+/** lseek(2): from the end, and to the next byte at or behind an offset that is data, or that is a hole. */
 export const SEEK_END = 2;
+export const SEEK_DATA = 3;
+export const SEEK_HOLE = 4;

@@ -1,5 +1,7 @@
 /** flock(2) and hole seeking. A lock belongs to the open file description, so every duplicate of the descriptor holds it. */
+
 import { dlopen, FFIType } from "bun:ffi";
+import type { SEEK_DATA, SEEK_HOLE } from "./constants.ts";
 import { EAGAIN, EINTR } from "./constants.ts";
 import { LibcError } from "./errors.ts";
 import { errno } from "./libc.ts";
@@ -7,10 +9,6 @@ import { errno } from "./libc.ts";
 /** sys/file.h */
 const LOCK_EX = 2;
 const LOCK_NB = 4;
-
-/** unistd.h: the next byte at or behind an offset that is data, or that is a hole. */
-export const SEEK_DATA = 3;
-export const SEEK_HOLE = 4;
 
 const library = dlopen("libc.so.6", {
   flock: { args: ["int", "int"], returns: "int" },

@@ -17,7 +17,7 @@ import {
 } from "node:fs";
 import { constants as os } from "node:os";
 import { getSystemErrorName } from "node:util";
-import { FALLOC_PUNCH_HOLE } from "../../../ffi/libc/constants.ts";
+import { FALLOC_PUNCH_HOLE, SEEK_DATA, SEEK_HOLE } from "../../../ffi/libc/constants.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES, DEMAND_BLOCKS_MAX } from "../../protocol/limits.ts";
@@ -41,9 +41,6 @@ import { WRITE_MAX_BYTES, WritePacer } from "./write-pacer.ts";
 
 declare const self: Worker;
 
-/** unistd.h */
-const SEEK_DATA = 3;
-const SEEK_HOLE = 4;
 const STAT_BLOCK_BYTES = 512;
 /** How a filesystem or a sandbox refuses to punch holes at all. Any other error is a fault of the disk. */
 const UNSUPPORTED_ERRNOS = [os.errno.EOPNOTSUPP, os.errno.ENOSYS, os.errno.EINVAL, os.errno.EPERM];

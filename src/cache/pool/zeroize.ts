@@ -8,8 +8,8 @@
  */
 import { constants } from "node:fs";
 import { type FileHandle, lstat, open, unlink } from "node:fs/promises";
-import { ENXIO } from "../../../ffi/libc/constants.ts";
-import { SEEK_DATA, SEEK_HOLE, seek } from "../../../ffi/libc/flock.ts";
+import { ENXIO, SEEK_DATA, SEEK_HOLE } from "../../../ffi/libc/constants.ts";
+import { seek } from "../../../ffi/libc/flock.ts";
 import { KIB, MIB } from "../../protocol/limits.ts";
 
 /** Written at once: large enough for a disk's full speed. */

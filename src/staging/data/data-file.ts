@@ -4,8 +4,8 @@
  */
 import { closeSync, constants, fdatasync, fstatSync, ftruncateSync, openSync, readv, writev } from "node:fs";
 import { promisify } from "node:util";
-import { ENXIO } from "../../../ffi/libc/constants.ts";
-import { SEEK_DATA, SEEK_HOLE, seek } from "../../../ffi/libc/flock.ts";
+import { ENXIO, SEEK_DATA, SEEK_HOLE } from "../../../ffi/libc/constants.ts";
+import { seek } from "../../../ffi/libc/flock.ts";
 import { punchHole } from "../../../ffi/libc/libc.ts";
 import { padded } from "../../cache/disk/staging-disk.ts";
 import { MIB } from "../../protocol/limits.ts";
