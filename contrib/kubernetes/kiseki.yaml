@@ -19,7 +19,7 @@ spec:
       terminationGracePeriodSeconds: 600
       containers:
         - name: mount
-          image: registry.example/kiseki:0.3.0
+          image: registry.example/kiseki:0.4.0
           args:
             - mount
             - /mnt/kiseki/data

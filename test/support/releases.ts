@@ -10,6 +10,8 @@ const COMMITS = {
   "91c5c9e": "91c5c9ecf388bcc8085fcc7be3498a766f60cf93",
   /** Data format 3, protocol 12. */
   "49f8500": "49f85008528099e29e34f09a9e238a1af24c67e1",
+  /** Release 0.3.0: data format 4, cluster format 5. */
+  "9cc5e22": "9cc5e2221a7b70cbf09fad9ac6d4b71a191431e6",
 } as const;
 export type Release = keyof typeof COMMITS;
 
