@@ -1,6 +1,7 @@
 /** The log: one JSON object a line (pino), on standard error or appended to a file, without secrets. */
 import { type Logger, pino } from "pino";
 import type { LogLevel } from "./config/mount-config.ts";
+import { logViolationsTo } from "./metrics/invariants.ts";
 
 export type { Logger };
 
@@ -26,6 +27,7 @@ export function createLogger(level: LogLevel, file: string | null = null) {
     destination,
   );
   if (file !== null) reopeners.set(logger, () => destination.reopen());
+  logViolationsTo(logger);
   return logger;
 }
 

@@ -4,6 +4,7 @@
  * https://prometheus.io/docs/practices/naming/: base units in the name, and _total on counters.
  */
 import { Counter, Gauge, type Metric, Registry } from "prom-client";
+import { violationCount } from "./invariants.ts";
 import { LATENCY_BOUNDS_SECONDS, type LatencySnapshot } from "./latency-histogram.ts";
 import type { OperationSnapshot } from "./operation-times.ts";
 
@@ -82,6 +83,9 @@ export class PrometheusPage {
     this.gauge("process_start_time_seconds", "Start time of the process, in seconds since the Unix epoch.", [[{}, startedAt / 1_000]]);
     this.counter("process_cpu_seconds_total", "User and system CPU time of the process, in seconds.", [[{}, cpuSeconds]]);
     this.gauge("process_resident_memory_bytes", "Resident memory of the process, in bytes.", [[{}, residentBytes]]);
+    this.counter("kiseki_invariant_violations_total", "Failed internal assertions. Each is a bug; the log has the details.", [
+      [{}, violationCount()],
+    ]);
   }
 
   text(): Promise<string> {

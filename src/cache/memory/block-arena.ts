@@ -7,6 +7,7 @@
  * overwritten by its next block, or zeroed when that is freed. A stream's cells are reused without zeroing: see spend().
  */
 import { preferHugePages } from "../../../ffi/libc/memory.ts";
+import { violated } from "../../metrics/invariants.ts";
 import { BLOCK_BYTES } from "../../protocol/limits.ts";
 
 /** The minimum for one writer, one reader and their transfers. */
@@ -91,6 +92,10 @@ export class BlockArena {
     return this.#free.length + this.#spent.length + this.#evictable + (this.cellCount - this.#untouched);
   }
 
+  get pinnedCount(): number {
+    return this.cellCount - this.availableCount;
+  }
+
   /** Cells that hold a cached block. */
   get cachedCount(): number {
     return this.#cached;
@@ -166,7 +171,10 @@ export class BlockArena {
    */
   unpin(cell: number, writtenBytes = BLOCK_BYTES): void {
     const pins = this.#pins[cell] as number;
-    if (pins === 0) throw new Error(`arena: cell ${cell} is not pinned`);
+    if (pins === 0) {
+      violated("cell pins", { cell, call: "unpin" });
+      return;
+    }
     this.#pins[cell] = pins - 1;
     if (pins > 1) return;
     if (this.#chunkOf[cell] !== null) {
@@ -191,7 +199,10 @@ export class BlockArena {
 
   /** Makes a pinned cell findable as block `block` of a chunk with `blockCount` blocks. A block that is cached already stays where it is. */
   publish(cell: number, chunkKey: string, block: number, blockCount: number): void {
-    if (this.#pins[cell] === 0) throw new Error(`arena: cannot publish cell ${cell}: it is not pinned`);
+    if (this.#pins[cell] === 0) {
+      violated("cell pins", { cell, call: "publish" });
+      return;
+    }
     let chunk = this.#chunks.get(chunkKey);
     if (chunk === undefined) {
       chunk = { key: chunkKey, cells: new Int32Array(blockCount).fill(NONE), count: 0 };
@@ -247,8 +258,8 @@ export class BlockArena {
 
   /** Removes a pinned cell from the cache, if it is cached. It is freed when unpinned. */
   forget(cell: number): void {
-    if (this.#pins[cell] === 0) throw new Error(`arena: cannot forget cell ${cell}: it is not pinned`);
-    if (this.#chunkOf[cell] !== null) this.#forget(cell);
+    if (this.#pins[cell] === 0) violated("cell pins", { cell, call: "forget" });
+    else if (this.#chunkOf[cell] !== null) this.#forget(cell);
   }
 
   /**

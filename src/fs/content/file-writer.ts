@@ -1,6 +1,7 @@
 /** The write path: buffers an application's bytes, bounds the amount of dirty data, and schedules write-outs. */
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
+import { violated } from "../../metrics/invariants.ts";
 import { BLOCK_BYTES, KIB, TAG_BYTES } from "../../protocol/limits.ts";
 import type { FileContent } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -84,6 +85,7 @@ export class FileWriter implements Owed {
   readonly #aged = new WriteOutQueue();
   /** By errno: performance.now() of the last warning about a background write-out. */
   readonly #warnedAtMs = new Map<string, number>();
+  #runningWriteOuts = 0;
   #writeOutsOfMany = 0;
   #relief: Promise<void> | null = null;
   #flush: Promise<void> | null = null;
@@ -111,6 +113,7 @@ export class FileWriter implements Owed {
     };
     this.#timer = setInterval(() => {
       this.#writeOutOld();
+      this.#checkCounts();
       this.#credit.rest();
       for (const quota of this.#quotas.values()) {
         quota.settle();
@@ -445,12 +448,15 @@ export class FileWriter implements Owed {
   /** The same for a caller that holds the inode's lock. */
   async writeOutLocked(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void> {
     const quotaBytes = this.#dirty.get(inode)?.quotaBytes ?? 0;
+    this.#runningWriteOuts++;
     try {
       await writeOutLocked(namespace, this.#store, inode, durable, this.#credit.isGuaranteed);
     } catch (error) {
       // The writes can never be stored, and would hold journal and buffer space that other files need.
       if (inode.isWriteLost) this.discard(inode);
       throw error;
+    } finally {
+      this.#runningWriteOuts--;
     }
     if (needsWriteOut(inode)) this.#recount(inode, quotaBytes);
     else this.untrack(inode);
@@ -549,6 +555,14 @@ export class FileWriter implements Owed {
     const files = [...this.#dirty].sort(([a], [b]) => b.content.dirtyBytes - a.content.dirtyBytes);
     const largest = files.slice(0, Math.ceil(files.length * RELIEF_PART));
     await writeOutEach(largest, ([inode, { namespace }]) => this.#writeOutOrGiveUp(namespace, inode));
+  }
+
+  /** Every dirty cell is pinned, and none is left once all is stored. A leak would shrink the buffer until writers wait for ever. */
+  #checkCounts(): void {
+    const { dirtyCells, arena, uploadCount, unsent } = this.#store;
+    const isIdle = this.#dirty.size + this.#runningWriteOuts + uploadCount + unsent.size === 0;
+    if (dirtyCells < 0 || dirtyCells > arena.pinnedCount || (isIdle && (dirtyCells > 0 || this.#writes !== 0)))
+      violated("dirty cells", { dirtyCells, pinnedCells: arena.pinnedCount, dirtyFiles: this.#dirty.size, writes: this.#writes });
   }
 
   #writeOutOld(): void {

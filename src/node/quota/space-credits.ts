@@ -3,6 +3,7 @@
  * uploaded. Other sessions see it as used, so accepted writes always fit. Credits are only in memory, and end with their session. After a
  * restart, the previous sessions declare theirs before any session is granted more.
  */
+import { violated } from "../../metrics/invariants.ts";
 
 /** Reserved and in-flight bytes on one disk, for all tenants. */
 export interface PromisedBytes {
@@ -57,6 +58,9 @@ export class SpaceCredits {
     this.bytes += change;
     this.#disk.bytes += change;
     this.#isDeclared(key);
+    // The total includes this session's credit, and the disk's promises include the total.
+    if (bytes < 0 || this.bytes < bytes || (this.#held.size === 1 && this.bytes !== bytes) || this.#disk.bytes < this.bytes)
+      violated("credit", { sessionBytes: bytes, totalBytes: this.bytes, sessions: this.#held.size, promisedBytes: this.#disk.bytes });
   }
 
   /** Consumes up to `bytes` of the session's credit, and returns the amount. It stays reserved on the disk until it is written. */

@@ -5,6 +5,7 @@
  *   pinned      while a delta that references it is in flight
  *   referenced  by a record of a live or retired namespace
  */
+import { violated } from "../../metrics/invariants.ts";
 import type { Delta } from "../../protocol/messages.ts";
 import type { ChunkStore, StoredElsewhere } from "../chunks/chunk-store.ts";
 import type { ChunkHolds } from "../chunks/references/chunk-holds.ts";
@@ -56,6 +57,7 @@ export class ChunkReferences {
 
   /** Call when a delta has succeeded. Its records now keep the chunks, so the session's holds end. */
   committed(session: Uint8Array, added: readonly Uint8Array[], { puts }: Delta): void {
+    if (!this.#pins.covers(puts)) violated("chunk pins", { chunks: added.length });
     for (const watch of this.#watches) for (const id of added) watch.add(chunkName(id));
     this.#holds.settle(session, added);
     this.#holds.named(session, puts);

@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { findRuntimeEntry } from "../../../src/process/lifecycle/runtime-file.ts";
 import type { TestHost } from "../cluster/test-network.ts";
 import { DeadlineError } from "../deadline.ts";
+import { requireInvariants } from "../invariants.ts";
 import type { TestNode } from "../node/test-node.ts";
 import { KISEKI, onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, run } from "../run.ts";
@@ -83,7 +84,7 @@ export class TestMount implements AsyncDisposable {
       stdio: ["ignore", out, out],
     });
     const mount = new TestMount(path, logFile, cacheDir, child);
-    onCleanUp({ end: () => mount.kill(), endNow: () => mount.#endNow() });
+    onCleanUp({ end: () => mount.kill().then(() => requireInvariants(mount.log())), endNow: () => mount.#endNow() });
     const deadline = performance.now() + MOUNT_TIMEOUT_MS;
     while (!isMounted(path)) {
       if (child.exitCode !== null || performance.now() > deadline) {

@@ -6,6 +6,7 @@ import { ClusterPeers } from "../cluster/cluster-peers.ts";
 import type { TestHost } from "../cluster/test-network.ts";
 import { DeadlineError } from "../deadline.ts";
 import { freePort } from "../free-port.ts";
+import { requireInvariants } from "../invariants.ts";
 import { KISEKI, onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, run, runOk } from "../run.ts";
 
@@ -60,7 +61,7 @@ export class TestNode implements AsyncDisposable {
 
   static async start(options: TestNodeOptions = {}): Promise<TestNode> {
     const node = new TestNode(options);
-    onCleanUp({ end: () => node.kill(), endNow: () => node.#process?.kill("SIGKILL") });
+    onCleanUp({ end: () => node.kill().then(() => requireInvariants(node.log())), endNow: () => node.#process?.kill("SIGKILL") });
     if (IN_CLUSTER) node.#peers = await ClusterPeers.create(options.clusterDisk);
     await node.#start();
     return node;

@@ -3,6 +3,7 @@
  * although no record references them. A hold ends when its session commits a reference to the chunk, releases it, or ends. The holds of an
  * expired session (sessions.ts) last some minutes longer.
  */
+import { violated } from "../../../metrics/invariants.ts";
 import { chunkIdOf, chunkName } from "../../metadata/tables/chunk-list.ts";
 
 /** Retention of a lost session's uploads. A client that returns from an outage commits them first. */
@@ -234,6 +235,25 @@ export class ChunkHolds {
       if (isLost && (full || now >= own.endMs)) this.#end(key, own);
       for (const [name, hold] of own.holds) if (hold.isPartlySettled && now - hold.lastMs > PARTLY_SETTLED_MS) this.#drop(own, name);
     }
+    this.#checkCounts();
+  }
+
+  /** The sessions' holds are the truth, and the other counts follow from them. Garbage collection runs next, so wrong ones are rebuilt. */
+  #checkCounts(): void {
+    let uncounted = 0;
+    for (const own of this.#sessions.values()) {
+      uncounted += own.holds.size;
+      let chargedBytes = 0;
+      for (const hold of own.holds.values()) chargedBytes += hold.chargedBytes;
+      if (chargedBytes !== own.chargedBytes) violated("chunk holds", { chargedBytes, countedBytes: own.chargedBytes });
+      own.chargedBytes = chargedBytes;
+    }
+    for (const holders of this.#holders.values()) uncounted -= holders;
+    if (uncounted === 0) return;
+    violated("chunk holds", { uncounted });
+    this.#holders.clear();
+    for (const { holds } of this.#sessions.values())
+      for (const name of holds.keys()) this.#holders.set(name, (this.#holders.get(name) ?? 0) + 1);
   }
 
   isHeld(id: Uint8Array): boolean {

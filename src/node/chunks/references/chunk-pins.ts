@@ -20,6 +20,11 @@ export class ChunkPins {
     return () => void this.#pins.delete(pin);
   }
 
+  /** Whether these very puts are pinned. Deltas end roughly in order, so the search is short. */
+  covers(puts: Delta["puts"]): boolean {
+    return this.#pins.values().some((pin) => pin.puts === puts);
+  }
+
   has(id: Uint8Array): boolean {
     const name = chunkName(id);
     for (const pin of this.#pins) {

@@ -2,8 +2,8 @@
  * Frees the history that only a deleted snapshot saw, in slices of about a millisecond. A purge keeps its position in the database, in the
  * transaction of its work, so it resumes after a crash. Purges run in order: only the first can have left a row half released.
  */
-import type { Statements } from "../sqlite/database.ts";
 import { readableIds } from "../tables/chunk-list.ts";
+import { dropReference, type RefStatements } from "../tables/chunk-refs.ts";
 import type { HistoryStatements, PurgeRow } from "./tables.ts";
 
 /** Rows that one slice examines. */
@@ -16,7 +16,7 @@ const SLICE_BYTES = 1024 * 1024;
 /** @returns the size of the removed values @throws SQLite's errors */
 export function purgeSlice(
   sql: HistoryStatements,
-  live: Pick<Statements, "dropRef">,
+  live: RefStatements,
   purge: PurgeRow,
   isSeen: (version: number, died: number) => boolean,
 ): number {
@@ -34,7 +34,7 @@ export function purgeSlice(
     const ids = readableIds(chunks);
     const done = row === purge.row ? purge.done : 0;
     const end = Math.min(ids.length, done + refsLeft);
-    for (let i = done; i < end; i++) live.dropRef.run(timeMs, ids.at(i));
+    for (let i = done; i < end; i++) dropReference(live, ids.at(i), timeMs);
     refsLeft -= end - done;
     if (end < ids.length) {
       sql.setPurge.run(purge.seq, purge.until, died, row, end);

@@ -20,6 +20,7 @@ import type { History } from "../history/history.ts";
 import type { JournalEntry } from "../journal/journal-entry.ts";
 import type { AppliedDeltas } from "../tables/applied-deltas.ts";
 import { chunkIdOf, chunkName, encodeChunkList, readableChunks, readableIds } from "../tables/chunk-list.ts";
+import { dropReference } from "../tables/chunk-refs.ts";
 import { DROP_AT_ONCE_MAX, type Drops } from "../tables/drops.ts";
 import { type ReplacedRow, recordCrc, type Statements } from "./database.ts";
 import { NO_COUNTERS } from "./reads.ts";
@@ -327,7 +328,7 @@ export class DeltaApplier {
       if (++items % STEP_ITEMS === 0) yield;
     }
     for (const name of gone) {
-      this.#sql.dropRef.run(timeMs, chunkIdOf(name));
+      dropReference(this.#sql, chunkIdOf(name), timeMs);
       if (++items % STEP_ITEMS === 0) yield;
     }
   }

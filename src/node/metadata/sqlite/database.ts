@@ -88,6 +88,7 @@ export interface Statements {
   refs: Statement<{ refs: number; since: number }, [Blob]>;
   addRef: Statement<unknown, [Blob]>;
   dropRef: Statement<unknown, [number, Blob]>;
+  setRefs: Statement<unknown, [Blob, number]>;
   countRefs: Statement<{ count: number }, [number]>;
   liveRefs: Statement<{ id: Blob }, [Blob, Blob]>;
   looseRefs: Statement<{ id: Blob }, [number, number]>;
@@ -195,7 +196,8 @@ export function prepareStatements(db: Database): Statements {
     removeCounters: db.prepare("DELETE FROM counters WHERE ino = ?"),
     refs: db.prepare("SELECT refs, since FROM chunk_refs WHERE id = ?"),
     addRef: db.prepare("INSERT INTO chunk_refs(id, refs, since) VALUES(?, 1, 0) ON CONFLICT(id) DO UPDATE SET refs = refs + 1"),
-    dropRef: db.prepare("UPDATE chunk_refs SET refs = refs - 1, since = ? WHERE id = ?"),
+    dropRef: db.prepare("UPDATE chunk_refs SET refs = refs - 1, since = ? WHERE id = ? AND refs > 0"),
+    setRefs: db.prepare("INSERT OR REPLACE INTO chunk_refs(id, refs, since) VALUES(?, ?, 0)"),
     countRefs: db.prepare("SELECT count(*) AS count FROM (SELECT 1 FROM chunk_refs LIMIT ?)"),
     liveRefs: db.prepare("SELECT id FROM chunk_refs WHERE id BETWEEN ? AND ? AND refs > 0"),
     looseRefs: db.prepare("SELECT id FROM chunk_refs WHERE refs = 0 AND since <= ? ORDER BY since LIMIT ?"),

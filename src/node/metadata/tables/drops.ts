@@ -12,6 +12,7 @@ import { isRegionKey, prefixEnd } from "../../../protocol/model/record-keys.ts";
 import type { History } from "../history/history.ts";
 import type { DropRow, Statements } from "../sqlite/database.ts";
 import { readableIds } from "./chunk-list.ts";
+import { dropReference } from "./chunk-refs.ts";
 
 /** References that a delta decrements inline. Larger deletes are deferred. */
 export const DROP_AT_ONCE_MAX = 1_024;
@@ -109,7 +110,7 @@ export class Drops {
     }
     const ids = readableIds(row.chunks);
     const end = Math.min(ids.length, done + limit);
-    for (let i = done; i < end; i++) this.#sql.dropRef.run(timeMs, ids.at(i));
+    for (let i = done; i < end; i++) dropReference(this.#sql, ids.at(i), timeMs);
     if (end < ids.length) {
       this.#sql.setDropDone.run(end, prefix);
       return;

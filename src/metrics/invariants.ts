@@ -1,0 +1,32 @@
+/**
+ * Assertions about counts that the code keeps by hand. A violation is a bug in kiseki. It is logged and counted but never thrown, because
+ * an exception halfway through a write could lose acknowledged data. The caller continues in the way that keeps data.
+ */
+
+export type Invariant = "cell pins" | "dirty cells" | "credit" | "chunk holds" | "chunk pins" | "reference counts";
+
+export const VIOLATION_MESSAGE = "internal invariant violated; this is a bug in kiseki, please report this line";
+
+interface ViolationLog {
+  error(fields: object, message: string): void;
+}
+
+const counts = new Map<Invariant, number>();
+let log: ViolationLog | null = null;
+
+/** Sets the log of this process, and starts counting from 0. */
+export function logViolationsTo(processLog: ViolationLog): void {
+  log = processLog;
+  counts.clear();
+}
+
+/** `found`: the values that disagree. A lasting violation is logged the 1st, 2nd, 4th, 8th time and so on. */
+export function violated(invariant: Invariant, found: object): void {
+  const count = (counts.get(invariant) ?? 0) + 1;
+  counts.set(invariant, count);
+  if (Number.isInteger(Math.log2(count))) log?.error({ invariant, count, ...found }, VIOLATION_MESSAGE);
+}
+
+export function violationCount(): number {
+  return counts.values().reduce((sum, count) => sum + count, 0);
+}

@@ -1,0 +1,7 @@
+/** A violated invariant (src/metrics/invariants.ts) changes no result at first, so tests look for it in the logs. */
+import { VIOLATION_MESSAGE } from "../../src/metrics/invariants.ts";
+
+/** @throws Error with the first such line */
+export function requireInvariants(log: string): void {
+  if (log.includes(VIOLATION_MESSAGE)) throw new Error(log.split("\n").find((line) => line.includes(VIOLATION_MESSAGE)));
+}
