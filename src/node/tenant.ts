@@ -17,6 +17,7 @@ import type { MetadataEngine } from "./metadata/engine.ts";
 import { Mounts } from "./open-files/mounts.ts";
 import type { TenantLimits } from "./quota/limits.ts";
 import { NamespaceQuotas } from "./quota/namespace-quotas.ts";
+import { SnapshotUsage } from "./quota/snapshot-usage.ts";
 import { SpaceAccount } from "./quota/space-account.ts";
 import { ChunkReferences, type UploadBound } from "./tenant/chunk-references.ts";
 import { CommitPath, type Committer } from "./tenant/commit-path.ts";
@@ -28,6 +29,7 @@ export class Tenant {
   readonly holds = new ChunkHolds();
   readonly space: SpaceAccount;
   readonly quotas: NamespaceQuotas;
+  readonly snapshotUsage: SnapshotUsage;
   readonly locks = new TenantLocks();
   readonly mounts = new Mounts(() => {
     for (const { unlinked } of this.namespaces()) unlinked.review();
@@ -66,6 +68,7 @@ export class Tenant {
       limits,
       commit: (namespace, delta) => this.commit(namespace, { id: NODE_SESSION_ID, session: null }, delta),
     });
+    this.snapshotUsage = new SnapshotUsage(this.#namespaces, chunks);
     this.#references = new ChunkReferences(chunks, this.holds, this.space, this.#namespaces);
     this.#commits = new CommitPath(this.#namespaces, this.#references, this.space, this.quotas, this.locks, limits);
   }

@@ -94,6 +94,7 @@ export const Op = {
   snapshotCreate: 130,
   snapshotList: 131,
   snapshotDelete: 132,
+  snapshotUsage: 155,
   grantRecord: 140,
   grantList: 141,
   certificateRevoke: 142,

@@ -139,3 +139,31 @@ test("[SNAP-4] deleting a snapshot frees its space, and its mount gets errors", 
   await until(() => chunks() === 0, "the chunks to be collected");
   expect(await charged()).toBeLessThan(100_000);
 });
+
+test("[SNAP-6] kiseki quota shows the bytes that deleting all snapshots frees, also to a snapshot's grant", async () => {
+  await using fresh = await TestNode.start({ args: ["--gc-grace", "1s"] });
+  const own = ["--data-addr", fresh.addr, "--credentials", await fresh.credentials("t")];
+  const ca = ["--ca", join(fresh.dataDir, "pki")];
+  await runOk(KISEKI, ["namespace", "create", "other", ...own]);
+  await runOk(KISEKI, ["tenant", "limit", "t", "--namespace", "default", "--bytes", "1G", "--data-addr", fresh.addr, ...ca]);
+  await using live = await TestMount.mount(fresh, { namespace: "default,other" });
+  const path = join(live.path, "default");
+  const quota = async (at = path) => JSON.parse(await runOk(KISEKI, ["quota", at, "--json"]));
+  const write = (name: string, mib: number): string => `head -c ${mib}M /dev/urandom > ${name}`;
+  await sh(live, `cd default; ${write("stays", 4)}; ${write("gone", 2)}; ${write("shared", 1)}; cp shared ../other; sync . ../other`);
+  for (const name of ["v1", "v2"]) await runOk(KISEKI, ["snapshot", "create", path, name]);
+  expect((await quota()).snapshots).toEqual({ bytes: 0 });
+  await sh(live, "cd default; cp stays copy; rm stays gone shared; sync .");
+  expect((await runOk(KISEKI, ["quota", path])).match(/(?<=bytes .*\n {2}in snapshots +)\S+ MiB/g)).toEqual(["2.0 MiB", "3.0 MiB"]);
+
+  const file = join(tempDirectory(), "grant.json");
+  await runOk(KISEKI, ["tenant", "grant", "t", ...own, ...ca, "--namespace", "default@v1", "--expires", "1h", "--out", file]);
+  const before = await quota();
+  await using granted = await TestMount.mount({ addr: fresh.addr, credentials: async () => file });
+  expect((await quota(granted.path)).perNamespace).toEqual(before.perNamespace);
+
+  for (const name of ["v1", "v2"]) await runOk(KISEKI, ["snapshot", "delete", path, name]);
+  const [{ bytes, snapshots }] = before.perNamespace;
+  await until(async () => (await quota()).bytes.used === before.bytes.used - before.snapshots.bytes, "the space to be freed");
+  expect((await quota()).perNamespace).toMatchObject([{ bytes: { used: bytes.used - snapshots.bytes }, snapshots: { bytes: 0 } }]);
+});

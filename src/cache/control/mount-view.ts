@@ -109,13 +109,18 @@ export const fileInfoSchema = z.object({
 export type FileInfo = z.infer<typeof fileInfoSchema>;
 
 const limitSchema = z.object({ used: count, limit: count.nullable() });
+/** The bytes that deleting all snapshots would free. null: the node is still counting. Absent: the node is older than 0.4.0. */
+const snapshotsSchema = z.object({ bytes: count.nullable() }).optional();
 export const quotaSchema = z.object({
   tenant: z.string(),
   bytes: limitSchema,
   inodes: limitSchema,
   namespaces: limitSchema,
+  snapshots: snapshotsSchema,
   /** The namespaces that have a quota; absent if none has. Bytes are counted only under a limit. */
-  perNamespace: z.array(z.object({ namespace: z.string(), bytes: limitSchema.nullable(), inodes: limitSchema })).optional(),
+  perNamespace: z
+    .array(z.object({ namespace: z.string(), bytes: limitSchema.nullable(), inodes: limitSchema, snapshots: snapshotsSchema }))
+    .optional(),
 });
 export type Quota = z.infer<typeof quotaSchema>;
 

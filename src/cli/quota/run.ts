@@ -29,20 +29,23 @@ async function ask(mountpoint: string | undefined, { dataAddr, ...options }: Quo
   return await withNode({ ...options, dataAddr }, fetchQuota);
 }
 
-function tableOf({ tenant, bytes, inodes, namespaces, perNamespace = [] }: Quota): string[] {
+function tableOf({ tenant, bytes, inodes, namespaces, snapshots, perNamespace = [] }: Quota): string[] {
   const row = (name: string, { used, limit }: Quota["bytes"], text: (value: number) => string): Row => [
     name,
     text(used),
     limit === null ? "no limit" : text(limit),
     limit === null ? "-" : humanShare(used, limit),
   ];
+  const snapshotRows = (kept: Quota["snapshots"]): Row[] =>
+    kept === undefined ? [] : [["  in snapshots", kept.bytes === null ? "counting" : humanBytes(kept.bytes), "-", "-"]];
   return columns([
     [`tenant ${tenant}`, "USED", "LIMIT", "SHARE"],
     row("bytes", bytes, humanBytes),
+    ...snapshotRows(snapshots),
     row("files and directories", inodes, humanCount),
     row("namespaces", namespaces, humanCount),
     ...perNamespace.flatMap((of): Row[] => [
-      ...(of.bytes === null ? [] : [row(`${of.namespace}: bytes`, of.bytes, humanBytes)]),
+      ...(of.bytes === null ? [] : [row(`${of.namespace}: bytes`, of.bytes, humanBytes), ...snapshotRows(of.snapshots)]),
       row(`${of.namespace}: files and directories`, of.inodes, humanCount),
     ]),
   ]);

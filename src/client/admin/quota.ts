@@ -1,5 +1,6 @@
 /** Fetches the usage and limits of a tenant and its namespaces from the node. */
 import type { Quota } from "../../cache/control/mount-view.ts";
+import type { ResponseOf } from "../../protocol/messages.ts";
 import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
 
@@ -7,12 +8,22 @@ import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
 export async function fetchQuota(node: Pick<NodeClient, "call" | "terms">, tenant: string): Promise<Quota> {
   const { limits, used } = (await node.call("tenantLimit", { bytes: undefined, inodes: undefined, namespaces: undefined })).response;
   const of = (what: "bytes" | "inodes" | "namespaces") => ({ used: used[what], limit: limits[what] });
-  const quota = { tenant, bytes: of("bytes"), inodes: of("inodes"), namespaces: of("namespaces") };
-  const perNamespace = await namespaceQuotas(node);
+  const kept = node.terms?.features.includes("snapshot-usage") === true ? (await node.call("snapshotUsage", {})).response : null;
+  const snapshots = kept === null ? undefined : { bytes: kept.bytes };
+  const quota = { tenant, bytes: of("bytes"), inodes: of("inodes"), namespaces: of("namespaces"), snapshots };
+  const perNamespace = await namespaceQuotas(node, kept);
   return perNamespace.length === 0 ? quota : { ...quota, perNamespace };
 }
 
-async function namespaceQuotas(node: Pick<NodeClient, "call" | "terms">): Promise<NonNullable<Quota["perNamespace"]>> {
+function snapshotsOf(kept: ResponseOf<"snapshotUsage"> | null, ns: string): Quota["snapshots"] {
+  if (kept === null) return undefined;
+  return { bytes: kept.bytes === null ? null : (kept.namespaces.find((one) => one.ns === ns)?.bytes ?? 0) };
+}
+
+async function namespaceQuotas(
+  node: Pick<NodeClient, "call" | "terms">,
+  kept: ResponseOf<"snapshotUsage"> | null,
+): Promise<NonNullable<Quota["perNamespace"]>> {
   if (node.terms?.features.includes("namespace-quota") !== true) return [];
   const { names, renamed } = (await node.call("namespaceList", {})).response;
   const quotas: NonNullable<Quota["perNamespace"]> = [];
@@ -20,7 +31,8 @@ async function namespaceQuotas(node: Pick<NodeClient, "call" | "terms">): Promis
     const { limits, used } = (await node.call("namespaceLimit", { ns, bytes: undefined, inodes: undefined })).response;
     if (limits.bytes === null && limits.inodes === null) continue;
     const bytes = used.bytes === null ? null : { used: used.bytes, limit: limits.bytes };
-    quotas.push({ namespace: calledNow(renamed, ns), bytes, inodes: { used: used.inodes, limit: limits.inodes } });
+    const inodes = { used: used.inodes, limit: limits.inodes };
+    quotas.push({ namespace: calledNow(renamed, ns), bytes, inodes, snapshots: snapshotsOf(kept, ns) });
   }
   return quotas;
 }

@@ -126,7 +126,11 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   tenantLimit: (request, { access, serve }) =>
     then(serve(request), ({ response }) => ({ response: { ...response, used: { ...response.used, namespaces: access.names.length } } })),
 
-  namespaceLimit: reads,
+  namespaceLimit: named,
+  snapshotUsage: (request, { access, serve }) =>
+    then(serve(request), ({ response }) => ({
+      response: { ...response, namespaces: response.namespaces.filter(({ ns }) => access.names.includes(ns)) },
+    })),
 
   snapshotList: (request, context) =>
     then(named(request, context), ({ response }) => ({

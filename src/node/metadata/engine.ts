@@ -98,6 +98,14 @@ export interface ShardUsage {
   bytes: number;
 }
 
+/** The part of a shard that only its snapshots keep. */
+export interface HistoryUsage {
+  /** As ShardUsage counts them. */
+  recordBytes: number;
+  /** By chunkName. No live record of the shard references them. */
+  chunks: Set<string>;
+}
+
 /** A shard's identity and position, as sequence numbers of deltas. */
 export interface ShardState {
   /** NAMESPACE_ID_BYTES random bytes, unique to this shard. */
@@ -141,6 +149,8 @@ export interface Shard extends ShardReader {
   /** Inode numbers that were never granted before, even before a crash. */
   grantInos(count: number): Promise<{ first: number; count: number }>;
   usage(): MaybePromise<ShardUsage>;
+  /** Reads the whole history. */
+  historyUsage(): MaybePromise<HistoryUsage>;
 
   newChunks(puts: Delta["puts"]): MaybePromise<NewChunks>;
   /** Whether a record, live or in a snapshot, refers to the chunk, or did so within the last `graceMs`. */

@@ -304,6 +304,9 @@ export class LazyShard implements Shard {
     if (this.#shard === null && this.#usage !== null) return this.#usage;
     return this.#use((shard) => shard.usage());
   }
+  historyUsage(): ReturnType<Shard["historyUsage"]> {
+    return this.#use((shard) => shard.historyUsage());
+  }
   newChunks(puts: Delta["puts"]): MaybePromise<NewChunks> {
     return this.#use((shard) => shard.newChunks(puts));
   }

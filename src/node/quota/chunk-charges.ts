@@ -4,6 +4,7 @@
  * takes about 50 bytes for each chunk. Charging and releasing are idempotent, so neither waits for the listing.
  */
 import { Database } from "bun:sqlite";
+import { NodeError } from "../../protocol/errors.ts";
 import { CHUNK_PARTS } from "../../protocol/limits.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
 import type { Shard } from "../metadata/engine.ts";
@@ -92,4 +93,16 @@ export async function countCharges(chunks: ChunkStore, ledgers: readonly ChunkCh
 /** A chunk without a size is lost, or newer than the listing and charged by its commit. */
 function chargeOf(id: Uint8Array, bytes: number | undefined): Charge[] {
   return bytes === undefined ? [] : [{ id, bytes }];
+}
+
+/** A chunk's encrypted size; null if it is missing or corrupt. @throws NodeError of the store */
+export async function storedBytes(chunks: ChunkStore, id: Uint8Array): Promise<number | null> {
+  try {
+    const { totalBytes, release } = await chunks.get(id, 0, 1);
+    release?.();
+    return totalBytes;
+  } catch (error) {
+    if (error instanceof NodeError && (error.code === "not_found" || error.code === "damaged")) return null;
+    throw error;
+  }
 }

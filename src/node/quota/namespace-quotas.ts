@@ -10,7 +10,7 @@ import type { ChunkStore } from "../chunks/chunk-store.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
 import type { Session } from "../sessions/session.ts";
 import type { Namespace } from "../tenant/namespace-set.ts";
-import { type Charge, ChunkCharges, countCharges } from "./chunk-charges.ts";
+import { type Charge, ChunkCharges, countCharges, storedBytes } from "./chunk-charges.ts";
 import { limitsOfNamespace, type NamespaceLimits, type TenantLimits } from "./limits.ts";
 import { type Reservation, SpaceAccount, type Usage } from "./space-account.ts";
 
@@ -212,21 +212,9 @@ export class NamespaceQuotas {
     const uncharged: Charge[] = [];
     for (const [name, id] of ids) {
       if (charges.has(id)) continue;
-      const bytes = this.#uploads.get(name) ?? (await this.#storedBytes(id));
+      const bytes = this.#uploads.get(name) ?? (await storedBytes(this.#parts.chunks, id));
       if (bytes !== null) uncharged.push({ id, bytes: bytes + this.#parts.chunks.extraBytes });
     }
     return uncharged;
-  }
-
-  /** null: the chunk is missing or corrupt, which the commit itself reports if it matters. */
-  async #storedBytes(id: Uint8Array): Promise<number | null> {
-    try {
-      const { totalBytes, release } = await this.#parts.chunks.get(id, 0, 1);
-      release?.();
-      return totalBytes;
-    } catch (error) {
-      if (error instanceof NodeError && (error.code === "not_found" || error.code === "damaged")) return null;
-      throw error;
-    }
   }
 }

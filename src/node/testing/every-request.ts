@@ -37,6 +37,7 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
     snapshotCreate: { ns, name: "mine", token: 1 },
     snapshotList: { ns },
     snapshotDelete: { ns, id: 1 },
+    snapshotUsage: {},
     statfs: { ns },
     tenantLimit: { bytes: null, inodes: 1, namespaces: undefined },
     policyGet: { namespaces: [ns], workload: "" },

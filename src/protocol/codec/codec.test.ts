@@ -174,6 +174,7 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
   keyPut: { request: keyEpoch, response: nothing },
   snapshotCreate: { request: fc.record({ ns, name: snapshotName, token: count }), response: fc.record({ snapshot }) },
   snapshotList: { request: fc.record({ ns }), response: fc.record({ snapshots: few(snapshot) }) },
+  snapshotUsage: { request: nothing, response: fc.record({ bytes: fc.option(count), namespaces: few(fc.record({ ns, bytes: count })) }) },
   snapshotDelete: { request: fc.record({ ns, id: count }), response: nothing },
   keyShred: { request: nothing, response: fc.record({ keys: count }) },
   namespaceList: { request: nothing, response: fc.record({ names: few(ns), renamed: fc.oneof(renamed, fc.constant(null)) }) },

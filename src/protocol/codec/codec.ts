@@ -59,7 +59,7 @@ import { decodePolicyResponse, encodePolicyResponse } from "./messages/policy.ts
 import { queueJoinCodec } from "./messages/queue.ts";
 import { rdmaGetCodec, rdmaOpenCodec, rdmaProbeCodec, rdmaPutCodec } from "./messages/rdma.ts";
 import { decodeRenamed, encodeRenamed } from "./messages/renamed.ts";
-import { snapshotCreateCodec, snapshotDeleteRequest, snapshotListCodec } from "./messages/snapshots.ts";
+import { snapshotCreateCodec, snapshotDeleteRequest, snapshotListCodec, snapshotUsageResponse } from "./messages/snapshots.ts";
 import { nodeStatusCodec } from "./messages/status.ts";
 import { decodeNamespaceState, encodeNamespaceState } from "./messages/store.ts";
 import { packMessage, packParts, unpackMessage } from "./msgpack.ts";
@@ -370,6 +370,7 @@ const codecs: { readonly [O in OpName]: OpCodec<RequestOf<O>, ResponseOf<O>> } =
   migrate: migrateCodec,
   snapshotCreate: snapshotCreateCodec,
   snapshotList: snapshotListCodec,
+  snapshotUsage: { encodeRequest: noFields.encode, decodeRequest: noFields.decode, ...snapshotUsageResponse },
   snapshotDelete: { ...snapshotDeleteRequest, encodeResponse: noFields.encode, decodeResponse: noFields.decode },
 };
 

@@ -33,6 +33,11 @@ export interface SnapshotMessages {
   snapshotList: { request: { ns: string }; response: { snapshots: SnapshotInfo[] } };
   /** Succeeds if the snapshot does not exist. Its space is freed after the response. */
   snapshotDelete: { request: { ns: string; id: number }; response: Record<string, never> };
+  /**
+   * The bytes that deleting all snapshots would free: of the tenant's quota, and of each namespace whose snapshots keep any.
+   * null: the node is still counting, and a later request gets the result.
+   */
+  snapshotUsage: { request: Record<string, never>; response: { bytes: number | null; namespaces: { ns: string; bytes: number }[] } };
 }
 
 /** The requests that a replica serves for a snapshot. */

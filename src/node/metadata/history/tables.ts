@@ -60,6 +60,7 @@ export interface HistoryStatements {
   removePurge: Statement<unknown, [number]>;
   deadRows: Statement<DeadRow, [number, number, number, number]>;
   deadChunks: Statement<{ chunks: Blob | null; bytes: number }, [number]>;
+  nextDead: Statement<{ row: number; chunks: Blob | null; bytes: number }, [number]>;
   removeDead: Statement<unknown, [number]>;
 }
 
@@ -103,6 +104,7 @@ export function prepareHistoryStatements(db: Database): HistoryStatements {
       UNION ALL SELECT rowid, version, died FROM history WHERE died > ?1 AND died <= ?3
       ORDER BY died, row LIMIT ?4`),
     deadChunks: db.prepare("SELECT chunks, length(value) AS bytes FROM history WHERE rowid = ?"),
+    nextDead: db.prepare("SELECT rowid AS row, chunks, length(value) AS bytes FROM history WHERE rowid > ? ORDER BY rowid LIMIT 1"),
     removeDead: db.prepare("DELETE FROM history WHERE rowid = ?"),
   };
 }

@@ -16,6 +16,7 @@ import { PIECE_BYTES, type TenantDisk } from "../../chunks/local/disk-share.ts";
 import type {
   CommitOutcome,
   CommitRequest,
+  HistoryUsage,
   Listing,
   NewChunks,
   RangeResponse,
@@ -27,6 +28,7 @@ import type {
   StoredSnapshot,
 } from "../engine.ts";
 import { type SnapshotParts, SnapshotReader } from "../history/reader.ts";
+import { historyUsageOf } from "../history/usage.ts";
 import { entryBytes } from "../journal/journal-entry.ts";
 import { type Records, recordsOf, StepReads } from "../read-steps.ts";
 import { newChunksOf } from "./apply.ts";
@@ -257,6 +259,10 @@ export class SqliteShard implements Shard {
   }
   usage(): ShardUsage {
     return this.#read(() => this.#writer.usage);
+  }
+  historyUsage(): MaybePromise<HistoryUsage> {
+    // Steps of its own, so that no other read queues behind it.
+    return this.#makeSteps().read(() => historyUsageOf(this.#writer.history, this.#writer.sql));
   }
 
   #read<T>(read: () => T): T {

@@ -34,6 +34,7 @@ export function withSnapshots(connection: ConnectionState, live: LiveHandlers): 
       await connection.tenant.namespace(ns).snapshots.delete(id);
       return DONE;
     },
+    snapshotUsage: async () => ({ response: await connection.tenant.snapshotUsage.report() }),
 
     get: (request, body, id) => (isLive(request.ns) ? live : reads).get(request, body, id),
     inode: (request, body, id) => (isLive(request.ns) ? live : reads).inode(request, body, id),

@@ -1,8 +1,10 @@
 /** Codecs for creating, listing and deleting snapshots. See ../codec.ts. */
 
+import { NAMESPACES_MAX } from "../../limits.ts";
 import type { RequestOf, ResponseOf } from "../../messages.ts";
 import { SNAPSHOT_NAME_PATTERN, SNAPSHOTS_MAX, type SnapshotInfo } from "../../model/snapshots.ts";
 import { bad, count, each, items, namespace, tuple } from "../fields.ts";
+import { decodeLimit, encodeLimit } from "./limits.ts";
 
 function snapshotName(value: unknown): string {
   if (typeof value === "string" && SNAPSHOT_NAME_PATTERN.test(value)) return value;
@@ -49,5 +51,19 @@ export const snapshotDeleteRequest = {
   decodeRequest: (f: unknown[]): RequestOf<"snapshotDelete"> => ({
     ns: namespace(tuple(f, 2, "snapshotDelete")[0]),
     id: count(f[1], "snapshot id"),
+  }),
+};
+
+export const snapshotUsageResponse = {
+  encodeResponse: (a: ResponseOf<"snapshotUsage">): unknown[] => [
+    encodeLimit(a.bytes, "bytes"),
+    each(items(a.namespaces, NAMESPACES_MAX, "namespaces"), ({ ns, bytes }) => [namespace(ns), count(bytes, "bytes")]),
+  ],
+  decodeResponse: (f: unknown[]): ResponseOf<"snapshotUsage"> => ({
+    bytes: decodeLimit(tuple(f, 2, "snapshotUsage response")[0], "bytes"),
+    namespaces: each(items(f[1], NAMESPACES_MAX, "namespaces"), (value) => {
+      const [ns, bytes] = tuple(value, 2, "usage of a namespace");
+      return { ns: namespace(ns), bytes: count(bytes, "bytes") };
+    }),
   }),
 };
