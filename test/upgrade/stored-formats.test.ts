@@ -7,9 +7,8 @@ import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describeMounted, Fixture } from "../fixtures/fixture.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
-import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
-import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { scrape } from "../support/monitoring/metrics.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -142,21 +141,5 @@ test("a backup of 49f8500 is restored whole; a new backup names its format, and 
 
 test("a cluster of 49f8500 starts from its etcd snapshot and node directories", async () => {
   const fixture = await Fixture.unpack("49f8500-cluster");
-  const [url, peer] = [`http://127.0.0.1:${await freePort()}`, `http://127.0.0.1:${await freePort()}`];
-  const member = ["--data-dir", fixture.path("etcd"), "--initial-advertise-peer-urls", peer, "--initial-cluster", `default=${peer}`];
-  const env = { ETCDCTL_API: "3" };
-  await runOk("etcdctl", ["snapshot", "restore", fixture.path("etcd.snapshot"), ...member], { env });
-  const listen = ["--listen-client-urls", url, "--advertise-client-urls", url, "--listen-peer-urls", peer];
-  const etcd = Bun.spawn(["etcd", ...member, ...listen], { stdio: ["ignore", "ignore", "ignore"] });
-  onCleanUp({ end: () => etcd.kill("SIGKILL"), endNow: () => etcd.kill("SIGKILL") });
-  await until(async () => (await run("etcdctl", ["--endpoints", url, "endpoint", "health"], { env })).status === 0, "etcd to start");
-
-  const file = fixture.path("cluster.json");
-  const cluster = JSON.parse(readFileSync(file, "utf8"));
-  writeFileSync(file, JSON.stringify({ ...cluster, etcd: { endpoints: [url] }, chunks: fixture.path("chunks") }));
-  const nodes = await Promise.all(
-    ["a", "b", "c"].map((name) => TestNode.start({ dataDir: fixture.path(name), args: ["--cluster", file, "--node-id", name] })),
-  );
-  await until(async () => (await run(KISEKI, ["cluster", "status", "--cluster", file])).status === 0, "the cluster to be healthy");
-  expect(await fixture.tree(nodes.map(({ addr }) => addr).join(), "acme")).toEqual(fixture.expectedTree("acme"));
+  expect(await fixture.tree(await fixture.startCluster(), "acme")).toEqual(fixture.expectedTree("acme"));
 });

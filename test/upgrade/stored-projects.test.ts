@@ -1,0 +1,60 @@
+/** The snapshots, grants, revocations, quota and trash that 0.3.0 stored, on a single node and in a cluster. */
+import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { describeMounted, Fixture } from "../fixtures/fixture.ts";
+import { mountpoint } from "../support/cli.ts";
+import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
+
+setDefaultTimeout(300_000);
+afterAll(cleanUp);
+
+const SITES = [
+  ["9cc5e22", "data/pki", async (fixture) => (await TestNode.start({ dataDir: fixture.path("data") })).addr],
+  ["9cc5e22-cluster", "a/pki", (fixture) => fixture.startCluster()],
+] as const;
+
+test.each(SITES)("the projects of %s open, and its revocation holds", async (archive, pki, start) => {
+  const fixture = await Fixture.unpack(archive);
+  const addr = await start(fixture);
+  const point = mountpoint();
+  const files = ["--cache-dir", fixture.path("cache"), "--log-file", fixture.path("mount.log")];
+  const mount = (holder: string, ...options: string[]) => ["mount", point, ...fixture.connection(addr, holder), ...files, ...options];
+  const treeOf = async (holder: string, ...options: string[]) => {
+    await runOk(KISEKI, mount(holder, ...options));
+    const tree = await describeMounted(point);
+    await runOk(KISEKI, ["umount", point]);
+    return tree;
+  };
+
+  expect(await treeOf("acme")).toEqual(fixture.expectedTree("acme"));
+  expect(await treeOf("acme", "--namespace", "renamed")).toEqual(fixture.expectedTree("acme", "scratch"));
+  expect(await treeOf("reader")).toEqual(fixture.expectedTree("acme", "filled"));
+  expect(await treeOf("job", "--namespace", "scratch")).toEqual(fixture.expectedTree("acme", "scratch"));
+  expect(await treeOf("job", "--namespace", "default", "-o", "snapshot=granted")).toEqual(fixture.expectedTree("acme", "granted"));
+
+  const refused = await run(KISEKI, mount("revoked"));
+  expect(refused.stderr).toContain("revoked");
+  expect(refused.status).not.toBe(0);
+  const grants = await runOk(KISEKI, ["tenant", "grants", "acme", "--ca", fixture.path(pki), "--data-addr", addr, "--json"]);
+  const states = grants
+    .trim()
+    .split("\n")
+    .map((line) => JSON.parse(line));
+  expect(Object.fromEntries(states.map(({ label, revoked }) => [label, revoked]))).toEqual({
+    job: false,
+    reader: false,
+    revoked: true,
+  });
+
+  await runOk(KISEKI, mount("job", "--namespace", "default"));
+  const { perNamespace } = JSON.parse(await runOk(KISEKI, ["quota", point, "--json"]));
+  expect(perNamespace).toMatchObject([{ namespace: "default", bytes: { limit: 2 ** 30 }, inodes: { limit: 1_000 } }]);
+  await runOk(KISEKI, ["umount", point]);
+  await runOk(KISEKI, mount("acme"));
+  const restore = `
+    cd later
+    "$0" trash restore tree; seq 90000 | cmp - tree/inner/large; seq 10 | cmp - tree/small
+    "$0" trash restore replaced --to older; seq 20 | cmp - older; seq 30 | cmp - replaced`;
+  await runOk("bash", ["-ec", restore, KISEKI], { cwd: point });
+  expect(await runOk(KISEKI, ["fsck", point, "--data"])).toContain("all is well");
+  await runOk(KISEKI, ["umount", point]);
+});
