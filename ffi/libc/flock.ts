@@ -1,17 +1,21 @@
-/** flock(2) and hole seeking. A lock belongs to the open file description, so every duplicate of the descriptor holds it. */
+/** File locks and hole seeking. A lock belongs to the open file description, so every duplicate of the descriptor holds it. */
 
 import { dlopen, FFIType } from "bun:ffi";
 import type { SEEK_DATA, SEEK_HOLE } from "./constants.ts";
-import { EAGAIN, EINTR } from "./constants.ts";
+import { EAGAIN, EINTR, F_WRLCK } from "./constants.ts";
 import { LibcError } from "./errors.ts";
+import { flock } from "./layout.ts";
 import { errno } from "./libc.ts";
 
 /** sys/file.h */
 const LOCK_EX = 2;
 const LOCK_NB = 4;
+/** asm-generic/fcntl.h */
+const F_OFD_SETLK = 37;
 
 const library = dlopen("libc.so.6", {
   flock: { args: ["int", "int"], returns: "int" },
+  fcntl: { args: ["int", "int", "ptr"], returns: "int" },
   lseek: { args: ["int", "i64", "int"], returns: FFIType.i64_fast },
 });
 
@@ -27,6 +31,21 @@ export function tryLock(fd: number): boolean {
     if (number !== EINTR) throw new LibcError("flock", number);
   }
   return true;
+}
+
+/**
+ * Like tryLock, for one byte. Unlike flock(2), it conflicts with POSIX locks on that byte, even with this process's own.
+ * @throws LibcError
+ */
+export function tryLockByte(fd: number, offset: number): boolean {
+  const lock = Buffer.alloc(flock.SIZE);
+  lock.writeInt16LE(F_WRLCK, flock.l_type);
+  lock.writeBigInt64LE(BigInt(offset), flock.l_start);
+  lock.writeBigInt64LE(1n, flock.l_len);
+  if (library.symbols.fcntl(fd, F_OFD_SETLK, lock) === 0) return true;
+  const number = errno();
+  if (number === EAGAIN) return false;
+  throw new LibcError("fcntl(F_OFD_SETLK)", number);
 }
 
 /** lseek(2) with SEEK_DATA or SEEK_HOLE. Returns the offset, or -errno (-ENXIO: no data behind `offset`). Moves the file's position. */

@@ -28,6 +28,7 @@ export const iocb = {
   aio_resfd: 60,
 } as const;
 export const io_event = { SIZE: 32, data: 0, res: 16 } as const;
+export const flock = { SIZE: 32, l_type: 0, l_start: 8, l_len: 16 } as const;
 export const timex = { SIZE: 208, status: 40 } as const;
 export const sigaction = { SIZE: 152 } as const;
 /** sigset_t has a bit for each signal, from 1 on. */

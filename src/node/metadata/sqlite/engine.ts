@@ -35,8 +35,8 @@ function retiredShard(id: string): RetiredShard | null {
 }
 
 const OPEN_SHARDS_DEFAULT = 128;
-/** Descriptors of an open shard: database, WAL, two journal files, one to sync with, and the checkpointer's, which SQLite keeps. */
-export const DESCRIPTORS_PER_SHARD = 6;
+/** Descriptors of an open shard: database, its lock, WAL, two journal files, one to sync with, and the checkpointer's, which SQLite keeps. */
+export const DESCRIPTORS_PER_SHARD = 7;
 
 /** The cluster's shared logs, which replace each database's local journal. */
 export interface SharedLogs {

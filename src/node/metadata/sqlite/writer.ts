@@ -31,6 +31,7 @@ import { ShardCopies } from "./copies.ts";
 import { closeDatabase, openShardDatabase, prepareStatements, type Statements } from "./database.ts";
 import { toNodeError } from "./errors.ts";
 import { FOLLOW_MAX, followLog } from "./follow.ts";
+import { ShardLock } from "./shard-lock.ts";
 import { ShardTransaction } from "./transaction.ts";
 
 /** Limit of the journal while commits fail. */
@@ -64,6 +65,7 @@ export class ShardWriter {
   /** Random bytes chosen when the shard was created. */
   readonly mark: Uint8Array;
   readonly copies: ShardCopies;
+  readonly #lock: ShardLock;
   readonly #transaction: ShardTransaction;
   readonly #journal: DeltaLog;
   readonly #entries: EntryWriter;
@@ -102,13 +104,17 @@ export class ShardWriter {
       commit: () => scheduler.run(() => this.#tryCommit()),
       tick: () => scheduler.run(() => this.#tick()),
     });
+    let lock: ShardLock | null = null;
     let statements: Statements | null = null;
     let history: History | null = null;
     let journal: DeltaLog | null = null;
     const wasClosed = log === null && !hasWal(path);
     try {
+      lock = new ShardLock(path);
+      this.#lock = lock;
       this.db = openShardDatabase(path);
     } catch (error) {
+      lock?.release();
       throw toNodeError(error);
     }
     try {
@@ -143,6 +149,7 @@ export class ShardWriter {
       journal?.close();
       history?.close();
       closeDatabase(this.db, statements === null ? [] : Object.values(statements));
+      lock.release();
       throw toNodeError(error);
     }
   }
@@ -486,5 +493,6 @@ export class ShardWriter {
     this.#journal.close();
     this.history.close();
     closeDatabase(this.db, Object.values(this.sql));
+    this.#lock.release();
   }
 }
