@@ -6,6 +6,7 @@
  *
  * block tag = AES-256-GMAC(chunk-tag key of the epoch, nonce = block index as 96 bits, plaintext of the block)    (NIST SP 800-38D)
  * chunk id  = HMAC-SHA256(chunk-id key of the epoch, plaintext bytes of the chunk u32 | the tags of its blocks in order)
+ *             In a namespace epoch, the namespace's mark replaces its end (protocol/model/chunk-ids.ts).
  * chunk key = HKDF-SHA256(data key of the epoch, salt = chunk id, info = label 0x00 header)
  * block     = AES-256-GCM(chunk key, nonce = block index as 96 bits, AAD = header)
  *
@@ -24,6 +25,7 @@ import { createCipheriv } from "node:crypto";
 import { freeMemory } from "../process/free-memory.ts";
 import { readU32, writeU32 } from "../protocol/codec/big-endian.ts";
 import { BLOCK_BYTES, CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, TAG_BYTES } from "../protocol/limits.ts";
+import { markedChunkId } from "../protocol/model/chunk-ids.ts";
 import type { EpochKeys } from "./epoch-keys.ts";
 import { IntegrityError } from "./integrity-error.ts";
 
@@ -112,7 +114,7 @@ export function parseChunkHeader(header: Uint8Array): { epoch: number; bytes: nu
 }
 
 /** The id of a chunk. `blockAt` is called once for each block, in order. */
-function chunkId(keys: EpochKeys, bytes: number, blockAt: (index: number) => Uint8Array): Uint8Array {
+function chunkId(keys: EpochKeys, bytes: number, variant: number, blockAt: (index: number) => Uint8Array): Uint8Array {
   const count = blockCount(bytes);
   const message = new Uint8Array(LENGTH_BYTES + count * TAG_BYTES);
   writeU32(message, 0, bytes);
@@ -122,14 +124,15 @@ function chunkId(keys: EpochKeys, bytes: number, blockAt: (index: number) => Uin
     mac.final();
     message.set(mac.getAuthTag(), LENGTH_BYTES + index * TAG_BYTES);
   }
-  return keys.chunkId.digestShared(message).slice();
+  const hash = keys.chunkId.digestShared(message);
+  return keys.namespace === null ? hash.slice() : markedChunkId(hash, keys.namespace, variant);
 }
 
 /** The ref that sealChunk would return for these blocks. */
 export function chunkRefOf(keys: EpochKeys, blocks: readonly Uint8Array[]): ChunkRef {
   const bytes = blocks.reduce((sum, { length }) => sum + length, 0);
   checkBytes(bytes);
-  return { id: chunkId(keys, bytes, (index) => blocks[index] as Uint8Array), epoch: keys.epoch, bytes };
+  return { id: chunkId(keys, bytes, 0, (index) => blocks[index] as Uint8Array), epoch: keys.epoch, bytes };
 }
 
 const nonce = new Uint8Array(NONCE_BYTES);
@@ -148,12 +151,14 @@ export function blockNonce(index: number): Uint8Array {
  * @param blocks BLOCK_BYTES each, the last one 1 to BLOCK_BYTES
  * @param out at least sealedChunkBytes(sum of the lengths); not shared with another thread
  * @param sink gets the sealed chunk in parts, while they are in the CPU's cache
+ * @param variant selects one of the content's ids in a namespace epoch
  */
 export function sealChunk(
   keys: EpochKeys,
   blocks: readonly Uint8Array[],
   out: Uint8Array,
   sink: { add(part: Uint8Array): unknown } | null = null,
+  variant = 0,
 ): ChunkRef {
   let bytes = 0;
   for (const block of blocks) bytes += block.length;
@@ -172,7 +177,7 @@ export function sealChunk(
     parts.push(out.subarray(at, at + block.length));
     at += block.length + TAG_BYTES;
   }
-  const id = chunkId(keys, bytes, (index) => {
+  const id = chunkId(keys, bytes, variant, (index) => {
     const part = parts[index] as Uint8Array;
     part.set(blocks[index] as Uint8Array);
     return part;

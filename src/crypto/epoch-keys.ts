@@ -45,6 +45,8 @@ export function namespaceInfo(label: KeyLabelName, namespace: string): Uint8Arra
 
 export class EpochKeys {
   readonly epoch: number;
+  /** null in a tenant epoch. */
+  readonly namespace: string | null;
   readonly #dataKey: Uint8Array;
   readonly #root: HmacSha256;
   readonly #idKeys: { readonly tag: KeyObject; readonly id: HmacSha256 } | null = null;
@@ -53,10 +55,11 @@ export class EpochKeys {
    * @param dataKey 32 bytes; kept, and zeroed by wipe().
    * @param idKey derives the keys of chunk ids. null: these keys only open chunks.
    */
-  constructor(epoch: number, dataKey: Uint8Array, idKey: Uint8Array | null = dataKey) {
+  constructor(epoch: number, dataKey: Uint8Array, idKey: Uint8Array | null = dataKey, namespace: string | null = null) {
     checkEpoch(epoch);
     if (dataKey.length !== DATA_KEY_BYTES) throw new RangeError(`data key: expected ${DATA_KEY_BYTES} bytes, got ${dataKey.length}`);
     this.epoch = epoch;
+    this.namespace = namespace;
     this.#dataKey = dataKey;
     const prk = hkdfExtract(new Uint8Array(0), dataKey);
     this.#root = new HmacSha256(prk);

@@ -117,7 +117,7 @@ export class NamespaceEpochs {
     const dataKey = hkdf32(readSecret, salt, withEpoch(Buffer.from(KeyLabel.namespaceData), epoch));
     readSecret.fill(0);
     lockMemory(dataKey);
-    keys = new EpochKeys(epoch, dataKey, idKey);
+    keys = new EpochKeys(epoch, dataKey, idKey, namespace);
     idKey?.fill(0);
     this.#keys.set(name, keys);
     return keys;

@@ -10,7 +10,7 @@ import type { MaybePromise } from "../maybe-promise.ts";
 import { OperationTimes } from "../metrics/operation-times.ts";
 import type { CommitResult, Delta, OpName, RenamedNamespaces, RetiredNamespace } from "../protocol/messages.ts";
 import { NODE_SESSION_ID } from "../protocol/model/record-keys.ts";
-import type { ChunkStore, StoredElsewhere } from "./chunks/chunk-store.ts";
+import type { ChunkStore, StoredElsewhere, UploadRestriction } from "./chunks/chunk-store.ts";
 import { ChunkHolds } from "./chunks/references/chunk-holds.ts";
 import { TenantLocks } from "./locks/tenant-locks.ts";
 import type { MetadataEngine } from "./metadata/engine.ts";
@@ -180,14 +180,23 @@ export class Tenant {
 
   // Chunks
 
-  putChunk(session: Uint8Array, id: Uint8Array, body: Uint8Array, bound?: UploadBound, crc?: number): Promise<{ existed: boolean }> {
+  async putChunk(
+    session: Uint8Array,
+    id: Uint8Array,
+    body: Uint8Array,
+    bound?: UploadBound,
+    crc?: number,
+    restriction?: UploadRestriction,
+  ): Promise<{ existed: boolean }> {
+    const put = await this.#references.put(session, id, body, bound, crc, restriction);
     this.quotas.uploaded(id, body.length);
-    return this.#references.put(session, id, body, bound, crc);
+    return put;
   }
 
-  takeChunk(session: Uint8Array, id: Uint8Array, stored: StoredElsewhere, bound?: UploadBound): Promise<boolean> {
-    this.quotas.uploaded(id, stored.bytes);
-    return this.#references.take(session, id, stored, bound);
+  async takeChunk(session: Uint8Array, id: Uint8Array, stored: StoredElsewhere, bound?: UploadBound): Promise<boolean> {
+    const isStored = await this.#references.take(session, id, stored, bound);
+    if (isStored) this.quotas.uploaded(id, stored.bytes);
+    return isStored;
   }
 
   isPinned(id: Uint8Array): boolean {

@@ -98,6 +98,7 @@ export const Op = {
   grantRecord: 140,
   grantList: 141,
   certificateRevoke: 142,
+  chunkVerify: 150,
 } as const;
 export type OpName = keyof typeof Op;
 /** Requests from a node to a client. All others go to the node. */
@@ -544,7 +545,8 @@ export interface Messages extends SnapshotMessages {
   gc: { request: { part: number; dryRun: boolean }; response: GcReport };
   /**
    * The body is the encrypted chunk. It is held until the session commits a record that references it, or releases it. Without a session,
-   * `receipt` is the proof for chunkStored at the tenant's owner; otherwise it is empty.
+   * `receipt` is the proof for chunkStored at the tenant's owner; otherwise it is empty. It fails with "exists" or "not_authorized",
+   * and a message that names the id, if the id is taken: see node/chunks/write-once.ts.
    */
   chunkPut: { request: { id: Uint8Array }; response: { existed: boolean; receipt: Uint8Array } };
   /** Holds the chunk for the session, as chunkPut does. If `isStored` is false, the receipt is invalid: upload the chunk here. */
@@ -553,6 +555,8 @@ export interface Messages extends SnapshotMessages {
   chunkRelease: { request: { ids: Uint8Array[] }; response: Record<string, never> };
   /** The response's body is `length` bytes of the encrypted chunk from `offset`, or fewer at its end. */
   chunkGet: { request: { id: Uint8Array; offset: number; length: number }; response: { totalBytes: number } };
+  /** Reads the whole chunk from the store, past the node's caches. Fails with "damaged" if it is missing or corrupt. */
+  chunkVerify: { request: { id: Uint8Array }; response: Record<string, never> };
   /** The node's fabrics, best first, and its cluster's nodes (empty outside a cluster). Valid for `ttlMs`. */
   discover: { request: Record<string, never>; response: { fabrics: FabricOffer[]; cluster: string; members: Member[]; ttlMs: number } };
   /** The cluster's nodes have changed. */

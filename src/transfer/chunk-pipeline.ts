@@ -16,7 +16,7 @@ import {
 } from "../crypto/chunk-seal.ts";
 import { IntegrityError } from "../crypto/integrity-error.ts";
 import type { KeyRing } from "../crypto/key-ring.ts";
-import { TransportError } from "../protocol/errors.ts";
+import { NodeError, TransportError } from "../protocol/errors.ts";
 import { BLOCK_BYTES, SEALED_CHUNK_MAX_BYTES } from "../protocol/limits.ts";
 import { BufferPool } from "./buffer-pool.ts";
 import type { ChunkNode } from "./chunk-node.ts";
@@ -26,6 +26,9 @@ export const SMALL_BLOCKS_MAX = 2;
 const SMALL_BUFFER_BYTES = sealedChunkBytes(SMALL_BLOCKS_MAX * BLOCK_BYTES);
 /** No architecture has smaller pages. */
 const PAGE_MIN_BYTES = 4096;
+
+/** The ids that a put tries for one content. It needs another for each time that this content was corrupted, lost or forged. */
+const VARIANTS_MAX = 8;
 
 /** Buffers for encrypted chunks. Their number limits concurrent puts. */
 export interface PipelineBuffers {
@@ -65,7 +68,8 @@ export class ChunkPipeline {
   }
 
   /**
-   * Encrypts the `bytes` of plaintext in `cells`, stores the chunk, and resolves when it is durable.
+   * Encrypts the `bytes` of plaintext in `cells`, stores the chunk, and resolves when it is durable. If the node has another or a
+   * corrupt chunk under its id, it gets another id.
    * @param cells cell numbers in order, each full but the last
    * @throws NodeError, TransportError ("timeout" includes the wait for a buffer), RangeError
    */
@@ -75,10 +79,18 @@ export class ChunkPipeline {
     if (cells.length > SMALL_BLOCKS_MAX) await this.#ownTurn();
     return await this.#withBuffer(cells.length, timeoutMs, async (buffer, leftMs) => {
       const sealed = buffer.subarray(0, sealedChunkBytes(bytes));
-      const mac = this.#node.beginMac?.(sealed.length) ?? null;
-      const ref = sealChunk(this.#keys.forChunk(under), blocks, sealed, mac);
-      await this.#node.put(ref.id, sealed, leftMs, mac);
-      return { ...ref, namespace: under?.namespace };
+      const keys = this.#keys.forChunk(under);
+      const deadlineMs = performance.now() + leftMs;
+      for (let variant = 0; ; variant++) {
+        const mac = this.#node.beginMac?.(sealed.length) ?? null;
+        const ref = sealChunk(keys, blocks, sealed, mac, variant);
+        try {
+          await this.#node.put(ref.id, sealed, variant === 0 ? leftMs : deadlineMs - performance.now(), mac);
+          return { ...ref, namespace: under?.namespace };
+        } catch (error) {
+          if (keys.namespace === null || variant + 1 === VARIANTS_MAX || !isIdRefused(error, ref)) throw error;
+        }
+      }
     });
   }
 
@@ -132,4 +144,9 @@ export class ChunkPipeline {
       pool.release(buffer);
     }
   }
+}
+
+/** A refusal that concerns this id (node/chunks/write-once.ts), and not the credentials. */
+function isIdRefused(error: unknown, { id }: ChunkRef): boolean {
+  return error instanceof NodeError && (error.code === "exists" || error.code === "not_authorized") && error.message.includes(id.toHex());
 }

@@ -1,6 +1,7 @@
-/** A modified client ignores the scope of its grant. A single node and a cluster must refuse it alike. */
+/** A modified client ignores the scope of its grant, or lies within it. A single node and a cluster must refuse it alike. */
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { cpSync, readFileSync } from "node:fs";
+import { rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
 import { everyRequest } from "../../src/node/testing/every-request.ts";
@@ -18,6 +19,7 @@ import type { TlsIdentity } from "../../src/transport/transport.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { FABRIC_ARGS, falseClaimsSuite, type LiedToSite } from "../support/node/false-claims.ts";
 import { auditLogOf, connect, HARMLESS, identityIn, newSessionId, outcomeOf, tryEverything } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -137,7 +139,7 @@ describe.each([
   test("[GRANT-1] a read-only grant changes nothing in its own namespace, and uploads nothing", async () => {
     const before = await recordsOf(owner, "data");
     const { ok, fabric, not_authorized, ...others } = await tryEverything(await holder("data:ro"), target("data", CHUNKS.data));
-    const allowed = [...HARMLESS, ...READS, "chunkGet", "leaseRelease", "lock", "snapshotList"].sort();
+    const allowed = [...HARMLESS, ...READS, "chunkGet", "chunkVerify", "leaseRelease", "lock", "snapshotList"].sort();
     expect({ ok, fabric, others }).toEqual({ ok: allowed, fabric: ["rdmaGet", ...FABRIC_SETUP], others: {} });
     expect(not_authorized).toEqual(expect.arrayContaining(["commit", "chunkPut", "rdmaPut", "queueJoin", "inoGrant", "namespaceLimit"]));
     expect(await recordsOf(owner, "data")).toEqual(before);
@@ -152,7 +154,7 @@ describe.each([
     expect((await client.call("snapshotList", { ns: "data" })).response.snapshots).toEqual([granted]);
     expect(await outcomeOf(recordsOf(client, snapshotAddress("data", other.id)))).toBe("not_found");
     expect(await outcomeOf(client.call("get", { ns: "data", keys: [chunkKeyKey(CHUNKS.data.id), DENTRY] }))).toBe("not_found");
-    expect((await tryEverything(client, target("data", CHUNKS.secret))).ok).toEqual([...HARMLESS, "snapshotList"]);
+    expect((await tryEverything(client, target("data", CHUNKS.secret))).ok).toEqual([...HARMLESS, "snapshotList"].sort());
   });
 
   test("[GRANT-1] a writer uses only its own chunks, and writes only the records of files", async () => {
@@ -315,6 +317,24 @@ describe.each([
     }
     await expect(connect(site.addr, tls)).rejects.toThrow("revoked");
   });
+});
+
+/** `chunks`: the directory with the chunks of tenant t. */
+function harmIn(chunks: string): LiedToSite["harm"] {
+  return (id, stored) => {
+    const path = join(chunks, id.toHex().slice(0, 2), id.toHex());
+    return stored === null ? rm(path) : writeFile(path, stored);
+  };
+}
+
+falseClaimsSuite("a node", async () => {
+  const node = await TestNode.start({ args: FABRIC_ARGS });
+  return { addr: node.addr, nodes: [node], harm: harmIn(join(node.dataDir, "tenants/t/chunks")) };
+});
+
+falseClaimsSuite("a cluster with a shared directory", async () => {
+  const { addr, nodes, file } = await TestCluster.start({ names: ["a", "b"], serve: () => FABRIC_ARGS });
+  return { addr, nodes: [...nodes.values()], harm: harmIn(join(file, "../chunks/t")) };
 });
 
 test("tenant revoke --all from a copy of the pki directory includes a certificate that was renewed since", async () => {

@@ -20,6 +20,7 @@ import { TestEtcd } from "../support/cluster/test-etcd.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
+import { FABRIC_ARGS, falseClaimsSuite } from "../support/node/false-claims.ts";
 import { TestCeph } from "../support/stores/ceph.ts";
 import { s3BucketSuite } from "../support/stores/s3-buckets.ts";
 import { tlsFront } from "../support/stores/tls-front.ts";
@@ -49,6 +50,22 @@ chunkStoreConformance("s3", () => {
 });
 
 s3BucketSuite("radosgw", () => ({ endpoint: ceph.settings.S3_ENDPOINT, environment: ceph.s3Environment }));
+
+falseClaimsSuite("a cluster on S3, with chunk caches", async () => {
+  const { S3_BUCKET, S3_ENDPOINT } = ceph.settings;
+  const { addr, nodes } = await TestCluster.start({
+    names: ["a", "b"],
+    init: ["--chunks", `s3://${S3_BUCKET}/claims`, "--s3-endpoint", S3_ENDPOINT],
+    serve: () => [...FABRIC_ARGS, "--chunk-cache-max", "64M"],
+    env: ceph.s3Environment,
+  });
+  const objects = s3Place("claims").objects("t");
+  return {
+    addr,
+    nodes: [...nodes.values()],
+    harm: (id, stored) => (stored === null ? objects.delete(id.toHex()) : objects.put(id.toHex(), stored, new Uint8Array(0))),
+  };
+});
 
 let pool: Promise<RadosPlace> | null = null;
 function radosStores(): Promise<ObjectChunkStores> {

@@ -1,5 +1,7 @@
 /** Checks and repairs a tenant's namespaces. It runs as a client without a mount, concurrently with mounts. */
+import { type ChunkRef, chunkRefOf } from "../../crypto/chunk-seal.ts";
 import type { Credentials } from "../../crypto/credentials.ts";
+import type { KeyRing } from "../../crypto/key-ring.ts";
 import { checkChunks } from "../../fs/check/check-chunks.ts";
 import { checkNamespace } from "../../fs/check/check-namespace.ts";
 import type { CheckTools } from "../../fs/check/check-tools.ts";
@@ -11,8 +13,11 @@ import { GuardedCalls, guardedTransfer } from "../../fs/shard/guarded-calls.ts";
 import type { FileRef } from "../../fs/shard/loaded.ts";
 import { ShardClient } from "../../fs/shard/shard-client.ts";
 import type { Logger } from "../../log.ts";
+import { format1ChunkId } from "../../migrate/format1/chunks.ts";
 import type { Address } from "../../protocol/address.ts";
 import { MIB, ROOT_INO } from "../../protocol/limits.ts";
+import { digestOf } from "../../protocol/model/chunk-ids.ts";
+import { migratedChunkId } from "../../protocol/model/migration.ts";
 import { namespaceOf } from "../../protocol/model/snapshots.ts";
 import type { Client } from "../core/open-client.ts";
 import { openToolClient } from "../core/open-tool-client.ts";
@@ -125,7 +130,7 @@ class NamespaceJob {
     });
     let names = top === null ? null : await TreeNames.read(tools, inodes, null);
     if (withData && !stop.aborted) {
-      const { arena, transfer, lifecycle } = this.#client;
+      const { arena, transfer, lifecycle, keys } = this.#client;
       const { get } = guardedTransfer(lifecycle, {
         put: (cells, bytes) => transfer.put(cells, bytes),
         get: (ref, first, cells) => transfer.get(ref, first, cells),
@@ -135,7 +140,7 @@ class NamespaceJob {
         bytesRead += bytes;
         reportProgress();
       };
-      await checkChunks({ tools, inodes, arena, transfer: { get }, isWanted, onRead });
+      await checkChunks({ tools, inodes, arena, transfer: { get }, isIdOf: (ref, blocks) => isIdOf(keys, ref, blocks), isWanted, onRead });
     }
     if (this.#findings.length > 0) names ??= await TreeNames.read(tools, inodes, new Set(this.#findings.map(({ inode }) => inode)));
     const problems: Problem[] = [];
@@ -154,4 +159,11 @@ class NamespaceJob {
     const { entry } = await shard.lookup(root, LOST_DIRECTORY, { lease: false, region0MaxBytes: 0 });
     return entry !== null && entry.dentry.type === FileType.DIRECTORY ? entry.dentry : null;
   }
+}
+
+/** Any reader has a chunk's key and can encrypt other content with it, but only a writer can compute ids. */
+function isIdOf(ring: KeyRing, ref: ChunkRef, blocks: readonly Uint8Array[]): boolean {
+  const keys = ring.forChunk(ref);
+  const digest = digestOf(ref.id);
+  return digest === digestOf(chunkRefOf(keys, blocks).id) || digest === digestOf(migratedChunkId(format1ChunkId(keys, blocks)));
 }

@@ -1,9 +1,12 @@
-/** Verifies file content by reading each chunk once, in full, as a mount would. */
+/**
+ * Verifies file content by reading each chunk once, in full, as a mount would. It also checks what a mount does not: that the
+ * content matches the chunk's id, and that the store itself has the chunk, and not only a node's cache.
+ */
 import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
+import { blockBytes, blockCount, type ChunkRef, sealedChunkBytes } from "../../crypto/chunk-seal.ts";
 import { IntegrityError } from "../../crypto/integrity-error.ts";
 import { openRecord } from "../../crypto/record-seal.ts";
-import { NodeError } from "../../protocol/errors.ts";
+import { NodeError, UnsupportedError } from "../../protocol/errors.ts";
 import { inodeOfKey, isRegionKey, KEY_KIND_DENTRY, KEY_KIND_INODE, regionOfKey } from "../../protocol/model/record-keys.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 import { type ChunkSource, decodeRegion, type StoredMap } from "../records/composition.ts";
@@ -18,6 +21,8 @@ export interface ChunkCheck {
   readonly inodes: SeenInodes;
   readonly arena: BlockArena;
   readonly transfer: Pick<ChunkTransfer, "get">;
+  /** Whether the ref's id is that of this plaintext. */
+  readonly isIdOf: (ref: ChunkRef, blocks: readonly Uint8Array[]) => boolean;
   readonly isWanted: (inode: number) => boolean;
   /** Called with the size of each chunk that was read. */
   readonly onRead: (bytes: number) => void;
@@ -71,10 +76,13 @@ function sourcesOf({ keys }: CheckTools, inodes: SeenInodes, { key, record }: Ke
 }
 
 /** The fault, as text that follows "chunk at byte N"; null if the chunk is readable. */
-async function faultOf({ arena, transfer, onRead }: ChunkCheck, ref: ChunkRef): Promise<string | null> {
+async function faultOf({ tools, arena, transfer, isIdOf, onRead }: ChunkCheck, ref: ChunkRef): Promise<string | null> {
   const cells = await arena.take(blockCount(ref.bytes));
   try {
     await transfer.get(ref, 0, cells);
+    const blocks = cells.map((cell, index) => arena.bytes(cell).subarray(0, blockBytes(ref.bytes, index)));
+    if (!isIdOf(ref, blocks)) return "is forged: its content does not match its id";
+    await verifyStored(tools, ref);
     return null;
   } catch (error) {
     // A disk or object store error may be temporary.
@@ -85,5 +93,16 @@ async function faultOf({ arena, transfer, onRead }: ChunkCheck, ref: ChunkRef): 
   } finally {
     arena.unpinAll(cells);
     onRead(ref.bytes);
+  }
+}
+
+/** @throws NodeError "damaged" */
+async function verifyStored({ calls }: CheckTools, { id, bytes }: ChunkRef): Promise<void> {
+  try {
+    await calls.call("chunkVerify", { id });
+  } catch (error) {
+    if (!(error instanceof UnsupportedError)) throw error;
+    // An older node verifies a chunk that it sends whole, though perhaps from its cache.
+    await calls.call("chunkGet", { id, offset: 0, length: sealedChunkBytes(bytes) });
   }
 }

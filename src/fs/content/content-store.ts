@@ -19,6 +19,7 @@ import type { BlockArena } from "../../cache/memory/block-arena.ts";
 import { TieredReads } from "../../cache/tiered-reads.ts";
 import { blockBytes, blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES, DEMAND_BLOCKS_MAX, MIB } from "../../protocol/limits.ts";
+import { digestOf } from "../../protocol/model/chunk-ids.ts";
 import { Segment } from "../inodes/segment.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
 import type { NamingTransfer } from "../shard/chunk-transfer.ts";
@@ -71,6 +72,8 @@ export class ContentStore {
   #uploadingBytes = 0;
   /** Segments that buffered records reference and that are not uploaded yet, with their chunks (unsent-segment.ts). */
   readonly unsent = new Map<Segment, ChunkSource>();
+  /** By digestOf: chunks that were stored under another id than a record had named beforehand. A rebase corrects such records. */
+  readonly substitutes = new Map<string, ChunkSource>();
   /** Cells that hold bytes which the node does not have yet. */
   dirtyCells = 0;
   /** The total number of cells that have ceased to be dirty. */
@@ -117,6 +120,13 @@ export class ContentStore {
     } finally {
       this.release(segment);
     }
+  }
+
+  /** Whether an upload has got one of the ids that records name. If not, it becomes their substitute. */
+  isStoredAs(ref: ChunkRef, named: readonly Uint8Array[]): boolean {
+    if (named.some((id) => Buffer.compare(id, ref.id) === 0)) return true;
+    this.substitutes.set(digestOf(ref.id), chunkSource(ref));
+    return false;
   }
 
   /** Uploads a segment once. Its cells then belong to the cache. `epoch` defaults to the newest. */

@@ -29,8 +29,9 @@ export class UnsentSegment implements UnsentChunk {
     this.send().catch(() => undefined);
   }
 
-  async send(): Promise<void> {
-    await this.#store.upload(this.segment, this.ref.epoch);
+  async send(): Promise<boolean> {
+    const { ref } = await this.#store.upload(this.segment, this.ref.epoch);
+    return this.#store.isStoredAs(ref, [this.ref.id]);
   }
 
   discard(): void {

@@ -137,9 +137,13 @@ function toBatch({ shard }: NamespaceCache, past: PastBatch, { journal, store, i
   for (const change of past.changes) batch.change.add(change);
   for (const [number, origin] of past.origins) batch.origins.set(number, origin);
   const sent = new Map<ChunkEntry, ChunkRef>();
+  const named = past.changes.flatMap(({ puts = [] }) => puts.flatMap(({ chunks }) => chunks));
   for (const chunk of past.chunks) {
-    const send = async (): Promise<void> => {
-      if (!sent.has(chunk)) sent.set(chunk, await store.putAgain(chunk.blocks, shard.keysName, chunk.epoch));
+    const send = async (): Promise<boolean> => {
+      const ref = sent.get(chunk) ?? (await store.putAgain(chunk.blocks, shard.keysName, chunk.epoch));
+      sent.set(chunk, ref);
+      // A process of 0.3.0 has named it by an id without a mark.
+      return store.isStoredAs(ref, named);
     };
     batch.unsent.push({ send, discard: () => undefined });
   }

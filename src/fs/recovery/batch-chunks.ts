@@ -4,8 +4,11 @@
  */
 import { blockCount } from "../../crypto/chunk-seal.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
+import { digestOf } from "../../protocol/model/chunk-ids.ts";
+import { isRegionKey } from "../../protocol/model/record-keys.ts";
 import type { ContentStore } from "../content/content-store.ts";
-import { type ChunkSource, chunkSource, type StoredMap } from "../records/composition.ts";
+import { type ChunkSource, chunkSource, decodeRegion, encodeRegion, type StoredMap } from "../records/composition.ts";
+import type { PlainPut } from "../shard/change.ts";
 import { isGoneFromNode, type NodeCalls } from "../shard/node-calls.ts";
 
 /** Repeats a request for as long as it fails for a temporary reason. */
@@ -30,6 +33,21 @@ export class BatchChunks {
     return chunkSource(await this.#persist(() => this.#store.putAgain([bytes], this.#keys.namespace, this.#keys.sealing.epoch)));
   }
 
+  /** The put with the ids that its chunks have really got: see ContentStore.substitutes. */
+  corrected(put: PlainPut): PlainPut {
+    if (!isRegionKey(put.key) || !put.chunks.some((id) => this.#store.substitutes.has(digestOf(id)))) return put;
+    const { map, generation } = decodeRegion(put.plaintext, this.#keys.namespace);
+    this.#substitute(map);
+    return { ...put, ...encodeRegion(map, generation) };
+  }
+
+  #substitute(map: StoredMap): void {
+    for (const { start, end, source, offset } of [...map.extents]) {
+      const substitute = source.kind === "chunk" ? this.#store.substitutes.get(digestOf(source.ref.id)) : undefined;
+      if (substitute !== undefined) map.set(start, end, substitute, offset);
+    }
+  }
+
   /**
    * Uploads the chunks of a region that the node lacks. Turns the extents of unrecoverable ones into holes, and returns false if there were
    * any.
@@ -37,6 +55,7 @@ export class BatchChunks {
   async restore(map: StoredMap): Promise<boolean> {
     const checked = new Set<string>();
     let isWhole = true;
+    this.#substitute(map);
     for (const { start, end, source } of [...map.extents]) {
       if (source.kind !== "chunk") continue;
       if (!checked.has(source.key) && !this.#lost.has(source.key) && !(await this.#restore(source))) this.#lost.add(source.key);
@@ -45,6 +64,7 @@ export class BatchChunks {
       map.clear(start, end);
       isWhole = false;
     }
+    this.#substitute(map);
     return isWhole;
   }
 
@@ -54,7 +74,8 @@ export class BatchChunks {
     const blocks = await unlessGone(this.#persist(() => this.#readCached(source)));
     if (blocks === null) return false;
     try {
-      await this.#persist(() => this.#store.putAgain(blocks, this.#keys.namespace, source.ref.epoch));
+      const ref = await this.#persist(() => this.#store.putAgain(blocks, this.#keys.namespace, source.ref.epoch));
+      this.#store.isStoredAs(ref, [source.ref.id]);
       return true;
     } finally {
       for (const block of blocks) block.fill(0);

@@ -101,8 +101,9 @@ export class Rebase {
       mergedBefore: this.#link.merged,
       mayAppend: !this.#link.isInDoubt(),
     });
-    const change = await plan.build();
-    if (change === null) return (await this.#link.commit({ checks: [] }, this.#outcome)).ok;
+    const planned = await plan.build();
+    if (planned === null) return (await this.#link.commit({ checks: [] }, this.#outcome)).ok;
+    const change = { ...planned, puts: (planned.puts ?? []).map((put) => this.#chunks.corrected(put)) };
     for (const { inode, path, dropsContent } of plan.conflicts) {
       if (!dropsContent || !inode.isNamedFile || inode.attributes === null || this.#copies.has(inode.number)) continue;
       if (!inode.isCreated && inode.attributes.size === 0 && !this.#tools.hasBufferedWrites(inode.number)) continue;

@@ -39,8 +39,8 @@ export interface UnsentChunk {
   readonly blocks: readonly Uint8Array[];
   /** The change was buffered: starts the upload. Readers find the chunk in memory until that completes. */
   buffered(): void;
-  /** Resolves when the node has it; may be called again. @throws FsError */
-  send(): Promise<void>;
+  /** Resolves when the node has it; may be called again. False: it has got another id, so the change is wrong. @throws FsError */
+  send(): Promise<boolean>;
   /** The buffered change is lost. */
   discard(): void;
 }

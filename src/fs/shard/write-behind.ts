@@ -427,12 +427,15 @@ export class WriteBehind {
     return true;
   }
 
-  /** False: a check has failed. */
+  /** False: a check has failed, or a chunk has got another id. */
   async #sendUnchanged(batch: Batch): Promise<boolean> {
     const askedAt = this.now;
     const change = batch.change.toChange();
     const asked = new Set([...(change.leases ?? []), ...(change.bumps ?? []).map(({ ino }) => ino)]);
-    if (batch.unsent.length > 0) await this.#persist(() => Promise.all(batch.unsent.map((chunk) => chunk.send())));
+    if (batch.unsent.length > 0) {
+      const sent = await this.#persist(() => Promise.all(batch.unsent.map((chunk) => chunk.send())));
+      if (sent.includes(false)) return false;
+    }
     const delta = this.#sender.toDelta({ ...change, durable: batch.isDurable });
     this.#journal?.batch(batch.version, delta.id, batch.isDurable);
     batch.isInDoubt ??= this.#sender.watchSession?.() ?? null;

@@ -7,8 +7,8 @@
  *   disk-cache/   caches an object store's chunks on the node's disk
  *   references/   protects uploaded and in-flight chunks from garbage collection
  *
- * An upload is held for its session, waits for a slot (disk-slots.ts), and is stored with a checksum (trailer.ts). A read from an object
- * store tries the disk cache first.
+ * An upload is held for its session, waits for a slot (disk-slots.ts), and is stored once (write-once.ts), with a checksum
+ * (trailer.ts). A read from an object store tries the disk cache first.
  */
 
 import type { MaybePromise } from "../../maybe-promise.ts";
@@ -54,14 +54,22 @@ export interface StoredElsewhere {
   readonly revision: number;
 }
 
+/** An upload with this repairs nothing. It comes from a grant, or reaches a node that is not the tenant's owner. */
+export interface UploadRestriction {
+  /** Asked if the store lacks the chunk. True refuses the upload. */
+  isReferenced(id: Uint8Array): MaybePromise<boolean>;
+}
+
 export type TakeMemory = (bytes: number) => Uint8Array;
 
 export interface ChunkStore {
   /**
-   * Resolves when the chunk is durable. An existing chunk is touched, not rewritten. `body` must not change meanwhile.
+   * Resolves when the chunk is durable. An existing chunk is compared and touched: see write-once.ts. `body` must not change meanwhile.
    * `isPromised`: space was reserved for it, so it may also use the reserve for records. `crc`: the CRC32 of `body`, if known.
    */
-  put(id: Uint8Array, body: Uint8Array, isPromised?: boolean, crc?: number): Promise<{ existed: boolean }>;
+  put(id: Uint8Array, body: Uint8Array, isPromised?: boolean, crc?: number, restriction?: UploadRestriction): Promise<{ existed: boolean }>;
+  /** Whether the store itself lets only one of two nodes create a chunk. Each call writes and deletes a probe. */
+  hasExclusiveCreate(): Promise<boolean>;
   /** Accepts a chunk that another cluster node has stored, as if it were just put. False if it is missing or differs, and must be put. */
   take(id: Uint8Array, stored: StoredElsewhere): Promise<boolean>;
   /**
@@ -79,7 +87,7 @@ export interface ChunkStore {
   delete(id: Uint8Array, keep: (touchedMs: number) => MaybePromise<boolean>): Promise<boolean>;
   /** Lists one of CHUNK_PARTS parts, in any order. Also deletes objects with former names (chunk-names.ts). */
   listPart(part: number): Promise<ChunkInfo[]>;
-  /** @returns a description of the chunk's corruption, or null */
+  /** Reads the store itself, past all caches. @returns a description of the chunk's corruption, or null */
   verify(id: Uint8Array): Promise<string | null>;
   /** The store's size, and the space available for chunks. */
   space(): { totalBytes: number; freeBytes: number };
@@ -107,9 +115,13 @@ export interface ChunkStores {
   close(): MaybePromise<void>;
 }
 
+export function isSealedSize(bytes: number): boolean {
+  return bytes >= SEALED_CHUNK_MIN_BYTES && bytes <= SEALED_CHUNK_MAX_BYTES;
+}
+
 /** @throws NodeError "bad_request" */
 export function checkSealedSize({ length }: Uint8Array): void {
-  if (length >= SEALED_CHUNK_MIN_BYTES && length <= SEALED_CHUNK_MAX_BYTES) return;
+  if (isSealedSize(length)) return;
   throw new NodeError(
     "bad_request",
     `expected an encrypted chunk of ${SEALED_CHUNK_MIN_BYTES} to ${SEALED_CHUNK_MAX_BYTES} bytes, got ${length}`,

@@ -2,8 +2,9 @@
 import type { MaybePromise } from "../../maybe-promise.ts";
 import type { GrantedNamespace } from "../../pki/grant-scope.ts";
 import { NodeError } from "../../protocol/errors.ts";
+import { isMarked, isMarkedFor } from "../../protocol/model/chunk-ids.ts";
 import { parseSnapshotAddress } from "../../protocol/model/snapshots.ts";
-import { requireSameContent } from "../chunks/references/same-content.ts";
+import type { UploadRestriction } from "../chunks/chunk-store.ts";
 import type { Namespace } from "../tenant/namespace-set.ts";
 import type { Tenant } from "../tenant.ts";
 import type { Grant } from "./grant.ts";
@@ -17,6 +18,17 @@ export const UNTIL_COLLECTED = Number.MAX_SAFE_INTEGER;
 
 /** The ids of namespaces, in hexadecimal. Reading one may have to open its shard. */
 const ids = new WeakMap<Namespace, string>();
+
+/**
+ * The namespace whose mark an uploaded id has; null if it has none.
+ * @throws ScopeError if the mark is not that of a writable entry
+ */
+export function namespaceOfUpload(entries: readonly GrantedNamespace[], id: Uint8Array): string | null {
+  if (!isMarked(id)) return null;
+  const own = entries.find(({ ns, isWritable }) => isWritable && isMarkedFor(id, ns));
+  if (own === undefined) throw new ScopeError("not_authorized", `chunk ${id.toHex()} belongs to a namespace that the grant cannot write`);
+  return own.ns;
+}
 
 export class GrantAccess {
   readonly grant: Grant;
@@ -99,9 +111,11 @@ export class GrantAccess {
     return (await tenant.references([id], UNTIL_COLLECTED)).recent.size === 0;
   }
 
-  /** @throws NodeError "not_authorized" */
-  async requireOwnUpload(id: Uint8Array, body: Uint8Array): Promise<void> {
-    const { chunks } = this.tenant;
-    if ((await chunks.exists(id)) && !(await this.reachesChunk(id))) await requireSameContent(chunks, id, body);
+  /** @throws ScopeError for an id of another namespace */
+  restrictUpload(id: Uint8Array): UploadRestriction {
+    const { tenant } = this;
+    const ns = namespaceOfUpload(this.#entries, id);
+    if (ns !== null) return { isReferenced: () => tenant.namespace(ns).shard.holdsChunk(id, 0) };
+    return { isReferenced: async () => (await tenant.references([id], 0)).referenced.size > 0 };
   }
 }

@@ -6,7 +6,7 @@
 import type { MaybePromise } from "../../maybe-promise.ts";
 import type { DeclaredLocks, Delta, InodeWant, RequestOf } from "../../protocol/messages.ts";
 import { isChunkKeyKey } from "../../protocol/model/namespace-epochs.ts";
-import { KEY_KIND_DENTRY, KEY_KIND_INODE, KEY_KIND_ORPHAN } from "../../protocol/model/record-keys.ts";
+import { isFileRecordKey, isRegionKey, KEY_KIND_DENTRY, KEY_KIND_INODE, KEY_KIND_ORPHAN } from "../../protocol/model/record-keys.ts";
 import { snapshotAddress } from "../../protocol/model/snapshots.ts";
 import type { ClientOpName, Reply } from "../../transport/rpc-server/frame-server.ts";
 import { DONE, then } from "../rpc/handlers/replies.ts";
@@ -55,7 +55,7 @@ function writes<Request extends { ns: string }, Result>(request: Request, { acce
   return serve(request);
 }
 
-/** The handler also checks the body: see GrantAccess.requireOwnUpload. */
+/** The handler also checks the id: see GrantAccess.restrictUpload. */
 function uploads<Request, Result>(request: Request, { access, serve }: Passing<Request, Result>): Result {
   if (!access.isWriter) throw new ScopeError("not_authorized", "the grant is read-only");
   return serve(request);
@@ -84,15 +84,23 @@ function sharedLocks(access: GrantAccess, files: readonly DeclaredLocks[]): Decl
   return files.filter(({ ns }) => access.mayWrite(ns));
 }
 
-function keysOf({ puts, deletes, deletePrefixes }: Delta): Uint8Array[] {
-  return [...puts.map(({ key }) => key), ...deletes, ...deletePrefixes];
+/**
+ * Deferred deletes (metadata/tables/drops.ts) rely on the form of the keys. A record under a prefix of another's key could make them release
+ * the references of a snapshot.
+ */
+function isOfFiles({ puts, deletes, deletePrefixes }: Delta): boolean {
+  return (
+    puts.every(({ key, chunks }) => isFileRecordKey(key) && (chunks.length === 0 || isRegionKey(key))) &&
+    deletes.every(isFileRecordKey) &&
+    deletePrefixes.every((prefix) => WRITABLE_KINDS.has(prefix[0]))
+  );
 }
 
 const commit: Rule<"commit"> = (request, context) => {
   const { access } = context;
   const { ns, delta } = request;
   access.requireWrite(ns);
-  if (!keysOf(delta).every((key) => WRITABLE_KINDS.has(key[0]))) return denied();
+  if (!isOfFiles(delta)) return denied();
   if (delta.puts.every(({ chunks }) => chunks.length === 0)) return context.serve(request);
   return requireOwnChunks(access, request).then(() => access.whenReady(() => writes(request, context)));
 };
@@ -169,6 +177,7 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
 
   chunkGet: fetches,
   rdmaGet: fetches,
+  chunkVerify: fetches,
   chunkPut: uploads,
   rdmaPut: uploads,
   chunkStored: uploads,

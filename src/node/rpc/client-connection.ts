@@ -102,7 +102,7 @@ export class ClientConnection implements FrameHandler {
       const serve = (): MaybePromise<Reply<ClientOpName>> =>
         isSnapshotRead(op, request)
           ? replicaReads.handle<SnapshotReadOp>(tenantName, op, request as RequestOf<SnapshotReadOp>, body, requestId)
-          : proxy.handle(tenantName, op, request, body, grant);
+          : proxy.handle(tenantName, op, request, body, grant, replicaReads);
       return (grant === null ? serve() : requireAtReplica(grant, replicaReads, op, request).then(serve)) as MaybePromise<Reply<O>>;
     }
     if (op !== "hello") {

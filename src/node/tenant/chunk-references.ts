@@ -7,7 +7,7 @@
  */
 import { violated } from "../../metrics/invariants.ts";
 import type { Delta } from "../../protocol/messages.ts";
-import type { ChunkStore, StoredElsewhere } from "../chunks/chunk-store.ts";
+import type { ChunkStore, StoredElsewhere, UploadRestriction } from "../chunks/chunk-store.ts";
 import type { ChunkHolds } from "../chunks/references/chunk-holds.ts";
 import { ChunkPins } from "../chunks/references/chunk-pins.ts";
 import { requireChunks } from "../chunks/references/require-chunks.ts";
@@ -91,7 +91,14 @@ export class ChunkReferences {
   }
 
   /** Stores a chunk, and holds it until the session has committed a record that references it. */
-  async put(session: Uint8Array, id: Uint8Array, body: Uint8Array, bound?: UploadBound, crc?: number): Promise<{ existed: boolean }> {
+  async put(
+    session: Uint8Array,
+    id: Uint8Array,
+    body: Uint8Array,
+    bound?: UploadBound,
+    crc?: number,
+    restriction?: UploadRestriction,
+  ): Promise<{ existed: boolean }> {
     const chunkBytes = body.length + this.#chunks.extraBytes;
     return await this.#holdChunk(session, id, async () => {
       const exists = await this.#chunks.exists(id);
@@ -99,7 +106,8 @@ export class ChunkReferences {
       // An existing chunk needs no space.
       const reserved = exists ? null : await this.#space.reserve(session, { chunkBytes });
       try {
-        const put = await this.#chunks.put(id, body, reserved?.isPromised ?? false, crc);
+        const put = await this.#chunks.put(id, body, reserved?.isPromised ?? false, crc, restriction);
+        this.#holds.stored(session, id);
         if (!put.existed) reserved?.stored();
         return put;
       } finally {
@@ -116,8 +124,10 @@ export class ChunkReferences {
       const reserved = stored.existed ? null : await this.#space.reserve(session, { chunkBytes });
       try {
         const isStored = await this.#chunks.take(id, stored);
-        if (isStored) reserved?.stored();
-        else this.#holds.settle(session, [id]);
+        if (isStored) {
+          this.#holds.stored(session, id);
+          reserved?.stored();
+        } else this.#holds.settle(session, [id]);
         return isStored;
       } finally {
         reserved?.failed();

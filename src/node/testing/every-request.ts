@@ -74,6 +74,7 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
     certificateRevoke: { serials: ["5c3f"], force: true, all: false },
     credit: { bytes: 1_000, needed: 1_000 },
     chunkPut: { id: chunk },
+    chunkVerify: { id: chunk },
     chunkRelease: { ids: [chunk] },
     chunkStored: { id: chunk, receipt: new Uint8Array(33) },
     chunkGet: { id: chunk, offset: 0, length: 100 },

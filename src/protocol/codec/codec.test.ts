@@ -295,6 +295,7 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
   },
   chunkPut: { request: fc.record({ id }), response: fc.record({ existed: fc.boolean(), receipt: bytes(0, 33) }) },
   chunkStored: { request: fc.record({ id, receipt: bytes(33, 33) }), response: fc.record({ isStored: fc.boolean() }) },
+  chunkVerify: { request: fc.record({ id }), response: nothing },
   chunkRelease: { request: fc.record({ ids: few(id) }), response: nothing },
   chunkGet: {
     request: fc.record({

@@ -44,7 +44,7 @@ import {
   text,
   tuple,
 } from "./fields.ts";
-import { chunkGetCodec, chunkPutCodec, chunkReleaseCodec, chunkStoredCodec } from "./messages/chunks.ts";
+import { chunkGetCodec, chunkPutCodec, chunkReleaseCodec, chunkStoredCodec, chunkVerifyCodec } from "./messages/chunks.ts";
 import { clientListCodec, introduceCodec } from "./messages/clients.ts";
 import { replicaCopyCodec, replicaKeysCodec } from "./messages/cluster.ts";
 import { decodeCommitResult, decodeDelta, encodeCommitResult, encodeDelta } from "./messages/commit.ts";
@@ -353,6 +353,7 @@ const codecs: { readonly [O in OpName]: OpCodec<RequestOf<O>, ResponseOf<O>> } =
   lockRecall: lockRecallCodec,
   chunkPut: chunkPutCodec,
   chunkStored: chunkStoredCodec,
+  chunkVerify: { ...chunkVerifyCodec, encodeResponse: noFields.encode, decodeResponse: noFields.decode },
   chunkRelease: { ...chunkReleaseCodec, encodeResponse: noFields.encode, decodeResponse: noFields.decode },
   chunkGet: chunkGetCodec,
   discover: { encodeRequest: noFields.encode, decodeRequest: noFields.decode, ...discoverCodec },

@@ -18,6 +18,7 @@ export const KEY_KIND_INODE = 0x01;
 export const KEY_KIND_DENTRY = 0x02;
 /** Kind, inode number, sub key. */
 const INODE_KEY_BYTES = 10;
+const REGION_KEY_BYTES = INODE_KEY_BYTES + 8;
 export const KEY_KIND_ORPHAN = 0x03;
 export const KEY_KIND_SNAPSHOT = 0x04;
 
@@ -51,7 +52,7 @@ export function inodeKey(ino: number): Uint8Array {
 
 /** Key of the extents of 64 MiB region number `region` of file `ino`. */
 export function regionKey(ino: number, region: number): Uint8Array {
-  const key = new Uint8Array(18);
+  const key = new Uint8Array(REGION_KEY_BYTES);
   key[0] = KEY_KIND_INODE;
   writeU64(key, 1, ino);
   key[9] = INODE_SUB_REGION;
@@ -89,6 +90,14 @@ export function isRegionKey(key: Uint8Array): boolean {
 /** Whether `key` is one that `xattrKey` makes. */
 export function isXattrKey(key: Uint8Array): boolean {
   return key[0] === KEY_KIND_INODE && key[9] === INODE_SUB_XATTR;
+}
+
+/** Whether one of this file's functions can have made the key. No such key is a prefix of another. */
+export function isFileRecordKey(key: Uint8Array): boolean {
+  if (isRegionKey(key)) return key.length === REGION_KEY_BYTES;
+  if (isXattrKey(key)) return key.length === INODE_KEY_BYTES + NAME_HASH_BYTES;
+  if (key[0] === KEY_KIND_DENTRY) return key.length === DENTRY_KEY_BYTES;
+  return isAttrKey(key) || inodeOfOrphanKey(key) !== 0;
 }
 
 /** Key of one extended attribute; `nameHash` has 16 bytes. */

@@ -27,6 +27,7 @@ export const HARMLESS: readonly string[] = [
   "namespaceList",
   "ping",
   "policyGet",
+  "snapshotUsage",
 ];
 
 export function newSessionId(): Uint8Array {

@@ -83,7 +83,7 @@ export class CachedObjects implements ObjectDirectory {
   async #keep(name: string, fetching: Fetching): Promise<void> {
     try {
       const object = await fetching.bytes;
-      if (object !== null) await this.#cache.keep(this.#key(name), object);
+      if (object !== null && this.#fetching.get(name) === fetching) await this.#cache.keep(this.#key(name), object);
     } catch {
       // The readers get the error.
     }
@@ -104,6 +104,18 @@ export class CachedObjects implements ObjectDirectory {
 
   async put(name: string, body: Uint8Array, trailer: Uint8Array): Promise<void> {
     await this.#objects.put(name, body, trailer);
+    this.#forget(name);
+  }
+
+  async create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean> {
+    // Another node may have deleted an earlier object of this name.
+    this.#forget(name);
+    return await this.#objects.create(name, body, trailer);
+  }
+
+  #forget(name: string): void {
+    this.#fetching.delete(name);
+    this.#cache.drop(this.#key(name));
   }
 
   touch(name: string): Promise<boolean> {
@@ -115,8 +127,7 @@ export class CachedObjects implements ObjectDirectory {
   }
 
   async delete(name: string, isWanted?: IsWanted): Promise<boolean> {
-    this.#fetching.delete(name);
-    this.#cache.drop(this.#key(name));
+    this.#forget(name);
     return await this.#objects.delete(name, isWanted);
   }
 

@@ -1,5 +1,5 @@
 /**
- * Writes a chunk's file atomically: temporary file, fsync, rename, fsync of the directory.
+ * Writes a chunk's file atomically: temporary file, fsync, rename or link, fsync of the directory.
  *
  * It uses O_DIRECT (open(2)) if the filesystem and the buffer allow. With eight files at a time, 4 MiB through the page cache costs 6 to 10
  * ms of CPU at 250 MiB/s, and directly 0.5 ms at 1,500 MiB/s. The uploader has the chunk in its own cache anyway. Changes of directories
@@ -7,7 +7,7 @@
  * triggers.
  */
 import { ptr } from "bun:ffi";
-import { closeSync, constants, fdatasync, open, openSync, rename, unlink, write } from "node:fs";
+import { closeSync, constants, fdatasync, link, open, openSync, rename, unlink, write } from "node:fs";
 import { dirname } from "node:path";
 import { FileSync } from "../../metadata/journal/file-sync.ts";
 import { PIECE_BYTES, type TenantDisk } from "./disk-share.ts";
@@ -17,13 +17,16 @@ const BLOCK_BYTES = 4_096;
 /** Below this a direct write saves nothing. */
 const DIRECT_MIN_BYTES = 32 * 1024;
 
+/** The errors of link(2) on a filesystem without hard links. */
+const NO_LINKS: ReadonlySet<unknown> = new Set(["EPERM", "ENOTSUP", "EOPNOTSUPP", "ENOSYS"]);
+
 interface OpenDirectory {
   readonly sync: FileSync;
   users: number;
 }
 
-function isUnsupported(error: unknown): boolean {
-  return error instanceof Error && "code" in error && error.code === "EINVAL";
+function codeOf(error: unknown): unknown {
+  return error instanceof Error && "code" in error ? error.code : null;
 }
 
 export class ChunkWriter {
@@ -37,17 +40,22 @@ export class ChunkWriter {
     this.#disk = disk;
   }
 
-  /** Resolves when `path` holds `body` and `trailer`, and survives power loss. @throws the system's errors */
-  async write(temporaryPath: string, path: string, body: Uint8Array, trailer: Uint8Array): Promise<void> {
+  /**
+   * Resolves when `path` holds `body` and `trailer`, and survives power loss. With `isExclusive` an existing file stays, and the result is
+   * false, if the filesystem has hard links.
+   * @throws the system's errors
+   */
+  async write(temporaryPath: string, path: string, body: Uint8Array, trailer: Uint8Array, isExclusive: boolean): Promise<boolean> {
+    let outcome: Naming | null = null;
     try {
       await this.#writeFile(temporaryPath, body, trailer);
-      await this.#disk.use(() => done((callback) => rename(temporaryPath, path, callback)));
-    } catch (error) {
-      // The file does not exist, or the next start removes it.
-      await done((callback) => unlink(temporaryPath, callback)).catch(() => {});
-      throw error;
+      outcome = await this.#disk.use(() => giveName(temporaryPath, path, isExclusive));
+    } finally {
+      // After a failure the file does not exist, or the next start removes it.
+      if (outcome !== "renamed") await done((callback) => unlink(temporaryPath, callback)).catch(() => {});
     }
     await this.#disk.use(() => this.#syncDirectory(dirname(path)));
+    return outcome !== "taken";
   }
 
   async #writeFile(temporaryPath: string, body: Uint8Array, trailer: Uint8Array): Promise<void> {
@@ -56,7 +64,7 @@ export class ChunkWriter {
         await this.#writeParts(temporaryPath, body, trailer, true);
         return;
       } catch (error) {
-        if (!isUnsupported(error)) throw error;
+        if (codeOf(error) !== "EINVAL") throw error;
         this.#direct = false;
       }
     }
@@ -129,6 +137,23 @@ export class ChunkWriter {
       }
     }
   }
+}
+
+type Naming = "renamed" | "linked" | "taken";
+
+/** NFS has no RENAME_NOREPLACE, so an exclusive creation is a link. */
+async function giveName(temporaryPath: string, path: string, isExclusive: boolean): Promise<Naming> {
+  if (isExclusive) {
+    try {
+      await done((callback) => link(temporaryPath, path, callback));
+      return "linked";
+    } catch (error) {
+      if (codeOf(error) === "EEXIST") return "taken";
+      if (!NO_LINKS.has(codeOf(error))) throw error;
+    }
+  }
+  await done((callback) => rename(temporaryPath, path, callback));
+  return "renamed";
 }
 
 async function writeAll(fd: number, bytes: Uint8Array, position: number): Promise<void> {

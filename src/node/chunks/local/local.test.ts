@@ -6,7 +6,7 @@ import { CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "../
 import { takeBuffer } from "../../../transport/buffer-pool.ts";
 import { DataDirectory } from "../../datadir/data-directory.ts";
 import { PLAIN_NAMES } from "../chunk-names.ts";
-import { chunkStoreConformance } from "../testing/conformance.ts";
+import { chunkStoreConformance, codeOf } from "../testing/conformance.ts";
 import { trailerOf } from "../trailer.ts";
 import { DiskShare } from "./disk-share.ts";
 import { LocalChunkStore } from "./local.ts";
@@ -19,7 +19,8 @@ function makeStore(): { directory: string; open: () => LocalChunkStore } {
 
 chunkStoreConformance("local", () => {
   const { directory, open } = makeStore();
-  return { open, destroy: () => rmSync(directory, { recursive: true }) };
+  const openShared = () => new LocalChunkStore(join(directory, "chunks"), join(directory, "tmp"), { names: { ...PLAIN_NAMES } });
+  return { open, openShared, destroy: () => rmSync(directory, { recursive: true }) };
 });
 
 const ID = new Uint8Array(32).fill(0xab);
@@ -35,6 +36,7 @@ test("a modified or truncated file is corrupt, and a new put repairs it", async 
   writeFileSync(join(directory, PATH), file);
   await expect(store.get(ID, 0, SEALED_CHUNK_MAX_BYTES)).rejects.toMatchObject({ code: "damaged" });
   expect(await store.verify(ID)).toContain("checksum");
+  expect(await codeOf(store.put(ID, body, false, undefined, { isReferenced: () => false }))).toBe("not_authorized");
   expect(await store.put(ID, body)).toEqual({ existed: false });
   expect(await store.verify(ID)).toBeNull();
   truncateSync(join(directory, PATH), 3);

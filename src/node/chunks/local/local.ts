@@ -4,7 +4,7 @@
  */
 import { ptr } from "bun:ffi";
 import { existsSync, mkdirSync, readdirSync, rmSync, statfsSync, statSync } from "node:fs";
-import { readdir, stat, unlink, utimes } from "node:fs/promises";
+import { readdir, unlink, utimes } from "node:fs/promises";
 import { join } from "node:path";
 import type { MaybePromise } from "../../../maybe-promise.ts";
 import { messageOf } from "../../../message-of.ts";
@@ -24,9 +24,11 @@ import {
   type OpenPart,
   type StoredElsewhere,
   type TakeMemory,
+  type UploadRestriction,
 } from "../chunk-store.ts";
 import type { TenantSlots } from "../disk-slots.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
+import { type ChunkSlot, probeExclusiveCreate, storeOnce } from "../write-once.ts";
 import { CacheAdmission, PART_BYTES } from "./cache-admission.ts";
 import { ChunkUsage } from "./chunk-usage.ts";
 import { ChunkWriter } from "./chunk-writer.ts";
@@ -86,8 +88,8 @@ export class LocalChunkStore implements ChunkStore {
   /** False once the filesystem has refused direct reads. */
   #canReadDirect = true;
   readonly #known = new Set<string>();
-  /** Ids whose file failed its checksum or may not be durable. The next put rewrites it. */
-  readonly #corrupt = new Set<string>();
+  /** Ids whose write failed late, so that the file may not be durable. The next put of the same bytes writes it again. */
+  readonly #unsynced = new Set<string>();
   /** The put or delete in flight for each id. */
   readonly #busy = new Map<string, Promise<unknown>>();
   /** Ids whose deletion is being decided or done. */
@@ -159,39 +161,94 @@ export class LocalChunkStore implements ChunkStore {
     }
   }
 
-  async put(id: Uint8Array, body: Uint8Array, isPromised = false, crc?: number): Promise<{ existed: boolean }> {
+  async put(
+    id: Uint8Array,
+    body: Uint8Array,
+    isPromised = false,
+    crc?: number,
+    restriction?: UploadRestriction,
+  ): Promise<{ existed: boolean }> {
     checkSealedSize(body);
     return await this.#alone(id, async () => {
       const path = this.#path(id);
-      try {
-        if (!this.#corrupt.has(chunkName(id)) && (await this.#touch(path, body.length))) {
-          this.#remember(chunkName(id));
-          return { existed: true };
-        }
+      const write = (isNew: boolean): Promise<boolean> => {
         if (!isPromised) this.#checkSpace(body.length);
-        await this.#usage.change(
-          id[0] ?? 0,
-          () => this.#sizeOf(path),
-          () => this.#onDisk(() => this.#write(path, body, crc), body.length > PIECE_BYTES ? this.#largeSlots : this.#slots),
-        );
-        this.#open.drop(path);
-        this.#corrupt.delete(chunkName(id));
+        return this.#store(id, path, body, trailerOf(body, crc), isNew);
+      };
+      const slot: ChunkSlot = {
+        read: async () => (existsSync(path) ? await this.#readFile(id) : null),
+        touch: () => (this.#unsynced.has(chunkName(id)) ? write(false) : touch(path)),
+        create: () => write(true),
+        repair: async () => void (await write(false)),
+      };
+      try {
+        const result = await storeOnce(slot, id, body, restriction);
         this.#remember(chunkName(id));
-        return { existed: false };
+        return result;
       } catch (error) {
-        // The rename may have succeeded without being durable. The next put must not trust the file.
-        if (existsSync(path)) this.#corrupt.add(chunkName(id));
         throw toNodeError(error);
       }
     });
   }
 
+  /** The whole chunk, from the file that has its name now; null if there is none. */
+  async #readFile(id: Uint8Array): Promise<ChunkPart | null> {
+    this.#open.drop(this.#path(id));
+    try {
+      return await this.get(id, 0, SEALED_CHUNK_MAX_BYTES);
+    } catch (error) {
+      if (error instanceof NodeError && error.code === "not_found") return null;
+      throw error;
+    }
+  }
+
+  /** False if the chunk `isNew`, and another node has created it meanwhile. */
+  async #store(id: Uint8Array, path: string, body: Uint8Array, trailer: Uint8Array, isNew: boolean): Promise<boolean> {
+    // Only in a cluster can another process create the file.
+    const isShared = this.#names !== PLAIN_NAMES;
+    const write = (): Promise<boolean> => this.#writer.write(this.#temporaryPath(), path, body, trailer, isNew && isShared);
+    let isWritten: boolean | null = null;
+    try {
+      await this.#usage.change(
+        id[0] ?? 0,
+        // The other node's receipt accounts for its file.
+        () => (isWritten === false ? 0 : this.#sizeOf(path)),
+        async () => {
+          isWritten = await this.#onDisk(write, body.length > PIECE_BYTES ? this.#largeSlots : this.#slots);
+        },
+      );
+    } catch (error) {
+      if (existsSync(path)) this.#unsynced.add(chunkName(id));
+      throw error;
+    } finally {
+      this.#open.drop(path);
+    }
+    if (isWritten !== true) return false;
+    this.#unsynced.delete(chunkName(id));
+    // A file server uses its own clock for the mtime, but garbage collection compares it with the nodes'.
+    if (isShared) await touch(path);
+    return true;
+  }
+
+  #temporaryPath(): string {
+    return join(this.#temporaryDirectory, `${RUN}-${temporaryCount++}`);
+  }
+
+  hasExclusiveCreate(): Promise<boolean> {
+    const pathOf = (name: string): string => join(this.#root, name.slice(0, 2), name);
+    return probeExclusiveCreate(
+      (name, body) => this.#writer.write(this.#temporaryPath(), pathOf(name), body, trailerOf(body), true),
+      (name) => unlink(pathOf(name)),
+    ).catch((error: unknown) => Promise.reject(toNodeError(error)));
+  }
+
   async take(id: Uint8Array, { bytes, existed, revision }: StoredElsewhere): Promise<boolean> {
     return await this.#alone(id, async () => {
       const storedBytes = bytes + TRAILER_BYTES;
-      if (this.#corrupt.has(chunkName(id))) return false;
+      if (this.#unsynced.has(chunkName(id))) return false;
       if (!this.#names.isSince(id.toHex(), revision) && this.#sizeOf(this.#path(id)) !== storedBytes) return false;
       if (!existed) this.#usage.came(id[0] ?? 0, storedBytes);
+      this.#open.drop(this.#path(id));
       this.#remember(chunkName(id));
       return true;
     });
@@ -206,30 +263,8 @@ export class LocalChunkStore implements ChunkStore {
     return slots === null ? work() : slots.use(work);
   }
 
-  /** Marks a chunk as just put. False if it is missing or has the wrong size. */
-  async #touch(path: string, bodyBytes: number): Promise<boolean> {
-    if (!existsSync(path)) return false;
-    try {
-      const { size } = await stat(path);
-      if (size !== bodyBytes + TRAILER_BYTES) return false;
-      const now = new Date();
-      await utimes(path, now, now);
-      return true;
-    } catch (error) {
-      if (isMissing(error)) return false;
-      throw error;
-    }
-  }
-
   #checkSpace(bytes: number): void {
     if (this.space().freeBytes < bytes) throw new NodeError("no_space", "the node's disk is full");
-  }
-
-  async #write(path: string, body: Uint8Array, crc: number | undefined): Promise<void> {
-    const temporaryPath = join(this.#temporaryDirectory, `${RUN}-${temporaryCount++}`);
-    await this.#writer.write(temporaryPath, path, body, trailerOf(body, crc));
-    // A file server uses its own clock for the mtime, but garbage collection compares it with the nodes'.
-    if (this.#names !== PLAIN_NAMES) await this.#touch(path, body.length);
   }
 
   /** Reads synchronously from the page cache, except for large parts, which would block the event loop for a millisecond. */
@@ -327,7 +362,6 @@ export class LocalChunkStore implements ChunkStore {
   }
 
   #corruption(id: Uint8Array, how: string): NodeError {
-    this.#corrupt.add(chunkName(id));
     this.#open.drop(this.#path(id));
     return new NodeError("damaged", `chunk ${id.toHex()} ${how}`);
   }
@@ -407,9 +441,9 @@ export class LocalChunkStore implements ChunkStore {
 
   async verify(id: Uint8Array): Promise<string | null> {
     try {
-      const { release } = await this.get(id, 0, SEALED_CHUNK_MAX_BYTES);
-      release?.();
-      return null;
+      const part = await this.#readFile(id);
+      part?.release?.();
+      return part === null ? `no chunk ${id.toHex()}` : null;
     } catch (error) {
       if (error instanceof NodeError && error.code === "damaged") return error.message;
       return `cannot read chunk ${id.toHex()}: ${messageOf(error)}`;
@@ -439,6 +473,18 @@ export class LocalChunkStore implements ChunkStore {
     // Exclude the reserve, or df would show free space while writes get ENOSPC.
     const reserveBytes = Math.min(RESERVE_BYTES, RESERVE_PART * totalBytes);
     return { totalBytes, freeBytes: Math.max(0, Math.floor(bsize * bavail - reserveBytes)) };
+  }
+}
+
+/** Marks a chunk as just put. False if it is missing. */
+async function touch(path: string): Promise<boolean> {
+  try {
+    const now = new Date();
+    await utimes(path, now, now);
+    return true;
+  } catch (error) {
+    if (isMissing(error)) return false;
+    throw error;
   }
 }
 

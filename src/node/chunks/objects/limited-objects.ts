@@ -17,6 +17,10 @@ export class LimitedObjects implements ObjectDirectory {
     return this.#slots.use(() => this.#objects.put(name, body, trailer));
   }
 
+  create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean> {
+    return this.#slots.use(() => this.#objects.create(name, body, trailer));
+  }
+
   get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null> {
     return this.#slots.use(() => this.#objects.get(name, offset, length, take));
   }

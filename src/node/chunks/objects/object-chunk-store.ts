@@ -5,8 +5,17 @@ import { NodeError } from "../../../protocol/errors.ts";
 import { CHUNK_ID_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
 import type { PromisedBytes } from "../../quota/space-credits.ts";
 import { type ChunkNames, isOutdated, PLAIN_NAMES, parseChunkName } from "../chunk-names.ts";
-import { type ChunkInfo, type ChunkPart, type ChunkStore, checkSealedSize, type StoredElsewhere, type TakeMemory } from "../chunk-store.ts";
+import {
+  type ChunkInfo,
+  type ChunkPart,
+  type ChunkStore,
+  checkSealedSize,
+  type StoredElsewhere,
+  type TakeMemory,
+  type UploadRestriction,
+} from "../chunk-store.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
+import { type ChunkSlot, probeExclusiveCreate, storeOnce } from "../write-once.ts";
 import type { ObjectDirectory, ObjectInfo } from "./object-directory.ts";
 import { ObjectUsage } from "./object-usage.ts";
 
@@ -29,8 +38,6 @@ export class ObjectChunkStore implements ChunkStore {
   readonly #names: ChunkNames;
   /** By id, when it was last put (ms since the epoch); the oldest first. */
   readonly #known = new Map<string, number>();
-  /** Chunks that failed their checksum. The next put rewrites them. */
-  readonly #corrupt = new Set<string>();
   /** The put or delete in flight for each id. */
   readonly #busy = new Map<string, Promise<unknown>>();
   /** Those whose deletion is being decided or done. */
@@ -40,7 +47,7 @@ export class ObjectChunkStore implements ChunkStore {
   readonly deletionsAtOnce = 16;
   readonly promised: PromisedBytes;
 
-  /** `stored`: the same objects without any cache, for verification. */
+  /** `stored`: the same objects without any cache, for comparison and verification. */
   constructor(objects: ObjectDirectory, shared: SharedObjects, stored = objects, names = PLAIN_NAMES) {
     this.#objects = objects;
     this.#stored = stored;
@@ -80,54 +87,71 @@ export class ObjectChunkStore implements ChunkStore {
     }
   }
 
-  async put(chunk: Uint8Array, body: Uint8Array, _isPromised?: boolean, crc?: number): Promise<{ existed: boolean }> {
+  async put(
+    chunk: Uint8Array,
+    body: Uint8Array,
+    _isPromised?: boolean,
+    crc?: number,
+    restriction?: UploadRestriction,
+  ): Promise<{ existed: boolean }> {
     checkSealedSize(body);
     const id = hexOf(chunk);
-    const bytes = body.length + TRAILER_BYTES;
     return await this.#alone(id, async () => {
       const name = this.#names.of(id);
-      const there = await this.#objects.stat(name);
-      const isSound = there?.bytes === bytes && !this.#corrupt.has(id);
-      if (isSound && (Date.now() - there.modifiedMs < FRESH_MS || (await this.#objects.touch(name)))) {
-        this.#remember(id, Date.now());
-        return { existed: true };
-      }
-      const write = () => this.#objects.put(name, body, trailerOf(body, crc));
-      await (there === null ? this.#usage.put(name, bytes, write) : write());
-      this.#corrupt.delete(id);
+      let there: ObjectInfo | null = null;
+      const slot: ChunkSlot = {
+        read: async () => {
+          there = await this.#objects.stat(name);
+          return there === null ? null : await this.#read(this.#stored, id, 0, SEALED_CHUNK_MAX_BYTES);
+        },
+        touch: async () => Date.now() - (there?.modifiedMs ?? 0) < FRESH_MS || (await this.#objects.touch(name)),
+        create: () => this.#usage.put(name, body.length + TRAILER_BYTES, () => this.#objects.create(name, body, trailerOf(body, crc))),
+        repair: () => this.#objects.put(name, body, trailerOf(body, crc)),
+      };
+      const result = await storeOnce(slot, chunk, body, restriction);
       this.#remember(id, Date.now());
-      return { existed: false };
+      return result;
     });
+  }
+
+  hasExclusiveCreate(): Promise<boolean> {
+    return probeExclusiveCreate(
+      (name, body) => this.#stored.create(name, body, trailerOf(body)),
+      (name) => this.#stored.delete(name),
+    );
   }
 
   async take(chunk: Uint8Array, { bytes, existed, revision }: StoredElsewhere): Promise<boolean> {
     const id = hexOf(chunk);
     return await this.#alone(id, async () => {
-      if (this.#corrupt.has(id)) return false;
       const storedBytes = bytes + TRAILER_BYTES;
       const name = this.#names.of(id);
       if (!this.#names.isSince(id, revision) && (await this.#objects.stat(name))?.bytes !== storedBytes) return false;
-      if (!existed) await this.#usage.put(name, storedBytes, async () => undefined);
+      if (!existed) await this.#usage.put(name, storedBytes, async () => true);
       this.#remember(id, Date.now());
       return true;
     });
   }
 
-  get(id: Uint8Array, offset: number, length: number, take?: TakeMemory): Promise<ChunkPart> {
-    return this.#read(this.#objects, hexOf(id), offset, length, take);
+  async get(chunk: Uint8Array, offset: number, length: number, take?: TakeMemory): Promise<ChunkPart> {
+    const id = hexOf(chunk);
+    const part = await this.#read(this.#objects, id, offset, length, take);
+    if (part === null) throw new NodeError("not_found", `no chunk ${id}`);
+    return part;
   }
 
-  async #read(objects: ObjectDirectory, id: string, offset: number, length: number, take?: TakeMemory): Promise<ChunkPart> {
+  /** null if the chunk is missing. */
+  async #read(objects: ObjectDirectory, id: string, offset: number, length: number, take?: TakeMemory): Promise<ChunkPart | null> {
     for (let isSecond = false; ; isSecond = true) {
       // Include the trailer, to verify a whole chunk.
       const wanted = length + (offset === 0 ? TRAILER_BYTES : 0);
       const part = await objects.get(this.#names.of(id), offset, wanted, take).catch((error: unknown) => {
-        if (error instanceof NodeError && error.code === "damaged") this.#isCorrupt(id);
+        if (error instanceof NodeError && error.code === "damaged") this.#known.delete(id);
         throw error;
       });
       if (part === null) {
         this.#known.delete(id);
-        throw new NodeError("not_found", `no chunk ${id}`);
+        return null;
       }
       const totalBytes = part.totalBytes - TRAILER_BYTES;
       const isWhole = offset === 0 && part.bytes.length === part.totalBytes;
@@ -138,14 +162,9 @@ export class ObjectChunkStore implements ChunkStore {
       part.release?.();
       // It may have been corrupted in transit, so read it twice.
       if (!isSecond) continue;
-      this.#isCorrupt(id);
+      this.#known.delete(id);
       throw new NodeError("damaged", `chunk ${id} ${isCut ? "is truncated" : "fails its checksum"}`);
     }
-  }
-
-  #isCorrupt(id: string): void {
-    this.#corrupt.add(id);
-    this.#known.delete(id);
   }
 
   exists(chunk: Uint8Array): MaybePromise<boolean> {
@@ -220,11 +239,11 @@ export class ObjectChunkStore implements ChunkStore {
   /** @throws NodeError "io": an unreachable store says nothing about the chunk */
   async verify(id: Uint8Array): Promise<string | null> {
     try {
-      const { release } = await this.#read(this.#stored, hexOf(id), 0, SEALED_CHUNK_MAX_BYTES);
-      release?.();
-      return null;
+      const part = await this.#read(this.#stored, hexOf(id), 0, SEALED_CHUNK_MAX_BYTES);
+      part?.release?.();
+      return part === null ? `no chunk ${hexOf(id)}` : null;
     } catch (error) {
-      if (error instanceof NodeError && (error.code === "damaged" || error.code === "not_found")) return error.message;
+      if (error instanceof NodeError && error.code === "damaged") return error.message;
       throw error;
     }
   }

@@ -1,4 +1,4 @@
-/** The object store interface that a chunk store needs: replace, read a range, list and delete. S3 and RADOS implement it. */
+/** The object store interface that a chunk store needs: create, replace, read a range, list and delete. S3 and RADOS implement it. */
 
 import type { MaybePromise } from "../../../maybe-promise.ts";
 import type { TakeMemory } from "../chunk-store.ts";
@@ -27,6 +27,8 @@ export type IsWanted = () => MaybePromise<boolean>;
 export interface ObjectDirectory {
   /** Atomically writes `body` followed by `trailer`. Resolves when the object is as durable as the store makes it. */
   put(name: string, body: Uint8Array, trailer: Uint8Array): Promise<void>;
+  /** As put, but an existing object stays and the result is false. A store without conditional writes replaces it. */
+  create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean>;
   /** As put, and deletes the version that it replaces. Absent where a store has no versions. */
   replace?(name: string, body: Uint8Array): Promise<void>;
   /** Sets an object's modification time to now. False if it is missing. */

@@ -40,13 +40,14 @@ export class ObjectUsage {
     return this.bytes;
   }
 
-  /** Runs `work`, which creates an object, and counts its bytes. */
-  async put(name: string, bytes: number, work: () => Promise<void>): Promise<void> {
+  /** Runs `work`, and counts the bytes if it has created the object. */
+  async put(name: string, bytes: number, work: () => Promise<boolean>): Promise<boolean> {
     this.#inFlight.add(name);
     this.#own?.add(name);
     try {
-      await work();
-      this.bytes += bytes;
+      const isCreated = await work();
+      if (isCreated) this.bytes += bytes;
+      return isCreated;
     } finally {
       this.#inFlight.delete(name);
     }

@@ -25,6 +25,12 @@ export function timedObjects(objects: ObjectDirectory): ObjectDirectory {
         () => objects.put(name, body, trailer),
         () => body.length + trailer.length,
       ),
+    create: (name, body, trailer) =>
+      timed(
+        "put",
+        () => objects.create(name, body, trailer),
+        () => body.length + trailer.length,
+      ),
     get: (name, offset, length, take) =>
       timed(
         "get",

@@ -26,6 +26,10 @@ export class PlacedObjects implements ObjectDirectory {
     await (await this.#find()).put(name, body, trailer);
   }
 
+  async create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean> {
+    return await (await this.#find()).create(name, body, trailer);
+  }
+
   async touch(name: string): Promise<boolean> {
     return await (await this.#existing()).touch(name);
   }

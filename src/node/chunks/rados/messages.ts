@@ -33,7 +33,7 @@ export interface RadosObject {
   readonly modifiedMs: number;
 }
 
-/** A job's result. null instead means that the object does not exist. */
+/** A job's result. null instead means that the object does not exist, or that it does for a put with `isNew`. */
 export interface RadosResult {
   readonly bytesRead: number;
   readonly objects: readonly RadosObject[];

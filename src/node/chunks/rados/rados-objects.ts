@@ -22,15 +22,23 @@ export class RadosObjects implements ObjectDirectory {
     this.#namespace = namespace;
   }
 
-  /** With `isNew`, an existing object is left unchanged. */
-  async put(name: string, body: Uint8Array, trailer: Uint8Array, isNew = false): Promise<void> {
+  async put(name: string, body: Uint8Array, trailer: Uint8Array): Promise<void> {
+    await this.#write(name, body, trailer, false);
+  }
+
+  create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean> {
+    return this.#write(name, body, trailer, true);
+  }
+
+  async #write(name: string, body: Uint8Array, trailer: Uint8Array, isNew: boolean): Promise<boolean> {
     const length = body.length + trailer.length;
     const inPlace = withSpare(body, trailer.length);
     const memory = inPlace ?? takeBuffer(Math.max(MEMORY_MIN_BYTES, length));
     if (inPlace === null) memory.set(body);
     memory.set(trailer, body.length);
-    await this.#transfers.do(this.#namespace, { what: "put", name, isNew, memory: addressed(memory, length) }, memory);
+    const result = await this.#transfers.do(this.#namespace, { what: "put", name, isNew, memory: addressed(memory, length) }, memory);
     if (inPlace === null) giveBuffer(memory);
+    return result !== null;
   }
 
   async touch(name: string): Promise<boolean> {

@@ -49,7 +49,7 @@ export class RadosPlace implements ObjectPlace {
   }
 
   async setMark(text: string, name = MARK_NAME): Promise<void> {
-    await new RadosObjects(this.#transfers, this.#lists, this.#namespace).put(name, Buffer.from(text), NO_TRAILER, true);
+    await new RadosObjects(this.#transfers, this.#lists, this.#namespace).create(name, Buffer.from(text), NO_TRAILER);
   }
 
   objects(tenant: string): ObjectDirectory {

@@ -145,7 +145,7 @@ async function perform(namespace: string, work: RadosJob): Promise<RadosResult |
       try {
         return done(await resultOf("write", pool.writeFull(work.name, asPointer(work.memory.address), work.memory.length, work.isNew)));
       } catch (error) {
-        if (work.isNew && error instanceof RadosError && error.errno === constants.errno.EEXIST) return NOTHING;
+        if (work.isNew && error instanceof RadosError && error.errno === constants.errno.EEXIST) return null;
         throw error;
       }
     case "touch":

@@ -23,6 +23,8 @@ interface Hold {
   /** performance.now() of the last put. */
   lastMs: number;
   isPartlySettled: boolean;
+  /** One of the puts has succeeded. Until then the session has only named the id. */
+  isStored: boolean;
   /** See `charge`. */
   chargedBytes: number;
 }
@@ -75,8 +77,14 @@ export class ChunkHolds {
     this.#postponed.delete(name);
     const [oldest] = own.holds.keys();
     if (oldest !== undefined && own.holds.size >= HOLDS_PER_SESSION_MAX) this.#drop(own, oldest);
-    own.holds.set(name, { puts: 1, lastMs: performance.now(), isPartlySettled: false, chargedBytes: 0 });
+    own.holds.set(name, { puts: 1, lastMs: performance.now(), isPartlySettled: false, isStored: false, chargedBytes: 0 });
     this.#holders.set(name, (this.#holders.get(name) ?? 0) + 1);
+  }
+
+  /** A put of the held chunk has succeeded. */
+  stored(session: Uint8Array, id: Uint8Array): void {
+    const hold = this.#sessions.get(session.toHex())?.holds.get(chunkName(id));
+    if (hold !== undefined) hold.isStored = true;
   }
 
   /** Counts a held chunk's size in chargedBytes until the hold ends. Only the uploads of grants are counted. */
@@ -260,8 +268,9 @@ export class ChunkHolds {
     return this.#holders.has(chunkName(id));
   }
 
+  /** Whether the session holds the chunk, and has shown that it has its bytes. */
   isHeldBy(session: Uint8Array, id: Uint8Array): boolean {
-    return this.#sessions.get(session.toHex())?.holds.has(chunkName(id)) ?? false;
+    return this.#sessions.get(session.toHex())?.holds.get(chunkName(id))?.isStored ?? false;
   }
 
   /** Whether the session may still commit chunks that it uploaded in the node's previous run. */

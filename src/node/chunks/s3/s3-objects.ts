@@ -5,12 +5,17 @@ import { giveBuffer, takeBuffer } from "../../../transport/buffer-pool.ts";
 import { parseChunkName } from "../chunk-names.ts";
 import type { TakeMemory } from "../chunk-store.ts";
 import type { IsWanted, ObjectDirectory, ObjectInfo, ObjectPart } from "../objects/object-directory.ts";
-import type { S3Client, S3Response } from "./s3-client.ts";
+import type { S3Client, S3Request, S3Response } from "./s3-client.ts";
 import { listObjects } from "./s3-list.ts";
 import { parseXml } from "./s3-xml.ts";
 
 /** An abandoned request may wait in a proxy or the store's queue for this long, and still execute. */
 const ECHO_MS = 15_000;
+
+/** A conditional write finds the object, or meets another write of it. */
+const ALREADY_THERE = [409, 412];
+/** The status with which a store without conditional writes rejects one. */
+const NOT_IMPLEMENTED = 501;
 
 const copiedSchema = z.object({ CopyObjectResult: z.union([z.object({}), z.literal("")]) });
 
@@ -23,6 +28,7 @@ export class S3Objects implements ObjectDirectory {
   readonly #echoes = new Map<string, Promise<void>>();
   /** As the last `stat` found it; one precedes every `touch`. */
   #isVersioned = false;
+  #rejectsConditions = false;
 
   constructor(client: S3Client, bucket: string, prefix: string) {
     this.#client = client;
@@ -35,15 +41,38 @@ export class S3Objects implements ObjectDirectory {
   }
 
   async put(name: string, body: Uint8Array, trailer: Uint8Array): Promise<void> {
+    await this.#write(name, body, trailer, {});
+  }
+
+  async create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean> {
+    if (!this.#rejectsConditions) {
+      const conditional = { headers: { "if-none-match": "*" }, expected: [...ALREADY_THERE, NOT_IMPLEMENTED] };
+      const { status, hasEcho } = await this.#write(name, body, trailer, conditional);
+      // An earlier attempt, whose response was lost, may have created it.
+      if (ALREADY_THERE.includes(status)) return hasEcho && (await this.#holds(name, Buffer.concat([body, trailer])));
+      if (status !== NOT_IMPLEMENTED) return true;
+      this.#rejectsConditions = true;
+    }
+    await this.put(name, body, trailer);
+    return true;
+  }
+
+  async #holds(name: string, content: Buffer): Promise<boolean> {
+    const part = await this.get(name, 0, content.length);
+    return part?.totalBytes === content.length && content.equals(part.bytes);
+  }
+
+  async #write(name: string, body: Uint8Array, trailer: Uint8Array, options: Pick<S3Request, "headers" | "expected">): Promise<S3Response> {
     const whole = takeBuffer(body.length + trailer.length) as Uint8Array<ArrayBuffer>;
     whole.set(body);
     whole.set(trailer, body.length);
-    const { hasEcho } = await this.#client.send({ method: "PUT", key: this.#key(name), body: whole });
-    // An attempt that was given up may still read it.
-    if (!hasEcho) giveBuffer(whole);
+    const response = await this.#client.send({ ...options, method: "PUT", key: this.#key(name), body: whole });
+    // An attempt that was given up may still read it, and so may one that the store has refused before its end.
+    if (!response.hasEcho && response.status < 300) giveBuffer(whole);
+    return response;
   }
 
-  /** Copies the object onto itself, the only way to update its modification time. False if that failed: the object must be put again. */
+  /** Copies the object onto itself, the only way to update its modification time. False if that failed. */
   async touch(name: string): Promise<boolean> {
     const key = this.#key(name);
     const before = this.#isVersioned ? versionOf((await this.#firstByte(name)).headers) : null;

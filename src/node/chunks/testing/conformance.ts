@@ -7,6 +7,8 @@ import type { ChunkInfo, ChunkStore } from "../chunk-store.ts";
 
 export interface ChunkStoreFixture {
   open(): MaybePromise<ChunkStore>;
+  /** As a cluster's node opens it, if that differs. */
+  openShared?(): ChunkStore;
   destroy(): void;
 }
 
@@ -100,6 +102,33 @@ export function chunkStoreConformance(name: string, makeFixture: () => ChunkStor
       const results = await Promise.all(Array.from({ length: 8 }, () => store.put(chunkId(1), body)));
       expect(results.filter(({ existed }) => !existed).length).toBe(1);
       expect((await store.get(chunkId(1), 0, 100_000)).bytes.length).toBe(100_000);
+    });
+
+    test("[GRANT-6] a put with other content changes nothing", async () => {
+      const body = content(1_000);
+      await store.put(chunkId(1), body);
+      for (const other of [content(999), content(1_001), content(1_000, 2)]) {
+        expect(await codeOf(store.put(chunkId(1), other))).toBe("exists");
+        expect(await codeOf(store.put(chunkId(1), other, false, undefined, { isReferenced: never }))).toBe("not_authorized");
+      }
+      expect(Buffer.compare((await store.get(chunkId(1), 0, SEALED_CHUNK_MAX_BYTES)).bytes, body)).toBe(0);
+    });
+
+    test("[GRANT-6] a restricted put does not create a chunk that is referenced", async () => {
+      expect(await codeOf(store.put(chunkId(1), content(100), false, undefined, { isReferenced: always }))).toBe("not_authorized");
+      expect(await store.exists(chunkId(1))).toBeFalse();
+    });
+
+    test("[GRANT-6] a chunk that another node creates during a put stays, and the probe for that leaves nothing", async () => {
+      store.close();
+      store = await (fixture.openShared ?? fixture.open)();
+      const other = await fixture.open();
+      const isReferenced = async (): Promise<boolean> => (await other.put(chunkId(1), content(100, 2))).existed;
+      expect(await codeOf(store.put(chunkId(1), content(100), false, undefined, { isReferenced }))).toBe("not_authorized");
+      expect(Buffer.compare((await store.get(chunkId(1), 0, 100)).bytes, content(100, 2))).toBe(0);
+      other.close();
+      expect(await store.hasExclusiveCreate()).toBeTrue();
+      expect(await listed()).toHaveLength(1);
     });
 
     test("chunks are listed, and survive a restart", async () => {

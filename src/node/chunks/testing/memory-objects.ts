@@ -13,6 +13,13 @@ export class MemoryObjects implements ObjectDirectory {
     this.objects.set(name, { bytes: Buffer.concat([body, trailer]), modifiedMs: Date.now() });
   }
 
+  async create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean> {
+    await Bun.sleep(0);
+    if (this.objects.has(name)) return false;
+    this.objects.set(name, { bytes: Buffer.concat([body, trailer]), modifiedMs: Date.now() });
+    return true;
+  }
+
   async touch(name: string): Promise<boolean> {
     const object = this.objects.get(name);
     if (object !== undefined) object.modifiedMs = Date.now();

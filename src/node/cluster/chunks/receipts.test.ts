@@ -9,6 +9,13 @@ test("every node of the cluster can verify a receipt", () => {
   expect(new Receipts(CLUSTER).check("acme", ID, new Receipts(CLUSTER).give("acme", ID, RECEIPT))).toEqual(RECEIPT);
 });
 
+test("a replayed receipt does not report a new chunk again, for as long as it is valid", () => {
+  const [receipts, nowMs] = [new Receipts(CLUSTER), Date.now()];
+  const given = receipts.give("acme", ID, { ...RECEIPT, existed: false }, nowMs);
+  const existed = [-600_000, 0, 600_000].map((afterMs) => receipts.check("acme", ID, given, nowMs + afterMs)?.existed);
+  expect(existed).toEqual([false, true, true]);
+});
+
 test("a receipt is rejected if it is forged, expired, or for another tenant, chunk or cluster", () => {
   const receipts = new Receipts(CLUSTER);
   const given = receipts.give("acme", ID, RECEIPT);

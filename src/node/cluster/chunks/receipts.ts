@@ -16,10 +16,16 @@ import type { ClusterFile } from "../cluster-file.ts";
 /** A client presents a receipt at once, so this only has to cover the nodes' clock skew. */
 const LIFE_MS = 600_000;
 const MAC_BYTES = 16;
+/** The most that fits into a number. */
+const SPENT_KEY_BYTES = 6;
 const PLAIN_BYTES = RECEIPT_BYTES - MAC_BYTES;
 
 export class Receipts {
   readonly #key: Uint8Array;
+  /** The start of the MAC of each accepted receipt for a new chunk, in two generations that together outlast any receipt. */
+  #spent = new Set<number>();
+  #spentBefore = new Set<number>();
+  #generationEndMs = 0;
 
   constructor({ ca, instance }: Pick<ClusterFile, "ca" | "instance">) {
     this.#key = new Uint8Array(hkdfSync("sha256", ca.key, Buffer.from(instance, "hex"), "kiseki chunk receipts", 32));
@@ -39,12 +45,25 @@ export class Receipts {
     return receipt;
   }
 
-  /** null if the receipt is forged, is for another chunk or tenant, or has expired. */
+  /** null if the receipt is forged, is for another chunk or tenant, or has expired. A chunk is new only at the first check of its receipt. */
   check(tenant: string, id: Uint8Array, given: Uint8Array, nowMs = Date.now()): StoredElsewhere | null {
     if (given.length !== RECEIPT_BYTES) return null;
     const receipt = Buffer.from(given);
     if (!timingSafeEqual(receipt.subarray(PLAIN_BYTES), this.#mac(tenant, id, receipt.subarray(0, PLAIN_BYTES)))) return null;
     if (Math.abs(nowMs - receipt.readUIntBE(0, 6)) > LIFE_MS) return null;
-    return { revision: receipt.readUIntBE(6, 6), bytes: receipt.readUInt32BE(12), existed: receipt.readUInt8(16) === 1 };
+    const existed = receipt.readUInt8(16) === 1 || !this.#spend(receipt.readUIntBE(PLAIN_BYTES, SPENT_KEY_BYTES), nowMs);
+    return { revision: receipt.readUIntBE(6, 6), bytes: receipt.readUInt32BE(12), existed };
+  }
+
+  /** False for a replay, which would add the chunk to the tenant's usage again. */
+  #spend(key: number, nowMs: number): boolean {
+    if (nowMs >= this.#generationEndMs) {
+      [this.#spentBefore, this.#spent] = [this.#spent, new Set()];
+      // A receipt is valid before and after its time.
+      this.#generationEndMs = nowMs + 2 * LIFE_MS;
+    }
+    if (this.#spent.has(key) || this.#spentBefore.has(key)) return false;
+    this.#spent.add(key);
+    return true;
   }
 }

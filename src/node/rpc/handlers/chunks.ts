@@ -6,7 +6,7 @@ import type { ConnectionState } from "../connection-state.ts";
 import { chunkReply } from "./chunk-reply.ts";
 import { DONE, then } from "./replies.ts";
 
-type ChunkOp = "chunkPut" | "chunkStored" | "chunkRelease" | "chunkGet" | "rdmaOpen" | "rdmaProbe" | "rdmaPut" | "rdmaGet";
+type ChunkOp = "chunkPut" | "chunkStored" | "chunkRelease" | "chunkGet" | "chunkVerify" | "rdmaOpen" | "rdmaProbe" | "rdmaPut" | "rdmaGet";
 
 export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, ChunkOp> {
   const { services } = connection;
@@ -27,6 +27,11 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
       return DONE;
     },
     chunkGet: ({ id, offset, length }) => then(connection.tenant.chunks.get(id, offset, length), chunkReply),
+    chunkVerify: async ({ id }) => {
+      const corruption = await connection.tenant.chunks.verify(id);
+      if (corruption !== null) throw new NodeError("damaged", corruption);
+      return DONE;
+    },
 
     rdmaOpen: async (request) => {
       if (services.rdma === null) throw new NodeError("fabric", "this node uses no fabric");
@@ -51,7 +56,6 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
 async function putChunk(connection: ConnectionState, id: Uint8Array, body: Uint8Array, crc?: number): Promise<{ existed: boolean }> {
   const access = connection.greeted?.access ?? null;
   if (access === null) return await connection.tenant.putChunk(connection.sessionId, id, body, undefined, crc);
-  const bound = await access.space();
-  await access.requireOwnUpload(id, body);
-  return await connection.tenant.putChunk(connection.sessionId, id, body, bound, crc);
+  const restriction = access.restrictUpload(id);
+  return await connection.tenant.putChunk(connection.sessionId, id, body, await access.space(), crc, restriction);
 }

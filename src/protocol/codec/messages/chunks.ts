@@ -14,6 +14,11 @@ export const chunkPutCodec = {
   }),
 };
 
+export const chunkVerifyCodec = {
+  encodeRequest: (r: RequestOf<"chunkVerify">): unknown[] => [chunkId(r.id)],
+  decodeRequest: (f: unknown[]): RequestOf<"chunkVerify"> => ({ id: chunkId(tuple(f, 1, "chunkVerify")[0]) }),
+};
+
 export const chunkStoredCodec = {
   encodeRequest: (r: RequestOf<"chunkStored">): unknown[] => [chunkId(r.id), bytes(r.receipt, RECEIPT_BYTES, RECEIPT_BYTES, "receipt")],
   decodeRequest: (f: unknown[]): RequestOf<"chunkStored"> => ({
