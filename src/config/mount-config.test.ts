@@ -46,6 +46,7 @@ test("defaults", () => {
     acls: false,
     nonEmpty: false,
     writebackCache: false,
+    passthrough: true,
     logLevel: "info",
   });
 });

@@ -130,6 +130,8 @@ export interface MountConfig extends ClientConfig {
   readonly acls: boolean;
   readonly nonEmpty: boolean;
   readonly writebackCache: boolean;
+  /** The kernel may read staged files directly. */
+  readonly passthrough: boolean;
   /** Retention of deleted files. 0: no trash. null: the policy's value. */
   readonly trashDays: number | null;
   /** Lock types that are local to this mount, named as in NFS. */
@@ -251,6 +253,7 @@ const SCHEMAS = {
   default_permissions: text("true: the kernel always checks permissions", (value) => (parseBoolean(value) === true ? true : null)),
   nonempty: flag,
   writeback_cache: flag,
+  nopassthrough: flag,
   trash_days: durationIn("days", DAY_MS, POLICY_RANGES.trash_days.max, "2w"),
   local_lock: oneOf(LOCAL_LOCKS),
   shared_mmap: oneOf(SHARED_MMAPS),
@@ -398,6 +401,7 @@ export function resolveMountConfig(
     acls: given.read("acl") ?? false,
     nonEmpty: given.read("nonempty") ?? false,
     writebackCache: given.read("writeback_cache") ?? false,
+    passthrough: given.read("nopassthrough") !== true,
     trashDays: given.read("trash_days"),
     localLock: given.require("local_lock"),
     sharedMmap: given.require("shared_mmap"),

@@ -162,6 +162,10 @@ export const MOUNT_OPTIONS = [
   { name: "nonempty", description: "allow mounting over a non-empty directory, which hides its contents" },
   { name: "writeback_cache", description: "let the kernel buffer small writes in its page cache" },
   {
+    name: "nopassthrough",
+    description: "disable FUSE passthrough: every read of a staged file is verified, and one more overlayfs can be stacked on the mount",
+  },
+  {
     name: "trash_days",
     value: "DAYS",
     description: "keep deleted files in .kiseki/trash for this many days; 0 disables the trash (default: the policy's, otherwise 0)",
@@ -220,6 +224,7 @@ const ALIASES = new Map<string, MountOptionName>([["pool_id", "cache_pool_id"]])
 const NEGATIONS = new Map<string, MountOptionName>([
   ["nowsync", "wsync"],
   ["noacl", "acl"],
+  ["passthrough", "nopassthrough"],
   ["no_root_squash", "root_squash"],
 ]);
 

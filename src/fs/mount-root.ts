@@ -14,6 +14,8 @@ export type OpenVolume = (ns: string, index: number) => Promise<Volume>;
 export interface MountRootOptions {
   /** The original names of the namespaces to show: a fixed list, or all that the node has. */
   namespaces: () => Promise<readonly string[]>;
+  /** The same, but during an outage the node's last listing, if there is one. */
+  recentNamespaces: () => Promise<readonly string[]>;
   /** A namespace's current name. */
   nameOf: (ns: string) => string;
   open: OpenVolume;
@@ -50,7 +52,7 @@ export class MountRoot implements SyntheticDirectory {
 
   /** Opens volumes at the indexes that the previous process gave them. @throws FsError EIO: one already has another index */
   async openInOrder(order: readonly string[]): Promise<void> {
-    const there = await this.#options.namespaces();
+    const there = order.length === 0 ? [] : await this.#options.recentNamespaces();
     for (const [i, ns] of order.entries()) {
       const index = i + 1;
       if (index === this.#volumes.length && there.includes(ns)) await this.open(ns);
@@ -107,7 +109,7 @@ export class MountRoot implements SyntheticDirectory {
 
   async readdir(offset: number, fill: FillEntry): Promise<void> {
     if (!fillDots(ROOT_INO, ROOT_INO, offset, fill)) return;
-    const shown = (await this.#options.namespaces()).map((ns) => ({ ns, name: this.#options.nameOf(ns) }));
+    const shown = (await this.#options.recentNamespaces()).map((ns) => ({ ns, name: this.#options.nameOf(ns) }));
     shown.sort((a, b) => (a.name < b.name ? -1 : 1));
     for (let i = Math.max(0, offset - COOKIE_FIRST_NAME + 1); i < shown.length; i++) {
       const { ns, name } = shown[i] as (typeof shown)[number];

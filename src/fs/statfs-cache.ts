@@ -1,4 +1,9 @@
-/** statfs(2) for a mount. Caches the node's response briefly, and falls back to the last one while the node is unreachable. */
+/**
+ * statfs(2) for a mount. Caches the node's response briefly, and falls back to the last one while the node is unreachable. A volume
+ * requests its first figures when it is attached. Without any, the call fails: applications would take zeros for a full disk.
+ */
+import type { ResponseOf } from "../protocol/messages.ts";
+import { FsError } from "./posix/errno.ts";
 import type { StatFs } from "./posix/vfs.ts";
 import type { Volume } from "./volume.ts";
 import type { VolumeTable } from "./volume-table.ts";
@@ -12,7 +17,8 @@ const NAME_MAX_BYTES = 255;
 const STATFS_TIMEOUT_MS = 2_000;
 /** The timeout while disconnected: find(1) also calls statfs, and needs only the filesystem type. */
 const STATFS_DISCONNECTED_MS = 20;
-const STATFS_UNKNOWN: StatFs = {
+/** For a mount without any namespace. */
+const STATFS_EMPTY: StatFs = {
   blockSize: STATFS_BLOCK_BYTES,
   totalBlocks: 0,
   freeBlocks: 0,
@@ -32,7 +38,7 @@ export class StatfsCache {
 
   async get(ino: number): Promise<StatFs> {
     const volume = this.#volumes.isSynthetic(ino) ? this.#volumes.mounted[0] : this.#volumes.of(ino);
-    if (volume === undefined) return STATFS_UNKNOWN;
+    if (volume === undefined) return STATFS_EMPTY;
     const known = this.#last.get(volume);
     // After ENOSPC a cached result would show free space that no longer exists.
     const isFresh = known !== undefined && performance.now() - known.atMs < STATFS_TTL_MS && known.refusals === volume.refusals;
@@ -40,26 +46,34 @@ export class StatfsCache {
     const fetching = this.#fetch(volume);
     // It may fail after the timeout, when nothing awaits it.
     fetching.catch(() => {});
-    const timeoutMs = volume.namespace.isConnected ? STATFS_TIMEOUT_MS : STATFS_DISCONNECTED_MS;
-    return await Promise.race([fetching, Bun.sleep(timeoutMs).then(() => known?.result ?? STATFS_UNKNOWN)]);
+    const { namespace } = volume;
+    do {
+      const fetched = await Promise.race([fetching, Bun.sleep(namespace.isConnected ? STATFS_TIMEOUT_MS : STATFS_DISCONNECTED_MS)]);
+      if (fetched !== undefined) return fetched;
+      if (namespace.shard.lastStatfs !== null) return toStatFs(namespace.shard.lastStatfs, volume);
+    } while (namespace.isConnected);
+    throw new FsError("EIO", "statfs: no storage node has reported the free space yet");
   }
 
   async #fetch(volume: Volume): Promise<StatFs> {
     const { refusals } = volume;
-    const { totalBytes, freeBytes, inodes, freeInodes } = await volume.namespace.shard.statfs();
-    // The node counts the mount's space credit as free, but fallocate has reserved part of it.
-    const freeBlocks = Math.floor(Math.max(0, freeBytes - volume.reservedBytes) / STATFS_BLOCK_BYTES);
-    // Inodes have no space of their own: report one for each free 4 KiB block, up to the inode quota.
-    const freeFiles = Math.min(freeBlocks, freeInodes ?? freeBlocks);
-    const result: StatFs = {
-      blockSize: STATFS_BLOCK_BYTES,
-      totalBlocks: Math.floor(totalBytes / STATFS_BLOCK_BYTES),
-      freeBlocks,
-      totalFiles: inodes + freeFiles,
-      freeFiles,
-      nameMax: NAME_MAX_BYTES,
-    };
+    const result = toStatFs(await volume.namespace.shard.statfs(), volume);
     this.#last.set(volume, { result, atMs: performance.now(), refusals });
     return result;
   }
+}
+
+function toStatFs({ totalBytes, freeBytes, inodes, freeInodes }: ResponseOf<"statfs">, { reservedBytes }: Volume): StatFs {
+  // The node counts the mount's space credit as free, but fallocate has reserved part of it.
+  const freeBlocks = Math.floor(Math.max(0, freeBytes - reservedBytes) / STATFS_BLOCK_BYTES);
+  // Inodes have no space of their own: report one for each free 4 KiB block, up to the inode quota.
+  const freeFiles = Math.min(freeBlocks, freeInodes ?? freeBlocks);
+  return {
+    blockSize: STATFS_BLOCK_BYTES,
+    totalBlocks: Math.floor(totalBytes / STATFS_BLOCK_BYTES),
+    freeBlocks,
+    totalFiles: inodes + freeFiles,
+    freeFiles,
+    nameMax: NAME_MAX_BYTES,
+  };
 }

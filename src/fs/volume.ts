@@ -138,6 +138,7 @@ export class Volume implements LockedContent {
   attach(kernel: KernelCache): void {
     this.#kernel = kernel;
     this.namespace.kernel = kernel;
+    this.namespace.shard.noteSpace();
     // After a handover the kernel may cache pages of open files that were recalled before it was attached.
     for (const inode of this.namespace.inodes) if (inode.isStale) this.namespace.invalidate(inode);
   }
@@ -617,6 +618,8 @@ export class Volume implements LockedContent {
     await this.#writer.writeOut(namespace, source, false);
     // The cached extents may refer to deleted chunks if another mount has written the file.
     if (!source.isUnchangedOrphan && !namespace.isFresh(source)) await namespace.refetch(source);
+    // Only the pool is sure to have its chunks. After EXDEV the kernel copies through memory.
+    if (await namespace.isStagedOutdated(source)) throw new FsError("EXDEV");
     const wanted = Math.min(length, COPY_MAX_BYTES);
     addOffset(to.offset, wanted);
     const { mode } = target;

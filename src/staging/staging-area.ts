@@ -416,7 +416,7 @@ export class StagingArea implements Staging {
     this.suspend();
     for (const dataset of this.#datasets.values()) dataset.manifest = null;
     const verifying = [...this.#datasets.values()].map(({ verified }) => verified);
-    await Promise.all([this.#lastWork, ...verifying]);
+    await Promise.all([this.#lastWork, this.#served.suspectsVerified, ...verifying]);
     this.suspend();
     this.#datasets.clear();
   }

@@ -5,8 +5,10 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
-import { cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { until } from "../support/deadline.ts";
+import { cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { killClient } from "../support/mount/mount-processes.ts";
+import { requestsDuring } from "../support/mount/request-counts.ts";
 import { cacheDirOf, controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
 
 setDefaultTimeout(60_000);
@@ -243,6 +245,59 @@ test("[PASS-1] the kernel's writeback cache disables passthrough, and reads retu
   expect(await sh('head -c 7 "$1"', set.file)).toBe("CHANGED");
   expect(await program.do("read reader")).not.toBe(set.sum);
   await program.end();
+});
+
+/** Reads the file with an empty page cache, checks its content, and tells whether the mount process was bypassed. */
+async function isPassedThrough({ mount, file, sum }: Staged): Promise<boolean> {
+  const requests = await requestsDuring(mount.path, async () => {
+    await sh('dd if="$1" iflag=nocache count=0 status=none', file);
+    expect(await sumOf(file)).toBe(sum);
+  });
+  return (requests.read ?? 0) === 0;
+}
+
+const imageOf = ({ mount }: Staged): string => join(poolOf(mount), "files", readdirSync(join(poolOf(mount), "files"))[0] ?? "");
+
+test.each([
+  ["truncated", 'truncate -s 500000 "$1"'],
+  ["extended", 'echo more >> "$1"'],
+  [
+    "altered under its old times",
+    'touch -r "$1" "$1.times"; printf 0123456789 | dd of="$1" conv=notrunc status=none; touch -r "$1.times" "$1"',
+  ],
+  ["swapped", `head -c ${BYTES} /dev/zero > "$1.new"; touch -r "$1" "$1.new"; mv "$1.new" "$1"`],
+  ["deleted", 'rm "$1"'],
+])("[CACHE-5, PASS-6] an image that was %s is not passed through until it is restaged", async (_, damage) => {
+  await using set = await staged();
+  const program = new Program();
+  // Later opens must not join this one.
+  await program.do(`open earlier ${set.file} O_RDONLY`);
+  await sh(damage, imageOf(set));
+  expect(await isPassedThrough(set)).toBe(false);
+  await until(async () => (await controlOf(poolOf(set.mount)).stats()).datasets[0]?.state === "incomplete");
+  await program.end();
+  await stage(poolOf(set.mount), set.dataset);
+  await until(() => isPassedThrough(set));
+});
+
+test("[PASS-6] an intact image stays passed through after restaging, and returns to it after a change of its attributes", async () => {
+  await using set = await staged();
+  await stage(poolOf(set.mount), set.dataset);
+  expect(await isPassedThrough(set)).toBe(true);
+  await sh('touch "$1"', imageOf(set));
+  await until(() => isPassedThrough(set));
+  expect((await controlOf(poolOf(set.mount)).stats()).datasets).toMatchObject([{ state: "complete" }]);
+});
+
+test("[PASS-7] with nopassthrough the mount process serves staged files, and two overlays stack on the mount", async () => {
+  await using set = await staged(["-o", "nopassthrough"]);
+  expect(await isPassedThrough(set)).toBe(false);
+  const stack = `cd "$1"; mount -t tmpfs layers .; cd "$1"; mkdir empty first second
+    mount -t overlay first -o "lowerdir=$2:empty" first; mount -t overlay second -o lowerdir=first:empty second; sha256sum < second/file`;
+  const args = ["-m", "sh", "-ec", stack, "sh", tempDirectory("layers-"), set.mount.path + set.dataset];
+  expect(await runOk("unshare", args)).toStartWith(set.sum);
+  const replaced = await run(KISEKI, ["mount", "--replace", set.mount.path, "-o", "passthrough"]);
+  expect(replaced).toMatchObject({ status: 2, stderr: expect.stringContaining("nopassthrough: can't be changed while") });
 });
 
 test("thousands of concurrent and sequential opens of staged files", async () => {

@@ -31,7 +31,8 @@ test("a whole namespace, and a directory of another one, are staged by one mount
     'cd "$1" && for n in default two; do mkdir -p $n/d/e; echo $n > $n/d/f; head -c 3000000 /dev/urandom > $n/d/e/big; done',
     first.path,
   );
-  const before = await seen(first.path);
+  const staged = (mount: TestMount): Promise<string[]> => Promise.all(["default", "two/d"].map((path) => seen(join(mount.path, path))));
+  const before = await staged(first);
   const [pool = ""] = poolsIn(cacheDir);
   await expect(stage(pool, "/")).rejects.toThrow("/: several namespaces; give a path in one of them, such as /default");
   expect(await stage(pool, "/default")).toMatchObject({ path: "/default", state: "complete", files: 2 });
@@ -41,7 +42,8 @@ test("a whole namespace, and a directory of another one, are staged by one mount
   const adopting = ["--cache-dir", cacheDir, "-o", `pool_id=${basename(pool)}`];
   try {
     const both = await TestMount.mount(node, { namespace: "default,two", args: adopting });
-    expect(await seen(both.path)).toBe(before);
+    expect(await sh('ls "$1"', both.path)).toBe("default\ntwo\n");
+    expect(await staged(both)).toEqual(before);
     await both.kill();
     const one = await TestMount.mount(node, { args: adopting });
     expect(await sh('cat "$1/d/f" && ls "$1/d/e"', one.path)).toBe("default\nbig\n");

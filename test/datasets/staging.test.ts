@@ -118,7 +118,7 @@ test("[STAGE-3] with the node stopped, everything in a dataset can be listed and
       'import mmap,sys,hashlib; f=open(sys.argv[1],"rb"); print(hashlib.sha256(mmap.mmap(f.fileno(),0,prot=mmap.PROT_READ)).hexdigest())';
     const sum = await runOk("python3", ["-c", mapped, join(mount.path, "way/to", name, "large")]);
     expect(before).toContain(sum.trim());
-    expect((await sh('ls -R "$1"', mount.path)).includes("deeper")).toBe(true);
+    expect((await sh('ls -R "$1"', join(mount.path, "way/to", name))).includes("deeper")).toBe(true);
     expect((await run("df", [mount.path])).status).toBe(0);
   } finally {
     await node.restart();

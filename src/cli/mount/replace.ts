@@ -20,6 +20,7 @@ const FIXED = {
   allowOther: "allow_other",
   acls: "acl",
   writebackCache: "writeback_cache",
+  passthrough: "nopassthrough",
   localLock: "local_lock",
   sharedMmap: "shared_mmap",
   kernelFlags: "generic mount options",

@@ -38,16 +38,17 @@ export function controlOf(place: PoolPlace): ControlClient {
   return new ControlClient(join(place.path, CONTROL_SOCKET));
 }
 
-/** The pools whose process responds. A pool that is being deleted counts as dead. */
-export async function livePools(places: readonly PoolPlace[]): Promise<LivePool[]> {
+/** The pools whose process responds. A pool that is being deleted counts as dead. `onHung` gets those whose process is there but silent. */
+export async function livePools(places: readonly PoolPlace[], onHung?: (place: PoolPlace) => void): Promise<LivePool[]> {
   const asked = await Promise.all(
     places.map(async (place) => {
       const client = controlOf(place);
       try {
         return { place, client, status: await client.status() };
       } catch (error) {
-        if (error instanceof ControlUnreachable) return null;
-        throw error;
+        if (!(error instanceof ControlUnreachable)) throw error;
+        if (error.cause instanceof Error && error.cause.name === "TimeoutError") onHung?.(place);
+        return null;
       }
     }),
   );

@@ -120,7 +120,9 @@ function described({ path, files, bytes }: Pick<StagedDataset, "path" | "files" 
 }
 
 async function showStatus(places: readonly PoolPlace[], json: boolean): Promise<void> {
-  const pools = await livePools(places);
+  const pools = await livePools(places, ({ id }) => {
+    if (json) process.stderr.write(`kiseki: warning: pool ${id} is left out, because its process does not respond\n`);
+  });
   for (const { place, status } of pools) {
     if (json) {
       process.stdout.write(`${JSON.stringify({ ...status, path: place.path })}\n`);
@@ -170,8 +172,11 @@ async function deleted(pool: string, pid: number): Promise<void> {
 }
 
 async function releaseAll(cacheDir: string, filter: PoolFilter): Promise<void> {
-  const living = await livePools(poolPlaces(cacheDir, filter));
   const failures: unknown[] = [];
+  const living = await livePools(poolPlaces(cacheDir, filter), (place) => {
+    const message = `pool ${place.id}: its process does not respond, so its datasets stay staged; try again, or end that process`;
+    failures.push(new CommandError(ExitStatus.failure, message));
+  });
   for (const { client, place } of living) {
     const record = readPoolRecord(lockPath(place.path));
     // One pool's failure must not leave the plaintext of the others behind.

@@ -10,7 +10,7 @@ import type { KeyRing } from "../../crypto/key-ring.ts";
 import { requireSealed } from "../../crypto/renamed-namespaces.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { RenamedNamespaces, RequestOf, ResponseOf } from "../../protocol/messages.ts";
-import { snapshotAddress } from "../../protocol/model/snapshots.ts";
+import { namespaceOf, snapshotAddress } from "../../protocol/model/snapshots.ts";
 
 /** Stored in the pool, for a mount that adopts it without a node. */
 const NAMES_FILE = "names.json";
@@ -29,8 +29,8 @@ export class NamespaceNames {
   readonly #keys: KeyRing;
   readonly #poolPath: string | null;
   #version = 0;
-  /** Original names of the namespaces in the node's last listing. */
-  #there: readonly string[] = [];
+  /** Original names of the namespaces in the node's last listing; null: there has been none. */
+  #there: readonly string[] | null = null;
   /** Original name to current name, for renamed namespaces. */
   #called: ReadonlyMap<string, string> = new Map();
 
@@ -55,6 +55,15 @@ export class NamespaceNames {
     return this.#there.map((ns) => ({ ns, name: this.nameOf(ns) }));
   }
 
+  get lastListed(): readonly string[] | null {
+    return this.#there;
+  }
+
+  /** Whether a listing would name this namespace or snapshot address, if its namespace exists. */
+  isListable(address: string): boolean {
+    return this.#addressOf(namespaceOf(address)) === address;
+  }
+
   /** A grant of one snapshot shows it in place of the namespace. */
   #addressOf(ns: string): string {
     const snapshot = this.#keys.grant?.namespaces.find((entry) => entry.ns === ns)?.snapshot ?? null;
@@ -68,7 +77,7 @@ export class NamespaceNames {
   /** Maps a current name to the original one, whether or not it exists. @throws NodeError "not_found" for a former name */
   find(name: string): string {
     // Without a listing from a node, use the stored renames, which include deleted namespaces.
-    const known = this.#there.length > 0 ? this.#there : [...this.#called.keys()];
+    const known = this.#there !== null && this.#there.length > 0 ? this.#there : [...this.#called.keys()];
     const found = known.find((ns) => this.nameOf(ns) === name);
     if (found !== undefined) return found;
     const other = this.#called.get(name);

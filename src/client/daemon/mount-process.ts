@@ -181,7 +181,7 @@ async function serveMount(job: MountJob, incomingHandover: FormerProcess | null)
       writebackCache: config.writebackCache,
       locks: { flock: !["flock", "all"].includes(config.localLock), posix: !["posix", "all"].includes(config.localLock) },
       // Only root may register backing files, and only the reply to an OPEN can name one.
-      passthrough: !isImmutable && process.geteuid?.() === 0 && opened.settings.cacheMode !== "bypass",
+      passthrough: config.passthrough && !isImmutable && process.geteuid?.() === 0 && opened.settings.cacheMode !== "bypass",
       sharedMappings: config.sharedMmap === "local",
       generic: config.kernelFlags.filter((flag) => process.geteuid?.() === 0 || !ROOT_ONLY_FLAGS.includes(flag)),
       log,

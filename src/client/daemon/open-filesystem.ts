@@ -197,12 +197,10 @@ async function openVolumes(
     return volume;
   };
   const browsed: SnapshotSource = {
-    list: async (ns, known) =>
-      await withOutageFallback(
-        calls.outage,
-        () => listSnapshots(client.node, ns).catch((error) => Promise.reject(toFsError(error, "snapshotList"))),
-        () => known,
-      ),
+    list: async (ns, known) => {
+      const list = () => listSnapshots(client.node, ns).catch((error) => Promise.reject(toFsError(error, "snapshotList")));
+      return await (known === null ? list() : withOutageFallback(calls.outage, list, () => known));
+    },
     open: (address, index) => addSnapshot(address, index, BROWSED_INODES_MAX),
   };
   const openVolume = async (name: string, index: number): Promise<Volume> => {
@@ -304,14 +302,16 @@ function* cachedStates(volume: Volume | undefined): Generator<{ ino: number; ver
 /** One namespace is mounted directly. Several or all get a directory each, and those in `order` keep their indexes. */
 async function openTree(
   calls: NodeCalls,
-  { names, namespaces, owner }: Client,
+  { names, namespaces, owner, staging }: Client,
   order: readonly string[],
   open: (ns: string, index: number) => Promise<Volume>,
   shared: Omit<FilesystemOptions, "volumes" | "root">,
 ): Promise<Filesystem> {
   const existing = async (): Promise<string[]> => (await names.list(calls)).map(({ ns }) => ns);
+  // A mount that starts without a node knows only the namespaces of its datasets.
+  const staged = calls.connected ? [] : (staging?.calls.namespaces.filter((ns) => names.isListable(ns)) ?? []);
+  const known = names.lastListed ?? (staged.length > 0 ? staged : await existing());
   if (namespaces !== "all") {
-    const known = await existing();
     for (const ns of namespaces) {
       if (known.includes(ns)) continue;
       const name = names.nameOf(ns);
@@ -322,13 +322,14 @@ async function openTree(
     const [only] = namespaces;
     if (namespaces.length === 1 && only !== undefined) return new Filesystem({ volumes: [await open(only, 0)], root: null, ...shared });
   }
-  let seen: readonly string[] = namespaces === "all" ? [] : namespaces;
-  const shown = async (): Promise<readonly string[]> => {
-    if (namespaces === "all") seen = await withOutageFallback(calls.outage, existing, () => seen);
-    return seen;
+  const shown = async (): Promise<readonly string[]> =>
+    namespaces === "all" ? await existing().catch((error) => Promise.reject(toFsError(error, "namespaceList"))) : namespaces;
+  const recent = async (): Promise<readonly string[]> => {
+    const last = namespaces === "all" ? names.lastListed : namespaces;
+    return await (last === null ? shown() : withOutageFallback(calls.outage, shown, () => last));
   };
-  const root = new MountRoot({ namespaces: shown, nameOf: (ns) => names.nameOf(ns), open, owner });
+  const root = new MountRoot({ namespaces: shown, recentNamespaces: recent, nameOf: (ns) => names.nameOf(ns), open, owner });
   await root.openInOrder(order);
-  for (const ns of await shown()) await root.open(ns);
+  for (const ns of namespaces === "all" ? known : namespaces) await root.open(ns);
   return new Filesystem({ volumes: [], root, ...shared });
 }

@@ -236,6 +236,8 @@ export class FileReader {
       return await this.#store.pinBlocks(missing, fresh);
     } catch (error) {
       if (!isGoneFromNode(error) || inode.isGone) throw error;
+      // The pool has lost the chunk too, so only the node's version of a staged file can be read.
+      namespace.giveUpStaged(inode);
       if (await hasChanged(namespace, inode, version)) return null;
       throw new FsError("EIO", `inode ${inode.ino}: one of its chunks is missing or corrupt on the storage node`, { cause: error });
     }

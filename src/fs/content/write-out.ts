@@ -116,6 +116,8 @@ async function prepare(
     return layer;
   } catch (error) {
     if (!isGoneFromNode(error)) throw error;
+    // Otherwise the fetch would return the staged version again.
+    namespace.giveUpStaged(inode);
     await namespace.fetch(inode.number);
     if (!namespace.shard.isSameVersion(inode.version, basis)) return null;
     throw new CorruptionError(`a chunk of inode ${inode.ino}`);

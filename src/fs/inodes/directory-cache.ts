@@ -133,7 +133,9 @@ export class DirectoryCache {
       return found?.inode ?? null;
     }
     if (directory.listing !== null || (worthListing && this.#listingCredit.take(entries))) {
-      const listed = this.listWhole(dir);
+      // A listing that waits for the node must not block the path to a staged dataset, which lookupNow resolves without one.
+      const list = (): Promise<void> => this.listWhole(dir);
+      const listed = this.#cache.isStaged(dir) ? list() : withOutageFallback(this.#calls.outage, list, () => undefined);
       listAhead(this.#cache, this, dir, this.#listingCredit);
       await listed;
       const entry = directory.find(name);

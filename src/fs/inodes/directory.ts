@@ -62,7 +62,12 @@ export class Directory {
 
   /** Every entry is known: a name that isn't here does not exist. */
   get isComplete(): boolean {
-    return this.#isComplete && this.#baseBumps + this.#ownBumps >= this.#seenBumps;
+    return this.#isComplete && !this.#hasForeignBumps;
+  }
+
+  /** A response has shown that another mount changed the names after the last complete listing. */
+  get #hasForeignBumps(): boolean {
+    return this.#baseBumps + this.#ownBumps < this.#seenBumps;
   }
 
   /** Nothing is cached that could be stale. */
@@ -97,8 +102,7 @@ export class Directory {
 
   /** Like find, among the expired entries. */
   findExpired(name: Name): DirectoryEntry | undefined {
-    const expired = this.#expired;
-    return expired === null ? undefined : (expired.entries.get(name) ?? (expired.isComplete ? ABSENT : undefined));
+    return this.#expired?.entries.get(name) ?? (this.expiredEntries === null ? undefined : ABSENT);
   }
 
   /** All names that the kernel may have cached, including negative and expired entries. */
@@ -107,9 +111,9 @@ export class Directory {
     if (this.#expired !== null) for (const known of this.#expired.entries) if (!this.#entries.has(known[0])) yield known;
   }
 
-  /** The expired entries; null unless they were complete. */
+  /** The expired entries; null unless they were complete, and are not known to be outdated. */
   get expiredEntries(): ReadonlyMap<Name, DirectoryEntry> | null {
-    return this.#expired?.isComplete === true ? this.#expired.entries : null;
+    return this.#expired?.isComplete === true && !this.#hasForeignBumps ? this.#expired.entries : null;
   }
 
   /** Caches an entry from a response, unless the directory has changed since the request. `askedAt` is `changes` at that time. */

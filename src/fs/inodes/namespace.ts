@@ -29,7 +29,7 @@ import { FileType } from "../records/inode-record.ts";
 import { CorruptionError, isPlaceholderNumber } from "../shard/corruption.ts";
 import { InodeNumbers } from "../shard/inode-numbers.ts";
 import type { LoadedInode } from "../shard/loaded.ts";
-import type { NodeCalls } from "../shard/node-calls.ts";
+import { type NodeCalls, toFsError } from "../shard/node-calls.ts";
 import { withOutageFallback } from "../shard/outage-fallback.ts";
 import type { ShardClient } from "../shard/shard-client.ts";
 import { DirectoryCache } from "./directory-cache.ts";
@@ -342,6 +342,15 @@ export class NamespaceCache {
   /** Requests about a staged inode need no round trip. */
   isStaged(inode: Inode): boolean {
     return this.#calls.isStaged?.(this.shard.name, inode.number) ?? false;
+  }
+
+  /** The inode is staged, and the node has another version of it, or none. Its chunks may then be gone. @throws FsError */
+  async isStagedOutdated({ number, version }: Inode): Promise<boolean> {
+    try {
+      return (await this.#calls.isStagedOutdated?.(this.shard.name, number, version)) ?? false;
+    } catch (error) {
+      throw toFsError(error, "checking a staged file");
+    }
   }
 
   /** The plaintext of a staged file's region 0; null if there is none, or this client has buffered changes of the file. */

@@ -29,6 +29,8 @@ export interface NodeCalls {
   rejectResponse?(what: string): void;
   /** Requests about the inode are served from a staged dataset, without a round trip. */
   isStaged?(namespace: string, ino: number): boolean;
+  /** Asks the node whether it has changed or deleted a staged inode since this version. False if it is not staged. */
+  isStagedOutdated?(namespace: string, ino: number, version: number): Promise<boolean>;
   /** Region 0 of a staged file, without the cost of a request. null: it is not staged, or has none. */
   stagedRegion?(namespace: string, ino: number): StoredRecord | null;
 }

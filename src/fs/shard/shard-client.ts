@@ -66,6 +66,8 @@ export class ShardClient {
   /** The sequence numbers of the newest known delta, and of the newest one known to be durable. */
   lastSeq = 0;
   durableSeq = 0;
+  /** The latest response to statfs; null: none yet. */
+  lastStatfs: ResponseOf<"statfs"> | null = null;
 
   /** `log` gets one message for each corrupt record. `name`: a snapshot's address differs from the namespace of its keys. */
   constructor(
@@ -309,7 +311,17 @@ export class ShardClient {
   async statfs(): Promise<ResponseOf<"statfs">> {
     // Flush so that buffered changes count. Ignore failures: df must work when the node is full.
     await this.flush().catch(() => undefined);
-    return (await this.#call("statfs", { ns: this.name })).response;
+    return await this.#fetchStatfs();
+  }
+
+  /** Requests the free space, so that statfs(2) has figures if an outage begins before its first call. */
+  noteSpace(): void {
+    this.#fetchStatfs().catch(() => undefined);
+  }
+
+  async #fetchStatfs(): Promise<ResponseOf<"statfs">> {
+    this.lastStatfs = (await this.#call("statfs", { ns: this.name })).response;
+    return this.lastStatfs;
   }
 
   /** Some acknowledged changes are not on the node yet. */

@@ -11,7 +11,7 @@ import { NAMESPACE_SPAN } from "../inodes/namespace.ts";
 import { FsError, isStale } from "../posix/errno.ts";
 import type { Attr, Name } from "../posix/vfs.ts";
 import { FileType } from "../records/inode-record.ts";
-import { COOKIE_MIN } from "../shard/loaded.ts";
+import { COOKIE_MIN, hashText } from "../shard/loaded.ts";
 import { fillDots, type SyntheticDirectory, syntheticAttr } from "../synthetic-directory.ts";
 import type { Volume } from "../volume.ts";
 
@@ -31,8 +31,8 @@ const CACHED_SNAPSHOTS_MAX = 4;
 export type IndexedSnapshot = readonly [index: number, address: string];
 
 export interface SnapshotSource {
-  /** Falls back to `known` during an outage. */
-  list(ns: string, known: readonly SnapshotInfo[]): Promise<readonly SnapshotInfo[]>;
+  /** During an outage it falls back to `known`, or waits if that is null. */
+  list(ns: string, known: readonly SnapshotInfo[] | null): Promise<readonly SnapshotInfo[]>;
   open(address: string, index: number): Volume;
 }
 
@@ -128,15 +128,17 @@ export class SnapshotDirectories {
     };
   }
 
-  async #list(live: Volume): Promise<readonly SnapshotInfo[]> {
-    const snapshots = await this.#source.list(live.name, this.#listed.get(live) ?? []);
+  /** No lease covers the last listing, so it cannot show that a snapshot is absent. It serves in an outage only if it has `wanted`. */
+  async #list(live: Volume, wanted?: Name): Promise<readonly SnapshotInfo[]> {
+    const last = this.#listed.get(live) ?? [];
+    const snapshots = await this.#source.list(live.name, last.some(({ name }) => name === wanted) ? last : null);
     this.#listed.set(live, snapshots);
     return snapshots;
   }
 
   /** Asks the node every time: it does not notify mounts when a name passes to a new snapshot. */
   async #lookupSnapshot(live: Volume, name: Name): Promise<Attr | null> {
-    const found = (await this.#list(live)).find((snapshot) => snapshot.name === name);
+    const found = (await this.#list(live, name)).find((snapshot) => snapshot.name === name);
     if (found === undefined) return null;
     const address = snapshotAddress(live.name, found.id);
     const index = this.#indexOf(address, found.id);
@@ -169,9 +171,10 @@ function innerIno(live: Volume): number {
   return outerIno(live) + 1;
 }
 
+/** Needs no lookup in the top directory, which may not be staged with this one. */
 async function isStoredOuter({ namespace }: Volume, number: number): Promise<boolean> {
-  if ((await namespace.get(number)).stored.parent !== namespace.topNumber) return false;
-  return (await namespace.directories.lookup(await namespace.getDirectory(namespace.topNumber), OUTER_NAME))?.number === number;
+  const { parent, nameSum } = (await namespace.get(number)).stored;
+  return parent === namespace.topNumber && nameSum === hashText(namespace.shard.nameHash(parent, OUTER_NAME));
 }
 
 async function attrOf({ namespace }: Volume, ino: number): Promise<Attr> {

@@ -63,6 +63,10 @@ export class SnapshotNodeCalls implements NodeCalls {
     return this.#calls.isStaged?.(namespace, ino) ?? false;
   }
 
+  async isStagedOutdated(namespace: string, ino: number, version: number): Promise<boolean> {
+    return (await this.#calls.isStagedOutdated?.(namespace, ino, version)) ?? false;
+  }
+
   stagedRegion(namespace: string, ino: number): StoredRecord | null {
     return this.#calls.stagedRegion?.(namespace, ino) ?? null;
   }

@@ -9,6 +9,7 @@ import { seek } from "../../../ffi/libc/flock.ts";
 import { punchHole } from "../../../ffi/libc/libc.ts";
 import { padded } from "../../cache/disk/staging-disk.ts";
 import { MIB } from "../../protocol/limits.ts";
+import { stampOf } from "./image-stamp.ts";
 
 /** The unit in which ranges are zeroed or compared with zeros. */
 const PIECE_BYTES = MIB;
@@ -69,6 +70,10 @@ export class DataFile implements Disposable {
 
   get size(): number {
     return fstatSync(this.#fd).size;
+  }
+
+  get stamp(): string {
+    return stampOf(fstatSync(this.#fd, { bigint: true }));
   }
 
   resize(bytes: number): void {

@@ -87,7 +87,7 @@ export class PoolFiles {
     return image.isUnused ? null : image;
   }
 
-  /** The file is deleted. A later one of its name may have another size. */
+  /** The file is deleted or may have been replaced. Later opens must not join the passthrough readers of the old one. */
   forget(path: string): void {
     this.#images.delete(path);
   }

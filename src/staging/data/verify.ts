@@ -1,4 +1,4 @@
-/** Compares images and packs with the checksums in a manifest. */
+/** Compares images and packs with the checksums in a manifest, and records the stamps of intact images. */
 import { type FaultKind, faultKind } from "../../cache/disk/disk-faults.ts";
 import { padded } from "../../cache/disk/staging-disk.ts";
 import type { BlockArena } from "../../cache/memory/block-arena.ts";
@@ -94,6 +94,13 @@ export async function verifyData(options: VerifyOptions): Promise<void> {
   manifest.verifiedIno = Number.POSITIVE_INFINITY;
 }
 
+/** Reads one image of a manifest. @throws as verifyData */
+export async function verifyImage(options: VerifyOptions, ino: number): Promise<void> {
+  await using window = new CellWindow(options.arena, options.signal);
+  await verifyFile(options, ino, window, new Pacer(options.signal));
+  await window.finish();
+}
+
 async function verifyFile(options: VerifyOptions, file: number, window: CellWindow, pacer: Pacer): Promise<void> {
   const { manifest, files, arena, signal, onFault, onCorrupt } = options;
   const [first] = manifest.places.inFile(file);
@@ -108,41 +115,64 @@ async function verifyFile(options: VerifyOptions, file: number, window: CellWind
     for (const place of places) onCorrupt(place);
   };
   const opened = await openChecked(options, first, path, pacer);
-  if (!(opened instanceof DataFile)) {
+  if ("why" in opened) {
     for (const place of manifest.places.inFile(file)) {
       reject([place], opened.kind, opened.why);
       await pacer.pace();
     }
     return;
   }
-  using data = opened;
+  using data = opened.data;
+  // The loop counts as one, because a batch can end before the next has started.
+  let unfinished = 1;
+  const finishOne = (): void => {
+    if (--unfinished === 0 && opened.stamp !== null && !isReported && !signal.aborted) recordStamp(options, file, path, opened.stamp);
+  };
   for (const { places, blocks } of batchesOf(manifest, file)) {
     await pacer.pace();
+    unfinished++;
     await window.start(blocks, async (cells) => {
       using held = data.retain();
       await corruptPlaces(arena, held, places, cells).then(
         (corrupt) => reject(corrupt, "crc", "a block fails its checksum"),
         (error) => reject(places, faultKind(error), messageOf(error)),
       );
+      finishOne();
     });
+  }
+  finishOne();
+}
+
+function recordStamp({ manifest, files }: VerifyOptions, ino: number, path: string, stamp: string): void {
+  if (manifest.stampOf(ino) === stamp) return;
+  files.forget(path);
+  try {
+    manifest.setStamp(ino, stamp);
+  } catch (error) {
+    // A full or read-only disk costs the file its passthrough, and not the dataset.
+    if (!(error instanceof ManifestError)) throw error;
   }
 }
 
-/** Opens a file. For an image that the kernel may read, also checks what no checksum covers: its size and its holes. */
+/**
+ * Opens a file. For an image that the kernel may read, also checks what no checksum covers: its size and its holes. Only such an image has
+ * a stamp, which is taken before any check.
+ */
 async function openChecked(
   { manifest, canonical, signal }: VerifyOptions,
   first: Place,
   path: string,
   pacer: Pacer,
-): Promise<DataFile | { kind: FaultKind; why: string }> {
+): Promise<{ data: DataFile; stamp: string | null } | { kind: FaultKind; why: string }> {
   const row = isImage(first) && manifest.isComplete ? manifest.inode(first.file) : null;
   const size = row?.state === StageState.staged ? Number(manifest.attributes(canonical, row.ino).size) : null;
   try {
     using data = new DataFile(path, "read");
+    const stamp = size === null ? null : data.stamp;
     if (size !== null && data.size !== size) return { kind: "short", why: "has the wrong size" };
     if (size !== null && row?.bytes !== size && !(await areHolesZero(manifest, first.file, data, pacer)))
       return { kind: "crc", why: "a hole contains data" };
-    return data.retain();
+    return { data: data.retain(), stamp };
   } catch (error) {
     if (error instanceof ManifestError || signal.aborted) throw error;
     return { kind: faultKind(error), why: messageOf(error) };

@@ -61,6 +61,10 @@ export class Canonical {
     return inode.attr === null ? null : inode;
   }
 
+  space(): Promise<ResponseOf<"statfs">> {
+    return this.#ask("statfs", { ns: this.namespace });
+  }
+
   /** null: no such name. */
   async lookup(dir: FileRef, name: string): Promise<FoundEntry | null> {
     const key = dentryKey(dir.number, nameHash(this.#keys, dir.number, name));

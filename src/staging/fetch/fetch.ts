@@ -13,6 +13,7 @@ import { NodeError } from "../../protocol/errors.ts";
 import { MIB } from "../../protocol/limits.ts";
 import { CellWindow } from "../data/cell-window.ts";
 import { DataFile } from "../data/data-file.ts";
+import { stampAt } from "../data/image-stamp.ts";
 import { diskUsage, type PoolFiles } from "../data/pool-files.ts";
 import { BATCH_BLOCKS, blocksIn, corruptPlaces, crcsOf, gapsIn } from "../data/verify.ts";
 import type { DataFileName, Place } from "../manifest/chunk-places.ts";
@@ -27,7 +28,8 @@ const RUN_BLOCKS = 16;
 /** The next pack starts at this size. The packs of a terabyte then fit L2's cache of descriptors. */
 const PACK_BYTES = 4_096 * MIB;
 
-export interface FetchOptions extends Pick<PlanOptions, "canonical" | "manifest" | "previous" | "signal" | "beforePage" | "onDone"> {
+export interface FetchOptions
+  extends Pick<PlanOptions, "canonical" | "manifest" | "previous" | "complete" | "signal" | "beforePage" | "onDone"> {
   readonly files: PoolFiles;
   readonly disk: StagingDisk;
   readonly space: Space;
@@ -115,11 +117,16 @@ export class Fetch {
       else presentBytes += place.bytes;
     }
     let missingBytes = row.bytes - presentBytes;
+    if (missingBytes === 0 && this.#inheritStamp(row.ino, path)) return;
     // The kernel reads a leftover image's size and holes too, and no checksum covers them.
     const isLeftOver = sizeOnDisk !== undefined;
     if (missingBytes === 0 && size === row.bytes && this.#options.previous?.places.uses(name) === true) return;
     using data = this.#create(path);
+    files.forget(path);
     data.resize(size);
+    // This run vouches only for what it writes. Any other image gets its stamp when it is verified, at its first open.
+    const isNew = presentBytes === 0;
+    const hasOldHoles = isLeftOver && size !== row.bytes;
     const target = { name, data, creditBytes: isLeftOver ? Math.max(0, diskUsage(path) - padded(presentBytes)) : 0 };
     for (const chunk of missingBytes === 0 ? [] : chunksOf(manifest, canonical, row)) {
       await this.#pacer.pace();
@@ -130,15 +137,25 @@ export class Fetch {
         if (!(await this.#fetch({ ref, cells }))) return;
         await this.#store(target, start, [{ ref, cells }], blocksIn(this.#options.arena, ref.bytes, cells));
         missingBytes -= ref.bytes;
+        if (missingBytes === 0 && isNew && !hasOldHoles) manifest.setStamp(row.ino, data.stamp);
         onDone(missingBytes === 0 ? 1 : 0, ref.bytes);
       });
     }
-    if (!isLeftOver || size === row.bytes) return;
+    if (!hasOldHoles) return;
     await this.#window.finish();
     for (const gap of missingBytes === 0 ? gapsIn(manifest, row.ino, size) : []) {
       if (!(await data.isZero(gap))) await data.zero(gap);
       await this.#pacer.pace();
     }
+  }
+
+  /** Copies the stamp of an unchanged image from a dataset that has it. Returns whether there is one. */
+  #inheritStamp(ino: number, path: string): boolean {
+    const { manifest, complete } = this.#options;
+    const stamp = stampAt(path);
+    if (stamp === null || !complete.some((other) => other.inodeFilter.mayHave(ino) && other.stampOf(ino) === stamp)) return false;
+    manifest.setStamp(ino, stamp);
+    return true;
   }
 
   // ---- packs ----

@@ -35,7 +35,7 @@ export class StageRun {
 
   /** @throws StagingError, CacheCapacityExceeded, the signal's reason, and node, disk or transport errors */
   async run(): Promise<void> {
-    const { disk, manifest, manifestSpace, verifyReused, onProgress } = this.#options;
+    const { canonical, disk, manifest, manifestSpace, verifyReused, onProgress } = this.#options;
     const progress = this.#progress;
     const options = {
       ...this.#options,
@@ -52,6 +52,7 @@ export class StageRun {
     this.#report({ ...walk.found, walked: true });
     if (walk.unstagedLinks.count > 0) progress.unstagedLinks = walk.unstagedLinks;
     manifest.transaction(() => manifest.setTotals({ files: progress.files, bytes: progress.bytes }));
+    manifest.setSpace(await canonical.space());
     await verifyReused();
     for (let tries = 1; ; tries++) {
       Object.assign(progress, walk.found);

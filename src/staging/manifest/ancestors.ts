@@ -1,6 +1,6 @@
 /** The tables of a manifest with the directories on the paths to the dataset and to its links' targets, for use while no node is reachable. */
 import type { Counters, StoredRecord } from "../../protocol/messages.ts";
-import { dentryKey, dentryPrefix, inodeKey, inodeOfKey, prefixEnd } from "../../protocol/model/record-keys.ts";
+import { inodeKey, inodeOfKey } from "../../protocol/model/record-keys.ts";
 import type { KeyFilter } from "./key-filter.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
 
@@ -30,18 +30,6 @@ export class Ancestors {
 
   counters(ino: number): Counters | null {
     return this.#tables.get("SELECT links, entries, mtimeSec, mtimeNsec, bumps FROM above_folder WHERE ino = ?", ino);
-  }
-
-  /** The first entries after a hash. */
-  entries(dir: number, after: Uint8Array, limit: number): { hash: Uint8Array; dentry: StoredRecord }[] {
-    const prefix = dentryPrefix(dir);
-    const rows = this.#tables.all<StoredRecord & { key: Uint8Array }>(
-      "SELECT key, version, link, value FROM above WHERE key > ? AND key < ? ORDER BY key LIMIT ?",
-      after.length === 0 ? prefix : dentryKey(dir, after),
-      prefixEnd(prefix) ?? prefix,
-      limit,
-    );
-    return rows.map(({ key, ...dentry }) => ({ hash: key.slice(prefix.length), dentry }));
   }
 
   put(key: Uint8Array, { version, link, value }: StoredRecord): void {

@@ -10,7 +10,7 @@ import { Database, SQLiteError, type SQLQueryBindings, type Statement } from "bu
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { InodeAttributes } from "../../fs/records/inode-record.ts";
 import { messageOf } from "../../message-of.ts";
-import type { Counters, InodeBundle, ListEntry, StoredRecord } from "../../protocol/messages.ts";
+import type { Counters, InodeBundle, ListEntry, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
 import { dentryKey, dentryPrefix, inodeKey, inodePrefix, NAME_HASH_BYTES, prefixEnd, regionKey } from "../../protocol/model/record-keys.ts";
 import type { Canonical } from "../fetch/canonical.ts";
 import { ANCESTORS_SCHEMA, Ancestors } from "./ancestors.ts";
@@ -380,7 +380,30 @@ export class Manifest {
     }
   }
 
+  /** The namespace's size and free space at staging time; null if a release before 0.4.0 staged it. */
+  get space(): ResponseOf<"statfs"> | null {
+    const stored = this.#meta("space");
+    try {
+      return stored === null ? null : (JSON.parse(stored) as ResponseOf<"statfs">);
+    } catch (cause) {
+      throw new ManifestError(this, `${this.file}: its figures of free space are corrupt`, { cause });
+    }
+  }
+
+  /** The stamp of an inode's image when it was last known to be intact (data/image-stamp.ts); null: none. */
+  stampOf(ino: number): string | null {
+    return this.#meta(`stamp ${ino}`);
+  }
+
   // ---- writing ----
+
+  setSpace(space: ResponseOf<"statfs">): void {
+    this.#setMeta("space", JSON.stringify(space));
+  }
+
+  setStamp(ino: number, stamp: string): void {
+    this.#setMeta(`stamp ${ino}`, stamp);
+  }
 
   /** Starts a pass over an unfinished manifest. Returns whether it is the first. */
   startPass(): boolean {

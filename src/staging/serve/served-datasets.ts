@@ -1,8 +1,9 @@
 /** Starts and stops serving complete manifests: their records through StagedCalls, their chunks through L2, and their images to the kernel. */
 import type { BackingFile } from "../../cache/images/backing-file.ts";
 import { namespaceOf } from "../../protocol/model/snapshots.ts";
+import { stampAt } from "../data/image-stamp.ts";
 import type { PoolFiles } from "../data/pool-files.ts";
-import { verifyData } from "../data/verify.ts";
+import { type VerifyOptions, verifyData, verifyImage } from "../data/verify.ts";
 import type { Dataset } from "../dataset.ts";
 import { Canonical } from "../fetch/canonical.ts";
 import { PACKED_MAX_BYTES } from "../fetch/layout.ts";
@@ -19,6 +20,9 @@ export class ServedDatasets {
   readonly #options: StagingOptions;
   readonly #files: PoolFiles;
   readonly #onDropped: (manifest: Manifest) => void;
+  /** Images whose stamp has changed, by path. They are verified one after the other. */
+  readonly #suspects = new Set<string>();
+  #suspectsVerified: Promise<void> = Promise.resolve();
 
   /** `onDropped`: this manifest is corrupt, and is no longer served. */
   constructor(options: StagingOptions, files: PoolFiles, onDropped: (manifest: Manifest) => void) {
@@ -77,8 +81,27 @@ export class ServedDatasets {
 
   /** Reads all data of a manifest, complete or not, and discards the corrupt chunks. @throws ManifestError; the signal's reason */
   verify(manifest: Manifest, signal: AbortSignal): Promise<void> {
+    return verifyData(this.#verifyOptions(manifest, signal));
+  }
+
+  /** Resolves when no image is being verified on behalf of an open. */
+  get suspectsVerified(): Promise<void> {
+    return this.#suspectsVerified;
+  }
+
+  /** An intact image gets a new stamp, and a corrupt one loses its places. */
+  #verifySuspect(manifest: Manifest, ino: number, path: string): void {
+    if (this.#suspects.has(path)) return;
+    this.#suspects.add(path);
+    this.#suspectsVerified = this.#suspectsVerified
+      .then(() => verifyImage(this.#verifyOptions(manifest, manifest.closed), ino))
+      .catch((error) => this.#verifyFailed(manifest, error))
+      .finally(() => this.#suspects.delete(path));
+  }
+
+  #verifyOptions(manifest: Manifest, signal: AbortSignal): VerifyOptions {
     const { arena, disk } = this.#options;
-    return verifyData({
+    return {
       manifest,
       canonical: this.canonical(manifest.name.namespace),
       files: this.#files,
@@ -86,7 +109,7 @@ export class ServedDatasets {
       signal,
       onFault: (kind, detail) => disk.onFault(kind, detail),
       onCorrupt: (place) => this.discard(manifest, place),
-    });
+    };
   }
 
   /** See StagedChunks. */
@@ -140,7 +163,13 @@ export class ServedDatasets {
     try {
       const row = staged.manifest.inode(ino);
       if (row?.version !== version || row.state !== StageState.staged) return null;
-      const image = this.#files.image(this.#files.pathOf(staged.manifest.name, { file: ino, version: row.imageVersion }), bytes);
+      const path = this.#files.pathOf(staged.manifest.name, { file: ino, version: row.imageVersion });
+      const stamp = stampAt(path);
+      if (stamp === null || stamp !== staged.manifest.stampOf(ino)) {
+        this.#verifySuspect(staged.manifest, ino, path);
+        return null;
+      }
+      const image = this.#files.image(path, bytes);
       return image.bytes === bytes ? image : null;
     } catch (error) {
       if (!(error instanceof ManifestError)) throw error;

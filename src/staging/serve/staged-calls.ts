@@ -1,21 +1,20 @@
 /**
  * A proxy for the node in a mount with staged datasets. Requests about staged inodes are served from the manifests, so they see a fixed
  * state and need no node. All others are forwarded. A local change removes its inodes from the staged view before it is sent.
+ *
+ * A manifest has only those entries of a dataset's ancestors that lead to the dataset. Without a node it can resolve these names, but never
+ * list an ancestor: an application would take the part for the whole.
  */
 import { RESPONSE_TARGET_BYTES } from "../../protocol/limits.ts";
 import type { Counters, Delta, InodeBundle, InodeWant, ListEntry, RequestOf, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
-import { inodeOfKey, regionKey } from "../../protocol/model/record-keys.ts";
-import { namespaceOf } from "../../protocol/model/snapshots.ts";
+import { inodeKey, inodeOfKey, regionKey } from "../../protocol/model/record-keys.ts";
 import type { ClientRequestOp } from "../../transport/rpc-client/node-client-options.ts";
 import type { AnyCalls } from "../any-calls.ts";
 import { ManifestError } from "../manifest/manifest.ts";
 import { StagedView } from "./staged-view.ts";
 
-/** Long enough for a node's restart. After it, a dataset's ancestors are listed as they were at staging time. */
-const UNREACHABLE_AFTER_MS = 2_000;
+/** How often a request that a manifest could serve checks whether the connection is lost. */
 const LOOK_EVERY_MS = 200;
-/** A bump count that never matches a complete listing. */
-const NEVER_COMPLETE_BUMPS = -1;
 const NO_COUNTERS: Counters = { links: 0, entries: 0, mtimeSec: 0, mtimeNsec: 0, bumps: 0 };
 const NO_BODY = new Uint8Array();
 
@@ -35,8 +34,7 @@ export class StagedCalls implements AnyCalls {
   /** Commits in flight. A concurrent run may stage a state older than theirs. */
   readonly #commits = new Set<{ ns: string; inos: readonly number[] }>();
   readonly #watchers = new Set<(ns: string, inos: readonly number[]) => void>();
-  #lostAtMs: number | null = null;
-  #everConnected = false;
+  #everConnected: boolean;
 
   constructor(node: AnyCalls, hooks: ViewHooks) {
     this.#node = node;
@@ -62,6 +60,11 @@ export class StagedCalls implements AnyCalls {
     return view;
   }
 
+  /** The namespaces and snapshot addresses that have a dataset. */
+  get namespaces(): string[] {
+    return [...this.#views].filter(([, view]) => !view.isEmpty).map(([name]) => name);
+  }
+
   giveUp(namespace: string, ino: number): void {
     this.#leave(namespace, this.view(namespace), [ino]);
   }
@@ -72,6 +75,12 @@ export class StagedCalls implements AnyCalls {
 
   isStaged(namespace: string, ino: number): boolean {
     return this.#views.get(namespace)?.has(ino) ?? false;
+  }
+
+  async isStagedOutdated(ns: string, ino: number, version: number): Promise<boolean> {
+    if (!this.isStaged(ns, ino)) return false;
+    const { records } = await this.#ask("get", { ns, keys: [inodeKey(ino)] });
+    return records[0]?.version !== version;
   }
 
   stagedRegion(namespace: string, ino: number): StoredRecord | null {
@@ -92,6 +101,7 @@ export class StagedCalls implements AnyCalls {
   }
 
   call<O extends ClientRequestOp>(op: O, request: RequestOf<O>): Promise<{ response: ResponseOf<O>; body: Uint8Array }> {
+    this.#everConnected ||= this.connected;
     const local = this.#response(op, request);
     if (local === null) return this.#node.call(op, request);
     return local.then(
@@ -133,7 +143,7 @@ export class StagedCalls implements AnyCalls {
       const inode = view.bundle(ino, want.region0MaxBytes);
       if (inode !== null) return Promise.resolve({ inode });
       if (!view.isAbove(ino)) return null;
-      return this.#orOffline(this.#ask("inode", request), 0, () => {
+      return this.#orOffline(this.#ask("inode", request), () => {
         const above = view.offlineBundle(ino, want.region0MaxBytes);
         return above === null ? null : { inode: above };
       });
@@ -164,11 +174,10 @@ export class StagedCalls implements AnyCalls {
       const inos = request.inos.filter((ino) => !view.has(ino));
       return inos.length === 0 ? Promise.resolve({}) : this.#ask("leaseRelease", { ns: request.ns, inos });
     },
-    namespaceList: (request) => {
-      const staged = [...this.#views].filter(([, view]) => !view.isEmpty).map(([name]) => namespaceOf(name));
-      return staged.length === 0
-        ? null
-        : this.#orOffline(this.#ask("namespaceList", request), 0, () => ({ names: [...new Set(staged)], renamed: null }));
+    // A mount that has had a node remembers newer figures itself.
+    statfs: ({ ns }) => {
+      const space = this.#everConnected ? null : (this.#of(ns)?.space ?? null);
+      return space === null ? null : Promise.resolve(space);
     },
   };
 
@@ -188,11 +197,11 @@ export class StagedCalls implements AnyCalls {
     const response =
       dentry === null
         ? await asked
-        : await this.#orOffline(asked, 0, () => ({
-            dentry,
-            inode: view.offlineBundle(dentry.link, want.region0MaxBytes),
-            parentLeased: false,
-          }));
+        : await this.#orOffline(asked, () => {
+            // A response without the inode would say that it is corrupt.
+            const inode = view.offlineBundle(dentry.link, want.region0MaxBytes);
+            return inode === null ? null : { dentry, inode, parentLeased: false };
+          });
     const staged = response.dentry === null ? null : view.bundle(response.dentry.link, want.region0MaxBytes);
     return staged === null ? response : { ...response, inode: staged };
   }
@@ -213,9 +222,7 @@ export class StagedCalls implements AnyCalls {
       const counters = manifest.counters(dir) ?? NO_COUNTERS;
       return { entries: filled.entries, more: more || filled.cut, counters, dirLeased: true };
     }
-    const isAbove = view.isAbove(dir);
-    const asked = this.#ask("list", request);
-    const response = isAbove ? await this.#orOffline(asked, UNREACHABLE_AFTER_MS, () => listAbove(view, request)) : await asked;
+    const response = await this.#ask("list", request);
     if (!request.inodes) return response;
     const entries = response.entries.map((entry) => {
       const staged = view.bundle(entry.dentry.link, request.want.region0MaxBytes);
@@ -280,38 +287,17 @@ export class StagedCalls implements AnyCalls {
 
   // ---- outages ----
 
-  /** The node's response, or the result of `offline` once no node has been reachable for `timeoutMs`. */
-  async #orOffline<T>(asked: Promise<T>, timeoutMs: number, offline: () => T | null): Promise<T> {
+  /** The node's response, or the result of `offline` while the connection is lost. */
+  async #orOffline<T>(asked: Promise<T>, offline: () => T | null): Promise<T> {
     // It may fail after the fallback, when nothing awaits it.
     asked.catch(() => undefined);
     for (;;) {
-      const result = this.#isUnreachable(timeoutMs) ? offline() : null;
+      const result = this.connected ? null : offline();
       if (result !== null) return result;
       const first = await Promise.race([asked.then((response) => ({ response })), Bun.sleep(LOOK_EVERY_MS)]);
       if (first !== undefined) return first.response;
     }
   }
-
-  #isUnreachable(timeoutMs: number): boolean {
-    if (this.connected) {
-      this.#everConnected = true;
-      this.#lostAtMs = null;
-      return false;
-    }
-    const nowMs = performance.now();
-    this.#lostAtMs ??= nowMs;
-    return !this.#everConnected || nowMs - this.#lostAtMs >= timeoutMs;
-  }
-}
-
-/** Lists an ancestor's entries on the path to a dataset. The listing never counts as complete, so other names are not cached as absent. */
-function listAbove(view: StagedView, { dir, after, limit, want }: RequestOf<"list">): ResponseOf<"list"> | null {
-  const above = view.aboveEntries(dir, after, limit);
-  if (above === null) return null;
-  const counters = above.counters ?? NO_COUNTERS;
-  const entries = above.entries.map((entry) => ({ ...entry, inode: view.offlineBundle(entry.dentry.link, want.region0MaxBytes) }));
-  if (entries.length > 0) return { entries, more: true, counters, dirLeased: false };
-  return { entries, more: false, counters: { ...counters, bumps: NEVER_COMPLETE_BUMPS }, dirLeased: false };
 }
 
 /** Every inode and directory that a delta changes or checks. */

@@ -2,8 +2,7 @@
  * One namespace's staged inodes. Each is served from its complete manifest until this client changes it or the dataset is released. If two
  * datasets contain an inode, the one staged last wins.
  */
-import { byteText } from "../../protocol/codec/byte-text.ts";
-import type { Counters, InodeBundle, ListEntry, StoredRecord } from "../../protocol/messages.ts";
+import type { InodeBundle, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
 import { inodeKey } from "../../protocol/model/record-keys.ts";
 import { type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
 
@@ -91,6 +90,11 @@ export class StagedView {
     return staged === undefined ? null : staged.manifest.bundle(ino, staged.kind, region0MaxBytes);
   }
 
+  /** The namespace's size and free space when its newest dataset was staged; null: unknown. */
+  get space(): ResponseOf<"statfs"> | null {
+    return this.#manifests[0]?.space ?? null;
+  }
+
   // ---- ancestor directories ----
 
   isAbove(ino: number): boolean {
@@ -117,16 +121,5 @@ export class StagedView {
       if (dentry !== null) return dentry;
     }
     return null;
-  }
-
-  /** The first entries after a hash. */
-  aboveEntries(dir: number, after: Uint8Array, limit: number): { entries: ListEntry[]; counters: Counters | null } | null {
-    const newest = this.#below(dir);
-    if (newest === undefined) return null;
-    const byHash = new Map<string, ListEntry>();
-    for (const { ancestors } of this.#manifests.toReversed())
-      for (const entry of ancestors.entries(dir, after, limit)) byHash.set(byteText(entry.hash), { ...entry, inode: null });
-    const entries = [...byHash.values()].sort((a, b) => Buffer.compare(a.hash, b.hash)).slice(0, limit);
-    return { entries, counters: newest.ancestors.counters(dir) };
   }
 }
