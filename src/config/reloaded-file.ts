@@ -2,12 +2,14 @@
 import { lstatSync, readFileSync, statSync } from "node:fs";
 import { reasonOf } from "./syntax/text-file.ts";
 
-/** Far more than any policy, list of limits or list of revocations. */
+/** Far more than any policy or list of limits. */
 export const RELOADED_FILE_MAX_BYTES = 16 * 1024 * 1024;
 
 export interface FileFormat<T> {
   /** The value for a missing file. */
   readonly absent: T;
+  /** Default: RELOADED_FILE_MAX_BYTES. */
+  readonly maxBytes?: number;
   parse(bytes: Uint8Array): T;
 }
 
@@ -16,7 +18,8 @@ export function loadFile<T>(path: string, format: FileFormat<T>): T {
   if (lstatSync(path, { throwIfNoEntry: false }) === undefined) return format.absent;
   const stats = statSync(path);
   if (!stats.isFile()) throw new Error("not a regular file");
-  if (stats.size > RELOADED_FILE_MAX_BYTES) throw new Error(`larger than ${RELOADED_FILE_MAX_BYTES} bytes`);
+  const { maxBytes = RELOADED_FILE_MAX_BYTES } = format;
+  if (stats.size > maxBytes) throw new Error(`larger than ${maxBytes} bytes`);
   return format.parse(readFileSync(path));
 }
 

@@ -19,6 +19,7 @@ import { existsSync, rmSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
 import type { MaybePromise } from "../maybe-promise.ts";
 import { adoptCluster, ensureCluster, recordShredded } from "../pki/cluster.ts";
+import { GrantRecords } from "../pki/grant-records.ts";
 import { RevokedList } from "../pki/revoked.ts";
 import { SESSION_TIMEOUT_MS } from "../protocol/limits.ts";
 import type { RequestOf } from "../protocol/messages.ts";
@@ -35,12 +36,14 @@ import { ClusterMember } from "./cluster/cluster-member.ts";
 import { Hosting, type HostingParts } from "./cluster/membership/hosting.ts";
 import { ReplicaReads } from "./cluster/replication/replica-reads.ts";
 import { DataDirectory } from "./datadir/data-directory.ts";
-import { SNAPSHOT_DATA_FORMAT } from "./datadir/data-format.ts";
+import { GRANTS_DATA_FORMAT, SNAPSHOT_DATA_FORMAT } from "./datadir/data-format.ts";
 import type { DescriptorBudget } from "./datadir/descriptors.ts";
 import { NodeDatabase } from "./datadir/node-database.ts";
 import type { ProviderStart } from "./fabric/messages.ts";
 import { RdmaService } from "./fabric/rdma-service.ts";
+import { GrantRegistry } from "./grants/grant-registry.ts";
 import { Grants } from "./grants/grants.ts";
+import { ProvenTime } from "./grants/proven-time.ts";
 import type { NodeLogger } from "./logger.ts";
 import { GarbageCollector, GC_GRACE_DEFAULT_MS, returningAtStart } from "./maintenance/gc.ts";
 import { removeShredded } from "./maintenance/remove-shredded.ts";
@@ -101,6 +104,7 @@ export class StorageNode implements NodeServices {
   readonly version: string;
   readonly sessions: Sessions;
   readonly grants: Grants;
+  readonly grantRegistry: GrantRegistry;
   readonly audit: AuditLog;
   readonly scheduler: FairScheduler;
   readonly keys: NodeServices["keys"];
@@ -115,6 +119,7 @@ export class StorageNode implements NodeServices {
   readonly #options: StorageNodeOptions;
   readonly #directory: DataDirectory;
   readonly #revoked: RevokedList;
+  readonly #records: GrantRecords;
   readonly #engine: SqliteEngine;
   readonly #chunks: ChunkStores;
   readonly limits: LimitsStore;
@@ -142,6 +147,7 @@ export class StorageNode implements NodeServices {
     scheduler: FairScheduler,
     limits: LimitsStore,
     safeguards: Safeguards,
+    { revoked, records }: { revoked: RevokedList; records: GrantRecords },
   ) {
     this.limits = limits;
     this.#endLimitsWatch = limits.watch(() => {
@@ -149,7 +155,8 @@ export class StorageNode implements NodeServices {
     });
     this.#chunks = chunks;
     this.#options = options;
-    this.#revoked = new RevokedList(directory.pki);
+    this.#revoked = revoked;
+    this.#records = records;
     this.cluster = cluster;
     this.version = options.version;
     this.#logger = options.logger;
@@ -180,10 +187,23 @@ export class StorageNode implements NodeServices {
       safeguards,
     );
     const { logger, metadataBackupIntervalMs: backupIntervalMs } = options;
-    this.protection = new Protection({ safeguards, collector: this.collector, directory, tenants, database, logger, backupIntervalMs });
+    const shared = member?.grants ?? null;
+    const grants = { revoked, records, loaded: shared?.loaded };
+    this.protection = new Protection({
+      safeguards,
+      member,
+      grants,
+      collector: this.collector,
+      directory,
+      tenants,
+      database,
+      logger,
+      backupIntervalMs,
+    });
     this.audit = new AuditLog(directory.audit, (err) => logger.error({ err }, "the audit log cannot be written: its lines are lost"));
     const { sessions, audit } = this;
-    this.grants = new Grants({ pki: directory.pki, revoked: this.#revoked, sessions, files: member?.files ?? null, audit, logger });
+    this.grants = new Grants({ revoked, sessions, audit, logger });
+    this.grantRegistry = new GrantRegistry({ records, revoked, shared, time: new ProvenTime(directory.provenTime), logger });
     this.#listener = new NodeListener(this, options, this.#revoked, this.#stopping.signal);
     this.migrations = new Migrations(database, this.collector, options.logger);
   }
@@ -200,19 +220,21 @@ export class StorageNode implements NodeServices {
     );
     directory.prepare();
     if (options.cluster === undefined) directory.requireAlone();
+    const revoked = new RevokedList(directory.pki, options.cluster !== undefined);
     const isRestored = options.restored === true || existsSync(directory.restored);
     const database = new NodeDatabase(
       directory.database,
       isRestored,
       options.cluster === undefined ? () => directory.tenantNames() : undefined,
     );
+    const records = new GrantRecords(directory.pki, () => database.raiseFormat(GRANTS_DATA_FORMAT));
     const hosting = new Hosting();
     const safeguards = new Safeguards({ directory, cluster: options.cluster, logger: options.logger });
     const member =
       options.cluster === undefined
         ? null
         : new ClusterMember(
-            { ...options.cluster, directory: options.dataDir, logger: options.logger, witness: safeguards.witness },
+            { ...options.cluster, directory: options.dataDir, logger: options.logger, witness: safeguards.witness, revoked, records },
             database,
             hosting,
           );
@@ -253,8 +275,12 @@ export class StorageNode implements NodeServices {
       await safeguards.admit(chunks, isRestored);
       const tenants = member === null ? await openTenants(directory, engine, database, chunks, limits) : new Map<string, Tenant>();
       if (isRestored) await skipNumbers(tenants);
-      const node = new StorageNode(options, directory, cluster, database, member, engine, tenants, chunks, scheduler, limits, safeguards);
+      const node = new StorageNode(options, directory, cluster, database, member, engine, tenants, chunks, scheduler, limits, safeguards, {
+        revoked,
+        records,
+      });
       sessions = node.sessions;
+      node.grantRegistry.migrate();
       node.sessions.load();
       if (isRestored) await node.#adoptAll();
       rmSync(directory.restored, { force: true });
@@ -269,6 +295,13 @@ export class StorageNode implements NodeServices {
         engine,
         database,
         collector: node.collector,
+        share: async (kind) => {
+          if (kind === "files") return await node.shareSettings();
+          if (kind === "revocations") return await member?.grants.shareRevocations();
+          await member?.grants.catchUp();
+          // The command reads the names of renamed namespaces from the catalog.
+          await safeguards.witness?.save();
+        },
         gc: (request) => node.protection.gc(request),
         recallBuffered: () => node.#tenants.recallBuffered(),
         logger: options.logger,
@@ -290,6 +323,7 @@ export class StorageNode implements NodeServices {
       sessions?.close();
       await chunks?.close();
       await engine.close();
+      records[Symbol.dispose]();
       database.close();
       throw error;
     }
@@ -355,7 +389,7 @@ export class StorageNode implements NodeServices {
   #watch(): void {
     void this.#probe?.run(this.#stopping.signal);
     this.member?.monitor.start(() => this.#probe?.failure ?? null, this.#stopping.signal);
-    const certificates = new CertificateWatch(this.#directory.pki, this.#revoked, this.#listener, this.grants, this.#logger);
+    const certificates = new CertificateWatch(this.#directory.pki, this.#revoked, this.#listener, this, this.#logger);
     this.audit.start(this.#stopping.signal);
     const who = { role: "local", uid: process.getuid?.() ?? 0 } as const;
     this.audit.write({ who, from: hostname(), action: "kiseki serve", details: { version: this.version }, outcome: "ok" });
@@ -377,6 +411,7 @@ export class StorageNode implements NodeServices {
 
   async rename(tenant: Tenant, renamed: RequestOf<"namespaceRename">["renamed"]): Promise<void> {
     const before = new Map(tenant.names().map((ns) => [ns, tenant.currentName(ns)]));
+    await this.grantRegistry.beforeRename(tenant);
     await tenant.rename(renamed);
     const changed = new Map([...before].flatMap(([ns, name]) => (tenant.currentName(ns) === name ? [] : [[name, tenant.currentName(ns)]])));
     this.#logger.info({ tenant: tenant.name, renamed: Object.fromEntries(changed) }, "namespaces renamed");
@@ -386,6 +421,10 @@ export class StorageNode implements NodeServices {
         "updating policy.json failed: the policies of the renamed namespaces remain under their old names",
       );
     });
+  }
+
+  async shareSettings(): Promise<void> {
+    await this.member?.files.flush();
   }
 
   async enableSnapshots(): Promise<void> {
@@ -444,6 +483,7 @@ export class StorageNode implements NodeServices {
     this.proxy?.close();
     await this.#chunks.close();
     await this.#engine.close();
+    this.#records[Symbol.dispose]();
     this.database.close();
   }
 }

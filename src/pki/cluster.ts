@@ -7,6 +7,7 @@
  *     node.crt  node.key   this host's node
  *     tenants/<name>.json  { version, tenant, serial, created, expires }, any `earlier` certificates, and the time it was `shredded`
  *     revoked              see revoked.ts
+ *     grants/  grants.db   see grant-records.ts
  *
  * `kiseki tenant create` needs only this directory, not a running node.
  */
@@ -274,6 +275,15 @@ export async function renewTenant(directory: string, tenant: string, days: numbe
     earlier: earlier.filter(({ expires }) => Date.parse(expires) > now),
   };
   return { cluster, tenant, ca: ca.cert, cert, key, record: () => replaceRecord(directory, record) };
+}
+
+/** A tenant's record that was merged from `versions`, with the certificates of them all. @throws if any is not a tenant's record */
+export function withCertificatesOf(merged: unknown, versions: readonly unknown[]): TenantRecord {
+  const record = tenantRecordSchema.parse(merged);
+  const all = versions.map((version) => tenantRecordSchema.parse(version));
+  const certificates = all.flatMap(({ serial, expires, earlier = [] }) => [...earlier, { serial, expires }]);
+  const bySerial = new Map(certificates.filter(({ serial }) => serial !== record.serial).map((one) => [one.serial, one]));
+  return { ...record, earlier: [...bySerial.values()] };
 }
 
 /** @throws PkiError if this CA has no such tenant */

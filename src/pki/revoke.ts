@@ -1,7 +1,7 @@
-/** Revokes a tenant's certificates and grants in a pki directory. */
+/** Builds the revocations of a tenant's certificates and grants. */
 import { PkiError, tenantRecord } from "./cluster.ts";
-import { readGrant } from "./grant-records.ts";
-import { appendRevoked, readRevoked } from "./revoked.ts";
+import type { GrantRecords } from "./grant-records.ts";
+import { type Revocations, revocationLine } from "./revocation-lines.ts";
 
 /** The serial numbers of the tenant's own certificates. @throws PkiError */
 export function serialsOfTenant(directory: string, tenant: string): string[] {
@@ -9,18 +9,17 @@ export function serialsOfTenant(directory: string, tenant: string): string[] {
   return [record.serial, ...(record.earlier ?? []).map(({ serial }) => serial)];
 }
 
-/** Durable when it resolves. @throws PkiError for a serial number that is not the tenant's, unless `force`; the system's errors */
-export async function revoke(directory: string, tenant: string, serials: readonly string[], force: boolean): Promise<void> {
-  const own = serialsOfTenant(directory, tenant);
-  const expiries = new Map<string, number>();
+/** @throws PkiError for a serial number that is not the tenant's, unless `force`; the system's errors */
+export function revocationsOf(records: GrantRecords, tenant: string, serials: readonly string[], force: boolean): Revocations {
+  const own = serialsOfTenant(records.pki, tenant);
+  const lines = new Map<string, string>();
   for (const serial of serials) {
-    const grant = await readGrant(directory, tenant, serial);
-    if (grant !== null) expiries.set(serial, grant.expiresMs);
-    else if (!own.includes(serial) && !force) {
+    const grant = records.get(tenant, serial);
+    if (grant === null && !own.includes(serial) && !force) {
       const known = `its serials: ${own.join(", ")}, and those of kiseki tenant grants`;
       throw new PkiError(`serial ${serial} was not issued to tenant ${tenant} (${known}); --force revokes it anyway`);
     }
+    lines.set(serial, revocationLine(serial, tenant, grant?.expiresMs));
   }
-  const added = [...new Set(serials).difference(readRevoked(directory))];
-  if (added.length > 0) appendRevoked(directory, tenant, added, expiries);
+  return lines;
 }

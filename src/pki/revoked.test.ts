@@ -1,5 +1,5 @@
 import { afterAll, expect, test } from "bun:test";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { appendFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { appendRevoked, RevokedList, readRevoked } from "./revoked.ts";
@@ -16,8 +16,8 @@ test.each([
   ["UTF-16BE", Buffer.from(EDITED, "utf16le").swap16()],
 ])("a list that was edited and saved as %s loses no serial number, and can be appended to", (_, bytes) => {
   writeFileSync(path, bytes);
-  appendRevoked(directory, "acme", ["dd04"]);
-  expect([...readRevoked(directory)]).toEqual(["aa01", "bb02", "cc03", "dd04"]);
+  appendRevoked(directory, new Map([["dd04", "dd04 acme"]]));
+  expect([...readRevoked(directory).keys()]).toEqual(["aa01", "bb02", "cc03", "dd04"]);
   expect(new RevokedList(directory).problem).toBeNull();
 });
 
@@ -29,4 +29,40 @@ test("a malformed line is refused at start; later it is reported and lifts no re
   expect([list.has("aa01"), list.has("bb02")]).toEqual([true, true]);
   expect(list.problem).toContain("line 2: expected a serial number");
   expect(() => new RevokedList(directory)).toThrow(`${path}: line 2: expected a serial number`);
+});
+
+test("a running node follows appended lines, an unfinished line, and an edit in place", () => {
+  writeFileSync(path, "aa01\n");
+  const list = new RevokedList(directory);
+  const after = (change: () => void): string[] => {
+    change();
+    list.refresh();
+    return [...list.lines.keys()].sort();
+  };
+  expect(after(() => appendFileSync(path, "bb02\n"))).toEqual(["aa01", "bb02"]);
+  expect(after(() => writeFileSync(path, "cc03\nbb02\ndd04\n"))).toEqual(["bb02", "cc03", "dd04"]);
+  after(() => appendFileSync(path, "ee"));
+  expect(after(() => appendFileSync(path, "05\n"))).toContain("ee05");
+  after(() => appendFileSync(path, "mistake\n"));
+  expect(list.problem).toContain("line 5:");
+});
+
+test("in a cluster, a line that is deleted from the file stays in force and returns", () => {
+  writeFileSync(path, "aa01 acme\n");
+  const list = new RevokedList(directory, true);
+  writeFileSync(path, "bb02 acme\n");
+  list.refresh();
+  expect([list.has("aa01"), readFileSync(path, "utf8")]).toEqual([true, "bb02 acme\naa01 acme\n"]);
+});
+
+test("the horizon replaces only the revocations of expired grants, and survives a restart", () => {
+  // A full disk has cut the last line off.
+  writeFileSync(path, "# kept\naa01 t until=100;\nbb02 t until=300;\ncc03 t 2026-01-01\ndd04 t until=1");
+  const list = new RevokedList(directory);
+  expect(list.advanceHorizon(200_000)).toEqual(["aa01"]);
+  list.prune();
+  expect(list.advanceHorizon(400_000)).toEqual(["bb02", "horizon-100000"]);
+  list.prune();
+  expect(readFileSync(path, "utf8")).toBe("# kept\ncc03 t 2026-01-01\ndd04 t until=1\n# grants-expired=300;\n");
+  expect(new RevokedList(directory).horizonMs).toBe(300_000);
 });

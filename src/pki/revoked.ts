@@ -1,156 +1,247 @@
 /**
- * Revoked certificates: DIR/pki/revoked, with a serial number in hexadecimal, a tenant and a time on each line. `kiseki tenant revoke`
- * appends to it, and a running node reloads it. Blank lines and # comments are allowed. Any other line may be a mistyped revocation, so a
- * node refuses to start with it, and a running node reports it. A grant's line has its expiry instead of the time, and is deleted after that.
+ * DIR/pki/revoked, a log of revocations (revocation-lines.ts). Commands and the node append to it, and a running node reads what they add.
+ * A node refuses to start with a malformed line, and a running node reports it.
  */
-import { appendFileSync, closeSync, existsSync, fsyncSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { appendFileSync, closeSync, fstatSync, fsyncSync, openSync, readFileSync, readSync, renameSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
+import { crc32 } from "node:zlib";
+import { tryLock } from "../../ffi/libc/flock.ts";
 import { type FileFormat, loadFile, ReloadedFile } from "../config/reloaded-file.ts";
 import { decodeText, reasonOf } from "../config/syntax/text-file.ts";
 import { decodeUtf16 } from "../process/byte-order-mark.ts";
 import { openOwned } from "../process/owned-file.ts";
-import { SERIAL_PATTERN } from "../protocol/model/grants.ts";
+import { MIB } from "../protocol/limits.ts";
+import {
+  expiryOf,
+  horizonLine,
+  horizonOf,
+  isSuperseded,
+  type ParsedRevocations,
+  parseRevocations,
+  type Revocations,
+  textOfLines,
+} from "./revocation-lines.ts";
 
-const REVOKED_FILE = "revoked";
-/** A grant's revocation outlasts its expiry by this much, for a node whose clock is behind. */
-export const CLOCK_SKEW_MS = 3_600_000;
-/** Unix time. The closing mark shows that a full disk has not cut off digits. */
-const UNTIL = / until=(\d+);\s*$/;
+export const REVOKED_FILE = "revoked";
+/** At least two million revocations. */
+const FILE_MAX_BYTES = 256 * MIB;
+/** A node holds the lock while it rewrites the file. A suspended process must not block a command forever. */
+const LOCK_TIMEOUT_MS = 30_000;
+const LOCK_POLL_MS = 20;
+const NEWLINE = 0x0a;
 
-/** As certificates and lists print it: lower case, without colons. null: no serial number. */
-export function parseSerial(text: string): string | null {
-  const serial = text.replaceAll(":", "").toLowerCase();
-  return SERIAL_PATTERN.test(serial) ? serial : null;
-}
-
-/** Adds serial numbers; on disk when it returns. `expiries`: those of grants, in ms since the epoch. @throws the system's error */
-export function appendRevoked(directory: string, tenant: string, serials: readonly string[], expiries?: ReadonlyMap<string, number>): void {
-  const path = join(directory, REVOKED_FILE);
-  const time = new Date().toISOString();
-  const before = existsSync(path) ? readFileSync(path) : Buffer.alloc(0);
-  const wide = decodeUtf16(before);
-  // An editor or a full disk may have left the last line unfinished.
-  const separator = /[^\n]$/.test(wide ?? before.toString()) ? "\n" : "";
-  const lineOf = (serial: string): string => {
-    const expiresMs = expiries?.get(serial);
-    return `${serial} ${tenant} ${expiresMs === undefined ? time : `until=${Math.ceil(expiresMs / 1_000)};`}\n`;
-  };
-  const text = separator + serials.map(lineOf).join("");
-  const added = Buffer.from(text, wide === null ? "utf8" : "utf16le");
-  const fd = openOwned(path, "a");
-  try {
-    appendFileSync(fd, wide !== null && before[0] === 0xfe ? added.swap16() : added);
-    fsyncSync(fd);
-  } finally {
-    closeSync(fd);
-  }
-}
-
-/** The line revokes a grant that has expired anyway. */
-export function isLapsed(line: string): boolean {
-  return Number(UNTIL.exec(line)?.[1] ?? Number.POSITIVE_INFINITY) * 1_000 + CLOCK_SKEW_MS < Date.now();
-}
-
-/** Deletes the lapsed lines, unless the file changes meanwhile. @throws the system's error */
-export function pruneRevoked(directory: string): void {
-  const path = join(directory, REVOKED_FILE);
-  if (!existsSync(path)) return;
-  const before = readFileSync(path);
-  const lines = decodeText(before).split("\n");
-  if (!lines.some(isLapsed)) return;
-  const aside = `${path}.new`;
-  rmSync(aside, { force: true });
-  const fd = openOwned(aside, "wx");
-  try {
-    writeFileSync(fd, lines.filter((line) => !isLapsed(line)).join("\n"));
-    fsyncSync(fd);
-  } finally {
-    closeSync(fd);
-  }
-  if (statSync(path).size === before.length) renameSync(aside, path);
-  else rmSync(aside);
-}
-
-/** Also as openssl prints it: "serial=5C3F...". */
-function firstWord(line: string): string {
-  return (line.trim().split(/[\s,;#]/, 1)[0] ?? "").replace(/^(?:serial=|0x)/i, "");
-}
-
-/** Hexadecimal digits of any length count: a full disk can cut a line off. */
-export function isRevocationLine(line: string): boolean {
-  return /^\s*(?:#|$)/.test(line) || /^[0-9a-f:]+$/i.test(firstWord(line));
-}
-
-function expiryOf(line: string): [serial: string, expiresMs: number][] {
-  const [serial, until] = [parseSerial(firstWord(line)), UNTIL.exec(line)?.[1]];
-  return serial === null || until === undefined ? [] : [[serial, Number(until) * 1_000]];
-}
-
-export interface Revocations {
-  readonly serials: ReadonlySet<string>;
-  /** Of the grants among them, in ms since the epoch. */
-  readonly expiries: ReadonlyMap<string, number>;
-  /** Names the first line that is not understood; null: there is none. */
-  readonly malformed: string | null;
-}
-
-const FORMAT: FileFormat<Revocations> = {
-  absent: { serials: new Set(), expiries: new Map(), malformed: null },
-  parse(bytes) {
-    const lines = decodeText(bytes).split("\n");
-    const bad = lines.findIndex((line) => !isRevocationLine(line));
-    return {
-      serials: new Set(lines.flatMap((line) => parseSerial(firstWord(line)) ?? [])),
-      expiries: new Map(lines.flatMap(expiryOf)),
-      malformed: bad < 0 ? null : `line ${bad + 1}: expected a serial number in hexadecimal; correct the line, or start it with #`,
-    };
-  },
+const FORMAT: FileFormat<ParsedRevocations> = {
+  absent: { lines: new Map(), malformed: null },
+  maxBytes: FILE_MAX_BYTES,
+  parse: (bytes) => parseRevocations(decodeText(bytes)),
 };
 
-/** Parses the content of a revocation file. */
-export const parseRevocations = FORMAT.parse;
+function descriptor(fd: number): { readonly fd: number } & Disposable {
+  return { fd, [Symbol.dispose]: () => closeSync(fd) };
+}
 
-/** The valid serial numbers in the file. @throws Error */
-export function readRevoked(directory: string): Set<string> {
+/** Durable when it returns. It keeps the encoding that an editor has given the file. @throws Error, one line; the system's error */
+function append(directory: string, lines: Iterable<string>): void {
+  const path = join(directory, REVOKED_FILE);
+  using file = descriptor(openOwned(path, "a"));
+  using reader = descriptor(openSync(path, "r"));
+  const { size } = fstatSync(file.fd);
+  const [first, last] = [Buffer.alloc(2), Buffer.alloc(2)];
+  readSync(reader.fd, first, 0, first.length, 0);
+  const isWide = decodeUtf16(first) !== null;
+  const encode = (text: string): Buffer => {
+    const bytes = Buffer.from(text, isWide ? "utf16le" : "utf8");
+    return isWide && first[0] === 0xfe ? bytes.swap16() : bytes;
+  };
+  const newline = encode("\n");
+  readSync(reader.fd, last, 0, newline.length, Math.max(0, size - newline.length));
+  // An editor or a full disk may have left the last line unfinished.
+  const added = encode((size === 0 || newline.equals(last.subarray(0, newline.length)) ? "" : "\n") + textOfLines(lines));
+  if (size + added.length > FILE_MAX_BYTES)
+    throw new Error(`${path}: would become larger than ${FILE_MAX_BYTES} bytes; delete the lines of expired certificates`);
+  appendFileSync(file.fd, added);
+  fsyncSync(file.fd);
+  if (size > 0) return;
+  using parent = descriptor(openSync(directory, "r"));
+  fsyncSync(parent.fd);
+}
+
+/** Adds the lines that the file lacks, whether or not a node runs. Durable when it returns. @returns their names @throws Error */
+export function appendRevoked(directory: string, lines: Revocations): string[] {
+  using lock = descriptor(openSync(directory, "r"));
+  for (const deadline = performance.now() + LOCK_TIMEOUT_MS; !tryLock(lock.fd); Bun.sleepSync(LOCK_POLL_MS))
+    if (performance.now() > deadline) throw new Error(`${directory}: locked by another process; try again`);
+  const before = readRevoked(directory);
+  const added = [...lines].filter(([name]) => !before.has(name));
+  if (added.length > 0) append(directory, new Map(added).values());
+  return added.map(([name]) => name);
+}
+
+/** The valid lines of the file. @throws Error */
+export function readRevoked(directory: string): Revocations {
   const path = join(directory, REVOKED_FILE);
   try {
-    return new Set(loadFile(path, FORMAT).serials);
+    return loadFile(path, FORMAT).lines;
   } catch (error) {
     throw new Error(`${path}: ${reasonOf(error)}`, { cause: error });
   }
 }
 
-/** The revocation file, reloaded when it changes. */
-export class RevokedList {
-  readonly #file: ReloadedFile<Revocations>;
-  #serials: ReadonlySet<string> = new Set();
+/** The start of the file that has been parsed: whole and valid lines. */
+const NOTHING_PARSED = { bytes: 0, lines: 0, checksum: 0 };
 
-  /** @throws Error if any line is invalid */
-  constructor(directory: string) {
+/** A running node's revocations. */
+export class RevokedList {
+  /** Called with the name of each line that is new to this node. */
+  onAdded: (name: string) => void = () => undefined;
+  readonly #directory: string;
+  readonly #isShared: boolean;
+  readonly #file: ReloadedFile<ParsedRevocations>;
+  readonly #lines = new Map<string, string>();
+  /** In force, but not in the file yet. */
+  readonly #unwritten = new Map<string, string>();
+  #writeFailure: string | null = null;
+  #parsed = NOTHING_PARSED;
+  /** The last read covered only the lines that were appended. */
+  #isTail = false;
+  #horizonMs = 0;
+  #changes = 0;
+
+  /** `isShared`: a cluster has the revocations too, so a line that is deleted from the file returns. @throws Error if any line is invalid */
+  constructor(directory: string, isShared = false) {
     const path = join(directory, REVOKED_FILE);
-    this.#file = new ReloadedFile(path, FORMAT);
+    this.#directory = directory;
+    this.#isShared = isShared;
+    this.#file = new ReloadedFile(path, { ...FORMAT, parse: (bytes) => this.#parse(bytes) });
     this.refresh();
-    if (this.#failure !== null) throw new Error(`${path}: ${this.#failure}`);
+    if (this.#readFailure !== null) throw new Error(`${path}: ${this.#readFailure}`);
   }
 
   has(serial: string): boolean {
-    return this.#serials.has(serial.toLowerCase());
+    return this.#lines.has(serial.toLowerCase());
   }
 
-  get #failure(): string | null {
+  get lines(): Revocations {
+    return this.#lines;
+  }
+
+  /** Grants that expire up to this time are invalid, whatever the clock says. */
+  get horizonMs(): number {
+    return this.#horizonMs;
+  }
+
+  /** Grows with every change. */
+  get changes(): number {
+    return this.#changes;
+  }
+
+  get #readFailure(): string | null {
     return this.#file.failure ?? this.#file.value?.malformed ?? null;
   }
 
-  /** For kiseki status; null: the whole file is in force. */
+  /** For kiseki status; null: the file and the revocations in force are the same. */
   get problem(): string | null {
-    return this.#failure === null ? null : `pki/revoked can't be read in full, so earlier revocations stay in force: ${this.#failure}`;
+    if (this.#readFailure !== null) return `pki/revoked can't be read in full, so earlier revocations stay in force: ${this.#readFailure}`;
+    return this.#writeFailure === null
+      ? null
+      : `pki/revoked can't be written, so its newest revocations are only in memory: ${this.#writeFailure}`;
   }
 
-  /** Reloads the file if it has changed, and returns whether it had. */
+  /** Only new lines are parsed while the file merely grows. */
+  #parse(bytes: Uint8Array): ParsedRevocations {
+    const before = this.#parsed;
+    const isTail = before.bytes > 0 && bytes.length >= before.bytes && crc32(bytes.subarray(0, before.bytes)) === before.checksum;
+    const start = isTail ? before : NOTHING_PARSED;
+    const rest = bytes.subarray(start.bytes);
+    const text = decodeText(rest);
+    const parsed = parseRevocations(text, start.lines + 1);
+    const isWhole = parsed.malformed === null && rest.at(-1) === NEWLINE && decodeUtf16(rest.subarray(0, 2)) === null;
+    const lines = start.lines + text.split("\n").length - 1;
+    this.#parsed = isWhole ? { bytes: bytes.length, lines, checksum: crc32(rest, start.checksum) } : start;
+    this.#isTail = isTail;
+    return parsed;
+  }
+
+  /** Reads the file if it has changed, and returns whether it had. Repeats a failed write. */
   refresh(): boolean {
-    if (!this.#file.refresh()) return false;
-    const { serials } = this.#file.value ?? FORMAT.absent;
-    this.#serials = this.#failure === null ? serials : new Set([...this.#serials, ...serials]);
+    const isChanged = this.#file.refresh();
+    const { value, failure } = this.#file;
+    if (isChanged && value !== null && failure === null) {
+      if (value === FORMAT.absent) [this.#parsed, this.#isTail] = [NOTHING_PARSED, false];
+      if (!this.#isTail && value.malformed === null) this.#keepOnly(value.lines);
+      for (const [name, line] of value.lines) this.#enforce(name, line);
+    }
+    this.#write();
+    return isChanged;
+  }
+
+  /** The file was replaced by these lines. */
+  #keepOnly(lines: Revocations): void {
+    for (const [name, line] of this.#lines) {
+      if (lines.has(name) || this.#unwritten.has(name)) continue;
+      if (this.#isShared || horizonOf(line) > 0) this.#unwritten.set(name, line);
+      else this.#lines.delete(name);
+      this.#changes++;
+    }
+  }
+
+  /** Returns whether the line is new. */
+  #enforce(name: string, line: string): boolean {
+    if (this.#lines.has(name)) return false;
+    this.#lines.set(name, line);
+    this.#horizonMs = Math.max(this.#horizonMs, horizonOf(line));
+    this.#changes++;
+    this.onAdded(name);
     return true;
+  }
+
+  /** The lines are in force at once, even if the disk refuses them. @returns why they are not durable, or null */
+  add(lines: Revocations): string | null {
+    for (const [name, line] of lines) if (this.#enforce(name, line)) this.#unwritten.set(name, line);
+    this.#write();
+    return this.#writeFailure;
+  }
+
+  #write(): void {
+    if (this.#unwritten.size === 0) return;
+    try {
+      // Without the lock: only this thread rewrites the file.
+      append(this.#directory, this.#unwritten.values());
+      this.#unwritten.clear();
+      this.#writeFailure = null;
+    } catch (error) {
+      this.#writeFailure = reasonOf(error);
+    }
+  }
+
+  /** Moves the horizon past the revoked grants that expired up to `expiredMs`. @returns the names of the lines that it supersedes */
+  advanceHorizon(expiredMs: number): string[] {
+    let horizonMs = this.#horizonMs;
+    for (const line of this.#lines.values()) if (expiryOf(line) <= expiredMs) horizonMs = Math.max(horizonMs, expiryOf(line));
+    if (horizonMs > this.#horizonMs) this.add(parseRevocations(horizonLine(horizonMs)).lines);
+    return [...this.#lines].flatMap(([name, line]) => (isSuperseded(line, horizonMs) ? name : []));
+  }
+
+  /** Deletes the superseded lines, unless the file has a problem or a command is appending to it. @throws the system's error */
+  prune(): void {
+    using lock = descriptor(openSync(this.#directory, "r"));
+    if (!tryLock(lock.fd)) return;
+    this.refresh();
+    if (this.problem !== null) return;
+    const path = join(this.#directory, REVOKED_FILE);
+    const before = readFileSync(path);
+    const isKept = (line: string): boolean => !isSuperseded(line, this.#horizonMs);
+    const aside = `${path}.new`;
+    rmSync(aside, { force: true });
+    using _aside = { [Symbol.dispose]: () => rmSync(aside, { force: true }) };
+    using file = descriptor(openOwned(aside, "wx"));
+    appendFileSync(file.fd, decodeText(before).split("\n").filter(isKept).join("\n"));
+    fsyncSync(file.fd);
+    // Editors and the commands of earlier releases take no lock.
+    if (statSync(path).size !== before.length) return;
+    renameSync(aside, path);
+    fsyncSync(lock.fd);
+    for (const [name, line] of this.#lines) if (!isKept(line)) this.#lines.delete(name);
+    this.#changes++;
   }
 }

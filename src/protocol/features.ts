@@ -27,5 +27,6 @@ export const FEATURES: FeatureTable = {
   "namespace-keys": { ops: [], since: "0.3.0", description: "a data key for each namespace" },
   grants: { ops: ["grantRecord", "grantList", "certificateRevoke"], since: "0.3.0", description: "grants" },
   "chunk-verify": { ops: ["chunkVerify"], since: "0.4.0", description: "verifying a stored chunk" },
+  "grant-pages": { ops: ["grantPage"], since: "0.4.0", description: "listing grants in large pages" },
   "lock-handover": { ops: ["lockInherit"], since: "0.2.0", description: "handing over locks in a live upgrade" },
 };

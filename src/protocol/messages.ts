@@ -97,6 +97,7 @@ export const Op = {
   snapshotUsage: 155,
   grantRecord: 140,
   grantList: 141,
+  grantPage: 160,
   certificateRevoke: 142,
   chunkVerify: 150,
 } as const;
@@ -444,6 +445,7 @@ export interface Messages extends SnapshotMessages {
   migrate: MigrateMessage;
   grantRecord: GrantMessages["grantRecord"];
   grantList: GrantMessages["grantList"];
+  grantPage: GrantMessages["grantPage"];
   certificateRevoke: GrantMessages["certificateRevoke"];
   ping: { request: Record<string, never>; response: Record<string, never> };
   bye: { request: Record<string, never>; response: Record<string, never> };

@@ -4,6 +4,8 @@ import { join } from "node:path";
 import type { ClusterFile } from "../../src/node/cluster/cluster-file.ts";
 import { type ClusterHost, ClusterMember } from "../../src/node/cluster/cluster-member.ts";
 import { NodeDatabase } from "../../src/node/datadir/node-database.ts";
+import { GrantRecords } from "../../src/pki/grant-records.ts";
+import { RevokedList } from "../../src/pki/revoked.ts";
 import { INSTANCE_ID_BYTES } from "../../src/protocol/limits.ts";
 import { modelUrl, useModel } from "../simulator/cluster/etcd/in-process.ts";
 import { EtcdModel } from "../simulator/cluster/etcd/model.ts";
@@ -68,7 +70,8 @@ export class Members implements AsyncDisposable {
         if (this.failingHosts.has(node)) throw new Error("the disk fails");
       };
       const logger = { info: () => undefined, warn: complain, error: complain };
-      const member = new ClusterMember({ file, node, directory, logger }, database, { ...idleHost, startOwning });
+      const grants = { revoked: new RevokedList(directory, true), records: new GrantRecords(directory) };
+      const member = new ClusterMember({ file, node, directory, logger, ...grants }, database, { ...idleHost, startOwning });
       this.#databases.push(database);
       this.#members.set(node, member);
       await this.#complete(member.start({ ca: "", cert: "", key: "" }, `${node}:1`, []));

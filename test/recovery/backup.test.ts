@@ -251,7 +251,9 @@ test("restore lists the grants that stay valid, and keeps the expiry of a grant'
   const { merged, accepted } = JSON.parse(await runOk(KISEKI, restore)).revocations;
   expect(merged).toEqual([{ tenant: "t", serial: revoked }]);
   expect(accepted.map(({ serial }) => serial).slice(1)).toEqual([early, late]);
-  expect(readFileSync(join(work, "data/pki/revoked"), "utf8")).toBe(readFileSync(join(pki, "revoked"), "utf8"));
+  // The clock of a restore decides nothing, so the revocation that seems expired is kept too.
+  const kept = [join(pki, "revoked"), join(work, "lapsed")].map((path) => readFileSync(path, "utf8"));
+  expect(readFileSync(join(work, "data/pki/revoked"), "utf8")).toBe(kept.join(""));
   expect(await grantsOf(join(work, "data"))).toBe(await grantsOf(node.dataDir));
 });
 

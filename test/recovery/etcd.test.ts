@@ -4,7 +4,7 @@ import { existsSync, readdirSync, readFileSync, renameSync, rmSync } from "node:
 import { join } from "node:path";
 import { readClusterFile } from "../../src/node/cluster/cluster-file.ts";
 import { etcdOf, prefixOf } from "../../src/node/cluster/status/report.ts";
-import { grantPath } from "../../src/pki/grant-records.ts";
+import { grantName, grantPath } from "../../src/pki/stored-grant.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, tempDirectory } from "../support/harness.ts";
 import { grantsOf, issueGrant } from "../support/node/grants.ts";
@@ -144,7 +144,9 @@ test("a recovery from the metadata backup keeps grants on every node, and the re
   const etcd = etcdOf(cluster);
   await etcd.txn(
     [],
-    [kept, revoked].map((serial) => ({ remove: `${prefixOf(cluster)}file/pki/${grantPath("t", serial)}` })),
+    [kept, revoked]
+      .flatMap((serial) => [`file/pki/${grantPath("t", serial)}`, `~grants/${grantName("t", serial)}`])
+      .map((key) => ({ remove: prefixOf(cluster) + key })),
   );
   etcd.close();
 

@@ -129,7 +129,7 @@ test("a backup of 49f8500 is restored whole; a new backup names its format, and 
   const point = JSON.parse(readFileSync(manifest, "utf8"));
   const target = tempDirectory("target-");
   for (const [change, message] of [
-    [{ dataFormat: 5 }, `backup ${name}: its data has format 5, and this kiseki reads formats 1 to 4`],
+    [{ dataFormat: 6 }, `backup ${name}: its data has format 6, and this kiseki reads formats 1 to 5`],
     [{ format: 2 }, `backup ${name} has layout 2, and this kiseki reads layout 1`],
   ] as const) {
     writeFileSync(manifest, JSON.stringify({ ...point, ...change }));

@@ -40,7 +40,7 @@ export async function restoreInPlace(options: RestoreOptions): Promise<void> {
   await using store = await openRecords(from, access);
   const job = buildDirectory(directory, async () => {
     const restored = await restoreMetadata(store.records, authority, directory, stop);
-    mergeRevocations(directory.pki, revocations);
+    await mergeRevocations(directory, revocations);
     await writePlace(directory.chunksPlace, { ...access, chunks: from, cluster: authority.cluster });
     return restored;
   });

@@ -50,6 +50,6 @@ Examples:
     .requiredOption(...CA)
     .action(async (serial: string, options: { ca: string }) => {
       const { revokeCertificateCommand } = await import("./run.ts");
-      revokeCertificateCommand(serial, options.ca);
+      await revokeCertificateCommand(serial, options.ca);
     });
 }

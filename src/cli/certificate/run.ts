@@ -4,9 +4,12 @@ import { isIP } from "node:net";
 import { resolve } from "node:path";
 import { describeCertificate } from "../../pki/certificates.ts";
 import { issueForPages, listTenants } from "../../pki/cluster.ts";
-import { appendRevoked, parseSerial } from "../../pki/revoked.ts";
+import { parseSerial, revocationLine } from "../../pki/revocation-lines.ts";
+import { appendRevoked } from "../../pki/revoked.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import type { TlsIdentity } from "../../transport/transport.ts";
+import { dataDirectoryOf } from "../shared/connect/own-node.ts";
+import { shareRevocations } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { parseDays } from "../shared/options/days.ts";
 import type { CertificateOptions } from "./options.ts";
@@ -52,15 +55,18 @@ function writePem(path: string, { key, cert, ca }: TlsIdentity): void {
 }
 
 /** @throws CommandError */
-export function revokeCertificateCommand(text: string, ca: string): void {
+export async function revokeCertificateCommand(text: string, ca: string): Promise<void> {
   const serial = parseSerial(text);
   if (serial === null) throw new CommandError(ExitStatus.usage, `${text}: expected a serial number in hexadecimal digits`);
   try {
     // Check that this is a pki directory first: a mistyped path must not get its own revocation list.
     listTenants(resolve(ca));
-    appendRevoked(resolve(ca), "operator", [serial]);
+    appendRevoked(resolve(ca), new Map([[serial, revocationLine(serial, "operator")]]));
   } catch (error) {
     withPki(error);
   }
+  const pki = resolve(ca);
+  if (!(await shareRevocations(pki, dataDirectoryOf(pki), "in the pki directory of a running node")))
+    process.stderr.write("kiseki: warning: the node runs an older release, which cannot confirm that the other nodes got the revocation\n");
   process.stdout.write(`kiseki: serial ${serial} is revoked; dashboards of running nodes reject it within seconds\n`);
 }

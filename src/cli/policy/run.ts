@@ -1,4 +1,5 @@
 /** Implements `kiseki policy`. set, unset and get work on a node's data directory, whether or not the node runs. */
+
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { optionLayers } from "../../config/config-file.ts";
@@ -23,6 +24,7 @@ import {
   widenings,
 } from "../../protocol/model/policy.ts";
 import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
+import { shareSettings } from "../shared/connect/share-changes.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import type { LevelOptions, PolicyOptions, ShowEffectiveOptions } from "./options.ts";
 
@@ -119,6 +121,7 @@ export async function setPolicyCommand(words: readonly string[], options: Policy
     checkChange(document, scope, change);
     return withLevel(document, scope, { ...document.levels[levelPath(scope)], ...change });
   });
+  await shareSettings(new DataDirectory(dataDir));
   warnOfUnknown(dataDir, scope);
 }
 
@@ -131,6 +134,7 @@ export async function unsetPolicyCommand(words: readonly string[], options: Poli
     for (const key of keys) delete level[key];
     return withLevel(document, scope, level);
   });
+  await shareSettings(new DataDirectory(resolve(options.dataDir)));
 }
 
 /** @throws CommandError */

@@ -42,10 +42,11 @@ export function registerGrants(tenant: Command): void {
     .description("Revoke certificates or grants of a tenant. Running nodes close their connections within seconds.")
     .requiredOption("--ca <dir>", CA)
     .option("--serial <serial...>", "serial numbers, as shown by kiseki tenant list or kiseki tenant grants")
+    .option("--label <text>", "revoke all grants with exactly this label")
     .option("--all", "revoke all certificates and grants of the tenant; kiseki tenant renew issues a new certificate")
     .option("--force", "accept a serial number that was not issued to this tenant")
     .action(async (name: string, options: TenantRevokeOptions, command: Command) => {
-      const { revokeTenantCommand } = await import("./grants.ts");
+      const { revokeTenantCommand } = await import("./revoke.ts");
       await revokeTenantCommand(name, options, isAddressTyped(command));
     });
 }

@@ -1,18 +1,24 @@
-/** Implements `kiseki tenant grants` and `revoke`. They use a node's own pki directory directly, and from elsewhere ask a running node. */
+/** Implements `kiseki tenant grants`. It reads a node's own pki directory directly, and from elsewhere asks a running node. */
+import { existsSync } from "node:fs";
 import { resolve } from "node:path";
+import { readCatalog } from "../../node/cluster/recovery/catalog.ts";
+import type { DataDirectory } from "../../node/datadir/data-directory.ts";
+import { parseRenamed } from "../../node/metadata/renamed-text.ts";
+import { SqliteEngine } from "../../node/metadata/sqlite/engine.ts";
 import { issueForTenant, tenantRecord } from "../../pki/cluster.ts";
-import { listGrants } from "../../pki/grant-records.ts";
-import { revoke, serialsOfTenant } from "../../pki/revoke.ts";
-import { parseSerial, readRevoked } from "../../pki/revoked.ts";
+import { GrantRecords } from "../../pki/grant-records.ts";
+import { readRevoked } from "../../pki/revoked.ts";
+import { withCurrentNames } from "../../pki/stored-grant.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { type ListedGrant, REVOKED_AT_ONCE_MAX } from "../../protocol/model/grants.ts";
+import type { RenamedNamespaces } from "../../protocol/messages.ts";
+import type { ListedGrant } from "../../protocol/model/grants.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
+import { shareChanges } from "../shared/connect/share-changes.ts";
 import { nodeAddresses, withClient, withNode } from "../shared/connect/with-node.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
 import { formatNamespaces } from "./grant-scope-options.ts";
-import type { TenantGrantsOptions, TenantRevokeOptions } from "./options.ts";
+import type { TenantGrantsOptions } from "./options.ts";
 
 /** One line of output, in both forms. */
 export function describeGrant(tenant: string, grant: ListedGrant): { json: string; text: string } {
@@ -26,23 +32,42 @@ export function describeGrant(tenant: string, grant: ListedGrant): { json: strin
   };
 }
 
-async function grantsOfNode(node: NodeClient): Promise<ListedGrant[]> {
+/** All recorded grants, or those with the label. Some may have expired. */
+export async function grantsOfNode(node: NodeClient, label?: string): Promise<ListedGrant[]> {
   const all: ListedGrant[] = [];
-  for (;;) {
-    const { grants, more } = (await node.call("grantList", { after: all.at(-1)?.serial ?? "" })).response;
-    all.push(...grants);
-    if (!more || grants.length === 0) return all;
+  const hasPages = node.terms?.features.includes("grant-pages") === true;
+  for (let after = ""; ; ) {
+    const page = hasPages ? node.call("grantPage", { after, label: label ?? "" }) : node.call("grantList", { after });
+    const { grants, more } = (await page).response;
+    all.push(...grants.filter((grant) => grant.label === (label ?? grant.label)));
+    const last = grants.at(-1);
+    if (!more || last === undefined) return all;
+    after = last.serial;
   }
 }
 
-async function grantsOfDirectory(pki: string, tenant: string): Promise<ListedGrant[]> {
+function renamedIn(directory: DataDirectory, tenant: string): RenamedNamespaces | null {
+  if (!existsSync(directory.member)) return new SqliteEngine(directory.tenants).renamed(tenant);
+  const text = new Map(readCatalog(directory)?.renamed).get(tenant);
+  return text === undefined ? null : parseRenamed(text);
+}
+
+async function grantsOfDirectory(directory: DataDirectory, tenant: string): Promise<ListedGrant[]> {
+  const { pki } = directory;
   tenantRecord(pki, tenant);
-  const revoked = readRevoked(pki);
-  return await Array.fromAsync(listGrants(pki, tenant), (grant) => ({ ...grant, isRevoked: revoked.has(grant.serial) }));
+  await shareChanges(directory, "grants").catch((error: CommandError) => {
+    process.stderr.write(`kiseki: warning: the list may be incomplete: ${error.message}\n`);
+  });
+  const [revoked, renamed] = [readRevoked(pki), renamedIn(directory, tenant)];
+  using records = new GrantRecords(pki);
+  return Array.from(records.all({ tenant }), ({ record }) => ({
+    ...withCurrentNames(record, renamed),
+    isRevoked: revoked.has(record.serial),
+  }));
 }
 
 /** The nodes to ask. A configured address does not count on a node's host, where the node may be stopped. */
-function remoteAddress(pki: string, dataAddr: string | undefined, isTyped: boolean): string | undefined {
+export function remoteAddress(pki: string, dataAddr: string | undefined, isTyped: boolean): string | undefined {
   return isTyped || dataDirectoryOf(pki) === null ? dataAddr : undefined;
 }
 
@@ -50,10 +75,11 @@ async function findGrants(name: string, options: TenantGrantsOptions, isAddressT
   const pki = options.ca === undefined ? null : resolve(options.ca);
   const dataAddr = pki === null ? options.dataAddr : remoteAddress(pki, options.dataAddr, isAddressTyped);
   if (dataAddr !== undefined) {
-    if (pki === null) return await withNode({ ...options, dataAddr, tenant: name }, grantsOfNode);
+    if (pki === null) return await withNode({ ...options, dataAddr, tenant: name }, (node) => grantsOfNode(node));
     return await withClient(nodeAddresses(dataAddr), await issueForTenant(pki, name), grantsOfNode);
   }
-  if (pki !== null && dataDirectoryOf(pki) !== null) return await grantsOfDirectory(pki, name);
+  const directory = pki === null ? null : dataDirectoryOf(pki);
+  if (directory !== null) return await grantsOfDirectory(directory, name);
   throw new CommandError(ExitStatus.usage, "give --data-addr HOST:PORT, or as --ca the pki directory in a node's data directory");
 }
 
@@ -61,60 +87,7 @@ async function findGrants(name: string, options: TenantGrantsOptions, isAddressT
 export async function listGrantsCommand(name: string, options: TenantGrantsOptions, isAddressTyped: boolean): Promise<void> {
   checkTenantName(name);
   checkSameTenant(name, options.tenant);
-  const grants = (await findGrants(name, options, isAddressTyped)).sort((a, b) => a.createdMs - b.createdMs);
+  const grants = (await findGrants(name, options, isAddressTyped)).filter(({ expiresMs }) => expiresMs > Date.now());
+  grants.sort((a, b) => a.createdMs - b.createdMs);
   await Bun.write(Bun.stdout, grants.map((grant) => describeGrant(name, grant)[options.json === true ? "json" : "text"]).join(""));
-}
-
-/** @throws CommandError, PkiError, TransportError, NodeError */
-export async function revokeTenantCommand(name: string, options: TenantRevokeOptions, isAddressTyped: boolean): Promise<void> {
-  checkTenantName(name);
-  checkSameTenant(name, options.tenant);
-  const pki = resolve(options.ca);
-  const own = serialsOfTenant(pki, name);
-  const named = (options.serial ?? []).map(serialOf);
-  if (named.length === 0 && options.all !== true)
-    throw new CommandError(ExitStatus.usage, "give --serial SERIAL, as kiseki tenant list shows it, or --all");
-  const choose = async (grants: () => Promise<ListedGrant[]>): Promise<string[]> =>
-    options.all === true ? [...own, ...(await grants()).map(({ serial }) => serial)] : named;
-  const force = options.force === true;
-  const dataAddr = remoteAddress(pki, options.dataAddr, isAddressTyped);
-  let serials: string[];
-  if (dataAddr === undefined) {
-    serials = await choose(() => grantsOfDirectory(pki, name));
-    await revokeHere(pki, name, serials, force);
-  } else {
-    serials = await withClient(nodeAddresses(dataAddr), await issueForTenant(pki, name), async (node) => {
-      const chosen = await choose(() => grantsOfNode(node));
-      await revokeThere(node, chosen, force, options.all === true);
-      return chosen;
-    });
-  }
-  const many = serials.length === 1 ? "certificate" : "certificates";
-  process.stdout.write(
-    `kiseki: tenant ${name}: ${serials.length} ${many} revoked; a running node closes their connections within seconds\n`,
-  );
-}
-
-async function revokeHere(pki: string, tenant: string, serials: readonly string[], force: boolean): Promise<void> {
-  if (dataDirectoryOf(pki) === null)
-    process.stderr.write(`kiseki: warning: ${pki} is in no node's data directory; to revoke on the nodes, give --data-addr HOST:PORT\n`);
-  await revoke(pki, tenant, serials, force);
-}
-
-async function revokeThere(node: NodeClient, serials: readonly string[], force: boolean, all: boolean): Promise<void> {
-  try {
-    for (let from = 0; from < serials.length; from += REVOKED_AT_ONCE_MAX)
-      await node.call("certificateRevoke", { serials: serials.slice(from, from + REVOKED_AT_ONCE_MAX), force, all });
-  } catch (error) {
-    // The usual remedies of these codes do not apply.
-    if (!(error instanceof NodeError && (error.code === "not_found" || error.code === "io"))) throw error;
-    throw new CommandError(ExitStatus.failure, error.message, { cause: error });
-  }
-}
-
-function serialOf(text: string): string {
-  const serial = parseSerial(text);
-  if (serial === null)
-    throw new CommandError(ExitStatus.usage, `--serial ${text}: expected hexadecimal digits, as kiseki tenant list shows them`);
-  return serial;
 }

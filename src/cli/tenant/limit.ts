@@ -1,4 +1,5 @@
 /** Implements `kiseki tenant limit`. */
+
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { formatSize, parseQuantity, parseSize } from "../../config/syntax/units.ts";
@@ -9,6 +10,7 @@ import { issueForTenant } from "../../pki/cluster.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { COUNTED, type ResponseOf } from "../../protocol/messages.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { shareSettings } from "../shared/connect/share-changes.ts";
 import { nodeAddresses, withClient, withNode } from "../shared/connect/with-node.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
@@ -61,10 +63,12 @@ function directoryOf(name: string, dataDir: string): DataDirectory {
   return directory;
 }
 
-async function changeHere({ limits }: DataDirectory, name: string, change: LimitsChange, ns?: string): Promise<TenantLimits> {
+async function changeHere(directory: DataDirectory, name: string, change: LimitsChange, ns?: string): Promise<TenantLimits> {
   try {
-    if (!isChange(change)) return readLimits(limits)[name] ?? {};
-    return await changeLimits(limits, name, ns === undefined ? change : { ...change, ns });
+    if (!isChange(change)) return readLimits(directory.limits)[name] ?? {};
+    const limits = await changeLimits(directory.limits, name, ns === undefined ? change : { ...change, ns });
+    await shareSettings(directory);
+    return limits;
   } catch (error) {
     throw new CommandError(ExitStatus.failure, (error as Error).message, { cause: error });
   }

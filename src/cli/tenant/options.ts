@@ -36,6 +36,7 @@ export interface TenantGrantsOptions extends Partial<NodeOptions> {
 export interface TenantRevokeOptions extends Partial<NodeOptions> {
   readonly ca: string;
   readonly serial?: string[];
+  readonly label?: string;
   readonly all?: boolean;
   readonly force?: boolean;
 }

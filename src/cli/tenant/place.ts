@@ -1,4 +1,5 @@
 /** Implements `kiseki tenant place`. */
+
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { formatChunksPlace } from "../../config/chunks-place.ts";
@@ -6,6 +7,7 @@ import { messageOf } from "../../message-of.ts";
 import { placeTenant, storeOfTenant } from "../../node/chunks/placement/place-tenant.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
+import { shareSettings } from "../shared/connect/share-changes.ts";
 import { accessOf, chunksOf } from "../shared/options/chunks-options.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
 import type { TenantPlaceOptions } from "./options.ts";
@@ -19,7 +21,10 @@ export async function placeTenantCommand(name: string, options: TenantPlaceOptio
   if (!existsSync(directory.database)) throw new CommandError(ExitStatus.failure, `${directory.path}: not a storage node's data directory`);
   try {
     const chunks = place === undefined ? await storeOfTenant(directory, name) : formatChunksPlace(place);
-    if (place !== undefined) await placeTenant(directory, name, chunks, access);
+    if (place !== undefined) {
+      await placeTenant(directory, name, chunks, access);
+      await shareSettings(directory);
+    }
     process.stdout.write(`${name}\t${chunks}\n`);
   } catch (error) {
     throw new CommandError(ExitStatus.failure, messageOf(error), { cause: error });

@@ -14,6 +14,13 @@ const RATES = { ok: { burst: 2_000, perSecond: 1 }, refused: { burst: 100, perSe
 /** Rate limits in memory, about 500 bytes each. Further peers share one for each action. */
 const BUCKETS_MAX = 16_384;
 const FLUSH_MS = 10_000;
+/** Keeps a peer from rotating the log away with few requests. A completed administrative action may list more. */
+const LINE_MAX_BYTES = { administration: 16_384, other: 1_024 } as const;
+/** Characters of a text in a line that is too long, in the first attempt to shorten it, and for each item of a list. */
+const CLIPPED_LENGTH = 256;
+const LENGTH_PER_ITEM = 8;
+/** A valid serial number is shorter. */
+const SERIAL_MAX_LENGTH = 64;
 
 export type AuditedPeer =
   | {
@@ -38,11 +45,34 @@ export interface AuditEvent {
   readonly reason?: string;
 }
 
+function clipped(value: unknown, length: number): unknown {
+  if (typeof value === "string") return value.slice(0, length);
+  if (typeof value !== "object" || value === null) return value;
+  const count = Math.ceil(length / LENGTH_PER_ITEM);
+  if (Array.isArray(value)) return value.slice(0, count).map((item) => clipped(item, length));
+  const fields = Object.entries(value).slice(0, length);
+  return Object.fromEntries(fields.map(([field, item]) => [field.slice(0, CLIPPED_LENGTH), clipped(item, length)]));
+}
+
+/** Shortens the texts and lists that a peer has chosen until the line fits. Such a line has the field `truncated`. */
+function lineOf(event: AuditEvent): string {
+  const { who, details, reason, outcome } = event;
+  const maxBytes = outcome === "ok" && who.role !== "grant" ? LINE_MAX_BYTES.administration : LINE_MAX_BYTES.other;
+  const whole = { time: new Date().toISOString(), ...event };
+  const peer = who.role === "unknown" ? clipped(who, SERIAL_MAX_LENGTH) : who;
+  let line = JSON.stringify(whole);
+  for (let length = 2 * CLIPPED_LENGTH; length > 0 && Buffer.byteLength(line) > maxBytes; ) {
+    length >>= 1;
+    line = JSON.stringify({ ...whole, who: peer, details: clipped(details, length), reason: clipped(reason, length), truncated: true });
+  }
+  return line;
+}
+
 /** @throws the system's error */
 export function appendAuditLine(path: string, event: AuditEvent & { readonly suppressed?: number }): number {
   const fd = openOwned(path, "a");
   try {
-    writeFileSync(fd, `${JSON.stringify({ time: new Date().toISOString(), ...event })}\n`);
+    writeFileSync(fd, `${lineOf(event)}\n`);
     return fstatSync(fd).size;
   } finally {
     closeSync(fd);

@@ -7,7 +7,7 @@ import { isDenied } from "../grants/scope-rules.ts";
 import type { AuditEvent } from "./audit-log.ts";
 
 /** Denied to grants, but routine: they change nothing. Only their refusals are logged. */
-const ROUTINE: ReadonlySet<ClientOpName> = new Set(["nodeStatus", "clientList", "namespaceRetired", "grantList"]);
+const ROUTINE: ReadonlySet<ClientOpName> = new Set(["nodeStatus", "clientList", "namespaceRetired", "grantList", "grantPage"]);
 /** Requests that read limits, and change those that they name. */
 const LIMITS: ReadonlySet<ClientOpName> = new Set(["tenantLimit", "namespaceLimit"]);
 /** Keeps a line short whatever the request lists. */

@@ -12,6 +12,7 @@ import { type ChunkNames, numberedName, PLAIN_NAMES, parseChunkName } from "../c
 import { openStoredChunks } from "../chunks/open-stores.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import type { EtcdClient } from "../cluster/etcd/client.ts";
+import { downloadGrants } from "../cluster/grants/transfer-grants.ts";
 import { parseKept } from "../cluster/layout/key-layout.ts";
 import { EtcdHistory, EtcdWentBack, readSeen } from "../cluster/recovery/etcd-history.ts";
 import { copyInto, openPeer } from "../cluster/replication/peers.ts";
@@ -112,6 +113,7 @@ export async function holdCluster(file: ClusterFile, work: string, stop: AbortSi
     mkdirSync(directory.tenants, { recursive: true, mode: 0o700 });
     let known = await Known.read(file, etcd);
     writeShared(directory, file, known);
+    if (purpose === "backup") await downloadGrants(etcd, prefixOf(file), directory.pki);
     const tls = { ca: file.ca.cert, ...(await issueNode(file.ca, file.cluster, "backup", [], IDENTITY_DAYS)) };
     const engine = new SqliteEngine(directory.tenants);
     const database = new NodeDatabase(directory.database);

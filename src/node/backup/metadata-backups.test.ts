@@ -5,6 +5,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { until } from "../../../test/support/deadline.ts";
 import { readCluster } from "../../pki/cluster.ts";
+import { GrantRecords } from "../../pki/grant-records.ts";
+import { RevokedList } from "../../pki/revoked.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import { directoryRecords, RECORDS, type StoreRecords } from "../recovery/store-records.ts";
 import { TestNode } from "../testing/node.ts";
@@ -35,7 +37,18 @@ async function setUp(beforePut: (name: string) => Promise<void>) {
     { mayDelete: true, confirm: nothing },
     { info: nothing, error: nothing },
   ];
-  const backups = new MetadataBackups({ objects, directory, tenants, database, permit, requireComplete: nothing, intervalMs: 20, logger });
+  const grants = { revoked: new RevokedList(directory.pki), records: new GrantRecords(directory.pki), loaded: undefined };
+  const backups = new MetadataBackups({
+    objects,
+    grants,
+    directory,
+    tenants,
+    database,
+    permit,
+    requireComplete: nothing,
+    intervalMs: 20,
+    logger,
+  });
   cleanUps.push(
     () => backups.stop(),
     () => node.stop(),

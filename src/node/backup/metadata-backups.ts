@@ -2,7 +2,6 @@
 import { existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { messageOf } from "../../message-of.ts";
-import { allGrants, grantPath, grantText } from "../../pki/grant-records.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { isShared } from "../cluster/replication/shared-files.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
@@ -13,9 +12,8 @@ import { repeat } from "../recovery/repeat.ts";
 import { Serial } from "../recovery/serial.ts";
 import type { Tenant } from "../tenant.ts";
 import { type BackedUpNamespace, type BackedUpTenant, type MetadataObjects, UnreadableObject } from "./metadata-objects.ts";
+import { type GrantSources, SiteGrants } from "./site-grants.ts";
 
-/** The site is one object, no larger than a chunk. This leaves space for its other files, and holds about 6,000 grants. */
-const GRANTS_MAX_BYTES = 2 * 1024 * 1024;
 export const METADATA_BACKUP_INTERVAL_DEFAULT_MS = 3_600_000;
 /** New tenants, changed revocations and failed attempts wait no longer than this. */
 const ROUND_MAX_MS = 60_000;
@@ -29,6 +27,7 @@ export interface MetadataBackupsOptions {
   readonly directory: DataDirectory;
   readonly tenants: ReadonlyMap<string, Tenant>;
   readonly database: Pick<NodeDatabase, "keys" | "isShredded" | "shreddedTenants">;
+  readonly grants: GrantSources;
   readonly permit: DeletionPermit;
   /** Rejects when the tenant's metadata seems incomplete. */
   readonly requireComplete: (tenant: Tenant) => Promise<void>;
@@ -45,6 +44,7 @@ function unlessUnreadable(error: unknown): null {
 
 export class MetadataBackups {
   readonly #options: MetadataBackupsOptions;
+  readonly #grants: SiteGrants;
   readonly #stopping = new AbortController();
   /** Orders a shred's tombstone after any write of the tenant's keys that is in flight. */
   readonly #writes = new Serial();
@@ -57,6 +57,7 @@ export class MetadataBackups {
 
   constructor(options: MetadataBackupsOptions) {
     this.#options = options;
+    this.#grants = new SiteGrants(options.grants);
   }
 
   get problems(): string[] {
@@ -124,13 +125,18 @@ export class MetadataBackups {
   /** In a cluster each node adds its own tenants. A lost update is repaired in the next round. */
   async #writeSite(): Promise<void> {
     const { objects, directory, tenants, database, permit } = this.#options;
+    await this.#options.grants.loaded;
     const before = await objects.site().catch(unlessUnreadable);
     const records = join(directory.pki, "tenants");
     const paths = [
       ...readdirSync(directory.path),
-      "pki/revoked",
       ...(existsSync(records) ? readdirSync(records) : []).map((name) => `pki/tenants/${name}`),
     ];
+    const grants = await this.#grants.write(before?.parts ?? {}, async (part, text) => {
+      this.#stopping.signal.throwIfAborted();
+      await permit.confirm();
+      await objects.putSitePart(part, text);
+    });
     const site = {
       tenants: [...new Set([...(before?.tenants ?? []), ...tenants.keys(), ...database.shreddedTenants])].sort(),
       files: [
@@ -138,8 +144,9 @@ export class MetadataBackups {
           .filter((path) => isShared(path) && existsSync(join(directory.path, path)))
           .sort()
           .map((path): [string, string] => [path, readFileSync(join(directory.path, path), "base64")]),
-        ...(await grantFiles(directory.pki)),
+        ...grants.files,
       ],
+      parts: grants.parts,
     };
     if (Bun.deepEquals(site, before)) return;
     await permit.confirm();
@@ -207,18 +214,4 @@ export class MetadataBackups {
       await this.#options.objects.putTenant(tenant.name, backup);
     });
   }
-}
-
-/** The records of the grants that stay valid longest, as files of the site. */
-async function grantFiles(pki: string): Promise<[path: string, base64: string][]> {
-  const grants = (await allGrants(pki)).sort((a, b) => b.record.expiresMs - a.record.expiresMs);
-  const files: [string, string][] = [];
-  let bytes = 0;
-  for (const { tenant, record } of grants) {
-    const [path, content] = [`pki/${grantPath(tenant, record.serial)}`, Buffer.from(grantText(record)).toBase64()];
-    bytes += path.length + content.length;
-    if (bytes > GRANTS_MAX_BYTES) break;
-    files.push([path, content]);
-  }
-  return files;
 }

@@ -2,10 +2,13 @@
  * The metadata backup in the chunk store. Each object is encrypted under a key derived from the certificate authority's, which the store never gets.
  *
  *     site               the tenants, and the operator's files: limits, policy, the records of tenants and grants, and revocations
+ *     site-<part>        revocations or grants that outgrow the site, compressed with gzip: see site-grants.ts
  *     tenant-<name>      the tenant's wrapped data keys and namespaces; after a shred, a tombstone
  *     copy-<id>-<part>   a namespace's database
  */
 import { createCipheriv, createDecipheriv, createPrivateKey, hkdfSync, randomBytes } from "node:crypto";
+import { promisify } from "node:util";
+import { gunzipSync, gzip } from "node:zlib";
 import { z } from "zod";
 import { parseJson } from "../../config/syntax/text-file.ts";
 import { MIB, NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../../protocol/limits.ts";
@@ -18,12 +21,16 @@ const TAG_BYTES = 16;
 /** With nonce and tag, a part is no larger than a chunk. */
 const PART_BYTES = 4 * MIB - NONCE_BYTES - TAG_BYTES;
 const LAYOUT = 1;
+/** Of a site with parts. 0.3.0 refuses it, because it would restore no revocations. */
+const PARTS_LAYOUT = 2;
 
 const siteSchema = z.object({
-  layout: z.literal(LAYOUT),
+  layout: z.literal([LAYOUT, PARTS_LAYOUT]),
   tenants: z.array(z.string().regex(TENANT_NAME_PATTERN)),
   /** Paths relative to the data directory, and content in base64. */
   files: z.array(z.tuple([z.string(), z.base64()])),
+  /** The digest of each part when it was written. Another node may have replaced the part since. */
+  parts: z.record(z.string().regex(/^[a-z0-9-]+$/), z.string()).default({}),
 });
 export type Site = Omit<z.infer<typeof siteSchema>, "layout">;
 
@@ -87,12 +94,24 @@ export class MetadataObjects {
   async site(): Promise<Site | null> {
     const bytes = await this.#get("site");
     if (bytes === null) return null;
-    const { tenants, files } = parseJson(bytes, siteSchema);
-    return { tenants, files };
+    const { tenants, files, parts } = parseJson(bytes, siteSchema);
+    return { tenants, files, parts };
   }
 
   putSite(site: Site): Promise<void> {
-    return this.#put("site", Buffer.from(JSON.stringify({ ...site, layout: LAYOUT })));
+    const layout = Object.keys(site.parts).length === 0 ? LAYOUT : PARTS_LAYOUT;
+    return this.#put("site", Buffer.from(JSON.stringify({ ...site, layout })));
+  }
+
+  async sitePart(part: string): Promise<string> {
+    const bytes = await this.#get(`site-${part}`);
+    if (bytes === null)
+      throw new Error(`${this.#records.name}: the metadata backup's object site-${part} is missing; restore a full backup`);
+    return gunzipSync(bytes).toString();
+  }
+
+  async putSitePart(part: string, text: string): Promise<void> {
+    await this.#put(`site-${part}`, await promisify(gzip)(text));
   }
 
   async tenant(name: string): Promise<BackedUpTenant | null> {

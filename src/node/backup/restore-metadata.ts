@@ -13,6 +13,7 @@ import { SqliteEngine } from "../metadata/sqlite/engine.ts";
 import type { StoreRecords } from "../recovery/store-records.ts";
 import { DirectoryStore } from "./directory-store.ts";
 import { MetadataObjects } from "./metadata-objects.ts";
+import { restoreGrants } from "./site-grants.ts";
 
 export interface RestoredMetadata {
   /** `madeAt`: when the tenant's backup was taken; null: it has none. */
@@ -56,6 +57,7 @@ export async function restoreMetadata(
   adoptCluster(directory.pki, authority);
   const target = new DirectoryStore(directory.path);
   for (const [path, content] of site.files) if (isShared(path)) await target.put(path, Uint8Array.fromBase64(content));
+  await restoreGrants(objects, site, directory.pki);
   const engine = new SqliteEngine(directory.tenants);
   const database = new NodeDatabase(directory.database);
   const tenants: RestoredMetadata["tenants"][number][] = [];

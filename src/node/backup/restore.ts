@@ -55,10 +55,7 @@ export async function restoreBackup(job: RestoreJob): Promise<RestoreReport> {
   const report = await put(job, name, point, directory);
   // Before the directory can be served.
   if (selection !== undefined) keepOnlyTenant(directory, selection.tenant);
-  const revocations = mergeRevocations(directory.pki, [
-    ...given,
-    ...(await Array.fromAsync(laterBackups(job.store, points, name, job.onCorruption))),
-  ]);
+  const revocations = await mergeRevocations(directory, given, laterBackups(job.store, points, name, job.onCorruption));
   rmSync(directory.restoring);
   return { ...report, revocations };
 }

@@ -4,6 +4,7 @@
  *   etcd/          the etcd client; layout/ has the keys, their format and etcd's quota
  *   membership/    a watched copy of etcd (cluster-state.ts), this node's lease (node-lease.ts), and failover (ownership.ts)
  *   replication/   the owner's writes to etcd (tenant-log.ts), which replicas read (log-reader.ts) and apply (shard-logs.ts)
+ *   grants/        revocations and the records of grants, which every node has
  *   chunks/        fenced deletions, and transfers through nodes other than the owner
  *   recovery/      detects a lost or restored etcd, and rebuilds it; import/ brings in a single node's data
  *
@@ -12,6 +13,8 @@
  */
 
 import type { MaybePromise } from "../../maybe-promise.ts";
+import type { GrantRecords } from "../../pki/grant-records.ts";
+import type { RevokedList } from "../../pki/revoked.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { Member } from "../../protocol/messages.ts";
 import type { Connection, TlsIdentity } from "../../transport/transport.ts";
@@ -24,6 +27,8 @@ import type { ClusterFile } from "./cluster-file.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 import { GrpcError, isAccessDenied, isOutOfSpace } from "./etcd/grpc.ts";
 import { type Change, endOfPrefix, type KeyEvent } from "./etcd/messages.ts";
+import { MIRROR_PREFIX } from "./grants/file-mirror.ts";
+import { SharedGrants } from "./grants/shared-grants.ts";
 import { FORMAT_KEY, readClusterFormat, requireEtcdFormat } from "./layout/cluster-format.ts";
 import { EtcdCompactor } from "./layout/etcd-compactor.ts";
 import { EtcdQuota } from "./layout/etcd-quota.ts";
@@ -73,6 +78,8 @@ export interface ClusterMemberOptions {
   readonly node: string;
   /** Holds database copies in transit. It must be on the data directory's filesystem. */
   readonly directory: string;
+  readonly revoked: RevokedList;
+  readonly records: GrantRecords;
   /** Detects a rollback of etcd. */
   readonly witness?: EtcdWitness | null;
   readonly logger: {
@@ -88,6 +95,7 @@ export class ClusterMember {
   readonly receipts: Receipts;
   readonly keeping: KeepingParts;
   readonly monitor: ClusterMonitor;
+  readonly grants: SharedGrants;
   readonly #options: ClusterMemberOptions;
   readonly #etcd: EtcdClient;
   readonly #prefix: string;
@@ -189,7 +197,15 @@ export class ClusterMember {
     });
     this.keeping = { ...parts, ownership: this.#ownership };
     this.monitor = new ClusterMonitor({ ...parts, file, ownership: this.#ownership, replicasOf: (tenant) => this.#replicasOf(tenant) });
-    this.#files = new SharedFiles({ directory: options.directory, etcd: this.#etcd, prefix: this.#prefix, state: this.#state, logger });
+    const etcd: Pick<EtcdClient, "get" | "list" | "txn" | "watch"> = {
+      get: (key) => this.#etcd.get(key),
+      list: (...request) => this.#etcd.list(...request),
+      watch: (...request) => this.#etcd.watch(...request),
+      txn: (...request) => this.#etcd.txn(...request).catch((error: unknown) => this.#failed(error)),
+    };
+    const sharing = { etcd, prefix: this.#prefix, state: this.#state, logger };
+    this.#files = new SharedFiles({ ...sharing, directory: options.directory });
+    this.grants = new SharedGrants({ ...sharing, revoked: options.revoked, records: options.records });
     this.receipts = new Receipts(file);
     this.deletions = new ChunkDeletions(
       this.#state,
@@ -214,6 +230,11 @@ export class ClusterMember {
   }
   get sessions(): SessionStore {
     return this.#sessions;
+  }
+
+  /** Local changes that have not reached the other nodes. */
+  get problems(): string[] {
+    return [...this.grants.problems, this.#files.problem].filter((problem) => problem !== null);
   }
 
   /** Addresses of all live nodes, this one first. */
@@ -309,11 +330,14 @@ export class ClusterMember {
     this.#address = address;
     await this.#whenSpace(() => requireEtcdFormat(this.#etcd, this.#prefix).catch((error: unknown) => this.#failed(error)));
     await this.#whenSpace(() => this.#ownDirectory());
+    // Before the state, without which this node serves no client.
+    await this.grants.load();
     await this.#state.start();
     await this.#files.start();
     await this.#whenSpace(() => this.#join());
     void this.#etcd.findLeader().catch(() => undefined);
     this.#started = true;
+    this.grants.start();
     this.#timer = setInterval(() => void this.#keepHouse(), HOUSEKEEPING_MS);
     this.#timer.unref();
     this.#considerAll();
@@ -403,6 +427,7 @@ export class ClusterMember {
     let isRefusalLogged = false;
     while (!this.#stopped) {
       try {
+        await this.grants.catchUpRevocations();
         await this.#join();
         if (!this.#lease.isValid) continue;
         this.#isRejoining = false;
@@ -421,7 +446,8 @@ export class ClusterMember {
   #changed(event: KeyEvent, before: string | null): void {
     this.#logs.changed(event, before);
     const [kind, name = ""] = event.key.split("/");
-    if (kind === "file" && this.#started) this.#files.changed(event.key.slice("file/".length));
+    if (event.key.startsWith(MIRROR_PREFIX)) this.grants.changed(event.key);
+    if (kind === "file") this.#files.changed(event.key.slice("file/".length));
     if (kind === "owner") this.#ownership.changed(name);
     if (kind === "owner" || kind === "node") this.#announceToClients();
     if (kind === "drain" && name === this.#options.node && !event.deleted && this.#started) void this.#ownership.handOverAll();
@@ -524,6 +550,7 @@ export class ClusterMember {
     clearInterval(this.#timer);
     this.#keys.stop();
     this.#files.stop();
+    const grantsStopped = this.grants.stop();
     this.#copies.stop();
     await this.#ownership.stop();
     this.#reader.stop();
@@ -531,5 +558,6 @@ export class ClusterMember {
     await this.#lease.stop();
     await this.#state.stop();
     this.#etcd.close();
+    await grantsStopped;
   }
 }

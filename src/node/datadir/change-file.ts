@@ -12,13 +12,18 @@ const LOCK_POLL_MS = 20;
  * Replaces a file with the result of `change`, which runs under the lock.
  * @throws Error, one line; system errors; the errors of `change`, with nothing changed
  */
-export async function changeFile(path: string, change: () => string): Promise<void> {
+export function changeFile(path: string, change: () => string): Promise<void> {
+  return withFileLock(path, () => writeWhole(path, change()));
+}
+
+/** Runs `work` under the file's lock. @throws as changeFile */
+export async function withFileLock(path: string, work: () => void): Promise<void> {
   const lock = openOwned(`${path}.lock`, "a");
   try {
     for (const deadline = performance.now() + LOCK_TIMEOUT_MS; !tryLock(lock); await Bun.sleep(LOCK_POLL_MS)) {
       if (performance.now() > deadline) throw new Error(`${path}: locked by another command; try again`);
     }
-    writeWhole(path, change());
+    work();
   } finally {
     closeSync(lock);
   }

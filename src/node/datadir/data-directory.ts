@@ -13,6 +13,8 @@
  *     DIR/chunk-cache/<tenant>/                  cached chunks of the object store; may be deleted while the node is stopped
  *     DIR/history.json  DIR/etcd-seen.json       the metadata's position, for a single node and a cluster; see recovery/history.ts
  *     DIR/catalog.json                           facts from etcd that a recovery needs; see cluster/recovery/catalog.ts
+ *     DIR/shared-files.json                      the settings as etcd last had them; see cluster/replication/shared-files.ts
+ *     DIR/proven-time.json                       a time that has certainly passed; see grants/proven-time.ts
  *     DIR/metadata-copy                          a namespace's database, while it is backed up to the chunk store
  *     DIR/scrub.json                             scrubbing progress; see maintenance/scrubber.ts
  *     DIR/control.sock                           the socket for local commands; see rpc/control.ts
@@ -78,6 +80,12 @@ export class DataDirectory {
   }
   get catalog(): string {
     return join(this.path, "catalog.json");
+  }
+  get sharedFiles(): string {
+    return join(this.path, "shared-files.json");
+  }
+  get provenTime(): string {
+    return join(this.path, "proven-time.json");
   }
   get metadataCopy(): string {
     return join(this.path, "metadata-copy");

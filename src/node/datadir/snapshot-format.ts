@@ -1,9 +1,10 @@
-/** Gives a data directory that was assembled from copies of shards the format that these need. */
+/** Gives a data directory that was assembled from copies of shards and grants the format that these need. */
 import { closeSync, openSync, readSync } from "node:fs";
+import { GrantRecords } from "../../pki/grant-records.ts";
 import { HISTORY_SCHEMA_VERSION } from "../metadata/sqlite/database.ts";
 import { SqliteEngine } from "../metadata/sqlite/engine.ts";
 import type { DataDirectory } from "./data-directory.ts";
-import { SNAPSHOT_DATA_FORMAT } from "./data-format.ts";
+import { GRANTS_DATA_FORMAT, SNAPSHOT_DATA_FORMAT } from "./data-format.ts";
 import type { NodeDatabase } from "./node-database.ts";
 
 /** A u32be in the database's header (sqlite.org/fileformat.html, 1.3). */
@@ -28,5 +29,6 @@ export function raiseFormatForShards(directory: DataDirectory, database: NodeDat
     return shards.some((shard) => schemaVersion(engine.fileOf(tenant, shard)) >= HISTORY_SCHEMA_VERSION);
   });
   if (hasHistory) database.raiseFormat(SNAPSHOT_DATA_FORMAT);
+  if (new GrantRecords(directory.pki).hasDatabase) database.raiseFormat(GRANTS_DATA_FORMAT);
   return hasHistory;
 }

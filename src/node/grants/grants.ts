@@ -1,26 +1,18 @@
 /**
- * The grants of all tenants on this node: their validity, their sessions, their records, and revocation.
+ * The grants of all tenants on this node: their validity and their sessions.
  *
  *   grant.ts          one grant, from its certificate (pki/grant-scope.ts)
+ *   grant-registry.ts records, listings and revocation; proven-time.ts decides when to forget a grant
  *   scope-rules.ts    the rule for each request
  *   replica-rules.ts  the same, at a node that does not own the tenant
  *   grant-access.ts   the namespaces and chunks that a grant reaches
  *   grant-space.ts    bounds its credit and its uncommitted uploads
  *   recall-budget.ts  bounds the time that writers wait for a read-only holder
  */
-import { mkdirSync } from "node:fs";
-import { dirname, join } from "node:path";
-import { PkiError } from "../../pki/cluster.ts";
-import { deleteExpiredGrants, grantPath, grantText, listGrants } from "../../pki/grant-records.ts";
 import type { GrantScope } from "../../pki/grant-scope.ts";
-import { revoke, serialsOfTenant } from "../../pki/revoke.ts";
-import { CLOCK_SKEW_MS, pruneRevoked, type RevokedList } from "../../pki/revoked.ts";
+import type { RevokedList } from "../../pki/revoked.ts";
 import { NodeError } from "../../protocol/errors.ts";
-import type { RequestOf, ResponseOf } from "../../protocol/messages.ts";
-import { GRANTS_LISTED_MAX, type GrantRecord, type ListedGrant } from "../../protocol/model/grants.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
-import type { SharedFiles } from "../cluster/replication/shared-files.ts";
-import { writeWhole } from "../datadir/change-file.ts";
 import type { NodeLogger } from "../logger.ts";
 import type { Session } from "../sessions/session.ts";
 import type { Sessions } from "../sessions/sessions.ts";
@@ -30,11 +22,8 @@ import { Grant, type GrantValidity, grantOfMarks } from "./grant.ts";
 const SESSIONS_PER_GRANT_MAX = 4_096;
 
 interface GrantsParts {
-  readonly pki: string;
   readonly revoked: RevokedList;
   readonly sessions: Pick<Sessions, "all" | "find" | "end">;
-  /** null outside a cluster. */
-  readonly files: Pick<SharedFiles, "share" | "unshare" | "shareRevocations"> | null;
   readonly audit: AuditLog;
   readonly logger: NodeLogger;
 }
@@ -55,7 +44,7 @@ export class Grants {
 
   /** Why the grant is no longer valid, or null. */
   ending({ serial, expiresAtMs }: GrantValidity): string | null {
-    if (Date.now() > expiresAtMs) return "the grant has expired";
+    if (Date.now() > expiresAtMs || expiresAtMs <= this.#parts.revoked.horizonMs) return "the grant has expired";
     return this.#parts.revoked.has(serial) ? "the grant was revoked" : null;
   }
 
@@ -90,48 +79,6 @@ export class Grants {
       audit.write({ who, from: about.address, action: "sessionEnd", details: { session: id.toHex() }, outcome: "ok", reason });
     } catch (error) {
       logger.error({ err: error, tenant }, "ending the session of a grant failed; retrying");
-    }
-  }
-
-  async record(tenant: string, grant: GrantRecord): Promise<void> {
-    const path = grantPath(tenant, grant.serial);
-    const file = join(this.#parts.pki, path);
-    const text = grantText(grant);
-    mkdirSync(dirname(file), { recursive: true, mode: 0o700 });
-    writeWhole(file, text);
-    await this.#parts.files?.share(`pki/${path}`, text);
-  }
-
-  async list(tenant: string, after: string): Promise<ResponseOf<"grantList">> {
-    const grants: ListedGrant[] = [];
-    for await (const grant of listGrants(this.#parts.pki, tenant, after)) {
-      if (grants.length === GRANTS_LISTED_MAX) return { grants, more: true };
-      grants.push({ ...grant, isRevoked: this.#parts.revoked.has(grant.serial) });
-    }
-    return { grants, more: false };
-  }
-
-  /** @throws NodeError "not_found" */
-  async revoke(tenant: string, { serials, force, all }: RequestOf<"certificateRevoke">): Promise<void> {
-    const { pki, revoked, files } = this.#parts;
-    try {
-      if (all) serials = [...serials, ...serialsOfTenant(pki, tenant)];
-      await revoke(pki, tenant, serials, force);
-    } catch (error) {
-      throw error instanceof PkiError ? new NodeError("not_found", error.message) : error;
-    }
-    revoked.refresh();
-    await files?.shareRevocations(serials);
-  }
-
-  /** Deletes the records and revocations of expired grants. Never rejects. */
-  async prune(): Promise<void> {
-    const { pki, files, logger } = this.#parts;
-    try {
-      pruneRevoked(pki);
-      await deleteExpiredGrants(pki, Date.now() - CLOCK_SKEW_MS, async (path) => await files?.unshare(`pki/${path}`));
-    } catch (error) {
-      logger.warn({ err: error }, "deleting the records of expired grants failed; retrying in an hour");
     }
   }
 }

@@ -203,6 +203,7 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   replicaCopy: denied,
   grantRecord: denied,
   grantList: denied,
+  grantPage: denied,
   certificateRevoke: denied,
 };
 

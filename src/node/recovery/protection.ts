@@ -7,10 +7,12 @@ import type { Tenant } from "../tenant.ts";
 import { type OperatorGc, sweepForOperator, type TenantSwept } from "./operator-gc.ts";
 import type { Safeguards } from "./safeguards.ts";
 
-export interface ProtectionOptions extends Pick<MetadataBackupsOptions, "directory" | "tenants" | "database" | "logger"> {
+export interface ProtectionOptions extends Pick<MetadataBackupsOptions, "directory" | "tenants" | "database" | "grants" | "logger"> {
   readonly safeguards: Safeguards;
   readonly collector: GarbageCollector;
   readonly backupIntervalMs: number | undefined;
+  /** null outside a cluster. */
+  readonly member: { readonly problems: readonly string[] } | null;
 }
 
 export class Protection {
@@ -35,8 +37,8 @@ export class Protection {
   }
 
   get problems(): string[] {
-    const { safeguards, collector } = this.#options;
-    return [...safeguards.problems, ...collector.objections, ...(this.#backups?.problems ?? [])];
+    const { safeguards, collector, member } = this.#options;
+    return [...safeguards.problems, ...collector.objections, ...(this.#backups?.problems ?? []), ...(member?.problems ?? [])];
   }
 
   get stoppedSweeps(): number {

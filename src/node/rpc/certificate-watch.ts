@@ -2,6 +2,7 @@
 import { hostname } from "node:os";
 import { renewNode } from "../../pki/cluster.ts";
 import type { RevokedList } from "../../pki/revoked.ts";
+import type { GrantRegistry } from "../grants/grant-registry.ts";
 import type { Grants } from "../grants/grants.ts";
 import type { NodeLogger } from "../logger.ts";
 import type { NodeListener } from "./listener.ts";
@@ -17,10 +18,19 @@ export class CertificateWatch {
   readonly #revoked: RevokedList;
   readonly #listener: NodeListener;
   readonly #grants: Grants;
+  readonly #registry: GrantRegistry;
   readonly #logger: NodeLogger;
+  #loggedProblem: string | null = null;
 
-  constructor(pkiDirectory: string, revoked: RevokedList, listener: NodeListener, grants: Grants, logger: NodeLogger) {
-    this.#grants = grants;
+  constructor(
+    pkiDirectory: string,
+    revoked: RevokedList,
+    listener: NodeListener,
+    node: { grants: Grants; grantRegistry: GrantRegistry },
+    logger: NodeLogger,
+  ) {
+    this.#grants = node.grants;
+    this.#registry = node.grantRegistry;
     this.#pkiDirectory = pkiDirectory;
     this.#revoked = revoked;
     this.#listener = listener;
@@ -30,8 +40,8 @@ export class CertificateWatch {
   start(stopping: AbortSignal, renewalCheckMs: number = RENEWAL_CHECK_MS): void {
     const revoked = setInterval(() => this.#checkRevoked(), REVOKED_CHECK_MS);
     const renewal = setInterval(() => void this.#renewCertificate(), renewalCheckMs);
-    const pruning = setInterval(() => void this.#grants.prune(), PRUNE_MS);
-    void this.#grants.prune();
+    const pruning = setInterval(() => void this.#registry.prune(), PRUNE_MS);
+    void this.#registry.prune();
     for (const timer of [revoked, renewal, pruning]) {
       timer.unref();
       stopping.addEventListener("abort", () => clearInterval(timer));
@@ -39,7 +49,10 @@ export class CertificateWatch {
   }
 
   #checkRevoked(): void {
-    if (this.#revoked.refresh() && this.#revoked.problem !== null) this.#logger.error({}, this.#revoked.problem);
+    this.#revoked.refresh();
+    const { problem } = this.#revoked;
+    if (problem !== null && problem !== this.#loggedProblem) this.#logger.error({}, problem);
+    this.#loggedProblem = problem;
     this.#listener.closeRevoked();
     this.#listener.closeEndedGrants();
     this.#grants.endSessions();

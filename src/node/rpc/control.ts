@@ -4,6 +4,7 @@
  *     POST /backup          -> JSON lines: the snapshot's files, then a heartbeat each second. Nothing is deleted while it is open
  *     POST /backup/copied   -> {isWhole}: unfreezes the snapshot's files; false if they have already changed
  *     POST /gc?request=JSON -> sweeps the tenants that the node serves: see recovery/operator-gc.ts
+ *     POST /share/KIND      -> responds when a cluster's etcd has the node's "files" or "revocations", or the node has all "grants"
  *     GET  /status          -> nodeStatus of all tenants, with the node's address and version
  *
  * A failure is {error: message} with status 409 (another backup is running) or 500.
@@ -29,7 +30,11 @@ export const backupEventSchema = z.discriminatedUnion("type", [
 type BackupEvent = z.infer<typeof backupEventSchema>;
 export const copiedSchema = z.object({ isWhole: z.boolean() });
 
+const sharedKindSchema = z.enum(["files", "revocations", "grants"]);
+export type SharedKind = z.infer<typeof sharedKindSchema>;
+
 export interface ControlledNode extends SnapshotSource {
+  readonly share: (kind: SharedKind) => Promise<void>;
   readonly collector: Pick<GarbageCollector, "hold">;
   /** Resolves when all mounts have flushed their batches. */
   readonly recallBuffered: () => Promise<unknown>;
@@ -67,6 +72,12 @@ export function serveNodeControl(node: ControlledNode): NodeControl {
         "/gc": {
           POST: async ({ url }) =>
             Response.json(await node.gc(operatorGcSchema.parse(JSON.parse(new URL(url).searchParams.get("request") ?? "")))),
+        },
+        "/share/:kind": {
+          POST: async ({ params }) => {
+            await node.share(sharedKindSchema.parse(params.kind));
+            return Response.json({});
+          },
         },
         "/backup": { POST: (request) => backup.begin(request) },
         "/backup/copied": { POST: () => Response.json({ isWhole: backup.copied() }) },

@@ -72,9 +72,10 @@ export class NodeListener {
         {
           ...where,
           tls,
-          onRejected: (remoteAddress, reason) => {
-            this.#node.admission.logRejection(remoteAddress, reason);
-            this.#node.audit.write({ who: { role: "unknown" }, from: remoteAddress, action: "connect", outcome: "refused", reason });
+          onRejected: (remoteAddress, reason, serial) => {
+            this.#node.admission.logRejection(remoteAddress, serial === undefined ? reason : `${reason} (serial ${serial})`);
+            const who = serial === undefined ? ({ role: "unknown" } as const) : ({ role: "unknown", serial } as const);
+            this.#node.audit.write({ who, from: remoteAddress, action: "connect", outcome: "refused", reason });
           },
           refusal: (remoteAddress) => this.#node.admission.refusal(remoteAddress),
           onLeft: (remoteAddress) => this.#node.admission.left(remoteAddress),

@@ -7,6 +7,7 @@ import type { ChunkProxy } from "../cluster/chunks/chunk-proxy.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
 import type { ReplicaReads } from "../cluster/replication/replica-reads.ts";
 import type { RdmaService } from "../fabric/rdma-service.ts";
+import type { GrantRegistry } from "../grants/grant-registry.ts";
 import type { Grants } from "../grants/grants.ts";
 import type { GarbageCollector } from "../maintenance/gc.ts";
 import type { Migrations } from "../migration/migrations.ts";
@@ -23,6 +24,9 @@ export interface NodeServices {
   readonly version: string;
   readonly sessions: Sessions;
   readonly grants: Grants;
+  readonly grantRegistry: GrantRegistry;
+  /** Resolves when a cluster's etcd has the changes of the policy and the limits. @throws NodeError "io" */
+  shareSettings(): Promise<void>;
   readonly audit: AuditLog;
   readonly scheduler: FairScheduler;
   readonly admission: Pick<AdmissionControl, "greeted" | "tenantLeft">;

@@ -71,6 +71,7 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
     namespaceCredit: { ns, bytes: 1_000, needed: 1_000 },
     grantRecord: { grant: { serial: "5c3f", label: "", createdMs: 1, expiresMs: 2, namespaces: [] } },
     grantList: { after: "" },
+    grantPage: { after: "", label: "" },
     certificateRevoke: { serials: ["5c3f"], force: true, all: false },
     credit: { bytes: 1_000, needed: 1_000 },
     chunkPut: { id: chunk },

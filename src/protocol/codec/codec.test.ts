@@ -248,6 +248,10 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     request: fc.record({ after: serial }),
     response: fc.record({ grants: few(fc.record({ ...grantFields, isRevoked: fc.boolean() })), more: fc.boolean() }),
   },
+  grantPage: {
+    request: fc.record({ after: serial, label: serial }),
+    response: fc.record({ grants: few(fc.record({ ...grantFields, isRevoked: fc.boolean() })), more: fc.boolean() }),
+  },
   certificateRevoke: { request: fc.record({ serials: few(serial), force: fc.boolean(), all: fc.boolean() }), response: nothing },
   queueJoin: { request: fc.record({ ns, ino, locksDirectory: fc.boolean() }), response: fc.record({ isWaiting: fc.boolean() }) },
   queueLeave: { request: fc.record({ ns, inos: few(ino) }), response: nothing },

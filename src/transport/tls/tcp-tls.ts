@@ -8,6 +8,7 @@
  * - A client requires a node URI. Host names are not compared, because sites' addresses change and only the CA's word matters. Bun's
  *   host name error is therefore ignored. That check comes last, so the error implies a valid chain.
  */
+import type { X509Certificate } from "node:crypto";
 import type { Socket, TCPSocketListener } from "bun";
 import { messageOf } from "../../message-of.ts";
 import { TransportError } from "../../protocol/errors.ts";
@@ -39,6 +40,9 @@ function alertText(error: Error): string {
   return /certificate|unknown ca/.test(alert) ? `the peer refuses our certificate: ${alert}` : `TLS alert from the peer: ${alert}`;
 }
 
+/** RFC 5280, section 4.1.2.2. An unverified certificate may have any number. */
+const SERIAL_MAX_DIGITS = 40;
+
 interface ServerSocketState {
   connection: TlsConnection | null;
   handshakeTimer: ReturnType<typeof setTimeout> | undefined;
@@ -49,8 +53,9 @@ interface ServerSocketState {
 }
 
 async function listen(options: ListenOptions, onConnection: (connection: Connection) => void): Promise<Listener> {
-  const reject = (socket: Socket<ServerSocketState>, reason: string): void => {
-    options.onRejected?.(`${socket.remoteAddress}:${socket.remotePort}`, reason);
+  const reject = (socket: Socket<ServerSocketState>, reason: string, certificate?: X509Certificate): void => {
+    const serial = certificate?.serialNumber.slice(0, SERIAL_MAX_DIGITS).toLowerCase();
+    options.onRejected?.(`${socket.remoteAddress}:${socket.remotePort}`, reason, serial);
     socket.terminate();
   };
   const listener: TCPSocketListener<ServerSocketState> = Bun.listen<ServerSocketState>({
@@ -73,13 +78,13 @@ async function listen(options: ListenOptions, onConnection: (connection: Connect
       },
       handshake(socket, success, error) {
         clearTimeout(socket.data.handshakeTimer);
+        const certificate = socket.getPeerX509Certificate();
         if (!success || error !== null || !socket.authorized) {
-          reject(socket, verifyErrorText("the client's", codeOf(error), error?.message ?? "not accepted"));
+          reject(socket, verifyErrorText("the client's", codeOf(error), error?.message ?? "not accepted"), certificate);
           return;
         }
-        const certificate = socket.getPeerX509Certificate();
         if (certificate === undefined || socket.getTLSVersion() !== "TLSv1.3") {
-          reject(socket, "no certificate, or not TLS 1.3");
+          reject(socket, "no certificate, or not TLS 1.3", certificate);
           return;
         }
         const connection = new TlsConnection(socket, peerOf(certificate), true);

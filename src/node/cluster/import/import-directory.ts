@@ -7,7 +7,6 @@
  */
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
-import { allGrants, grantPath, grantText } from "../../../pki/grant-records.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import type { ChunkStoreOptions } from "../../chunks/open-stores.ts";
 import { DataDirectory } from "../../datadir/data-directory.ts";
@@ -24,6 +23,7 @@ import { chunkName } from "../../metadata/tables/chunk-list.ts";
 import type { ClusterFile } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { Change } from "../etcd/messages.ts";
+import { uploadGrants } from "../grants/transfer-grants.ts";
 import { requireEtcdFormat } from "../layout/cluster-format.ts";
 import { raiseForSnapshots } from "../layout/format-upgrade.ts";
 import { below, formatHas, formatKept } from "../layout/key-layout.ts";
@@ -273,9 +273,8 @@ async function register(
   writeFileSync(directory.importing, node, { flush: true });
   syncDirectory(directory.path);
   await write([{ put: `folder/${node}`, value: instance }]);
-  // A running node publishes its other shared files, but a grant only when it is issued.
-  const grants = await allGrants(directory.pki);
-  await write(grants.map(({ tenant, record }) => ({ put: `file/pki/${grantPath(tenant, record.serial)}`, value: grantText(record) })));
+  // Before any node can serve the tenants.
+  await uploadGrants(etcd, prefix, directory.pki);
   const engine = new SqliteEngine(directory.tenants);
   for (const tenant of tenants) {
     const keys = String(database.keys(tenant).length);

@@ -1,12 +1,13 @@
 /**
  * The cluster format: the form of everything that nodes share, namely the keys in etcd (key-layout.ts), the logs, and the database copies that nodes exchange. A
- * node writes the format that etcd's `format` key names, even if it knows a newer one. `kiseki cluster upgrade` and the first snapshot raise the key (format-upgrade.ts).
+ * node writes the format that etcd's `format` key names, even if it knows a newer one. `kiseki cluster upgrade` and the first use of a feature raise the key (format-upgrade.ts).
  *
  *     1  logs below log/ and head/; no `format` key
  *     2  no appends in the logs; becomes 3 unchanged once no older node runs
  *     3  kiseki 0.1.0: a node checks the format only when it starts, and does not publish what it supports
  *     4  every member publishes its release, and joins or rejoins in a transaction that is conditional on the format
  *     5  the logs and the databases may have snapshots
+ *     6  revocations and grants are only below ~revoked/ and ~grants/, and no longer mirrored below file/pki/
  */
 import type { EtcdClient } from "../etcd/client.ts";
 
@@ -14,7 +15,8 @@ export const OLDEST_CLUSTER_FORMAT = 2;
 /** That of a new or upgraded cluster. A later one is raised by the first use of its feature. */
 export const DEFAULT_CLUSTER_FORMAT = 4;
 export const SNAPSHOT_CLUSTER_FORMAT = 5;
-export const NEWEST_CLUSTER_FORMAT = SNAPSHOT_CLUSTER_FORMAT;
+export const RECORDS_CLUSTER_FORMAT = 6;
+export const NEWEST_CLUSTER_FORMAT = RECORDS_CLUSTER_FORMAT;
 /** The oldest one that a node writes. */
 const BASE_CLUSTER_FORMAT = 3;
 export const FORMAT_KEY = "format";

@@ -5,7 +5,13 @@ import { VERSION } from "../../../version.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { commonFormat, releaseOf } from "../membership/node-release.ts";
 import { readKeys } from "../status/report.ts";
-import { DEFAULT_CLUSTER_FORMAT, FORMAT_KEY, readClusterFormat, SNAPSHOT_CLUSTER_FORMAT } from "./cluster-format.ts";
+import {
+  DEFAULT_CLUSTER_FORMAT,
+  FORMAT_KEY,
+  RECORDS_CLUSTER_FORMAT,
+  readClusterFormat,
+  SNAPSHOT_CLUSTER_FORMAT,
+} from "./cluster-format.ts";
 
 export interface FormatUpgrade {
   readonly from: number;
@@ -45,12 +51,22 @@ async function raiseFormat(etcd: Etcd, prefix: string, target: number, dryRun: b
   }
 }
 
+/** Raises the format to `target` exactly, or leaves it. */
+async function raiseIfSupported(etcd: Etcd, prefix: string, target: number): Promise<FormatUpgrade> {
+  const planned = await raiseFormat(etcd, prefix, target, true);
+  return planned.to === target ? await raiseFormat(etcd, prefix, target, false) : planned;
+}
+
+/** @returns whether revocations and grants need no mirror any more @throws Error, one line; GrpcError */
+export async function raiseForRecords(etcd: Etcd, prefix: string): Promise<boolean> {
+  return (await raiseIfSupported(etcd, prefix, RECORDS_CLUSTER_FORMAT)).to >= RECORDS_CLUSTER_FORMAT;
+}
+
 /** Call before a snapshot enters the log. A refusal leaves the format as it was. @throws NodeError "bad_request"; GrpcError */
 export async function raiseForSnapshots(etcd: Etcd, prefix: string): Promise<void> {
   const target = SNAPSHOT_CLUSTER_FORMAT;
   if ((await readClusterFormat(etcd, prefix)).format >= target) return;
-  const planned = await raiseFormat(etcd, prefix, target, true);
-  const upgrade = planned.to === target ? await raiseFormat(etcd, prefix, target, false) : planned;
+  const upgrade = await raiseIfSupported(etcd, prefix, target);
   if (upgrade.to >= target) return;
   const nodes = upgrade.older.map(({ name, version }) => `${name} (${version})`).join(", ");
   throw new NodeError(

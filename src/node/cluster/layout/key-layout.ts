@@ -26,13 +26,15 @@
  *     base/<tenant>/<namespace>       the log is truncated up to this delta
  *     has/<node>/<tenant>/<namespace> the newest delta on the node's disk (formatHas)
  *     has/<node>/<tenant>             the number of keys on the node's disk, or "shredded"
- *     file/<path>                     operator settings: see shared-files.ts
+ *     file/<path>                     operator settings: see shared-files.ts; below format 6 also grants/file-mirror.ts
  *
- * Every node keeps the keys above in memory. Those below change constantly and are read selectively, so they sort last (LOGS).
+ * Every node keeps the keys above in memory. Those below are many or change constantly, and are read selectively, so they sort last (LOGS).
  *
+ *     ~grants/<serial>/<tenant>       the record of a grant: see grants/shared-grants.ts
  *     ~head/<tenant>                  the id of the last transaction of the tenant's log
  *     ~history/...                    the cluster's position: see recovery/etcd-history.ts
  *     ~log/<tenant>/<namespace>/<seq>/<part>-<parts>
+ *     ~revoked/<serial>               a revocation, as its line in pki/revoked
  */
 import type { Change } from "../etcd/messages.ts";
 
@@ -43,6 +45,8 @@ export const STORE_OK = "ok";
 export const LOGS = "~";
 export const HEAD = "~head/";
 export const LOG = "~log/";
+export const GRANT_RECORDS = "~grants/";
+export const REVOCATIONS = "~revoked/";
 
 export interface LogKey {
   readonly tenant: string;

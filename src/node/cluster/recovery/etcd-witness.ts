@@ -1,6 +1,7 @@
 /** Stops a node from acting on an etcd that was rolled back, and saves the facts that a recovery needs on the node's disk. */
 import { existsSync } from "node:fs";
 import type { DataDirectory } from "../../datadir/data-directory.ts";
+import { Serial } from "../../recovery/serial.ts";
 import { replaceFile } from "../../recovery/state-file.ts";
 import type { ClusterFile } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
@@ -28,6 +29,7 @@ export class EtcdWitness {
   readonly #onWentBack: (error: Error) => void;
   /** The directory has a cluster's data from an earlier start, or from an import. */
   readonly #hasData: boolean;
+  readonly #saves = new Serial();
   #attached: Attached | null = null;
   #catalog = { revision: 0, text: "" };
   #reported = { text: "", atMs: 0 };
@@ -101,7 +103,11 @@ export class EtcdWitness {
   }
 
   /** Saves the history and the catalog on the node's disk, if they have changed. @throws system errors */
-  async save(): Promise<void> {
+  save(): Promise<void> {
+    return this.#saves.run(() => this.#save());
+  }
+
+  async #save(): Promise<void> {
     const { history, state } = this.#parts;
     await history.save(this.#directory);
     const { revision } = state;

@@ -88,8 +88,8 @@ export async function mergeDisks(disks: readonly NodeDisk[], to: DataDirectory, 
   cpSync(newest.directory.pki, to.pki, { recursive: true });
   for (const file of ["policy", "limits", "stores"] as const)
     if (existsSync(newest.directory[file])) copyFileSync(newest.directory[file], to[file]);
-  mergeRevocations(
-    to.pki,
+  await mergeRevocations(
+    to,
     disks.map(({ directory: dir }) => readRevocationSource(dir.path)),
   );
   const listed = new Map(newest.catalog?.namespaces.map((namespace) => [namespace.path, namespace]));

@@ -6,7 +6,6 @@
 import { parseChunksPlace } from "../../../config/chunks-place.ts";
 import { INSTANCE_ID_BYTES } from "../../../protocol/limits.ts";
 import { buildDirectory, type RestoredMetadata, restoreMetadata } from "../../backup/restore-metadata.ts";
-import { mergeRevocations, sourceOf } from "../../backup/revocations.ts";
 import { numberedName, PLAIN_NAMES } from "../../chunks/chunk-names.ts";
 import { LocalChunkStores } from "../../chunks/local/local-stores.ts";
 import { type ChunkStoreOptions, openStoredChunks } from "../../chunks/open-stores.ts";
@@ -20,6 +19,7 @@ import type { StoreRecords } from "../../recovery/store-records.ts";
 import type { ClusterFile } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { endOfPrefix } from "../etcd/messages.ts";
+import { deleteRecords, downloadGrants } from "../grants/transfer-grants.ts";
 import type { ImportedChunks } from "../import/import-chunks.ts";
 import { type ImportJob, importDirectory } from "../import/import-directory.ts";
 import { etcdOf, prefixOf } from "../status/report.ts";
@@ -81,8 +81,10 @@ export async function recoverCluster(job: RecoverJob): Promise<RecoverReport> {
     if (parseChunksPlace(file.chunks) !== null)
       await writePlace(directory.chunksPlace, { ...access, chunks: file.chunks, cluster: file.cluster });
     await keepShreds(file, etcd, directory);
-    await keepRevocations(file, etcd, directory);
     const prefix = prefixOf(file);
+    // They may be newer than the backup or the disks.
+    await downloadGrants(etcd, prefix, directory.pki);
+    await deleteRecords(etcd, prefix);
     await etcd.txn([], [{ remove: prefix, end: endOfPrefix(prefix) }]);
     await etcd.txn([], [{ put: prefix + INSTANCE, value: file.instance }]);
     await history.setGuest(true);
@@ -129,14 +131,6 @@ async function keepShreds(file: ClusterFile, etcd: EtcdClient, directory: DataDi
   } finally {
     database.close();
   }
-}
-
-/** So do the revocations, which may be newer than the backup or the disks. */
-async function keepRevocations(file: ClusterFile, etcd: EtcdClient, directory: DataDirectory): Promise<void> {
-  const start = `${prefixOf(file)}file/pki/`;
-  const values = (await etcd.list(start)).values.filter(({ key }) => !key.startsWith(`${start}tenants/`));
-  const files = new Map(values.map(({ key, value }) => [key.slice(start.length), value]));
-  mergeRevocations(directory.pki, [sourceOf("etcd", file.cluster, files)]);
 }
 
 /** Looks for each chunk, also under the numbered names that only etcd knew (../chunks/chunk-deletions.ts), and records those again. */

@@ -1,36 +1,36 @@
 /**
- * Synchronizes the operator's files between nodes: the cache policy, tenant limits, store access, revoked certificates and tenant records.
- * Commands change them in one node's directory, running or not, and they reach the others through etcd (file/<path>). None of them contains
- * a key.
+ * Synchronizes the operator's files between nodes: the cache policy, tenant limits, store access and tenant records. Commands change them in
+ * one node's directory, running or not, and they reach the others through etcd (file/<path>). None of them contains a key.
  *
- * After concurrent changes on two nodes, etcd's version wins and the other change must be repeated. Revocations are merged instead.
- * The records of grants are too many to poll, so the node that writes one shares it.
+ * A node remembers the version of each file that it last shared with etcd, in DIR/shared-files.json. Changes on several nodes are merged
+ * against it, field by field. Revocations and grants are not files in etcd: see ../grants/.
  */
-import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, statSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { isGrantPath } from "../../../pki/grant-records.ts";
-import { isLapsed, isRevocationLine, parseRevocations } from "../../../pki/revoked.ts";
+import { z } from "zod";
+import { parseJson } from "../../../config/syntax/text-file.ts";
+import { messageOf } from "../../../message-of.ts";
+import { withCertificatesOf } from "../../../pki/cluster.ts";
 import { decodeUtf16 } from "../../../process/byte-order-mark.ts";
-import { NodeError } from "../../../protocol/errors.ts";
+import { withFileLock, writeWhole } from "../../datadir/change-file.ts";
+import { DataDirectory } from "../../datadir/data-directory.ts";
+import { readStateFile } from "../../recovery/state-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { ClusterState } from "../membership/cluster-state.ts";
+import { mergeJson } from "./merge-json.ts";
+import { Publisher } from "./publisher.ts";
 
-/** Poll interval for local changes. */
-const LOOK_MS = 500;
-/** etcd takes requests of 1.5 MiB. */
+/** etcd takes requests of 1.5 MiB by default. */
 const FILE_MAX_BYTES = 1024 * 1024;
-/** A revocation that etcd lacks after this time is reported as failed. The node keeps trying. */
-const SHARE_TIMEOUT_MS = 10_000;
-const SHARE_RETRY_MS = 20;
 const PREFIX = "file/";
-const PKI = "pki/";
 const TENANTS = "pki/tenants";
-const REVOKED = "pki/revoked";
-const FILES: readonly string[] = ["policy.json", "limits.json", "stores.json", REVOKED];
+const FILES: readonly string[] = ["policy.json", "limits.json", "stores.json"];
+
+const basesSchema = z.record(z.string(), z.string());
 
 export interface SharedFilesOptions {
   readonly directory: string;
-  readonly etcd: EtcdClient;
+  readonly etcd: Pick<EtcdClient, "get" | "txn">;
   readonly prefix: string;
   readonly state: ClusterState;
   readonly logger: { warn(fields: object, message: string): void };
@@ -38,107 +38,74 @@ export interface SharedFilesOptions {
 
 /** Whether a path relative to the directory is one of these files. A key in etcd could name any path. */
 export function isShared(path: string): boolean {
-  if (path.startsWith(PKI) && isGrantPath(path.slice(PKI.length))) return true;
   return FILES.includes(path) || /^pki\/tenants\/[a-z0-9._-]+\.json$/.test(path);
 }
 
-/** Lines of both, each once. */
-function union(a: string, b: string): string {
-  const lines = new Set([...a.split("\n"), ...b.split("\n")].filter((line) => line !== "" && !isLapsed(line)));
-  return [...lines]
-    .sort()
-    .map((line) => `${line}\n`)
-    .join("");
+/** A file in etcd. `text` is null if there is none. */
+interface Version {
+  readonly text: string | null;
+  readonly modRevision: number;
 }
 
-/** A malformed line stays on the node where it was written: no line ever leaves the union, and a node does not start with it. */
-function wellFormed(path: string, text: string): string {
-  return path === REVOKED
-    ? text
-        .split("\n")
-        .filter((line) => isRevocationLine(line) && !isLapsed(line))
-        .join("\n")
-    : text;
+/** @throws if a version is not JSON */
+function merge(path: string, base: string | undefined, winner: string, other: string): string {
+  const [ofBase, ofWinner, ofOther] = [base ?? "{}", winner, other].map((text) => parseJson(Buffer.from(text), z.unknown()));
+  const merged = mergeJson(ofBase, ofWinner, ofOther);
+  return `${JSON.stringify(path.startsWith(TENANTS) ? withCertificatesOf(merged, [ofWinner, ofOther]) : merged, null, 2)}\n`;
 }
 
 export class SharedFiles {
   readonly #options: SharedFilesOptions;
+  readonly #publisher: Publisher;
+  readonly #basesPath: string;
   /** Each local file's last seen stamp and content. */
   readonly #seen = new Map<string, { stamp: string; text: string }>();
-  /** The content last sent to etcd, which the watch delivers a moment later. */
-  readonly #offered = new Map<string, string>();
-  /** Files that could not be updated from etcd. They are stale, and must not be published. */
-  readonly #behind = new Set<string>();
-  #timer: ReturnType<typeof setInterval> | undefined;
-  #looking = false;
+  /** The version of each file from which the local one derives. */
+  readonly #bases = new Map<string, string>();
+  #areBasesSaved = true;
+  /** Versions that the watch may not have delivered yet. */
+  readonly #newest = new Map<string, Version>();
+  /** The files in etcd, and those among them that this node has not read since its start. */
+  readonly #paths = new Set<string>();
+  readonly #unread = new Set<string>();
 
   constructor(options: SharedFilesOptions) {
     this.#options = options;
+    this.#basesPath = new DataDirectory(options.directory).sharedFiles;
+    this.#publisher = new Publisher("changed settings", () => this.#synchronizeAll(), options.logger);
   }
 
-  /** Updates the directory from etcd, and starts polling it for local changes. */
+  /** Updates the directory from etcd, and starts polling it for local changes. @throws Error, one line */
   async start(): Promise<void> {
-    for (const [path] of this.#options.state.below(PREFIX)) this.changed(path);
-    await this.#look();
-    this.#timer = setInterval(() => void this.#look(), LOOK_MS);
-    this.#timer.unref();
+    const saved = readStateFile(this.#basesPath, basesSchema);
+    for (const [path] of this.#options.state.below(PREFIX))
+      if (isShared(path)) for (const set of [this.#paths, this.#unread]) set.add(path);
+    // Without a record of earlier versions, no local difference counts as a change.
+    for (const path of saved === null ? this.#paths : []) this.#bases.set(path, this.#read(path) ?? "{}");
+    for (const [path, text] of Object.entries(saved ?? {})) this.#bases.set(path, text);
+    this.#areBasesSaved = saved !== null;
+    this.#publisher.start();
+    await this.#publisher.attempt();
   }
 
   stop(): void {
-    clearInterval(this.#timer);
+    this.#publisher.stop();
   }
 
-  /** Sends a file that never changes to the other nodes. @throws GrpcError */
-  async share(path: string, text: string): Promise<void> {
-    const { etcd, prefix } = this.#options;
-    await etcd.txn([], [{ put: prefix + PREFIX + path, value: text }]);
+  get problem(): string | null {
+    return this.#publisher.problem;
   }
 
-  /** Each node deletes its own copy. @throws GrpcError */
-  async unshare(path: string): Promise<void> {
-    const { etcd, prefix, state } = this.#options;
-    this.#seen.delete(path);
-    if (state.text(PREFIX + path) !== null) await etcd.txn([], [{ remove: prefix + PREFIX + path }]);
-  }
-
-  /** Resolves when etcd has these revocations of the local file. @throws NodeError */
-  async shareRevocations(serials: readonly string[]): Promise<void> {
-    const deadlineMs = performance.now() + SHARE_TIMEOUT_MS;
-    const serialsIn = (text: string | null): ReadonlySet<string> => parseRevocations(Buffer.from(wellFormed(REVOKED, text ?? ""))).serials;
-    const wanted = new Set(serials).intersection(serialsIn(this.#read(REVOKED)));
-    for (;;) {
-      await this.#look();
-      if (wanted.isSubsetOf(serialsIn(this.#options.state.text(PREFIX + REVOKED)))) return;
-      if (performance.now() > deadlineMs)
-        throw new NodeError("io", "the revocation is in force on one node, but has not reached the others; see that node's log");
-      await Bun.sleep(SHARE_RETRY_MS);
-    }
+  /** Resolves when etcd has the changes of all local files. @throws NodeError "io" */
+  flush(): Promise<void> {
+    return this.#publisher.flush();
   }
 
   /** file/<path> has changed in etcd. */
   changed(path: string): void {
-    const text = this.#options.state.text(PREFIX + path);
-    if (text === null || !isShared(path)) return;
-    this.#offered.delete(path);
-    try {
-      this.#writeLocally(path, text);
-      this.#behind.delete(path);
-    } catch (error) {
-      if (!this.#behind.has(path)) this.#options.logger.warn({ path, err: error }, "cannot write a replicated file on this node; retrying");
-      this.#behind.add(path);
-    }
-  }
-
-  /** @throws the system's errors */
-  #writeLocally(path: string, text: string): void {
-    const before = this.#read(path);
-    const next = path === REVOKED ? union(before ?? "", wellFormed(path, text)) : text;
-    if (next === before) return;
-    const file = join(this.#options.directory, path);
-    mkdirSync(dirname(file), { recursive: true, mode: 0o700 });
-    writeFileSync(`${file}.shared`, next, { mode: 0o600 });
-    renameSync(`${file}.shared`, file);
-    this.#read(path);
+    if (!isShared(path)) return;
+    this.#paths.add(path);
+    void this.#publisher.attempt();
   }
 
   /** null: there is none. */
@@ -155,41 +122,78 @@ export class SharedFiles {
     return text;
   }
 
-  async #look(): Promise<void> {
-    if (this.#looking) return;
-    this.#looking = true;
-    try {
-      const tenants = join(this.#options.directory, TENANTS);
-      const records = existsSync(tenants) ? readdirSync(tenants).map((name) => `${TENANTS}/${name}`) : [];
-      for (const path of new Set([...FILES, ...records, ...this.#behind].filter(isShared))) await this.#offer(path);
-    } catch (error) {
-      this.#options.logger.warn({ err: error }, "cannot synchronize the policy, limits and revoked certificates with the other nodes");
-    } finally {
-      this.#looking = false;
+  /** One file's failure does not hold up the others. */
+  async #synchronizeAll(): Promise<void> {
+    const tenants = join(this.#options.directory, TENANTS);
+    const records = existsSync(tenants) ? readdirSync(tenants).map((name) => `${TENANTS}/${name}`) : [];
+    const failures: string[] = [];
+    for (const path of new Set([...FILES, ...records, ...this.#paths].filter(isShared)))
+      await this.#synchronize(path).catch((error: unknown) => failures.push(`${path}: ${messageOf(error)}`));
+    if (!this.#areBasesSaved) writeWhole(this.#basesPath, JSON.stringify(Object.fromEntries(this.#bases)));
+    this.#areBasesSaved = true;
+    if (failures.length > 0) throw new Error(failures[0]);
+  }
+
+  #versionOf(path: string): Version {
+    const { state } = this.#options;
+    const watched = { text: state.text(PREFIX + path), modRevision: state.modRevision(PREFIX + path) };
+    const newest = this.#newest.get(path);
+    return newest !== undefined && newest.modRevision > watched.modRevision ? newest : watched;
+  }
+
+  #setBase(path: string, text: string): void {
+    this.#areBasesSaved &&= this.#bases.get(path) === text;
+    this.#bases.set(path, text);
+  }
+
+  async #synchronize(path: string): Promise<void> {
+    const { etcd, prefix } = this.#options;
+    const key = prefix + PREFIX + path;
+    for (;;) {
+      const { text, modRevision } = this.#versionOf(path);
+      if (text !== null && (text !== this.#bases.get(path) || this.#unread.has(path))) await this.#receive(path, text);
+      const own = this.#read(path);
+      if (own === null || own === text) return;
+      if (Buffer.byteLength(own) > FILE_MAX_BYTES) throw new Error(`larger than ${FILE_MAX_BYTES} bytes; remove unused settings`);
+      const { succeeded, revision } = await etcd.txn([{ key, modRevision }], [{ put: key, value: own }]);
+      if (succeeded) {
+        this.#newest.set(path, { text: own, modRevision: revision });
+        this.#setBase(path, own);
+        return;
+      }
+      const found = await etcd.get(key);
+      if (found === null) throw new Error("it was deleted in etcd meanwhile");
+      this.#newest.set(path, { text: Buffer.from(found.value).toString(), modRevision: found.modRevision });
     }
   }
 
-  /** Publishes a file that was changed locally. */
-  async #offer(path: string): Promise<void> {
-    if (this.#behind.has(path)) this.changed(path);
-    if (this.#behind.has(path)) return;
-    const { etcd, prefix, state, logger } = this.#options;
-    const own = this.#read(path);
-    const text = own === null ? null : wellFormed(path, own);
-    const key = PREFIX + path;
-    if (text === null || text === state.text(key) || text === this.#offered.get(path)) return;
-    this.#offered.set(path, text);
-    if (text.length > FILE_MAX_BYTES) {
-      logger.warn({ path }, `the file has more than ${FILE_MAX_BYTES} bytes and is not replicated to the other nodes`);
-      return;
+  /** Brings etcd's version into the local file, under the lock that commands take. @throws Error, one line; the system's errors */
+  async #receive(path: string, text: string): Promise<void> {
+    const file = join(this.#options.directory, path);
+    const update = (): void => {
+      const own = this.#read(path);
+      const next = own === null ? text : this.#merged(path, own, text);
+      if (next !== own) writeWhole(file, next);
+    };
+    if (this.#read(path) !== text) {
+      mkdirSync(dirname(file), { recursive: true, mode: 0o700 });
+      if (FILES.includes(path)) await withFileLock(file, update);
+      else update();
     }
-    const { succeeded } = await etcd
-      .txn([{ key: prefix + key, modRevision: state.modRevision(key) }], [{ put: prefix + key, value: text }])
-      .catch((error: unknown) => {
-        // The next poll publishes it again.
-        this.#offered.delete(path);
-        throw error;
-      });
-    if (!succeeded) logger.warn({ path }, "the file was changed on another node at the same time: that version wins");
+    this.#setBase(path, text);
+    this.#unread.delete(path);
+  }
+
+  #merged(path: string, own: string, shared: string): string {
+    const base = this.#bases.get(path);
+    if (own === base) return shared;
+    if (shared === base) return own;
+    try {
+      // Of two changes to one value the later wins. A change that a starting node finds may be of any age.
+      return this.#unread.has(path) ? merge(path, base, shared, own) : merge(path, base, own, shared);
+    } catch (error) {
+      this.#options.logger.warn({ path, err: error }, "the file was changed on two nodes and cannot be merged: the other version wins");
+      return shared;
+    }
   }
 }

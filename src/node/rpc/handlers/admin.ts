@@ -76,6 +76,7 @@ async function changeLimits(connection: ConnectionState, change: LimitsChange, n
   if (!connection.isOperator) throw new NodeError("not_authorized", "only the holder of the CA can change a tenant's limits");
   await connection.services.limits.change(connection.tenant.name, ns === undefined ? change : { ...change, ns });
   await connection.tenant.limitsChanged();
+  await connection.services.shareSettings();
 }
 
 async function tenantLimit(connection: ConnectionState, change: RequestOf<"tenantLimit">): Promise<Reply<"tenantLimit">> {

@@ -2,23 +2,25 @@
 import { NodeError } from "../../../protocol/errors.ts";
 import type { GrantMessages } from "../../../protocol/model/grants.ts";
 import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
+import type { Tenant } from "../../tenant.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { DONE } from "./replies.ts";
 
 export function grantHandlers(connection: ConnectionState): Pick<HandlerTable, keyof GrantMessages> {
-  const { grants } = connection.services;
-  const operatorsTenant = (): string => {
+  const { grantRegistry: grants } = connection.services;
+  const operatorsTenant = (): Tenant => {
     if (!connection.isOperator) throw new NodeError("not_authorized", "only the holder of the CA can issue and revoke grants");
-    return connection.tenant.name;
+    return connection.tenant;
   };
   return {
     grantRecord: async ({ grant }) => {
       await grants.record(operatorsTenant(), grant);
       return DONE;
     },
-    grantList: async ({ after }) => ({ response: await grants.list(connection.tenant.name, after) }),
+    grantList: async ({ after }) => ({ response: await grants.list(connection.tenant, after) }),
+    grantPage: async (request) => ({ response: await grants.page(connection.tenant, request) }),
     certificateRevoke: async (request) => {
-      await grants.revoke(operatorsTenant(), request);
+      await grants.revoke(operatorsTenant().name, request);
       return DONE;
     },
   };

@@ -1,7 +1,14 @@
 /** Codecs for the administration of grants. */
 
 import type { RequestOf, ResponseOf } from "../../messages.ts";
-import { GRANTED_NAMESPACES_MAX, GRANTS_LISTED_MAX, type GrantRecord, REVOKED_AT_ONCE_MAX, SERIAL_PATTERN } from "../../model/grants.ts";
+import {
+  GRANTED_NAMESPACES_MAX,
+  GRANTS_LISTED_MAX,
+  GRANTS_PAGE_MAX,
+  type GrantRecord,
+  REVOKED_AT_ONCE_MAX,
+  SERIAL_PATTERN,
+} from "../../model/grants.ts";
 import { bad, count, each, flag, items, namespace, text, tuple } from "../fields.ts";
 
 /** Of a label, a snapshot's name or a serial number. */
@@ -48,6 +55,22 @@ const EMPTY_RESPONSE = {
   },
 };
 
+function listResponse(max: number) {
+  return {
+    encodeResponse: (a: ResponseOf<"grantList">): unknown[] => [
+      each(items(a.grants, max, "grants"), (grant) => [encodeGrant(grant), flag(grant.isRevoked, "isRevoked")]),
+      flag(a.more, "more"),
+    ],
+    decodeResponse: (f: unknown[]): ResponseOf<"grantList"> => ({
+      grants: each(items(tuple(f, 2, "list of grants")[0], max, "grants"), (one) => {
+        const [grant, isRevoked] = tuple(one, 2, "listed grant");
+        return { ...decodeGrant(grant), isRevoked: flag(isRevoked, "isRevoked") };
+      }),
+      more: flag(f[1], "more"),
+    }),
+  };
+}
+
 export const grantCodecs = {
   grantRecord: {
     encodeRequest: (r: RequestOf<"grantRecord">): unknown[] => encodeGrant(r.grant),
@@ -57,17 +80,18 @@ export const grantCodecs = {
   grantList: {
     encodeRequest: (r: RequestOf<"grantList">): unknown[] => [text(r.after, TEXT_MAX_LENGTH, "after")],
     decodeRequest: (f: unknown[]): RequestOf<"grantList"> => ({ after: text(tuple(f, 1, "grantList")[0], TEXT_MAX_LENGTH, "after") }),
-    encodeResponse: (a: ResponseOf<"grantList">): unknown[] => [
-      each(items(a.grants, GRANTS_LISTED_MAX, "grants"), (grant) => [encodeGrant(grant), flag(grant.isRevoked, "isRevoked")]),
-      flag(a.more, "more"),
+    ...listResponse(GRANTS_LISTED_MAX),
+  },
+  grantPage: {
+    encodeRequest: (r: RequestOf<"grantPage">): unknown[] => [
+      text(r.after, TEXT_MAX_LENGTH, "after"),
+      text(r.label, TEXT_MAX_LENGTH, "label"),
     ],
-    decodeResponse: (f: unknown[]): ResponseOf<"grantList"> => ({
-      grants: each(items(tuple(f, 2, "grantList response")[0], GRANTS_LISTED_MAX, "grants"), (one) => {
-        const [grant, isRevoked] = tuple(one, 2, "listed grant");
-        return { ...decodeGrant(grant), isRevoked: flag(isRevoked, "isRevoked") };
-      }),
-      more: flag(f[1], "more"),
+    decodeRequest: (f: unknown[]): RequestOf<"grantPage"> => ({
+      after: text(tuple(f, 2, "grantPage")[0], TEXT_MAX_LENGTH, "after"),
+      label: text(f[1], TEXT_MAX_LENGTH, "label"),
     }),
+    ...listResponse(GRANTS_PAGE_MAX),
   },
   certificateRevoke: {
     encodeRequest: (r: RequestOf<"certificateRevoke">): unknown[] => [

@@ -1,0 +1,43 @@
+/** Copies revocations and grants between etcd and a pki directory that no node serves: for backups, recoveries and imports. */
+import { batchesOf } from "../../../batches.ts";
+import { GrantRecords, grantsAmong } from "../../../pki/grant-records.ts";
+import { parseRevocations, textOfLines } from "../../../pki/revocation-lines.ts";
+import { appendRevoked, REVOKED_FILE, readRevoked } from "../../../pki/revoked.ts";
+import { parseGrant } from "../../../pki/stored-grant.ts";
+import type { EtcdClient } from "../etcd/client.ts";
+import { GRANT_RECORDS, REVOCATIONS } from "../layout/key-layout.ts";
+import { putRecords, readRecords } from "./etcd-records.ts";
+import { MIRROR_PREFIX } from "./file-mirror.ts";
+import { grantRecord, revocationRecord } from "./shared-grants.ts";
+
+/** Keys of one deletion. */
+const DELETED_AT_ONCE = 8_192;
+
+/** The caller raises the data format afterwards. @throws GrpcError; the system's errors */
+export async function downloadGrants(etcd: Pick<EtcdClient, "list">, prefix: string, pki: string): Promise<void> {
+  using records = new GrantRecords(pki);
+  // The mirror first: nodes delete it only after they have written its records.
+  const { values } = await etcd.list(prefix + MIRROR_PREFIX);
+  const mirrored = new Map(values.map(({ key, value }) => [key.slice((prefix + MIRROR_PREFIX).length), value]));
+  records.add(grantsAmong(mirrored));
+  for await (const batch of readRecords(etcd, prefix + GRANT_RECORDS))
+    records.add(batch.flatMap(([name, text]) => parseGrant(name, text) ?? []));
+  const texts = [Buffer.from(mirrored.get(REVOKED_FILE) ?? []).toString()];
+  for await (const batch of readRecords(etcd, prefix + REVOCATIONS)) texts.push(textOfLines(batch.map(([, line]) => line)));
+  appendRevoked(pki, parseRevocations(texts.join("\n")).lines);
+}
+
+/** Deletes the records from etcd in steps, because one deletion of all could outlast a call's timeout. @throws GrpcError */
+export async function deleteRecords(etcd: Pick<EtcdClient, "list" | "txn">, prefix: string): Promise<void> {
+  for (const set of [GRANT_RECORDS, REVOCATIONS]) {
+    for (const batch of batchesOf((await etcd.list(prefix + set, { keysOnly: true })).values, DELETED_AT_ONCE))
+      await etcd.txn([], [{ remove: batch[0]?.key ?? "", end: `${batch.at(-1)?.key}\0` }]);
+  }
+}
+
+/** @throws GrpcError; the system's errors */
+export async function uploadGrants(etcd: Pick<EtcdClient, "txn">, prefix: string, pki: string): Promise<void> {
+  using records = new GrantRecords(pki);
+  await putRecords(etcd, prefix + REVOCATIONS, readRevoked(pki).entries().map(revocationRecord));
+  await putRecords(etcd, prefix + GRANT_RECORDS, records.all().map(grantRecord));
+}
