@@ -189,13 +189,13 @@ export class Tenant {
     restriction?: UploadRestriction,
   ): Promise<{ existed: boolean }> {
     const put = await this.#references.put(session, id, body, bound, crc, restriction);
-    this.quotas.uploaded(id, body.length);
+    this.quotas.uploaded(id, put.existed ? null : body.length);
     return put;
   }
 
   async takeChunk(session: Uint8Array, id: Uint8Array, stored: StoredElsewhere, bound?: UploadBound): Promise<boolean> {
     const isStored = await this.#references.take(session, id, stored, bound);
-    if (isStored) this.quotas.uploaded(id, stored.bytes);
+    if (isStored) this.quotas.uploaded(id, stored.existed ? null : stored.bytes);
     return isStored;
   }
 

@@ -95,8 +95,8 @@ export class GrantAccess {
     return this.#entries.some(({ isWritable }) => isWritable);
   }
 
-  /** undefined: the grant's space is not bounded. @throws NodeError */
-  space(): Promise<GrantSpace | undefined> {
+  /** @throws NodeError */
+  space(): Promise<GrantSpace> {
     const writable = this.#entries.flatMap(({ ns, isWritable }) => (isWritable ? this.tenant.namespace(ns) : []));
     return GrantSpace.of(this.grant, this.tenant, this.#sessionId, writable);
   }

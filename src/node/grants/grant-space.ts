@@ -5,6 +5,7 @@
  */
 import { NodeError } from "../../protocol/errors.ts";
 import { MIB } from "../../protocol/limits.ts";
+import { CHUNK_CHARGE_MIN_BYTES } from "../quota/chunk-charges.ts";
 import type { Namespace } from "../tenant/namespace-set.ts";
 import type { Tenant } from "../tenant.ts";
 import type { Grant } from "./grant.ts";
@@ -32,10 +33,11 @@ export class GrantSpace {
     this.#boundBytes = boundBytes;
   }
 
-  /** undefined: one of `writable` has no limit on bytes. @throws NodeError */
-  static async of(grant: Grant, tenant: Tenant, session: Uint8Array, writable: readonly Namespace[]): Promise<GrantSpace | undefined> {
+  /** There is no bound if one of `writable` has no limit on bytes. @throws NodeError */
+  static async of(grant: Grant, tenant: Tenant, session: Uint8Array, writable: readonly Namespace[]): Promise<GrantSpace> {
     const { quotas } = tenant;
-    if (writable.some((namespace) => quotas.limits(namespace).bytes === undefined)) return undefined;
+    if (writable.some((namespace) => quotas.limits(namespace).bytes === undefined))
+      return new GrantSpace(grant, tenant, session, Number.POSITIVE_INFINITY);
     let leftBytes = 0;
     for (const namespace of writable) leftBytes += await quotas.committableBytes(namespace);
     return new GrantSpace(grant, tenant, session, leftBytes * (1 + OVERHEAD_PART) + CREDIT_SLACK_BYTES);
@@ -57,6 +59,7 @@ export class GrantSpace {
 
   /** The most that the session's credit may grow by, if it needs `neededBytes` more. */
   creditFor(neededBytes: number): number {
+    if (this.#boundBytes === Number.POSITIVE_INFINITY) return this.#boundBytes;
     const freeBytes = this.#freeBytes();
     const aheadBytes = (freeBytes - CREDIT_SLACK_BYTES / 2) * CREDIT_AHEAD_PART;
     return Math.floor(Math.max(0, Math.min(freeBytes, Math.max(neededBytes, aheadBytes))));
@@ -66,12 +69,18 @@ export class GrantSpace {
   admit(id: Uint8Array, bytes: number, isNew: boolean): void {
     const { holds, space } = this.#tenant;
     const session = this.#session;
-    if (holds.isCharged(session, id)) return;
-    const credit = space.credits.of(session);
-    if (bytes > credit && bytes - credit > this.#freeBytes() + UPLOAD_SLACK_BYTES)
-      throw new NodeError("over_quota", "the grant's uncommitted uploads exceed the quotas of its namespaces");
-    holds.charge(session, id, bytes);
-    // A hold keeps an existing chunk from garbage collection, so it uses credit like a new one.
-    if (!isNew && credit > 0) space.credits.set(session, Math.max(0, credit - bytes));
+    const charge = Math.max(bytes, CHUNK_CHARGE_MIN_BYTES);
+    // Concurrent uploads of one id can differ in size, and any of them may be the one that is stored.
+    const added = charge - holds.chargeOf(session, id);
+    if (added <= 0) return;
+    if (this.#boundBytes !== Number.POSITIVE_INFINITY) {
+      const credit = space.credits.of(session);
+      if (added > credit && added - credit > this.#freeBytes() + UPLOAD_SLACK_BYTES)
+        throw new NodeError("over_quota", "the grant's uncommitted uploads exceed the quotas of its namespaces");
+      // A hold keeps an existing chunk from garbage collection, so it uses credit like a new one.
+      const unreserved = isNew ? charge - bytes : added;
+      if (unreserved > 0 && credit > 0) space.credits.set(session, Math.max(0, credit - unreserved));
+    }
+    holds.charge(session, id, charge, this.#grant);
   }
 }

@@ -52,6 +52,11 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     return this.#held.size + this.#returning.size;
   }
 
+  /** Whether the session is one of those. */
+  mayHaveBatches(holder: Holder): boolean {
+    return this.#held.has(holder) || this.#returning.has(holder);
+  }
+
   isOthers(holder: Holder, ino: number): boolean {
     const found = this.#holders.get(ino);
     return found !== undefined && found !== holder;

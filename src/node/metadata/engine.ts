@@ -14,6 +14,7 @@
  */
 
 import type { MaybePromise } from "../../maybe-promise.ts";
+import type { NodeError } from "../../protocol/errors.ts";
 import type { Counters, Delta, InodeBundle, ListEntry, RenamedNamespaces, StoredRecord } from "../../protocol/messages.ts";
 import type { SnapshotInfo } from "../../protocol/model/snapshots.ts";
 
@@ -56,8 +57,28 @@ export interface CommitRequest {
   /** 16 bytes. With the delta's id, it identifies a retry. */
   session: Uint8Array;
   delta: Delta;
-  /** Called in the same turn in which the delta became visible to reads, before it is durable. Not called when a check failed. */
-  onApplied?: () => void;
+  /** Called when the checks hold, just before the delta is applied, and perhaps more than once. An error refuses the delta. */
+  admit?: ((growth: Growth) => NodeError | null) | undefined;
+  /**
+   * Called in the same turn in which the delta became visible to reads, before it is durable. Not called when a check failed.
+   * `isReplay`: a delta with this id was applied earlier, and this one changed nothing.
+   */
+  onApplied?: ((isReplay: boolean) => void) | undefined;
+}
+
+/** What a delta adds to ShardUsage, less what it frees. No figure is negative. */
+export interface Growth {
+  readonly inodes: number;
+  /** In region records. */
+  readonly contentBytes: number;
+  /** In new inodes, names and extended attributes. */
+  readonly nameBytes: number;
+  /** For changing what exists: a longer name, larger attributes, the keys of chunks, and the records that a snapshot keeps. */
+  readonly upkeepBytes: number;
+  /** It deletes a stored record, or shortens a region's. */
+  readonly isRemoval: boolean;
+  /** It leaves counters of an inode that does not exist, which ShardUsage does not count. */
+  readonly hasStrayCounters: boolean;
 }
 
 export interface RangeResponse {
@@ -94,7 +115,7 @@ export interface ShardEvent {
 export interface ShardUsage {
   /** Inodes that have an attribute record. */
   inodes: number;
-  /** Total size of all record values, including those that only snapshots see. */
+  /** Total size of all records, including those that only snapshots see. See recordBytes in sqlite/database.ts. */
   bytes: number;
 }
 
@@ -149,6 +170,8 @@ export interface Shard extends ShardReader {
   /** Inode numbers that were never granted before, even before a crash. */
   grantInos(count: number): Promise<{ first: number; count: number }>;
   usage(): MaybePromise<ShardUsage>;
+  /** If the delta were applied now. */
+  growth(delta: Delta): MaybePromise<Growth>;
   /** Reads the whole history. */
   historyUsage(): MaybePromise<HistoryUsage>;
 

@@ -304,6 +304,9 @@ export class LazyShard implements Shard {
     if (this.#shard === null && this.#usage !== null) return this.#usage;
     return this.#use((shard) => shard.usage());
   }
+  growth(delta: Delta): ReturnType<Shard["growth"]> {
+    return this.#use((shard) => shard.growth(delta));
+  }
   historyUsage(): ReturnType<Shard["historyUsage"]> {
     return this.#use((shard) => shard.historyUsage());
   }

@@ -110,8 +110,8 @@ export class UnlinkedFiles {
     try {
       const kept = new Set(unlinked.filter((ino) => this.#mayBeOpen(ino, by)));
       for (const ino of deleted) if (this.#mayBeOpen(ino, by) && (await this.#isFile(ino, delta))) kept.add(ino);
-      const onApplied = (): void => {
-        request.onApplied?.();
+      const onApplied = (isReplay: boolean): void => {
+        request.onApplied?.(isReplay);
         settle();
         if (by !== null) for (const ino of unlinked) this.#options.leases.release(by, ino);
         for (const ino of kept) this.#kept.add(ino);

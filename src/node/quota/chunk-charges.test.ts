@@ -6,7 +6,7 @@ import { ChunkCharges, countCharges } from "./chunk-charges.ts";
 
 const ID = new Uint8Array(32).fill(200);
 const inPart = <T>(part: number, item: T): T[] => (part === ID[0] ? [item] : []);
-const store = { extraBytes: 8, listPart: async (part: number) => inPart(part, { id: ID, bytes: 1_000 }) } as unknown as ChunkStore;
+const store = { extraBytes: 8, listPart: async (part: number) => inPart(part, { id: ID, bytes: 10_000 }) } as unknown as ChunkStore;
 const healthy = { chunkCount: () => 1, referencedChunks: (part: number) => inPart(part, ID) };
 
 test.each(["chunkCount", "referencedChunks"])("a shard whose %s fails does not keep the others from being counted", async (call) => {
@@ -18,6 +18,6 @@ test.each(["chunkCount", "referencedChunks"])("a shard whose %s fails does not k
   expect([...(await countCharges(store, ledgers))]).toEqual([[ledgers[0], error]]);
   expect(ledgers.map(({ isCounted, bytes }) => [isCounted, bytes])).toEqual([
     [false, 0],
-    [true, 1_008],
+    [true, 10_008],
   ]);
 });

@@ -5,7 +5,7 @@
  */
 import { Database } from "bun:sqlite";
 import { NodeError } from "../../protocol/errors.ts";
-import { CHUNK_PARTS } from "../../protocol/limits.ts";
+import { CHUNK_PARTS, KIB } from "../../protocol/limits.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
 import type { Shard } from "../metadata/engine.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
@@ -13,10 +13,18 @@ import { chunkName } from "../metadata/tables/chunk-list.ts";
 /** Parts that are listed at once. Each is at least one round trip to an object store. */
 const LISTS_AT_ONCE = 8;
 
+/** A file system gives even the smallest chunk a block. Mounts rarely upload smaller ones. */
+export const CHUNK_CHARGE_MIN_BYTES = 4 * KIB;
+
 export interface Charge {
   readonly id: Uint8Array;
-  /** Stored size. */
+  /** See chargedBytes. */
   readonly bytes: number;
+}
+
+/** What a chunk of this encrypted size costs a namespace. */
+export function chargedBytes(chunks: ChunkStore, bytes: number): number {
+  return Math.max(bytes + chunks.extraBytes, CHUNK_CHARGE_MIN_BYTES);
 }
 
 /** One namespace's charges. */
@@ -31,20 +39,25 @@ export class ChunkCharges {
     this.#db.run("PRAGMA journal_mode=OFF; CREATE TABLE charges(id BLOB PRIMARY KEY, bytes INTEGER NOT NULL) WITHOUT ROWID");
   }
 
-  has(id: Uint8Array): boolean {
-    return this.#db.query("SELECT 1 FROM charges WHERE id = ?").get(id) !== null;
+  /** 0: the chunk is not charged. */
+  bytesOf(id: Uint8Array): number {
+    return this.#db.query<{ bytes: number }, [Uint8Array]>("SELECT bytes FROM charges WHERE id = ?").get(id)?.bytes ?? 0;
   }
 
+  /** Replaces an earlier charge: a deleted chunk's id can be used again, for another size. */
   add(charges: readonly Charge[]): void {
-    const insert = this.#db.query("INSERT OR IGNORE INTO charges(id, bytes) VALUES(?, ?)");
-    for (const { id, bytes } of charges) if (insert.run(id, bytes).changes > 0) this.bytes += bytes;
+    const insert = this.#db.query("INSERT OR REPLACE INTO charges(id, bytes) VALUES(?, ?)");
+    for (const { id, bytes } of charges) {
+      this.bytes += bytes - this.bytesOf(id);
+      insert.run(id, bytes);
+    }
   }
 
   /** Removes those of `ids` that the shard does not reference. */
   async release(ids: readonly Uint8Array[]): Promise<void> {
     const remove = this.#db.query<{ bytes: number }, [Uint8Array]>("DELETE FROM charges WHERE id = ? RETURNING bytes");
     for (const id of ids) {
-      if (!this.has(id)) continue;
+      if (this.bytesOf(id) === 0) continue;
       // No await for an open shard: a commit must not come between the check and the removal.
       const holds = this.shard.holdsChunk(id, 0);
       if (holds instanceof Promise ? await holds : holds) continue;
@@ -77,7 +90,7 @@ export async function countCharges(chunks: ChunkStore, ledgers: readonly ChunkCh
   for (let first = 0; first < CHUNK_PARTS && uncounted.size > 0; first += LISTS_AT_ONCE) {
     const lists = await Promise.all(Array.from({ length: LISTS_AT_ONCE }, (_, i) => chunks.listPart(first + i)));
     for (const [i, list] of lists.entries()) {
-      const sizes = new Map(list.map(({ id, bytes }) => [chunkName(id), bytes + chunks.extraBytes]));
+      const sizes = new Map(list.map(({ id, bytes }) => [chunkName(id), chargedBytes(chunks, bytes)]));
       if (sizes.size === 0) continue;
       await forEachLedger(async (ledger) => {
         const ids = await ledger.shard.referencedChunks(first + i);

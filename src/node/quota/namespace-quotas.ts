@@ -7,10 +7,12 @@ import type { MaybePromise } from "../../maybe-promise.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { Delta, ResponseOf } from "../../protocol/messages.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
+import { missingChunk } from "../chunks/references/require-chunks.ts";
+import type { Growth } from "../metadata/engine.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
 import type { Session } from "../sessions/session.ts";
 import type { Namespace } from "../tenant/namespace-set.ts";
-import { type Charge, ChunkCharges, countCharges, storedBytes } from "./chunk-charges.ts";
+import { type Charge, ChunkCharges, chargedBytes, countCharges, storedBytes } from "./chunk-charges.ts";
 import { limitsOfNamespace, type NamespaceLimits, type TenantLimits } from "./limits.ts";
 import { type Reservation, SpaceAccount, type Usage } from "./space-account.ts";
 
@@ -30,6 +32,22 @@ export interface QuotaParts {
   readonly currentName: (ns: string) => string;
   readonly recallBuffered: () => Promise<void>;
 }
+
+export interface NamespaceReservation extends Reservation {
+  /** False if a chunk of the delta has since been released from the namespace, or been stored again with another size. */
+  coversChunks(): boolean;
+}
+
+/** The chunks that a delta references. */
+interface DeltaChunks {
+  /** Not charged to the namespace yet. */
+  readonly added: Charge[];
+  readonly charged: Charge[];
+  /** Not in the store, or corrupt. */
+  readonly missing: Uint8Array[];
+}
+
+const NO_CHUNKS: DeltaChunks = { added: [], charged: [], missing: [] };
 
 interface Quota {
   readonly account: SpaceAccount;
@@ -161,15 +179,16 @@ export class NamespaceQuotas {
     await this.#quotas.get(namespace)?.charges?.release(ids);
   }
 
-  /** `bytes`: the chunk's encrypted size. */
-  uploaded(id: Uint8Array, bytes: number): void {
-    if (this.#parts.limits().perNamespace === undefined) return;
+  /** Call when the store has accepted a chunk. `bytes`: its encrypted size; null if it existed, and only the store knows that. */
+  uploaded(id: Uint8Array, bytes: number | null): void {
+    if (this.#uploads.size > 0) this.#uploads.delete(chunkName(id));
+    if (bytes === null || this.#parts.limits().perNamespace === undefined) return;
     if (this.#uploads.size >= UPLOADS_KNOWN_MAX) for (const oldest of this.#uploads.keys()) if (this.#uploads.delete(oldest)) break;
     this.#uploads.set(chunkName(id), bytes);
   }
 
-  /** Reserves a delta's growth. `stored` charges its chunks. @throws NodeError "over_quota" */
-  async reserve(namespace: Namespace, session: Uint8Array, delta: Delta, growth: Usage): Promise<Reservation> {
+  /** Reserves a delta's growth. `stored` charges its chunks. @throws NodeError "over_quota", "missing_chunk" */
+  async reserve(namespace: Namespace, session: Uint8Array, delta: Delta, growth: Growth): Promise<NamespaceReservation> {
     try {
       return await this.#reserve(namespace, session, delta, growth);
     } catch (error) {
@@ -179,27 +198,29 @@ export class NamespaceQuotas {
     }
   }
 
-  async #reserve(namespace: Namespace, session: Uint8Array, delta: Delta, growth: Usage): Promise<Reservation> {
+  async #reserve(namespace: Namespace, session: Uint8Array, delta: Delta, growth: Growth): Promise<NamespaceReservation> {
     const charges = this.#charges(namespace);
     await this.#usage(namespace);
-    const added = charges === null ? [] : await this.#uncharged(charges, delta);
-    const reserved = await this.account(namespace).reserve(session, {
-      inodes: growth.inodes,
-      recordBytes: growth.bytes,
-      uploadedBytes: added.reduce((sum, { bytes }) => sum + bytes, 0),
-      isBuffered: delta.isBuffered,
-    });
-    const stored = (): void => {
-      charges?.add(added);
-      reserved.stored();
+    const { added, charged, missing } = charges === null ? NO_CHUNKS : await this.#chunksOf(charges, delta);
+    // Its upload may be in flight, and would let the commit pass without a charge.
+    for (const id of missing) if (!(await namespace.shard.holdsChunk(id, 0))) throw missingChunk(id);
+    const uploadedBytes = added.reduce((sum, { bytes }) => sum + bytes, 0);
+    const reserved = await this.account(namespace).reserve(session, { ...growth, uploadedBytes, isBuffered: delta.isBuffered });
+    const isUnchanged = ({ id, bytes }: Charge): boolean => (this.#uploadedBytes(id) ?? bytes) === bytes;
+    return {
+      ...reserved,
+      coversChunks: () => added.every(isUnchanged) && charged.every((one) => isUnchanged(one) && charges?.bytesOf(one.id) === one.bytes),
+      stored: () => {
+        charges?.add(added);
+        reserved.stored();
+      },
     };
-    return { ...reserved, stored };
   }
 
   /** Charges those chunks of an applied delta that no reservation has covered. */
   async charge(namespace: Namespace, delta: Delta): Promise<void> {
     const charges = this.#quotas.get(namespace)?.charges ?? null;
-    charges?.add(await this.#uncharged(charges, delta));
+    charges?.add((await this.#chunksOf(charges, delta)).added);
   }
 
   /** Whether `charge` has anything to do. */
@@ -207,14 +228,25 @@ export class NamespaceQuotas {
     return (this.#quotas.get(namespace)?.charges ?? null) !== null;
   }
 
-  async #uncharged(charges: ChunkCharges, { puts }: Delta): Promise<Charge[]> {
-    const ids = new Map(puts.flatMap(({ chunks }) => chunks.map((id) => [chunkName(id), id] as const)));
-    const uncharged: Charge[] = [];
-    for (const [name, id] of ids) {
-      if (charges.has(id)) continue;
-      const bytes = this.#uploads.get(name) ?? (await storedBytes(this.#parts.chunks, id));
-      if (bytes !== null) uncharged.push({ id, bytes: bytes + this.#parts.chunks.extraBytes });
+  async #chunksOf(charges: ChunkCharges, { puts }: Delta): Promise<DeltaChunks> {
+    const { chunks: store } = this.#parts;
+    const found: DeltaChunks = { added: [], charged: [], missing: [] };
+    for (const id of new Map(puts.flatMap(({ chunks }) => chunks.map((id) => [chunkName(id), id] as const))).values()) {
+      const charged = charges.bytesOf(id);
+      const bytes = this.#uploadedBytes(id) ?? charged;
+      if (bytes > 0) found[bytes === charged ? "charged" : "added"].push({ id, bytes });
+      else {
+        const stored = await storedBytes(store, id);
+        if (stored === null) found.missing.push(id);
+        else found.added.push({ id, bytes: chargedBytes(store, stored) });
+      }
     }
-    return uncharged;
+    return found;
+  }
+
+  /** The charge for a recent upload. */
+  #uploadedBytes(id: Uint8Array): number | undefined {
+    const bytes = this.#uploads.get(chunkName(id));
+    return bytes === undefined ? undefined : chargedBytes(this.#parts.chunks, bytes);
   }
 }

@@ -7,7 +7,7 @@ import type { ChunkStore } from "../chunks/chunk-store.ts";
 import type { Shard } from "../metadata/engine.ts";
 import { chunkIdOf, chunkName } from "../metadata/tables/chunk-list.ts";
 import type { NamespaceSet } from "../tenant/namespace-set.ts";
-import { storedBytes } from "./chunk-charges.ts";
+import { chargedBytes, storedBytes } from "./chunk-charges.ts";
 
 /** A request waits this long for the count: half of the time that `kiseki quota` gives a mount. */
 const WAIT_MS = 5_000;
@@ -60,16 +60,18 @@ export class SnapshotUsage {
     }
     const freed = new Set(shards.flatMap(({ chunks }) => [...chunks]));
     const sizes = await this.#sizesOf(freed);
-    const bytesOf = (names: ReadonlySet<string>): number => names.values().reduce((sum, name) => sum + (sizes.get(name) ?? 0), 0);
+    const sizesOf = (names: ReadonlySet<string>): number[] => [...names].flatMap((name) => sizes.get(name) ?? []);
+    const stored = (sum: number, bytes: number): number => sum + bytes + this.#chunks.extraBytes;
+    const charged = (sum: number, bytes: number): number => sum + chargedBytes(this.#chunks, bytes);
     for (const { shard, chunks } of shards) await removeReferenced(freed, shard, chunks);
     const keeping = shards.filter(({ recordBytes }) => recordBytes > 0);
     return {
-      bytes: keeping.reduce((sum, { recordBytes }) => sum + recordBytes, bytesOf(freed)),
-      namespaces: keeping.map(({ ns, recordBytes, chunks }) => ({ ns, bytes: recordBytes + bytesOf(chunks) })),
+      bytes: keeping.reduce((sum, { recordBytes }) => sum + recordBytes, sizesOf(freed).reduce(stored, 0)),
+      namespaces: keeping.map(({ ns, recordBytes, chunks }) => ({ ns, bytes: sizesOf(chunks).reduce(charged, recordBytes) })),
     };
   }
 
-  /** By chunkName. A lost chunk has no size. */
+  /** Encrypted sizes by chunkName. A lost chunk has none. */
   async #sizesOf(names: ReadonlySet<string>): Promise<Map<string, number>> {
     const chunks = this.#chunks;
     const sizes = new Map<string, number>();
@@ -78,8 +80,7 @@ export class SnapshotUsage {
         own.length > READS_PER_PART_MAX
           ? await chunks.listPart(part)
           : await Promise.all(own.map(chunkIdOf).map(async (id) => ({ id, bytes: await storedBytes(chunks, id) })));
-      for (const { id, bytes } of found)
-        if (bytes !== null && names.has(chunkName(id))) sizes.set(chunkName(id), bytes + chunks.extraBytes);
+      for (const { id, bytes } of found) if (bytes !== null && names.has(chunkName(id))) sizes.set(chunkName(id), bytes);
     }
     return sizes;
   }

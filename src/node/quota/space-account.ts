@@ -1,6 +1,7 @@
 /**
  * Enforces one quota (limits.ts): a tenant's together with the disk's capacity, or a namespace's. It counts stored data, writes in flight,
  * and the sessions' credits (space-credits.ts). Each upload, and each commit under a quota, reserves its space here first.
+ * Some changes may exceed the limit on bytes, within its overdraft (overdraft.ts).
  *
  * Write-behind is acknowledged before the node sees it, so it must always fit. Each session that uses it has a headroom below the limits
  * that exceeds its largest backlog. A request that would use the headroom first waits until all those sessions have flushed and stopped
@@ -8,21 +9,18 @@
  */
 
 import type { MaybePromise } from "../../maybe-promise.ts";
-import { byteText } from "../../protocol/codec/byte-text.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { COMMIT_ITEMS_MAX, MIB } from "../../protocol/limits.ts";
-import type { Delta, ResponseOf } from "../../protocol/messages.ts";
-import { isAttrKey, isRegionKey, isXattrKey } from "../../protocol/model/record-keys.ts";
+import type { ResponseOf } from "../../protocol/messages.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
-import type { Shard } from "../metadata/engine.ts";
+import type { Growth } from "../metadata/engine.ts";
 import type { Session } from "../sessions/session.ts";
 import type { NamespaceLimits } from "./limits.ts";
+import { Overdraft } from "./overdraft.ts";
 import { SpaceCredits } from "./space-credits.ts";
 
 /** Credit beyond a session's need is limited to this share of the free space. */
 const CREDIT_AHEAD_PART = 1 / 8;
-/** Limit for reading the records that a delta replaces, to compute its growth. Beyond it the whole delta counts as new. */
-const REPLACED_READ_MAX_BYTES = 8 * MIB;
 /** For each write-behind session. It has at most two batches of just over 1 MiB, and a new inode takes at least four items of a commit. */
 const HEADROOM: Usage = { inodes: COMMIT_ITEMS_MAX / 2, bytes: 4 * MIB };
 /** A write-out may copy stored data into its chunks, beyond its credit in a namespace. Accepted writes must not fail for that. */
@@ -52,9 +50,7 @@ export interface Usage {
 
 type Disk = Pick<ChunkStore, "space" | "promised" | "isOwnDisk">;
 
-interface Wanted {
-  readonly inodes?: number;
-  readonly recordBytes?: number;
+interface Wanted extends Partial<Growth> {
   /** Of an upload. */
   readonly chunkBytes?: number;
   /** Of stored chunks that a commit adds to a namespace. */
@@ -74,6 +70,7 @@ export class SpaceAccount {
   readonly #bufferingSessions: BufferingSessions;
   /** Inodes and bytes that deltas and chunks in flight will add. */
   readonly #coming = { inodes: 0, bytes: 0 };
+  readonly #overdraft = new Overdraft();
 
   constructor(
     label: () => string,
@@ -177,15 +174,20 @@ export class SpaceAccount {
   }
 
   /**
-   * Reserves space for a write: first from the session's credit, which is never refused, then from the space outside all credits.
+   * Reserves space for a write: first from the session's credit, which is never refused, then from the space outside all credits,
+   * and last from the overdraft.
    * @throws NodeError "over_quota", "no_space"
    */
   async reserve(session: Uint8Array, want: Wanted): Promise<Reservation> {
-    const { inodes = 0, recordBytes = 0, chunkBytes = 0, uploadedBytes = 0 } = want;
-    const bytes = recordBytes + chunkBytes + uploadedBytes;
+    const { inodes = 0, contentBytes = 0, nameBytes = 0, upkeepBytes = 0, chunkBytes = 0, uploadedBytes = 0, isRemoval = false } = want;
+    const bytes = contentBytes + nameBytes + upkeepBytes + chunkBytes + uploadedBytes;
     const credited = this.credits.take(session, bytes);
     const rest = bytes - credited;
-    const checked = credited > 0 ? rest - Math.min(uploadedBytes, COPIED_MAX_BYTES) : rest;
+    const copied = credited > 0 ? Math.min(uploadedBytes, COPIED_MAX_BYTES) : 0;
+    const owed = Math.min(rest, contentBytes + uploadedBytes + chunkBytes, this.credits.diverted(session));
+    /** The part that must fit below the limit. */
+    const checked = Math.max(0, rest - upkeepBytes - copied - owed);
+    let overdrawn = 0;
     const { promised } = this.#chunks;
     try {
       for (let isCounted = false; !isCounted; ) {
@@ -194,7 +196,7 @@ export class SpaceAccount {
           await used;
           continue;
         }
-        const clearing = this.#clearHeadroom(used, { inodes, bytes: rest });
+        const clearing = this.#clearHeadroom(used, { inodes, bytes: isRemoval ? checked : rest });
         // A batch must not wait: the headroom exists for it, and the recall waits for it.
         if (clearing !== null && want.isBuffered !== true) {
           await clearing;
@@ -202,6 +204,7 @@ export class SpaceAccount {
         }
         const limit = used === null ? null : this.#excess(used, inodes, checked);
         if (limit !== null) throw new NodeError("over_quota", `${this.#label()} is limited to ${limit}`);
+        if (used !== null && rest > checked) overdrawn = this.#overdraw(used, rest, isRemoval || credited + owed > 0);
         isCounted = true;
       }
       // Records may use the store's reserve.
@@ -226,11 +229,24 @@ export class SpaceAccount {
     };
     return {
       isPromised: rest === 0,
-      stored: () => void over(bytes),
+      stored: () => {
+        if (over(bytes)) this.credits.addDiverted(session, Math.min(credited, upkeepBytes) - owed);
+      },
       failed: () => {
-        if (over(rest)) this.credits.giveBack(session, credited);
+        if (!over(rest)) return;
+        this.credits.giveBack(session, credited);
+        this.#overdraft.giveBack(overdrawn);
       },
     };
+  }
+
+  /** Returns the part of `bytes` that exceeds the limit. @throws NodeError "over_quota" */
+  #overdraw(used: Usage, bytes: number, isUrgent: boolean): number {
+    const { bytes: limit } = this.#limits();
+    if (limit === undefined) return 0;
+    const taken = this.#overdraft.take(limit, limit - used.bytes - this.#coming.bytes - this.credits.bytes, bytes, isUrgent);
+    if (taken === null) throw new NodeError("over_quota", `${this.#label()} is limited to ${limit} bytes`);
+    return taken;
   }
 
   #isLimited(inodes: number, bytes: number): boolean {
@@ -247,27 +263,4 @@ export class SpaceAccount {
       return `${limits.bytes} bytes`;
     return null;
   }
-}
-
-/**
- * The inodes that a delta creates, and the growth of its records: inline content, new names and extended attributes. Attribute changes and
- * deletions count as nothing, so they are never refused.
- */
-export async function growthOf(
-  shard: Shard,
-  { checks, puts, deletes, deletePrefixes, isBuffered }: Delta,
-): Promise<{ inodes: number; bytes: number }> {
-  const absent = new Set(checks.flatMap((check) => (check.kind === "absent" ? byteText(check.key) : [])));
-  const isNew = (key: Uint8Array): boolean => absent.has(byteText(key));
-  const inodes = puts.filter(({ key }) => isAttrKey(key) && isNew(key)).length;
-  // A delete or rename must succeed at the limit too. A batch combines many calls, and is only built below the limit.
-  const isGrowth = isBuffered || (deletes.length === 0 && deletePrefixes.length === 0);
-  const counted = puts.filter(({ key }) => isRegionKey(key) || (isGrowth && (isXattrKey(key) || isNew(key))));
-  if (counted.length === 0) return { inodes, bytes: 0 };
-  const replaced = await shard.get(
-    counted.map(({ key }) => key),
-    REPLACED_READ_MAX_BYTES,
-  );
-  const bytes = counted.reduce((sum, { value }, i) => sum + Math.max(0, value.length - (replaced?.[i]?.value.length ?? 0)), 0);
-  return { inodes, bytes };
 }

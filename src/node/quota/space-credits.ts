@@ -14,6 +14,8 @@ export class SpaceCredits {
   readonly #disk: PromisedBytes;
   /** Credit by session id. */
   readonly #held = new Map<string, number>();
+  /** By session id: credit that other changes than writes have used. The session still counts on it, so its writes may overdraw as much. */
+  readonly #diverted = new Map<string, number>();
   /** Of all sessions. */
   bytes = 0;
   /** Sessions of the previous run that have not declared their credit yet. */
@@ -73,6 +75,14 @@ export class SpaceCredits {
     return taken;
   }
 
+  diverted(session: Uint8Array): number {
+    return this.#diverted.size === 0 ? 0 : (this.#diverted.get(session.toHex()) ?? 0);
+  }
+
+  addDiverted(session: Uint8Array, bytes: number): void {
+    if (bytes !== 0 && this.has(session)) this.#diverted.set(session.toHex(), Math.max(0, this.diverted(session) + bytes));
+  }
+
   /** Returns credit that was taken and not used. */
   giveBack(session: Uint8Array, bytes: number): void {
     const key = session.toHex();
@@ -89,5 +99,6 @@ export class SpaceCredits {
   end(session: Uint8Array): void {
     this.set(session, 0);
     this.#held.delete(session.toHex());
+    this.#diverted.delete(session.toHex());
   }
 }

@@ -17,6 +17,7 @@ import type { ClientInfo, ClientRole } from "../../protocol/messages.ts";
 import { KEY_KIND_ORPHAN, NODE_SESSION_ID, orphanPrefix, prefixEnd } from "../../protocol/model/record-keys.ts";
 import type { FrameSession } from "../../transport/rpc-server/frame-server.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
+import type { GrantValidity } from "../grants/grant.ts";
 import type { Shard } from "../metadata/engine.ts";
 import type { Namespace } from "../tenant/namespace-set.ts";
 import type { Tenant } from "../tenant.ts";
@@ -432,9 +433,10 @@ export class Sessions {
     if (tenant === undefined) return;
     tenant.mounts.stopAwaiting(session);
     for (const namespace of tenant.namespaces()) namespace.leases.releaseAll(session);
-    for (const namespace of this.#usedBy(session)) await this.#deleteOrphans(namespace, session.id);
+    // First, because deleting can fail for lack of the space that these hold.
     tenant.holds.end(session.id, lost);
     tenant.endCredits(session.id);
+    for (const namespace of this.#usedBy(session)) await this.#deleteOrphans(namespace, session.id);
     tenant.locks.end(session);
   }
 
@@ -461,6 +463,12 @@ export class Sessions {
 
   #logFailure({ tenant }: Session, error: unknown): void {
     this.#logger.error({ err: error, tenant }, "ending a session failed");
+  }
+
+  /** Uploads can outlast their session, or never have one. Call this regularly; see ChunkHolds.endAbandoned. */
+  endAbandonedUploads(hasEnded: (grant: GrantValidity) => boolean): void {
+    const hasSession = (name: string): boolean => (this.#sessions.get(name)?.state.phase ?? "expired") !== "expired";
+    for (const { holds } of this.#tenants.values()) holds.endAbandoned(hasSession, hasEnded);
   }
 
   /** Ends all sessions of a tenant. Requests that wait for their leases proceed at once. */

@@ -1,7 +1,7 @@
 /**
  * The commit path of a tenant's deltas. A client's delta goes through these steps:
  *
- *   1. wait for the grace period after a restart, and reserve space if the tenant or the namespace has limits
+ *   1. wait for the grace period after a restart, and reserve space if the tenant or the namespace has limits (quota/commit-space.ts)
  *   2. wait in the write queues of contended inodes, recall other sessions' exclusive leases, and take the turn on its directories
  *   3. pin its chunks, and check that they exist
  *   4. apply it, and recall other sessions' leases on the changed inodes
@@ -14,12 +14,17 @@ import type { CommitResult, Delta } from "../../protocol/messages.ts";
 import { inodeOfKey, isInodePrefix } from "../../protocol/model/record-keys.ts";
 import { inosOfDelta, inosSeen, serializedInos } from "../../protocol/model/touched-inos.ts";
 import type { TenantLocks } from "../locks/tenant-locks.ts";
+import { chunkName } from "../metadata/tables/chunk-list.ts";
+import { type CommitHooks, commitWithinQuotas } from "../quota/commit-space.ts";
 import type { TenantLimits } from "../quota/limits.ts";
 import type { NamespaceQuotas } from "../quota/namespace-quotas.ts";
-import { growthOf, type Reservation, type SpaceAccount } from "../quota/space-account.ts";
+import type { SpaceAccount } from "../quota/space-account.ts";
 import type { Session } from "../sessions/session.ts";
 import type { ChunkReferences } from "./chunk-references.ts";
 import type { Namespace, NamespaceSet } from "./namespace-set.ts";
+
+/** A mount has two batches for each namespace, and its recovery from a crash or a conflict can send each again. */
+const EARLIER_BATCHES_MAX = 4;
 
 /** The source of a delta: a client's session, or the node itself during cleanup. */
 export interface Committer {
@@ -43,6 +48,8 @@ export class CommitPath {
   #grace: Promise<void> | null = null;
   /** Until this resolves, limits do not apply to batches: clients buffered them under the old limits. */
   #bufferedBefore: Promise<void> | null = null;
+  /** The number of such batches from each session, by namespace. */
+  readonly #earlierBatches = new Map<Namespace, Map<Session, number>>();
   /** Running calls of recallBuffered. No exclusive lease is granted meanwhile, or they might never finish. */
   #recalling = 0;
 
@@ -91,42 +98,41 @@ export class CommitPath {
   async limitsChanged(): Promise<void> {
     if (!this.#isLimited && this.#limits().perNamespace === undefined) return;
     const recalled = this.recallBuffered().then(() => {
-      if (this.#bufferedBefore === recalled) this.#bufferedBefore = null;
+      if (this.#bufferedBefore !== recalled) return;
+      this.#bufferedBefore = null;
+      this.#earlierBatches.clear();
     });
     this.#bufferedBefore = recalled;
     await recalled;
   }
 
-  async commit(namespace: Namespace, by: Committer, delta: Delta): Promise<CommitResult> {
-    if (this.#grace !== null) await this.#grace;
-    const hasQuota = this.#quotas.isLimited(namespace) || this.#quotas.hasCharges(namespace);
-    const isFree = !(this.#isLimited || hasQuota) || (delta.isBuffered && this.#bufferedBefore !== null);
-    if (by.session === null || isFree) {
-      const result = await this.#commit(namespace, by, delta);
-      // The namespace has got its quota since the client buffered or sent this delta.
-      if (result.ok && this.#quotas.hasCharges(namespace)) await this.#quotas.charge(namespace, delta);
-      return result;
-    }
-    const growth = await growthOf(namespace.shard, delta);
-    const { id } = by.session;
-    const reserved: Reservation[] = [];
-    try {
-      if (hasQuota) reserved.push(await this.#quotas.reserve(namespace, id, delta, growth));
-      if (this.#isLimited)
-        reserved.push(await this.#space.reserve(id, { inodes: growth.inodes, recordBytes: growth.bytes, isBuffered: delta.isBuffered }));
-      const result = await this.#commit(namespace, by, delta, () => {
-        for (const reservation of reserved) reservation.stored();
-      });
-      // A chunk that was unreferenced, but still charged at the reservation, may have been released since.
-      if (result.ok && hasQuota) await this.#quotas.charge(namespace, delta);
-      return result;
-    } finally {
-      for (const reservation of reserved) reservation.failed();
-    }
+  /** Counts a batch that may predate the limits. Only a holder of exclusive leases has any, whatever a delta claims. */
+  #admitEarlierBatch(namespace: Namespace, session: Session): boolean {
+    if (this.#bufferedBefore === null || !namespace.leases.exclusive.mayHaveBatches(session)) return false;
+    const counts = this.#earlierBatches.get(namespace) ?? new Map<Session, number>();
+    const count = (counts.get(session) ?? 0) + 1;
+    this.#earlierBatches.set(namespace, counts.set(session, count));
+    return count <= EARLIER_BATCHES_MAX;
   }
 
-  async #commit(namespace: Namespace, by: Committer, delta: Delta, onApplied?: () => void): Promise<CommitResult> {
-    if (by.session === null) return await this.#apply(namespace, by, delta, onApplied);
+  async commit(namespace: Namespace, by: Committer, sent: Delta): Promise<CommitResult> {
+    if (this.#grace !== null) await this.#grace;
+    const { session } = by;
+    const delta = session?.grant ? withDistinctChunks(sent) : sent;
+    const ofNamespace = this.#quotas.isLimited(namespace) || this.#quotas.hasCharges(namespace) ? this.#quotas : null;
+    const ofTenant = this.#isLimited ? this.#space : null;
+    const isFree =
+      session === null || (ofNamespace ?? ofTenant) === null || (delta.isBuffered && this.#admitEarlierBatch(namespace, session));
+    const result = await (isFree
+      ? this.#commit(namespace, by, delta)
+      : commitWithinQuotas({ ofNamespace, ofTenant }, namespace, session, delta, (hooks) => this.#commit(namespace, by, delta, hooks)));
+    // The namespace may have got its quota since the client buffered or sent this delta.
+    if (result.ok && !result.replayed && this.#quotas.hasCharges(namespace)) await this.#quotas.charge(namespace, delta);
+    return result;
+  }
+
+  async #commit(namespace: Namespace, by: Committer, delta: Delta, hooks?: CommitHooks): Promise<CommitResult> {
+    if (by.session === null) return await this.#apply(namespace, by, delta, hooks);
     const inos = serializedInos(delta);
     const { session } = by;
     // A batch never waits: the holder of the turn may be waiting for it.
@@ -146,7 +152,7 @@ export class CommitPath {
       else void wait.then(leave);
     };
     try {
-      const result = await this.#apply(namespace, by, delta, onApplied, onRecalled);
+      const result = await this.#apply(namespace, by, delta, hooks, onRecalled);
       if (result.ok && delta.wantsExclusive && this.#mayBuffer(namespace, by))
         result.exclusive = this.#grantExclusive(namespace, by.session, delta);
       return result;
@@ -194,7 +200,7 @@ export class CommitPath {
     namespace: Namespace,
     by: Committer,
     delta: Delta,
-    onApplied?: () => void,
+    hooks?: CommitHooks,
     onRecalled?: (wait: Promise<unknown> | null) => void,
   ): Promise<CommitResult> {
     const pinned = delta.puts.some((put) => put.chunks.length > 0) ? await this.#chunks.pin(namespace.shard, delta) : null;
@@ -209,10 +215,11 @@ export class CommitPath {
       const outcome = await namespace.unlinked.commit(by.session, {
         session: by.id,
         delta,
-        onApplied: () => {
+        admit: hooks?.admit,
+        onApplied: (isReplay) => {
           // From here on the engine's usage includes the delta.
-          onApplied?.();
-          if (pinned !== null) this.#chunks.applied(by.id, pinned.added);
+          hooks?.onApplied?.(isReplay);
+          if (pinned !== null && !isReplay) this.#chunks.applied(by.id, pinned.added);
           wait = namespace.leases.touch(by.session, inosOfDelta(delta));
           if (wait !== null) by.session?.invalidations.add(wait);
           onRecalled?.(wait);
@@ -236,4 +243,11 @@ export class CommitPath {
       pinned?.unpin();
     }
   }
+}
+
+/** A chunk that one record lists twice would keep a reference, and its space, when the record is deleted. No mount sends such a list. */
+function withDistinctChunks(delta: Delta): Delta {
+  if (delta.puts.every(({ chunks }) => chunks.length < 2)) return delta;
+  const distinct = (ids: readonly Uint8Array[]): Uint8Array[] => [...new Map(ids.map((id) => [chunkName(id), id])).values()];
+  return { ...delta, puts: delta.puts.map((put) => ({ ...put, chunks: distinct(put.chunks) })) };
 }

@@ -1,9 +1,11 @@
 /**
  * Tracks the chunks that each session has uploaded but not yet committed, including deduplicated uploads. Garbage collection spares them
  * although no record references them. A hold ends when its session commits a reference to the chunk, releases it, or ends. The holds of an
- * expired session (sessions.ts) last some minutes longer.
+ * expired session (sessions.ts) last some minutes longer, and so do those of a data connection whose session does not exist, unless their
+ * grant has ended.
  */
 import { violated } from "../../../metrics/invariants.ts";
+import type { GrantValidity } from "../../grants/grant.ts";
 import { chunkIdOf, chunkName } from "../../metadata/tables/chunk-list.ts";
 
 /** Retention of a lost session's uploads. A client that returns from an outage commits them first. */
@@ -36,6 +38,8 @@ interface SessionHolds {
   endMs: number;
   /** Of all its holds. */
   chargedBytes: number;
+  /** Of its last upload; null: the tenant's own credentials. */
+  grant: GrantValidity | null;
 }
 
 export class ChunkHolds {
@@ -63,7 +67,7 @@ export class ChunkHolds {
     const key = session.toHex();
     let own = this.#sessions.get(key);
     if (own === undefined) {
-      own = { holds: new Map(), endMs: Number.POSITIVE_INFINITY, chargedBytes: 0 };
+      own = { holds: new Map(), endMs: Number.POSITIVE_INFINITY, chargedBytes: 0, grant: null };
       this.#sessions.set(key, own);
     }
     const name = chunkName(id);
@@ -88,14 +92,16 @@ export class ChunkHolds {
   }
 
   /** Counts a held chunk's size in chargedBytes until the hold ends. Only the uploads of grants are counted. */
-  charge(session: Uint8Array, id: Uint8Array, bytes: number): void {
+  charge(session: Uint8Array, id: Uint8Array, bytes: number, grant: GrantValidity): void {
     const own = this.#sessions.get(session.toHex());
     const hold = own?.holds.get(chunkName(id));
-    if (own !== undefined && hold !== undefined) setCharge(own, hold, bytes);
+    if (own === undefined || hold === undefined) return;
+    own.grant = grant;
+    setCharge(own, hold, bytes);
   }
 
-  isCharged(session: Uint8Array, id: Uint8Array): boolean {
-    return (this.#sessions.get(session.toHex())?.holds.get(chunkName(id))?.chargedBytes ?? 0) > 0;
+  chargeOf(session: Uint8Array, id: Uint8Array): number {
+    return this.#sessions.get(session.toHex())?.holds.get(chunkName(id))?.chargedBytes ?? 0;
   }
 
   chargedBytes(session: Uint8Array): number {
@@ -190,6 +196,15 @@ export class ChunkHolds {
     if (own === undefined) return;
     if (lost) own.endMs = performance.now() + LOST_SESSION_HOLD_MS;
     else this.#end(key, own);
+  }
+
+  /** Treats holds without a session as those of a lost session, and ends them at once if their grant has ended. */
+  endAbandoned(hasSession: (key: string) => boolean, hasEnded: (grant: GrantValidity) => boolean): void {
+    for (const [key, own] of this.#sessions) {
+      if (hasSession(key)) continue;
+      if (own.grant !== null && hasEnded(own.grant)) this.#end(key, own);
+      else own.endMs = Math.min(own.endMs, performance.now() + LOST_SESSION_HOLD_MS);
+    }
   }
 
   /** Holds every chunk that was put between these times, until the session has ended, or has returned and had time to commit. */

@@ -10,7 +10,10 @@ export async function requireChunks(chunks: Pick<ChunkStore, "exists">, ids: rea
   for (const id of ids) {
     if (++looked % STEP_CHUNKS === 0) await new Promise((resolve) => setImmediate(resolve));
     const exists = chunks.exists(id);
-    if (!(exists instanceof Promise ? await exists : exists))
-      throw new NodeError("missing_chunk", `no chunk ${id.toHex()}; upload it before the delta that refers to it`);
+    if (!(exists instanceof Promise ? await exists : exists)) throw missingChunk(id);
   }
+}
+
+export function missingChunk(id: Uint8Array): NodeError {
+  return new NodeError("missing_chunk", `no chunk ${id.toHex()}; upload it before the delta that refers to it`);
 }

@@ -10,6 +10,7 @@ import { incremented } from "../sqlite/reads.ts";
 import { SqliteShard } from "../sqlite/shard.ts";
 import { DROP_AT_ONCE_MAX } from "../tables/drops.ts";
 import { makeDelta } from "../testing/deltas.ts";
+import { chunkListBytes } from "../tables/chunk-list.ts";
 import { commandRequest } from "./commands.ts";
 
 const ROOT = mkdtempSync(join(tmpdir(), "kiseki-history-"));
@@ -131,7 +132,8 @@ test("snapshots keep their content through random changes, deletions of other sn
   await it.commit({ deletePrefixes: files.map(inodePrefix) });
   expect(await it.verify()).toBe(0);
   const { records } = await it.shard.range(NOTHING, null, 100, 1e6);
-  expect(it.shard.usage()).toEqual({ inodes: 2, bytes: records.reduce((sum, { record }) => sum + record.value.length, 0) });
+  // Their values are shorter than their keys.
+  expect(it.shard.usage()).toEqual({ inodes: 2, bytes: records.reduce((sum, { key }) => sum + key.length, 0) });
   await it.shard.close();
 }, 60_000);
 
@@ -161,7 +163,7 @@ test("only the first change after a snapshot keeps a row, and a commit may refer
   await it.commit({ puts: [first] });
   await it.create();
   for (let i = 1; i <= 10; i++) await it.commit({ puts: [put(regionKey(7, 0), { chunks: chunks(10 * i, 1) })] });
-  expect(it.shard.usage().bytes).toBe(2 * first.value.length);
+  expect(it.shard.usage().bytes).toBe(2 * first.key.length + chunkListBytes(2) + chunkListBytes(1));
   expect(await it.verify()).toBe(3);
   expect(await it.shard.newChunks([{ ...first, key: regionKey(8, 0) }])).toEqual({ added: first.chunks, unreferenced: [] });
   await it.shard.close();

@@ -21,6 +21,8 @@ import { createHistoryTables, type HistoryStatements, hasHistoryTables, prepareH
 
 /** In `meta`: the id of the newest snapshot ever created. */
 const LAST_ID = "snapshotId";
+/** Kept counters are padded to this size, so that quotas count about as much as their row takes. */
+export const KEPT_COUNTERS_MIN_BYTES = 48;
 
 export class History {
   readonly #db: Database;
@@ -113,7 +115,7 @@ export class History {
     if (this.#snapshots.length === 0) return;
     const version = this.sql.lastDeath.get(ino)?.died ?? 0;
     if (!this.sees(version, died)) return;
-    const value = Buffer.from(JSON.stringify(this.#live.counters.get(ino)));
+    const value = Buffer.from(JSON.stringify(this.#live.counters.get(ino)).padEnd(KEPT_COUNTERS_MIN_BYTES));
     this.sql.keepCounters.run(ino, died, version, value);
     this.onResized(value.length);
   }

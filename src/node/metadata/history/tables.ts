@@ -9,7 +9,7 @@
  */
 import type { Database, Statement } from "bun:sqlite";
 import type { StoredSnapshot } from "../engine.ts";
-import { HISTORY_SCHEMA_VERSION, type KeyedRecordRow, type RecordRow } from "../sqlite/database.ts";
+import { HISTORY_SCHEMA_VERSION, type KeyedRecordRow, RECORD_BYTES, type RecordRow } from "../sqlite/database.ts";
 
 const SCHEMA = `
 CREATE TABLE snapshots(id INTEGER PRIMARY KEY, name TEXT NOT NULL, seq INTEGER NOT NULL, createdMs INTEGER NOT NULL, inodes INTEGER NOT NULL,
@@ -21,6 +21,9 @@ CREATE INDEX history_by_death ON history(died);
 CREATE TABLE drop_seqs(prefix BLOB PRIMARY KEY, seq INTEGER NOT NULL) WITHOUT ROWID;
 CREATE TABLE purges(seq INTEGER PRIMARY KEY, until INTEGER NOT NULL, died INTEGER NOT NULL, row INTEGER NOT NULL, done INTEGER NOT NULL);
 `;
+
+/** A directory's counters count with their value only. */
+const DEAD_BYTES = `iif(typeof(key) = 'integer', length(value), ${RECORD_BYTES})`;
 
 /** A purge examines the rows from (died, row) on, in the order of history_by_death, up to those that died at `until`. */
 export interface PurgeRow {
@@ -103,8 +106,8 @@ export function prepareHistoryStatements(db: Database): HistoryStatements {
     deadRows: db.prepare(`SELECT rowid AS row, version, died FROM history WHERE died = ?1 AND rowid >= ?2
       UNION ALL SELECT rowid, version, died FROM history WHERE died > ?1 AND died <= ?3
       ORDER BY died, row LIMIT ?4`),
-    deadChunks: db.prepare("SELECT chunks, length(value) AS bytes FROM history WHERE rowid = ?"),
-    nextDead: db.prepare("SELECT rowid AS row, chunks, length(value) AS bytes FROM history WHERE rowid > ? ORDER BY rowid LIMIT 1"),
+    deadChunks: db.prepare(`SELECT chunks, ${DEAD_BYTES} AS bytes FROM history WHERE rowid = ?`),
+    nextDead: db.prepare(`SELECT rowid AS row, chunks, ${DEAD_BYTES} AS bytes FROM history WHERE rowid > ? ORDER BY rowid LIMIT 1`),
     removeDead: db.prepare("DELETE FROM history WHERE rowid = ?"),
   };
 }

@@ -19,10 +19,10 @@ import { commandOf, isCommand } from "../history/commands.ts";
 import type { History } from "../history/history.ts";
 import type { JournalEntry } from "../journal/journal-entry.ts";
 import type { AppliedDeltas } from "../tables/applied-deltas.ts";
-import { chunkIdOf, chunkName, encodeChunkList, readableChunks, readableIds } from "../tables/chunk-list.ts";
+import { chunkIdOf, chunkListBytes, chunkName, encodeChunkList, readableChunks, readableIds } from "../tables/chunk-list.ts";
 import { dropReference } from "../tables/chunk-refs.ts";
 import { DROP_AT_ONCE_MAX, type Drops } from "../tables/drops.ts";
-import { type ReplacedRow, recordCrc, type Statements } from "./database.ts";
+import { type ReplacedRow, recordBytes, recordCrc, type Statements } from "./database.ts";
 import { NO_COUNTERS } from "./reads.ts";
 
 /** Kind and inode. A shorter prefix would delete the records of many inodes, whose leases could not be recalled. */
@@ -49,7 +49,7 @@ export class DeltaApplier {
   #dropsLeft = 0;
   /** Attribute records in the shard, including the open transaction. */
   inodes = 0;
-  /** Total size of all record values, including the history and the open transaction. */
+  /** Total size of all records, including the history and the open transaction. */
   bytes = 0;
   /** Deferred work of the last delta; see writeLater. */
   #pending: Iterator<void> | null = null;
@@ -204,7 +204,7 @@ export class DeltaApplier {
       const lost = old === null || this.#history.keep(put.key, old.version, seq) ? null : old;
       if (put.chunks.length > 0 || (lost !== null && lost.chunks !== null)) yield* this.#moveRefs(lost?.chunks ?? null, put.chunks, timeMs);
       if (old === null && isAttrKey(put.key)) this.inodes++;
-      this.bytes += put.value.length - (lost?.bytes ?? 0);
+      this.bytes += recordBytes(put.key, put.value.length, chunkListBytes(put.chunks.length)) - (lost?.bytes ?? 0);
       this.#sql.put.run(put.key, seq, put.link, recordCrc(put.key, seq, put.link, put.value), encodeChunkList(put.chunks), put.value);
       bytes += put.value.length;
       if (++items % STEP_ITEMS === 0 || bytes > STEP_BYTES) {
@@ -219,19 +219,19 @@ export class DeltaApplier {
     const old = this.#sql.get.get(key);
     if (old === null || old.value.length + value.length > joined.length)
       throw new NodeError("damaged", `a record of inode ${inodeOfKey(key)} does not match the record that delta ${seq} appended to`);
+    const list = this.#sql.chunks.get(key)?.chunks ?? null;
     if (this.#history.keep(key, old.version, seq)) {
       // Both rows now have the old value and its chunks. A repeated id counts each time, because a purge decrements it each time.
-      const ids = readableIds(this.#sql.chunks.get(key)?.chunks ?? null);
+      const ids = readableIds(list);
       for (let i = 0; i < ids.length; i++) this.#sql.addRef.run(ids.at(i));
-      this.bytes += old.value.length;
-    }
+    } else this.bytes -= recordBytes(key, old.value.length, list?.length ?? 0);
     joined.set(old.value);
     joined.set(value, old.value.length);
     const whole = joined.subarray(0, old.value.length + value.length);
     // A corrupt record must keep failing its checksum.
     const error = old.crc ^ recordCrc(key, old.version, old.link, old.value);
     this.#sql.setValue.run(seq, (recordCrc(key, seq, old.link, whole) ^ error) >>> 0, whole, key);
-    this.bytes += value.length;
+    this.bytes += recordBytes(key, whole.length, list?.length ?? 0);
     freeMemory(old.value);
   }
 

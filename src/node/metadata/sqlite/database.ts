@@ -31,6 +31,16 @@ CREATE INDEX loose_chunks ON chunk_refs(since) WHERE refs = 0;
 CREATE TABLE meta(name TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
 `;
 
+/**
+ * A record's size, as quotas count it. A mount's records are longer than their key and chunk list, so that is the size of the value.
+ * A modified client pays for the key and the list instead, and so stores no row for free.
+ */
+export function recordBytes(key: Uint8Array, valueBytes: number, listBytes: number): number {
+  return Math.max(valueBytes, key.length + listBytes);
+}
+/** The same in SQL. length() of a blob does not read it. */
+export const RECORD_BYTES = "max(length(value), length(key) + ifnull(length(chunks), 0))";
+
 export interface RecordRow {
   version: number;
   link: number;
@@ -61,9 +71,10 @@ type Blob = Uint8Array;
 export interface ReplacedRow {
   version: number;
   chunks: Blob | null;
-  /** Of its value. */
+  /** See recordBytes. */
   bytes: number;
 }
+export type SizedRow = Omit<ReplacedRow, "chunks"> & { key: Blob };
 
 export interface Statements {
   begin: Statement<unknown, []>;
@@ -73,6 +84,8 @@ export interface Statements {
   get: Statement<RecordRow, [Blob]>;
   version: Statement<{ version: number }, [Blob]>;
   chunks: Statement<ReplacedRow, [Blob]>;
+  size: Statement<SizedRow, [Blob]>;
+  rangeSizes: Statement<SizedRow, [Blob, Blob, number]>;
   anyInRange: Statement<{ one: number }, [Blob, Blob]>;
   keysInRange: Statement<{ key: Blob }, [Blob, Blob, number]>;
   range: Statement<KeyedRecordRow, [Blob, Blob, number]>;
@@ -179,7 +192,9 @@ export function prepareStatements(db: Database): Statements {
     rollback: db.prepare("ROLLBACK"),
     get: db.prepare("SELECT version, link, crc, value FROM records WHERE key = ?"),
     version: db.prepare("SELECT version FROM records WHERE key = ?"),
-    chunks: db.prepare("SELECT version, chunks, length(value) AS bytes FROM records WHERE key = ?"),
+    chunks: db.prepare(`SELECT version, chunks, ${RECORD_BYTES} AS bytes FROM records WHERE key = ?`),
+    size: db.prepare(`SELECT key, version, ${RECORD_BYTES} AS bytes FROM records WHERE key = ?`),
+    rangeSizes: db.prepare(`SELECT key, version, ${RECORD_BYTES} AS bytes FROM records WHERE key >= ? AND key < ? ORDER BY key LIMIT ?`),
     anyInRange: db.prepare("SELECT 1 AS one FROM records WHERE key >= ? AND key < ? LIMIT 1"),
     keysInRange: db.prepare("SELECT key FROM records WHERE key >= ? AND key < ? LIMIT ?"),
     range: db.prepare("SELECT key, version, link, crc, value FROM records WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"),
@@ -189,7 +204,7 @@ export function prepareStatements(db: Database): Statements {
         value = excluded.value`),
     setValue: db.prepare("UPDATE records SET version = ?, crc = ?, value = ? WHERE key = ?"),
     remove: db.prepare("DELETE FROM records WHERE key = ?"),
-    rangeChunks: db.prepare("SELECT key, version, chunks, length(value) AS bytes FROM records WHERE key >= ? AND key < ?"),
+    rangeChunks: db.prepare(`SELECT key, version, chunks, ${RECORD_BYTES} AS bytes FROM records WHERE key >= ? AND key < ?`),
     removeRange: db.prepare("DELETE FROM records WHERE key >= ? AND key < ?"),
     counters: db.prepare("SELECT links, entries, mtimeSec, mtimeNsec, bumps FROM counters WHERE ino = ?"),
     setCounters: db.prepare("INSERT OR REPLACE INTO counters(ino, links, entries, mtimeSec, mtimeNsec, bumps) VALUES(?, ?, ?, ?, ?, ?)"),
@@ -209,7 +224,7 @@ export function prepareStatements(db: Database): Statements {
     setDropDone: db.prepare("UPDATE drops SET done = ? WHERE prefix = ?"),
     removeDrop: db.prepare("DELETE FROM drops WHERE prefix = ?"),
     firstChunks: db.prepare(
-      "SELECT key, version, chunks, length(value) AS bytes FROM records WHERE key >= ? AND key < ? ORDER BY key LIMIT 1",
+      `SELECT key, version, chunks, ${RECORD_BYTES} AS bytes FROM records WHERE key >= ? AND key < ? ORDER BY key LIMIT 1`,
     ),
     // length() of a blob does not read it.
     chunkBytes: db.prepare("SELECT sum(length(chunks)) AS bytes FROM records WHERE key >= ? AND key < ?"),

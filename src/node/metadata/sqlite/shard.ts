@@ -16,6 +16,7 @@ import { PIECE_BYTES, type TenantDisk } from "../../chunks/local/disk-share.ts";
 import type {
   CommitOutcome,
   CommitRequest,
+  Growth,
   HistoryUsage,
   Listing,
   NewChunks,
@@ -260,6 +261,9 @@ export class SqliteShard implements Shard {
   usage(): ShardUsage {
     return this.#read(() => this.#writer.usage);
   }
+  growth(delta: Delta): MaybePromise<Growth> {
+    return this.#readSettled(() => this.#writer.meter.measure(delta));
+  }
   historyUsage(): MaybePromise<HistoryUsage> {
     // Steps of its own, so that no other read queues behind it.
     return this.#makeSteps().read(() => historyUsageOf(this.#writer.history, this.#writer.sql));
@@ -373,7 +377,7 @@ export class SqliteShard implements Shard {
   }
 
   #announce(request: CommitRequest, outcome: CommitOutcome & { ok: true }): void {
-    request.onApplied?.();
+    request.onApplied?.(outcome.replayed);
     if (outcome.replayed || this.#listeners.size === 0) return;
     const event = { seq: outcome.seq, inos: inosOfDelta(request.delta) };
     for (const listener of this.#listeners) listener(event);

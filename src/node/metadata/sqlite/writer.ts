@@ -31,6 +31,7 @@ import { ShardCopies } from "./copies.ts";
 import { closeDatabase, openShardDatabase, prepareStatements, type Statements } from "./database.ts";
 import { toNodeError } from "./errors.ts";
 import { FOLLOW_MAX, followLog } from "./follow.ts";
+import { GrowthMeter } from "./growth.ts";
 import { ShardLock } from "./shard-lock.ts";
 import { ShardTransaction } from "./transaction.ts";
 
@@ -62,6 +63,7 @@ export class ShardWriter {
   readonly sql: Statements;
   readonly drops: Drops;
   readonly history: History;
+  readonly meter: GrowthMeter;
   /** Random bytes chosen when the shard was created. */
   readonly mark: Uint8Array;
   readonly copies: ShardCopies;
@@ -129,6 +131,7 @@ export class ShardWriter {
       this.#journal = journal;
       this.#transaction = new ShardTransaction(this.db, this.sql, history, journal, this.#wal, this.#pace);
       this.drops = this.#transaction.drops;
+      this.meter = new GrowthMeter(this.sql, this.drops, history);
       this.copies = new ShardCopies(this.#transaction, this.#wal, () => this.#commitBlocker());
       this.#wasClean = wasClosed && !this.#transaction.isOpen;
       if (this.#wasClean) {
@@ -156,7 +159,8 @@ export class ShardWriter {
 
   get usage(): ShardUsage {
     const { inodes, bytes } = this.#transaction.applier;
-    return { inodes, bytes };
+    // Releases before 0.4.0 counted less for a record without a value.
+    return { inodes, bytes: Math.max(0, bytes) };
   }
   get lastSeq(): number {
     return this.#transaction.lastSeq;
@@ -274,7 +278,7 @@ export class ShardWriter {
     }
   }
 
-  #applyOne({ session, delta }: CommitRequest, timeMs: number): CommitOutcome | NodeError {
+  #applyOne({ session, delta, admit }: CommitRequest, timeMs: number): CommitOutcome | NodeError {
     try {
       const outcome = this.#transaction.applier.check(session, delta);
       if (outcome !== null) return outcome;
@@ -283,6 +287,8 @@ export class ShardWriter {
       if (error instanceof NodeError && (error.code === "bad_request" || error.code === "not_empty")) return error;
       throw error;
     }
+    const refusal = admit?.(this.meter.measure(delta)) ?? null;
+    if (refusal !== null) return refusal;
     const seq = this.#transaction.numbers.next();
     const entry = { session, delta, seq, previousSeq: this.#transaction.lastSeq, syncedSeq: this.#journal.syncedSeq, timeMs };
     const counters = this.#transaction.applier.writeLater(entry);

@@ -19,10 +19,15 @@ export function chunkIdOf(name: string): Uint8Array {
   return new Uint8Array(Buffer.from(name, "latin1"));
 }
 
+/** The size of the blob for this many chunks. */
+export function chunkListBytes(count: number): number {
+  return count === 0 ? 0 : count * CHUNK_ID_BYTES + CRC_BYTES;
+}
+
 /** @throws RangeError for an id of the wrong length, which the codec already rejects */
 export function encodeChunkList(chunks: readonly Uint8Array[]): Uint8Array | null {
   if (chunks.length === 0) return null;
-  const blob = Buffer.allocUnsafe(chunks.length * CHUNK_ID_BYTES + CRC_BYTES);
+  const blob = Buffer.allocUnsafe(chunkListBytes(chunks.length));
   let offset = 0;
   for (const id of chunks) {
     if (id.length !== CHUNK_ID_BYTES) throw new RangeError(`expected chunk ids of ${CHUNK_ID_BYTES} bytes, got ${id.length}`);
