@@ -292,3 +292,25 @@ test("conflicting options and invalid rates are refused before any work starts",
     expect(await run(KISEKI, await rotateArgs(node, ...more))).toMatchObject({ status: 2, stderr: `kiseki: ${said}\n` });
   }
 });
+
+test("[CRED-7] a namespace without space for its re-encrypted data is skipped and named, and the others are rewritten", async () => {
+  await using node = await startNode();
+  const own = ["--data-addr", node.addr, "--credentials", await node.credentials("t")];
+  const names = ["a-full", "b-snapshot", "c-free"];
+  for (const name of names) await runOk(KISEKI, ["namespace", "create", name, ...own]);
+  const mount = await TestMount.mount(node, { namespace: "all" });
+  for (const name of names) await runOk("sh", ["-c", `head -c 6M /dev/urandom > ${name}/f; sync ${name}/f`], { cwd: mount.path });
+  await runOk(KISEKI, ["snapshot", "create", join(mount.path, "b-snapshot"), "v1"]);
+  await mount.unmount();
+  const operator = ["--data-addr", node.addr, "--ca", join(node.dataDir, "pki"), "--json"];
+  const limit = async (name: string, ...more: string[]) =>
+    JSON.parse(await runOk(KISEKI, ["tenant", "limit", "t", "--namespace", name, ...more, ...operator])).used.bytes;
+  const limited = names.slice(0, 2);
+  const used = await Promise.all(limited.map((name) => limit(name, "--bytes", "11M")));
+  const { status, stdout, stderr } = await run(KISEKI, await rotateArgs(node, "--rewrite"));
+  expect({ status, stdout }).toEqual({ status: 1, stdout: expect.stringMatching(/; 2 namespaces skipped\n$/) });
+  expect(stderr.match(/(?<=^kiseki: namespace )\S+(?= was skipped: .* quota)/gm)).toEqual(limited);
+  expect(await Promise.all(limited.map((name) => limit(name, "--bytes", "13M")))).toEqual(used);
+  // Two chunks of each skipped namespace remain.
+  expect(await rewrite(node)).toMatchObject({ status: 0, result: { chunks: 4, overQuota: [] } });
+});

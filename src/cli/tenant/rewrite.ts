@@ -49,19 +49,29 @@ export async function rewrite(
 
 function tell(
   tenant: string,
-  { epoch, records, chunks, bytes, skipped, snapshots, isComplete }: RewriteResult,
+  { epoch, records, chunks, bytes, skipped, overQuota, snapshots, isComplete }: RewriteResult,
   isNewKey: boolean,
   isStopped: boolean,
 ): void {
   const moved = `${humanCount(records)} records and ${humanCount(chunks)} chunks (${humanBytes(bytes)}) moved to ${isNewKey ? "the new data key" : "the newest data key"}, epoch ${epoch}`;
+  const omitted = [
+    ...(overQuota.length > 0 ? [counted(overQuota.length, "namespace")] : []),
+    ...(skipped.length > 0 ? [counted(skipped.length, "inode")] : []),
+  ];
   const left = isComplete
     ? `only name hashes${snapshots.length === 0 ? "" : ` and ${counted(snapshots.length, "snapshot")}`} still use earlier keys`
     : isStopped
       ? "interrupted; run the same command again to resume"
-      : skipped.length === 0
+      : omitted.length === 0
         ? "mounts kept writing with an earlier key; run the same command again to resume"
-        : `${humanCount(skipped.length)} inode${skipped.length === 1 ? "" : "s"} skipped`;
+        : `${omitted.join(" and ")} skipped`;
   process.stdout.write(`kiseki: tenant ${tenant}: ${moved}; ${left}\n`);
+  for (const namespace of overQuota) {
+    const remedy = "raise the limit, or delete snapshots or files, and run the same command again";
+    process.stderr.write(
+      `kiseki: namespace ${namespace} was skipped: the re-encrypted data exceeds its quota or the tenant's; ${remedy}\n`,
+    );
+  }
   for (const { namespace, inode, reason } of skipped.slice(0, NAMED_MAX)) {
     const why = reason === "damaged" ? "it is corrupt and was left unchanged" : "it kept changing; run the same command again";
     process.stderr.write(`kiseki: inode ${inode} of namespace ${namespace} was skipped: ${why}\n`);

@@ -3,13 +3,14 @@ import type { Credentials } from "../../crypto/credentials.ts";
 import { ChunkMover } from "../../fs/rewrite/chunk-mover.ts";
 import { Pace } from "../../fs/rewrite/pace.ts";
 import { rewriteNamespace } from "../../fs/rewrite/rewrite-namespace.ts";
+import { fitsQuota } from "../../fs/rewrite/rewrite-space.ts";
 import type { RewriteTally, SkipReason } from "../../fs/rewrite/rewrite-tools.ts";
 import { GuardedCalls, guardedTransfer } from "../../fs/shard/guarded-calls.ts";
 import { ShardClient } from "../../fs/shard/shard-client.ts";
 import type { Logger } from "../../log.ts";
 import type { Address } from "../../protocol/address.ts";
 import { NodeError } from "../../protocol/errors.ts";
-import { MIB } from "../../protocol/limits.ts";
+import { CHUNK_RELEASE_MAX, MIB } from "../../protocol/limits.ts";
 import { listSnapshots } from "../core/find-snapshot.ts";
 import type { Client } from "../core/open-client.ts";
 import { openToolClient } from "../core/open-tool-client.ts";
@@ -56,6 +57,8 @@ export interface RewriteResult extends Readonly<RewriteTally> {
   readonly epoch: number;
   /** Inodes that the last pass could not re-encrypt. */
   readonly skipped: readonly Skipped[];
+  /** Namespaces that were left because their quota, or the tenant's, has no space for the re-encrypted data. */
+  readonly overQuota: readonly string[];
   /** A snapshot is never rewritten, so these may have data of earlier epochs. */
   readonly snapshots: readonly { readonly namespace: string; readonly name: string }[];
   /** The last pass finished and found no live data of an earlier epoch. */
@@ -83,6 +86,8 @@ class TenantRewrite {
   #at = { pass: 0, inodes: 0, inodesTotal: 0, isWaiting: false };
   /** Kept across passes, because delta ids must increase throughout a session. */
   readonly #shards = new Map<string, ShardClient>();
+  /** By original name. Later passes skip them. */
+  readonly #overQuota = new Set<string>();
 
   constructor(job: RewriteJob, client: Client) {
     this.#job = job;
@@ -112,10 +117,11 @@ class TenantRewrite {
       const before = this.#tally.records;
       skipped = await this.#pass(pass);
       const foundNothing = before === this.#tally.records && !stop.aborted;
-      isComplete = isLast && foundNothing && skipped.length === 0;
+      isComplete = isLast && foundNothing && skipped.length + this.#overQuota.size === 0;
       if (isLast && foundNothing && skipped.every(({ reason }) => reason === "damaged")) break;
     }
-    return { epoch: this.#client.keys.newestEpoch, ...this.#tally, skipped, snapshots: await this.#snapshots(), isComplete };
+    const overQuota = [...this.#overQuota].map((ns) => this.#client.names.nameOf(ns));
+    return { epoch: this.#client.keys.newestEpoch, ...this.#tally, skipped, overQuota, snapshots: await this.#snapshots(), isComplete };
   }
 
   async #snapshots(): Promise<RewriteResult["snapshots"]> {
@@ -147,6 +153,7 @@ class TenantRewrite {
     const all: Skipped[] = [];
     for (const namespace of names) {
       if (this.#job.stop.aborted) break;
+      if (this.#overQuota.has(namespace)) continue;
       const skipped = await unlessGone(() => this.#rewrite(namespace), new Map<number, SkipReason>());
       for (const [inode, reason] of skipped) all.push({ namespace: this.#client.names.nameOf(namespace), inode, reason });
     }
@@ -162,11 +169,31 @@ class TenantRewrite {
     }
     const skipped = new Map<number, SkipReason>();
     const own = { calls: this.#calls, pace: this.#pace, mover: this.#mover, tally: this.#tally, stop: this.#job.stop };
-    await rewriteNamespace({ ...own, keys, shard, skipped }, () => {
-      this.#at.inodes++;
-      this.#reportProgress();
-    });
+    const tools = { ...own, keys, shard, skipped };
+    try {
+      if (!(await fitsQuota(tools, await this.#freeUnderSnapshots(namespace)))) this.#overQuota.add(namespace);
+      else
+        await rewriteNamespace(tools, () => {
+          this.#at.inodes++;
+          this.#reportProgress();
+        });
+    } catch (error) {
+      if (!(error instanceof NodeError && error.code === "over_quota")) throw error;
+      this.#overQuota.add(namespace);
+      // The chunks that were uploaded for the refused deltas would take the space that other namespaces need.
+      const ids = await this.#mover.movedIds();
+      this.#mover.forget();
+      for (let at = 0; at < ids.length; at += CHUNK_RELEASE_MAX)
+        await this.#calls.call("chunkRelease", { ids: ids.slice(at, at + CHUNK_RELEASE_MAX) });
+    }
     return skipped;
+  }
+
+  /** The bytes below the limit of a namespace that has snapshots. Infinity without a limit, or without a snapshot. */
+  async #freeUnderSnapshots(ns: string): Promise<number> {
+    if ((await listSnapshots(this.#client.node, ns)).length === 0) return Number.POSITIVE_INFINITY;
+    const { limits, used } = (await this.#calls.call("namespaceLimit", { ns, bytes: undefined, inodes: undefined })).response;
+    return (limits.bytes ?? Number.POSITIVE_INFINITY) - (used.bytes ?? 0);
   }
 }
 

@@ -84,7 +84,7 @@ export function needsRewrite(tools: RewriteTools, { key, record }: KeyedRecord, 
   }
 }
 
-function isCorruption(error: unknown): boolean {
+export function isCorruption(error: unknown): boolean {
   return error instanceof IntegrityError || error instanceof RecordFormatError || (error instanceof NodeError && error.code === "damaged");
 }
 

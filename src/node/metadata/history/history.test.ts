@@ -8,9 +8,9 @@ import { dentryKey, inodeKey, inodePrefix, regionKey, regionPrefix } from "../..
 import type { ShardReader } from "../engine.ts";
 import { incremented } from "../sqlite/reads.ts";
 import { SqliteShard } from "../sqlite/shard.ts";
+import { chunkListBytes } from "../tables/chunk-list.ts";
 import { DROP_AT_ONCE_MAX } from "../tables/drops.ts";
 import { makeDelta } from "../testing/deltas.ts";
-import { chunkListBytes } from "../tables/chunk-list.ts";
 import { commandRequest } from "./commands.ts";
 
 const ROOT = mkdtempSync(join(tmpdir(), "kiseki-history-"));
