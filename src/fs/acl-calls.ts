@@ -7,8 +7,8 @@ import type { Caller, Name } from "./posix/vfs.ts";
 import type { Volume } from "./volume.ts";
 
 /** @throws FsError ENODATA */
-export async function getAcl({ namespace }: Volume, inode: Inode, name: Name): Promise<Uint8Array> {
-  const acl = await loadAcl(namespace, inode, name);
+export async function getAcl({ namespace, reserved }: Volume, inode: Inode, name: Name): Promise<Uint8Array> {
+  const acl = reserved.has(inode) ? null : await loadAcl(namespace, inode, name);
   if (acl === null) throw new FsError("ENODATA");
   return encodeAcl(acl);
 }
@@ -16,6 +16,7 @@ export async function getAcl({ namespace }: Volume, inode: Inode, name: Name): P
 /** A null `value` removes the ACL, and succeeds if there is none, as on ext4. */
 export async function setAcl(volume: Volume, inode: Inode, name: Name, value: Uint8Array | null, caller: Caller): Promise<void> {
   const acl = value === null ? null : decodeAcl(value);
+  if (await volume.reserved.isFixed(inode, caller)) return;
   if (!mayHaveAcl(inode, name)) {
     if (acl === null) return;
     // cp -a sets the mode of every file this way, and a chmod can be committed with the file's data.

@@ -3,7 +3,8 @@
  *
  *   posix/     the Vfs interface that src/mount calls, errno values, offsets and times
  *   inodes/    cached inodes, directory entries and dirty bytes, and the leases that keep them valid
- *   names/     create, link, unlink, rename, readdir and the trash
+ *   names/     create, link, unlink, rename and readdir
+ *   trash/     the trash, and how applications see .kiseki
  *   content/   reads, buffered writes, write-out and truncation
  *   records/   the plaintext formats of records
  *   shard/     requests to the node, record encryption and write-behind
@@ -46,6 +47,7 @@ import { Inode } from "./inodes/inode.ts";
 import type { Replayed } from "./journal/replay.ts";
 import type { LockHandle } from "./locks/file-locks.ts";
 import type { MountRoot } from "./mount-root.ts";
+import type { RemovalChecks } from "./names/entries.ts";
 import { KernelListings } from "./names/kernel-listings.ts";
 import { OpenHandles } from "./open-handles.ts";
 import { AccessChecks } from "./posix/access.ts";
@@ -194,6 +196,8 @@ export class Filesystem implements Vfs {
   async openAgain(handed: HandedFiles, namespaces: readonly string[]): Promise<void> {
     this.#listings.inherit();
     await this.#handover.restore(handed, namespaces);
+    // Not awaited, because the node may be unreachable. After a failure, the kernel's next lookup does the same.
+    for (const { reserved } of this.#volumes.all) reserved.inherit().catch(() => undefined);
     await this.mountDirectory(handed.rootIno ?? ROOT_INO);
   }
 
@@ -232,20 +236,24 @@ export class Filesystem implements Vfs {
   lookup(parent: number, name: Name, pid = -1): MaybePromise<Attr | null> {
     if (name === ".") return this.#byNumber(parent);
     if (name === "..") return this.#parentOf(parent);
-    if (this.#volumes.isSynthetic(parent)) return this.#volumes.synthetic(parent).lookup(name);
-    const found = this.#lookupStored(parent, name, pid);
+    if (this.#volumes.isSynthetic(parent)) return this.#volumes.synthetic(parent).lookup(name).then(this.#shown);
+    const found = after(this.#lookupStored(parent, name, pid), this.#shown);
     const { snapshots } = this.#volumes;
     if (snapshots?.mayProvide(name) !== true) return found;
     return after(found, (attr) => attr ?? snapshots.lookupAbsent(this.#volumes.of(parent), numberOf(parent), name));
   }
 
+  /** The attributes that applications see. */
+  readonly #shown = <T extends Attr | null>(attr: T): MaybePromise<T | Attr> =>
+    attr instanceof Inode && attr.isDirectory ? this.#volumes.of(attr.ino).reserved.shown(attr) : attr;
+
   #lookupStored(parent: number, name: Name, pid: number): MaybePromise<Attr | null> {
     const retry = this.#retries.of(pid);
     if (retry !== undefined) return this.#lookupAgain(retry, parent, name);
-    const { namespace } = this.#volumes.of(parent);
+    const { namespace, reserved } = this.#volumes.of(parent);
     const dir = namespace.getDirectory(numberOf(parent));
-    if (dir instanceof Inode) return namespace.directories.lookup(dir, name);
-    return dir.then((directory) => namespace.directories.lookup(directory, name));
+    if (dir instanceof Inode) return reserved.lookup(dir, name);
+    return dir.then((directory) => reserved.lookup(directory, name));
   }
 
   expectRetry(pid: number): void {
@@ -259,16 +267,17 @@ export class Filesystem implements Vfs {
   async #lookupAgain(retry: Retry, parent: number, name: Name): Promise<Attr | null> {
     const volume = this.#volumes.of(parent);
     const dir = await this.#volumes.directory(parent);
-    return await retry.lookup(dir, name, volume, async () => await volume.namespace.directories.lookup(dir, name));
+    return await retry.lookup(dir, name, volume, async () => await volume.reserved.lookup(dir, name));
   }
 
   holdsName(parent: number, name: Name, ino: number | null | undefined): boolean {
     // The node does not notify mounts when a namespace is created or deleted.
     if (this.#volumes.isSynthetic(parent)) return parent === ROOT_INO;
     if (ino === null && this.#volumes.snapshots?.mayProvide(name) === true) return false;
-    const { namespace } = this.#volumes.of(parent);
+    const { namespace, reserved } = this.#volumes.of(parent);
     const entry = namespace.directories.heldEntry(numberOf(parent), name);
-    if (entry === undefined) return false;
+    // The trash gains and loses names without the kernel's knowledge.
+    if (entry === undefined || reserved.hasNumber(numberOf(parent))) return false;
     return ino === undefined || (entry.number === 0 ? null : namespace.mountIno(entry.number)) === ino;
   }
 
@@ -295,14 +304,17 @@ export class Filesystem implements Vfs {
 
   getattr(ino: number): MaybePromise<Attr> {
     if (this.#volumes.isSynthetic(ino)) return this.#volumes.synthetic(ino).attr();
-    return this.#volumes.of(ino).namespace.get(numberOf(ino));
+    return after(this.#volumes.of(ino).namespace.get(numberOf(ino)), this.#shown);
   }
 
   async setattr(caller: Caller, ino: number, change: SetAttr, handle: HandleId | null = null): Promise<Attr> {
     const effectiveCaller = handle === null || change.size === undefined ? caller : this.#through(handle, caller);
     const inode = await this.#volumes.inode(ino);
     requireMaySetAttributes(inode, change);
-    return await this.#volumes.writable(ino).setattr(inode, effectiveCaller, change);
+    const volume = this.#volumes.writable(ino);
+    const changesAccess = change.size === undefined && (change.mode ?? change.uid ?? change.gid) !== undefined;
+    if (changesAccess && volume.reserved.mayBeFixed(inode) && (await volume.reserved.isFixed(inode, caller))) return this.#shown(inode);
+    return this.#shown(await volume.setattr(inode, effectiveCaller, change));
   }
 
   readlink(ino: number): MaybePromise<Name> {
@@ -324,16 +336,11 @@ export class Filesystem implements Vfs {
     return await this.#createInode(caller, parent, name, FileType.SYMLINK | 0o777, { target });
   }
 
-  async #createInode(
-    caller: Caller,
-    parent: number,
-    name: Name,
-    mode: number,
-    more: { rdev?: number; target?: Name } = {},
-  ): Promise<Inode> {
+  async #createInode(caller: Caller, parent: number, name: Name, mode: number, more: { rdev?: number; target?: Name } = {}): Promise<Attr> {
     requireNewName(name);
     const dir = await this.#volumes.directory(parent);
-    return await this.#volumes.writable(parent).tree.make(caller, dir, name, mode, more);
+    const { tree, reserved } = this.#volumes.writable(parent);
+    return this.#shown(await (reserved.make(caller, dir, name, mode) ?? tree.make(caller, dir, name, mode, more)));
   }
 
   async link(caller: Caller, ino: number, newParent: number, newName: Name): Promise<Attr> {
@@ -344,24 +351,31 @@ export class Filesystem implements Vfs {
     if (inode.isDirectory) throw new FsError("EPERM");
     // A temporary file must be complete when it appears.
     if (inode.isOrphan && inode.isRegular && !inode.isGone) await volume.writeOut(inode);
-    await volume.tree.link(inode, await this.#volumes.directory(newParent), newName, caller.request);
+    const dir = await this.#volumes.directory(newParent);
+    volume.reserved.requireMayName(caller, dir, newName);
+    await volume.tree.link(inode, dir, newName, caller.request);
     return inode;
   }
 
   async unlink(caller: Caller, parent: number, name: Name): Promise<void> {
     const volume = this.#volumes.writable(parent);
+    const { trash, tree, reserved } = volume;
     const directory = await this.#volumes.directory(parent);
+    const { request = 0 } = caller;
     const access = this.#access(caller);
-    if (volume.trash !== null && (await volume.trash.keep(directory, name, caller.request ?? 0, access))) return;
-    volume.forgetDeleted(await volume.tree.unlink(directory, name, caller.request, access));
+    let removed: Inode | null;
+    if (reserved.isDay(directory)) removed = await tree.unlink(await reserved.holderOf(directory, name), name, request, access);
+    else removed = await (trash ?? tree).unlink(directory, name, request, access);
+    if (removed !== null) volume.forgetDeleted(removed);
   }
 
   async rmdir(caller: Caller, parent: number, name: Name): Promise<void> {
-    const { trash, tree } = this.#volumes.writable(parent);
+    const { trash, tree, reserved } = this.#volumes.writable(parent);
     const directory = await this.#volumes.directory(parent);
     const access = this.#access(caller);
-    await trash?.keepDirectory(directory, name, access);
-    await tree.rmdir(directory, name, caller.request, access);
+    if (reserved.has(directory)) await reserved.prune(directory, name);
+    const remove = (checks: RemovalChecks): Promise<Inode> => tree.rmdir(directory, name, caller.request, checks);
+    await (trash === null ? remove(access) : trash.remove(directory, name, access, remove));
   }
 
   async rename(caller: Caller, parent: number, name: Name, newParent: number, newName: Name, flags: number): Promise<void> {
@@ -371,11 +385,18 @@ export class Filesystem implements Vfs {
     if ((flags & RenameFlag.EXCHANGE) !== 0) requireNewName(name);
     const volume = this.#volumes.writable(parent);
     if (this.#volumes.writable(newParent) !== volume) throw new FsError("EXDEV");
-    const [from, to] = [await this.#volumes.directory(parent), await this.#volumes.directory(newParent)];
+    const { trash, tree, reserved } = volume;
+    const [dir, newDir] = [await this.#volumes.directory(parent), await this.#volumes.directory(newParent)];
+    reserved.requireMayName(caller, dir, name);
+    reserved.requireMayName(caller, newDir, newName);
+    const from = reserved.isDay(dir) ? await reserved.holderOf(dir, name) : dir;
+    const to = reserved.isDay(newDir) ? await reserved.holderOf(newDir, newName) : newDir;
     const access = this.#access(caller);
     const whiteoutBy = (flags & RenameFlag.WHITEOUT) === 0 ? undefined : caller;
-    if ((flags & ~RenameFlag.WHITEOUT) === 0) await volume.trash?.keepReplaced(from, name, to, newName, access);
-    const replaced = await volume.tree.rename(from, name, to, newName, flags, caller.request, access, whiteoutBy);
+    const rename = (checks: RemovalChecks): Promise<Inode | null> =>
+      tree.rename(from, name, to, newName, flags, caller.request, checks, whiteoutBy);
+    const mayReplace = (flags & ~RenameFlag.WHITEOUT) === 0 && to === newDir;
+    const replaced = await (trash !== null && mayReplace ? trash.remove(to, newName, access, rename) : rename(access));
     if (replaced !== null) volume.forgetDeleted(replaced);
   }
 
@@ -385,6 +406,7 @@ export class Filesystem implements Vfs {
     requireNewName(name);
     const volume = this.#volumes.writable(parent);
     const dir = await this.#volumes.directory(parent);
+    volume.reserved.requireMayName(caller, dir, name);
     for (;;) {
       try {
         const inode = await volume.tree.make(caller, dir, name, FileType.REGULAR | (mode & ~FileType.MASK));
@@ -518,11 +540,17 @@ export class Filesystem implements Vfs {
   }
 
   readdir(ino: number, handle: HandleId, offset: number, withAttr: boolean, fill: FillEntry): MaybePromise<void> {
-    const read = ({ reader, volume, inode }: DirectoryHandle): MaybePromise<void> =>
-      reader.read(offset, withAttr, this.#parentIno(volume, inode), fill);
+    const read = ({ reader, volume, inode }: DirectoryHandle): MaybePromise<void> => {
+      const { reserved } = volume;
+      if (reserved.isDay(inode)) return reserved.readDay(reader, inode, offset, fill);
+      // The stored attributes of the trash's directories are not the ones to show.
+      return reader.read(offset, withAttr && !reserved.has(inode), this.#parentIno(volume, inode), fill);
+    };
     if (handle <= NO_HANDLE) return after(this.#unopened.directory(ino, handle), read);
     const found = this.#handles.directory(handle);
     if (found.kind === "root") return this.#volumes.synthetic(ino).readdir(offset, fill);
+    // The kernel must not cache a day, which changes with its groups.
+    if (found.volume.reserved.isDay(found.inode)) return read(found);
     return after(read(found), () => this.#listings.listed(found));
   }
 
@@ -593,7 +621,10 @@ export class Filesystem implements Vfs {
 
   async listxattr(ino: number): Promise<Name[]> {
     if (this.#volumes.isSynthetic(ino)) return [];
-    return [...(await loadXattrs(this.#volumes.of(ino).namespace, await this.#volumes.inode(ino))).found.keys()];
+    const { namespace, reserved } = this.#volumes.of(ino);
+    const inode = await this.#volumes.inode(ino);
+    const names = [...(await loadXattrs(namespace, inode)).found.keys()];
+    return reserved.has(inode) ? names.filter((name) => !isAclName(name)) : names;
   }
 
   async removexattr(caller: Caller, ino: number, name: Name): Promise<void> {

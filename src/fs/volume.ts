@@ -25,7 +25,6 @@ import { setsSetId } from "./inodes/owner-change.ts";
 import type { LockHandle } from "./locks/file-locks.ts";
 import type { LockedContent, MountLocks } from "./locks/mount-locks.ts";
 import { DirectoryReader } from "./names/directory-reader.ts";
-import { Trash, type TrashOptions } from "./names/trash.ts";
 import type { Tree } from "./names/tree.ts";
 import { FsError } from "./posix/errno.ts";
 import { addOffset } from "./posix/offsets.ts";
@@ -41,6 +40,9 @@ import {
   type ReadResult,
   type SetAttr,
 } from "./posix/vfs.ts";
+import { type MountOwner, ReservedDirectories } from "./trash/reserved-directories.ts";
+import { Trash, type TrashOptions } from "./trash/trash.ts";
+import { TrashUsage } from "./trash/trash-usage.ts";
 
 /** A read fails with EINTR if it lasts this long after a signal: the node is probably down, and Ctrl-C should return to the prompt. */
 const INTERRUPTED_READ_MS = 1_000;
@@ -82,6 +84,8 @@ export interface VolumeTools {
   images?: StagedImages | null;
   /** null: there is no trash. */
   trash?: TrashOptions | null;
+  /** Default: root. */
+  owner?: MountOwner;
   /** The client's grant cannot write to the namespace. */
   isReadOnly?: boolean;
 }
@@ -93,6 +97,8 @@ export class Volume implements LockedContent {
   readonly namespace: NamespaceCache;
   readonly tree: Tree;
   readonly trash: Trash | null;
+  readonly trashUsage: TrashUsage;
+  readonly reserved: ReservedDirectories;
   readonly #reader: FileReader;
   readonly #writer: FileWriter;
   readonly #log: FailureLog;
@@ -114,6 +120,7 @@ export class Volume implements LockedContent {
       mergesPages = true,
       images = null,
       trash = null,
+      owner = { uid: 0, gid: 0, ownsAll: false },
       isReadOnly = false,
     }: VolumeTools,
   ) {
@@ -122,8 +129,9 @@ export class Volume implements LockedContent {
     this.isReadOnly = isReadOnly || this.isSnapshot;
     this.namespace = namespace;
     this.tree = tree;
-    // Do not await the invalidation: the kernel may be waiting for the call that deleted the file.
-    this.trash = trash && new Trash(namespace, tree, trash, ({ ino }) => void this.#kernel?.invalidateInode(ino).catch(() => undefined));
+    this.trash = trash && new Trash(namespace, tree, trash, log);
+    this.trashUsage = new TrashUsage(namespace);
+    this.reserved = new ReservedDirectories(namespace, tree, owner);
     this.#reader = reader;
     namespace.directories.prefetchFiles = (dir) => reader.siblings.loadAhead(namespace, dir);
     namespace.adoptCachedRegion = (inode) => reader.siblings.adoptCached(namespace, inode);

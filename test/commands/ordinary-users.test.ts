@@ -147,12 +147,48 @@ test("[TRASH-2] root does not restore a private directory's files into another u
   );
 });
 
-test("[TRASH-2] root restores from a trash that a user owns only into that user's directories", async () => {
-  await as(ROOT, `chown ${BOB.uid} .kiseki/trash`);
-  await Promise.all([as(ALICE, "echo a > alice/forged; rm alice/forged"), as(BOB, "echo b > bob/own; rm bob/own")]);
-  expect(await tried(ROOT, "kiseki trash restore alice/forged")).toMatchObject({ status: 1, stdout: "" });
-  expect(await as(ROOT, "kiseki trash restore bob/own > /dev/null; cat bob/own; test ! -e alice/forged")).toBe("b\n");
-  expect(await as(ALICE, "kiseki trash restore alice/forged > /dev/null; cat alice/forged")).toBe("a\n");
+test("[TRASH-3] recursive changes of owners, modes and ACLs neither open the trash nor lock its users out", async () => {
+  await as(ALICE, "echo a > alice/diary; chmod 600 alice/diary; rm alice/diary");
+  const state = "stat -c '%n %u:%g %a' .kiseki .kiseki/trash .kiseki/trash/*{,/*-diary}; getfacl -Rsn .kiseki";
+  const before = await as(ROOT, state);
+  await as(
+    ROOT,
+    `chown -R ${BOB.uid}:${BOB.uid} .kiseki; chmod -R a+rwX .kiseki; setfacl -R -m u:${BOB.uid}:rwx,d:u:${BOB.uid}:rwx .kiseki`,
+  );
+  for (const { path } of [mount, other]) expect(await runOkAs(ROOT, path, state)).toBe(before);
+  expect((await tried(BOB, "ls .kiseki/trash")).stderr).toContain("Permission denied");
+  expect(await trashOf(BOB, "alice/diary")).toEqual([]);
+  // Outside the trash, the file can change again.
+  expect(await as(ALICE, "cd alice; kiseki trash restore diary > /dev/null; stat -c %a diary; chmod 640 diary; stat -c %a diary")).toBe(
+    "600\n640\n",
+  );
+});
+
+test("[TRASH-3] a user who may write the root directory cannot move the trash away", async () => {
+  await as(ROOT, "chmod 777 .");
+  expect((await tried(BOB, "mv .kiseki mine")).stderr).toContain("Operation not permitted");
+  await as(ROOT, "chmod 755 .");
+});
+
+test("[TRASH-5] trash empty deletes only the user's own entries below the path", async () => {
+  await as(BOB, "mkdir -m 775 shared/old; echo b > shared/old/bobs; echo b > shared/stays; rm shared/stays");
+  await as(ALICE, "head -c 5000 /dev/urandom > shared/old/alices; rm -r shared/old");
+  const emptied = async (user: TestUser, words: string): Promise<string> =>
+    (await as(user, `kiseki trash empty ${words}`)).replace(`${mount.path}/`, "");
+  expect(await emptied(ROOT, "shared/old")).toBe(
+    "shared/old: deleted 0 entries (0 B) from the trash; other users have 3 entries, which --all-users deletes\n",
+  );
+  expect(await tried(BOB, "kiseki trash empty --all-users")).toMatchObject({ status: 1, stderr: expect.stringContaining("needs root") });
+  expect(await emptied(BOB, "shared/old")).toBe("shared/old: deleted 1 entry (2 B) from the trash\n");
+  // Alice's file still needs Bob's directory for its path.
+  expect(await trashOf(ROOT, "shared/old")).toEqual(["shared/old", "shared/old/alices"]);
+  expect(JSON.parse(await emptied(ROOT, "shared/old --all-users --json"))).toEqual({
+    path: "shared/old",
+    entries: 2,
+    bytes: 5000,
+    failed: 0,
+  });
+  expect([await trashOf(ROOT, "shared/old"), await trashOf(BOB, "shared/stays")]).toEqual([[], ["shared/stays"]]);
 });
 
 test("root can delete .kiseki with the trash in it", async () => {

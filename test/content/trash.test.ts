@@ -25,7 +25,7 @@ test("[SPACE-7] deleted and replaced files go to the trash by day, are restored 
   );
   await sh(mount, "mv doc.new doc; rm linked empty; rm -r a");
   expect(await sh(mount, "cat doc other")).toBe("2\nx\n");
-  expect((await sh(mount, "ls -A")).trim().split("\n").sort()).toEqual([".kiseki", "doc", "other"]);
+  expect((await sh(mount, "ls -A")).trim().split("\n").sort()).toEqual(["doc", "other"]);
   const kept = (await sh(mount, `cd ${TRASH}/*/; ls | sed 's/^[0-9]*-[0-9]*-//' | sort`)).trim().split("\n");
   expect(kept).toEqual(["big", "doc", "one"]);
   expect(await sh(mount, `cat ${TRASH}/*/*-doc`)).toBe("1\n");

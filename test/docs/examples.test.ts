@@ -216,8 +216,9 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
   ["kiseki trash restore /mnt/data/results --since 1h", PLAIN],
   [
     "kiseki trash restore /mnt/data/notes.txt --to /mnt/data/notes.old",
-    { after: `cmp /mnt/data/results/f /mnt/data/notes.old; ${UMOUNT}` },
+    { after: "cmp /mnt/data/results/f /mnt/data/notes.old; rm -r /mnt/data/results" },
   ],
+  ["kiseki trash empty /mnt/data/results", { after: `test -z "$(kiseki trash list /mnt/data --json)"; ${UMOUNT}` }],
   // Shredding a tenant.
   ["kiseki tenant shred acme --data-addr node1:9100 --ca /srv/kiseki/pki", { types: ["acme"] }],
   ["kiseki tenant shred acme --data-addr node1:9100 --credentials acme.json", { before: NEW_TENANT, types: ["acme"], after: "stop_node" }],

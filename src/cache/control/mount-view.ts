@@ -117,6 +117,10 @@ export const quotaSchema = z.object({
   inodes: limitSchema,
   namespaces: limitSchema,
   snapshots: snapshotsSchema,
+  /** The content of the deleted files in the mounted namespaces. null: it is still being counted. Only a mount can read it. */
+  trash: z
+    .object({ bytes: count.nullable(), perNamespace: z.array(z.object({ namespace: z.string(), bytes: count.nullable() })) })
+    .optional(),
   /** The namespaces that have a quota; absent if none has. Bytes are counted only under a limit. */
   perNamespace: z
     .array(z.object({ namespace: z.string(), bytes: limitSchema.nullable(), inodes: limitSchema, snapshots: snapshotsSchema }))

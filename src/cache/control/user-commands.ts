@@ -5,6 +5,8 @@
  * SEND carries a request and returns the first part of the response. FETCH, on the same descriptor, returns the next part. The argument of
  * both is a frame: u32le bytes in this part, u32le bytes that remain after it, then that part of a JSON text.
  *
+ * A command with a `job` may respond with its progress instead of a result. It then pauses until the same request is sent again.
+ *
  * Paths start at the directory: "" is the directory itself, and "/a/b" lies below it. They have one character for each byte.
  */
 import { z } from "zod";
@@ -22,31 +24,51 @@ const path = z.string().refine((text) => {
   return first === "" && names.every((name) => name !== "." && name !== ".." && /^[^\0\u0100-\uffff]{1,255}$/.test(name));
 });
 
+const job = z.uuid().optional();
+
 export const userCommandSchema = z.discriminatedUnion("command", [
   z.object({ command: z.literal("quota") }),
   z.object({ command: z.literal("subdir") }),
   /** `treePath`: the same file's path as a dataset would have it. */
   z.object({ command: z.literal("info"), path, treePath: z.string() }),
-  z.object({ command: z.literal("trash-list"), path, sinceMs: z.number() }),
-  z.object({ command: z.literal("trash-restore"), path, to: path, sinceMs: z.number() }),
+  z.object({ command: z.literal("trash-list"), path, sinceMs: z.number(), job }),
+  z.object({ command: z.literal("trash-restore"), path, to: path, sinceMs: z.number(), job }),
+  z.object({ command: z.literal("trash-empty"), path, allUsers: z.boolean(), job }),
 ]);
 export type UserCommand = z.infer<typeof userCommandSchema>;
 
+/** In entries of the trash. `total` is null while the trash is being read. */
+const progressSchema = z.object({ done: z.number(), total: z.number().nullable() });
+export type CommandProgress = z.infer<typeof progressSchema>;
+
 /** `error` is a message for the user. */
-export const userResponseSchema = z.object({ result: z.unknown().optional(), error: z.string().optional() });
+export const userResponseSchema = z.object({
+  result: z.unknown().optional(),
+  error: z.string().optional(),
+  progress: progressSchema.optional(),
+});
+export type UserResponse = z.infer<typeof userResponseSchema>;
 
 /** `isMoved`: the subdir option's path no longer leads to the mounted directory. */
 export const subdirStateSchema = z.object({ isMoved: z.boolean() });
 
 export const trashListSchema = z.array(
-  z.object({ path: z.string(), type: z.string(), bytes: z.number(), uid: z.number(), deletedMs: z.number() }),
+  z.object({
+    path: z.string(),
+    type: z.string(),
+    bytes: z.number(),
+    uid: z.number(),
+    deletedMs: z.number(),
+    /** null: the entry does not state it. Absent before release 0.4.0. */
+    expiresMs: z.number().nullish(),
+  }),
 );
 export type TrashList = z.infer<typeof trashListSchema>;
 
-export const trashRestoredSchema = z.object({
-  files: z.number(),
-  directories: z.number(),
-  /** `code` is the name of an errno. */
-  failures: z.array(z.object({ path: z.string(), code: z.string() })),
-});
-export type TrashRestored = z.infer<typeof trashRestoredSchema>;
+/** `code` is the name of an errno. */
+const failures = z.array(z.object({ path: z.string(), code: z.string() }));
+
+export const trashRestoredSchema = z.object({ files: z.number(), directories: z.number(), failures });
+
+/** `others`: for root, the entries of other users that remain. */
+export const trashEmptiedSchema = z.object({ entries: z.number(), bytes: z.number(), others: z.number(), failures });

@@ -29,23 +29,31 @@ async function ask(mountpoint: string | undefined, { dataAddr, ...options }: Quo
   return await withNode({ ...options, dataAddr }, fetchQuota);
 }
 
-function tableOf({ tenant, bytes, inodes, namespaces, snapshots, perNamespace = [] }: Quota): string[] {
+function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, perNamespace = [] }: Quota): string[] {
   const row = (name: string, { used, limit }: Quota["bytes"], text: (value: number) => string): Row => [
     name,
     text(used),
     limit === null ? "no limit" : text(limit),
     limit === null ? "-" : humanShare(used, limit),
   ];
-  const snapshotRows = (kept: Quota["snapshots"]): Row[] =>
-    kept === undefined ? [] : [["  in snapshots", kept.bytes === null ? "counting" : humanBytes(kept.bytes), "-", "-"]];
+  const partRows = (where: string, kept: Quota["snapshots"]): Row[] =>
+    kept === undefined ? [] : [[`  in ${where}`, kept.bytes === null ? "counting" : humanBytes(kept.bytes), "-", "-"]];
+  const trashOf = (name: string): Quota["snapshots"] => trash?.perNamespace.find(({ namespace }) => namespace === name);
   return columns([
     [`tenant ${tenant}`, "USED", "LIMIT", "SHARE"],
     row("bytes", bytes, humanBytes),
-    ...snapshotRows(snapshots),
+    ...partRows("snapshots", snapshots),
+    ...partRows("the trash", trash),
     row("files and directories", inodes, humanCount),
     row("namespaces", namespaces, humanCount),
     ...perNamespace.flatMap((of): Row[] => [
-      ...(of.bytes === null ? [] : [row(`${of.namespace}: bytes`, of.bytes, humanBytes), ...snapshotRows(of.snapshots)]),
+      ...(of.bytes === null
+        ? []
+        : [
+            row(`${of.namespace}: bytes`, of.bytes, humanBytes),
+            ...partRows("snapshots", of.snapshots),
+            ...partRows("the trash", trashOf(of.namespace)),
+          ]),
       row(`${of.namespace}: files and directories`, of.inodes, humanCount),
     ]),
   ]);

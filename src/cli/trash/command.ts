@@ -1,14 +1,14 @@
 /** Declares `kiseki trash`. */
 import type { Command } from "commander";
-import type { TrashListOptions, TrashRestoreOptions } from "./options.ts";
+import type { TrashEmptyOptions, TrashListOptions, TrashRestoreOptions } from "./options.ts";
 
 const SINCE_HELP = "only entries that were deleted within this time, with a unit, such as 30m or 2d";
 
 export function registerTrash(program: Command): void {
-  const trash = program.command("trash").description("List and restore deleted files. A mount keeps them if it has trash_days.");
+  const trash = program.command("trash").description("List, restore and free deleted files. A mount keeps them if it has trash_days.");
   trash
     .command("list")
-    .description("List your deleted files and directories by their former paths. Root and the mount's user see those of all users.")
+    .description("List your deleted files and directories by their former paths. Root sees those of all users.")
     .argument("[path]", "a path in a kiseki mount, which may be deleted", ".")
     .option("--since <time>", SINCE_HELP)
     .option("--json", "print one JSON object per entry")
@@ -28,5 +28,16 @@ export function registerTrash(program: Command): void {
     .action(async (path: string, options: TrashRestoreOptions) => {
       const { restoreTrash } = await import("./run.ts");
       restoreTrash(path, options);
+    });
+  trash
+    .command("empty")
+    .description("Delete your own entries at or below a path for good, and free their space.")
+    .argument("[path]", "a path in a kiseki mount, which may be deleted", ".")
+    .option("--all-users", "also delete the entries of other users; needs root")
+    .option("--json", "print JSON")
+    .addHelpText("after", "\nExample:\n  kiseki trash empty /mnt/data")
+    .action(async (path: string, options: TrashEmptyOptions) => {
+      const { emptyTrash } = await import("./run.ts");
+      emptyTrash(path, options);
     });
 }

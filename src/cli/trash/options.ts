@@ -7,3 +7,8 @@ export interface TrashListOptions {
 export interface TrashRestoreOptions extends TrashListOptions {
   readonly to?: string;
 }
+
+export interface TrashEmptyOptions {
+  readonly allUsers?: boolean;
+  readonly json?: boolean;
+}

@@ -1,6 +1,13 @@
 /** Implements `kiseki trash`. */
 
-import { trashListSchema, trashRestoredSchema } from "../../cache/control/user-commands.ts";
+import type { z } from "zod";
+import {
+  type CommandProgress,
+  trashEmptiedSchema,
+  trashListSchema,
+  trashRestoredSchema,
+  type UserCommand,
+} from "../../cache/control/user-commands.ts";
 import { parseDuration } from "../../config/syntax/units.ts";
 import { CommandError, ExitStatus, reportFailure } from "../../process/failure.ts";
 import { printable } from "../../process/printable.ts";
@@ -8,8 +15,9 @@ import { mountOf, readMounts } from "../../process/system/mountinfo.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { type LocatedPath, locate } from "../shared/mounts/mounted-path.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
+import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
-import type { TrashListOptions, TrashRestoreOptions } from "./options.ts";
+import type { TrashEmptyOptions, TrashListOptions, TrashRestoreOptions } from "./options.ts";
 
 const REASONS: Readonly<Record<string, string>> = {
   EEXIST: "exists; restore the deleted version under another path with --to",
@@ -25,15 +33,16 @@ export function listTrash(text: string, options: TrashListOptions): void {
   const sinceMs = parseSince(options.since);
   const top = formerPath(text);
   using channel = new CommandChannel(top);
-  const entries = channel
-    .send({ command: "trash-list", path: channel.relative(top), sinceMs }, trashListSchema)
-    .map(({ path, type, bytes, uid, deletedMs }) => ({
+  const entries = runJob(channel, { command: "trash-list", path: channel.relative(top), sinceMs }, trashListSchema, options).map(
+    ({ path, type, bytes, uid, deletedMs, expiresMs }) => ({
       path: channel.absolute(path),
       type,
       bytes,
       uid,
       deletedAt: new Date(deletedMs).toISOString(),
-    }));
+      expiresAt: expiresMs == null ? null : new Date(expiresMs).toISOString(),
+    }),
+  );
   if (options.json === true) {
     process.stdout.write(entries.map((entry) => `${JSON.stringify(entry)}\n`).join(""));
     return;
@@ -55,12 +64,10 @@ export function restoreTrash(text: string, options: TrashRestoreOptions): void {
   const sinceMs = parseSince(options.since);
   const from = formerPath(text);
   const to = options.to === undefined ? from : formerPath(options.to);
-  // The kernel lets an ioctl pass on a mount that was remounted or bound read-only.
-  if (mountOf(to.path, readMounts())?.options.split(",").includes("ro") === true)
-    throw new CommandError(ExitStatus.failure, `${to.path}: the mount is read-only; use one that is writable`);
+  requireWritable(to);
   using channel = new CommandChannel(from, to);
   const command = { command: "trash-restore", path: channel.relative(from), to: channel.relative(to), sinceMs } as const;
-  const { files, directories, failures } = channel.send(command, trashRestoredSchema);
+  const { files, directories, failures } = runJob(channel, command, trashRestoredSchema, options);
   if (files + directories + failures.length === 0)
     throw new CommandError(ExitStatus.failure, `${from.path}: nothing of yours is in the trash at this path; see: kiseki trash list`);
   for (const { path, code } of failures) {
@@ -70,6 +77,46 @@ export function restoreTrash(text: string, options: TrashRestoreOptions): void {
   const restored = `${counted(files, "file")}, ${humanCount(directories)} ${directories === 1 ? "directory" : "directories"}`;
   if (options.json === true) process.stdout.write(`${JSON.stringify({ path: to.path, files, directories, failed: failures.length })}\n`);
   else if (files + directories > 0) process.stdout.write(`${printable(to.path)}: restored ${restored}\n`);
+}
+
+/** Entries that cannot be deleted are reported, and the others are still deleted. @throws CommandError */
+export function emptyTrash(text: string, options: TrashEmptyOptions): void {
+  const top = formerPath(text);
+  requireWritable(top);
+  using channel = new CommandChannel(top);
+  const command = { command: "trash-empty", path: channel.relative(top), allUsers: options.allUsers === true } as const;
+  const { entries, bytes, others, failures } = runJob(channel, command, trashEmptiedSchema, options);
+  for (const { path, code } of failures) {
+    const message = `${channel.absolute(path)}: cannot be deleted from the trash (${code}); see the mount's log`;
+    process.exitCode = reportFailure({ exitStatus: ExitStatus.failure, message });
+  }
+  const deleted = `deleted ${countedEntries(entries)} (${humanBytes(bytes)}) from the trash`;
+  const remaining = others === 0 ? "" : `; other users have ${countedEntries(others)}, which --all-users deletes`;
+  const json = JSON.stringify({ path: top.path, entries, bytes, failed: failures.length });
+  process.stdout.write(`${options.json === true ? json : `${printable(top.path)}: ${deleted}${remaining}`}\n`);
+}
+
+function countedEntries(count: number): string {
+  return `${humanCount(count)} ${count === 1 ? "entry" : "entries"}`;
+}
+
+/** Sends a command that may take long, and shows its progress. */
+function runJob<S extends z.ZodType>(
+  channel: CommandChannel,
+  command: Extract<UserCommand, { command: `trash-${string}` }>,
+  schema: S,
+  { json }: { readonly json?: boolean },
+): z.output<S> {
+  using line = new ProgressLine(command.command.replace("-", " "), json === true);
+  const show = ({ done, total }: CommandProgress): void =>
+    line.show(done, total, () => (total === null ? `${countedEntries(done)} read` : `${humanCount(done)} of ${countedEntries(total)}`));
+  return channel.send({ ...command, job: crypto.randomUUID() }, schema, show);
+}
+
+/** The kernel lets an ioctl pass on a mount that was remounted or bound read-only. */
+function requireWritable({ path }: LocatedPath): void {
+  if (mountOf(path, readMounts())?.options.split(",").includes("ro") === true)
+    throw new CommandError(ExitStatus.failure, `${path}: the mount is read-only; use one that is writable`);
 }
 
 function formerPath(text: string): LocatedPath {

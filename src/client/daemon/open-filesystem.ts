@@ -171,14 +171,8 @@ async function openVolumes(
     hasKernelWriteback: config.writebackCache || config.sharedMmap === "local",
     mergesPages: !config.writebackCache,
     images: client.staging,
-    trash:
-      trashDays === 0 || config.readOnly
-        ? null
-        : {
-            days: trashDays,
-            owner,
-            onFailure: (error: unknown) => log.warn({ err: error }, "cannot delete expired files from the trash; retrying"),
-          },
+    owner: { ...owner, ownsAll: config.uid !== null },
+    trash: trashDays === 0 || config.readOnly ? null : { days: trashDays, policyDays: client.policy.trash_days },
   };
   /** Volumes of snapshots, wherever the mount shows them. */
   const snapshots: Volume[] = [];

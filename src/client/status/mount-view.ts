@@ -1,12 +1,12 @@
 /** A running mount, as its control socket shows it. */
 import { ControlError } from "../../cache/control/control.ts";
-import type { FileInfo, MountActivity, MountView, Profile, ProfileRow } from "../../cache/control/mount-view.ts";
+import type { FileInfo, MountActivity, MountView, Profile, ProfileRow, Quota } from "../../cache/control/mount-view.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import type { FileWriter } from "../../fs/content/file-writer.ts";
 import { storedShape } from "../../fs/content/stored-shape.ts";
 import type { Filesystem } from "../../fs/filesystem.ts";
 import { pathsOf } from "../../fs/names/paths-of.ts";
-import { FsError } from "../../fs/posix/errno.ts";
+import { FsError, isStale } from "../../fs/posix/errno.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
 import type { Volume } from "../../fs/volume.ts";
 import type { RequestWatch } from "../../mount/loop/request-watch.ts";
@@ -20,6 +20,8 @@ const PROFILE_ROWS_MAX = 50;
 
 /** During an outage, a command that needs the node fails after this long. */
 const NODE_TIMEOUT_MS = 3_000;
+/** `kiseki quota` waits this long for the count of a large trash, which then continues for the next call. */
+const TRASH_TIMEOUT_MS = 5_000;
 
 export interface ViewedMount {
   readonly identity: Pick<MountActivity, "version" | "pid" | "mountpoint" | "tenant" | "startedAt">;
@@ -36,8 +38,23 @@ export function viewOf(mount: ViewedMount): MountView {
     activity: () => activityOf(mount),
     profile: (ms) => profile(mount, ms),
     file: (ino) => withNode(mount, fileInfo(mount, ino)),
-    quota: () => withNode(mount, fetchQuota(mount.client.node, mount.client.tenant)),
+    quota: () => withNode(mount, quotaOf(mount)),
   };
+}
+
+async function quotaOf({ client, volumes }: ViewedMount): Promise<Quota> {
+  const quota = await fetchQuota(client.node, client.tenant);
+  const live = [...volumes.values()].filter(({ isSnapshot }) => !isSnapshot);
+  if (live.length === 0) return quota;
+  const late = Bun.sleep(TRASH_TIMEOUT_MS).then(() => null);
+  // A namespace that was deleted meanwhile has no trash.
+  const count = ({ trashUsage }: Volume): Promise<number> =>
+    trashUsage.bytes().catch((error) => (isStale(error) ? 0 : Promise.reject(error)));
+  const perNamespace = await Promise.all(
+    live.map(async (volume) => ({ namespace: client.names.nameOf(volume.name), bytes: await Promise.race([count(volume), late]) })),
+  );
+  const bytes = perNamespace.reduce<number | null>((sum, one) => (sum === null || one.bytes === null ? null : sum + one.bytes), 0);
+  return { ...quota, trash: { bytes, perNamespace } };
 }
 
 /** Fails early during an outage, because requests wait for a node longer than the command does. @throws ControlError */

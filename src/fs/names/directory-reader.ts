@@ -2,10 +2,12 @@
  * readdir. Entries are in the order of their name hashes, so an offset stays valid while entries are added and removed. A directory that
  * fits in memory is read from a snapshot taken at the start, a larger one page by page.
  */
+
+import { ROOT_INO } from "../../protocol/limits.ts";
 import { DIRECTORY_ENTRIES_MAX } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
-import type { FillEntry, Name } from "../posix/vfs.ts";
+import { type FillEntry, type Name, RESERVED_NAME } from "../posix/vfs.ts";
 import { FileType } from "../records/inode-record.ts";
 import { COOKIE_MIN, hashAfterCookie } from "../shard/loaded.ts";
 
@@ -96,10 +98,12 @@ export class DirectoryReader {
     const directory = this.#namespace.directories.directoryOf(this.#dir);
     const isHeld = this.#namespace.directories.isDirectoryHeld(this.#dir);
     const isPageHeld = page.isLeased && page.changes === directory.changes;
+    const isRoot = this.#dir.number === ROOT_INO;
     let last = after;
     for (let i = firstAfter(items, after); i < items.length; i++) {
       const { name, number, type, cookie } = items[i] as Item;
       last = cookie;
+      if (isRoot && name === RESERVED_NAME) continue;
       const known = directory.find(name);
       // Removed since the page was read, by this mount or another.
       if (known !== undefined && known.number !== number) continue;
@@ -125,7 +129,7 @@ function isUsedUp(page: Page, after: number): boolean {
 }
 
 /** Index of the first item with a cookie above `after`. */
-function firstAfter(items: readonly Item[], after: number): number {
+export function firstAfter(items: readonly Item[], after: number): number {
   let low = 0;
   let high = items.length;
   while (low < high) {

@@ -20,6 +20,12 @@ export interface Found {
   inode: Inode;
 }
 
+/** Checks of the inodes that a removal or rename actually finds, such as ../posix/access.ts. They throw to refuse it. */
+export interface RemovalChecks {
+  requireMayRemove(dir: Inode, name: Name, inode: Inode): void;
+  requireMayReparent(dir: Inode, name: Name, moved: Inode): void;
+}
+
 export class Entries {
   readonly namespace: NamespaceCache;
   readonly #sessionId: Uint8Array;

@@ -6,7 +6,6 @@ import { dentryKey, dentryPrefix, inodeKey, inodePrefix } from "../../protocol/m
 import { requireMayAdd, requireMayRemove } from "../inodes/flags.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { inodePut, unchanged } from "../inodes/inode-change.ts";
-import type { AccessChecks } from "../posix/access.ts";
 import { now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import { type Caller, type Name, RenameFlag } from "../posix/vfs.ts";
@@ -14,7 +13,7 @@ import { FileType } from "../records/inode-record.ts";
 import { emptyChange, type FullChange } from "../shard/change.ts";
 import { CorruptionError } from "../shard/corruption.ts";
 import { hashText } from "../shard/loaded.ts";
-import { bump, dentryPut, type Entries, entryOf, type Found, withChange } from "./entries.ts";
+import { bump, dentryPut, type Entries, entryOf, type Found, type RemovalChecks, withChange } from "./entries.ts";
 import { NewInode } from "./new-inode.ts";
 
 /** Directories between one and the root: a path has 4,096 bytes, so at most half as many. */
@@ -38,7 +37,7 @@ export class Renamer {
     newName: Name,
     flags: number,
     request = 0,
-    access?: AccessChecks,
+    access?: RemovalChecks,
     whiteoutBy?: Caller,
   ): Promise<Inode | null> {
     const exchange = (flags & RenameFlag.EXCHANGE) !== 0;

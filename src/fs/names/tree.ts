@@ -6,7 +6,6 @@
  *   new-inode.ts           the records of a new inode
  *   durable-tree.ts        syncs after each operation (-o dirsync)
  *   directory-reader.ts    readdir
- *   trash.ts               turns deletes into moves; trash-*.ts list and restore them
  *
  * An operation finds its entries in ../inodes, commits a change that is conditional on their versions through ../shard, and then applies
  * the result to the cache.
@@ -20,7 +19,6 @@ import { requireMayAdd, requireMayChange, requireMayRemove } from "../inodes/fla
 import type { Inode } from "../inodes/inode.ts";
 import { inodePut, unchanged } from "../inodes/inode-change.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
-import type { AccessChecks } from "../posix/access.ts";
 import { DEFAULT_ACL } from "../posix/acl.ts";
 import { now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
@@ -28,7 +26,7 @@ import type { Caller, Name } from "../posix/vfs.ts";
 import { FileType } from "../records/inode-record.ts";
 import { emptyChange } from "../shard/change.ts";
 import { hashText } from "../shard/loaded.ts";
-import { bump, dentryPut, Entries, entryOf, withChange } from "./entries.ts";
+import { bump, dentryPut, Entries, entryOf, type RemovalChecks, withChange } from "./entries.ts";
 import { type InodeDetails, NewInode } from "./new-inode.ts";
 import { Renamer } from "./rename.ts";
 
@@ -54,7 +52,7 @@ export class Tree {
     newName: Name,
     flags: number,
     request = 0,
-    access?: AccessChecks,
+    access?: RemovalChecks,
     whiteoutBy?: Caller,
   ): Promise<Inode | null> {
     return this.#renamer.rename(from, name, to, newName, flags, request, access, whiteoutBy);
@@ -70,9 +68,21 @@ export class Tree {
     return this.#entries.adoptOrphan(inode, sessionId);
   }
 
-  /** Creates an inode and its entry. Throws EEXIST, ENOENT (the directory is gone). */
-  async make(caller: Caller, dir: Inode, name: Name, mode: number, details: InodeDetails = {}): Promise<Inode> {
+  /**
+   * Creates an inode and its entry. The same delta deletes `spent`, an empty file in another directory, so that it needs no inode of the
+   * quota. Throws EEXIST, ENOENT (the directory or `spent` is gone).
+   */
+  async make(
+    caller: Caller,
+    dir: Inode,
+    name: Name,
+    mode: number,
+    details: InodeDetails = {},
+    spent: { readonly dir: Inode; readonly name: Name } | null = null,
+  ): Promise<Inode> {
     requireMayAdd(dir);
+    const old = spent && { ...spent, ...(await this.#entries.find(spent.dir, spent.name)) };
+    if (old !== null && old.inode.nlink > 1) throw new FsError("EMLINK");
     const { shard } = this.#namespace;
     const number = await this.#namespace.nextNumber();
     const defaultAcl = mayHaveAcl(dir, DEFAULT_ACL) ? await loadAcl(this.#namespace, dir, DEFAULT_ACL) : null;
@@ -83,22 +93,38 @@ export class Tree {
     const nameIsFree: Check = { kind: "absent", key };
     const parentExists: Check = { kind: "present", key: inodeKey(dir.number) };
     const numberIsFree: Check = { kind: "absent", key: inodeKey(number) };
-    const result = await shard.commit({
+    const change = {
       checks: [nameIsFree, parentExists, numberIsFree],
       puts: [dentryPut(dir, key, name, created), ...created.puts(this.#namespace)],
       bumps: [bump(dir, created.type === FileType.DIRECTORY ? 1 : 0, 1, created.time)],
       leases: [number],
       request: caller.request ?? 0,
-      isKnown: this.#entries.isKnown(dir, name, null),
-    });
+      isKnown: old === null && this.#entries.isKnown(dir, name, null),
+    };
+    const result = await shard.commit(
+      old === null
+        ? change
+        : {
+            ...change,
+            checks: [...change.checks, this.#entries.entryIs(old.dir, old.name, old.entry), unchanged(old.inode)],
+            deletes: [this.#entries.dentryKey(old.dir, old.name)],
+            deletePrefixes: [inodePrefix(old.inode.number)],
+            bumps: [...change.bumps, bump(old.dir, 0, -1, created.time)],
+          },
+    );
     if (!result.ok) {
       dir.directory.forgetName(name);
       if (result.failed.includes(numberIsFree)) throw created.rejectNumber(this.#namespace);
-      if (!result.failed.includes(parentExists)) throw new FsError("EEXIST");
+      if (!result.failed.includes(parentExists))
+        throw new FsError(old === null || result.failed.includes(nameIsFree) ? "EEXIST" : "ENOENT");
       dir.markStale();
       throw new FsError("ENOENT");
     }
-    this.#entries.entriesChanged([dir], result.counters);
+    this.#entries.entriesChanged(old === null ? [dir] : [dir, old.dir], result.counters);
+    if (old !== null) {
+      old.dir.directory.apply(old.name, null);
+      old.inode.markGone();
+    }
     dir.directory.apply(name, entryOf(created, result.seq, hash));
     const inode = created.adopt(this.#namespace, result.seq, result.leased.length > 0);
     inode.named(dir, name);
@@ -177,14 +203,15 @@ export class Tree {
   }
 
   /** Removes a name of a non-directory, and returns its inode. Throws ENOENT, EISDIR. */
-  async unlink(dir: Inode, name: Name, request = 0, access?: AccessChecks): Promise<Inode> {
+  async unlink(dir: Inode, name: Name, request = 0, access?: Pick<RemovalChecks, "requireMayRemove">): Promise<Inode> {
     using retry = this.#namespace.shard.queue.retrier(true);
     for (;;) {
       const found = await this.#entries.find(dir, name);
       if (found.inode.isDirectory) throw new FsError("EISDIR");
       requireMayRemove(dir, found.inode);
-      access?.requireMayRemove(dir, name, found.inode);
       const done = await found.inode.locked(async () => {
+        // Under the lock, because the removal of another link may have been ahead of this one.
+        access?.requireMayRemove(dir, name, found.inode);
         const time = now();
         const change = emptyChange();
         const hash = this.#namespace.shard.nameHash(dir.number, name);
@@ -212,7 +239,7 @@ export class Tree {
   }
 
   /** Removes an empty directory. Throws ENOENT, ENOTDIR, ENOTEMPTY. */
-  async rmdir(dir: Inode, name: Name, request = 0, access?: AccessChecks): Promise<Inode> {
+  async rmdir(dir: Inode, name: Name, request = 0, access?: RemovalChecks): Promise<Inode> {
     using retry = this.#namespace.shard.queue.retrier(true);
     for (;;) {
       const found = await this.#entries.find(dir, name);

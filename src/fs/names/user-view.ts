@@ -10,8 +10,6 @@ import { FsError } from "../posix/errno.ts";
 import type { Caller, Name } from "../posix/vfs.ts";
 
 export interface MountUsers {
-  /** The user of the mount process. */
-  readonly mountedBy: number;
   /** The mount options uid= and gid=. */
   readonly uid: number | null;
   readonly gid: number | null;
@@ -31,7 +29,8 @@ export function isAtOrBelow(path: Name, top: Name): boolean {
 export class UserView {
   readonly namespace: NamespaceCache;
   readonly top: Inode;
-  readonly caller: Caller;
+  /** Its groups are known only until its request has a reply, so a command that spans several requests replaces it. */
+  caller: Caller;
   readonly #users: MountUsers;
   /** The inode numbers of searchable directories, by path. null: there is no such directory. */
   readonly #directories = new Map<Name, number | null | "denied">();
@@ -43,10 +42,13 @@ export class UserView {
     this.#users = users;
   }
 
-  /** Root and the mount's user act for every owner. */
+  owns(owner: number): boolean {
+    return this.caller.uid === (this.#users.uid ?? owner);
+  }
+
+  /** Root acts for every owner. */
   actsFor(owner: number): boolean {
-    const { uid } = this.caller;
-    return uid === 0 || uid === this.#users.mountedBy || uid === (this.#users.uid ?? owner);
+    return this.caller.uid === 0 || this.owns(owner);
   }
 
   /** @throws FsError EACCES */

@@ -28,6 +28,9 @@ export type Offset = number | bigint;
  */
 export type Name = string;
 
+/** The directory in a namespace's root for the trash, recovered files and snapshots. A lookup finds it, but no listing shows it. */
+export const RESERVED_NAME: Name = ".kiseki";
+
 /** The calling process. The `onInterrupt` listener runs at most once, on a signal; the call may then fail with EINTR. */
 export interface Caller {
   readonly uid: number;

@@ -7,6 +7,7 @@
 import type { UnstagedLink } from "../../cache/control/control.ts";
 import { StagingError } from "../../cache/disk/staging-error.ts";
 import { REGION_BYTES } from "../../fs/posix/offsets.ts";
+import { RESERVED_NAME } from "../../fs/posix/vfs.ts";
 import { FileType, type InodeAttributes } from "../../fs/records/inode-record.ts";
 import { pathBytes, pathText } from "../../protocol/codec/path-text.ts";
 import { ROOT_INO } from "../../protocol/limits.ts";
@@ -240,6 +241,8 @@ export class Walk {
     const key = dentryKey(dir.ino, hash.length === NAME_HASH_BYTES ? hash : hash.slice(0, NAME_HASH_BYTES));
     const { name, attributes } = canonical.entry({ number: dir.ino, fileId: dir.fileId }, key, dentry, inode.attr);
     manifest.putRecord(key, dentry);
+    // The trash is not part of the dataset. With its entry alone, paths into it lead to the node.
+    if (dir.ino === ROOT_INO && name === RESERVED_NAME) return;
     const whole = `${dir.path === "/" ? "" : dir.path}/${name}`;
     const path = whole.length > PATH_SHOWN_BYTES ? `...${whole.slice(-PATH_SHOWN_BYTES)}` : whole;
     this.#takeInode(inode, attributes, path);

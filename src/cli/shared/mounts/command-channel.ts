@@ -6,9 +6,11 @@ import { ioctl } from "../../../../ffi/libc/libc.ts";
 import { understood } from "../../../cache/control/client.ts";
 import {
   CommandIoctl,
+  type CommandProgress,
   FRAME_BYTES,
   FRAME_HEADER_BYTES,
   type UserCommand,
+  type UserResponse,
   userResponseSchema,
 } from "../../../cache/control/user-commands.ts";
 import { CommandError, ExitStatus } from "../../../process/failure.ts";
@@ -75,8 +77,17 @@ export class CommandChannel implements Disposable {
     return this.#directory + pathText(Buffer.from(path, "latin1"));
   }
 
-  /** Blocks until the mount has responded. @throws CommandError */
-  send<S extends z.ZodType>(command: UserCommand, schema: S): z.output<S> {
+  /** Blocks until the command has ended. `onProgress` is for a command with a job. @throws CommandError */
+  send<S extends z.ZodType>(command: UserCommand, schema: S, onProgress?: (progress: CommandProgress) => void): z.output<S> {
+    for (;;) {
+      const { result, error, progress } = this.#exchange(command);
+      if (error !== undefined) throw new CommandError(ExitStatus.failure, `${this.#subject}: ${error}`);
+      if (progress === undefined) return understood(schema, result);
+      onProgress?.(progress);
+    }
+  }
+
+  #exchange(command: UserCommand): UserResponse {
     const frame = Buffer.alloc(FRAME_BYTES);
     const request = Buffer.from(JSON.stringify(command));
     if (request.copy(frame, FRAME_HEADER_BYTES) < request.length) throw this.#failure("ENAMETOOLONG");
@@ -87,9 +98,7 @@ export class CommandChannel implements Disposable {
       if (status < 0) throw this.#failure(getSystemErrorName(status));
       parts.push(Buffer.from(frame.subarray(FRAME_HEADER_BYTES, FRAME_HEADER_BYTES + frame.readUInt32LE(0))));
     } while (frame.readUInt32LE(4) > 0);
-    const { result, error } = understood(userResponseSchema, JSON.parse(Buffer.concat(parts).toString()));
-    if (error !== undefined) throw new CommandError(ExitStatus.failure, `${this.#subject}: ${error}`);
-    return understood(schema, result);
+    return understood(userResponseSchema, JSON.parse(Buffer.concat(parts).toString()));
   }
 
   #failure(code: string): CommandError {

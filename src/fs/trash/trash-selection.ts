@@ -1,7 +1,10 @@
-/** The entries of the trash that one user may see below a path. */
+/** The entries of the trash at or below a path. */
+import { isAtOrBelow, type UserView } from "../names/user-view.ts";
 import type { Name } from "../posix/vfs.ts";
 import { type TrashEntry, TrashIndex } from "./trash-index.ts";
-import { isAtOrBelow, type UserView } from "./user-view.ts";
+
+/** Reports the progress of a long command, and may pause it. `total` is null while the trash is being read. */
+export type OnProgress = (done: number, total: number | null) => Promise<void>;
 
 export interface DeletedPath {
   /** In the user's view. */
@@ -11,7 +14,7 @@ export interface DeletedPath {
 
 export interface TrashSelection {
   readonly index: TrashIndex;
-  /** Sorted by path, and the newest of one path first. */
+  /** Of all users. Sorted by path, and the newest of one path first. */
   readonly found: readonly DeletedPath[];
   /** The newest deleted directory of each path, whoever owns it. */
   readonly directories: ReadonlyMap<Name, TrashEntry>;
@@ -19,24 +22,32 @@ export interface TrashSelection {
   readonly owners: ReadonlyMap<Name, ReadonlySet<number>>;
 }
 
-/** Selects the user's entries at or below `top` that were deleted at `sinceMs` or later. */
-export async function selectTrash(view: UserView, top: Name, sinceMs: number): Promise<TrashSelection> {
-  const index = await TrashIndex.read(view.namespace);
+/** Selects the entries at or below `top`. The deleted directories above `to`, the destination of a restore, are found too. */
+export async function selectTrash(view: UserView, top: Name, onProgress: OnProgress, to = top): Promise<TrashSelection> {
+  const index = await TrashIndex.open(view.namespace, (entries) => onProgress(entries, null));
   const viewPath = await index.pathOfDirectory(view.top.number);
+  await index.search(viewPath + top, true);
+  if (to !== top) await index.search(viewPath + to, false);
   const found: DeletedPath[] = [];
   const directories = new Map<Name, TrashEntry>();
   const owners = new Map<Name, Set<number>>();
-  for (const entry of index.entries.toSorted((a, b) => b.deletedMs - a.deletedMs)) {
-    const isWanted = view.actsFor(entry.uid) && entry.deletedMs >= sinceMs;
-    if (!isWanted && entry.kind !== "dir") continue;
+  for (const entry of index.entries.sort((a, b) => b.deletedMs - a.deletedMs)) {
     const whole = await index.pathOf(entry);
     if (!isAtOrBelow(whole, viewPath)) continue;
     const path = whole.slice(viewPath.length);
     if (entry.kind === "dir" && !directories.has(path)) directories.set(path, entry);
     if (entry.kind === "dir") owners.set(path, (owners.get(path) ?? new Set<number>()).add(entry.uid));
-    if (isWanted && isAtOrBelow(path, top) && (await view.reaches(path))) found.push({ path, entry });
+    if (isAtOrBelow(path, top)) found.push({ path, entry });
   }
   return { index, found: found.sort((a, b) => Number(a.path > b.path) - Number(a.path < b.path)), directories, owners };
+}
+
+/** Narrows a selection to the entries that the user may see, and that were deleted at `sinceMs` or later. */
+export async function visibleSince(view: UserView, selection: TrashSelection, sinceMs: number): Promise<TrashSelection> {
+  const found: DeletedPath[] = [];
+  for (const one of selection.found)
+    if (view.actsFor(one.entry.uid) && one.entry.deletedMs >= sinceMs && (await view.reaches(one.path))) found.push(one);
+  return { ...selection, found };
 }
 
 /** The selection without the directories that exist again. */

@@ -5,22 +5,22 @@
 
 import { loadXattrs } from "../inodes/attributes.ts";
 import type { Inode } from "../inodes/inode.ts";
-import { MUST_YIELD } from "../inodes/lease-recall.ts";
+import { changeInode } from "../inodes/inode-change.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
+import type { Tree } from "../names/tree.ts";
+import { isAtOrBelow, splitPath, type UserView } from "../names/user-view.ts";
 import { Permission } from "../posix/acl.ts";
 import { type ErrnoName, FsError } from "../posix/errno.ts";
 import { type Name, RenameFlag } from "../posix/vfs.ts";
 import { FileType } from "../records/inode-record.ts";
 import { hashOfPlaceholder } from "../shard/corruption.ts";
+import { despiteYields } from "./trash-directories.ts";
 import type { TrashEntry } from "./trash-index.ts";
-import type { TrashSelection } from "./trash-selection.ts";
-import type { Tree } from "./tree.ts";
-import { isAtOrBelow, splitPath, type UserView } from "./user-view.ts";
+import { formatTrashName } from "./trash-layout.ts";
+import type { OnProgress, TrashSelection } from "./trash-selection.ts";
 
 /** For a directory whose attributes are unknown, or are another user's. */
 const PRIVATE_DIRECTORY_MODE = FileType.DIRECTORY | 0o700;
-/** A step that has yielded to another mount's change is repeated this often. */
-const YIELDS_MAX = 16;
 
 export interface RestoreReport {
   files: number;
@@ -43,8 +43,8 @@ export class TrashRestore {
   readonly #writable = new Set<number>();
   /** Inodes that have changed without the kernel's knowledge. */
   readonly #changed = new Set<number>();
-  /** For each directory's former inode number: the entries in the trash that need it for their paths. */
-  readonly #children = new Map<number, number>();
+  /** The entries that have left the trash. */
+  readonly #gone = new Set<TrashEntry>();
   readonly #usedDirectories = new Map<TrashEntry, Name>();
 
   /** `selection` lies at or below `from`, and goes to the same places below `to`. */
@@ -55,23 +55,24 @@ export class TrashRestore {
     this.#selection = selection;
     this.#from = from;
     this.#to = to;
-    for (const { parent } of selection.index.entries) this.#children.set(parent, (this.#children.get(parent) ?? 0) + 1);
   }
 
-  async run(): Promise<RestoreReport> {
+  async run(onProgress: OnProgress): Promise<RestoreReport> {
     try {
-      await this.#restoreAll();
+      await this.#restoreAll(onProgress);
       await this.#removeDirectoryEntries();
       await this.#namespace.shard.sync();
     } finally {
-      await this.#invalidateKernel();
+      await this.invalidateKernel();
     }
     return this.#report;
   }
 
-  async #restoreAll(): Promise<void> {
+  async #restoreAll(onProgress: OnProgress): Promise<void> {
+    const { found } = this.#selection;
     let last: Name | null = null;
-    for (const { path, entry } of this.#selection.found) {
+    for (const [done, { path, entry }] of found.entries()) {
+      await onProgress(done, found.length);
       const destination = this.#to + path.slice(this.#from.length);
       const isNewest = path !== last;
       last = path;
@@ -89,16 +90,16 @@ export class TrashRestore {
   async #restore(entry: TrashEntry, parent: number, name: Name): Promise<void> {
     requireFreeName(name);
     const directory = await this.#forAdding(parent);
-    const { day, stored } = await this.#find(entry);
+    const { holder, stored } = await this.#find(entry);
     if (entry.kind === "link") {
       const file = await this.#namespace.getStored(entry.number);
       if (!file.isRegular || file.uid !== stored.uid) throw new FsError("EPERM");
       await this.#tree.link(file, directory, name);
       this.#changed.add(file.number);
-      await this.#discard(day, entry.storedName);
-    } else await this.#tree.rename(day, entry.storedName, directory, name, RenameFlag.NOREPLACE);
+      await this.#discard(entry.holder, entry.storedName);
+    } else await this.#tree.rename(holder, entry.storedName, directory, name, RenameFlag.NOREPLACE);
     this.#report.files++;
-    await this.#left(entry, day);
+    await this.#left(entry);
   }
 
   /** Finds or restores a directory of the destination. null: that has failed. */
@@ -127,14 +128,51 @@ export class TrashRestore {
     // A private directory in its place would keep its owner from restoring it.
     if (entry !== undefined && !isOwn && source === path) throw new FsError("EPERM");
     if (isOwn) this.#requireOnlyOwner(path, entry.uid);
-    const stored = isOwn ? (await this.#find(entry)).stored : null;
-    const details = stored && { copyOf: { attributes: stored.stored, xattrs: (await loadXattrs(this.#namespace, stored)).found } };
-    const caller = { ...this.#view.caller, request: 0 };
-    const { number } = await this.#tree.make(caller, directory, name, PRIVATE_DIRECTORY_MODE, details ?? {});
+    const { number } = isOwn
+      ? await this.#restoreDirectory(entry, directory, name)
+      : await this.#tree.make({ ...this.#view.caller, request: 0 }, directory, name, PRIVATE_DIRECTORY_MODE);
     if (isOwn) this.#usedDirectories.set(entry, source);
     this.#writable.add(number);
     this.#report.directories++;
     return number;
+  }
+
+  /** The record stays until its last entry has left, unless the quota has no inode for both it and the directory. */
+  async #restoreDirectory(entry: TrashEntry, parent: Inode, name: Name): Promise<Inode> {
+    const { holder, stored } = await this.#find(entry);
+    const details = { copyOf: { attributes: stored.stored, xattrs: (await loadXattrs(this.#namespace, stored)).found } };
+    const caller = { ...this.#view.caller, request: 0 };
+    try {
+      return await this.#tree.make(caller, parent, name, PRIVATE_DIRECTORY_MODE, details);
+    } catch (error) {
+      if (!(error instanceof FsError && error.code === "EDQUOT")) throw error;
+    }
+    const record = { dir: holder, name: entry.storedName };
+    const directory = await this.#tree.make(caller, parent, name, PRIVATE_DIRECTORY_MODE, details, record);
+    await this.#left(entry);
+    for (const child of this.#selection.index.childrenOf(entry.number)) {
+      // An entry that cannot be renamed stays in the trash, below "inode-N".
+      if (!this.#gone.has(child)) await ignoringFailure(() => this.#reparent(child, directory.number));
+    }
+    return directory;
+  }
+
+  /** Makes an entry name another directory. It moves into its group, because its bucket may not exist. */
+  async #reparent(entry: TrashEntry, parent: number): Promise<void> {
+    const namespace = this.#namespace;
+    const [from, to] = [await namespace.getDirectory(entry.holder), await namespace.getDirectory(entry.group)];
+    const stored = await namespace.directories.lookup(from, entry.storedName);
+    if (stored === null) return;
+    const { ctimeSec, ctimeNsec } = stored.stored;
+    const move = async (name: Name, kind: TrashEntry["kind"]): Promise<Name> => {
+      const newName = formatTrashName({ ...entry, parent, kind });
+      await despiteYields(() => this.#tree.rename(from, name, to, newName, RenameFlag.NOREPLACE));
+      return newName;
+    };
+    Object.assign(entry, { storedName: await move(entry.storedName, entry.kind), holder: to.number, parent });
+    if (entry.nameLink !== null) entry.nameLink = await move(entry.nameLink, "name");
+    // The ctime is the time of the deletion.
+    await stored.locked(() => changeInode(namespace, stored, () => ({ attributes: { ...stored.stored, ctimeSec, ctimeNsec } })));
   }
 
   /** The former path of a directory of the destination. */
@@ -155,77 +193,73 @@ export class TrashRestore {
     if (this.#isOtherUser(uid) && [...owners].some((owner) => owner !== uid)) throw new FsError("EPERM");
   }
 
-  /** An ordinary user on whose behalf root, or the mount's user, restores. */
+  /** An ordinary user on whose behalf root restores. */
   #isOtherUser(uid: number): boolean {
     return uid !== 0 && uid !== this.#view.caller.uid && this.#view.actsFor(uid);
   }
 
-  /** @throws FsError EACCES, EPERM */
+  /** @throws FsError EACCES */
   async #forAdding(number: number): Promise<Inode> {
     const directory = await this.#namespace.getDirectory(number);
-    if (!this.#writable.has(number)) {
-      await this.#view.require(directory, Permission.WRITE | Permission.SEARCH);
-      // A user who has created the trash chooses the paths of its entries, and must not get root to plant files elsewhere.
-      const { ownerUid } = this.#selection.index;
-      const isRootInPlace = this.#view.caller.uid === 0 && this.#to === this.#from;
-      if (isRootInPlace && directory.uid !== ownerUid && this.#isOtherUser(ownerUid)) throw new FsError("EPERM");
-    }
+    if (!this.#writable.has(number)) await this.#view.require(directory, Permission.WRITE | Permission.SEARCH);
     this.#writable.add(number);
     this.#changed.add(number);
     return directory;
   }
 
   /** @throws FsError ENOENT, EPERM: the entry has changed since the trash was read */
-  async #find({ day: number, storedName }: TrashEntry): Promise<{ day: Inode; stored: Inode }> {
-    const day = await this.#namespace.getDirectory(number);
-    const stored = await this.#namespace.directories.lookup(day, storedName);
+  async #find(entry: TrashEntry): Promise<{ holder: Inode; stored: Inode }> {
+    const holder = await this.#namespace.getDirectory(entry.holder);
+    const stored = await this.#namespace.directories.lookup(holder, entry.storedName);
     if (stored === null) throw new FsError("ENOENT");
     if (!this.#view.actsFor(stored.uid)) throw new FsError("EPERM");
-    return { day, stored };
+    return { holder, stored };
   }
 
-  /** Deepest first, because a directory's entry needs that of its parent. */
+  /** Deepest first, because the entries of a directory need its record for their paths. */
   async #removeDirectoryEntries(): Promise<void> {
     for (const [entry] of [...this.#usedDirectories].sort(([, a], [, b]) => b.length - a.length)) {
-      if ((this.#children.get(entry.number) ?? 0) > 0) continue;
-      const day = await this.#namespace.getDirectory(entry.day);
-      await this.#discard(day, entry.storedName);
-      await this.#left(entry, day);
+      if (this.#gone.has(entry) || !this.#selection.index.childrenOf(entry.number).every((child) => this.#gone.has(child))) continue;
+      await this.#discard(entry.holder, entry.storedName);
+      await this.#left(entry);
     }
   }
 
-  async #left({ parent, nameLink }: TrashEntry, day: Inode): Promise<void> {
-    this.#children.set(parent, (this.#children.get(parent) ?? 0) - 1);
-    this.#changed.add(day.number);
-    if (nameLink !== null) await this.#discard(day, nameLink);
+  async #left(entry: TrashEntry): Promise<void> {
+    this.#gone.add(entry);
+    if (entry.nameLink !== null) await this.#discard(entry.holder, entry.nameLink);
   }
 
-  /** Removes a record that has no content. If that fails, it expires with its day. */
-  async #discard(day: Inode, name: Name): Promise<void> {
-    await this.#tree.unlink(day, name).catch((error: unknown) => {
-      if (!(error instanceof FsError)) throw error;
-    });
+  /** Removes a record that has no content. If that fails, it expires. */
+  async #discard(holder: number, name: Name): Promise<void> {
+    await ignoringFailure(async () => await this.#tree.unlink(await this.#namespace.getDirectory(holder), name));
   }
 
   /** null: the failure was reported. */
   async #attempt<T>(path: Name, step: () => Promise<T>): Promise<T | null> {
-    for (let yields = 0; ; yields++) {
-      try {
-        return await step();
-      } catch (error) {
-        if (!(error instanceof FsError)) throw error;
-        if (error === MUST_YIELD && yields < YIELDS_MAX) continue;
-        this.#report.failures.push({ path, code: error.code });
-        return null;
-      }
+    try {
+      return await despiteYields(step);
+    } catch (error) {
+      if (!(error instanceof FsError)) throw error;
+      this.#report.failures.push({ path, code: error.code });
+      return null;
     }
   }
 
-  async #invalidateKernel(): Promise<void> {
+  /** Makes the changes so far visible to applications. */
+  async invalidateKernel(): Promise<void> {
     const { kernel } = this.#namespace;
-    if (kernel === null) return;
     const inos = [...this.#changed].map((number) => this.#namespace.mountIno(number));
-    await Promise.all(inos.flatMap((ino) => [kernel.endNames(ino), kernel.invalidateInode(ino)]));
+    this.#changed.clear();
+    if (kernel !== null) await Promise.all(inos.flatMap((ino) => [kernel.endNames(ino), kernel.invalidateInode(ino)]));
+  }
+}
+
+async function ignoringFailure(step: () => Promise<unknown>): Promise<void> {
+  try {
+    await step();
+  } catch (error) {
+    if (!(error instanceof FsError)) throw error;
   }
 }
 

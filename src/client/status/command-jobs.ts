@@ -1,0 +1,63 @@
+/**
+ * Runs a long user command in slices (cache/control/user-commands.ts). It advances only while a request of its sender is waiting, so the
+ * sender can show progress, and ends it by not asking again.
+ */
+import type { UserResponse } from "../../cache/control/user-commands.ts";
+import type { UserView } from "../../fs/names/user-view.ts";
+import { FsError } from "../../fs/posix/errno.ts";
+import type { OnProgress } from "../../fs/trash/trash-selection.ts";
+
+/** The time between two reports of progress. */
+const SLICE_MS = 250;
+/** A paused job is dropped after this time. A sender that was only suspended then starts another one for the remaining entries. */
+const PAUSE_MAX_MS = 60_000;
+
+export interface Job {
+  readonly onProgress: OnProgress;
+  /** Runs before each pause, which may be the job's end. */
+  beforePause: () => Promise<void>;
+}
+
+/** Continues a job for one slice, on behalf of a new request. */
+type Resume = (view: UserView) => Promise<UserResponse>;
+
+export class CommandJobs {
+  readonly #paused = new Map<string, Resume>();
+
+  /** Continues the sender's job with this id, or starts `work`. Without an id it runs to its end. */
+  advance(id: string | undefined, view: UserView, work: (job: Job) => Promise<unknown>): Promise<UserResponse> {
+    const key = `${view.caller.uid} ${id}`;
+    return this.#paused.get(key)?.(view) ?? this.#start(id === undefined ? null : key, view, work);
+  }
+
+  #start(key: string | null, view: UserView, work: (job: Job) => Promise<unknown>): Promise<UserResponse> {
+    let response = Promise.withResolvers<UserResponse>();
+    let sliceEndMs = performance.now() + SLICE_MS;
+    const onProgress: OnProgress = async (done, total) => {
+      if (key === null || performance.now() < sliceEndMs) return;
+      await job.beforePause();
+      const resumed = Promise.withResolvers<void>();
+      const timer = setTimeout(() => {
+        this.#paused.delete(key);
+        resumed.reject(new FsError("EINTR"));
+      }, PAUSE_MAX_MS).unref();
+      this.#paused.set(key, ({ caller }) => {
+        clearTimeout(timer);
+        this.#paused.delete(key);
+        view.caller = caller;
+        response = Promise.withResolvers();
+        sliceEndMs = performance.now() + SLICE_MS;
+        resumed.resolve();
+        return response.promise;
+      });
+      response.resolve({ progress: { done, total } });
+      await resumed.promise;
+    };
+    const job: Job = { onProgress, beforePause: async () => undefined };
+    work(job).then(
+      (result) => response.resolve({ result }),
+      (error: unknown) => response.reject(error),
+    );
+    return response.promise;
+  }
+}

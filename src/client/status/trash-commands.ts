@@ -1,0 +1,41 @@
+/** Executes `kiseki trash` in the mount process. */
+import { ControlError } from "../../cache/control/control.ts";
+import type { TrashList, UserCommand } from "../../cache/control/user-commands.ts";
+import type { UserView } from "../../fs/names/user-view.ts";
+import { FileType } from "../../fs/records/inode-record.ts";
+import { emptyTrash } from "../../fs/trash/trash-empty.ts";
+import { TrashRestore } from "../../fs/trash/trash-restore.ts";
+import { type DeletedPath, selectTrash, stillDeleted, visibleSince } from "../../fs/trash/trash-selection.ts";
+import type { Volume } from "../../fs/volume.ts";
+import type { Job } from "./command-jobs.ts";
+
+const TYPE_NAMES: Readonly<Record<number, string>> = {
+  [FileType.REGULAR]: "file",
+  [FileType.DIRECTORY]: "directory",
+  [FileType.SYMLINK]: "symlink",
+};
+
+export async function executeTrash(
+  view: UserView,
+  volume: Volume,
+  command: Extract<UserCommand, { command: `trash-${string}` }>,
+  job: Job,
+): Promise<unknown> {
+  const { path } = command;
+  const { onProgress } = job;
+  if (command.command === "trash-empty") {
+    if (command.allUsers && view.caller.uid !== 0)
+      throw new ControlError("bad_request", "--all-users needs root; omit it to delete your own entries");
+    return await emptyTrash(view, volume, await selectTrash(view, path, onProgress), command.allUsers, onProgress);
+  }
+  const to = command.command === "trash-restore" ? command.to : path;
+  const selection = await visibleSince(view, await selectTrash(view, path, onProgress, to), command.sinceMs);
+  if (command.command === "trash-list") return (await stillDeleted(view, selection)).map(describe);
+  const restore = new TrashRestore(view, volume.tree, selection, path, to);
+  job.beforePause = () => restore.invalidateKernel();
+  return await restore.run(onProgress);
+}
+
+function describe({ path, entry: { type, bytes, uid, deletedMs, expiresMs } }: DeletedPath): TrashList[number] {
+  return { path, type: TYPE_NAMES[type] ?? "other", bytes, uid, deletedMs, expiresMs };
+}
