@@ -373,7 +373,8 @@ export class ShardClient {
       return await behind.flushAccepted(change, accepted);
     }
     if (behind.mayOvertake(change)) return await this.#commitNow(change);
-    if (change.unsent !== undefined) await change.unsent.send();
+    // The caller builds the change again, with the id that the chunk has got.
+    if (change.unsent !== undefined && !(await change.unsent.send())) return { ok: false, failed: [] };
     await behind.flush();
     behind.requireUnmerged((change.bumps ?? []).map(({ ino }) => ino));
     const askedAt = behind.now;
