@@ -1,9 +1,15 @@
-/** Deleting from a store that refuses for a while. */
+/** Stores that refuse deletions for a while, or have no conditional writes. */
 import { expect, test } from "bun:test";
 import { ObjectChunkStore } from "../objects/object-chunk-store.ts";
 import { S3Client } from "./s3-client.ts";
 import { S3Credentials } from "./s3-credentials.ts";
 import { S3Objects } from "./s3-objects.ts";
+
+function storeAt(port: number | undefined): ObjectChunkStore {
+  const credentials = new S3Credentials(null, { AWS_ACCESS_KEY_ID: "key", AWS_SECRET_ACCESS_KEY: "secret" });
+  const client = new S3Client({ bucket: "b", endpoint: `http://127.0.0.1:${port}`, region: "us-east-1" }, credentials);
+  return new ObjectChunkStore(new S3Objects(client, "b", "t/"), { promised: { bytes: 0 }, space: () => ({ totalBytes: 0, freeBytes: 0 }) });
+}
 
 test("a deletion that the store has delayed is cancelled if the chunk is needed again", async () => {
   let deletions = 0;
@@ -16,12 +22,27 @@ test("a deletion that the store has delayed is cancelled if the chunk is needed 
       return new Response(null, { status: 500 });
     },
   });
-  const credentials = new S3Credentials(null, { AWS_ACCESS_KEY_ID: "key", AWS_SECRET_ACCESS_KEY: "secret" });
-  const client = new S3Client({ bucket: "b", endpoint: `http://127.0.0.1:${server.port}`, region: "us-east-1" }, credentials);
-  const store = new ObjectChunkStore(new S3Objects(client, "b", "t/"), {
-    promised: { bytes: 0 },
-    space: () => ({ totalBytes: 0, freeBytes: 0 }),
-  });
+  const store = storeAt(server.port);
   expect(await store.delete(new Uint8Array(32), () => deletions > 0)).toBe(false);
   expect(deletions).toBe(1);
+});
+
+test.each([
+  ["ignores", 200],
+  ["rejects", 501],
+])("[GRANT-6] a store that %s conditional writes takes chunks, and is known to have no exclusive creation", async (_, status) => {
+  let puts = 0;
+  using server = Bun.serve({
+    port: 0,
+    hostname: "127.0.0.1",
+    fetch: ({ method, headers }) => {
+      if (method !== "PUT") return new Response(null, { status: 404 });
+      const response = new Response(null, { status: headers.has("if-none-match") ? status : 200 });
+      if (response.ok) puts++;
+      return response;
+    },
+  });
+  const store = storeAt(server.port);
+  expect([await store.put(new Uint8Array(32), new Uint8Array(100)), puts]).toEqual([{ existed: false }, 1]);
+  expect(await store.hasExclusiveCreate()).toBeFalse();
 });

@@ -1,10 +1,13 @@
 /** Two cluster nodes in one process, with an etcd: chunk transfers through the node that does not own the tenant. */
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { FIRST_NAMESPACE_EPOCH } from "../../../protocol/model/namespace-epochs.ts";
 import { regionKey } from "../../../protocol/model/record-keys.ts";
 import type { NodeClient } from "../../../transport/rpc-client/node-client.ts";
+import { LocalChunkStore } from "../../chunks/local/local.ts";
+import { codeOf } from "../../chunks/testing/conformance.ts";
 import { makeDelta } from "../../metadata/testing/deltas.ts";
 import { TestNode } from "../../testing/node.ts";
 import { startEtcd, testClusterFile, until } from "../testing/etcd.ts";
@@ -73,6 +76,25 @@ test(
     await (nodes.find((node) => node !== other) as TestNode).restart();
     expect(await commit(4, 2)).toMatchObject({ ok: true });
     expect((await client.call("chunkStored", { id: idOf(3), receipt: before })).response.isStored).toBeTrue();
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "[GRANT-6] on a store without exclusive creation, only the owner accepts the chunks of a tenant with grants",
+  async () => {
+    using _probe = spyOn(LocalChunkStore.prototype, "hasExclusiveCreate").mockResolvedValue(false);
+    const [first] = nodes as [TestNode];
+    const client = await first.client("granting", { addrs: nodes.map(({ address }) => address) });
+    const owner = (await client.call("discover", {})).response.members.find(({ role }) => role === "owner")?.address;
+    const other = nodes.find(({ address }) => address !== owner) as TestNode;
+    await until("the other node to have heard of the tenant", async () => other.node.member?.knows("granting") === true);
+    const proxy = await first.client("granting", { addrs: [other.address], role: "chunks" });
+    const put = (by: NodeClient) => codeOf(by.call("chunkPut", { id: idOf(9) }, { body: [BODY] }));
+    expect(await put(proxy)).toBe("done");
+    for (const epoch of [1, FIRST_NAMESPACE_EPOCH]) await client.call("keyPut", { epoch, wrapped: new Uint8Array(40) });
+    await until("the other node to refuse", async () => (await put(proxy)) === "over_quota");
+    expect(await put(client)).toBe("done");
   },
   TIMEOUT_MS,
 );
