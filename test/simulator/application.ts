@@ -1,4 +1,6 @@
-/** An application on a mount: system calls by path, turned into the requests that Linux would send, and recorded in the history. */
+/** An application on a mount: system calls by path (/NAMESPACE/...), turned into the requests that Linux would send, and recorded in the history. */
+import { ControlError } from "../../src/cache/control/control.ts";
+import type { UserCommand } from "../../src/cache/control/user-commands.ts";
 import { FsError } from "../../src/fs/posix/errno.ts";
 import { type Attr, type Caller, type LockRequest, OpenFlag, type Vfs } from "../../src/fs/posix/vfs.ts";
 import { FileType } from "../../src/fs/records/inode-record.ts";
@@ -124,7 +126,7 @@ export class Application {
 
   async #resolve(path: string): Promise<Stat> {
     let found = { ino: ROOT_INO, size: 0, isDirectory: true };
-    for (const name of path.split("/").filter(Boolean)) {
+    for (const name of this.mount.pathOf(path).split("/").filter(Boolean)) {
       const parent = found.ino;
       found = await this.mount.locked([parent], () => this.#existing(parent, name));
     }
@@ -256,11 +258,63 @@ export class Application {
     file.size = Math.max(file.size, at + text.length);
   }
 
-  /** From `offset` to the end. */
-  read(file: File, offset = 0): Promise<string> {
+  /** From the start, in requests of the kernel's size. */
+  async writeAll(file: File, text: string): Promise<void> {
+    for (let at = 0; at < text.length; at += READ_BYTES) await this.write(file, text.slice(at, at + READ_BYTES), at);
+  }
+
+  /** copy_file_range(2). @returns the bytes copied */
+  copyRange(from: File, fromOffset: number, to: File, toOffset: number, length: number): Promise<number> {
+    return this.#onFile(`copy ${from.path} at ${fromOffset} to ${to.path} at ${toOffset}`, to, (vfs, caller) =>
+      vfs.copyFileRange(caller, { ...from, offset: fromOffset }, { ...to, offset: toOffset }, length),
+    );
+  }
+
+  /** As cp(1) does, and the kernel where chunks cannot be shared. */
+  copyFile(from: string, to: string): Promise<void> {
+    return this.withFile(from, OpenFlag.O_RDONLY, (source) =>
+      this.withFile(to, OpenFlag.O_WRONLY | OpenFlag.O_CREAT | OpenFlag.O_TRUNC, async (target) => {
+        try {
+          for (let at = 0, count = 1; count > 0; at += count) count = await this.copyRange(source, at, target, at, READ_BYTES);
+        } catch (error) {
+          if (!(error instanceof CallError && ["EXDEV", "EOPNOTSUPP"].includes(error.code))) throw error;
+          await this.writeAll(target, await this.read(source));
+        }
+      }),
+    );
+  }
+
+  /** A command such as `kiseki trash restore`, with paths from that directory. */
+  command(directory: string, command: UserCommand): Promise<string> {
+    const send = async (): Promise<string> => {
+      const { ino } = await this.#resolve(directory);
+      const response = await this.#request((vfs, caller) => vfs.command?.(caller, ino, JSON.stringify(command)));
+      const { result, error } = JSON.parse(response ?? "{}");
+      if (error !== undefined) throw new Error(error);
+      return JSON.stringify(result);
+    };
+    return this.#byPath(`${command.command} ${directory} ${JSON.stringify(command)}`, send, (result) => result);
+  }
+
+  /** `kiseki stage`, or `kiseki stage --release`. A dataset that a crash or a wipe has dropped counts as released. */
+  staging(action: "stage" | "release", path: string): Promise<void> {
+    return this.#call(`${action} ${path}`, () =>
+      this.mount.request(this.#pid, async (_vfs, _caller, { client: { staging } }) => {
+        if (staging === null) throw new Error("the mount has no pool");
+        try {
+          await staging[action](this.mount.pathOf(path));
+        } catch (error) {
+          if (!(action === "release" && error instanceof ControlError && error.code === "not_found")) throw error;
+        }
+      }),
+    );
+  }
+
+  /** From `offset` to the end, or at most `length` bytes. */
+  read(file: File, offset = 0, length = Number.POSITIVE_INFINITY): Promise<string> {
     const readAt = (at: number) =>
       this.#request(async (vfs, caller) => {
-        const { pieces, release } = await vfs.read(caller, file.ino, file.handle, at, READ_BYTES);
+        const { pieces, release } = await vfs.read(caller, file.ino, file.handle, at, Math.min(READ_BYTES, length - (at - offset)));
         const text = Buffer.concat(pieces).toString("latin1");
         release?.();
         return text;
@@ -268,7 +322,7 @@ export class Application {
     const read = async (): Promise<string> => {
       await this.#request((vfs) => vfs.getattr(file.ino, file.handle));
       let text = "";
-      for (let at = offset; text.length === at - offset; at += READ_BYTES) text += await readAt(at);
+      for (let at = offset; text.length === at - offset && text.length < length; at += READ_BYTES) text += await readAt(at);
       return text;
     };
     return this.#call(`read ${file.path} from ${offset}`, read, brief);
@@ -314,14 +368,14 @@ export class Application {
     return result;
   }
 
-  readFile(path: string): Promise<string> {
-    return this.withFile(path, OpenFlag.O_RDONLY, (file) => this.read(file));
+  readFile(path: string, length?: number): Promise<string> {
+    return this.withFile(path, OpenFlag.O_RDONLY, (file) => this.read(file, 0, length));
   }
 
   /** Creates or replaces the content. */
   writeFile(path: string, text: string, { fsync = false, flags = OpenFlag.O_TRUNC as number } = {}): Promise<void> {
     return this.withFile(path, OpenFlag.O_WRONLY | OpenFlag.O_CREAT | flags, async (file) => {
-      await this.write(file, text);
+      await (text.length > READ_BYTES ? this.writeAll(file, text) : this.write(file, text));
       if (fsync) await this.fsync(file);
     });
   }

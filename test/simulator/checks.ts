@@ -2,7 +2,7 @@
 import { type Application, brief, CallError } from "./application.ts";
 import type { Mount } from "./mount.ts";
 import { scheduler } from "./runtime/scheduler.ts";
-import type { World } from "./world.ts";
+import type { Period, World } from "./world.ts";
 
 /** SHARE-6: calls fail after an outage this long. */
 const TIMEOUT_MS = { default: 300_000, soft: 30_000, hard: Number.POSITIVE_INFINITY };
@@ -18,6 +18,8 @@ export interface Tolerance {
   readonly mayBeFenced?: boolean;
   /** Other mounts delete the open file, and a mount that is cut off can't tell the node that it has it open. */
   readonly mayLoseOpenFile?: boolean;
+  /** A command, which waits less long for a node than a system call does. */
+  readonly isCommand?: boolean;
 }
 
 function hasCause({ world, mount }: Application, error: CallError, stepMs: number, tolerance: Tolerance): boolean {
@@ -29,7 +31,7 @@ function hasCause({ world, mount }: Application, error: CallError, stepMs: numbe
   if (error.code === "ESTALE") return tolerance.mayLoseOpenFile === true && world.wasCutOff(mount, stepMs);
   if (error.code !== "EIO") return false;
   if (world.outageMs(mount, error.startedMs) >= TIMEOUT_MS[mount.config.waitMode.kind] - RETURN_MS) return true;
-  return tolerance.mayBeFenced === true && world.wasCutOff(mount, stepMs);
+  return (tolerance.mayBeFenced === true || tolerance.isCommand === true) && world.wasCutOff(mount, stepMs);
 }
 
 /** Runs a step of an application. A call that fails without a cause is a finding. @returns the error, if one ended the step */
@@ -65,6 +67,7 @@ export class Write {
     this.app = app;
     this.id = `${app.name}.${++app.writes}`;
     this.text = `${`${this.id} `.padEnd(length - 1, `${app.writes}${app.name}`)}\n`;
+    app.world.writtenMs.set(this.id, this.startedMs);
   }
 
   closed(): void {
@@ -79,6 +82,15 @@ export class Write {
   /** WRITE-3, WRITE-4: whether it must exist at the end of the run. */
   get mustSurvive(): boolean {
     return Number.isFinite(this.app.world.powerLostMs > 0 ? this.syncedMs : this.closedMs);
+  }
+
+  /** SNAP-1: whether a snapshot of that period must have it. */
+  mustBeIn({ fromMs, reachable }: Period): boolean {
+    return this.closedMs <= fromMs && reachable.has(this.app.mount);
+  }
+
+  missedBy(snapshot: Application, path: string): void {
+    snapshot.world.history.find("closed data is not in a snapshot", `${this.id} is not in ${path} on ${snapshot.mount.name}`);
   }
 
   /** SHARE-1, less OUTAGE-1 and BUFFER-5: whether an open() that began at `openedMs` must find it. */

@@ -1,9 +1,6 @@
 /** The faults of mounts and of the network, an operator's commands, and the schedule on which they strike. */
-import { KeyRing } from "../../src/crypto/key-ring.ts";
-import { NodeError, TransportError } from "../../src/protocol/errors.ts";
-import { CHUNK_PARTS } from "../../src/protocol/limits.ts";
-import type { NodeClient } from "../../src/transport/rpc-client/node-client.ts";
 import type { Mount } from "./mount.ts";
+import { collectGarbage, rewrite, rotateKey, unlessRefused } from "./operator.ts";
 import { type Random, stream } from "./runtime/random.ts";
 import { sleep } from "./runtime/time.ts";
 import type { World } from "./world.ts";
@@ -21,23 +18,7 @@ const DURATIONS = [
 ].flatMap(({ range, weight }) => Array<number[]>(weight).fill(range));
 /** A fault waits at most this long for the call that it aims at. */
 const AIM_MS = 3_000;
-const AIMED_CALLS = ["close", "fsync", "write", "lock", "rename", "truncate", "mkdir", "open"];
-
-/** An operator's command fails during an outage, which is no finding. */
-function command(run: (client: NodeClient, world: World) => Promise<unknown>): Fault {
-  return async ({ world }) => {
-    await world
-      .asOperator((client) => run(client, world))
-      .catch((error: unknown) => {
-        if (!(error instanceof TransportError || error instanceof NodeError)) throw error;
-        world.history.note("operator", error.message);
-      });
-  };
-}
-
-export async function collectGarbage(client: NodeClient): Promise<void> {
-  for (let part = 0; part < CHUNK_PARTS; part++) await client.call("gc", { part, dryRun: false });
-}
+const AIMED_CALLS = ["close", "fsync", "write", "lock", "rename", "truncate", "mkdir", "open", "copy", "unlink"];
 
 export const COMMON_FAULTS: Record<string, Fault> = {
   partition: ({ world, mount, ms }) => {
@@ -64,11 +45,9 @@ export const COMMON_FAULTS: Record<string, Fault> = {
   reset: ({ world, mount }) => world.disturb(mount, async () => world.network.reset(mount.name)),
   "mount-freeze": ({ world, mount, ms }) => world.disturb(mount, () => mount.freeze(ms)),
   "mount-kill": ({ world, mount, random }) => world.disturb(mount, () => mount.kill(random.scale(1, 500))),
-  "key-rotation": command(async (client, { kek }) => {
-    const { keys } = (await client.call("keyList", {})).response;
-    await client.call("keyPut", KeyRing.newDataKey(kek, keys.length + 1));
-  }),
-  gc: command(collectGarbage),
+  "key-rotation": async ({ world }) => void (await unlessRefused(world, rotateKey(world))),
+  rewrite: async ({ world, random, ms }) => void (await unlessRefused(world, rewrite(world, random, ms))),
+  gc: async ({ world }) => void (await unlessRefused(world, world.asOperator(collectGarbage))),
 };
 
 /** Waits until an application makes or finishes a call of some kind: faults do most harm then. @returns its mount */

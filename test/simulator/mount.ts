@@ -1,14 +1,19 @@
 /** A mount: the real client in a simulated process, and in place of the kernel and the supervisor a queue of requests that outlives the process. */
 import { join } from "node:path";
 import { duplicate } from "../../ffi/libc/libc.ts";
+import type { MountView } from "../../src/cache/control/mount-view.ts";
+import { mountWithinGrant } from "../../src/client/core/within-grant.ts";
 import { type OpenedFilesystem, openFilesystem } from "../../src/client/daemon/open-filesystem.ts";
+import { userCommands } from "../../src/client/status/user-commands.ts";
 import { DeadProcess } from "../../src/client/supervisor/dead-process.ts";
 import { KeptMemory } from "../../src/client/supervisor/kept-memory.ts";
 import { type MountConfig, resolveMountConfig } from "../../src/config/mount-config.ts";
+import type { Credentials } from "../../src/crypto/credentials.ts";
 import { journalBytes } from "../../src/fs/journal/journal.ts";
 import type { Caller, KernelCache, Vfs } from "../../src/fs/posix/vfs.ts";
 import type { MaybePromise } from "../../src/maybe-promise.ts";
 import { type History, messageWithCauses } from "./history.ts";
+import { Disk } from "./runtime/disk.ts";
 import type { Random } from "./runtime/random.ts";
 import { SimProcess, scheduler } from "./runtime/scheduler.ts";
 import { sleep } from "./runtime/time.ts";
@@ -38,17 +43,22 @@ interface Surroundings {
   readonly site: Site;
   readonly directory: string;
   readonly history: History;
-  readonly kek: Uint8Array;
   readonly addresses: readonly string[];
+  readonly namespaces: readonly string[];
+  credentials(): Credentials;
   wasCutOff(mount: Mount, sinceMs: number): boolean;
 }
 
-type Send = (process: SimProcess, vfs: Vfs) => void;
+type Send = (process: SimProcess, opened: OpenedFilesystem) => void;
 
 export class Mount {
   readonly name: string;
   readonly config: MountConfig;
+
+  crashes = 0;
   readonly #world: Surroundings;
+  readonly #credentials: Credentials;
+  readonly #disk: Disk;
   readonly #memoryFd: number;
   #process: SimProcess | null = null;
   #opened: OpenedFilesystem | null = null;
@@ -59,19 +69,22 @@ export class Mount {
   readonly #inodeLocks = new Map<number, Promise<unknown>>();
   #onServing: (() => void)[] = [];
 
-  constructor(world: Surroundings, name: string, options: Readonly<Record<string, string>>) {
+  constructor(world: Surroundings, name: string, options: Readonly<Record<string, string>>, credentials = world.credentials()) {
     this.#world = world;
+    this.#credentials = credentials;
+    this.#disk = new Disk(join(world.directory, name), { isCache: true });
     this.name = name;
     const given = {
       data_addr: world.addresses.join(","),
       tenant: world.site.tenant,
-      cache_dir: join(world.directory, name),
+      namespace: world.namespaces.join(),
+      cache_dir: this.#disk.directory,
       cache_l1_max: "32M",
       cache_l2_max: "0",
       ...options,
     };
     const settings = Object.entries(given).map(([name, text]) => ({ name, text, source: name }));
-    this.config = resolveMountConfig("/mnt", [settings as Parameters<typeof resolveMountConfig>[1][0]], []);
+    this.config = mountWithinGrant(resolveMountConfig("/mnt", [settings as Parameters<typeof resolveMountConfig>[1][0]], []), credentials);
     const kept = KeptMemory.create(journalBytes(this.config.cacheL1MaxBytes));
     kept.settings = { config: this.config, identity: this.#identity, init: "", hasModes: false };
     this.#memoryFd = kept.fd;
@@ -83,8 +96,24 @@ export class Mount {
   }
 
   get #identity() {
-    const { cluster, tenant, identity } = this.#world.site;
-    return { cluster, tenant, ...identity };
+    const { cluster, tenant, ca, cert, key } = this.#credentials;
+    return { cluster, tenant, ca, cert, key };
+  }
+
+  /** A mount of one namespace has no directory for it. */
+  pathOf(path: string): string {
+    const { namespaces } = this.config;
+    const prefix = namespaces.length === 1 ? `/${namespaces[0]}` : "";
+    return path.startsWith(prefix) ? path.slice(prefix.length) : path;
+  }
+
+  /** An idle mount has no use for memory but as a cache, and owes the node nothing. */
+  checkIdle(): void {
+    if (this.#opened === null) return;
+    const { client, writer } = this.#opened;
+    const left = { pinnedCells: client.arena.pinnedCount, dirtyCells: client.store.dirtyCells, owedBytes: writer.bytes };
+    if (Object.values(left).some((count) => count !== 0))
+      this.#world.history.find("a mount leaks", `${this.name}: ${JSON.stringify(left)}`);
   }
 
   /** The steps of mountMain(), without the kernel's device. */
@@ -93,7 +122,7 @@ export class Mount {
     const dead = isRestart ? new DeadProcess(kept, -1) : null;
     const job = {
       config: this.config,
-      credentials: { ...this.#identity, kek: new Uint8Array(this.#world.kek) },
+      credentials: { ...this.#credentials, kek: new Uint8Array(this.#credentials.kek) },
       log: this.#world.history.logger(this.name),
       stop: new AbortController().signal,
       onReady: () => {},
@@ -106,6 +135,8 @@ export class Mount {
       await opened.filesystem.openAgain(files, namespaces);
       dead.lockAgain(opened.locks, opened.filesystem);
     }
+    // Only the commands of the trash are sent, and they need no view of the mount.
+    opened.filesystem.onCommand = userCommands(opened.filesystem, {} as MountView, this.config);
     opened.attach(NO_CACHE);
     return opened;
   }
@@ -113,10 +144,11 @@ export class Mount {
   async start(isRestart = false): Promise<void> {
     const process = new SimProcess(this.name);
     this.#process = process;
+    this.#disk.attach(process);
     const opened = await process.run(() => this.#open(isRestart));
     if (process.isDead) return;
     this.#opened = opened;
-    for (const send of this.#requests) send(process, opened.filesystem);
+    for (const send of this.#requests) send(process, opened);
     for (const resolve of this.#onServing.splice(0)) resolve();
   }
 
@@ -130,6 +162,7 @@ export class Mount {
   #replace(afterMs: number): void {
     if (this.#process === null) return;
     this.#process.kill();
+    this.crashes++;
     [this.#process, this.#opened] = [null, null];
     const startedMs = scheduler.nowMs;
     sleep(afterMs)
@@ -157,25 +190,25 @@ export class Mount {
   }
 
   /** One FUSE request. */
-  request<T>(pid: number, call: (vfs: Vfs, caller: Caller) => MaybePromise<T>): Promise<T> {
+  request<T>(pid: number, call: (vfs: Vfs, caller: Caller, opened: OpenedFilesystem) => MaybePromise<T>): Promise<T> {
     const kernel = scheduler.current;
     const caller = { uid: 0, gid: 0, pid, umask: 0, request: ++this.#lastRequest, onInterrupt: () => {} };
     return new Promise((resolve, reject) => {
-      const send: Send = (process, vfs) => {
+      const send: Send = (process, opened) => {
         process.post(FUSE_MS, () => {
           // A process that dies just before its reply has done the work, and the request comes again.
           const reply = (settle: () => void) =>
             kernel.post(FUSE_MS, () => {
               if (!process.isDead && this.#requests.delete(send)) settle();
             });
-          Promise.try(() => call(vfs, caller)).then(
+          Promise.try(() => call(opened.filesystem, caller, opened)).then(
             (result) => reply(() => resolve(result)),
             (error) => reply(() => reject(error)),
           );
         });
       };
       this.#requests.add(send);
-      if (this.#process !== null && this.#opened !== null) send(this.#process, this.#opened.filesystem);
+      if (this.#process !== null && this.#opened !== null) send(this.#process, this.#opened);
     });
   }
 

@@ -62,6 +62,12 @@ export class Pipe {
   };
 }
 
+/** Watches one connection at the node's end. */
+export interface Tap {
+  arrived(bytes: Uint8Array): void;
+  sent(bytes: Uint8Array): void;
+}
+
 class Socket implements Connection {
   readonly peer: Peer;
   readonly remoteAddress: string;
@@ -71,6 +77,7 @@ class Socket implements Connection {
   closed = false;
   acceptedBytes = 0;
   other: Socket = this;
+  tap: Tap | null = null;
   readonly process: SimProcess;
   readonly incoming: Pipe;
   readonly #forget: () => void;
@@ -98,13 +105,20 @@ class Socket implements Connection {
       const bytes = Buffer.concat(parts);
       const { other } = this;
       this.acceptedBytes += bytes.length;
+      this.tap?.sent(bytes);
       // In two segments at times, so that a reset can cut a frame.
       const split = stream("network").chance(0.1) ? stream("network").integer(0, bytes.length) : 0;
       for (const segment of [bytes.subarray(0, split), bytes.subarray(split)]) {
-        if (segment.length > 0) other.incoming.send(() => other.closed || other.onData(segment));
+        if (segment.length > 0) other.incoming.send(() => other.#receive(segment));
       }
     }
     if (onTaken !== undefined) queueMicrotask(onTaken);
+  }
+
+  #receive(bytes: Uint8Array): void {
+    if (this.closed) return;
+    this.tap?.arrived(bytes);
+    this.onData(bytes);
   }
 
   pause(): void {
@@ -155,6 +169,11 @@ export class Network implements Transport {
   readonly distanceMs = new Map<string, number>();
   readonly #listeners = new Map<string, Listening>();
   #blocks: { readonly route: Route; readonly untilMs: number }[] = [];
+  readonly #tap: (clientHost: string) => Tap;
+
+  constructor(tap: (clientHost: string) => Tap) {
+    this.#tap = tap;
+  }
 
   latencyMs(from: string, to: string): number {
     const ms = LATENCY_MS + (this.distanceMs.get(from) ?? 0) + (this.distanceMs.get(to) ?? 0);
@@ -236,6 +255,7 @@ export class Network implements Transport {
       const near = new Socket(this, client, host, peerFor(listening.options.tls));
       const far = new Socket(this, listening.process, client.host, peerFor(tls));
       [near.other, far.other, near.onClose, socket] = [far, near, refuse, near];
+      far.tap = this.#tap(client.host);
       far.incoming.send(() => {
         if (far.closed) return;
         near.incoming.send(() => settle(null));

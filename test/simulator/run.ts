@@ -1,31 +1,33 @@
 /** One run: the seed chooses mounts, workloads and faults. Then the faults stop, and the filesystem must recover and hold the right data. */
 import { mkdirSync, rmSync } from "node:fs";
 import { SharedMemory } from "../../ffi/libc/shared-memory.ts";
+import type { Credentials } from "../../src/crypto/credentials.ts";
 import { newFileId } from "../../src/crypto/file-id.ts";
+import { logViolationsTo } from "../../src/metrics/invariants.ts";
+import { MIB } from "../../src/protocol/limits.ts";
+import type { NodeClient } from "../../src/transport/rpc-client/node-client.ts";
 import { tcpTls } from "../../src/transport/tls/tcp-tls.ts";
 import { Application, CallError } from "./application.ts";
 import { attempt, Missing } from "./checks.ts";
-import { COMMON_FAULTS, collectGarbage, injectFaults } from "./faults.ts";
+import { COMMON_FAULTS, injectFaults } from "./faults.ts";
 import { type History, messageWithCauses } from "./history.ts";
+import { orAbsent } from "./model.ts";
 import { Mount } from "./mount.ts";
+import { collectGarbage, grant } from "./operator.ts";
 import { isUntouched, type Random, reseed, stream } from "./runtime/random.ts";
 import { scheduler } from "./runtime/scheduler.ts";
 import { sleep } from "./runtime/time.ts";
 import type { Site } from "./site.ts";
 import { SnapshotOperator } from "./snapshots.ts";
+import { StoredState } from "./stored-state.ts";
 import type { CreateTopology, Topology } from "./topology.ts";
-import { checkpoint } from "./workloads/checkpoint.ts";
-import { counter } from "./workloads/counter.ts";
-import { log } from "./workloads/log.ts";
-import { privateFiles } from "./workloads/private-files.ts";
-import { publish } from "./workloads/publish.ts";
-import { spool } from "./workloads/spool.ts";
-import { empty, trees } from "./workloads/trees.ts";
+import { WORKLOADS } from "./workloads/kinds.ts";
+import { emptyTrash } from "./workloads/trash.ts";
+import { empty, readTree } from "./workloads/trees.ts";
 import type { Workload } from "./workloads/workload.ts";
-import { RECONNECT_MS, World } from "./world.ts";
+import { RECONNECT_MS, type Snapshot, World } from "./world.ts";
 
-const WORKLOADS = { log, checkpoint, spool, publish, counter, private: privateFiles, trees };
-const RECOVERED = "/.kiseki/recovered";
+const RECOVERED = ".kiseki/recovered";
 /** Some ten times the longest run that ends. */
 const EVENTS_MAX = 10_000_000;
 /** Without faults, each phase of a run ends within this virtual time. */
@@ -39,6 +41,14 @@ const POLL_MS = 15_000;
 const CONTENDED_STEPS = 100;
 /** Part of the runs in which an operator takes snapshots. */
 const SNAPSHOT_CHANCE = 0.3;
+/** The same for mounts with a grant, and for limits on the tenant and its namespaces. */
+const GRANT_CHANCE = 0.25;
+const LIMIT_CHANCE = 0.25;
+const GENEROUS_LIMITS = { bytes: 8_192 * MIB, inodes: 100_000 };
+/** For a cluster to choose its first owner. */
+const START_TIMEOUT_MS = 60_000;
+/** Background work of a mount ends within this time. */
+const IDLE_MS = 3_000;
 
 /** How an application repeats its step. */
 interface Habit {
@@ -63,6 +73,10 @@ function select<T>(all: Readonly<Record<string, T>>, names: readonly string[] | 
   return Object.entries(all).filter(([name]) => names?.includes(name) ?? true);
 }
 
+async function freeBytes(client: NodeClient): Promise<number> {
+  return (await client.call("statfs", { ns: "default" })).response.freeBytes;
+}
+
 class Run {
   readonly #plan: Plan;
   readonly #world: World;
@@ -71,15 +85,18 @@ class Run {
   readonly #missing: Missing;
   readonly #apps: Application[] = [];
   readonly #workloads: Workload[] = [];
-  readonly #snapshots: SnapshotOperator | null;
+  readonly #stored: StoredState;
+  #snapshots: SnapshotOperator | null = null;
+  #freeAtStart = 0;
 
   constructor(world: World, plan: Plan) {
     this.#plan = plan;
     this.#world = world;
     this.#missing = new Missing(world);
-    this.#snapshots = stream("operator").chance(SNAPSHOT_CHANCE) ? new SnapshotOperator(world) : null;
     this.#topology = plan.createTopology(world);
     world.addresses = this.#topology.addresses;
+    this.#stored = new StoredState(world, this.#topology);
+    for (const disk of this.#topology.disks) disk.onUnlinked = (path) => this.#stored.checkDeletion(path, disk);
   }
 
   #app(mount: Mount, name: string): Application {
@@ -88,9 +105,9 @@ class Run {
     return app;
   }
 
-  async #mount(name: string, options: Record<string, string>): Promise<Mount> {
-    this.#world.history.note("simulator", `mount ${name} ${JSON.stringify(options)}`);
-    const mount = new Mount(this.#world, name, options);
+  async #mount(name: string, options: Record<string, string>, credentials?: Credentials): Promise<Mount> {
+    this.#world.history.note("simulator", `mount ${name} ${JSON.stringify(options)}${credentials?.grant ? " with a grant" : ""}`);
+    const mount = new Mount(this.#world, name, options, credentials);
     await mount.start();
     return mount;
   }
@@ -102,22 +119,46 @@ class Run {
     throw new Stuck(`${phase}: ${pending.join("; ")}`);
   }
 
+  /** Namespaces, and at times limits that are never reached. @returns the credentials of the mounts */
+  async #setUpTenant(): Promise<Credentials[]> {
+    const [world, random] = [this.#world, this.#random];
+    const isLimited = random.chance(LIMIT_CHANCE);
+    const setUp = async (client: NodeClient): Promise<void> => {
+      for (const name of world.namespaces.slice(1)) await client.call("namespaceCreate", { name });
+      this.#freeAtStart = await freeBytes(client);
+      if (!isLimited) return;
+      await client.call("tenantLimit", GENEROUS_LIMITS);
+      for (const ns of world.commonNamespaces) await client.call("namespaceLimit", { ns, ...GENEROUS_LIMITS });
+    };
+    await world.asOperator(setUp, { tls: world.site.operator, timeoutMs: START_TIMEOUT_MS });
+    if (!random.chance(GRANT_CHANCE)) return [world.credentials()];
+    const { credentials } = await grant(world, Object.fromEntries(world.namespaces.map((ns) => [ns, true])));
+    return [world.credentials(), credentials, credentials];
+  }
+
   async #setUp(): Promise<void> {
     const [world, random] = [this.#world, this.#random];
+    const kinds = random.some(select(WORKLOADS, this.#plan.workloads), world.isContended ? 1 : random.pick([1, 1, 2, 3]));
+    world.namespaces.push(...kinds.flatMap(([, { namespace }]) => namespace ?? []));
     await this.#topology.start();
+    const credentials = await this.#setUpTenant();
     for (let i = 0, count = random.pick([1, 2, 2, 2, 2, 2, 3, 3, 3, 5]); i < count; i++) {
       if (random.chance(0.3)) world.network.distanceMs.set(`m${i}`, random.pick([0.5, 1, 20]));
-      world.mounts.push(await this.#mount(`m${i}`, Mount.chooseOptions(random)));
+      const options = Object.assign(Mount.chooseOptions(random), ...kinds.map(([, { mountOptions }]) => mountOptions));
+      world.mounts.push(await this.#mount(`m${i}`, options, random.pick(credentials)));
     }
     const app = this.#app(world.mounts[0], "setup");
-    for (const [name, create] of random.some(select(WORKLOADS, this.#plan.workloads), world.isContended ? 1 : random.pick([1, 1, 2, 3]))) {
-      const directory = `/${name}`;
+    for (const [name, kind] of kinds) {
+      const namespace = kind.namespace ?? random.pick(world.commonNamespaces);
+      const directory = `/${namespace}/${name}`;
       await app.mkdir(directory);
-      const workload = create({ world, directory, random, missing: this.#missing });
+      const workload = kind.create({ world, namespace, directory, random, missing: this.#missing });
       await workload.setUp?.(app);
       this.#workloads.push(workload);
     }
     await app.fsyncDirectory("/");
+    const snapshotChance = kinds.some(([, { wantsSnapshots }]) => wantsSnapshots) ? 1 - SNAPSHOT_CHANCE : SNAPSHOT_CHANCE;
+    if (random.chance(snapshotChance)) this.#snapshots = new SnapshotOperator(world, world.commonNamespaces);
   }
 
   /** An application makes `burst` steps at its own pace after each stir, and then ever fewer. */
@@ -164,41 +205,40 @@ class Run {
   async #flush(mount: Mount): Promise<void> {
     const app = this.#app(mount, "flush");
     await attempt(app, () => app.fsyncDirectory("/"), { mayConflict: true });
-    await app.writeFile(`/probe-${mount.name}`, "probe", { fsync: true });
+    await app.writeFile(`/default/probe-${mount.name}`, "probe", { fsync: true });
     await app.fsyncDirectory("/");
   }
 
-  async #readTree(app: Application, directory: string): Promise<string[]> {
-    const contents: string[] = [];
-    for (const { name, isDirectory } of await app.list(directory)) {
-      const path = `${directory}/${name}`;
-      contents.push(...(isDirectory ? await this.#readTree(app, path) : [await app.readFile(path)]));
-    }
-    return contents;
-  }
-
   async #verify(): Promise<void> {
+    const world = this.#world;
     const app = this.#app(await this.#mount("new", {}), "verify");
-    this.#world.isOver = true;
+    world.isOver = true;
+    this.#stored.checkReferences();
     for (const workload of this.#workloads) await workload.verify(app);
-    const recovered = await this.#readTree(app, RECOVERED).catch((error: unknown) => {
-      if (error instanceof CallError && error.code === "ENOENT") return [];
-      throw error;
-    });
+    const recovered: string[] = [];
+    for (const ns of world.namespaces) recovered.push(...((await readTree(app, `/${ns}/${RECOVERED}`).catch(orAbsent)) ?? []));
     this.#missing.verify(recovered);
-    await empty(app, "");
+    for (const ns of world.namespaces) {
+      await empty(app, `/${ns}/${RECOVERED}`);
+      await empty(app, `/${ns}`);
+      await emptyTrash(app, ns);
+    }
     await app.fsyncDirectory("/");
     await app.mount.unmount();
   }
 
-  async #readSnapshot(name: string): Promise<Application> {
-    const app = this.#app(await this.#mount(`of-${name}`, { snapshot: name }), "verify");
-    await this.#readTree(app, "");
-    return app;
+  /** Once all mounts have ended, only stored data uses space. */
+  async #checkSpace(): Promise<void> {
+    await this.#world.asOperator(async (client) => {
+      const { limits, used } = (await client.call("tenantLimit", {})).response;
+      const expected = Math.min(this.#freeAtStart, (limits.bytes ?? Number.POSITIVE_INFINITY) - used.bytes);
+      const free = await freeBytes(client);
+      if (free < expected) this.#world.history.find("reserved space leaks", `${free} bytes are free, expected ${expected}`);
+    });
   }
 
   async #isCollected(withinMs: number): Promise<boolean> {
-    for (let waitedMs = 0; this.#topology.chunkCount() > 0; waitedMs += POLL_MS) {
+    for (let waitedMs = 0; this.#stored.chunks().some((chunk) => !this.#world.wiretap.mayStayHeld(chunk)); waitedMs += POLL_MS) {
       if (waitedMs >= withinMs) return false;
       await sleep(POLL_MS);
     }
@@ -208,10 +248,14 @@ class Run {
   /** SPACE-1, SPACE-2, SPACE-5: the namespace is empty now. After faults, a mount may hold chunks until it ends, and some are left to a sweep. */
   async #checkChunks(hadFaults: boolean): Promise<void> {
     const world = this.#world;
-    const leak = (rule: string): void => world.history.find(rule, `${this.#topology.chunkCount()} chunks in an empty namespace`);
+    const leak = (rule: string): void => world.history.find(rule, `${this.#stored.chunks().length} chunks in an empty namespace`);
     if (!hadFaults && !(await this.#isCollected(COLLECTION_MS))) leak("chunks are not collected");
+    await sleep(IDLE_MS);
+    this.#stored.checkReferences();
+    for (const mount of world.mounts) mount.checkIdle();
     await this.#within("unmount", Promise.all(world.mounts.map((mount) => mount.unmount())));
-    if (this.#topology.chunkCount() === 0 || !this.#random.chance(0.3)) return;
+    await this.#checkSpace();
+    if (this.#stored.chunks().length === 0 || !this.#random.chance(0.3)) return;
     await world.endOperatorSessions();
     await sleep(COLLECTION_AFTER_CRASH_MS);
     const isSwept = await world.asOperator(collectGarbage).then(
@@ -222,7 +266,7 @@ class Run {
         throw error;
       },
     );
-    if (isSwept && this.#topology.chunkCount() > 0) leak("chunks outlast kiseki gc");
+    if (isSwept && this.#stored.chunks().length > 0) leak("chunks outlast kiseki gc");
   }
 
   async main(): Promise<void> {
@@ -231,11 +275,9 @@ class Run {
     await sleep(RECONNECT_MS);
     await this.#within("flush", Promise.all(this.#world.mounts.map((mount) => this.#flush(mount))));
     await this.#within("verification", this.#verify());
-    if (this.#snapshots !== null)
-      await this.#within(
-        "snapshots",
-        this.#snapshots.verifyAndDelete((name) => this.#readSnapshot(name)),
-      );
+    const mountSnapshot = async ({ ns, name }: Snapshot) =>
+      this.#app(await this.#mount(`of-${name}`, { namespace: ns, snapshot: name }), "verify");
+    if (this.#snapshots !== null) await this.#within("snapshots", this.#snapshots.verifyAndDelete(mountSnapshot, this.#workloads));
     await this.#checkChunks(hadFaults);
   }
 }
@@ -260,6 +302,7 @@ export async function runSeed(seed: number, plan: Plan, directory: string): Prom
   const world = new World(plan.site, directory);
   const { history, network } = world;
   Object.assign(tcpTls, { listen: network.listen.bind(network), connect: network.connect.bind(network) });
+  logViolationsTo({ error: (found) => history.find("an invariant is violated", JSON.stringify(found)) });
   scheduler.onUncaught = (error) => history.find("uncaught error", (error instanceof Error && error.stack) || String(error));
   const main = () =>
     new Run(world, plan).main().catch((error: unknown) => {

@@ -1,5 +1,5 @@
 /** One storage node with its disk, and the faults that strike it. */
-import { cpSync, existsSync, mkdirSync, readdirSync } from "node:fs";
+import { cpSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { StorageNode } from "../../src/node/storage-node.ts";
 import { MIB } from "../../src/protocol/limits.ts";
@@ -43,9 +43,16 @@ export class SingleNode implements Topology {
     this.#running = { process, node };
   }
 
-  chunkCount(): number {
-    const root = join(this.#disk.directory, "tenants", this.#world.site.tenant, "chunks");
-    return existsSync(root) ? readdirSync(root, { recursive: true, withFileTypes: true }).filter((entry) => entry.isFile()).length : 0;
+  get chunkDirectory(): string {
+    return join(this.#disk.directory, "tenants", this.#world.site.tenant, "chunks");
+  }
+
+  get disks(): Disk[] {
+    return [this.#disk];
+  }
+
+  get ownerDisk(): Disk | null {
+    return this.#running === null ? null : this.#disk;
   }
 
   /** A fault that ends the node's process, and starts another after `ms`. */

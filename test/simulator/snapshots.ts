@@ -1,27 +1,31 @@
 /**
  * An operator creates, rereads and deletes snapshots at random moments, concurrently with the workloads and faults. The snapshots that
- * remain are mounted at the end, after all live files have been deleted.
+ * remain are mounted at the end, after all live files have been deleted, and compared with the workloads' models.
  */
-import { NodeError, TransportError } from "../../src/protocol/errors.ts";
+import { NodeError } from "../../src/protocol/errors.ts";
 import { MIB, RESPONSE_RECORDS_MAX } from "../../src/protocol/limits.ts";
 import { inodeOfKey, isAttrKey } from "../../src/protocol/model/record-keys.ts";
 import { snapshotAddress } from "../../src/protocol/model/snapshots.ts";
 import type { NodeClient } from "../../src/transport/rpc-client/node-client.ts";
 import { type Application, brief } from "./application.ts";
 import { attempt, Write } from "./checks.ts";
+import { unlessRefused } from "./operator.ts";
 import { stream } from "./runtime/random.ts";
+import { scheduler } from "./runtime/scheduler.ts";
 import { sleep } from "./runtime/time.ts";
-import type { World } from "./world.ts";
+import { readTree } from "./workloads/trees.ts";
+import type { Workload } from "./workloads/workload.ts";
+import type { Snapshot, World } from "./world.ts";
 
-const NS = "default";
 /** Rewritten and closed before each snapshot, which must then have that content. */
-const WITNESS = "/witness";
+const WITNESS = "witness";
+/** At the start of a Write's line. */
+const WRITE_ID = /^[\w-]+\.\d+(?= )/gm;
 const STEPS_MAX = 8;
 /** Exceeds the grace period and the interval of garbage collection. */
 const COLLECTION_MS = 45_000;
 
-interface Taken {
-  readonly name: string;
+interface Taken extends Snapshot {
   readonly id: number;
   /** null: a fault excuses other content. */
   readonly witness: string | null;
@@ -30,8 +34,7 @@ interface Taken {
 }
 
 /** Hashes all records and counters. */
-async function digestOf(client: NodeClient, id: number): Promise<string> {
-  const ns = snapshotAddress(NS, id);
+async function digestOf(client: NodeClient, ns: string): Promise<string> {
   const hash = new Bun.CryptoHasher("sha256");
   const none = new Uint8Array();
   for (let from: Uint8Array = none, more = true; more; ) {
@@ -51,11 +54,18 @@ async function digestOf(client: NodeClient, id: number): Promise<string> {
 
 export class SnapshotOperator {
   readonly #world: World;
+  readonly #namespaces: readonly string[];
   readonly #random = stream("snapshots");
   #taken: Taken[] = [];
 
-  constructor(world: World) {
+  constructor(world: World, namespaces: readonly string[]) {
     this.#world = world;
+    this.#namespaces = namespaces;
+  }
+
+  #setTaken(taken: Taken[]): void {
+    this.#taken = taken;
+    this.#world.snapshots = taken;
   }
 
   /** Runs until the applications finish. `app` writes the witness. */
@@ -66,24 +76,21 @@ export class SnapshotOperator {
       if (world.isEnding) return;
       await sleep(random.scale(0.01, 1_000));
       const old = this.#taken.length > 0 && random.chance(0.5) ? random.pick(this.#taken) : null;
-      // A command fails during an outage, which is no finding.
-      await (old === null ? this.#create(app, `s${step}`) : this.#revisit(old)).catch((error: unknown) => {
-        if (!(error instanceof TransportError || error instanceof NodeError)) throw error;
-        world.history.note("operator", error.message);
-      });
+      await unlessRefused(world, old === null ? this.#create(app, random.pick(this.#namespaces), `s${step}`) : this.#revisit(old));
     }
   }
 
-  async #create(app: Application, name: string): Promise<void> {
+  async #create(app: Application, ns: string, name: string): Promise<void> {
     const world = this.#world;
     const { text } = new Write(app, Math.round(this.#random.scale(10, MIB / 8)));
-    const failure = await attempt(app, () => app.writeFile(WITNESS, text));
+    const failure = await attempt(app, () => app.writeFile(`/${ns}/${WITNESS}`, text));
     await world.asOperator(async (client) => {
-      const { id } = (await client.call("snapshotCreate", { ns: NS, name, token: 0 })).response.snapshot;
-      world.history.note("operator", `created snapshot ${name}`);
+      const fromMs = scheduler.nowMs;
+      const { id } = (await client.call("snapshotCreate", { ns, name, token: 0 })).response.snapshot;
+      world.history.note("operator", `created snapshot ${name} of ${ns}`);
       const isCertain = failure === null && world.powerLostMs === 0 && !world.wasCutOff(app.mount);
-      const taken: Taken = { name, id, witness: isCertain ? text : null, digest: null };
-      this.#taken.push(taken);
+      const taken: Taken = { ns, name, id, period: world.periodSince(fromMs), witness: isCertain ? text : null, digest: null };
+      this.#setTaken([...this.#taken, taken]);
       await this.#compare(client, taken);
     });
   }
@@ -92,14 +99,18 @@ export class SnapshotOperator {
     await this.#world.asOperator(async (client) => {
       await this.#compare(client, taken);
       if (this.#random.chance(0.4)) return;
-      this.#taken = this.#taken.filter((other) => other !== taken);
-      await client.call("snapshotDelete", { ns: NS, id: taken.id });
-      this.#world.history.note("operator", `deleted snapshot ${taken.name}`);
+      await this.#delete(client, taken);
     });
   }
 
+  async #delete(client: NodeClient, taken: Taken): Promise<void> {
+    this.#setTaken(this.#taken.filter((other) => other !== taken));
+    await client.call("snapshotDelete", { ns: taken.ns, id: taken.id });
+    this.#world.history.note("operator", `deleted snapshot ${taken.name}`);
+  }
+
   async #compare(client: NodeClient, taken: Taken): Promise<void> {
-    const digest = await digestOf(client, taken.id).catch((error: unknown) => {
+    const digest = await digestOf(client, snapshotAddress(taken.ns, taken.id)).catch((error: unknown) => {
       if (error instanceof NodeError && error.code === "not_found" && error.message.startsWith("snapshot"))
         this.#world.history.find("a snapshot is lost", `${taken.name}: ${error.message}`);
       throw error;
@@ -108,21 +119,37 @@ export class SnapshotOperator {
     if (digest !== taken.digest) this.#world.history.find("a snapshot changes", taken.name);
   }
 
-  /** After the faults, when the live namespace is empty. `readAll` mounts a snapshot, reads every file, and returns the mount's application. */
-  async verifyAndDelete(readAll: (name: string) => Promise<Application>): Promise<void> {
+  /**
+   * After the faults, when the live namespaces are empty. The snapshots are read and deleted in random order, so that each must survive the purge of others.
+   * `mount` gives an application on a new mount of the snapshot.
+   */
+  async verifyAndDelete(mount: (snapshot: Snapshot) => Promise<Application>, workloads: readonly Workload[]): Promise<void> {
     const world = this.#world;
     if (this.#taken.length > 0) await sleep(COLLECTION_MS);
-    for (const taken of this.#taken) {
+    for (const taken of this.#random.some(this.#taken, this.#taken.length)) {
       await world.asOperator((client) => this.#compare(client, taken));
-      const app = await readAll(taken.name);
-      const witness = taken.witness === null ? null : await app.readFile(WITNESS);
-      if (witness !== taken.witness) world.history.find("closed data is not in a snapshot", `${taken.name} has ${brief(witness ?? "")}`);
+      const app = await mount(taken);
+      await this.#checkContent(app, taken);
+      for (const workload of workloads) await workload.checkSnapshot?.(app, taken.period, taken.ns);
       await app.mount.unmount();
+      await world.asOperator((client) => this.#delete(client, taken));
     }
     // Commands that timed out may have left others.
     await world.asOperator(async (client) => {
-      const { snapshots } = (await client.call("snapshotList", { ns: NS })).response;
-      for (const { id } of snapshots) await client.call("snapshotDelete", { ns: NS, id });
+      for (const ns of this.#namespaces)
+        for (const { id } of (await client.call("snapshotList", { ns })).response.snapshots)
+          await client.call("snapshotDelete", { ns, id });
     });
+  }
+
+  /** Every file is readable, and none has a write that began after the snapshot. */
+  async #checkContent(app: Application, { ns, name, period, witness }: Taken): Promise<void> {
+    const { history, writtenMs } = this.#world;
+    for (const content of await readTree(app, `/${ns}`)) {
+      const later = content.match(WRITE_ID)?.find((id) => (writtenMs.get(id) ?? 0) > period.toMs);
+      if (later !== undefined) history.find("a snapshot has later data", `${later} is in ${name}`);
+    }
+    const found = witness === null ? null : await app.readFile(`/${ns}/${WITNESS}`);
+    if (found !== witness) history.find("closed data is not in a snapshot", `${name} has ${brief(found ?? "")}`);
   }
 }

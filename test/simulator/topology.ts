@@ -1,5 +1,6 @@
 /** The storage side of a run: one node, or a cluster. */
 import type { Fault } from "./faults.ts";
+import type { Disk } from "./runtime/disk.ts";
 import type { World } from "./world.ts";
 
 export interface Topology {
@@ -7,10 +8,14 @@ export interface Topology {
   readonly addresses: readonly string[];
   /** Faults of the storage side, by name. */
   readonly faults: Readonly<Record<string, Fault>>;
+  /** Of the tenant's chunks. */
+  readonly chunkDirectory: string;
+  /** Of all nodes. */
+  readonly disks: readonly Disk[];
+  /** Of the node that serves the tenant; null: none does. */
+  readonly ownerDisk: Disk | null;
   /** Resolves when mounts can connect. */
   start(): Promise<void>;
-  /** Chunks in the store. */
-  chunkCount(): number;
 }
 
 export type CreateTopology = (world: World) => Topology;

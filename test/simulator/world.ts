@@ -1,5 +1,7 @@
 /** The parts of one run, and the record of its faults by which the checks tell an excused result from a finding. */
+import type { Credentials } from "../../src/crypto/credentials.ts";
 import { NodeClient } from "../../src/transport/rpc-client/node-client.ts";
+import type { TlsIdentity } from "../../src/transport/transport.ts";
 import { VERSION } from "../../src/version.ts";
 import { History } from "./history.ts";
 import type { Mount } from "./mount.ts";
@@ -7,8 +9,10 @@ import { Network } from "./network.ts";
 import { stream } from "./runtime/random.ts";
 import { SimProcess, scheduler } from "./runtime/scheduler.ts";
 import type { Site } from "./site.ts";
+import { Wiretap } from "./wiretap.ts";
 
 export const EVERY_MOUNT = null;
+export const OPERATOR_HOST = "operator";
 /** A disturbance shorter than this ends no lease of 5 s: the last heartbeat is at most 1.7 s old, and reconnecting takes up to 2 s. */
 const HARMLESS_MS = 1_000;
 /** Disturbances this close together count as one, because the mount may not have reconnected between them. */
@@ -24,20 +28,52 @@ interface Disturbance {
   readonly isSevere: boolean;
 }
 
+/** The time during which a read, a snapshot or staging has taken its view. */
+export interface Period {
+  readonly fromMs: number;
+  readonly toMs: number;
+  /** The mounts whose closed files the view must have (SHARE-1, SNAP-1). */
+  readonly reachable: ReadonlySet<Mount>;
+}
+
+export interface Snapshot {
+  readonly ns: string;
+  readonly name: string;
+  readonly period: Period;
+}
+
+interface CommandOptions {
+  /** By default the tenant's own certificate. */
+  readonly tls?: TlsIdentity;
+  readonly host?: string;
+  readonly timeoutMs?: number;
+  /** Of an earlier command. */
+  readonly sessionId?: Uint8Array;
+}
+
 export class World {
-  readonly #operatorSessions: Uint8Array[] = [];
   readonly site: Site;
   readonly directory: string;
   readonly history: History;
-  readonly network = new Network();
+  readonly wiretap = new Wiretap();
+  readonly network = new Network((host) => this.wiretap.tap(host));
   readonly kek = crypto.getRandomValues(new Uint8Array(32));
   readonly mounts: Mount[] = [];
   addresses: readonly string[] = [];
+  /** Those in which any workload may run. */
+  readonly commonNamespaces = stream("namespaces").pick([["default"], ["default", "second"]]);
+  /** With the namespaces that a workload has to itself. */
+  readonly namespaces = [...this.commonNamespaces];
+  /** Created, and not being deleted. */
+  snapshots: readonly Snapshot[] = [];
+  /** When each Write began, by its id. */
+  readonly writtenMs = new Map<string, number>();
   /** There are no faults, and applications work without a pause. */
   readonly isContended = stream("contention").chance(0.04);
   /** When the node last lost power; 0: never. */
   powerLostMs = 0;
   wasDiskFull = false;
+  hasTightQuota = false;
   /** Failed calls that only a conflict explains, which their mount must then have logged. */
   readonly conflictReports: { readonly mount: Mount; readonly text: string }[] = [];
   /** Mounts on which a call has failed with EIO. */
@@ -94,21 +130,32 @@ export class World {
     return this.outageMs(mount, sinceMs) >= HARMLESS_MS;
   }
 
+  /** The period that ends now. After a power loss, any closed file may be lost. */
+  periodSince(fromMs: number): Period {
+    const reachable = this.mounts.filter((mount) => this.powerLostMs === 0 && !this.wasCutOff(mount, fromMs));
+    return { fromMs, toMs: scheduler.nowMs, reachable: new Set(reachable) };
+  }
+
+  /** The tenant's own. The client overwrites the KEK. */
+  credentials(): Credentials {
+    const { cluster, tenant, identity } = this.site;
+    return { cluster, tenant, ...identity, kek: new Uint8Array(this.kek) };
+  }
+
   /** Runs a command such as `kiseki gc` in a process of its own. @throws TransportError, NodeError */
-  async asOperator<T>(command: (client: NodeClient) => Promise<T>, earlierSession?: Uint8Array): Promise<T> {
-    const process = new SimProcess("operator");
+  async asOperator<T>(command: (client: NodeClient) => Promise<T>, options: CommandOptions = {}): Promise<T> {
+    const process = new SimProcess(options.host ?? OPERATOR_HOST);
+    const { ca, cert, key } = options.tls ?? this.site.identity;
     try {
       return await process.run(async () => {
-        const sessionId = earlierSession ?? crypto.getRandomValues(new Uint8Array(16));
-        if (earlierSession === undefined) this.#operatorSessions.push(sessionId);
         const client = new NodeClient({
           addrs: this.addresses,
-          tls: this.site.identity,
-          sessionId,
+          tls: { ca, cert, key },
+          sessionId: options.sessionId ?? crypto.getRandomValues(new Uint8Array(16)),
           role: "meta",
           clientVersion: VERSION,
           requestTimeoutMs: OPERATOR_TIMEOUT_MS,
-          connectTimeoutMs: OPERATOR_TIMEOUT_MS,
+          connectTimeoutMs: options.timeoutMs ?? OPERATOR_TIMEOUT_MS,
         });
         await client.connect();
         return await command(client).finally(() => client.close());
@@ -120,6 +167,6 @@ export class World {
 
   /** A fault can cut a command off before its goodbye. The node then keeps the chunks that its session might commit, for a day (SPACE-2). */
   async endOperatorSessions(): Promise<void> {
-    for (const session of this.#operatorSessions.splice(0)) await this.asOperator(async () => undefined, session);
+    for (const sessionId of this.wiretap.sessionsOf(OPERATOR_HOST)) await this.asOperator(async () => undefined, { sessionId });
   }
 }

@@ -1,11 +1,13 @@
 /** Three real storage nodes on the model of etcd, with a shared directory for chunks, and the faults that strike them. */
-import { existsSync, mkdirSync, readdirSync } from "node:fs";
+import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import type { ClusterFile } from "../../../src/node/cluster/cluster-file.ts";
+import { HEAD } from "../../../src/node/cluster/layout/key-layout.ts";
 import { prefixOf } from "../../../src/node/cluster/status/report.ts";
 import { readCluster } from "../../../src/pki/cluster.ts";
 import { INSTANCE_ID_BYTES } from "../../../src/protocol/limits.ts";
 import type { Fault } from "../faults.ts";
+import type { Disk } from "../runtime/disk.ts";
 import { type Random, stream } from "../runtime/random.ts";
 import { scheduler } from "../runtime/scheduler.ts";
 import { sleep } from "../runtime/time.ts";
@@ -17,6 +19,7 @@ import { type Running, SimulatedNode } from "./simulated-node.ts";
 
 const NAMES = ["n0", "n1", "n2"];
 const POLL_MS = 250;
+const LATE_POLL_MS = 10;
 /** A mount gives up a silent node after 5 s (CLUSTER-2). */
 const SILENCE_MS = 6_000;
 /** Within this time a single fault must end in a failover. CLUSTER-2 promises less, but a simulated disk may be slow. */
@@ -56,6 +59,7 @@ export class Cluster implements Topology {
     const gcGraceMs = random.pick([2_000, 30_000]);
     this.#nodes = NAMES.map((name) => new SimulatedNode(world, name, this.#file, gcGraceMs));
     this.addresses = this.#nodes.map(({ address }) => address);
+    this.#etcd.onPut = (host, key) => this.#checkWriter(host, key);
   }
 
   async start(): Promise<void> {
@@ -63,9 +67,16 @@ export class Cluster implements Topology {
     setInterval(() => this.#checkOwner(), POLL_MS);
   }
 
-  chunkCount(): number {
-    const root = join(this.#file.chunks, this.#world.site.tenant);
-    return existsSync(root) ? readdirSync(root, { recursive: true, withFileTypes: true }).filter((entry) => entry.isFile()).length : 0;
+  get chunkDirectory(): string {
+    return join(this.#file.chunks, this.#world.site.tenant);
+  }
+
+  get disks(): Disk[] {
+    return this.#nodes.map(({ disk }) => disk);
+  }
+
+  get ownerDisk(): Disk | null {
+    return this.#nodes.find(({ isServing }) => isServing)?.disk ?? null;
   }
 
   get #owner(): string | null {
@@ -77,6 +88,12 @@ export class Cluster implements Topology {
     const owner = this.#owner;
     for (const { name, isServing } of this.#nodes)
       if (isServing && name !== owner) this.#world.history.find("two owners", `${name} serves, but etcd names ${owner ?? "nobody"}`);
+  }
+
+  /** CLUSTER-3: a new owner has read the whole log, so nobody else may add to it. */
+  #checkWriter(host: string, key: string): void {
+    if (key === `${prefixOf(this.#file)}${HEAD}${this.#world.site.tenant}` && host !== this.#owner)
+      this.#world.history.find("a former owner writes the log", `${host} writes, but etcd names ${this.#owner ?? "nobody"}`);
   }
 
   /** CLUSTER-2: the cluster must get over one fault. With more, it may have to wait until they end. */
@@ -181,6 +198,14 @@ export class Cluster implements Topology {
         random.integer(1, 3),
       ),
     ),
+    // Requests that were sent under the node's lease arrive just after it has ended, or during the next owner's start.
+    "late-etcd-requests": this.#ofNode(async ({ name }, _ms, random) => {
+      this.#world.stir();
+      await this.#etcd.delayRequests(name, async () => {
+        for (let ms = 0; ms < SILENCE_MS && this.#owner === name; ms += LATE_POLL_MS) await sleep(LATE_POLL_MS);
+        await sleep(random.scale(1, 300));
+      });
+    }),
     "etcd-member": ({ random, ms }) => {
       const { leader } = this.#etcd.model;
       const member = leader !== null && random.chance(0.6) ? leader : random.pick(MEMBERS);

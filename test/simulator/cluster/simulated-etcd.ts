@@ -15,6 +15,12 @@ export const MEMBERS = [0, 1, 2];
 export class SimulatedEtcd {
   readonly endpoints = MEMBERS.map((member) => modelUrl(ETCD_HOST, member));
   readonly model: EtcdModel;
+  /** Called just before a host's transaction puts a key. */
+  onPut: (host: string, key: string) => void = () => {};
+  /** The sender of the request that is being served. */
+  #sender: string | null = null;
+  /** The requests of each host whose requests are delayed. */
+  readonly #delayed = new Map<string, (() => void)[]>();
   readonly #process = new SimProcess(ETCD_HOST);
   /** The faults of each member that are not over. The newest decides its state. */
   readonly #faults = MEMBERS.map((): { state: MemberState }[] => []);
@@ -23,13 +29,39 @@ export class SimulatedEtcd {
     this.model = new EtcdModel(version, { members: MEMBERS.length });
     etcdNetwork.connect = (url) => {
       const client = scheduler.current;
+      const requests = new Pipe(network, client.host, this.#process);
       return new ModelChannel(this.model, memberOf(url), {
-        requests: new Pipe(network, client.host, this.#process),
+        requests: { send: (serve) => requests.send(() => this.#arrive(client.host, serve)) },
         responses: new Pipe(network, ETCD_HOST, client),
         events: new Pipe(network, WATCH_HOST, client),
       });
     };
     etcdNetwork.readMetrics = async (url) => this.model.metrics(memberOf(url));
+    const { store } = this.model;
+    const apply = store.apply.bind(store);
+    store.apply = (operations) => {
+      for (const operation of operations) if ("put" in operation && this.#sender !== null) this.onPut(this.#sender, operation.put.key);
+      apply(operations);
+    };
+  }
+
+  #arrive(host: string, serve: () => void): void {
+    if (this.#delayed.get(host)?.push(serve)) return;
+    this.#sender = host;
+    serve();
+    this.#sender = null;
+  }
+
+  /** A host's requests arrive, in their order, when `during` resolves. */
+  async delayRequests(host: string, during: () => Promise<void>): Promise<void> {
+    if (this.#delayed.has(host)) return;
+    const requests: (() => void)[] = [];
+    this.#delayed.set(host, requests);
+    await during();
+    await this.#process.run(() => {
+      this.#delayed.delete(host);
+      for (const serve of requests) this.#arrive(host, serve);
+    });
   }
 
   /** Puts the members into a state until `during` resolves. */

@@ -1,6 +1,6 @@
 /**
- * A node's disk: real files, with every asynchronous call run as an event of the scheduler. It can be slow, full, or lose power.
- * SQLite's own I/O bypasses it, so SQLite's files are never full, and keep all writes in a power loss.
+ * The disk of a node or of a mount's cache: real files, with every asynchronous call run as an event of the scheduler.
+ * It can be slow, full, or lose power. SQLite's own I/O bypasses it, so its files are never full, and keep all writes in a power loss.
  */
 import { Database, type Statement } from "bun:sqlite";
 import type * as Fs from "node:fs";
@@ -16,8 +16,8 @@ const TOTAL_BLOCKS = 2 ** 24;
 /** Above the time below which FileSync syncs on the event loop; that choice depends on a counter which outlives a killed node. */
 const SYNC_MIN_MS = 0.6;
 const CALL_MS = 0.05;
-const CALLBACK_CALLS = ["open", "close", "read", "write", "writev", "rename", "unlink", "ftruncate"];
-const PROMISE_CALLS = "access copyFile mkdir readdir readFile rename rm rmdir stat statfs unlink utimes writeFile".split(" ");
+const CALLBACK_CALLS = ["open", "close", "read", "readv", "write", "writev", "rename", "link", "unlink", "ftruncate"];
+const PROMISE_CALLS = "access copyFile link lstat mkdir readdir readFile rename rm rmdir stat statfs unlink utimes writeFile".split(" ");
 
 interface UnsyncedWrite {
   readonly path: string;
@@ -29,6 +29,9 @@ const disks = new WeakMap<SimProcess, Disk>();
 const descriptors = new Map<number, { readonly path: string; readonly forget: () => void }>();
 
 const currentDisk = (): Disk | undefined => (scheduler.isRunning ? disks.get(scheduler.current) : undefined);
+const isNode = (): boolean => currentDisk()?.isCache === false;
+
+const pathOf = ({ filename }: Database): string => filename.replace(/^file:\/\/|\?.*$/g, "");
 
 export class Disk {
   readonly directory: string;
@@ -38,9 +41,16 @@ export class Disk {
   freeBytes: number | null = null;
   unsynced: UnsyncedWrite[] = [];
   readonly databases = new Map<Database, Set<Statement>>();
+  readonly isCache: boolean;
+  onUnlinked: (path: string) => void = () => {};
 
-  constructor(directory: string) {
+  constructor(directory: string, { isCache = false } = {}) {
     this.directory = directory;
+    this.isCache = isCache;
+  }
+
+  connectionsTo(path: string): Database[] {
+    return [...this.databases.keys()].filter((database) => pathOf(database) === path);
   }
 
   /** Makes this the disk of `process`. */
@@ -62,7 +72,7 @@ export class Disk {
 
   /** Closing a database checkpoints it, which a killed process does not: the files get their earlier content back. */
   #abandonDatabases(): void {
-    const paths = [...this.databases.keys()].map(({ filename }) => filename.replace(/^file:\/\/|\?.*$/g, ""));
+    const paths = [...this.databases.keys()].map(pathOf);
     const files = paths.flatMap((path) => [path, `${path}-wal`, `${path}-journal`]).filter((path) => real.existsSync(path));
     const contents = files.map((path) => real.readFileSync(path));
     for (const [database, statements] of [...this.databases]) {
@@ -124,7 +134,7 @@ function closeSync(fd: number): void {
 function writeSync(fd: number, bytes: Uint8Array, offset?: number, length?: number, position?: number): number {
   const disk = currentDisk();
   const path = descriptors.get(fd)?.path;
-  if (disk !== undefined && path !== undefined && length !== undefined && position !== undefined) {
+  if (disk?.isCache === false && path !== undefined && length !== undefined && position !== undefined) {
     const { size } = real.fstatSync(fd);
     if (disk.freeBytes === 0 && position + length > size) throw systemError("ENOSPC");
     const before = new Uint8Array(length);
@@ -134,8 +144,22 @@ function writeSync(fd: number, bytes: Uint8Array, offset?: number, length?: numb
   return real.writeSync(fd, bytes, offset, length, position);
 }
 
+function unlinkSync(path: string): void {
+  real.unlinkSync(path);
+  currentDisk()?.onUnlinked(path);
+}
+
 function renameSync(from: string, to: string): void {
   real.renameSync(from, to);
+  named(from, to);
+}
+
+function linkSync(from: string, to: string): void {
+  real.linkSync(from, to);
+  named(from, to);
+}
+
+function named(from: string, to: string): void {
   // Garbage collection compares a chunk's mtime with the clock.
   real.utimesSync(to, new Date(), new Date());
   for (const write of currentDisk()?.unsynced ?? []) if (write.path === from) Object.assign(write, { path: to });
@@ -149,11 +173,17 @@ function statfsSync(): object {
 
 function fileHandle(fd: number): object {
   const syncFile = () => new Promise((resolve) => sync(fd, resolve));
+  const close = async () => closeSync(fd);
   return {
     fd,
     sync: syncFile,
     datasync: syncFile,
-    close: async () => closeSync(fd),
+    close,
+    [Symbol.asyncDispose]: close,
+    stat: (options?: Fs.StatOptions) => promised(() => real.fstatSync(fd, options)),
+    read: (buffer: Uint8Array, ...range: [number, number, number]) =>
+      promised(() => ({ buffer, bytesRead: real.readSync(fd, buffer, ...range) })),
+    write: (bytes: Uint8Array, ...range: [number, number, number]) => promised(() => ({ bytesWritten: writeSync(fd, bytes, ...range) })),
     writeFile: (data: Uint8Array) => promised(() => real.writeFileSync(fd, data)),
   };
 }
@@ -185,7 +215,7 @@ function trackDatabases(): void {
 
 export function installDisk(): void {
   const syncNow = (fd: number): void => beginSync(fd)();
-  Object.assign(fs, { openSync, closeSync, writeSync, renameSync, statfsSync });
+  Object.assign(fs, { openSync, closeSync, writeSync, renameSync, linkSync, unlinkSync, statfsSync });
   Object.assign(fs, { fsync: sync, fdatasync: sync, fsyncSync: syncNow, fdatasyncSync: syncNow });
   for (const name of CALLBACK_CALLS) {
     fs[name] = (...values: unknown[]) => {
@@ -199,8 +229,8 @@ export function installDisk(): void {
   // An address that is never aligned: chunks take the same path in every run.
   const ffi = require("bun:ffi");
   const { ptr } = ffi;
-  ffi.ptr = (...values: unknown[]) => (currentDisk() === undefined ? ptr(...values) : 1);
+  ffi.ptr = (...values: unknown[]) => (isNode() ? 1 : ptr(...values));
   const { file } = Bun;
-  Object.assign(Bun, { file: (path: string) => (currentDisk() === undefined ? file(path) : bunFile(path)) });
+  Object.assign(Bun, { file: (path: string) => (isNode() ? bunFile(path) : file(path)) });
   trackDatabases();
 }

@@ -8,8 +8,12 @@ installRandom();
 installDisk();
 installTime();
 await installWorkers();
-// A node's control socket: nothing connects to it here.
 Object.assign(Bun, {
+  // A restarted mount starts `kiseki scrub` for the pool of its dead process, and only logs a failure.
+  spawn: () => {
+    throw new Error("the simulator starts no processes");
+  },
+  // A node's control socket: nothing connects to it here.
   serve: ({ unix }: { unix: string }) => {
     require("node:fs").writeFileSync(unix, "");
     return { stop: async () => {}, unref: () => {} };

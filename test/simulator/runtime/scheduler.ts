@@ -127,6 +127,8 @@ class Scheduler {
   #current: SimProcess | null = null;
   #queue = new EventQueue();
   #order = 0;
+  /** Real asynchronous work, for which virtual time stands still. */
+  #outside: Promise<unknown> | null = null;
 
   get isRunning(): boolean {
     return this.#current !== null;
@@ -141,6 +143,19 @@ class Scheduler {
     const event = { atMs, order: this.#order++, process, callback };
     this.#queue.push(event);
     return event;
+  }
+
+  /** Runs work that needs the real event loop, such as WebCrypto. No event runs meanwhile, so its duration changes nothing. */
+  outside<T>(work: () => Promise<T>): Promise<T> {
+    const process = this.current;
+    return new Promise((resolve, reject) => {
+      process.post(0, () => {
+        this.#outside = work().then(
+          (result) => process.post(0, () => resolve(result)),
+          (error) => process.post(0, () => reject(error)),
+        );
+      });
+    });
   }
 
   /** The event keeps its time and place, so it precedes all that are not due yet. */
@@ -161,14 +176,16 @@ class Scheduler {
         });
     });
     const turn = (): void => {
-      for (let i = 0; i < EVENTS_PER_TURN && !isOver; i++) {
+      for (let i = 0; i < EVENTS_PER_TURN && !isOver && this.#outside === null; i++) {
         if (this.events < eventsMax && this.#step()) continue;
         outcome.reject(new Error(`the run does not end after ${this.events} events`));
         isOver = true;
       }
-      this.#current = null;
+      const outside = this.#outside;
+      [this.#current, this.#outside] = [null, null];
       if (isOver) ended.resolve();
-      else realSetImmediate(turn);
+      else if (outside === null) realSetImmediate(turn);
+      else outside.then(() => realSetImmediate(turn));
     };
     const ended = Promise.withResolvers<void>();
     outcome.promise.catch(() => {});

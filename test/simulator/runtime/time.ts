@@ -77,6 +77,7 @@ export function installTime(): void {
       signal?.addEventListener("abort", () => reject(signal.reason));
       setTimeout(resolve, ms, value);
     });
+  require("node:timers/promises").setImmediate = () => sleep(TURN_MS);
   AbortSignal.timeout = (ms) => {
     const controller = new AbortController();
     setTimeout(() => controller.abort(new DOMException("The operation timed out.", "TimeoutError")), ms);

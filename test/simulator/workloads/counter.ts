@@ -55,13 +55,14 @@ export function counter({ world, directory, random }: Setting): Workload {
       const held: Section = { app, isExclusive, fromMs: scheduler.nowMs, toMs: 0, read: 0, isSynced: false };
       held.read = Number(await app.read(file));
       await linger(app);
-      // A job that holds its lock through a fault.
-      if (app.random.chance(holdChance))
-        await Promise.race([world.stirred.promise.then(() => sleep(app.random.scale(100, 5_000))), sleep(HOLD_MAX_MS)]);
+      // A job that holds its lock through a fault. One that has got it during a fault may have it from a mount that is about to return.
+      const isKept = app.random.chance(world.isDisturbed && !world.wasCutOff(app.mount, held.fromMs) ? 0.8 : holdChance);
+      if (isKept) await Promise.race([world.stirred.promise.then(() => sleep(app.random.scale(100, 5_000))), sleep(HOLD_MAX_MS)]);
       held.toMs = scheduler.nowMs;
+      const rereads = !isExclusive || isKept;
+      if (rereads && Number(await app.read(file)) !== held.read && world.powerLostMs === 0)
+        world.history.find("a file changes under a lock", `${app} in ${path}`);
       if (isExclusive) await app.write(file, String(held.read + 1).padStart(DIGITS, "0"));
-      else if (Number(await app.read(file)) !== held.read && world.powerLostMs === 0)
-        world.history.find("a file changes under a shared lock", `${app} in ${path}`);
       held.isSynced = isExclusive && app.random.chance(fsyncChance);
       if (held.isSynced) await app.fsync(file);
       if (app.random.chance(0.5)) await app.lock(file, kind, "unlock");

@@ -16,7 +16,7 @@ interface Truncation {
   syncedMs: number;
 }
 
-export function log({ world, directory, random, missing }: Setting): Workload {
+export function log({ world, namespace, directory, random, missing }: Setting): Workload {
   const path = `${directory}/log`;
   const lengthOf = lengths(random);
   const fsyncChance = random.pick([0, 0.3, 1]);
@@ -113,5 +113,10 @@ export function log({ world, directory, random, missing }: Setting): Workload {
     steps: [...Array(writers).fill(appending), ...(hasTruncations ? [rotating] : []), ...Array(random.integer(0, 2)).fill(reading)],
     setUp: (app) => app.writeFile(path, ""),
     verify: read,
+    checkSnapshot: async (app, period, ns) => {
+      if (ns !== namespace || hasTruncations) return;
+      const found = parse(app, await app.readFile(path));
+      for (const write of writes.values()) if (write.mustBeIn(period) && !found.has(write)) write.missedBy(app, path);
+    },
   };
 }

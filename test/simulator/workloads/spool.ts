@@ -2,11 +2,12 @@
 import { OpenFlag } from "../../../src/fs/posix/vfs.ts";
 import { type Application, brief, CallError } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
+import { orAbsent } from "../model.ts";
 import { scheduler } from "../runtime/scheduler.ts";
 import { sleep } from "../runtime/time.ts";
 import { lengths, type Setting, type Workload } from "./workload.ts";
 
-export function spool({ world, directory, random, missing }: Setting): Workload {
+export function spool({ world, namespace, directory, random, missing }: Setting): Workload {
   const lengthOf = lengths(random);
   const fsyncChance = random.pick([0, 0, 0.3, 1]);
   /** Identical bytes produce the same chunk. */
@@ -69,6 +70,10 @@ export function spool({ world, directory, random, missing }: Setting): Workload 
     steps: [...Array(random.pick([1, 2, world.mounts.length])).fill(producing), ...Array(random.integer(0, 2)).fill(consuming)],
     verify: async (app) => {
       for (const file of files) await consume(app, file, false);
+    },
+    checkSnapshot: async (app, period, ns) => {
+      for (const { path, write } of ns === namespace && !mayConflict ? files : [])
+        if (write.mustBeIn(period) && (await app.readFile(path).catch(orAbsent)) !== write.text) write.missedBy(app, path);
     },
   };
 }

@@ -1,7 +1,9 @@
 /** SHARE-2, SHARE-4: applications build small trees, and several of them delete the same tree at once, as `rm -rf` does. */
-import { type Application, CallError } from "../application.ts";
+import { type Application, CallError, READ_BYTES } from "../application.ts";
 import { attempt } from "../checks.ts";
 import type { Setting, Workload } from "./workload.ts";
+
+const TREE_FILE_MAX_BYTES = 5 * READ_BYTES;
 
 /** Deletes everything in a directory. Like `rm -f`, it ignores entries that are gone already. */
 export async function empty(app: Application, directory: string): Promise<void> {
@@ -14,6 +16,16 @@ export async function empty(app: Application, directory: string): Promise<void> 
     if (isDirectory) await empty(app, path);
     await app.remove(isDirectory ? "rmdir" : "unlink", path).catch(ignoreMissing);
   }
+}
+
+/** The content of every file below a directory. Of a huge sparse file, only the start. */
+export async function readTree(app: Application, directory: string): Promise<string[]> {
+  const contents: string[] = [];
+  for (const { name, isDirectory } of await app.list(directory)) {
+    const path = `${directory}/${name}`;
+    contents.push(...(isDirectory ? await readTree(app, path) : [await app.readFile(path, TREE_FILE_MAX_BYTES)]));
+  }
+  return contents;
 }
 
 export function trees({ world, directory, random }: Setting): Workload {

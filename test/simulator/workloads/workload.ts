@@ -3,11 +3,12 @@ import type { Application } from "../application.ts";
 import type { Missing } from "../checks.ts";
 import type { Random } from "../runtime/random.ts";
 import { sleep } from "../runtime/time.ts";
-import type { World } from "../world.ts";
+import type { Period, World } from "../world.ts";
 
 export interface Setting {
   readonly world: World;
-  /** Exists, and is this workload's alone. */
+  readonly namespace: string;
+  /** Exists in that namespace, and is this workload's alone. */
   readonly directory: string;
   /** Chooses the variant. */
   readonly random: Random;
@@ -23,6 +24,8 @@ export interface Workload {
   finish?(app: Application): Promise<void>;
   /** On a new mount, after all others are flushed. */
   verify(app: Application): Promise<void>;
+  /** On a mount of a snapshot of namespace `ns`, which was created during `period`. */
+  checkSnapshot?(app: Application, period: Period, ns: string): Promise<void>;
 }
 
 /** A generator of write lengths: all inline in the metadata, or some in chunks, or some of several blocks. */

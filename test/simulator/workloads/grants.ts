@@ -1,0 +1,110 @@
+/**
+ * CRED-9, GRANT-1, GRANT-4: while one application changes a dataset, the operator grants read access to it, and later revokes that.
+ * The holder mounts the dataset and reads it. It also sends the requests that its grant does not allow.
+ */
+import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
+import { NodeError, TransportError } from "../../../src/protocol/errors.ts";
+import { ROOT_INO } from "../../../src/protocol/limits.ts";
+import { inodeKey } from "../../../src/protocol/model/record-keys.ts";
+import type { NodeClient } from "../../../src/transport/rpc-client/node-client.ts";
+import { Application } from "../application.ts";
+import { attempt } from "../checks.ts";
+import { Model } from "../model.ts";
+import { Mount } from "../mount.ts";
+import { type Grant, grant, unlessRefused } from "../operator.ts";
+import { sleep } from "../runtime/time.ts";
+import { changeFile, newText } from "./archive.ts";
+import type { Setting, Workload } from "./workload.ts";
+
+const NAMES = ["a", "b", "c"];
+/** Another namespace has this file, so that there are chunks outside the grant. */
+const SECRET = "/default/secret";
+const REVOCATION_MS = 2_000;
+const GRANTS_MAX = 3;
+
+export function grants({ world, directory, namespace: ns }: Setting): Workload {
+  const model = new Model(
+    world,
+    NAMES.map((name) => `${directory}/${name}`),
+  );
+  let holder: { readonly grant: Grant; readonly app: Application } | null = null;
+  let count = 0;
+
+  async function begin(): Promise<void> {
+    const given = await grant(world, { [ns]: false });
+    const mount = new Mount(world, `holder${count++}`, { namespace: ns, hard: "true" }, given.credentials);
+    await mount.start();
+    holder = { grant: given, app: new Application(world, mount, `${mount.name}-reader`) };
+  }
+
+  async function requireRefusal({ credentials }: Grant, rule: string, request: (client: NodeClient) => Promise<unknown>): Promise<void> {
+    try {
+      await world.asOperator(request, { tls: credentials, host: "holder" });
+      world.history.find(rule, "the request has succeeded");
+    } catch (error) {
+      if (!(error instanceof NodeError || error instanceof TransportError)) throw error;
+      world.history.note("holder", error.message);
+    }
+  }
+
+  async function trespass(app: Application, given: Grant): Promise<void> {
+    const keys = [inodeKey(ROOT_INO)];
+    const foreign = [...world.wiretap.namespacesOf].filter(([, namespaces]) => !namespaces.has(ns));
+    const id = Uint8Array.fromHex(app.random.pick(foreign)[0]);
+    const requests: Record<string, (client: NodeClient) => Promise<unknown>> = {
+      "commits to a read-only namespace": (client) => client.call("commit", { ns, delta: makeDelta(1) }),
+      "reads another namespace": (client) => client.call("get", { ns: "default", keys }),
+      "reads another namespace's chunk": async (client) => {
+        await client.call("chunkGet", { id, offset: 0, length: 1 });
+        if (world.wiretap.namespacesOf.get(id.toHex())?.has(ns)) throw new NodeError("not_found", "the dataset has got the chunk since");
+      },
+      "creates a snapshot": (client) => client.call("snapshotCreate", { ns, name: "forbidden", token: 0 }),
+    };
+    const [what, request] = app.random.pick(Object.entries(requests));
+    await requireRefusal(given, `a grant ${what}`, request);
+  }
+
+  async function end({ grant: given, app }: NonNullable<typeof holder>): Promise<void> {
+    holder = null;
+    await unlessRefused(world, app.mount.unmount());
+    const revoke = (client: NodeClient) => client.call("certificateRevoke", { serials: [given.serial], force: false, all: false });
+    if ((await unlessRefused(world, world.asOperator(revoke, { tls: world.site.operator }))) === null) return;
+    await sleep(REVOCATION_MS);
+    revoked.push(given);
+    await useRevoked(given);
+  }
+
+  const revoked: Grant[] = [];
+  const useRevoked = (given: Grant) =>
+    requireRefusal(given, "a revoked grant is served", (client) => client.call("get", { ns, keys: [inodeKey(ROOT_INO)] }));
+
+  async function hold(app: Application): Promise<void> {
+    const now = holder;
+    if (now === null) return count < GRANTS_MAX ? void (await unlessRefused(world, begin())) : undefined;
+    await attempt(now.app, () => model.checkLive(now.app, app.random.pick(model.paths), "a grant's view"), { mayLoseOpenFile: true });
+    await trespass(app, now.grant);
+    if (app.random.chance(0.15)) await end(now);
+  }
+
+  let holding: Application | null = null;
+  return {
+    steps: [
+      (app) => attempt(app, () => changeFile(app, model)),
+      (app) => {
+        holding = app;
+        return hold(app);
+      },
+    ],
+    setUp: async (app) => {
+      await app.writeFile(SECRET, newText(app).padEnd(100_000, "secret"), { fsync: true });
+      for (const path of model.paths) await changeFile(app, model, [path]);
+    },
+    finish: async (app) => (app === holding && holder !== null ? await end(holder) : undefined),
+    verify: async (app) => {
+      await model.verify(app);
+      // After all restarts and failovers.
+      for (const given of revoked) await useRevoked(given);
+    },
+    checkSnapshot: async (app, period, of) => (of === ns ? await model.checkSnapshot(app, period) : undefined),
+  };
+}
