@@ -5,6 +5,7 @@ import type { RevokedList } from "../../pki/revoked.ts";
 import type { GrantRegistry } from "../grants/grant-registry.ts";
 import type { Grants } from "../grants/grants.ts";
 import type { NodeLogger } from "../logger.ts";
+import type { Sessions } from "../sessions/sessions.ts";
 import type { NodeListener } from "./listener.ts";
 
 /** A revocation takes effect within this time. */
@@ -18,6 +19,7 @@ export class CertificateWatch {
   readonly #revoked: RevokedList;
   readonly #listener: NodeListener;
   readonly #grants: Grants;
+  readonly #sessions: Sessions;
   readonly #registry: GrantRegistry;
   readonly #logger: NodeLogger;
   #loggedProblem: string | null = null;
@@ -26,10 +28,11 @@ export class CertificateWatch {
     pkiDirectory: string,
     revoked: RevokedList,
     listener: NodeListener,
-    node: { grants: Grants; grantRegistry: GrantRegistry },
+    node: { grants: Grants; grantRegistry: GrantRegistry; sessions: Sessions },
     logger: NodeLogger,
   ) {
     this.#grants = node.grants;
+    this.#sessions = node.sessions;
     this.#registry = node.grantRegistry;
     this.#pkiDirectory = pkiDirectory;
     this.#revoked = revoked;
@@ -56,6 +59,7 @@ export class CertificateWatch {
     this.#listener.closeRevoked();
     this.#listener.closeEndedGrants();
     this.#grants.endSessions();
+    this.#sessions.endAbandonedUploads((grant) => this.#grants.ending(grant) !== null);
   }
 
   /** Renews the node's certificate near its expiry or after a clock correction. Existing connections stay open. */
