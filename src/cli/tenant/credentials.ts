@@ -4,6 +4,8 @@ import { changePassphrase, readTenantIdentity, renewCredentialsFile } from "../.
 import { renewTenant, tenantRecord } from "../../pki/cluster.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { askNewPassphrase, askPassphrase, passphraseSource, readNewPassphrase, readPassphrase } from "../../process/passphrase.ts";
+import { dataDirectoryOf } from "../shared/connect/own-node.ts";
+import { shareSettings } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { parseDays } from "../shared/options/days.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
@@ -27,6 +29,8 @@ export async function renewTenantCommand(name: string, options: TenantRenewOptio
   }
   // Record the certificate before it can be used. An unlisted one could not be revoked by tenant name.
   issued.record();
+  const directory = dataDirectoryOf(resolve(options.ca));
+  if (directory !== null) await shareSettings(directory);
   await renewCredentialsFile(path, issued);
   const { serial, expires, earlier = [] } = tenantRecord(resolve(options.ca), name);
   process.stdout.write(`kiseki: ${path}: renewed, serial ${serial}, expires ${expires.slice(0, 10)}\n`);

@@ -61,3 +61,21 @@ test("a request's bytes are not logged", () => {
   const line = JSON.stringify(describeRequest("keyPut", { epoch: 2, wrapped: new Uint8Array(40).fill(9) }, null));
   expect(JSON.parse(line)).toEqual({ action: "keyPut", details: { epoch: 2 }, outcome: "ok" });
 });
+
+test("[AUDIT-1] the line of a refusal has at most 1 KiB, whichever field is long", () => {
+  const path = newPath();
+  const log = new AuditLog(path, rethrow);
+  const long = "\u0001".repeat(100_000);
+  const nested = Array(64).fill({ names: Array(64).fill(long.slice(0, 128)) });
+  const fields = Object.fromEntries(Array.from({ length: 5_000 }, (_, i) => [`field${i}`, i]));
+  const changes: Partial<AuditEvent>[] = [
+    { reason: long },
+    { details: { long } },
+    { details: { nested } },
+    { details: fields },
+    { who: { role: "unknown", serial: long } },
+  ];
+  for (const change of [...changes, { details: { name: "short" } }]) log.write({ ...event("aa"), ...change });
+  for (const line of readFileSync(path, "utf8").split("\n")) expect(Buffer.byteLength(line)).toBeLessThanOrEqual(1_024);
+  expect(linesOf(path)).toMatchObject([...changes.map(() => ({ action: "keyShred", truncated: true })), { details: { name: "short" } }]);
+});

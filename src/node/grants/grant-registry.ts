@@ -117,10 +117,10 @@ export class GrantRegistry {
       throw new NodeError("io", `the revocation is in force, but a restart of the node would lose it: pki/revoked: ${failure}`);
   }
 
-  #earliestMs(): number | null {
-    let earliestMs: number | null = null;
-    for (const { record } of this.#parts.records.all()) earliestMs = Math.min(earliestMs ?? record.createdMs, record.createdMs);
-    return earliestMs;
+  /** The median time of issue, which a few issuers with wrong clocks cannot move far. null: there is no grant. */
+  #pastMs(): number | null {
+    const times = Float64Array.from(this.#parts.records.all(), ({ record }) => record.createdMs).sort();
+    return times[(times.length - 1) >> 1] ?? null;
   }
 
   /** Deletes the records and revocations of grants that have certainly expired. Never rejects. */
@@ -128,7 +128,7 @@ export class GrantRegistry {
     const { records, revoked, time, shared, logger } = this.#parts;
     try {
       await shared?.loaded;
-      const expiredMs = (await time.advance(() => this.#earliestMs())) - KEPT_AFTER_EXPIRY_MS;
+      const expiredMs = (await time.advance(() => this.#pastMs())) - KEPT_AFTER_EXPIRY_MS;
       const superseded = revoked.advanceHorizon(expiredMs);
       if (superseded.length > 0) {
         await shared?.deleteRevocations(superseded);

@@ -16,14 +16,14 @@ export class ProvenTime {
   }
 
   /**
-   * `earliestMs` gives the starting point: the time of a past event, which does not depend on this start's clock; null: there is none yet.
+   * `pastMs` gives the starting point: the time of a past event, which does not depend on this start's clock; null: there is none yet.
    * @returns ms since the epoch @throws Error, one line; the system's errors
    */
-  async advance(earliestMs: () => number | null): Promise<number> {
+  async advance(pastMs: () => number | null): Promise<number> {
     const [nowMs, sinceMs] = [Date.now(), this.#advancedAtMs];
     this.#advancedAtMs = performance.now();
     const saved = readStateFile(this.#path, stateSchema)?.provenMs;
-    const candidateMs = saved === undefined ? earliestMs() : saved + this.#advancedAtMs - sinceMs;
+    const candidateMs = saved === undefined ? pastMs() : saved + this.#advancedAtMs - sinceMs;
     if (candidateMs === null) return 0;
     const provenMs = Math.floor(Math.min(nowMs, candidateMs));
     // A clock that is behind must not set it back for good.

@@ -97,7 +97,11 @@ export class ClientConnection implements FrameHandler {
     if (services.keys.isShredded(tenantName))
       throw new NodeError("key_revoked", `tenant ${tenantName} was shredded: its keys are destroyed`);
     const { proxy, member, replicaReads } = services;
-    if (op === "hello" && (request as RequestOf<"hello">).role === "chunks") return helloForChunks(this.#state, tenantName) as Reply<O>;
+    const opensForChunks = op === "hello" && (request as RequestOf<"hello">).role === "chunks";
+    // The grant may have been revoked meanwhile. After this code a client turns to the owner.
+    if (grant !== null && (opensForChunks || isForChunks) && member?.monitor.hasLease === false)
+      throw new NodeError("not_found", "this node is cut off from etcd, and serves no grants");
+    if (opensForChunks) return helloForChunks(this.#state, tenantName) as Reply<O>;
     if (isForChunks && proxy !== null && replicaReads !== null) {
       const serve = (): MaybePromise<Reply<ClientOpName>> =>
         isSnapshotRead(op, request)

@@ -45,7 +45,7 @@ export interface NodeServices {
     recoveredSince(id: Uint8Array, tenant: string, namespace: string): number | null;
   };
   /** null outside a cluster. */
-  readonly member: Pick<ClusterMember, "response" | "addresses" | "members" | "receipts"> | null;
+  readonly member: Pick<ClusterMember, "monitor" | "response" | "addresses" | "members" | "receipts"> | null;
   /** Serves chunk-only connections; null outside a cluster. */
   readonly proxy: Pick<ChunkProxy, "hello" | "handle"> | null;
   /** Serves snapshots on those connections. */

@@ -1,0 +1,227 @@
+/** A revocation holds on every node: whatever their number, the clocks, the releases of the nodes, and the state of etcd. */
+import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { X509Certificate } from "node:crypto";
+import { appendFileSync, existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { issueGrant } from "../../src/pki/certificates.ts";
+import { newCluster } from "../../src/pki/cluster.ts";
+import { revocationLine, textOfLines } from "../../src/pki/revocation-lines.ts";
+import { readRevoked } from "../../src/pki/revoked.ts";
+import { newDirectory, refused, Site } from "../recovery/site.ts";
+import { until } from "../support/deadline.ts";
+import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { grantsOf, type IssuedGrant, issueGrantFile, jobGrants, revokeAt, writeRevokedGrants } from "../support/node/grants.ts";
+import { auditLogOf, connect, identityIn } from "../support/node/modified-client.ts";
+import { releaseBinary } from "../support/releases.ts";
+
+setDefaultTimeout(300_000);
+afterAll(cleanUp);
+
+const OLD = await releaseBinary("9cc5e22");
+/** More than the files and the mirror hold. */
+const MANY = 1_100;
+
+/** "ok", or the refusal of this very node. In a cluster, a connection for chunks is not redirected. */
+async function answerOf(node: TestNode, { file }: IssuedGrant): Promise<string> {
+  const role = existsSync(join(node.dataDir, "member")) ? "chunks" : "meta";
+  return await connect(node.addr, identityIn(file), { role }).then(
+    (client) => client.close().then(() => "ok"),
+    (error: Error) => error.message,
+  );
+}
+
+function untilRevoked(nodes: readonly TestNode[], grants: readonly IssuedGrant[]): Promise<void> {
+  const answers = () => Promise.all(nodes.flatMap((node) => grants.map((grant) => answerOf(node, grant))));
+  return until(async () => (await answers()).every((answer) => answer.includes("revoked")), "every node to refuse the grants");
+}
+
+async function clockAt(offset: string): Promise<Record<string, string>> {
+  return { LD_PRELOAD: (await runOk("faketime", ["now", "printenv", "LD_PRELOAD"])).trim(), FAKETIME: offset, DONT_FAKE_MONOTONIC: "1" };
+}
+
+const pkiOf = ({ dataDir }: TestNode): string => join(dataDir, "pki");
+const lineCount = (text: string): number => text.split("\n").length - 1;
+const formatOf = async (site: Site): Promise<number> =>
+  JSON.parse((await run(KISEKI, ["cluster", "status", "--cluster", site.file, "--json"])).stdout).format.current;
+
+test("[REVOKE-2] a clock far ahead lifts no revocation, loses no record, and hides no grant from --label", async () => {
+  const first = await TestNode.start();
+  const { dataDir } = first;
+  const credentials = await first.credentials("t");
+  const [leaver, job, other] = [
+    await issueGrantFile(first, credentials),
+    await issueGrantFile(first, credentials, "--label", "job"),
+    await issueGrantFile(first, credentials, "--label", "job-2"),
+  ];
+  expect(await revokeAt(first, "--serial", leaver.serial)).toMatchObject({ status: 0 });
+  await first.stop();
+  const env = await clockAt("+60d");
+  const ahead = await TestNode.start({ dataDir, env });
+  await until(() => existsSync(join(dataDir, "proven-time.json")), "the node to look for expired grants");
+  await runOk(KISEKI, ["tenant", "revoke", "t", "--ca", pkiOf(ahead), "--label", "job"], { env });
+  await ahead.stop();
+
+  await using node = await TestNode.start({ dataDir });
+  await untilRevoked([node], [leaver, job]);
+  expect([await answerOf(node, other), lineCount(await grantsOf(dataDir))]).toEqual(["ok", 3]);
+  expect(await revokeAt(node, "--label", "jo")).toMatchObject(refused("tenant t has no grant with the label jo"));
+
+  // As after 31 days of running, which a clock that is behind then undoes.
+  await node.stop();
+  writeFileSync(join(dataDir, "proven-time.json"), JSON.stringify({ provenMs: Date.now() + 31 * 86_400_000 }));
+  const later = await TestNode.start({ dataDir, env });
+  await until(
+    async () => !readRevoked(pkiOf(later)).has(leaver.serial) && (await grantsOf(dataDir)) === "",
+    "the node to forget the grants",
+  );
+  await later.stop();
+  await node.restart();
+  expect(await answerOf(node, leaver)).toContain("expired");
+});
+
+test("[GRANT-2, REVOKE-3] the grants of 0.3.0 follow a rename; a rollback sees each revocation, or refuses the format", async () => {
+  await using node = await TestNode.start({ binary: OLD });
+  const credentials = await node.credentials("t");
+  const namespace = (...args: string[]) => runOk(KISEKI, ["namespace", ...args, "--data-addr", node.addr, "--credentials", credentials]);
+  await namespace("create", "climate");
+  const old = await issueGrantFile(node, credentials, "--namespace", "climate");
+  node.binary = KISEKI;
+  await node.restart();
+  await namespace("rename", "climate", "embargo");
+  await namespace("create", "climate");
+  const later = await issueGrantFile(node, credentials, "--namespace", "climate");
+  expect(await revokeAt(node, "--data-addr", node.addr, "--serial", old.serial)).toMatchObject({ status: 0 });
+  const listed = await runOk(KISEKI, ["tenant", "grants", "t", "--data-addr", node.addr, "--credentials", credentials]);
+  expect(listed).toMatch(new RegExp(`^serial ${old.serial}\t.*\tembargo:rw\trevoked\nserial ${later.serial}\t.*\tclimate:rw\n$`));
+  expect(await grantsOf(node.dataDir)).toBe(listed);
+
+  node.binary = OLD;
+  await node.restart();
+  await untilRevoked([node], [old]);
+  writeRevokedGrants(node, jobGrants(MANY));
+  node.binary = KISEKI;
+  await node.restart();
+  expect(existsSync(join(pkiOf(node), "grants"))).toBe(false);
+  // The command of 0.3.0 reads smaller pages.
+  for (const binary of [KISEKI, OLD])
+    expect(lineCount(await runOk(binary, ["tenant", "grants", "t", "--ca", pkiOf(node), "--data-addr", node.addr]))).toBe(MANY + 2);
+  const [backups, restored] = [tempDirectory("backups-"), newDirectory()];
+  await runOk(KISEKI, ["backup", "--data-dir", node.dataDir, "--to", backups]);
+  await runOk(KISEKI, ["restore", "--from", backups, "--data-dir", restored]);
+  expect(await grantsOf(restored)).toBe(await grantsOf(node.dataDir));
+  await node.stop();
+  for (const dataDir of [node.dataDir, restored])
+    expect(await run(OLD, ["serve", "--data-dir", dataDir, "--listen", "127.0.0.1:0"])).toMatchObject(refused("its data has format 5"));
+});
+
+test("[AUDIT-1] a certificate that TLS refuses is logged with its serial number", async () => {
+  await using node = await TestNode.start();
+  const { cluster, ca } = await newCluster();
+  const namespaces = [{ ns: "default", id: "00", isWritable: false, snapshot: null }];
+  const foreign = await issueGrant(ca, { cluster, tenant: "t", label: "", namespaces }, 60_000);
+  await expect(connect(node.addr, { ...foreign, ca: readFileSync(join(pkiOf(node), "ca.crt"), "utf8") })).rejects.toThrow();
+  const serial = new X509Certificate(foreign.cert).serialNumber.toLowerCase();
+  await until(() => auditLogOf(node).some(({ action }) => action === "connect"), "the refusal to be logged");
+  expect(auditLogOf(node).find(({ action }) => action === "connect")?.who).toEqual({ role: "unknown", serial });
+  expect(node.log()).toContain(serial);
+});
+
+test("[REVOKE-3, REVOKE-1] during a rolling upgrade every node gets each revocation, or the command fails", async () => {
+  const site = await Site.create(["--lease", "10s"]);
+  const a = await site.start("a", newDirectory(), [], OLD);
+  const credentials = await a.credentials("t");
+  const [byOld, byNew, last] = [
+    await issueGrantFile(a, credentials),
+    await issueGrantFile(a, credentials),
+    await issueGrantFile(a, credentials),
+  ];
+  const b = await site.start("b");
+  const outcomes = await Promise.all([revokeAt(a, "--serial", byOld.serial), revokeAt(b, "--serial", byNew.serial)]);
+  expect(outcomes.map(({ status }) => status)).toEqual([0, 0]);
+  await untilRevoked([a, b], [byOld, byNew]);
+
+  // More than the 1 MiB of 0.3.0.
+  const lines = jobGrants(20_000).map(({ serial, expiresMs }) => revocationLine(serial, "t", expiresMs));
+  appendFileSync(join(pkiOf(b), "revoked"), textOfLines(lines));
+  expect(await revokeAt(b, "--serial", last.serial)).toMatchObject(refused("nodes of an older release (a) do not get them"));
+  expect(await site.status()).toMatchObject(refused("node b: revocations are in force on this node, but have not reached all others"));
+
+  a.binary = KISEKI;
+  await a.restart();
+  expect(await answerOf(a, last)).toContain("revoked");
+  await site.untilHealthy();
+  expect([await formatOf(site), readRevoked(pkiOf(a)).size]).toEqual([6, 20_003]);
+  expect(await run(OLD, ["serve", "--data-dir", newDirectory(), "--listen", "127.0.0.1:0", ...site.as("c")])).toMatchObject(
+    refused("format 6"),
+  );
+  await site.kill();
+});
+
+test("[REVOKE-1, CLUSTER-5, BACKUP-9] concurrent changes on several nodes all hold, and a recovery keeps every grant", async () => {
+  const site = await Site.create(["--lease", "5s"]);
+  const backsUp = ["--metadata-backup-interval", "1s"];
+  const [a, b] = await Promise.all([site.start("a", newDirectory(), backsUp), site.start("b")]);
+  const credentials = await a.credentials("t");
+  const [ofA, ofB, whileStopped, kept] = [
+    await issueGrantFile(a, credentials),
+    await issueGrantFile(a, credentials),
+    await issueGrantFile(a, credentials),
+    await issueGrantFile(a, credentials),
+  ];
+  const limit = ({ dataDir }: TestNode, ...options: string[]) => run(KISEKI, ["tenant", "limit", "t", "--data-dir", dataDir, ...options]);
+  const limitsOf = ({ dataDir }: TestNode) => JSON.parse(readFileSync(join(dataDir, "limits.json"), "utf8"));
+  const changes = [
+    revokeAt(a, "--serial", ofA.serial),
+    revokeAt(b, "--serial", ofB.serial),
+    limit(a, "--bytes", "1G"),
+    limit(b, "--inodes", "99"),
+  ];
+  expect((await Promise.all(changes)).map(({ status }) => status)).toEqual([0, 0, 0, 0]);
+  await untilRevoked([a, b], [ofA, ofB]);
+
+  await b.stop();
+  expect(await revokeAt(b, "--serial", whileStopped.serial)).toMatchObject(
+    refused("the other nodes learn of the revocation only when it starts"),
+  );
+  expect(await limit(b, "--namespaces", "7")).toMatchObject({
+    status: 0,
+    stderr: expect.stringContaining("get the change when it starts"),
+  });
+  expect(await limit(a, "--bytes", "2G")).toMatchObject({ status: 0 });
+  writeRevokedGrants(b, jobGrants(MANY));
+  await b.restart();
+  await untilRevoked([a], [whileStopped]);
+  const limits = { t: { bytes: 2 ** 31, inodes: 99, namespaces: 7 } };
+  await until(() => [a, b].every((node) => Bun.deepEquals(limitsOf(node), limits)), "both nodes to have all limits");
+  await until(async () => lineCount(await grantsOf(a.dataDir)) === MANY + 4, "node a to have all grants");
+  const expected = (await grantsOf(a.dataDir)).split("\n").sort();
+
+  const copy = join(tempDirectory("issuer-"), "pki");
+  await runOk("cp", ["-a", pkiOf(a), copy]);
+  expect(await run(KISEKI, ["tenant", "revoke", "t", "--ca", copy, "--all"])).toMatchObject(refused("no node learns of the revocation"));
+
+  // A round writes the site first, so the second backup from now on follows a complete site.
+  await b.stop();
+  const path = join(site.chunks, "_kiseki/tenant-t");
+  const read = () => (existsSync(path) ? readFileSync(path, "hex") : "");
+  for (let backups = 0; backups < 2; backups++) {
+    const before = read();
+    await until(() => read() !== before, "a metadata backup");
+  }
+  await a.restart("SIGTERM", ["--metadata-backup-interval", "0"]);
+  expect(await answerOf(a, kept)).toBe("ok");
+  await site.etcd.kill();
+  await until(async () => (await answerOf(a, kept)) !== "ok", "the node to stop serving grants");
+  expect(await revokeAt(a, "--serial", kept.serial)).toMatchObject(refused("have not reached all others"));
+
+  await site.kill();
+  rmSync(a.dataDir, { recursive: true });
+  await site.etcd.replace(null);
+  const recovered = await site.recover("--from-store", "--force");
+  expect(recovered).toMatchObject({ status: 0 });
+  await site.start("a", recovered.dataDir);
+  const c = await site.start("c");
+  expect(await answerOf(c, ofB)).toContain("revoked");
+  expect((await grantsOf(c.dataDir)).split("\n").sort()).toEqual(expected);
+  await site.kill();
+});
