@@ -3,7 +3,7 @@ import { existsSync, statSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import { ConfigError } from "./config-error.ts";
 import { configDirectories } from "./credentials-path.ts";
-import { GivenOptions, isList, isPassphrase, isPath } from "./mount-config.ts";
+import { GivenOptions, isCredentials, isList, isPassphrase, isPath } from "./mount-config.ts";
 import { type GivenOption, isMountOption, type MountOptionName, mountOptionsOfEnvironment } from "./mount-options.ts";
 import { expandHome, ownUserName } from "./syntax/accounts.ts";
 import { readTextFile, reasonOf } from "./syntax/text-file.ts";
@@ -103,9 +103,9 @@ export function withFileBelow(stronger: readonly Layer[], file: Layer): Layer[] 
     layers.map((layer) => layer.findLast((option) => option.name === name)?.text).find((text) => text !== undefined);
   const [tenant, ownTenant] = [textIn(stronger, "tenant"), textIn([file], "tenant")];
   const isOtherTenant = tenant !== undefined && ownTenant !== undefined && tenant !== ownTenant;
-  const hasCredentials = textIn(stronger, "credentials") !== undefined;
+  const hasCredentials = stronger.flat().some(({ name }) => isCredentials(name));
   const yields = ({ name }: GivenOption): boolean =>
-    name === "tenant" ? hasCredentials : isOtherTenant && (name === "credentials" || isPassphrase(name));
+    name === "tenant" ? hasCredentials : isOtherTenant && (isCredentials(name) || isPassphrase(name));
   return [...stronger, file.filter((option) => !yields(option))];
 }
 

@@ -25,6 +25,7 @@ test("defaults", () => {
     tenant: "acme",
     namespaces: ["default"],
     credentialsPath: null,
+    credentialsCommand: null,
     cacheMode: null,
     cacheDir: process.geteuid?.() === 0 ? "/tmp/kiseki-cache" : `/tmp/kiseki-cache-${process.geteuid?.()}`,
     cacheL1MaxBytes: 256 * 2 ** 20,

@@ -66,6 +66,8 @@ const SNAPSHOT_MOUNT = { readOnly: true, writebackCache: false, localLock: "all"
 const CANCELS: Partial<Record<MountOptionName, readonly MountOptionName[]>> = {
   hard: ["soft", "timeo"],
   soft: ["hard"],
+  credentials: ["credentials_command"],
+  credentials_command: ["credentials"],
   passphrase_file: ["passphrase_command"],
   passphrase_command: ["passphrase_file"],
 };
@@ -81,6 +83,8 @@ export interface ClientConfig {
   readonly snapshot: string | null;
   /** null: search the configuration directories. */
   readonly credentialsPath: string | null;
+  /** Prints the credentials, in place of a file. */
+  readonly credentialsCommand: string | null;
   /** null: ask on the terminal. */
   readonly passphrase: PassphraseSource | null;
   /** For this and the other settings that the cache policy covers, null means the policy's value (cache/policy.ts). */
@@ -174,6 +178,7 @@ const durationIn = (unit: string, unitMs: number, max: number, example: string) 
 const seconds = text(`a time from 0 to ${TTL_MAX_MS / 1000} seconds, such as 5, 0.5 or 250ms`, (value) =>
   inRange(parseSeconds(value), 0, TTL_MAX_MS),
 );
+const shellCommand = text("a shell command", (value) => (value.trim() === "" || value.includes("\0") ? null : value));
 const path = text("a path", (value) => (value === "" || value.includes("\0") ? null : expandHome(value)));
 
 /** A bare port listens on loopback. */
@@ -213,8 +218,9 @@ const SCHEMAS = {
   snapshot: text("a snapshot's name: letters, digits, and . _ : + - inside", (value) => (SNAPSHOT_NAME_PATTERN.test(value) ? value : null)),
   subdir: text('a path from the root of the namespace without "..", such as /train', parseSubdirectory),
   credentials: path,
+  credentials_command: shellCommand,
   passphrase_file: path,
-  passphrase_command: text("a shell command", (value) => (value.trim() === "" || value.includes("\0") ? null : value)),
+  passphrase_command: shellCommand,
   cache_mode: oneOf(CACHE_MODES),
   cache_dir: text("an absolute path", (value) => {
     const expanded = expandHome(value);
@@ -281,6 +287,10 @@ export function isPath(name: MountOptionName): boolean {
   return PATHS.some((path) => path === name);
 }
 
+export function isCredentials(name: MountOptionName): boolean {
+  return name === "credentials" || name === "credentials_command";
+}
+
 export function isPassphrase(name: MountOptionName): boolean {
   return name === "passphrase_file" || name === "passphrase_command";
 }
@@ -294,7 +304,7 @@ export function isList(name: MountOptionName): boolean {
 function merge(layers: readonly (readonly GivenOption[])[]): Map<MountOptionName, GivenOption> {
   const merged = new Map<MountOptionName, GivenOption>();
   const cancelled = (option: GivenOption): readonly MountOptionName[] =>
-    isPassphrase(option.name) || parseBoolean(option.text) === true ? (CANCELS[option.name] ?? []) : [];
+    isCredentials(option.name) || isPassphrase(option.name) || parseBoolean(option.text) === true ? (CANCELS[option.name] ?? []) : [];
   for (const layer of layers) {
     const own = new Map<MountOptionName, GivenOption>();
     for (const option of layer) {
@@ -437,6 +447,7 @@ export function resolveClientConfig(given: GivenOptions): ClientConfig {
     namespaces: given.require("namespace"),
     snapshot: given.read("snapshot"),
     credentialsPath: given.path("credentials"),
+    credentialsCommand: given.read("credentials_command"),
     passphrase: given.passphrase,
     cacheMode: given.read("cache_mode"),
     cacheDir: given.require("cache_dir"),
@@ -458,7 +469,7 @@ export function resolveClientConfig(given: GivenOptions): ClientConfig {
   if (config.snapshot !== null && (config.namespaces === ALL_NAMESPACES || config.namespaces.length > 1)) {
     throw new ConfigError(`${given.source("snapshot")}: a snapshot belongs to one namespace; name that one with --namespace`);
   }
-  if (config.tenant === null && config.credentialsPath === null) {
+  if (config.tenant === null && config.credentialsPath === null && config.credentialsCommand === null) {
     throw new ConfigError(
       "no tenant given: use --tenant NAME, KISEKI_TENANT, tenant in /etc/kiseki/config.toml, or --credentials FILE, which names one",
     );

@@ -46,6 +46,12 @@ export const MOUNT_OPTIONS = [
     description: "credentials file from kiseki tenant create (default: ~/.config/kiseki/TENANT.json, then /etc/kiseki/TENANT.json)",
   },
   {
+    name: "credentials_command",
+    value: "COMMAND",
+    env: "KISEKI_CREDENTIALS_COMMAND",
+    description: "shell command that prints a credentials file; it runs again before the credentials expire",
+  },
+  {
     name: "passphrase_file",
     value: "FILE",
     env: "KISEKI_PASSPHRASE_FILE",

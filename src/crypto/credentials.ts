@@ -35,7 +35,7 @@ const POLY1305_TAG_BYTES = 16;
 /** RFC 9106 section 4, second recommended option: 64 MiB, 3 passes, 4 lanes. Some 0.2 s here. */
 const ARGON2ID_DEFAULT = { memoryKib: 65_536, passes: 3, lanes: 4 };
 /** PEM texts and KEK need some 4 KiB, and a grant's keys at most 350 KiB. A longer file is not ours. */
-const FILE_MAX_BYTES = 1024 * 1024;
+export const FILE_MAX_BYTES = 1024 * 1024;
 /** The group and other permission bits of st_mode. */
 const MODE_OTHERS = 0o077;
 
@@ -285,7 +285,8 @@ export async function changePassphrase(
   }
 }
 
-async function readPrivateFile(path: string): Promise<Buffer> {
+/** The caller wipes the bytes. @throws CredentialsError */
+export async function readPrivateFile(path: string): Promise<Buffer> {
   // O_NONBLOCK keeps a FIFO from hanging the open. The mode is checked on the descriptor, not the path.
   const handle = await open(path, constants.O_RDONLY | constants.O_NONBLOCK).catch((error: NodeJS.ErrnoException) => {
     if (error.code === "ENOENT") throw new CredentialsError(`${path}: no such file; create one with: kiseki tenant create`);
@@ -338,7 +339,11 @@ interface ReadFile {
 }
 
 async function readFile(path: string): Promise<ReadFile> {
-  const bytes = await readPrivateFile(path);
+  return parseFile(path, await readPrivateFile(path));
+}
+
+/** Wipes `bytes`. */
+function parseFile(path: string, bytes: Buffer): ReadFile {
   const kek = takeKek(bytes, '"kek"') ?? takeKek(bytes, '"grantKey"');
   let file: CredentialsFile;
   try {
@@ -419,6 +424,14 @@ export async function readTenantIdentity(path: string): Promise<TenantIdentity> 
   return { cluster, tenant, ca, cert, key };
 }
 
+/** The identity in a file's content, also a grant's. Wipes `bytes`. `name` is for messages. @throws CredentialsError */
+export function identityOf(name: string, bytes: Buffer): TenantIdentity {
+  const { file, kek } = parseFile(name, bytes);
+  kek?.fill(0);
+  const { cluster, tenant, ca, cert, key } = file;
+  return { cluster, tenant, ca, cert, key };
+}
+
 /**
  * Reads a credentials file and opens its KEK. `getPassphrase` is called only if the KEK is sealed. `onWeak` is called if an earlier release
  * sealed it under a passphrase that other bytes match too.
@@ -429,7 +442,17 @@ export async function readCredentialsFile(
   getPassphrase: () => Promise<Passphrase>,
   onWeak?: () => void,
 ): Promise<Credentials> {
-  const { file, kek: open } = await readFile(path);
+  return await openCredentialsText(path, await readPrivateFile(path), getPassphrase, onWeak);
+}
+
+/** The same for a file's content, which is wiped. `path` is for messages. */
+export async function openCredentialsText(
+  path: string,
+  bytes: Buffer,
+  getPassphrase: () => Promise<Passphrase>,
+  onWeak?: () => void,
+): Promise<Credentials> {
+  const { file, kek: open } = parseFile(path, bytes);
   const text = file.kek ?? file.grantKey;
   const inText = text === undefined ? null : Uint8Array.from(Buffer.from(text, "base64"));
   const kek = open ?? inText ?? (await openSealedKek(path, file, await getPassphrase(), onWeak));

@@ -84,7 +84,7 @@ import { SnapshotDirectories, type SnapshotSource } from "./snapshots/snapshot-d
 import { UnopenedFiles } from "./snapshots/unopened-files.ts";
 import { StatfsCache } from "./statfs-cache.ts";
 import type { DirectoryHandle, FileHandle, Volume } from "./volume.ts";
-import { numberOf, VolumeTable } from "./volume-table.ts";
+import { numberOf, VolumeTable, type WriteGate } from "./volume-table.ts";
 
 const RENAME_FLAGS_KNOWN = RenameFlag.NOREPLACE | RenameFlag.EXCHANGE | RenameFlag.WHITEOUT;
 /** Shared, because creating an Error takes 9 us and the kernel queries capabilities before each exec and each file's first write. */
@@ -154,6 +154,10 @@ export class Filesystem implements Vfs {
     const { mounted, snapshots } = this.#volumes;
     await Promise.all([...mounted.map(({ namespace }) => namespace.leases.wipe()), snapshots?.wipe()]);
     await mounted[0]?.namespace.kernel?.wipeImmutable?.();
+  }
+
+  setGate(gate: WriteGate): void {
+    this.#volumes.gate = gate;
   }
 
   /** Fails every later request with this error. */
@@ -311,7 +315,9 @@ export class Filesystem implements Vfs {
     const effectiveCaller = handle === null || change.size === undefined ? caller : this.#through(handle, caller);
     const inode = await this.#volumes.inode(ino);
     requireMaySetAttributes(inode, change);
-    const volume = this.#volumes.writable(ino);
+    // With writeback_cache, the kernel sends the times of earlier writes through a handle. They pass the gate like those writes.
+    const isWriteback = handle !== null && change.size === undefined && !this.#volumes.stored(ino).isReadOnly;
+    const volume = isWriteback ? this.#volumes.stored(ino) : this.#volumes.writable(ino);
     const changesAccess = change.size === undefined && (change.mode ?? change.uid ?? change.gid) !== undefined;
     if (changesAccess && volume.reserved.mayBeFixed(inode) && (await volume.reserved.isFixed(inode, caller))) return this.#shown(inode);
     return this.#shown(await volume.setattr(inode, effectiveCaller, change));
@@ -445,6 +451,8 @@ export class Filesystem implements Vfs {
     if (data.length === 0) return 0;
     const file = this.#handles.file(handle);
     if (!file.isWritable) throw new FsError("EBADF");
+    // The kernel has already accepted the writes that it writes back.
+    if (caller.isWriteback !== true) this.#volumes.requireOpenGate();
     return file.volume.write(file, this.#through(handle, caller), offset, data, append);
   }
 
@@ -470,7 +478,10 @@ export class Filesystem implements Vfs {
 
   flush(_caller: Caller, _ino: number, handle: HandleId, lockOwner: string): MaybePromise<void> {
     const file = this.#handles.open(handle);
-    return file.volume.flush(file, lockOwner);
+    const flushed = file.volume.flush(file, lockOwner);
+    if (!file.isWritable || !this.#volumes.gate.closeWaitsForNode) return flushed;
+    const { shard } = file.volume.namespace;
+    return after(flushed, () => (shard.isUnsent(file.inode.number) ? shard.flush() : undefined));
   }
 
   testLock(_ino: number, handle: HandleId, lock: LockRequest): MaybePromise<ConflictingLock | null> {
@@ -496,6 +507,7 @@ export class Filesystem implements Vfs {
   async fallocate(caller: Caller, _ino: number, handle: HandleId, mode: number, offset: Offset, length: Offset): Promise<void> {
     const file = this.#handles.file(handle);
     if (!file.isWritable) throw new FsError("EBADF");
+    this.#volumes.requireOpenGate();
     addOffset(offset, length);
     await file.volume.fallocate(file, this.#through(handle, withKillPriv(caller)), mode, offset, length);
   }
@@ -514,6 +526,7 @@ export class Filesystem implements Vfs {
     const source = this.#handles.file(from.handle);
     const target = this.#handles.file(to.handle);
     if (!target.isWritable) throw new FsError("EBADF");
+    this.#volumes.requireOpenGate();
     // The kernel falls back to a copy through memory.
     if (namespaceOf(source.volume.name) !== target.volume.name) throw new FsError("EXDEV");
     return await target.volume.copyRange(

@@ -16,7 +16,16 @@ export function numberOf(ino: number): number {
   return ino % NAMESPACE_SPAN;
 }
 
+/** Keeps a mount from acknowledging changes that it soon cannot send. */
+export interface WriteGate {
+  /** The error of every new change; null: changes are accepted. */
+  readonly refusal: FsError | null;
+  /** close(2) returns only when the node has the file. */
+  readonly closeWaitsForNode: boolean;
+}
+
 export class VolumeTable {
+  gate: WriteGate = { refusal: null, closeWaitsForNode: false };
   /** null: the mount has one volume, whose root is the mount's root. */
   readonly root: MountRoot | null;
   /** null: the mount has no .kiseki/snapshots. */
@@ -69,11 +78,18 @@ export class VolumeTable {
     return this.of(ino);
   }
 
-  /** The volume of an inode that is to be changed. @throws FsError as stored(); EROFS for a snapshot or a read-only grant */
+  /** The volume of an inode that is to be changed. @throws FsError as stored(); EROFS for a snapshot or a read-only grant; the gate's refusal */
   writable(ino: number): Volume {
     const volume = this.stored(ino);
     if (volume.isReadOnly) throw new FsError("EROFS");
+    this.requireOpenGate();
     return volume;
+  }
+
+  /** @throws FsError */
+  requireOpenGate(): void {
+    const { refusal } = this.gate;
+    if (refusal !== null) throw refusal;
   }
 
   /** @throws FsError as stored() */

@@ -155,3 +155,9 @@ export function describeCertificate(pem: string): { notBefore: Date; notAfter: D
   const { validFromDate, validToDate, serialNumber } = new X509Certificate(pem);
   return { notBefore: validFromDate, notAfter: validToDate, serial: serialNumber.toLowerCase() };
 }
+
+/** The time from a certificate's issue to its expiry. */
+export function lifetimeMsOf(pem: string): number {
+  const { notBefore, notAfter } = describeCertificate(pem);
+  return Math.max(0, notAfter.getTime() - notBefore.getTime() - BACKDATE_MS);
+}

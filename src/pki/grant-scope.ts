@@ -57,7 +57,19 @@ export function scopeOfUris([first = "", ...rest]: readonly string[]): GrantScop
   return namespaces.length === 0 ? null : { cluster, tenant, label, namespaces };
 }
 
+/** The entries of `old` for which `next` gives less access. */
+export function uncovered(old: GrantScope, next: GrantScope): GrantedNamespace[] {
+  const covers = (entry: GrantedNamespace, { ns, id, isWritable, snapshot }: GrantedNamespace): boolean =>
+    entry.ns === ns && entry.id === id && (entry.isWritable || !isWritable) && (entry.snapshot === null || entry.snapshot === snapshot);
+  return old.namespaces.filter((needed) => !next.namespaces.some((entry) => covers(entry, needed)));
+}
+
 /** null: not a grant. @throws Error if `pem` is no certificate */
 export function scopeOfCertificate(pem: string): GrantScope | null {
   return scopeOfUris(uriNames(new X509Certificate(pem).subjectAltName));
+}
+
+/** In upper case. null: not a grant. */
+export function grantSerialOf(pem: string): string | null {
+  return scopeOfCertificate(pem) === null ? null : new X509Certificate(pem).serialNumber;
 }

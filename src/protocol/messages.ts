@@ -16,6 +16,7 @@ import type { MigrateMessage } from "./migrate-message.ts";
 import type { GrantMessages } from "./model/grants.ts";
 import type { RangeLock } from "./model/lock-ranges.ts";
 import type { CeilingKey, EffectivePolicy } from "./model/policy.ts";
+import type { RenewalMessages } from "./model/renewal.ts";
 import type { SnapshotMessages } from "./model/snapshots.ts";
 
 /** The newest protocol version. 13 added negotiation; additions since then are feature flags (features.ts). */
@@ -99,6 +100,8 @@ export const Op = {
   grantList: 141,
   grantPage: 160,
   certificateRevoke: 142,
+  nodeTime: 165,
+  sessionRenew: 166,
   chunkVerify: 150,
 } as const;
 export type OpName = keyof typeof Op;
@@ -447,6 +450,8 @@ export interface Messages extends SnapshotMessages {
   grantList: GrantMessages["grantList"];
   grantPage: GrantMessages["grantPage"];
   certificateRevoke: GrantMessages["certificateRevoke"];
+  nodeTime: RenewalMessages["nodeTime"];
+  sessionRenew: RenewalMessages["sessionRenew"];
   ping: { request: Record<string, never>; response: Record<string, never> };
   bye: { request: Record<string, never>; response: Record<string, never> };
   /** Wrapped data keys of the tenant: opaque to the node. */

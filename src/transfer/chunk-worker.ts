@@ -81,6 +81,8 @@ self.onmessage = ({ data }: MessageEvent<ToWorker>): void => {
   } else if (data.kind === "start") {
     running = start(data);
     post({ kind: "ready" });
+  } else if (data.kind === "identity") {
+    running?.connection.useIdentity(data.tls);
   } else if (data.kind === "keys") {
     running?.keys.addMaterial(data.keys);
     wipeMaterial(data.keys);

@@ -4,6 +4,7 @@ import { messageOf } from "../message-of.ts";
 import { findEventLoopFd } from "../process/system/event-loop-fd.ts";
 import { backoffMs } from "../transport/backoff.ts";
 import { NodeClient, type NodeClientOptions } from "../transport/rpc-client/node-client.ts";
+import type { TlsIdentity } from "../transport/transport.ts";
 import type { ChunkNode } from "./chunk-node.ts";
 import { OtherNodes } from "./other-nodes.ts";
 import { RdmaPath, type RdmaSettings } from "./rdma-path.ts";
@@ -12,7 +13,7 @@ import type { TransferCounts } from "./transfer-counts.ts";
 /** How a Worker reaches the storage nodes: plain data, for structured clone. */
 export type NodeSettings = Pick<
   NodeClientOptions,
-  "addrs" | "tls" | "sessionId" | "clientVersion" | "requestTimeoutMs" | "connectTimeoutMs" | "knownStore"
+  "addrs" | "tls" | "sessionId" | "clientVersion" | "requestTimeoutMs" | "connectTimeoutMs" | "knownStore" | "awaitsRenewal"
 > & {
   /** The fabrics for chunk bodies. null: they go with their requests over TLS. */
   readonly rdma: RdmaSettings | null;
@@ -106,6 +107,12 @@ export class DataConnection {
         backoffMs(this.#attempt++),
       );
     });
+  }
+
+  /** The fabric's path belongs to the connection, and is opened again with it. */
+  useIdentity(tls: TlsIdentity): void {
+    this.client.useIdentity(tls);
+    this.#others.useIdentity(tls);
   }
 
   async close(): Promise<void> {

@@ -6,6 +6,7 @@
 import { messageOf } from "../message-of.ts";
 import { NodeError, TransportError } from "../protocol/errors.ts";
 import { NodeClient, type NodeClientOptions } from "../transport/rpc-client/node-client.ts";
+import type { TlsIdentity } from "../transport/transport.ts";
 import type { TransferCounts } from "./transfer-counts.ts";
 
 /** Each node costs one connection in each Worker. */
@@ -29,7 +30,7 @@ interface OtherNode {
 }
 
 export class OtherNodes {
-  readonly #settings: OtherNodeSettings;
+  #settings: OtherNodeSettings;
   readonly #counts: TransferCounts;
   readonly #log: (message: string) => void;
   #own = "";
@@ -51,6 +52,11 @@ export class OtherNodes {
     const addrs = [...new Set([...members.slice(0, 1), ...members.toSorted((a, b) => (rank(a) < rank(b) ? -1 : 1))])].slice(0, NODES_MAX);
     for (const gone of this.#nodes.filter(({ addr }) => !addrs.includes(addr))) gone.client?.abandon();
     this.#nodes = addrs.map((addr) => this.#nodes.find((node) => node.addr === addr) ?? newNode(addr));
+  }
+
+  useIdentity(tls: TlsIdentity): void {
+    this.#settings = { ...this.#settings, tls };
+    for (const { client } of this.#nodes) client?.useIdentity(tls);
   }
 
   /** Sends a request to the chunk's node. Returns null if the caller must use the owner instead. */

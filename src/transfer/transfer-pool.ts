@@ -16,6 +16,7 @@ import { type ChunkKeyName, type ChunkRef, chunkRefOf } from "../crypto/chunk-se
 import { type KeyMaterial, KeyRing } from "../crypto/key-ring.ts";
 import { ReplySlots, type ReplyWorkers } from "../process/reply-slots.ts";
 import { TransportError } from "../protocol/errors.ts";
+import type { TlsIdentity } from "../transport/transport.ts";
 import type { ChunkNode } from "./chunk-node.ts";
 import { ChunkPipeline, type PipelineBuffers, SMALL_BLOCKS_MAX } from "./chunk-pipeline.ts";
 import { DataConnection, type NodeSettings } from "./data-connection.ts";
@@ -85,7 +86,7 @@ interface Waiting {
 
 export class TransferPool implements ReplyWorkers {
   readonly replySlots = new ReplySlots();
-  readonly #options: TransferPoolOptions;
+  #options: TransferPoolOptions;
   readonly #limits: JobLimits;
   readonly #keys: KeyRing;
   readonly #threads = new Set<WorkerThread>();
@@ -162,6 +163,13 @@ export class TransferPool implements ReplyWorkers {
     if (this.#state === "closed") return;
     this.#keys.addMaterial(keys);
     for (const thread of this.#threads) thread.addKeys(this.#keys.export());
+  }
+
+  /** Reconnects every thread with other credentials. Transfers in flight are repeated. */
+  useIdentity(tls: TlsIdentity): void {
+    this.#options = { ...this.#options, node: { ...this.#options.node, tls } };
+    this.#inline?.connection.useIdentity(tls);
+    for (const thread of this.#threads) thread.useIdentity(tls);
   }
 
   /** put() on the calling thread, ignoring the concurrency limit. At most SMALL_BLOCKS_MAX blocks. */

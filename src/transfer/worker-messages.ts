@@ -4,6 +4,7 @@ import { IntegrityError } from "../crypto/integrity-error.ts";
 import type { KeyMaterial } from "../crypto/key-ring.ts";
 import { NodeError, TRANSPORT_ERROR_KINDS, TransportError, type TransportErrorKind } from "../protocol/errors.ts";
 import { NODE_ERRORS, type NodeErrorCode } from "../protocol/messages.ts";
+import type { TlsIdentity } from "../transport/transport.ts";
 import type { NodeSettings } from "./data-connection.ts";
 
 export interface StartMessage {
@@ -57,6 +58,8 @@ export type ToWorker =
   | StartMessage
   /** Epochs were added. */
   | { readonly kind: "keys"; readonly keys: KeyMaterial }
+  /** The credentials were renewed. */
+  | { readonly kind: "identity"; readonly tls: TlsIdentity }
   | { readonly kind: "jobs"; readonly jobs: readonly NumberedJob[] }
   /** A reply is queued. */
   | { readonly kind: "reply" }

@@ -3,6 +3,7 @@
 import type { ChunkRef } from "../crypto/chunk-seal.ts";
 import { type KeyMaterial, wipeMaterial } from "../crypto/key-ring.ts";
 import { TransportError } from "../protocol/errors.ts";
+import type { TlsIdentity } from "../transport/transport.ts";
 import { workerUrl } from "../worker-url.ts";
 import {
   type FromWorker,
@@ -107,6 +108,10 @@ export class WorkerThread {
   addKeys(keys: KeyMaterial): void {
     this.#sentKeys.push(keys);
     if (this.#state === "starting" || this.#state === "ready") this.#post({ kind: "keys", keys });
+  }
+
+  useIdentity(tls: TlsIdentity): void {
+    if (this.#state === "starting" || this.#state === "ready") this.#post({ kind: "identity", tls });
   }
 
   /** Lets the Worker wipe its keys and close its connection, then ends it. Jobs that still run fail as lost. */

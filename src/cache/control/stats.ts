@@ -6,6 +6,9 @@ import { z } from "zod";
 import type { LatencyHistogram } from "../../metrics/latency-histogram.ts";
 import { openEnum } from "./open-enum.ts";
 
+const CREDENTIALS_STATES = ["valid", "expiring", "flushing", "closing", "expired", "refused"] as const;
+export type CredentialsState = (typeof CREDENTIALS_STATES)[number];
+
 const count = z.number().nonnegative();
 
 const latencySchema = z.object({ counts: z.array(count), count, sumSeconds: count });
@@ -76,6 +79,10 @@ export const cacheStatsSchema = z.object({
     credentialsExpire: z.string(),
     /** Present if the credentials are a grant. */
     isGrant: z.literal(true).optional(),
+    /** See client/credentials/expiry.ts. Absent before release 0.4.0, like the next field. */
+    credentialsState: z.enum(CREDENTIALS_STATES).optional(),
+    /** Why the latest credentials are not in use. null: they are. */
+    renewalFailure: z.string().nullable().optional(),
     /** Why the client refuses the responding node. null: it does not, or no node responds. */
     refusal: z.string().nullable(),
   }),

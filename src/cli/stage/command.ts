@@ -11,6 +11,7 @@ const OPTIONS: readonly MountOptionName[] = [
   "namespace",
   "snapshot",
   "credentials",
+  "credentials_command",
   "passphrase_file",
   "passphrase_command",
   "cache_dir",

@@ -11,6 +11,7 @@ export interface Connection {
   readonly tenant: string;
   /** null: the file was found by the tenant's name. */
   readonly credentialsPath: string | null;
+  readonly credentialsCommand: string | null;
   readonly passphrase: PassphraseSource | null;
 }
 
@@ -19,10 +20,15 @@ function shellWord(text: string): string {
 }
 
 /** Returns any other error as it is. */
-export function withMigrateCommand(error: unknown, { addrs, tenant, credentialsPath, passphrase }: Connection): unknown {
+export function withMigrateCommand(
+  error: unknown,
+  { addrs, tenant, credentialsPath, credentialsCommand, passphrase }: Connection,
+): unknown {
   if (!isUnmigratedError(error)) return error;
-  const words = ["kiseki", "migrate", "--data-addr", addrs.join(","), "--credentials", resolve(credentialsPath ?? findCredentials(tenant))];
+  const words = ["kiseki", "migrate", "--data-addr", addrs.join(",")];
   // A command may contain a token, so it is not repeated.
+  if (credentialsPath === null && credentialsCommand !== null) words.push("--credentials-command", "COMMAND");
+  else words.push("--credentials", resolve(credentialsPath ?? findCredentials(tenant)));
   if (passphrase !== null)
     words.push(...("file" in passphrase ? ["--passphrase-file", resolve(passphrase.file)] : ["--passphrase-command", "COMMAND"]));
   return new NodeError(error.code, error.message.slice(0, -MIGRATE_COMMAND.length) + words.map(shellWord).join(" "));

@@ -17,7 +17,7 @@ type Log = MountJob["log"];
 type Hello = ResponseOf<"hello">;
 
 /** Whether the error is an outage, not a refusal: no node responds, it is stopping or incompatible, or the tenant has no owner. */
-function isAway(error: unknown): boolean {
+export function isAway(error: unknown): boolean {
   if (error instanceof NodeError) return error.code === "moved" || error.code === "shutting_down";
   return error instanceof TransportError && ["unreachable", "timeout", "version"].includes(error.kind);
 }
@@ -59,13 +59,17 @@ export async function connectIfPossible(node: NodeClient, log: Log): Promise<Hel
   }
 }
 
-/** For a restarted mount process: retries through an outage while applications wait. */
-export async function connectAgain(node: NodeClient, log: Log): Promise<Hello> {
+/**
+ * For a restarted mount process: retries through an outage while applications wait. `renew` is called if the node refuses the credentials,
+ * and returns whether the client has others now.
+ */
+export async function connectAgain(node: NodeClient, log: Log, renew: () => Promise<boolean>): Promise<Hello> {
   for (const deadline = performance.now() + CONNECT_AGAIN_MS; ; ) {
     try {
       return await node.connect();
     } catch (error) {
-      if (!isAway(error) || performance.now() > deadline) throw error;
+      const isRefused = error instanceof TransportError && (error.kind === "tls" || error.kind === "not_authorized");
+      if (!(isRefused ? await renew() : isAway(error)) || performance.now() > deadline) throw error;
       log.debug({ err: error }, "no storage node can be reached: trying again");
     }
     await Bun.sleep(CONNECT_REST_MS);

@@ -28,7 +28,9 @@ export function controlledCaches(
       connected: node.connected,
       lostSince: node.lostSince?.toISOString() ?? null,
       refusal: node.refusal,
-      credentialsExpire: client.credentialsExpire.toISOString(),
+      credentialsExpire: client.expiry.end.toISOString(),
+      credentialsState: client.expiry.state,
+      renewalFailure: client.renewal.failure,
       ...(client.keys.grant === undefined ? {} : { isGrant: true }),
     }),
     exclusive: () => {

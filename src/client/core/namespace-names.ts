@@ -51,7 +51,9 @@ export class NamespaceNames {
       this.#take(renamed);
       this.#remember(renamed);
     }
-    this.#there = names.map((ns) => this.#addressOf(ns));
+    // A renewed grant may reach more namespaces than the client has keys for.
+    const granted = this.#keys.grant?.namespaces;
+    this.#there = names.filter((ns) => granted?.some((entry) => entry.ns === ns) ?? true).map((ns) => this.#addressOf(ns));
     return this.#there.map((ns) => ({ ns, name: this.nameOf(ns) }));
   }
 

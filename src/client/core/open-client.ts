@@ -3,7 +3,7 @@
  * namespaces.
  */
 
-import { randomBytes, X509Certificate } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 import { DiskCache } from "../../cache/disk/disk-cache.ts";
 import { ChunkIndex } from "../../cache/index/chunk-index.ts";
@@ -19,6 +19,7 @@ import type { Credentials } from "../../crypto/credentials.ts";
 import { KeyRing, wipeMaterial } from "../../crypto/key-ring.ts";
 import { ContentStore } from "../../fs/content/content-store.ts";
 import { guardedTransfer } from "../../fs/shard/guarded-calls.ts";
+import { grantSerialOf } from "../../pki/grant-scope.ts";
 import { formatAddress } from "../../protocol/address.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { HELLO_NAMESPACES_MAX, SESSION_ID_BYTES } from "../../protocol/limits.ts";
@@ -34,8 +35,11 @@ import { NodeClient } from "../../transport/rpc-client/node-client.ts";
 import type { NodeClientOptions } from "../../transport/rpc-client/node-client-options.ts";
 import { VERSION } from "../../version.ts";
 import { withMigrateCommand } from "../admin/migrate-command.ts";
+import { sourceOf } from "../credentials/credentials-source.ts";
+import { CredentialsExpiry } from "../credentials/expiry.ts";
+import { CredentialsRenewal } from "../credentials/renewal.ts";
 import type { MountJob } from "../daemon/mount-job.ts";
-import { certificateEnd, watchExpiry } from "../keys/certificate-expiry.ts";
+import { watchExpiry } from "../keys/certificate-expiry.ts";
 import { fetchKeys } from "../keys/fetch-keys.ts";
 import { KeyEpochs } from "../keys/key-epochs.ts";
 import { keyedTransfer } from "../keys/keyed-transfer.ts";
@@ -82,9 +86,10 @@ export interface Client {
   /** The node knew the session. */
   readonly isResumed: boolean;
   readonly node: NodeClient;
-  readonly credentialsExpire: Date;
-  /** null: the credentials are the tenant's own. */
   readonly grantSerial: string | null;
+  readonly expiry: CredentialsExpiry;
+  /** A mount or staging daemon starts it. */
+  readonly renewal: CredentialsRenewal;
   /** RPCs for namespaces. Staged metadata is served locally, and the rest by the node. */
   readonly calls: AnyCalls;
   readonly keys: KeyRing;
@@ -123,6 +128,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     clientVersion: VERSION,
     requestTimeoutMs: REQUEST_TIMEOUT_MS,
     connectTimeoutMs: CONNECT_TIMEOUT_MS,
+    awaitsRenewal: true,
   };
   let lifecycle: Lifecycle | null = null;
   let epochs: KeyEpochs | null = null;
@@ -131,6 +137,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
   // A crashed process's commits belong to the node start that its own memory names. The pool's copy can be older.
   const hasCrashed = handedStore !== null && incomingHandover?.alive === null;
   const knownStore = adopted === null || hasCrashed ? handedStore : readKnownStore(adopted);
+  let isOpen = false;
   // Set once the keys are open.
   let introduce = (): void => undefined;
   const keepNodes = (): void => void keepKnownNodes(config.cacheDir, credentials, node.members, log);
@@ -145,6 +152,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
       hooks.onState(state, detail);
       // Identify this client for the node's session list. A reconnect may have started a new session, so repeat it.
       if (state === "connected") introduce();
+      if (state === "connected" && isOpen) void expiry.measure();
       if (state === "connected") epochs?.reconnected();
     },
     knownStore,
@@ -152,9 +160,17 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     onMembers: () => keepNodes(),
     beforeResponse: (op, response) => epochs?.before(op, response) ?? null,
     onRevoked: () => lifecycle?.revoke(),
+    hasExpired: (): boolean => expiry.hasExpiredAtNode,
   });
-  const cleanups: (() => Promise<void> | void)[] = [() => node.close(), watchExpiry(credentials, log)];
+  const expiry = new CredentialsExpiry(credentials.cert, node, log);
+  const renewal = new CredentialsRenewal({ identity: credentials, source: sourceOf(config), link, node, expiry, log });
+  renewal.onRenewed((tls) => {
+    link.tls = tls;
+    kept?.keepIdentity(tls);
+  });
+  const cleanups: (() => Promise<void> | void)[] = [() => node.close(), watchExpiry(() => ({ ...credentials, ...renewal.tls }), log)];
   const close = async (): Promise<void> => {
+    renewal.stop();
     const failures: unknown[] = [];
     // Run every cleanup, so that the pool and the keys are wiped whatever fails.
     for (const cleanup of cleanups.splice(0).reverse()) {
@@ -167,7 +183,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     if (failures.length > 0) throw failures[0];
   };
   try {
-    const hello = await connect(node, job, adopted).catch(async (error) => {
+    const hello = await connect(node, job, adopted, renewal).catch(async (error) => {
       if (error instanceof NodeError && error.code === "key_revoked") {
         // A process that died before the revocation has left its keys here.
         kept?.end(false);
@@ -176,6 +192,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
       throw error;
     });
     if (hello !== null) await requireOneStore({ ...link, addrs: given }, hello);
+    if (hello !== null) await expiry.measure();
     const inherited = inheritedNamespaces(config.namespaces, incomingHandover);
     // Names cannot be authenticated before the keys are open. That is harmless here: the node controls its policy for any name.
     const called = inherited === null || hello === null ? config.namespaces : await namesOf(node, inherited);
@@ -231,6 +248,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     wipeMaterial(exported);
     await transfer.start();
     cleanups.push(() => transfer.close());
+    renewal.onRenewed((tls) => transfer.useIdentity(tls));
     const late = new LateChunkKeys(link, keys, log);
     cleanups.push(() => late.store());
     const onNew = (): void => {
@@ -265,6 +283,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
       // A wiped pool is not returned to its lender.
       pool?.confirm();
       if (reason !== "revoked") return;
+      renewal.stop();
       // No process could recover the mount without keys.
       kept?.end(true);
       keys.wipe();
@@ -309,11 +328,20 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     const owner = { uid: process.geteuid?.() ?? 0, gid: process.getegid?.() ?? 0 };
     const calls = staging?.calls ?? node;
     const { policy } = opened;
-    const credentialsExpire = certificateEnd(credentials.cert);
-    const grantSerial = credentials.grant === undefined ? null : new X509Certificate(credentials.cert).serialNumber;
     const parts = { node, calls, keys, names, namespaces, policy, settings, arena, transfer, store, pool, disk, staging, lifecycle };
+    isOpen = true;
     const isResumed = hello?.resumed ?? false;
-    return { tenant: credentials.tenant, sessionId, isResumed, credentialsExpire, grantSerial, owner, close, ...parts };
+    return {
+      tenant: credentials.tenant,
+      sessionId,
+      isResumed,
+      grantSerial: grantSerialOf(credentials.cert),
+      expiry,
+      renewal,
+      owner,
+      close,
+      ...parts,
+    };
   } catch (error) {
     await close();
     throw withMigrateCommand(error, { ...config, addrs: given, tenant: credentials.tenant });
@@ -354,8 +382,13 @@ function introduction(namespaces: ClientConfig["namespaces"], { kind }: PoolUser
 }
 
 /** null: the client begins without a node. */
-function connect(node: NodeClient, job: ClientJob, adopted: string | null): Promise<ResponseOf<"hello"> | null> {
-  if (job.sessionId != null) return connectAgain(node, job.log);
+function connect(
+  node: NodeClient,
+  job: ClientJob,
+  adopted: string | null,
+  renewal: CredentialsRenewal,
+): Promise<ResponseOf<"hello"> | null> {
+  if (job.sessionId != null) return connectAgain(node, job.log, () => renewal.rescue());
   if (adopted !== null && readWrappedKeys(adopted) !== null) return connectIfPossible(node, job.log);
   return connectWithin(node, job.config.connectTimeoutMs, job.log, job.stop);
 }

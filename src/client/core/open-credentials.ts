@@ -1,14 +1,20 @@
 /** Finds and unlocks a client's credentials. */
 import { findCredentials } from "../../config/credentials-path.ts";
 import type { ClientConfig } from "../../config/mount-config.ts";
-import { type Credentials, readCredentialsFile } from "../../crypto/credentials.ts";
+import { type Credentials, openCredentialsText, readPrivateFile } from "../../crypto/credentials.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { askPassphrase, type PassphraseSource, readPassphrase } from "../../process/passphrase.ts";
+import { COMMAND_OUTPUT, COMMAND_TIMEOUT_MS, runCredentialsCommand } from "../credentials/credentials-command.ts";
 
 /** Reads a credentials file. Its passphrase, if it has one, comes from `source` or else from the terminal. @throws CommandError, CredentialsError */
 export async function unlockCredentials(path: string, source: PassphraseSource | null): Promise<Credentials> {
-  return await readCredentialsFile(
+  return await unlock(path, await readPrivateFile(path), source);
+}
+
+async function unlock(path: string, bytes: Buffer, source: PassphraseSource | null): Promise<Credentials> {
+  return await openCredentialsText(
     path,
+    bytes,
     async () => (source === null ? askPassphrase(`Passphrase of ${path}: `) : readPassphrase(source)),
     () =>
       process.stderr.write(
@@ -17,10 +23,22 @@ export async function unlockCredentials(path: string, source: PassphraseSource |
   );
 }
 
+type Wanted = Pick<ClientConfig, "credentialsPath" | "credentialsCommand" | "tenant" | "passphrase">;
+
+/** From the file, the command, or the tenant's default file. `path` names that source in messages. @throws CommandError, CredentialsError */
+export async function findAndUnlock(wanted: Wanted): Promise<{ path: string; credentials: Credentials }> {
+  const { credentialsPath, credentialsCommand, tenant, passphrase } = wanted;
+  if (credentialsPath === null && credentialsCommand !== null) {
+    const output = await runCredentialsCommand(credentialsCommand, { timeoutMs: COMMAND_TIMEOUT_MS, isAttended: true });
+    return { path: COMMAND_OUTPUT, credentials: await unlock(COMMAND_OUTPUT, output, passphrase) };
+  }
+  const path = credentialsPath ?? findCredentials(tenant ?? "");
+  return { path, credentials: await unlockCredentials(path, passphrase) };
+}
+
 /** Asks for the passphrase where there is one. @throws CommandError, CredentialsError */
 export async function openCredentials(config: ClientConfig): Promise<Credentials> {
-  const path = config.credentialsPath ?? findCredentials(config.tenant ?? "");
-  const credentials = await unlockCredentials(path, config.passphrase);
+  const { path, credentials } = await findAndUnlock(config);
   if (config.tenant !== null && config.tenant !== credentials.tenant) {
     throw new CommandError(
       ExitStatus.notAuthorized,

@@ -27,6 +27,7 @@ export async function openToolClient({ dataAddresses, credentials, log, memoryBy
     namespaces: "all",
     snapshot: null,
     credentialsPath: null,
+    credentialsCommand: null,
     passphrase: null,
     cacheMode: "bypass",
     cacheDir: "",

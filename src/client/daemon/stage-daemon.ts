@@ -216,6 +216,7 @@ export async function stageDaemonMain({
     if (stop.aborted) ended.resolve("stopped");
     log.info({ pool: pool.id }, "the staging daemon has started");
     if (!stop.aborted) pool.confirm();
+    client.renewal.start();
     onReady({ pool: pool.id });
     const asked = await ended.promise;
     const why = (await lender.isKept()) ? "handed over" : asked;

@@ -12,19 +12,20 @@ export function certificateEnd(cert: string): Date {
   return new X509Certificate(cert).validToDate;
 }
 
-/** null if the expiry is more than WARNING_DAYS away. A grant is meant to expire, and gets no warning. */
+/** null if the expiry is more than WARNING_DAYS away. A grant is meant to expire: see ../credentials/expiry.ts. */
 export function expiryWarning({ tenant, cert, grant }: Pick<Credentials, "tenant" | "cert" | "grant">, now = Date.now()): string | null {
   const end = certificateEnd(cert);
   const leftMs = end.getTime() - now;
   if (grant !== undefined || leftMs > WARNING_DAYS * DAY_MS) return null;
   const date = end.toISOString().slice(0, 16).replace("T", " ");
   const when = leftMs <= 0 ? `expired on ${date} UTC` : `expire in ${Math.ceil(leftMs / DAY_MS)} days, on ${date} UTC`;
-  return `the credentials of tenant ${tenant} ${when}; on the storage node's host, run: kiseki tenant renew ${tenant} --ca DIR --credentials FILE, and mount again with the new file`;
+  return `the credentials of tenant ${tenant} ${when}; on the storage node's host, run: kiseki tenant renew ${tenant} --ca DIR --credentials FILE, and put the new file in the old one's place`;
 }
 
-/** Logs the warning now and daily. Returns a function that stops it. */
-export function watchExpiry(credentials: Pick<Credentials, "tenant" | "cert" | "grant">, log: Logger): () => void {
+/** Logs the warning about the current credentials, now and daily. Returns a function that stops it. */
+export function watchExpiry(current: () => Pick<Credentials, "tenant" | "cert" | "grant">, log: Logger): () => void {
   const warn = (): void => {
+    const credentials = current();
     const warning = expiryWarning(credentials);
     if (warning !== null) log.warn({ expires: certificateEnd(credentials.cert).toISOString() }, warning);
   };

@@ -3,6 +3,7 @@ import type { MountActivity } from "../../cache/control/mount-view.ts";
 import type { CacheStats } from "../../cache/control/stats.ts";
 import { describeLosses } from "../../fs/recovery/losses.ts";
 import { VERSION } from "../../version.ts";
+import { describeExpiry } from "../credentials/expiry-messages.ts";
 
 const DAY_MS = 86_400_000;
 /** Matches WARNING_DAYS in keys/certificate-expiry.ts. */
@@ -28,9 +29,16 @@ export function healthOf(cache: CacheStats, activity: MountActivity, nowMs = Dat
   const loss = describeLosses(activity.losses);
   if (loss !== null) (activity.losses.isUnreported ? problems : warnings).push(loss);
   const leftDays = (Date.parse(node.credentialsExpire) - nowMs) / DAY_MS;
-  if (node.isGrant === true) {
-    if (leftDays <= 0) problems.push("the grant has expired: ask for a new one, and mount again");
-  } else if (leftDays <= 0) problems.push("the credentials have expired: renew them with kiseki tenant renew, and mount again");
+  const { credentialsState: state, renewalFailure = null } = node;
+  if (renewalFailure !== null) warnings.push(renewalFailure);
+  if (state !== undefined && state !== "valid") {
+    const isWorking = state === "expiring" || state === "flushing";
+    (isWorking ? warnings : problems).push(describeExpiry(state, node.isGrant === true, node.credentialsExpire));
+  } else if (node.isGrant === true) {
+    // A mount before 0.4.0 reports no state.
+    if (state === undefined && leftDays <= 0) problems.push("the grant has expired: ask for a new one, and mount again");
+  } else if (state === undefined && leftDays <= 0)
+    problems.push("the credentials have expired: renew them with kiseki tenant renew, and mount again");
   else if (leftDays <= EXPIRY_WARNING_DAYS) warnings.push(`the credentials expire in ${Math.ceil(leftDays)} days: kiseki tenant renew`);
   if (activity.version !== VERSION)
     warnings.push(`the mount runs version ${activity.version}, this is ${VERSION}: see kiseki mount --replace`);

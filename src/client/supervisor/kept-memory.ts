@@ -32,6 +32,7 @@ import { KNOWN_INODES_BYTES } from "../../mount/invalidate/known-inodes.ts";
 import type { SessionNotes } from "../../mount/loop/session-notes.ts";
 import type { HandedModes } from "../../mount/passthrough/io-modes.ts";
 import { KIB, MIB } from "../../protocol/limits.ts";
+import type { TlsIdentity } from "../../transport/transport.ts";
 import { END, IS_OVER_AT, LISTENER_AT } from "./descriptors.ts";
 import { KeptLocks } from "./kept-locks.ts";
 import { KeptText } from "./kept-text.ts";
@@ -169,6 +170,12 @@ export class KeptMemory implements CrashNotes, SessionNotes {
 
   set settings(settings: KeptSettings) {
     if (!this.#settings.write(JSON.stringify(settings))) throw new RangeError("the mount's settings exceed 512 KiB");
+  }
+
+  /** After a renewal. The first grant's sealed keys stay, because the kept keys open only those. */
+  keepIdentity(tls: TlsIdentity): void {
+    const { settings } = this;
+    this.settings = { ...settings, identity: { ...settings.identity, ...tls } };
   }
 
   get knownStore(): KnownStoreFile | null {

@@ -16,7 +16,7 @@ export interface FormerProcess {
   /** In the order of their indexes. */
   readonly namespaces: readonly string[];
   /** A live process keeps its own session at the node. null: it has crashed, and this process resumes its session. */
-  readonly alive: Pick<BeginResponse, "pid" | "sessionId" | "areImagesVerified" | "grantSerial"> | null;
+  readonly alive: Pick<BeginResponse, "pid" | "sessionId" | "areImagesVerified" | "grantSerial" | "renewalProof"> | null;
   /** The tenant's data keys, which the caller must wipe. null: fetch them from the node. */
   takeKeys(): FullKeyMaterial | null;
   /** Returns the pool once, if it is at this path. null: the mount has another pool, or none. */

@@ -25,8 +25,14 @@ export type HandedState = "datasets" | "locks" | "views";
 const accepts = z.array(z.string()).optional();
 
 export const handoverRequestSchema = z.discriminatedUnion("step", [
-  /** `socket`: the absolute path to which descriptors are sent. */
-  z.object({ step: z.literal("begin"), pid: z.int().positive(), socket: z.string().startsWith("/").max(4_096), accepts }),
+  /** `socket`: the absolute path to which descriptors are sent. `grantSerial`: of the new process's grant. */
+  z.object({
+    step: z.literal("begin"),
+    pid: z.int().positive(),
+    socket: z.string().startsWith("/").max(4_096),
+    accepts,
+    grantSerial: z.string().nullable().optional(),
+  }),
   z.object({ step: z.literal("hand-over"), accepts }),
   z.object({ step: z.literal("taken"), ownsPool: z.boolean() }),
   z.object({ step: z.literal("finished") }),
@@ -47,6 +53,8 @@ export const beginResponseSchema = z.object({
   areImagesVerified: z.boolean().optional(),
   /** Of the old process's grant. */
   grantSerial: z.string().nullable().optional(),
+  /** Lets another grant inherit the session's locks: pki/renewal-proof.ts. */
+  renewalProof: z.object({ certificate: z.base64(), signature: z.base64() }).optional(),
 });
 export type BeginResponse = z.infer<typeof beginResponseSchema>;
 

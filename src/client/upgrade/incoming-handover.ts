@@ -68,14 +68,17 @@ export class IncomingHandover implements FormerProcess {
   }
 
   /** @param controlSocket the running mount's @throws ControlError if it refuses the handover; ControlUnreachable */
-  static async begin(controlSocket: string): Promise<IncomingHandover> {
+  static async begin(controlSocket: string, grantSerial: string | null = null): Promise<IncomingHandover> {
     const control = new ControlClient(controlSocket);
     const socketPath = join(dirname(controlSocket), `next-${process.pid}.sock`);
     rmSync(socketPath, { force: true });
     const socket = withSocketPath(socketPath, (path) => new DescriptorSocket(path));
     try {
       const accepts: HandedState[] = ["datasets", "views"];
-      const begun = understood(beginResponseSchema, await ask(control, { step: "begin", pid: process.pid, socket: socketPath, accepts }));
+      const begun = understood(
+        beginResponseSchema,
+        await ask(control, { step: "begin", pid: process.pid, socket: socketPath, accepts, grantSerial }),
+      );
       return new IncomingHandover(control, socket, socketPath, begun);
     } catch (error) {
       socket.close();

@@ -3,7 +3,10 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { DescriptorSocket } from "../../../ffi/libc/fd-passing.ts";
+import { makeCa } from "../../pki/certificates.ts";
 import { OutgoingHandover, type OutgoingHandoverParts } from "./outgoing-handover.ts";
+
+const identity = await makeCa("c");
 
 const directory = mkdtempSync(join(tmpdir(), "succession-"));
 afterAll(() => rmSync(directory, { recursive: true }));
@@ -16,6 +19,7 @@ function mountOf(onTaken: () => Promise<void> = async () => undefined) {
       client: {
         lifecycle: { onWipe: () => undefined },
         staging: null,
+        renewal: { tls: identity, pause: async () => undefined, resume: () => undefined },
         pool: null,
         disk: null,
         node: { knownStore: null },

@@ -7,6 +7,8 @@ import { ControlError } from "../../cache/control/control.ts";
 import type { KernelCache } from "../../fs/posix/vfs.ts";
 import type { Logger } from "../../log.ts";
 import type { Handable } from "../../mount/loop/handover.ts";
+import { grantSerialOf } from "../../pki/grant-scope.ts";
+import { signRenewal } from "../../pki/renewal-proof.ts";
 import { withSocketPath } from "../../process/socket-path.ts";
 import { startTicksOf } from "../../process/system/start-ticks.ts";
 import type { OpenedFilesystem } from "../daemon/open-filesystem.ts";
@@ -38,7 +40,7 @@ const IS_VIEW =
 const HAS_DATASETS =
   "datasets are staged, and the new process is older or has another cache: keep the cache options, or release them with kiseki stage --release-all";
 const HAS_LOCKS =
-  "applications hold or wait for file locks, and they cannot go to another grant, or through a storage node or new process that is too old: upgrade that, or try again when they are done";
+  "applications hold or wait for file locks, and they cannot go to a narrower grant, or through a storage node or new process that is too old: upgrade that, or try again when they are done";
 
 const NO_KERNEL: KernelCache = {
   invalidateInode: () => Promise.resolve(),
@@ -129,7 +131,7 @@ export class OutgoingHandover {
   }
 
   /** Prepares everything that does not need the mount to pause. */
-  async #begin({ pid, socket, accepts = [] }: Extract<HandoverRequest, { step: "begin" }>): Promise<BeginResponse> {
+  async #begin({ pid, socket, accepts = [], grantSerial = null }: Extract<HandoverRequest, { step: "begin" }>): Promise<BeginResponse> {
     const { client, filesystem } = this.#parts.mount;
     const startTicks = startTicksOf(pid);
     if (startTicks === null)
@@ -144,7 +146,8 @@ export class OutgoingHandover {
     this.#newProcess = newProcess;
     void this.#watch(newProcess);
     const { pool, disk, node, sessionId } = client;
-    const chunks = (await disk?.freeze()) ?? new Uint8Array();
+    // The new process can inherit locks only from the grant that this response names.
+    const [chunks = new Uint8Array()] = await Promise.all([disk?.freeze(), client.renewal.pause()]);
     if (pool !== null) this.#send(newProcess, pool.lend());
     return {
       pid: process.pid,
@@ -153,8 +156,16 @@ export class OutgoingHandover {
       namespaces: [...filesystem.namespaces],
       pool: pool === null ? null : { id: pool.id, path: pool.path, chunks: Buffer.from(chunks).toString("base64") },
       areImagesVerified: staged?.areImagesVerified ?? false,
-      grantSerial: client.grantSerial,
+      grantSerial: grantSerialOf(client.renewal.tls.cert),
+      renewalProof: this.#proofFor(grantSerial),
     };
+  }
+
+  #proofFor(successor: string | null): BeginResponse["renewalProof"] {
+    const { renewal, sessionId } = this.#parts.mount.client;
+    if (successor === null || grantSerialOf(renewal.tls.cert) === null) return undefined;
+    const { certificate, signature } = signRenewal(renewal.tls, sessionId, successor);
+    return { certificate: certificate.toBase64(), signature: signature.toBase64() };
   }
 
   get #hasDatasets(): boolean {
@@ -184,6 +195,7 @@ export class OutgoingHandover {
     if (newProcess === null || newProcess.state === "serving") return;
     this.#newProcess = null;
     this.#parts.mount.client.disk?.thaw();
+    this.#parts.mount.client.renewal.resume();
     this.#parts.mount.client.staging?.reclaim();
     this.#resumeServing();
     this.#parts.log.warn({ by: newProcess.pid, why }, "the handover failed: this process still serves the mount");

@@ -18,6 +18,7 @@ const OMITTED: ReadonlySet<string> = new Set(["delta", "want", "files", "inos", 
 /** Whether the request is logged even if it succeeds. A new request that no grant may send is. */
 export function isAudited(op: ClientOpName, request: RequestOf<ClientOpName>): boolean {
   if (op === "hello") return (request as RequestOf<"hello">).role === "meta";
+  if (op === "sessionRenew") return true;
   // One command sweeps all parts.
   if (op === "gc") return (request as RequestOf<"gc">).part === 0;
   if (LIMITS.has(op)) return Object.entries(request).some(([field, value]) => field !== "ns" && value !== undefined);

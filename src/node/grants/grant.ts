@@ -4,6 +4,8 @@ import { RecallBudget } from "./recall-budget.ts";
 
 /** Starts the mark that binds a session to a grant, also across a restart or failover: grant:<serial>:<expiry>. */
 const MARK_PREFIX = "grant:";
+/** Starts the mark of the grant that may take the session over: see session-renewal.ts. */
+const SUCCESSOR_PREFIX = "successor:";
 
 /** The fields that decide whether a grant is still valid. */
 export interface GrantValidity {
@@ -16,6 +18,7 @@ export class Grant implements GrantValidity {
   readonly expiresAtMs: number;
   readonly scope: GrantScope;
   readonly sessionMark: string;
+  readonly successorMark: string;
   /** For the leases on its read-only namespaces. */
   readonly recalls = new RecallBudget();
   /** Its sessions that may have credit or uncommitted uploads, by hexadecimal id: see grant-space.ts. */
@@ -27,6 +30,7 @@ export class Grant implements GrantValidity {
     this.expiresAtMs = expiresAtMs;
     this.scope = scope;
     this.sessionMark = `${MARK_PREFIX}${serial}:${expiresAtMs}`;
+    this.successorMark = `${SUCCESSOR_PREFIX}${serial}:${expiresAtMs}`;
     this.#byName = Map.groupBy(scope.namespaces, ({ ns }) => ns);
   }
 
@@ -39,6 +43,11 @@ export class Grant implements GrantValidity {
     return this.entriesOf(ns).some(({ isWritable }) => isWritable);
   }
 
+  /** Whether it may take the locks of a session with these marks. undefined: that session has ended. */
+  mayInherit(marks: ReadonlySet<string> | undefined): boolean {
+    return marks === undefined || marks.has(this.sessionMark) || marks.has(this.successorMark);
+  }
+
   /** Limits the time that a writer of `ns` waits for the holder to acknowledge a recall. */
   limitRecall(ns: string, acknowledged: Promise<void>): Promise<void> {
     return this.writes(ns) ? acknowledged : this.recalls.limit(acknowledged);
@@ -47,9 +56,21 @@ export class Grant implements GrantValidity {
 
 /** The grant that a session with these marks belongs to; null: it belongs to the tenant's own certificates. */
 export function grantOfMarks(marks: ReadonlySet<string>): GrantValidity | null {
+  return validityIn(marks, MARK_PREFIX);
+}
+
+export function successorOfMarks(marks: ReadonlySet<string>): GrantValidity | null {
+  return validityIn(marks, SUCCESSOR_PREFIX);
+}
+
+export function isGrantMark(mark: string): boolean {
+  return mark.startsWith(MARK_PREFIX) || mark.startsWith(SUCCESSOR_PREFIX);
+}
+
+function validityIn(marks: ReadonlySet<string>, prefix: string): GrantValidity | null {
   for (const mark of marks) {
-    if (!mark.startsWith(MARK_PREFIX)) continue;
-    const [serial = "", expiresAtMs] = mark.slice(MARK_PREFIX.length).split(":");
+    if (!mark.startsWith(prefix)) continue;
+    const [serial = "", expiresAtMs] = mark.slice(prefix.length).split(":");
     return { serial, expiresAtMs: Number(expiresAtMs) };
   }
   return null;

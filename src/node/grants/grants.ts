@@ -8,18 +8,28 @@
  *   grant-access.ts   the namespaces and chunks that a grant reaches
  *   grant-space.ts    bounds its credit and its uncommitted uploads
  *   recall-budget.ts  bounds the time that writers wait for a read-only holder
+ *
+ * session-renewal.ts moves a session to a new grant.
  */
 import type { GrantScope } from "../../pki/grant-scope.ts";
 import type { RevokedList } from "../../pki/revoked.ts";
 import { NodeError } from "../../protocol/errors.ts";
+import type { RequestOf } from "../../protocol/messages.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import type { NodeLogger } from "../logger.ts";
 import type { Session } from "../sessions/session.ts";
 import type { Sessions } from "../sessions/sessions.ts";
-import { Grant, type GrantValidity, grantOfMarks } from "./grant.ts";
+import { Grant, type GrantValidity, grantOfMarks, successorOfMarks } from "./grant.ts";
+import type { GrantAccess } from "./grant-access.ts";
+import { moveSession, nameSuccessor } from "./session-renewal.ts";
 
 /** A quarter of a tenant's sessions, so that one holder cannot lock out the others. */
 const SESSIONS_PER_GRANT_MAX = 4_096;
+/**
+ * The session of an ended grant stays for this long, without connections, so that a mount which already has the next grant keeps its locks.
+ * It is just under the interval of endSessions().
+ */
+const RENEWAL_GRACE_MS = 900;
 
 interface GrantsParts {
   readonly revoked: RevokedList;
@@ -31,6 +41,10 @@ interface GrantsParts {
 export class Grants {
   readonly #parts: GrantsParts;
   readonly #bySerial = new Map<string, Grant>();
+  /** The performance.now() at which a session's grant was found to have ended. */
+  readonly #endedAtMs = new WeakMap<Session, number>();
+  /** The CA certificate with which the listener verifies its peers. An old grant's proof must pass the same test. */
+  trustedCa = "";
 
   constructor(parts: GrantsParts) {
     this.#parts = parts;
@@ -54,10 +68,17 @@ export class Grants {
     const session = sessions.find(sessionId);
     if (session !== undefined) {
       if (grantOfMarks(session.marks)?.serial === grant?.serial) return;
-      throw new NodeError("not_authorized", "the session belongs to other credentials");
+      if (grant === null || !session.marks.has(grant.successorMark))
+        throw new NodeError("not_authorized", "the session belongs to other credentials");
     }
     if (grant !== null && sessions.all.filter(({ marks }) => marks.has(grant.sessionMark)).length >= SESSIONS_PER_GRANT_MAX)
       throw new NodeError("too_many", `the grant has ${SESSIONS_PER_GRANT_MAX} sessions: unmount the unused ones`);
+    if (grant !== null && session?.ended === false) moveSession(session, grant);
+  }
+
+  /** `access`: that of the new grant. @throws NodeError */
+  renew(access: GrantAccess, request: RequestOf<"sessionRenew">): Promise<void> {
+    return nameSuccessor(access, request, this.#parts.sessions, this.trustedCa);
   }
 
   /** Ends the sessions of expired and revoked grants, so that nobody waits for their leases and locks. */
@@ -66,7 +87,14 @@ export class Grants {
     for (const session of this.#parts.sessions.all) {
       const grant = session.ended ? null : grantOfMarks(session.marks);
       const reason = grant === null ? null : this.ending(grant);
-      if (grant !== null && reason !== null) void this.#endSession(session, grant.serial, reason);
+      const successor = reason === null ? null : successorOfMarks(session.marks);
+      if (grant === null || reason === null || (successor !== null && this.ending(successor) === null)) {
+        this.#endedAtMs.delete(session);
+        continue;
+      }
+      const endedAtMs = this.#endedAtMs.get(session) ?? performance.now();
+      this.#endedAtMs.set(session, endedAtMs);
+      if (performance.now() - endedAtMs >= RENEWAL_GRACE_MS) void this.#endSession(session, grant.serial, reason);
     }
   }
 

@@ -119,6 +119,9 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   bye: always,
   introduce: always,
   discover: always,
+  nodeTime: always,
+  // The handler checks the proof, and the scopes of both grants.
+  sessionRenew: always,
 
   // The keys are wrapped, and a holder needs them to derive its own.
   keyList: always,
@@ -172,7 +175,7 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   },
   lockDeclare: ({ files }, { access, serve }) => serve({ files: sharedLocks(access, files) }),
   lockInherit: ({ from, files }, { access, sessions, serve }) =>
-    sessions.find(from)?.marks.has(access.grant.sessionMark) === false ? denied() : serve({ from, files: sharedLocks(access, files) }),
+    !access.grant.mayInherit(sessions.find(from)?.marks) ? denied() : serve({ from, files: sharedLocks(access, files) }),
   lockReturn: always,
 
   chunkGet: fetches,

@@ -64,6 +64,7 @@ export class NodeListener {
   /** Replaces any previous listener, on the same port. */
   async listen(tls: TlsIdentity): Promise<void> {
     const { transport, host, port } = this.#options;
+    this.#node.grants.trustedCa = tls.ca;
     const before = this.#listener;
     const where = before === null ? { host, port } : { host: before.host, port: before.port };
     before?.close();

@@ -70,6 +70,8 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
     namespaceLimit: { ns, bytes: null, inodes: 1 },
     namespaceCredit: { ns, bytes: 1_000, needed: 1_000 },
     grantRecord: { grant: { serial: "5c3f", label: "", createdMs: 1, expiresMs: 2, namespaces: [] } },
+    nodeTime: {},
+    sessionRenew: { sessionId: session, proof: { certificate: new Uint8Array(1), signature: new Uint8Array(1) } },
     grantList: { after: "" },
     grantPage: { after: "", label: "" },
     certificateRevoke: { serials: ["5c3f"], force: true, all: false },

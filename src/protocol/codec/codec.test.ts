@@ -244,6 +244,11 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
   },
   sync: { request: fc.record({ ns }), response: fc.record({ seq: count }) },
   grantRecord: { request: fc.record({ grant: fc.record(grantFields) }), response: nothing },
+  nodeTime: { request: nothing, response: fc.record({ nowMs: count }) },
+  sessionRenew: {
+    request: fc.record({ sessionId: bytes(16, 16), proof: fc.record({ certificate: bytes(1, 600), signature: bytes(1, 72) }) }),
+    response: nothing,
+  },
   grantList: {
     request: fc.record({ after: serial }),
     response: fc.record({ grants: few(fc.record({ ...grantFields, isRevoked: fc.boolean() })), more: fc.boolean() }),

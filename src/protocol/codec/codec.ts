@@ -59,6 +59,7 @@ import { decodePolicyResponse, encodePolicyResponse } from "./messages/policy.ts
 import { queueJoinCodec } from "./messages/queue.ts";
 import { rdmaGetCodec, rdmaOpenCodec, rdmaProbeCodec, rdmaPutCodec } from "./messages/rdma.ts";
 import { decodeRenamed, encodeRenamed } from "./messages/renamed.ts";
+import { renewalCodecs } from "./messages/renewal.ts";
 import { snapshotCreateCodec, snapshotDeleteRequest, snapshotListCodec, snapshotUsageResponse } from "./messages/snapshots.ts";
 import { nodeStatusCodec } from "./messages/status.ts";
 import { decodeNamespaceState, encodeNamespaceState } from "./messages/store.ts";
@@ -86,6 +87,7 @@ const noFields = {
 const codecs: { readonly [O in OpName]: OpCodec<RequestOf<O>, ResponseOf<O>> } = {
   hello: helloCodec,
   ...grantCodecs,
+  ...renewalCodecs,
   ping: {
     encodeRequest: noFields.encode,
     decodeRequest: noFields.decode,

@@ -44,6 +44,10 @@ export interface NodeClientOptions {
   readonly beforeResponse?: (op: OpName, response: ResponseOf<OpName>) => Promise<void> | null;
   /** Once, after connect(): the tenant's keys were destroyed, and no call succeeds any more. */
   readonly onRevoked?: (error: NodeError) => void;
+  /** After the node has refused the credentials, requests wait briefly for NodeClient.useIdentity before they fail. */
+  readonly awaitsRenewal?: boolean;
+  /** Whether the credentials have expired by the node's clock. A node then closes new connections without a reason. */
+  readonly hasExpired?: () => boolean;
   readonly logger?: NodeClientLogger;
   readonly transport?: Transport;
   /** Default: those of this build. */

@@ -16,6 +16,7 @@ import type { OpName, RequestOf, ResponseOf, Terms } from "../../protocol/messag
 import { isSnapshotRead } from "../../protocol/model/snapshots.ts";
 import { CAPABILITIES, type Capabilities } from "../../protocol/negotiation.ts";
 import { requestedInode, responseProblem } from "../../protocol/response-checks.ts";
+import type { TlsIdentity } from "../transport.ts";
 import type { CallOptions, CallResult, ClientRequestOp, NodeClientLogger, NodeClientOptions, RequestWait } from "./node-client-options.ts";
 import { NodeConnector } from "./node-connector.ts";
 import type { NodeLink } from "./node-link.ts";
@@ -30,9 +31,11 @@ export type { CallOptions, CallResult, ClientRequestOp, NodeClientLogger, NodeCl
 const CLIENT_IN_FLIGHT_MAX = IN_FLIGHT_MAX - 16;
 /** How long close() waits for the response to bye. */
 const BYE_WAIT_MS = 1_000;
+/** A node's refusals of every request of a connection. The texts are those of released nodes. */
+const GRANT_ENDED = /^the grant (has expired|was revoked)/;
 
 export class NodeClient {
-  readonly #options: NodeClientOptions;
+  #options: NodeClientOptions;
   readonly #capabilities: Capabilities;
   readonly #logger: NodeClientLogger | undefined;
   readonly #store: StoreMemory;
@@ -85,6 +88,19 @@ export class NodeClient {
   /** Why the responding nodes are refused, such as a different store or a rollback. null: they are not. */
   get refusal(): string | null {
     return this.#connector.refusal?.message ?? null;
+  }
+
+  /** The node has refused the credentials since the last connection: they have expired or were revoked. */
+  get isUnauthorized(): boolean {
+    return this.#connector.isUnauthorized;
+  }
+
+  /** Reconnects with other credentials. Requests in flight are resent. */
+  useIdentity(tls: TlsIdentity): void {
+    this.#options = { ...this.#options, tls };
+    this.#snapshotRoute?.close();
+    this.#snapshotRoute = null;
+    this.#connector.useIdentity(tls);
   }
 
   get connected(): boolean {
@@ -373,7 +389,8 @@ export class NodeClient {
     if (frame.error) {
       const error = decodeError(frame.header);
       record.ended(ms, error.code);
-      if (error.code === "shutting_down" || error.code === "session_lost" || error.code === "moved") {
+      const mayBeRenewed = this.#options.awaitsRenewal === true && error.code === "not_authorized" && GRANT_ENDED.test(error.message);
+      if (error.code === "shutting_down" || error.code === "session_lost" || error.code === "moved" || mayBeRenewed) {
         if (error.code === "moved") this.#connector.follow(error.message);
         this.#requests.addWaiting(pending);
         this.#connector.leave(link, error.message);

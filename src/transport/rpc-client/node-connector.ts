@@ -8,7 +8,8 @@ import type { ResponseOf } from "../../protocol/messages.ts";
 import type { Capabilities } from "../../protocol/negotiation.ts";
 import { backoffMs } from "../backoff.ts";
 import { tcpTls } from "../tls/tcp-tls.ts";
-import { isExpiredGrant } from "../tls/tcp-tls-identity.ts";
+import { isExpired } from "../tls/tcp-tls-identity.ts";
+import type { TlsIdentity } from "../transport.ts";
 import { Heartbeat } from "./heartbeat.ts";
 import { NodeAddresses } from "./node-addresses.ts";
 import type { NodeClientOptions } from "./node-client-options.ts";
@@ -21,6 +22,8 @@ const LEAVING_MS = 1_000;
 const BETWEEN_NODES_MS = 50;
 /** With several nodes, the backoff (backoff.ts) stops growing at this step: 400 ms. */
 const CLUSTER_ATTEMPT_MAX = 3;
+/** See NodeClientOptions.awaitsRenewal. Long enough for a credentials command, or for the node to end an old grant's session. */
+const RENEWAL_WAIT_MS = 2_500;
 
 /** The layer that sends requests over the connector's links. */
 export interface LinkUser {
@@ -45,6 +48,9 @@ export class NodeConnector {
   readonly #store: StoreMemory;
   readonly #user: LinkUser;
   readonly #addrs: NodeAddresses;
+  #tls: TlsIdentity;
+  /** The performance.now() of the first refusal of these credentials since the last connection. */
+  #unauthorizedSinceMs: number | null = null;
   #link: NodeLink | null = null;
   #connecting: AbortController | null = null;
   #everConnected = false;
@@ -68,6 +74,7 @@ export class NodeConnector {
   constructor(options: NodeClientOptions, capabilities: Capabilities, store: StoreMemory, user: LinkUser) {
     this.#addrs = new NodeAddresses(options.addrs);
     this.#options = options;
+    this.#tls = options.tls;
     this.#capabilities = capabilities;
     this.#store = store;
     this.#user = user;
@@ -90,6 +97,24 @@ export class NodeConnector {
   /** Why the last node that responded to hello was refused, or null. */
   get refusal(): TransportError | null {
     return this.#refusal;
+  }
+
+  get isUnauthorized(): boolean {
+    return this.#unauthorizedSinceMs !== null;
+  }
+
+  /** See NodeClient.useIdentity. */
+  useIdentity(tls: TlsIdentity): void {
+    this.#tls = tls;
+    if (this.isUnauthorized) this.#refusal = null;
+    this.#unauthorizedSinceMs = null;
+    this.#attempt = 0;
+    if (this.#retryTimer !== null) {
+      clearTimeout(this.#retryTimer);
+      this.#retryLater();
+    }
+    this.#connecting?.abort();
+    this.#link?.connection.destroy("the credentials were renewed");
   }
 
   get members(): readonly string[] {
@@ -182,7 +207,7 @@ export class NodeConnector {
   }
 
   async #open(timeoutMs: number): Promise<NodeLink> {
-    const { tls, sessionId, role, clientVersion } = this.#options;
+    const { sessionId, role, clientVersion } = this.#options;
     const addr = this.#addrs.next();
     const connecting = new AbortController();
     this.#connecting = connecting;
@@ -190,7 +215,7 @@ export class NodeConnector {
       const link = await openLink({
         transport: this.#options.transport ?? tcpTls,
         addr,
-        tls,
+        tls: this.#tls,
         hello: {
           sessionId,
           clientVersion,
@@ -209,6 +234,7 @@ export class NodeConnector {
         link.connection.destroy("no longer needed");
         throw new TransportError("unreachable", `${addr}: the connection closed right after hello`);
       }
+      this.#unauthorizedSinceMs = null;
       const verdict = this.#store.verify(link.hello.store);
       if (verdict.kind !== "same") {
         link.connection.destroy("another store");
@@ -281,18 +307,29 @@ export class NodeConnector {
     this.#retryLater();
   }
 
+  #hasExpired(error: unknown): boolean {
+    if (!(error instanceof TransportError) || error.kind === "aborted") return false;
+    return this.#options.hasExpired?.() === true || (error.kind === "tls" && isExpired(this.#tls));
+  }
+
+  #unauthorized(why: string): void {
+    this.#unauthorizedSinceMs ??= performance.now();
+    const isWaiting = this.#options.awaitsRenewal === true && performance.now() - this.#unauthorizedSinceMs < RENEWAL_WAIT_MS;
+    if (isWaiting) this.#attempt = Math.min(this.#attempt, CLUSTER_ATTEMPT_MAX);
+    else this.#refuse(this.#options.addrs.join(), why);
+  }
+
   #retryLater(): void {
     if (this.#closed) return;
     this.#retryTimer = setTimeout(
       () => {
+        this.#retryTimer = null;
         this.#open(this.#options.connectTimeoutMs).catch((error: unknown) => {
           this.#options.logger?.debug({ err: error }, "cannot connect");
           if (error instanceof NodeError && error.code === "key_revoked") this.#user.revoked(error);
           else {
-            const { addrs, tls } = this.#options;
-            if (isUnauthorized(error)) this.#refuse(addrs.join(), error.message);
-            else if (error instanceof TransportError && error.kind === "tls" && isExpiredGrant(tls))
-              this.#refuse(addrs.join(), "the grant has expired; mount again with a new one");
+            if (isUnauthorized(error)) this.#unauthorized(error.message);
+            else if (this.#hasExpired(error)) this.#unauthorized("the credentials have expired");
             this.#retryLater();
           }
         });

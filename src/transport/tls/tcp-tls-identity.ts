@@ -4,8 +4,6 @@ import type { Peer, TlsIdentity } from "../transport.ts";
 
 /** The URI that the cluster's CA issues only to storage nodes. */
 const NODE_URI = /^spiffe:\/\/[^/]+\/node\/[^/]+$/;
-/** See pki/grant-scope.ts. */
-const GRANT_URI = /^spiffe:\/\/[^/]+\/grant\//;
 
 /** The names of a certificate that the TLS layer has already verified. */
 export function peerOf(certificate: X509Certificate): Peer {
@@ -52,10 +50,9 @@ export function identityProblem(tls: TlsIdentity, now: Date = new Date()): strin
   return null;
 }
 
-/** A tenant's certificate can be renewed, and a live upgrade then rescues its mount. An expired grant is final. */
-export function isExpiredGrant(tls: TlsIdentity): boolean {
-  const { sanUris, expiresAtMs } = peerOf(new X509Certificate(tls.cert));
-  return Date.now() > expiresAtMs && sanUris.some((uri) => GRANT_URI.test(uri));
+/** By the local clock. */
+export function isExpired(tls: TlsIdentity): boolean {
+  return Date.now() > new X509Certificate(tls.cert).validToDate.getTime();
 }
 
 /** The message for an OpenSSL certificate error. */

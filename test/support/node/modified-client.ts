@@ -25,6 +25,7 @@ export const HARMLESS: readonly string[] = [
   "lockDeclare",
   "lockReturn",
   "namespaceList",
+  "nodeTime",
   "ping",
   "policyGet",
   "snapshotUsage",

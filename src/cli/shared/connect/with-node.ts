@@ -1,8 +1,7 @@
 /** Connects to a running node with a tenant's credentials for the duration of one command. */
 
 import { withMigrateCommand } from "../../../client/admin/migrate-command.ts";
-import { unlockCredentials } from "../../../client/core/open-credentials.ts";
-import { findCredentials } from "../../../config/credentials-path.ts";
+import { findAndUnlock } from "../../../client/core/open-credentials.ts";
 import { parseAddresses } from "../../../config/syntax/address.ts";
 import { type Credentials, requireMaster } from "../../../crypto/credentials.ts";
 import { CommandError, ExitStatus } from "../../../process/failure.ts";
@@ -38,12 +37,12 @@ export async function withNodeAndKek<T>(options: NodeOptions, work: Work<T>): Pr
 export async function withCredentials<T>(options: NodeOptions, work: Work<T>, check?: typeof requireMaster): Promise<T> {
   if (options.tenant !== undefined) checkTenantName(options.tenant);
   const addrs = nodeAddresses(options.dataAddr);
-  if (options.credentials === undefined && options.tenant === undefined) {
+  const { credentials: credentialsPath = null, credentialsCommand = null, tenant = null } = options;
+  if (credentialsPath === null && credentialsCommand === null && tenant === null) {
     throw new CommandError(ExitStatus.usage, "give --credentials FILE, or --tenant NAME to use that tenant's default credentials file");
   }
-  const path = options.credentials ?? findCredentials(options.tenant ?? "");
   const passphrase = passphraseSource(options.passphraseFile, options.passphraseCommand);
-  const credentials = await unlockCredentials(path, passphrase);
+  const { path, credentials } = await findAndUnlock({ credentialsPath, credentialsCommand, tenant, passphrase });
   check?.(path, credentials);
   if (options.tenant !== undefined && options.tenant !== credentials.tenant) {
     credentials.kek.fill(0);
@@ -59,7 +58,8 @@ export async function withCredentials<T>(options: NodeOptions, work: Work<T>, ch
     throw withMigrateCommand(error, {
       addrs,
       tenant: credentials.tenant,
-      credentialsPath: path,
+      credentialsPath,
+      credentialsCommand,
       passphrase,
     });
   } finally {

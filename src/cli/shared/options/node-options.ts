@@ -7,6 +7,7 @@ import { type GivenOption, longOption, NO_NODE_GIVEN } from "../../../config/mou
 export interface NodeOptions {
   readonly dataAddr: string;
   readonly credentials?: string;
+  readonly credentialsCommand?: string;
   readonly tenant?: string;
   readonly passphraseFile?: string;
   readonly passphraseCommand?: string;
@@ -15,6 +16,7 @@ export interface NodeOptions {
 /** Keyed by commander's attribute name. */
 const CREDENTIALS_OPTIONS = {
   credentials: "credentials",
+  credentialsCommand: "credentials_command",
   tenant: "tenant",
   passphraseFile: "passphrase_file",
   passphraseCommand: "passphrase_command",
@@ -47,6 +49,9 @@ export function withCredentialsOptions(command: Command): Command {
 function addCredentialsOptions(command: Command): Command {
   return command
     .addOption(new Option("--credentials <file>", "credentials file of the tenant").env("KISEKI_CREDENTIALS"))
+    .addOption(
+      new Option("--credentials-command <command>", "shell command that prints a credentials file").env("KISEKI_CREDENTIALS_COMMAND"),
+    )
     .addOption(
       new Option("--tenant <name>", "tenant whose default credentials file is used if --credentials is not given").env("KISEKI_TENANT"),
     )

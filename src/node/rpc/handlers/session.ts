@@ -5,7 +5,7 @@ import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts
 import type { ConnectionState } from "../connection-state.ts";
 import { DONE } from "./replies.ts";
 
-type SessionOp = "introduce" | "ping" | "bye" | "discover";
+type SessionOp = "introduce" | "ping" | "bye" | "discover" | "nodeTime" | "sessionRenew";
 
 export function sessionHandlers(connection: ConnectionState): Pick<HandlerTable, SessionOp> {
   const { services } = connection;
@@ -19,6 +19,13 @@ export function sessionHandlers(connection: ConnectionState): Pick<HandlerTable,
       return DONE;
     },
     ping: () => DONE,
+    nodeTime: () => ({ response: { nowMs: Date.now() } }),
+    sessionRenew: async (request) => {
+      const access = connection.greeted?.access ?? null;
+      if (access === null) throw new NodeError("bad_request", "only a grant can succeed another grant");
+      await services.grants.renew(access, request);
+      return DONE;
+    },
     bye: async () => {
       await services.sessions.end(connection.session);
       return DONE;
