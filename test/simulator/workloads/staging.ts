@@ -1,8 +1,8 @@
-/** STAGE-1, STAGE-2, STAGE-3: a job stages, reads and releases a dataset that another application keeps changing. It changes one file of the dataset itself. */
+/** STAGE-1, STAGE-2, STAGE-3, STAGE-10: a job stages, reads, copies and releases a dataset that another application keeps changing. It changes one file of the dataset itself. */
 import { OpenFlag } from "../../../src/fs/posix/vfs.ts";
 import type { Application } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
-import { Model } from "../model.ts";
+import { Model, orAbsent } from "../model.ts";
 import type { Mount } from "../mount.ts";
 import { scheduler } from "../runtime/scheduler.ts";
 import type { Period } from "../world.ts";
@@ -38,13 +38,19 @@ export function staging({ world, directory, namespace }: Setting): Workload {
     staged = null;
   }
 
+  /** CRASH-2: a new process has no datasets. */
+  function isIntact({ mount }: Application): boolean {
+    if (staged === null || staged === "unknown") return false;
+    return staged.crashes === mount.crashes && world.outageMs(mount, staged.period.fromMs) < WIPE_MS;
+  }
+
   async function read(app: Application, path: string): Promise<void> {
     // The mount's own changes leave the dataset at once.
     if (staged === null || app.mount === publisher) return await model.checkLive(app, path);
-    const found = await model.read(app, path);
-    // CRASH-2: a new process has no datasets.
-    if (staged === "unknown" || staged.crashes !== app.mount.crashes || world.outageMs(app.mount, staged.period.fromMs) >= WIPE_MS) return;
-    if (publisher !== null) model.compare(app, "a staged dataset", path, found, model.at(path, staged.period));
+    const copy = () => app.copyFile(path, `${directory}/copy`).then(() => app.readFile(`${directory}/copy`), orAbsent);
+    const found = await (isIntact(app) && app.random.chance(0.3) ? copy() : model.read(app, path));
+    if (staged !== "unknown" && isIntact(app) && publisher !== null)
+      model.compare(app, "a staged dataset", path, found, model.at(path, staged.period));
   }
 
   async function annotate(app: Application): Promise<void> {

@@ -4,7 +4,6 @@ import type { Application } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { Model } from "../model.ts";
 import { sleep } from "../runtime/time.ts";
-import { empty } from "./trees.ts";
 import type { Setting, Workload } from "./workload.ts";
 
 const NAMES = ["a", "b"];
@@ -13,7 +12,7 @@ const TICK_MS = 2;
 
 /** `kiseki trash empty`, for all users. */
 export async function emptyTrash(app: Application, ns: string): Promise<void> {
-  await empty(app, `/${ns}/.kiseki/trash`);
+  await app.command(`/${ns}`, { command: "trash-empty", path: "", allUsers: true });
 }
 
 export function trash({ world, directory, namespace }: Setting): Workload {
