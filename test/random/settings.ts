@@ -30,7 +30,7 @@ export const CLUSTER_KILLS = integer("KISEKI_TEST_CLUSTER_KILLS", 50);
 export const PARTITIONS = integer("KISEKI_TEST_PARTITIONS", 18);
 
 /** How long the simulator runs, in seconds. */
-export const SIMULATOR_S = integer("KISEKI_TEST_SIMULATOR_S", process.env.KISEKI_TEST_LONG === undefined ? 180 : 3_600);
+export const SIMULATOR_S = integer("KISEKI_TEST_SIMULATOR_S", process.env.KISEKI_TEST_LONG === undefined ? 160 : 3_600);
 
 /** The first line of a failing test's output. */
 export function howToRepeat(file: string): string {

@@ -1,10 +1,24 @@
-/** The simulator on a client that stores every append twice, for the test of its reports. */
+/** The simulator on a product with a bug, for the tests of its checks and reports. The first argument names the bug. */
 import "./runtime/install.ts";
 
 const { Filesystem } = await import("../../src/fs/filesystem.ts");
-const { write } = Filesystem.prototype;
-Filesystem.prototype.write = async function (caller, ino, handle, offset, data, isAppend) {
-  await write.call(this, caller, ino, handle, offset, isAppend ? Buffer.concat([data, data]) : data, isAppend);
-  return data.length;
+const { ChunkHolds } = await import("../../src/node/chunks/references/chunk-holds.ts");
+const { Tenant } = await import("../../src/node/tenant.ts");
+
+const BUGS: Record<string, () => void> = {
+  "appends-twice": () => {
+    const { write } = Filesystem.prototype;
+    Filesystem.prototype.write = async function (caller, ino, handle, offset, data, isAppend) {
+      await write.call(this, caller, ino, handle, offset, isAppend ? Buffer.concat([data, data]) : data, isAppend);
+      return data.length;
+    };
+  },
+  "no-holds": () => {
+    ChunkHolds.prototype.isHeld = () => false;
+  },
+  "no-references": () => {
+    Tenant.prototype.references = async () => ({ referenced: new Set(), recent: new Set() });
+  },
 };
+BUGS[process.argv.splice(2, 1)[0]]();
 await import("./main.ts");

@@ -48,12 +48,25 @@ test.each(TOPOLOGIES)(
 test(
   "a broken client is found, and the printed command replays the finding",
   async () => {
-    const found = await simulate(SABOTAGED, "--seed", 1, "--count", 100);
-    const [finding] = found.output.match(/^ *[\d.]+ FINDING +(an append is stored twice|a private file has the wrong content): .*$/m) ?? [];
+    const found = await simulate(SABOTAGED, "appends-twice", "--workloads", "log", "--seed", 1, "--count", 100);
+    const [finding] = found.output.match(/^ *[\d.]+ FINDING +an append is stored twice: .*$/m) ?? [];
     const [, options] = found.output.match(/^replay: \S+ test\/simulator\/main.ts (.*)$/m) ?? [];
     expect(finding).toBeString();
     expect(found.status).toBe(1);
-    expect((await simulate(SABOTAGED, ...options.split(" "))).output).toContain(finding);
+    expect((await simulate(SABOTAGED, "appends-twice", ...options.split(" "))).output).toContain(finding);
+  },
+  TIMEOUT_MS,
+);
+
+test.each([
+  { bug: "no-references", rule: "a referenced chunk is deleted" },
+  { bug: "no-holds", rule: "an uncommitted upload is deleted" },
+])(
+  "a wrong deletion is found when it happens: $bug",
+  async ({ bug, rule }) => {
+    const { status, output } = await simulate(SABOTAGED, bug, "--workloads", "archive", "--faults", "gc", "--seed", 1, "--count", 100);
+    expect(output.match(/^seed \d+: ([^:]+)/m)?.[1]).toBe(rule);
+    expect(status).toBe(1);
   },
   TIMEOUT_MS,
 );
