@@ -16,6 +16,7 @@ const NAMES = ["a", "b", "c"];
 const COMMON_TEXTS = ["x", "y"].map((letter) => letter.repeat(40 * KIB));
 /** A stream costs as much CPU time as a hundred other steps. */
 const STREAMS_MAX = 2;
+const LINE_BYTES = 400;
 
 /** Inline or in a chunk. */
 export function newText(app: Application): string {
@@ -49,7 +50,18 @@ export function archive({ world, directory, namespace, random }: Setting): Workl
         NAMES.map((name) => `${parent}/${name}`),
       ),
   );
+  const journalPath = `${directory}/journal`;
+  const journal = new Model(world, [journalPath]);
   let streams = 0;
+
+  /** The journal begins with a chunk. Its synced lines reach the node as appends to one record, which history must copy. */
+  async function record(app: Application, bytes: number): Promise<void> {
+    const before = journal.current(journalPath);
+    if (before === undefined) return;
+    const { text } = new Write(app, bytes);
+    const append = () => app.writeFile(journalPath, text, { fsync: true, flags: OpenFlag.O_APPEND });
+    await journal.change(app, { [journalPath]: (before ?? "") + text }, append);
+  }
 
   /** A whole chunk is uploaded at once, and committed seconds later. Meanwhile only the session's hold protects it from a sweep. */
   async function stream(app: Application, model: Model, path: string): Promise<void> {
@@ -90,6 +102,7 @@ export function archive({ world, directory, namespace, random }: Setting): Workl
 
   const working = async (app: Application): Promise<void> => {
     for (let i = 0; i < 2; i++) await attempt(app, () => work(app));
+    if (app.random.chance(0.5)) await attempt(app, () => record(app, LINE_BYTES));
   };
   const reading = (app: Application) => {
     const model = app.random.pick(parts);
@@ -100,12 +113,13 @@ export function archive({ world, directory, namespace, random }: Setting): Workl
     setUp: async (app) => {
       for (const parent of directories.slice(1)) await app.mkdir(parent);
       for (const model of parts) for (const path of model.paths) await changeFile(app, model, [path]);
+      for (const bytes of [40 * KIB, LINE_BYTES, LINE_BYTES]) await record(app, bytes);
     },
     verify: async (app) => {
-      for (const model of parts) await model.verify(app);
+      for (const model of [...parts, journal]) await model.verify(app);
     },
     checkSnapshot: async (app, period, ns) => {
-      for (const model of parts) if (model.paths[0].startsWith(`/${ns}/`)) await model.checkSnapshot(app, period);
+      for (const model of [...parts, journal]) if (model.paths[0].startsWith(`/${ns}/`)) await model.checkSnapshot(app, period);
     },
   };
 }
