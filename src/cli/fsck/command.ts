@@ -8,11 +8,12 @@ export function registerFsck(program: Command): void {
   program
     .command("fsck")
     .description(
-      "Check a mounted namespace for corruption. Verifies every record, name and count while the namespace stays in use. Exits with 1 if it finds corruption.",
+      "Check a mounted namespace for corruption. Verifies every record, name and count, also in its snapshots, while the namespace stays in use. Exits with 1 if it finds corruption.",
     )
     .argument("<mountpoint>", "a kiseki mount, or a file or directory in it")
     .argument("[path]", "report only problems at or below this path: MOUNTPOINT/train, /train or train")
     .option("--data", "also fetch, decrypt and verify all file content")
+    .option("--no-snapshots", "skip the snapshots, each of which takes as long as the namespace's metadata")
     .option("--repair", "correct wrong counts, delete dangling names, and move orphaned files to lost+found")
     .addOption(new Option("--credentials <file>", "credentials file of the tenant (default: the mount's)").env("KISEKI_CREDENTIALS"))
     .addOption(

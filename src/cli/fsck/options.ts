@@ -1,6 +1,7 @@
 /** The parsed options of `kiseki fsck`. */
 export interface FsckOptions {
   readonly data?: boolean;
+  readonly snapshots: boolean;
   readonly repair?: boolean;
   readonly credentials?: string;
   readonly passphraseFile?: string | undefined;

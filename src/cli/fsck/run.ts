@@ -51,6 +51,7 @@ export async function fsckCommand(mountpoint: string, path: string | undefined, 
     namespaces: place.namespaces,
     top: place.top,
     withData: options.data === true,
+    withSnapshots: options.snapshots,
     repairs: options.repair === true,
     makeLostDirectory: (namespace) => createDirectoryAt(place, namespace, "lost+found"),
     stop,
@@ -68,8 +69,9 @@ export async function fsckCommand(mountpoint: string, path: string | undefined, 
   if (result.problems.length > 0) throw new CommandError(ExitStatus.failure, "");
 }
 
-function pathOf(place: MountedPlace, { namespace, path }: Problem): string | null {
-  return path === null ? null : pathInMount(place, namespace, pathText(Buffer.from(path, "latin1")));
+function pathOf(place: MountedPlace, { namespace, snapshot, path }: Problem): string | null {
+  const root = snapshot === undefined ? "" : `/.kiseki/snapshots/${snapshot}/`;
+  return path === null ? null : pathInMount(place, namespace, root + pathText(Buffer.from(path, "latin1")));
 }
 
 function printJson(place: MountedPlace, { inodes, bytesRead, problems }: CheckResult): void {
@@ -81,7 +83,8 @@ function printJson(place: MountedPlace, { inodes, bytesRead, problems }: CheckRe
 function print(place: MountedPlace, { inodes, bytesRead, problems }: CheckResult, { data, repair }: FsckOptions): void {
   for (const problem of problems) {
     const where = pathOf(place, problem);
-    const name = where === null ? `${place.mountpoint}: inode ${problem.inode} of namespace ${problem.namespace}` : printable(where);
+    const tree = problem.snapshot === undefined ? "" : `snapshot ${printable(problem.snapshot)} of `;
+    const name = where === null ? `${place.mountpoint}: inode ${problem.inode} of ${tree}namespace ${problem.namespace}` : printable(where);
     process.stdout.write(`${name}: ${problem.what}${problem.isRepaired ? ": repaired" : ""}\n`);
   }
   const looked = `${humanCount(inodes)} files and directories${data === true ? `, ${humanBytes(bytesRead)} of content` : ""}`;

@@ -2,7 +2,7 @@
 import { type ChunkRef, chunkRefOf } from "../../crypto/chunk-seal.ts";
 import type { Credentials } from "../../crypto/credentials.ts";
 import type { KeyRing } from "../../crypto/key-ring.ts";
-import { checkChunks } from "../../fs/check/check-chunks.ts";
+import { type ChunkCheck, checkChunks } from "../../fs/check/check-chunks.ts";
 import { checkNamespace } from "../../fs/check/check-namespace.ts";
 import type { CheckTools } from "../../fs/check/check-tools.ts";
 import type { Finding, FindingKind } from "../../fs/check/finding.ts";
@@ -15,16 +15,20 @@ import { ShardClient } from "../../fs/shard/shard-client.ts";
 import type { Logger } from "../../log.ts";
 import { format1ChunkId } from "../../migrate/format1/chunks.ts";
 import type { Address } from "../../protocol/address.ts";
+import { NodeError } from "../../protocol/errors.ts";
 import { MIB, ROOT_INO } from "../../protocol/limits.ts";
 import { digestOf } from "../../protocol/model/chunk-ids.ts";
 import { migratedChunkId } from "../../protocol/model/migration.ts";
-import { namespaceOf } from "../../protocol/model/snapshots.ts";
+import { namespaceOf, snapshotAddress } from "../../protocol/model/snapshots.ts";
+import { listSnapshots } from "../core/find-snapshot.ts";
 import type { Client } from "../core/open-client.ts";
 import { openToolClient } from "../core/open-tool-client.ts";
 
 /** Buffers for about 30 chunks. */
 const MEMORY_BYTES = 128 * MIB;
 const LOST_DIRECTORY = "lost+found";
+/** A wrong count or a leftover in a snapshot costs no data, and no repair could remove it. */
+const KINDS_IN_SNAPSHOTS: readonly FindingKind[] = ["damaged", "chunk"];
 
 export interface CheckJob {
   readonly dataAddresses: readonly Address[];
@@ -37,6 +41,8 @@ export interface CheckJob {
   readonly top: number | null;
   /** Also read all file content. */
   readonly withData: boolean;
+  /** Also check the snapshots of each live namespace. */
+  readonly withSnapshots: boolean;
   readonly repairs: boolean;
   /** Creates `lost+found` at the root of a namespace, unless it exists. */
   readonly makeLostDirectory: (namespace: string) => Promise<void>;
@@ -54,6 +60,8 @@ export interface CheckProgress {
 
 export interface Problem {
   readonly namespace: string;
+  /** Its name, if the problem is in a snapshot of a live namespace. */
+  readonly snapshot?: string;
   readonly kind: FindingKind;
   readonly inode: number;
   /** Bytes as latin1. null: unknown. */
@@ -78,14 +86,40 @@ export async function checkTenant(job: CheckJob): Promise<CheckResult> {
     const result = { inodes: 0, bytesRead: 0, problems: [] as Problem[] };
     for (const namespace of namespaces) {
       if (job.stop.aborted) break;
-      const found = await new NamespaceJob(job, client, calls, namespace).run();
+      const read: ChunkCheck["read"] = new Map();
+      const found = await new NamespaceJob(job, client, calls, namespace).run(read);
       result.inodes += found.inodes;
       result.bytesRead += found.bytesRead;
       result.problems.push(...found.problems);
+      if (!job.withSnapshots || namespaceOf(namespace) !== namespace) continue;
+      for await (const { bytesRead, problems } of checkSnapshots(job, client, calls, namespace, read)) {
+        result.bytesRead += bytesRead;
+        result.problems.push(...problems);
+      }
     }
     return result;
   } finally {
     await client.close();
+  }
+}
+
+async function* checkSnapshots(
+  job: CheckJob,
+  client: Client,
+  calls: GuardedCalls,
+  namespace: string,
+  read: ChunkCheck["read"],
+): AsyncGenerator<CheckResult> {
+  for (const { id, name } of await listSnapshots(client.node, namespace)) {
+    if (job.stop.aborted) return;
+    try {
+      const found = await new NamespaceJob({ ...job, repairs: false }, client, calls, snapshotAddress(namespace, id)).run(read);
+      const problems = found.problems.filter(({ kind }) => KINDS_IN_SNAPSHOTS.includes(kind));
+      yield { ...found, problems: problems.map((problem) => ({ ...problem, snapshot: name })) };
+    } catch (error) {
+      const isDeleted = error instanceof NodeError && !(await listSnapshots(client.node, namespace)).some((other) => other.id === id);
+      if (!isDeleted) throw error;
+    }
   }
 }
 
@@ -118,7 +152,7 @@ class NamespaceJob {
     };
   }
 
-  async run(): Promise<CheckResult> {
+  async run(read: ChunkCheck["read"]): Promise<CheckResult> {
     const { withData, top, stop, onProgress } = this.#job;
     const tools = this.#tools;
     const total = (await tools.calls.call("statfs", { ns: this.#namespace })).response.inodes;
@@ -140,7 +174,16 @@ class NamespaceJob {
         bytesRead += bytes;
         reportProgress();
       };
-      await checkChunks({ tools, inodes, arena, transfer: { get }, isIdOf: (ref, blocks) => isIdOf(keys, ref, blocks), isWanted, onRead });
+      await checkChunks({
+        tools,
+        inodes,
+        arena,
+        transfer: { get },
+        isIdOf: (ref, blocks) => isIdOf(keys, ref, blocks),
+        read,
+        isWanted,
+        onRead,
+      });
     }
     if (this.#findings.length > 0) names ??= await TreeNames.read(tools, inodes, new Set(this.#findings.map(({ inode }) => inode)));
     const problems: Problem[] = [];

@@ -23,6 +23,8 @@ export interface ChunkCheck {
   readonly transfer: Pick<ChunkTransfer, "get">;
   /** Whether the ref's id is that of this plaintext. */
   readonly isIdOf: (ref: ChunkRef, blocks: readonly Uint8Array[]) => boolean;
+  /** The result for each chunk that was read. Files share chunks, and so do snapshots. */
+  readonly read: Map<string, Promise<string | null>>;
   readonly isWanted: (inode: number) => boolean;
   /** Called with the size of each chunk that was read. */
   readonly onRead: (bytes: number) => void;
@@ -30,9 +32,7 @@ export interface ChunkCheck {
 
 /** @throws NodeError, TransportError */
 export async function checkChunks(check: ChunkCheck): Promise<void> {
-  const { tools, inodes, isWanted } = check;
-  /** The result for each chunk, because files can share chunks. */
-  const read = new Map<string, Promise<string | null>>();
+  const { tools, inodes, isWanted, read } = check;
   for await (const page of pages(tools, Uint8Array.of(KEY_KIND_INODE), Uint8Array.of(KEY_KIND_DENTRY))) {
     await forEach(page, tools.stop, async (item) => {
       const number = inodeOfKey(item.key);
