@@ -3,8 +3,8 @@
  * it. So once cold reads have cost a fraction of a sequential pass, that pass runs in the background.
  */
 import { statSync } from "node:fs";
-import { open } from "node:fs/promises";
 import { KIB, MIB } from "../../protocol/limits.ts";
+import { DatabaseReader } from "./database-reader.ts";
 
 /** A cached read takes about 5 us, and one from NVMe 50 us or more. */
 const COLD_READ_MS = 0.04;
@@ -21,21 +21,21 @@ const PAUSE_FOR_PASS = 20;
 
 export interface WarmerSettings {
   readonly availableBytes: () => number;
-  readonly readWhole: (path: string, bytes: number) => Promise<void>;
+  readonly readWhole: (reader: DatabaseReader, bytes: number) => Promise<void>;
 }
 
 const SYSTEM: WarmerSettings = {
   // A job's cgroup can have much less than the machine.
   availableBytes: () => Math.min(process.availableMemory(), process.constrainedMemory() || Number.POSITIVE_INFINITY),
-  readWhole: async (path, bytes) => {
-    await using file = await open(path, "r");
+  readWhole: async (reader, bytes) => {
     const buffer = new Uint8Array(PIECE_BYTES);
-    for (let at = 0; at < bytes; at += PIECE_BYTES) await file.read(buffer, 0, PIECE_BYTES, at);
+    for (let at = 0; at < bytes; at += PIECE_BYTES) if ((await reader.read(buffer, at)) === 0) return;
   },
 };
 
 export class FileWarmer {
   readonly #path: string;
+  readonly #reader: DatabaseReader;
   readonly #settings: WarmerSettings;
   #coldReads = 0;
   /** Infinite during a pass. */
@@ -43,7 +43,13 @@ export class FileWarmer {
 
   constructor(path: string, settings = SYSTEM) {
     this.#path = path;
+    this.#reader = new DatabaseReader(path);
     this.#settings = settings;
+  }
+
+  /** Call it once, after the database is closed. */
+  close(): void {
+    this.#reader.close();
   }
 
   /** Records the duration of a read. */
@@ -58,7 +64,7 @@ export class FileWarmer {
       const { size } = statSync(this.#path);
       if (this.#coldReads * BYTES_FOR_COLD_READ < size) return;
       this.#pausedUntilMs = Number.POSITIVE_INFINITY;
-      if (size <= this.#settings.availableBytes() * MEMORY_PART) await this.#settings.readWhole(this.#path, size);
+      if (size <= this.#settings.availableBytes() * MEMORY_PART) await this.#settings.readWhole(this.#reader, size);
     } catch {
       // A failure only leaves reads slow. The database reports it when it gets there.
     }

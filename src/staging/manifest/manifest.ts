@@ -166,9 +166,9 @@ export class Manifest {
    */
   constructor(file: string, create?: DatasetName, isShared = false) {
     this.file = file;
-    this.#warmer = new FileWarmer(file);
     const db = new Database(file, create === undefined ? { readwrite: true } : { create: true });
     this.#db = db;
+    this.#warmer = new FileWarmer(file);
     try {
       db.run(`PRAGMA page_size = ${PAGE_BYTES}`);
       // Before anything reads the file. Otherwise SQLite opens its WAL in shared mode, and locks it for every query.
@@ -486,5 +486,6 @@ export class Manifest {
     }
     for (const statement of this.#statements.values()) statement.finalize();
     this.#db.close(true);
+    this.#warmer.close();
   }
 }
