@@ -271,6 +271,7 @@ export class StorageNode implements NodeServices {
         writeFileSync(directory.member, options.cluster.node);
       }
       const { cluster, tls } = await ensureCluster(directory.pki, hostname());
+      await member?.requireFreeId(tls);
       chunks = await openChunkStores(directory, cluster, options.chunks ?? {}, options.descriptors?.chunkFiles, disk);
       await safeguards.admit(chunks, isRestored);
       const tenants = member === null ? await openTenants(directory, engine, database, chunks, limits) : new Map<string, Tenant>();
@@ -354,6 +355,11 @@ export class StorageNode implements NodeServices {
 
   isRevoked(serial: string): boolean {
     return this.#revoked.has(serial);
+  }
+
+  /** Aborts, with an Error of one line, when the node must stop serving. */
+  get failed(): AbortSignal {
+    return AbortSignal.any([this.protection.failed, ...(this.member === null ? [] : [this.member.displaced])]);
   }
 
   /** The listening HOST:PORT. */

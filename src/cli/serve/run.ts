@@ -182,7 +182,7 @@ export async function serve(options: ServeOptions): Promise<void> {
   });
   const pageServer = page === null ? null : await openPage(page, options, node, logger);
   process.stdout.write(`kiseki: serving on ${node.address}, data in ${dataDir}\n`);
-  const { failed } = node.protection;
+  const { failed } = node;
   const ended = AbortSignal.any([stopped, failed]);
   if (!ended.aborted) await new Promise((resolve) => ended.addEventListener("abort", resolve, { once: true }));
   logger[failed.aborted ? "error" : "info"]({ reason: String(ended.reason) }, "stopping");

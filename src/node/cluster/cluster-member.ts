@@ -26,7 +26,7 @@ import { Receipts } from "./chunks/receipts.ts";
 import type { ClusterFile } from "./cluster-file.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 import { GrpcError, isAccessDenied, isOutOfSpace } from "./etcd/grpc.ts";
-import { type Change, endOfPrefix, type KeyEvent } from "./etcd/messages.ts";
+import { type Change, type Compare, endOfPrefix, type KeyEvent } from "./etcd/messages.ts";
 import { MIRROR_PREFIX } from "./grants/file-mirror.ts";
 import { SharedGrants } from "./grants/shared-grants.ts";
 import { FORMAT_KEY, readClusterFormat, requireEtcdFormat } from "./layout/cluster-format.ts";
@@ -36,6 +36,7 @@ import { raiseForSnapshots } from "./layout/format-upgrade.ts";
 import { below, LOGS, parseKept } from "./layout/key-layout.ts";
 import { ClusterSessions } from "./membership/cluster-sessions.ts";
 import { ClusterState } from "./membership/cluster-state.ts";
+import { NodeId, NodeIdTaken } from "./membership/node-id.ts";
 import { NodeLease } from "./membership/node-lease.ts";
 import { OWN_RELEASE } from "./membership/node-release.ts";
 import { Ownership, type TenantHost } from "./membership/ownership.ts";
@@ -100,6 +101,8 @@ export class ClusterMember {
   readonly #etcd: EtcdClient;
   readonly #prefix: string;
   readonly #state: ClusterState;
+  readonly #id: NodeId;
+  readonly #displaced = new AbortController();
   readonly #lease: NodeLease;
   readonly #reader: LogReader;
   readonly #logs: ShardLogs;
@@ -134,6 +137,13 @@ export class ClusterMember {
     this.#etcd = etcdOf(file);
     this.#state = new ClusterState(this.#etcd, this.#prefix, (event, before) => this.#changed(event, before));
     options.witness?.attach(this.#etcd, this.#state);
+    this.#id = new NodeId({
+      ...options,
+      etcd: this.#etcd,
+      prefix: this.#prefix,
+      directoryId: database.instance,
+      leaseSeconds: file.leaseSeconds,
+    });
     this.#lease = new NodeLease(this.#etcd, file.leaseSeconds, this.#prefix + FORMAT_KEY, () => void this.#rejoin());
     this.#etcdQuota = new EtcdQuota({
       etcd: this.#etcd,
@@ -235,6 +245,16 @@ export class ClusterMember {
   /** Local changes that have not reached the other nodes. */
   get problems(): string[] {
     return [...this.grants.problems, this.#files.problem].filter((problem) => problem !== null);
+  }
+
+  /** Aborts with NodeIdTaken when another process has taken this node's id while it had no lease. The node must stop. */
+  get displaced(): AbortSignal {
+    return this.#displaced.signal;
+  }
+
+  /** Call it before anything that is shared changes under this node's id, and before the node listens. @throws NodeIdTaken, GrpcError */
+  async requireFreeId(tls: TlsIdentity): Promise<void> {
+    await this.#id.untilFree(tls);
   }
 
   /** Addresses of all live nodes, this one first. */
@@ -371,7 +391,8 @@ export class ClusterMember {
     const before = await this.#etcd.get(`${this.#prefix}folder/${node}`);
     const has = `has/${node}/`;
     const forgotten = Buffer.from(before?.value ?? []).toString() === directory ? [] : [{ remove: has, end: endOfPrefix(has) }];
-    await this.#write([{ remove: `drain/${node}` }, { put: `folder/${node}`, value: directory }, ...forgotten]);
+    const changes = [{ remove: `drain/${node}` }, { put: `folder/${node}`, value: directory }, ...forgotten];
+    while (!(await this.#writeIf([await this.#id.require()], changes)));
   }
 
   #considerAll(): void {
@@ -384,7 +405,7 @@ export class ClusterMember {
     this.#ownership.consider(tenant);
   }
 
-  /** @throws Error, one line, when the cluster format is beyond this release; GrpcError */
+  /** @throws Error, one line, when the cluster format is beyond this release; NodeIdTaken, GrpcError */
   async #join(): Promise<void> {
     const { node } = this.#options;
     const address = this.#address;
@@ -394,21 +415,26 @@ export class ClusterMember {
     const changes = [
       { put: `fabrics/${node}`, value: this.#fabrics, lease: this.#lease.id },
       { put: `node/${node}`, value: address, lease: this.#lease.id },
+      this.#id.key(this.#lease.id),
       { put: `release/${node}`, value: JSON.stringify(OWN_RELEASE) },
       { put: `member/${node}`, value: address },
-    ].map((change) => below(this.#prefix, change));
+    ];
     for (;;) {
       const sameFormat = { key: this.#prefix + FORMAT_KEY, modRevision };
-      const { succeeded } = await this.#etcd.txn([sameFormat], changes).catch((error: unknown) => this.#failed(error));
-      if (succeeded) return;
+      if (await this.#writeIf([sameFormat, await this.#id.require()], changes)) return;
       ({ modRevision } = await readClusterFormat(this.#etcd, this.#prefix));
     }
   }
 
   /** Changes that need no owner. @throws GrpcError */
   async #write(changes: readonly Change[]): Promise<void> {
+    await this.#writeIf([], changes);
+  }
+
+  /** @returns whether the conditions held @throws GrpcError */
+  async #writeIf(conditions: readonly Compare[], changes: readonly Change[]): Promise<boolean> {
     const all = changes.map((change) => below(this.#prefix, change));
-    await this.#etcd.txn([], all).catch((error: unknown) => this.#failed(error));
+    return (await this.#etcd.txn(conditions, all).catch((error: unknown) => this.#failed(error))).succeeded;
   }
 
   /** @throws the error */
@@ -434,6 +460,12 @@ export class ClusterMember {
         this.#considerAll();
         return;
       } catch (error) {
+        if (error instanceof NodeIdTaken) {
+          clearInterval(this.#timer);
+          await this.#lease.stop();
+          this.#displaced.abort(error);
+          return;
+        }
         if ((!(error instanceof GrpcError) || isAccessDenied(error)) && !isRefusalLogged) {
           isRefusalLogged = true;
           this.#options.logger.error({ err: error }, "this node cannot rejoin the cluster");
@@ -470,7 +502,8 @@ export class ClusterMember {
       this.#considerAll();
       // Not awaited: a copy can take minutes, and the log must be truncated meanwhile.
       void this.#copies.fetch();
-      const reports = this.#logs.reports();
+      // Without a lease, the id may be another process's.
+      const reports = this.#lease.isValid && !this.#isRejoining ? this.#logs.reports() : [];
       for (let i = 0; i < reports.length; i += 100) await this.#write(reports.slice(i, i + 100));
       for (const tenant of this.#ownership.tenants) {
         const replicas = this.#replicasOf(tenant);

@@ -3,6 +3,7 @@
  *
  *     format                          the cluster format: see cluster-format.ts
  *     node/<node>                     its address, while the node is live
+ *     process/<node>                  identifies its locked data directory, while the node is live: see node-id.ts
  *     fabrics/<node>                  its fabrics, while the node is live
  *     store/<node>                    STORE_OK, or why it cannot reach the chunk store, while the node is live
  *     problem/<node>                  why it refuses to serve, delete or back up: see recovery/etcd-witness.ts
