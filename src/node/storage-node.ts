@@ -45,9 +45,11 @@ import { GrantRegistry } from "./grants/grant-registry.ts";
 import { Grants } from "./grants/grants.ts";
 import { ProvenTime } from "./grants/proven-time.ts";
 import type { NodeLogger } from "./logger.ts";
+import { Findings } from "./maintenance/findings.ts";
 import { GarbageCollector, GC_GRACE_DEFAULT_MS, returningAtStart } from "./maintenance/gc.ts";
+import { localShards } from "./maintenance/local-shards.ts";
 import { removeShredded } from "./maintenance/remove-shredded.ts";
-import { SCRUB_RATE_DEFAULT_BYTES, Scrubber } from "./maintenance/scrubber.ts";
+import { Scrubber } from "./maintenance/scrubber.ts";
 import { SqliteEngine } from "./metadata/sqlite/engine.ts";
 import { Migrations } from "./migration/migrations.ts";
 import { membershipOf, statusOf, type ViewedNode } from "./monitoring/node-view.ts";
@@ -87,7 +89,7 @@ export interface StorageNodeOptions {
   readonly gcGraceMs?: number;
   /** Interval of metadata backups into the chunk store; 0 disables them. */
   readonly metadataBackupIntervalMs?: number;
-  /** Read rate limit of scrubbing; 0 disables it. By default disks are scrubbed, and object stores, which scrub themselves, are not. */
+  /** Read rate limit of scrubbing; 0 disables it. By default the chunks of an object store, which scrubs itself, are left out. */
   readonly scrubBytesPerSecond?: number;
   readonly sessionTimeoutMs?: number;
   readonly renewalCheckMs?: number;
@@ -147,6 +149,7 @@ export class StorageNode implements NodeServices {
     scheduler: FairScheduler,
     limits: LimitsStore,
     safeguards: Safeguards,
+    findings: Findings,
     { revoked, records }: { revoked: RevokedList; records: GrantRecords },
   ) {
     this.limits = limits;
@@ -175,8 +178,15 @@ export class StorageNode implements NodeServices {
     this.replicaReads = member && new ReplicaReads(engine, member);
     this.policy = new PolicyStore(directory.policy, options.logger);
     this.sessions = new Sessions(member?.sessions ?? database, tenants, options.logger, options.sessionTimeoutMs ?? SESSION_TIMEOUT_MS);
-    const scrubRate = options.scrubBytesPerSecond ?? (readPlace(directory.chunksPlace) === null ? SCRUB_RATE_DEFAULT_BYTES : 0);
-    this.#scrubber = new Scrubber(tenants, directory.scrub, scrubRate, options.logger);
+    this.#scrubber = new Scrubber({
+      tenants,
+      shards: localShards(engine, tenants, member),
+      findings,
+      path: directory.scrub,
+      bytesPerSecond: options.scrubBytesPerSecond,
+      hasObjectStore: readPlace(directory.chunksPlace) !== null,
+      logger: options.logger,
+    });
     this.#probe = probeFor(directory, member?.file.chunks, chunks, tenants, options.logger);
     this.collector = new GarbageCollector(
       tenants,
@@ -191,6 +201,7 @@ export class StorageNode implements NodeServices {
     const grants = { revoked, records, loaded: shared?.loaded };
     this.protection = new Protection({
       safeguards,
+      findings,
       member,
       grants,
       collector: this.collector,
@@ -243,15 +254,12 @@ export class StorageNode implements NodeServices {
     const scheduler = new FairScheduler();
     const limits = new LimitsStore(directory.limits, (problem) => options.logger.error({ path: directory.limits }, problem));
     const disk = new DiskShare();
+    const findings = member?.findings ?? new Findings(options.logger);
     const engine = new SqliteEngine(directory.tenants, {
       disk: (tenant) => disk.tenant(tenant),
       shared: member?.logs,
       tenantQueue: (tenant) => scheduler.tenantQueue(tenant),
-      onCorrupt: (tenant, namespace, record) =>
-        options.logger.error(
-          { tenant, namespace, record },
-          "a metadata record fails its checksum: its content is lost, and clients get an error for it",
-        ),
+      onCorrupt: (tenant, namespace, found) => findings.addShard(tenant, namespace, found),
       openShardsMax: options.descriptors?.shards,
       onFirstOpen: (tenant, namespace, shard, recoveredSeq) => {
         // A cluster keeps its sessions in etcd.
@@ -276,10 +284,24 @@ export class StorageNode implements NodeServices {
       await safeguards.admit(chunks, isRestored);
       const tenants = member === null ? await openTenants(directory, engine, database, chunks, limits) : new Map<string, Tenant>();
       if (isRestored) await skipNumbers(tenants);
-      const node = new StorageNode(options, directory, cluster, database, member, engine, tenants, chunks, scheduler, limits, safeguards, {
-        revoked,
-        records,
-      });
+      const node = new StorageNode(
+        options,
+        directory,
+        cluster,
+        database,
+        member,
+        engine,
+        tenants,
+        chunks,
+        scheduler,
+        limits,
+        safeguards,
+        findings,
+        {
+          revoked,
+          records,
+        },
+      );
       sessions = node.sessions;
       node.grantRegistry.migrate();
       node.sessions.load();

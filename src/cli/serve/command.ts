@@ -25,7 +25,7 @@ export function registerServe(program: Command): void {
     )
     .option(
       "--scrub-rate <size>",
-      "bytes per second for the weekly scrub, which reads all data and logs corruption; 0 disables it (default: 10M, or 0 on S3)",
+      "bytes per second for the weekly scrub, which reads all data and logs corruption; 0 disables it (default: 10M, without the chunks of an object store)",
     )
     .option(
       "--transports <list>",

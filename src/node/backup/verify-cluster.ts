@@ -5,10 +5,12 @@ import { CHUNK_PARTS } from "../../protocol/limits.ts";
 import { trailerFits } from "../chunks/trailer.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
+import type { ShardName } from "../maintenance/findings.ts";
 import type { VerifyReport } from "../maintenance/verify.ts";
-import { SqliteShard } from "../metadata/sqlite/shard.ts";
+import { retiredShard } from "../metadata/sqlite/engine.ts";
 import { type ClusterChunks, holdCluster, openClusterChunks } from "./cluster-snapshot.ts";
 import { DirectoryStore } from "./directory-store.ts";
+import { problemsOfCopy, verifyReplicas } from "./verify-replicas.ts";
 
 /** Up to 4 MiB each: enough to keep a store and a network busy. */
 const CHUNKS_AT_ONCE = 8;
@@ -38,6 +40,7 @@ export async function verifyCluster(
     using chunks = await openClusterChunks(file, directory);
     const ended = AbortSignal.any([stop, held.lost]);
     const report: VerifyReport = { namespaces: held.files.length, chunks: 0, damages: 0, unreferenced: 0 };
+    const corruptAtOwner: ShardName[] = [];
     for (const tenant of copy.tenantNames()) {
       const corruption: OnCorruption = (line) => {
         // Once the hold has ended, a missing chunk may have been deleted legitimately.
@@ -46,8 +49,15 @@ export async function verifyCluster(
         onCorruption(`tenant ${tenant}: ${line}`);
       };
       const shards = held.files.map((shard) => shard.file).filter((path) => path.startsWith(`${tenant}/`));
-      await verifyChunks(chunks, tenant, await readRecords(copy, shards, corruption), report, ended, corruption);
+      const { referred, corrupt } = await readRecords(copy, shards, corruption);
+      for (const namespace of corrupt) corruptAtOwner.push({ tenant, namespace });
+      await verifyChunks(chunks, tenant, referred, report, ended, corruption);
     }
+    const ofReplica: OnCorruption = (line) => {
+      report.damages++;
+      onCorruption(line);
+    };
+    await verifyReplicas({ file, work: join(copy.path, "replica"), corruptAtOwner, stop: ended, onCorruption: ofReplica });
     return report;
   } finally {
     rmSync(copy.path, { recursive: true, force: true });
@@ -55,18 +65,22 @@ export async function verifyCluster(
   }
 }
 
-/** @returns the ids, in hexadecimal, of the chunks that they refer to */
-async function readRecords(copy: DataDirectory, shards: readonly string[], onCorruption: OnCorruption): Promise<Set<string>> {
+/** @returns the ids, in hexadecimal, of the chunks that they refer to, and the corrupt namespaces */
+async function readRecords(
+  copy: DataDirectory,
+  shards: readonly string[],
+  onCorruption: OnCorruption,
+): Promise<{ referred: Set<string>; corrupt: Set<string> }> {
   const referred = new Set<string>();
+  const corrupt = new Set<string>();
   for (const path of shards) {
-    const shard = new SqliteShard(join(copy.tenants, path));
-    try {
-      for await (const line of shard.verify((id) => referred.add(id.toHex()))) onCorruption(`namespace ${path.split("/")[2]}: ${line}`);
-    } finally {
-      await shard.close();
+    const [, , name = ""] = path.split("/");
+    for await (const line of problemsOfCopy(join(copy.tenants, path), (id) => referred.add(id.toHex()))) {
+      corrupt.add(retiredShard(name)?.namespace ?? name);
+      onCorruption(`namespace ${name}: ${line}`);
     }
   }
-  return referred;
+  return { referred, corrupt };
 }
 
 async function verifyChunks(

@@ -19,6 +19,7 @@ import { NodeError } from "../../protocol/errors.ts";
 import type { Member } from "../../protocol/messages.ts";
 import type { Connection, TlsIdentity } from "../../transport/transport.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
+import { Findings } from "../maintenance/findings.ts";
 import type { SharedLogs } from "../metadata/sqlite/engine.ts";
 import type { SessionStore } from "../sessions/sessions.ts";
 import { ChunkDeletions } from "./chunks/chunk-deletions.ts";
@@ -45,6 +46,7 @@ import type { KeepingParts } from "./namespaces/kept-namespaces.ts";
 import type { EtcdWitness } from "./recovery/etcd-witness.ts";
 import { ClusterKeys } from "./replication/cluster-keys.ts";
 import { Copies, type CopiesHost } from "./replication/copies.ts";
+import { CorruptCopies } from "./replication/corrupt-copies.ts";
 import { LogReader } from "./replication/log-reader.ts";
 import { PeerConnection } from "./replication/peer-connection.ts";
 import { fetchKeys } from "./replication/peers.ts";
@@ -96,6 +98,7 @@ export class ClusterMember {
   readonly receipts: Receipts;
   readonly keeping: KeepingParts;
   readonly monitor: ClusterMonitor;
+  readonly findings: Findings;
   readonly grants: SharedGrants;
   readonly #options: ClusterMemberOptions;
   readonly #etcd: EtcdClient;
@@ -108,6 +111,7 @@ export class ClusterMember {
   readonly #logs: ShardLogs;
   readonly #etcdQuota: EtcdQuota;
   readonly #copies: Copies;
+  readonly #corrupt: CorruptCopies;
   readonly #ownership: Ownership;
   readonly #sessions: ClusterSessions;
   readonly #keys: ClusterKeys;
@@ -163,10 +167,13 @@ export class ClusterMember {
       forget: (tenant, namespace) => host.forget(tenant, namespace),
       logger,
     });
+    this.findings = new Findings(logger);
+    this.findings.onCorruptShard = (tenant) => this.#ownership.yieldIfCorrupt(tenant);
+    const copies = { node, state: this.#state, logs: this.#logs, findings: this.findings };
+    this.#corrupt = new CorruptCopies({ ...copies, replicasOf: (tenant) => this.#replicasOf(tenant) });
     this.#copies = new Copies({
-      node,
-      state: this.#state,
-      logs: this.#logs,
+      ...copies,
+      corrupt: this.#corrupt,
       host,
       directory: options.directory,
       identity: () => this.#identity(),
@@ -202,6 +209,7 @@ export class ClusterMember {
       ...parts,
       host,
       isReady: (tenant) => this.#started && this.#logs.isComplete(tenant) && this.#keys.isComplete(tenant),
+      shouldYield: (tenant) => this.#corrupt.shouldYield(tenant),
       replicasOf: (tenant) => this.#replicasOf(tenant),
       logger,
     });
@@ -278,11 +286,11 @@ export class ClusterMember {
     return this.#state.revision;
   }
 
-  /** Whether this node is a replica with a usable copy of the namespace, which is not deleted. */
+  /** Whether this node is a replica with an intact copy of the namespace, which is not deleted. */
   follows(tenant: string, namespace: string): boolean {
     const of = `${tenant}/${namespace}`;
     const isLive = parseKept(this.#state.text(`kept/${of}`), this.#state.text(`ns/${of}`) ?? "") === null;
-    return this.#started && !this.#stopped && isLive && this.#logs.follows(tenant, namespace);
+    return this.#started && !this.#stopped && isLive && this.#logs.follows(tenant, namespace) && !this.findings.hasShard(tenant, namespace);
   }
 
   /** Raises the cluster format. @throws NodeError */
@@ -403,6 +411,7 @@ export class ClusterMember {
     this.#keys.changed(tenant);
     this.#logs.consider(tenant);
     this.#ownership.consider(tenant);
+    this.#ownership.yieldIfCorrupt(tenant);
   }
 
   /** @throws Error, one line, when the cluster format is beyond this release; NodeIdTaken, GrpcError */
@@ -480,6 +489,7 @@ export class ClusterMember {
     const [kind, name = ""] = event.key.split("/");
     if (event.key.startsWith(MIRROR_PREFIX)) this.grants.changed(event.key);
     if (kind === "file") this.#files.changed(event.key.slice("file/".length));
+    if (kind === "corrupt") this.#corrupt.changed(event);
     if (kind === "owner") this.#ownership.changed(name);
     if (kind === "owner" || kind === "node") this.#announceToClients();
     if (kind === "drain" && name === this.#options.node && !event.deleted && this.#started) void this.#ownership.handOverAll();
@@ -503,7 +513,7 @@ export class ClusterMember {
       // Not awaited: a copy can take minutes, and the log must be truncated meanwhile.
       void this.#copies.fetch();
       // Without a lease, the id may be another process's.
-      const reports = this.#lease.isValid && !this.#isRejoining ? this.#logs.reports() : [];
+      const reports = this.#lease.isValid && !this.#isRejoining ? [...this.#logs.reports(), ...this.#corrupt.reports()] : [];
       for (let i = 0; i < reports.length; i += 100) await this.#write(reports.slice(i, i + 100));
       for (const tenant of this.#ownership.tenants) {
         const replicas = this.#replicasOf(tenant);

@@ -1,58 +1,85 @@
 /**
- * Slowly verifies the checksum of every chunk and record, so that corruption is found while a backup still has the data. A round starts a
- * week after the previous one started, and resumes after a restart (DIR/scrub.json).
+ * Slowly verifies every record and chunk, so that corruption is found while a replica or a backup still has the data. That includes the
+ * records of snapshots, and the copies that this node keeps as a replica. A round starts a week after the previous one started, and resumes
+ * after a restart (DIR/scrub.json). A second loop rechecks the findings, so that they end soon after their remedy.
  */
 import { readFileSync } from "node:fs";
-import { writeFile } from "node:fs/promises";
 import { z } from "zod";
-import { CHUNK_PARTS, MIB } from "../../protocol/limits.ts";
+import { NodeError } from "../../protocol/errors.ts";
+import { CHUNK_PARTS, KIB, MIB } from "../../protocol/limits.ts";
+import type { ScrubPosition, ScrubStep } from "../metadata/engine.ts";
 import { nodeCounts } from "../monitoring/node-counts.ts";
+import { Serial } from "../recovery/serial.ts";
+import { replaceFile } from "../recovery/state-file.ts";
 import type { Tenant } from "../tenant.ts";
+import { type Findings, type ShardName, savedFindingsSchema } from "./findings.ts";
+import type { LocalShards } from "./local-shards.ts";
 
-export const SCRUB_RATE_DEFAULT_BYTES = 10 * MIB;
+const RATE_DEFAULT_BYTES = 10 * MIB;
 const ROUND_INTERVAL_MS = 7 * 24 * 3_600_000;
 /** Lets clients reconnect first. */
 const START_PAUSE_MS = 10_000;
 const IDLE_MS = 60_000;
-/** Records in one step: below a millisecond. */
-const RECORDS_AT_ONCE = 64;
-const RECORD_BYTES_AT_ONCE = 256 * 1024;
+/** A recheck reads one step of each corrupt shard, and one corrupt chunk of each tenant. */
+const RECHECK_MS = 10_000;
+/** Looking a chunk up counts as reading this much. */
+const LOOKUP_BYTES = 4 * KIB;
 
 const stateSchema = z.object({
   begunAt: z.iso.datetime(),
   /** null while the round is running. */
   endedAt: z.iso.datetime().nullable(),
-  /** Finished tenants, and the finished parts of the next one's chunks. */
+  /** Finished shards, as <tenant>/<namespace>. */
+  shardsDone: z.array(z.string()).default([]),
+  /** Tenants whose chunks are finished, and the finished parts of the next one's. */
   tenantsDone: z.array(z.string()),
   partsDone: z.number(),
   chunks: z.number(),
   bytes: z.number(),
   damagedChunks: z.number(),
+  findings: savedFindingsSchema.default({ shards: [], chunks: [] }),
 });
 /** The state of the last round. */
-export type ScrubState = z.infer<typeof stateSchema>;
+type ScrubState = z.infer<typeof stateSchema>;
 
-interface ScrubLogger {
-  info(fields: object, message: string): void;
-  error(fields: object, message: string): void;
+export interface ScrubberOptions {
+  /** The tenants that this node serves. */
+  readonly tenants: ReadonlyMap<string, Tenant>;
+  readonly shards: LocalShards;
+  readonly findings: Findings;
+  /** DIR/scrub.json. */
+  readonly path: string;
+  /** 0 disables the rounds. */
+  readonly bytesPerSecond: number | undefined;
+  /** An object store scrubs itself, so its chunks are read only if a rate is given. */
+  readonly hasObjectStore: boolean;
+  readonly logger: { info(fields: object, message: string): void; error(fields: object, message: string): void };
 }
 
+/** The step at which a scrub of a shard first met corruption. */
+interface FirstFinding {
+  readonly at: ScrubPosition | null;
+}
+
+const keyOf = ({ tenant, namespace }: ShardName): string => `${tenant}/${namespace}`;
+
 export class Scrubber {
-  readonly #tenants: ReadonlyMap<string, Tenant>;
-  readonly #path: string;
+  readonly #options: ScrubberOptions;
   readonly #bytesPerSecond: number;
-  readonly #logger: ScrubLogger;
+  readonly #readsChunks: boolean;
   readonly #stopping = new AbortController();
-  #running: Promise<void> = Promise.resolve();
+  readonly #saves = new Serial();
+  /** By keyOf. */
+  readonly #firstFindings = new Map<string, FirstFinding>();
+  #running: Promise<unknown> = Promise.resolve();
   #state: ScrubState;
 
-  /** `path`: DIR/scrub.json. */
-  constructor(tenants: ReadonlyMap<string, Tenant>, path: string, bytesPerSecond: number, logger: ScrubLogger) {
-    this.#tenants = tenants;
-    this.#path = path;
-    this.#bytesPerSecond = bytesPerSecond;
-    this.#logger = logger;
-    this.#state = readState(path) ?? newRound(new Date(0), new Date(0));
+  constructor(options: ScrubberOptions) {
+    this.#options = options;
+    this.#bytesPerSecond = options.bytesPerSecond || RATE_DEFAULT_BYTES;
+    this.#readsChunks = !options.hasObjectStore || options.bytesPerSecond !== undefined;
+    this.#state = readState(options.path) ?? newRound(new Date(0), new Date(0));
+    options.findings.load(this.#state.findings);
     this.#count();
   }
 
@@ -62,97 +89,169 @@ export class Scrubber {
   }
 
   start(): void {
-    if (this.#bytesPerSecond === 0) return;
-    this.#running = this.#run().catch((error: unknown) =>
-      this.#logger.error({ err: error }, "scrubbing failed; retrying at the next start"),
-    );
+    const rounds = this.#options.bytesPerSecond === 0 ? null : this.#repeat(() => this.#continueRound());
+    this.#running = Promise.all([rounds, this.#repeat(() => this.#recheck())]);
   }
 
   async stop(): Promise<void> {
     this.#stopping.abort();
     await this.#running;
+    await this.#saveFindings();
   }
 
   get #isStopped(): boolean {
     return this.#stopping.signal.aborted;
   }
 
-  async #run(): Promise<void> {
+  async #repeat(work: () => Promise<void>): Promise<void> {
     await this.#sleep(START_PAUSE_MS);
     while (!this.#isStopped) {
-      const { begunAt, endedAt } = this.#state;
-      if (endedAt === null) await this.#round().catch((error: unknown) => this.#interrupted(error));
-      else if (Date.now() - Date.parse(begunAt) >= ROUND_INTERVAL_MS) this.#state = newRound(new Date(), null);
-      else await this.#sleep(IDLE_MS);
+      try {
+        await work();
+      } catch (error) {
+        // An object store may be unreachable for a while.
+        this.#options.logger.error({ err: error }, "scrubbing was interrupted; resuming in a minute");
+        await this.#sleep(IDLE_MS);
+      }
     }
   }
 
-  /** An object store may be unreachable for a while. The round resumes afterwards. */
-  async #interrupted(error: unknown): Promise<void> {
-    this.#logger.error({ err: error }, "scrubbing was interrupted; resuming in a minute");
-    await this.#sleep(IDLE_MS);
+  async #continueRound(): Promise<void> {
+    const { begunAt, endedAt } = this.#state;
+    if (endedAt === null) await this.#round();
+    else if (Date.now() - Date.parse(begunAt) >= ROUND_INTERVAL_MS) this.#state = newRound(new Date(), null);
+    else await this.#sleep(IDLE_MS);
   }
 
   async #round(): Promise<void> {
-    this.#logger.info(
-      { begunAt: this.#state.begunAt, bytesPerSecond: this.#bytesPerSecond },
-      "scrubbing: verifying all chunks and records",
-    );
-    for (const [name, tenant] of this.#tenants) {
+    const { tenants, shards, findings, logger } = this.#options;
+    const subject = this.#readsChunks ? "all chunks and records" : "all records";
+    logger.info({ begunAt: this.#state.begunAt, bytesPerSecond: this.#bytesPerSecond }, `scrubbing: verifying ${subject}`);
+    const done = new Set(this.#state.shardsDone);
+    for (const name of shards.list().filter((shard) => !done.has(keyOf(shard)))) {
+      await this.#scrubShard(name);
+      if (!findings.hasShard(name.tenant, name.namespace)) await this.#findMissingChunks(name);
+      if (this.#isStopped) return await this.#save();
+      this.#state.shardsDone.push(keyOf(name));
+    }
+    for (const [name, tenant] of this.#readsChunks ? tenants : []) {
       if (this.#state.tenantsDone.includes(name)) continue;
       for (let part = this.#state.partsDone; part < CHUNK_PARTS; part++) {
         await this.#readChunks(tenant, part);
-        if (this.#isStopped) break;
+        if (this.#isStopped) return await this.#save();
         this.#state.partsDone = part + 1;
       }
-      if (!this.#isStopped) await this.#readRecords(tenant);
-      if (!this.#isStopped) {
-        this.#state.tenantsDone.push(name);
-        this.#state.partsDone = 0;
-      }
+      this.#state.tenantsDone.push(name);
+      this.#state.partsDone = 0;
       await this.#save();
-      if (this.#isStopped) return;
     }
     this.#state.endedAt = new Date().toISOString();
     this.#count();
     await this.#save();
-    const { chunks, bytes, damagedChunks: corruptChunks } = this.#state;
-    this.#logger.info({ chunks, bytes, damagedChunks: corruptChunks }, "scrubbed: all chunks and records were read");
+    const { chunks, bytes, damagedChunks } = this.#state;
+    logger.info({ chunks, bytes, damagedChunks, corruptNamespaces: findings.shards.length }, `scrubbed: ${subject} were read`);
+  }
+
+  /** @returns whether all of the shard was read, and is intact */
+  async #scrubShard(name: ShardName): Promise<boolean> {
+    let first: FirstFinding | null = null;
+    let at: ScrubPosition | null = null;
+    do {
+      const step = await this.#step(name, at);
+      if (step === null || this.#isStopped) return false;
+      if (step.corrupt.length > 0) first ??= { at };
+      await this.#spend(step.bytes);
+      at = step.next;
+    } while (at !== null);
+    if (first === null) this.#firstFindings.delete(keyOf(name));
+    else this.#firstFindings.set(keyOf(name), first);
+    return first === null;
+  }
+
+  /** null: the shard is gone. A corrupt database ends the scrub of its shard alone. */
+  async #step(name: ShardName, at: ScrubPosition | null): Promise<ScrubStep | null> {
+    const { shards, findings } = this.#options;
+    try {
+      const step = (await (await shards.open(name))?.scrub(at)) ?? null;
+      for (const record of step?.corrupt ?? []) findings.addShard(name.tenant, name.namespace, record);
+      return step;
+    } catch (error) {
+      if (!(error instanceof NodeError) || (error.code !== "damaged" && error.code !== "not_found")) throw error;
+      if (error.code === "not_found") return null;
+      findings.addShard(name.tenant, name.namespace, error);
+      return { corrupt: [error.message], bytes: 0, next: null };
+    }
+  }
+
+  #serves(tenant: Tenant): boolean {
+    return !this.#isStopped && this.#options.tenants.get(tenant.name) === tenant;
+  }
+
+  /** A listing cannot show the chunks that the store has lost. */
+  async #findMissingChunks(name: ShardName): Promise<void> {
+    const tenant = this.#options.tenants.get(name.tenant);
+    // A migration deletes chunks that converted records still list.
+    if (tenant === undefined || tenant.isUnmigrated || !this.#readsChunks) return;
+    for (let part = 0; part < CHUNK_PARTS && this.#serves(tenant); part++) {
+      const shard = await this.#options.shards.open(name);
+      // The namespace may have been deleted meanwhile.
+      for (const id of await Promise.try(() => shard?.referencedChunks(part) ?? []).catch(onCode("not_found", []))) {
+        if (!this.#serves(tenant)) return;
+        if (!(await tenant.chunks.exists(id))) await this.#checkChunk(tenant, id);
+        await this.#sleep((1_000 * LOOKUP_BYTES) / this.#bytesPerSecond);
+      }
+    }
   }
 
   async #readChunks(tenant: Tenant, part: number): Promise<void> {
-    for (const { id, bytes } of await tenant.chunks.listPart(part)) {
-      if (this.#isStopped) return;
-      const corruption = await tenant.chunks.verify(id);
-      // A chunk that was deleted meanwhile is not corrupt.
-      if (corruption !== null && (await tenant.chunks.exists(id))) {
-        this.#state.damagedChunks++;
-        this.#count();
-        this.#logger.error(
-          { tenant: tenant.name, chunk: id.toHex(), damage: corruption },
-          "a stored chunk is corrupt; kiseki fsck --data lists the affected files",
-        );
-      }
+    for (const { id, bytes } of this.#serves(tenant) ? await tenant.chunks.listPart(part) : []) {
+      if (!this.#serves(tenant)) return;
+      await this.#checkChunk(tenant, id);
       this.#state.chunks++;
       await this.#spend(bytes);
     }
   }
 
-  /** The shard verifies checksums as it reads, and logs mismatches. */
-  async #readRecords(tenant: Tenant): Promise<void> {
-    for (const { name, shard } of tenant.namespaces()) {
-      // A namespace may be deleted meanwhile.
-      for (let from: Uint8Array | null = new Uint8Array(); from !== null && !this.#isStopped && tenant.find(name) !== undefined; ) {
-        const { records, more } = await shard.range(from, null, RECORDS_AT_ONCE, RECORD_BYTES_AT_ONCE);
-        const last = records.at(-1);
-        from = more && last !== undefined ? Buffer.concat([last.key, new Uint8Array(1)]) : null;
-        await this.#spend(records.reduce((sum, { record }) => sum + record.value.length, 0));
+  async #checkChunk(tenant: Tenant, id: Uint8Array): Promise<void> {
+    const fault = await faultOf(tenant, id);
+    if (fault === null) return;
+    this.#state.damagedChunks++;
+    this.#count();
+    if (fault.isReferenced && !this.#options.findings.addChunk({ tenant: tenant.name, id: id.toHex() })) return;
+    this.#options.logger.error(
+      { tenant: tenant.name, chunk: id.toHex(), damage: fault.damage },
+      "a stored chunk is corrupt or missing; kiseki fsck --data lists the affected files",
+    );
+  }
+
+  async #recheck(): Promise<void> {
+    const { tenants, shards, findings } = this.#options;
+    const present = new Set(findings.shards.length === 0 ? [] : shards.list().map(keyOf));
+    for (const name of findings.shards) {
+      // A replica's copy stays corrupt until it is replaced.
+      if (!present.has(keyOf(name)) || (tenants.has(name.tenant) && (await this.#isIntactAgain(name))))
+        findings.removeShard(name.tenant, name.namespace);
+    }
+    for (const [name, chunks] of Map.groupBy(findings.chunks, ({ tenant }) => tenant)) {
+      const tenant = tenants.get(name);
+      for (const chunk of chunks) {
+        if (this.#isStopped || (tenant !== undefined && (await faultOf(tenant, Uint8Array.fromHex(chunk.id)))?.isReferenced === true))
+          break;
+        findings.removeChunk(chunk);
       }
     }
+    await this.#saveFindings();
+    await this.#sleep(RECHECK_MS);
+  }
+
+  async #isIntactAgain(name: ShardName): Promise<boolean> {
+    const first = this.#firstFindings.get(keyOf(name));
+    if (first !== undefined && (await this.#step(name, first.at))?.corrupt.length !== 0) return false;
+    return await this.#scrubShard(name);
   }
 
   async #spend(bytes: number): Promise<void> {
-    this.#state.bytes += bytes;
+    if (this.#state.endedAt === null) this.#state.bytes += bytes;
     await this.#sleep((1_000 * bytes) / this.#bytesPerSecond);
   }
 
@@ -168,19 +267,43 @@ export class Scrubber {
     signal.removeEventListener("abort", over.resolve as () => void);
   }
 
+  async #saveFindings(): Promise<void> {
+    if (!Bun.deepEquals(this.#state.findings, this.#options.findings.saved)) await this.#save();
+  }
+
   async #save(): Promise<void> {
+    const { path, findings, logger } = this.#options;
+    this.#state.findings = findings.saved;
     try {
-      await writeFile(this.#path, JSON.stringify(this.#state), { mode: 0o600 });
+      await this.#saves.run(() => replaceFile(path, JSON.stringify(this.#state)));
     } catch (error) {
       // The next start repeats the unsaved work.
-      this.#logger.error({ err: error }, "cannot save the scrubber's progress");
+      logger.error({ err: error }, "cannot save the scrubber's progress");
     }
   }
 }
 
+/** An error handler that returns `result` for one code. */
+function onCode<T>(code: NodeError["code"], result: T): (error: unknown) => T {
+  return (error) => {
+    if (error instanceof NodeError && error.code === code) return result;
+    throw error;
+  };
+}
+
+/** null: the chunk is intact, or was deleted rightly. */
+async function faultOf(tenant: Tenant, id: Uint8Array): Promise<{ damage: string; isReferenced: boolean } | null> {
+  const damage = (await tenant.chunks.exists(id)) ? await tenant.chunks.verify(id) : "it is missing";
+  if (damage === null) return null;
+  const isReferenced = await tenant.references([id], 0).then(({ referenced }) => referenced.size > 0, onCode("damaged", true));
+  // Read it again: it may have been deleted and uploaded meanwhile.
+  const isFaulty = (await tenant.chunks.exists(id)) ? (await tenant.chunks.verify(id)) !== null : isReferenced;
+  return isFaulty ? { damage, isReferenced } : null;
+}
+
 function newRound(begun: Date, ended: Date | null): ScrubState {
-  const nothing = { tenantsDone: [], partsDone: 0, chunks: 0, bytes: 0, damagedChunks: 0 };
-  return { begunAt: begun.toISOString(), endedAt: ended?.toISOString() ?? null, ...nothing };
+  const nothing = { shardsDone: [], tenantsDone: [], partsDone: 0, chunks: 0, bytes: 0, damagedChunks: 0 };
+  return { begunAt: begun.toISOString(), endedAt: ended?.toISOString() ?? null, ...nothing, findings: { shards: [], chunks: [] } };
 }
 
 /** null if the file is missing or invalid. */

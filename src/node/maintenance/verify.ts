@@ -49,7 +49,7 @@ export async function verifyDataDirectory(dataDir: string, onCorruption: (line: 
 
 async function verifyTenant(tenant: Tenant, report: VerifyReport, onCorruption: (line: string) => void): Promise<void> {
   const referred = new Map<string, Uint8Array>();
-  for (const { name, shard } of tenant.namespaces()) {
+  for (const { name, shard } of await tenant.shards()) {
     report.namespaces++;
     for await (const line of shard.verify((id) => referred.set(chunkName(id), id))) onCorruption(`namespace ${name}: ${line}`);
   }

@@ -139,6 +139,20 @@ export interface ShardState {
   recoveredSeq: number;
 }
 
+/** The last row that a scrub has checked. */
+export interface ScrubPosition {
+  readonly table: "records" | "history" | "counters" | "chunk_refs";
+  readonly after: number | Uint8Array;
+}
+
+export interface ScrubStep {
+  /** The corrupt records, each as its key in hexadecimal and its inode. */
+  readonly corrupt: readonly string[];
+  readonly bytes: number;
+  /** null: this was the last step. */
+  readonly next: ScrubPosition | null;
+}
+
 /** Bundles are returned with `leased: false`; the node grants the leases. */
 export interface ShardReader {
   /** Stops reading and returns null if the records exceed `maxBytes` in total. */
@@ -190,6 +204,8 @@ export interface Shard extends ShardReader {
   copyTo(path: string): Promise<number>;
   /** Forgets the applied delta ids of a session that has ended. */
   forgetSession(session: Uint8Array): Promise<void>;
+  /** Checks the next few records, live or in a snapshot. `from` is null for the first step. */
+  scrub(from: ScrubPosition | null): MaybePromise<ScrubStep>;
   /** Verifies all checksums and reference counts, and yields one line for each problem. `onChunk` gets each referenced chunk. */
   verify(onChunk: (id: Uint8Array) => void): AsyncIterable<string>;
 }

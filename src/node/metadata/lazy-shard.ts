@@ -7,7 +7,17 @@ import type { MaybePromise } from "../../maybe-promise.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { Delta } from "../../protocol/messages.ts";
 import type { TenantQueue } from "../../transport/rpc-server/fair-scheduler.ts";
-import type { CommitOutcome, CommitRequest, NewChunks, Shard, ShardEvent, ShardReader, ShardState, ShardUsage } from "./engine.ts";
+import type {
+  CommitOutcome,
+  CommitRequest,
+  NewChunks,
+  ScrubPosition,
+  Shard,
+  ShardEvent,
+  ShardReader,
+  ShardState,
+  ShardUsage,
+} from "./engine.ts";
 
 const IDLE_MS = 60_000;
 const IDLE_CHECK_MS = 1_000;
@@ -332,6 +342,9 @@ export class LazyShard implements Shard {
   }
   async forgetSession(session: Uint8Array): Promise<void> {
     await this.#use((shard) => shard.forgetSession(session));
+  }
+  scrub(from: ScrubPosition | null): ReturnType<Shard["scrub"]> {
+    return this.#use((shard) => shard.scrub(from));
   }
   async *verify(onChunk: (id: Uint8Array) => void): AsyncGenerator<string> {
     const lines = await this.#use((shard) => shard.verify(onChunk));

@@ -91,7 +91,14 @@ export function nodeMetrics(node: ViewedNode): Promise<string> {
     "Unix time of the least recent metadata backup among the served tenants; 0 if there is none.",
     [[{}, (protection.backupTimesMs.sort((a, b) => a - b)[0] ?? 0) / 1_000]],
   );
-  page.gauge("kiseki_node_damaged_chunks", "Corrupt chunks found by the last scrub. The log names them.", [[{}, nodeCounts.damagedChunks]]);
+  page.gauge("kiseki_node_damaged_chunks", "Corrupt or missing chunks found by the last scrub. The log names them.", [
+    [{}, nodeCounts.damagedChunks],
+  ]);
+  page.gauge(
+    "kiseki_node_corrupt_namespaces",
+    "Namespaces whose metadata on this node is corrupt, snapshots included. The log names them.",
+    [[{}, protection.corruptNamespaces]],
+  );
   page.gauge("kiseki_node_scrub_timestamp_seconds", "Unix time of the last complete scrub; 0 if there was none.", [
     [{}, nodeCounts.scrubbedAt / 1_000],
   ]);

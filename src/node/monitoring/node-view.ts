@@ -30,7 +30,7 @@ export interface ViewedNode {
   readonly limits: (tenant: string) => TenantLimits;
   /** The limits, policy and revocation files that are not in force, with the reasons. */
   readonly fileProblems: () => string[];
-  readonly protection: Pick<Protection, "problems" | "stoppedSweeps" | "holdsStore" | "backupTimesMs">;
+  readonly protection: Pick<Protection, "problems" | "stoppedSweeps" | "corruptNamespaces" | "holdsStore" | "backupTimesMs">;
   /** null outside a cluster. */
   readonly monitor: Pick<ClusterMonitor, "view"> | null;
   /** null: the chunks are on its own disk. */

@@ -2,6 +2,7 @@
 import { readCluster } from "../../pki/cluster.ts";
 import { METADATA_BACKUP_INTERVAL_DEFAULT_MS, MetadataBackups, type MetadataBackupsOptions } from "../backup/metadata-backups.ts";
 import { MetadataObjects } from "../backup/metadata-objects.ts";
+import type { Findings } from "../maintenance/findings.ts";
 import { type GarbageCollector, GC_GRACE_SHORT_MS } from "../maintenance/gc.ts";
 import type { Tenant } from "../tenant.ts";
 import { type OperatorGc, sweepForOperator, type TenantSwept } from "./operator-gc.ts";
@@ -9,6 +10,7 @@ import type { Safeguards } from "./safeguards.ts";
 
 export interface ProtectionOptions extends Pick<MetadataBackupsOptions, "directory" | "tenants" | "database" | "grants" | "logger"> {
   readonly safeguards: Safeguards;
+  readonly findings: Findings;
   readonly collector: GarbageCollector;
   readonly backupIntervalMs: number | undefined;
   /** null outside a cluster. */
@@ -37,12 +39,22 @@ export class Protection {
   }
 
   get problems(): string[] {
-    const { safeguards, collector, member } = this.#options;
-    return [...safeguards.problems, ...collector.objections, ...(this.#backups?.problems ?? []), ...(member?.problems ?? [])];
+    const { safeguards, findings, collector, member } = this.#options;
+    return [
+      ...safeguards.problems,
+      ...findings.problems,
+      ...collector.objections,
+      ...(this.#backups?.problems ?? []),
+      ...(member?.problems ?? []),
+    ];
   }
 
   get stoppedSweeps(): number {
     return this.#options.collector.objections.length;
+  }
+
+  get corruptNamespaces(): number {
+    return this.#options.findings.shards.length;
   }
 
   get holdsStore(): boolean {

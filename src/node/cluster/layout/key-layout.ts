@@ -26,6 +26,7 @@
  *     shredded/<tenant>               each node must destroy the tenant's keys before it serves
  *     base/<tenant>/<namespace>       the log is truncated up to this delta
  *     has/<node>/<tenant>/<namespace> the newest delta on the node's disk (formatHas)
+ *     corrupt/<node>/<tenant>/<ns>    the node's copy of the namespace is corrupt: see corrupt-copies.ts
  *     has/<node>/<tenant>             the number of keys on the node's disk, or "shredded"
  *     file/<path>                     operator settings: see shared-files.ts; below format 6 also grants/file-mirror.ts
  *
@@ -82,6 +83,10 @@ export function formatHas(seq: number, mark: string): string {
 export function parseHas(text: string | null, mark: string): number {
   const [seq = "0", of] = (text ?? "").split(" ");
   return of === mark ? Number(seq) : 0;
+}
+
+export function corruptKey(node: string, tenant: string, namespace: string): string {
+  return `corrupt/${node}/${tenant}/${namespace}`;
 }
 
 /** `untilSec` is Unix time. `mark` (hexadecimal) keeps a stale key from hiding a later namespace of the same name. */

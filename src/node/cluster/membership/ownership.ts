@@ -24,6 +24,11 @@ const RANK_DELAY_MS = 100;
 /** After a failed failover, a node abstains for this long. As the first choice it would otherwise always win again. */
 const GAVE_UP_MS = 5_000;
 
+/** A node with a corrupt copy leaves the first claim to intact replicas for this long. They may be unable to serve. */
+const YIELD_MS = 5_000;
+/** It hands a tenant over at most this often, because each attempt pauses the clients. */
+const YIELD_INTERVAL_MS = 60_000;
+
 /** Timeout for pending writes during a handover. etcd may be at its quota. */
 const HAND_OVER_MS = 5_000;
 
@@ -46,6 +51,8 @@ export interface OwnershipOptions {
   readonly host: TenantHost;
   /** Whether this node has all that serving the tenant needs. */
   readonly isReady: (tenant: string) => boolean;
+  /** Whether this node's metadata of the tenant is corrupt, and another replica's is not. */
+  readonly shouldYield: (tenant: string) => boolean;
   readonly replicasOf: (tenant: string) => string[];
   readonly logger: { info(fields: object, message: string): void; error(fields: object, message: string): void };
 }
@@ -78,6 +85,9 @@ export class Ownership {
   readonly #released = new Map<string, number>();
   /** The epoch under which this node last served each tenant. */
   readonly #served = new Map<string, number>();
+  /** When this node first left an ownerless tenant to intact replicas, and when it last handed one over to them (performance.now()). */
+  readonly #yieldingSince = new Map<string, number>();
+  readonly #yieldedAt = new Map<string, number>();
   #stopped = false;
 
   constructor(options: OwnershipOptions) {
@@ -109,6 +119,7 @@ export class Ownership {
 
   /** owner/<tenant> has changed. */
   changed(tenant: string): void {
+    this.#yieldingSince.delete(tenant);
     const claim = this.#claimOf(tenant);
     if (this.#owned.get(tenant)?.epoch !== claim?.epoch) this.lose(tenant);
     if (claim === null) this.consider(tenant);
@@ -144,7 +155,8 @@ export class Ownership {
       state.text(`owner/${tenant}`) !== null ||
       performance.now() < (this.#left.get(tenant) ?? 0) ||
       !replicasOf(tenant).includes(node) ||
-      !isReady(tenant)
+      !isReady(tenant) ||
+      this.#isYielding(tenant)
     )
       return;
     const owner = `${prefix}owner/${tenant}`;
@@ -154,6 +166,24 @@ export class Ownership {
     ];
     this.#claiming.add(tenant);
     await etcd.txn([{ key: owner, modRevision: 0 }], changes).finally(() => this.#claiming.delete(tenant));
+  }
+
+  #isYielding(tenant: string): boolean {
+    if (!this.#options.shouldYield(tenant)) return false;
+    const sinceMs = this.#yieldingSince.get(tenant) ?? performance.now();
+    this.#yieldingSince.set(tenant, sinceMs);
+    return performance.now() - sinceMs < YIELD_MS;
+  }
+
+  /** Hands the tenant to an intact replica, if this node's copy is corrupt. A request that has just met the corruption is redirected. */
+  yieldIfCorrupt(tenant: string): void {
+    const { shouldYield, etcdQuota, logger } = this.#options;
+    const isRecent = performance.now() - (this.#yieldedAt.get(tenant) ?? Number.NEGATIVE_INFINITY) < YIELD_INTERVAL_MS;
+    // A full etcd would refuse the next owner's claim.
+    if (this.serving(tenant) === null || isRecent || etcdQuota.isFull || !shouldYield(tenant)) return;
+    this.#yieldedAt.set(tenant, performance.now());
+    logger.info({ tenant }, "this node's metadata of the tenant is corrupt: it hands the tenant to an intact replica");
+    void this.#handOver(tenant);
   }
 
   #enqueue(tenant: string, work: () => Promise<void>): void {

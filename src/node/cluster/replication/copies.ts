@@ -1,9 +1,16 @@
-/** Fetches full copies of namespaces that this replica can no longer rebuild from the log, and deletes copies that it no longer needs. */
+/**
+ * Fetches full copies of namespaces that are corrupt here, or that this replica can no longer rebuild from the log. Each is scrubbed before
+ * it replaces anything. Also deletes copies that the node no longer needs.
+ */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import type { TlsIdentity } from "../../../transport/transport.ts";
+import type { Findings } from "../../maintenance/findings.ts";
+import { corruptionOfCopy } from "../../metadata/sqlite/scrub.ts";
 import type { Change } from "../etcd/messages.ts";
+import { corruptKey } from "../layout/key-layout.ts";
 import type { ClusterState } from "../membership/cluster-state.ts";
+import type { CorruptCopies } from "./corrupt-copies.ts";
 import { fetchCopy } from "./peers.ts";
 import type { ShardLogs } from "./shard-logs.ts";
 
@@ -18,6 +25,8 @@ export interface CopiesOptions {
   readonly node: string;
   readonly state: ClusterState;
   readonly logs: ShardLogs;
+  readonly corrupt: CorruptCopies;
+  readonly findings: Findings;
   readonly host: CopiesHost;
   /** Holds copies in transit. It must be on the data directory's filesystem. */
   readonly directory: string;
@@ -36,25 +45,16 @@ export class Copies {
     this.#options = options;
   }
 
-  /** Fetches incomplete namespaces from their owners. The next call retries failures. */
+  /** Fetches incomplete and corrupt namespaces from their owners. The next call retries failures. */
   async fetch(): Promise<void> {
     if (this.#fetching) return;
     this.#fetching = true;
-    const { node, state, logs, host, directory, identity, logger } = this.#options;
-    for (const { tenant, namespace } of logs.incomplete()) {
-      const owner = state.text(`owner/${tenant}`);
-      const address = owner === null ? null : state.text(`node/${owner}`);
-      if (address === null || owner === node) continue;
+    const { logs, findings, directory, logger } = this.#options;
+    const corrupt = findings.shards.filter(({ tenant, namespace }) => logs.follows(tenant, namespace));
+    for (const { tenant, namespace } of [...logs.incomplete(), ...corrupt]) {
       const path = join(directory, `fetched-${crypto.randomUUID()}`);
-      const mark = state.text(`ns/${tenant}/${namespace}`);
       try {
-        const seq = await fetchCopy(address, identity(), tenant, namespace, path);
-        if (this.#stopped) return;
-        // It was deleted meanwhile, and the name may be another's by now.
-        if (state.text(`ns/${tenant}/${namespace}`) !== mark) continue;
-        await host.adopt(tenant, namespace, path);
-        logs.copied(tenant, namespace, seq);
-        logger.info({ tenant, namespace, seq, from: owner }, "this node has a new copy of the namespace");
+        if (!this.#stopped) await this.#replace(tenant, namespace, path);
       } catch (error) {
         logger.warn({ tenant, namespace, err: error }, "cannot fetch a copy of the namespace; retrying");
       } finally {
@@ -62,6 +62,32 @@ export class Copies {
       }
     }
     this.#fetching = false;
+  }
+
+  async #replace(tenant: string, namespace: string, path: string): Promise<void> {
+    const { node, state, logs, corrupt, findings, host, identity, write, logger } = this.#options;
+    const owner = state.text(`owner/${tenant}`);
+    const address = owner === null ? null : state.text(`node/${owner}`);
+    if (owner === null || address === null || owner === node) return;
+    // A corrupt copy is better than none, unless an intact replica is about to become the owner.
+    const acceptsCorrupt = (): boolean => !logs.follows(tenant, namespace) && !corrupt.hasIntactReplica(tenant, owner);
+    if (corrupt.isCorrupt(owner, tenant, namespace) && !acceptsCorrupt()) return;
+    const mark = state.text(`ns/${tenant}/${namespace}`);
+    using _retained = logs.retain(tenant, namespace);
+    const seq = await fetchCopy(address, identity(), tenant, namespace, path);
+    const corruption = await corruptionOfCopy(path);
+    if (corruption !== null && !this.#stopped) {
+      logger.warn({ tenant, namespace, owner, found: String(corruption) }, "the owner's copy of the namespace is corrupt");
+      await write([{ put: corruptKey(owner, tenant, namespace), value: "" }]);
+      if (!acceptsCorrupt()) return;
+    }
+    // It may have been deleted meanwhile, and the name be another's by now.
+    if (this.#stopped || state.text(`ns/${tenant}/${namespace}`) !== mark || !logs.abandon(tenant, namespace)) return;
+    await host.adopt(tenant, namespace, path);
+    if (corruption === null) findings.removeShard(tenant, namespace);
+    else findings.addShard(tenant, namespace, corruption);
+    logs.copied(tenant, namespace, seq);
+    logger.info({ tenant, namespace, seq, from: owner }, "this node has a new copy of the namespace");
   }
 
   /** Deletes copies that the tenant's current replicas all have. @throws GrpcError, NodeError */

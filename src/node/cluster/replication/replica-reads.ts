@@ -1,6 +1,7 @@
 /**
  * Serves the metadata of snapshots from this node's copy of a namespace. A copy that has a snapshot has all of it, however far it is behind
- * the log, so no read needs the owner or etcd. For anything else the response is "not_found", and the client asks the owner.
+ * the log, so no read needs the owner or etcd. For anything else, and from a corrupt copy, the response is "not_found", and the client asks
+ * the owner.
  */
 import type { MaybePromise } from "../../../maybe-promise.ts";
 import { NodeError } from "../../../protocol/errors.ts";
@@ -41,6 +42,8 @@ export class ReplicaReads {
       if (address === null || !this.#member.follows(tenant, address.ns))
         throw new NodeError("not_found", `this node has no copy of ${text}`);
       const reply = await (await this.#engine.open(tenant, address.ns)).inSnapshot(address.id, read);
+      // This read may have been the first to meet a corrupt record.
+      if (!this.#member.follows(tenant, address.ns)) throw new NodeError("not_found", `this node has no intact copy of ${text}`);
       nodeCounts.replicaReads++;
       return reply;
     });

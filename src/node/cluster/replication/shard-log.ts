@@ -44,6 +44,8 @@ export class ShardLog implements SharedLog {
   storedBytes = 0;
   /** The newest delta on this node's disk. */
   persistedSeq = 0;
+  /** While a copy is fetched, the entries after this delta stay in memory and in etcd, because the copy may lack them. */
+  retainedAfter: number | null = null;
   length = 0;
   inosReserved = 0;
 
@@ -90,6 +92,11 @@ export class ShardLog implements SharedLog {
   /** The newest delta that this node knows of. */
   get lastSeq(): number {
     return this.#pieces.at(-1)?.seq ?? this.persistedSeq;
+  }
+
+  /** The newest delta whose entry this node no longer needs. */
+  get releasedSeq(): number {
+    return this.retainedAfter ?? this.persistedSeq;
   }
 
   get syncedSeq(): number {
@@ -143,7 +150,7 @@ export class ShardLog implements SharedLog {
   release(): void {
     this.#held = false;
     this.persistedSeq = Math.max(this.persistedSeq, this.#turnedSeq);
-    this.#pieces = this.#pieces.filter((piece) => piece.seq > this.persistedSeq);
+    this.#pieces = this.#pieces.filter((piece) => piece.seq > this.releasedSeq);
   }
 
   clear(seq: number): void {
@@ -154,6 +161,7 @@ export class ShardLog implements SharedLog {
   /** The database was replaced by one with the deltas up to `seq`, which may be lower than before. */
   replaced(seq: number): void {
     this.persistedSeq = seq;
+    this.retainedAfter = null;
     this.clear(seq);
   }
 

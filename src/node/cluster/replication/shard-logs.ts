@@ -158,6 +158,24 @@ export class ShardLogs implements SharedLogs {
     return known !== undefined && !this.#owners.has(tenant) && !this.#closing.has(tenant) && this.#isWhole(known) && this.#keeps(tenant);
   }
 
+  /** The namespaces of the tenants that this node owns or replicates. */
+  held(): { tenant: string; namespace: string }[] {
+    return [...this.#logs.values()]
+      .filter(({ tenant }) => this.#owners.has(tenant) || this.#keeps(tenant))
+      .map(({ tenant, namespace }) => ({ tenant, namespace }));
+  }
+
+  /** Whether this node has lost the tenant, and its databases must not be opened yet. */
+  isClosing(tenant: string): boolean {
+    return this.#closing.has(tenant);
+  }
+
+  /** Whether this node has a whole copy, as the owner or as a replica. */
+  isReadable(tenant: string, namespace: string): boolean {
+    const of = `${tenant}/${namespace}`;
+    return this.#owners.has(tenant) ? this.#logs.has(of) && !this.#deleting.has(of) : this.follows(tenant, namespace);
+  }
+
   #isWhole({ tenant, namespace, log, isBroken }: KnownLog): boolean {
     return !isBroken && log.persistedSeq >= this.#base(tenant, namespace);
   }
@@ -167,6 +185,25 @@ export class ShardLogs implements SharedLogs {
     return [...this.#logs.values()].filter(
       (known) => !this.#owners.has(known.tenant) && !this.#isWhole(known) && this.#keeps(known.tenant),
     );
+  }
+
+  /** Keeps the entries that a copy made from now on may lack, although the present database goes on applying them. */
+  retain(tenant: string, namespace: string): Disposable {
+    const log = this.#logs.get(`${tenant}/${namespace}`)?.log;
+    if (log !== undefined) log.retainedAfter = log.persistedSeq;
+    return {
+      [Symbol.dispose]: () => {
+        if (log !== undefined) log.retainedAfter = null;
+      },
+    };
+  }
+
+  /** Stops using the database until copied(). False if this node has become the owner, and needs it. */
+  abandon(tenant: string, namespace: string): boolean {
+    const known = this.#logs.get(`${tenant}/${namespace}`);
+    if (known === undefined || this.#owners.has(tenant) || this.#closing.has(tenant)) return false;
+    known.isBroken = true;
+    return true;
   }
 
   /** The database was replaced by a copy with the deltas up to `seq`. */
@@ -256,7 +293,7 @@ export class ShardLogs implements SharedLogs {
         if (!this.#owners.has(known.tenant) && this.#isWhole(known)) await this.#options.follow(known.tenant, known.namespace);
       }
     } catch (error) {
-      known.isBroken = error instanceof NodeError && error.code === "damaged";
+      known.isBroken ||= error instanceof NodeError && error.code === "damaged";
       this.#complain(known, error);
     } finally {
       known.following = false;
@@ -270,7 +307,7 @@ export class ShardLogs implements SharedLogs {
     for (const { tenant, namespace, log } of this.#logs.values()) {
       const key = `has/${node}/${tenant}/${namespace}`;
       const mark = log.mark.toHex();
-      if (log.persistedSeq !== parseHas(state.text(key), mark)) changes.push({ put: key, value: formatHas(log.persistedSeq, mark) });
+      if (log.releasedSeq !== parseHas(state.text(key), mark)) changes.push({ put: key, value: formatHas(log.releasedSeq, mark) });
     }
     return changes;
   }

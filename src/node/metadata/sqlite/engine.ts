@@ -28,7 +28,8 @@ const DELETED_PREFIX = ".deleted-";
 /** A retired namespace: .retired-<until>-<number>-<name>. */
 const RETIRED_PATTERN = /^\.retired-(\d{1,12})-\d{1,16}-(.+)$/;
 
-function retiredShard(id: string): RetiredShard | null {
+/** null if `id` is not that of a retired namespace. */
+export function retiredShard(id: string): RetiredShard | null {
   const match = RETIRED_PATTERN.exec(id);
   if (match === null || !NAMESPACE_NAME_PATTERN.test(match[2] ?? "")) return null;
   return { id, namespace: match[2] as string, untilSec: Number(match[1]) };
@@ -58,8 +59,8 @@ export interface SqliteEngineOptions {
   readonly tenantQueue?: (tenant: string) => TenantQueue;
   /** The tenant's share of the disk, through which its deltas are synced. */
   readonly disk?: (tenant: string) => TenantDisk;
-  /** Called once for each record that fails its checksum on a read. */
-  readonly onCorrupt?: (tenant: string, namespace: string, record: string) => void;
+  /** Called once for each record that fails its checksum on a read, and with each error that shows a corrupt database. */
+  readonly onCorrupt?: (tenant: string, namespace: string, found: string | NodeError) => void;
   /** Called at a shard's first open in this run. `recoveredSeq` is null if this run created it. */
   readonly onFirstOpen?: (tenant: string, namespace: string, shard: Shard, recoveredSeq: number | null) => void;
 }
@@ -145,6 +146,11 @@ export class SqliteEngine implements MetadataEngine {
     return await this.#inOrder(directory, async () => this.#shards.get(directory) ?? (await this.#begin(tenant, namespace, log)));
   }
 
+  /** Like open, but only for a shard that was opened before. It creates nothing. */
+  find(tenant: string, namespace: string): Shard | null {
+    return this.#shards.get(this.#directory(tenant, namespace)) ?? null;
+  }
+
   #inOrder<T>(directory: string, work: () => Promise<T>): Promise<T> {
     const result = this.#changes.get(directory)?.then(work) ?? work();
     const leave = (): void => {
@@ -172,7 +178,7 @@ export class SqliteEngine implements MetadataEngine {
         new SqliteShard(
           file,
           this.#options.tenantQueue?.(tenant),
-          (record) => this.#options.onCorrupt?.(tenant, namespace, record),
+          (found) => this.#options.onCorrupt?.(tenant, namespace, found),
           log,
           this.#options.disk?.(tenant),
         ),

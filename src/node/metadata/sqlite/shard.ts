@@ -21,6 +21,8 @@ import type {
   Listing,
   NewChunks,
   RangeResponse,
+  ScrubPosition,
+  ScrubStep,
   Shard,
   ShardEvent,
   ShardReader,
@@ -35,6 +37,7 @@ import { type Records, recordsOf, StepReads } from "../read-steps.ts";
 import { newChunksOf } from "./apply.ts";
 import { isDiskFailure, toNodeError } from "./errors.ts";
 import { liveRows, ShardReads } from "./reads.ts";
+import { scrubStep } from "./scrub.ts";
 import { verifyShard } from "./verify.ts";
 import { ShardWriter, type SharedLog } from "./writer.ts";
 
@@ -88,6 +91,7 @@ export class SqliteShard implements Shard {
   readonly #listeners = new Set<(event: ShardEvent) => void>();
   readonly #tenantQueue: TenantQueue | null;
   readonly #disk: TenantDisk | null;
+  readonly #onCorrupt: ((found: string | NodeError) => void) | undefined;
   /** Runs in a time slice of the tenant's queue. Returns true if it needs another. */
   readonly #runSlice = (): boolean => {
     if (!this.#writer.settleInSlice() || this.#tenantQueue?.mayRun === false) return true;
@@ -112,12 +116,13 @@ export class SqliteShard implements Shard {
   constructor(
     path: string,
     tenantQueue: TenantQueue | null = null,
-    onCorrupt?: (record: string) => void,
+    onCorrupt?: (found: string | NodeError) => void,
     log: SharedLog | null = null,
     disk: TenantDisk | null = null,
   ) {
     this.#tenantQueue = tenantQueue;
     this.#disk = disk;
+    this.#onCorrupt = onCorrupt;
     this.#writer = new ShardWriter(path, tenantQueue ?? undefined, log);
     this.#recoveredSeq = this.#writer.lastSeq;
     const { sql, drops, history } = this.#writer;
@@ -275,7 +280,9 @@ export class SqliteShard implements Shard {
     try {
       return read();
     } catch (error) {
-      throw toNodeError(error);
+      const failure = toNodeError(error);
+      if (failure.code === "damaged") this.#onCorrupt?.(failure);
+      throw failure;
     }
   }
 
@@ -442,6 +449,10 @@ export class SqliteShard implements Shard {
 
   async forgetSession(session: Uint8Array): Promise<void> {
     if (!this.#closed) await this.#writer.forgetSession(session);
+  }
+
+  scrub(from: ScrubPosition | null): MaybePromise<ScrubStep> {
+    return this.#readSettled(() => scrubStep(this.#writer.db, from));
   }
 
   verify(onChunk: (id: Uint8Array) => void): AsyncIterable<string> {

@@ -1,0 +1,72 @@
+/**
+ * Tracks which nodes' copies of a namespace are corrupt, in corrupt/<node>/<tenant>/<namespace>. Any node or `serve --verify` puts such a
+ * key, and only the named node removes it. A corrupt copy still follows the log, because it may be the best that is left. But it serves no
+ * snapshots (replica-reads.ts), is replaced from an intact owner (copies.ts), and leaves the tenant to an intact replica (ownership.ts).
+ */
+import type { Findings } from "../../maintenance/findings.ts";
+import type { Change, KeyEvent } from "../etcd/messages.ts";
+import { corruptKey, parseHas } from "../layout/key-layout.ts";
+import type { ClusterState } from "../membership/cluster-state.ts";
+import type { ShardLogs } from "./shard-logs.ts";
+
+export interface CorruptCopiesOptions {
+  readonly node: string;
+  readonly state: ClusterState;
+  readonly logs: ShardLogs;
+  /** The truth about this node's copies, which its keys follow. */
+  readonly findings: Findings;
+  readonly replicasOf: (tenant: string) => string[];
+}
+
+export class CorruptCopies {
+  readonly #options: CorruptCopiesOptions;
+  /** This node's keys in etcd. */
+  readonly #published = new Set<string>();
+
+  constructor(options: CorruptCopiesOptions) {
+    this.#options = options;
+  }
+
+  /** A key below corrupt/ has changed. */
+  changed({ key, deleted }: KeyEvent): void {
+    const [, node, tenant = "", namespace = ""] = key.split("/");
+    if (node !== this.#options.node) return;
+    if (deleted) this.#published.delete(key);
+    else {
+      this.#published.add(key);
+      this.#options.findings.addShard(tenant, namespace, null);
+    }
+  }
+
+  /** The changes that make this node's keys match its findings. */
+  reports(): Change[] {
+    const { node, findings } = this.#options;
+    const wanted = new Set(findings.shards.map(({ tenant, namespace }) => corruptKey(node, tenant, namespace)));
+    return [
+      ...[...wanted.difference(this.#published)].map((key) => ({ put: key, value: "" })),
+      ...[...this.#published.difference(wanted)].map((key) => ({ remove: key })),
+    ];
+  }
+
+  /** Of another node's copy. */
+  isCorrupt(node: string, tenant: string, namespace: string): boolean {
+    return this.#options.state.text(corruptKey(node, tenant, namespace)) !== null;
+  }
+
+  /** Whether this node has a corrupt copy, and another could serve the tenant without one. */
+  shouldYield(tenant: string): boolean {
+    return this.#options.findings.shards.some((shard) => shard.tenant === tenant) && this.hasIntactReplica(tenant);
+  }
+
+  /** Whether a node other than this one and `except` can become the owner, and has no copy that is known to be corrupt. */
+  hasIntactReplica(tenant: string, except = ""): boolean {
+    const { node: self, state, logs, replicasOf } = this.#options;
+    const number = (key: string): number => Number(state.text(key) ?? 0);
+    const isComplete = (node: string, of: string): boolean =>
+      parseHas(state.text(`has/${node}/${of}`), state.text(`ns/${of}`) ?? "") >= number(`base/${of}`);
+    return replicasOf(tenant)
+      .filter((node) => node !== self && node !== except && state.text(`node/${node}`) !== null && state.text(`drain/${node}`) === null)
+      .filter((node) => number(`has/${node}/${tenant}`) >= number(`keys/${tenant}`))
+      .some((node) => logs.namespaces(tenant).every((ns) => isComplete(node, `${tenant}/${ns}`) && !this.isCorrupt(node, tenant, ns)));
+  }
+}

@@ -1,0 +1,134 @@
+/** A corrupt copy of the metadata costs no reader its data while another node's is intact, and is replaced from that one. */
+import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { randomBytes } from "node:crypto";
+import { rmSync } from "node:fs";
+import { join } from "node:path";
+import { sh, snapshot } from "../snapshots/support.ts";
+import { TestCluster } from "../support/cluster/test-cluster.ts";
+import { until } from "../support/deadline.ts";
+import { cleanUp, KISEKI, run, TestMount, type TestNode } from "../support/harness.ts";
+import { corruptInlineFile, INLINE_BYTES } from "../support/node/corrupt-shard.ts";
+import { releaseBinary } from "../support/releases.ts";
+
+setDefaultTimeout(240_000);
+afterAll(cleanUp);
+
+const FOUND = "a metadata record fails its checksum";
+const REPLACED = "this node has a new copy of the namespace";
+const [OLD, NEW] = [0, 1].map(() => randomBytes(INLINE_BYTES / 2).toString("hex"));
+
+/** Tenant t has d/f with the content NEW, and its snapshot v1 has it with OLD. */
+async function clusterWithFile(names: string[]): Promise<TestCluster> {
+  // No failover may come from a slow machine.
+  const cluster = await TestCluster.start({ names, init: ["--lease", "10s"] });
+  const mount = await TestMount.mount(cluster);
+  await sh(mount, `mkdir d e; printf ${OLD} > d/f`);
+  await snapshot("create", mount, "v1");
+  await sh(mount, `printf ${NEW} > d/f; sync d/f`);
+  await mount.unmount();
+  await until(async () => /"behind": [1-9]/.exec(await cluster.command("status", "--json").catch(() => '"behind": 1')) === null);
+  return cluster;
+}
+
+/** @returns a test for a message in the node's log since the restart */
+async function corrupt(node: TestNode, table: "records" | "history", ...args: string[]): Promise<(message: string) => boolean> {
+  await node.stop();
+  corruptInlineFile(node, table);
+  rmSync(join(node.dataDir, "scrub.json"), { force: true });
+  const start = node.log().length;
+  await node.restart("SIGTERM", args);
+  return (message) => node.log().includes(message, start);
+}
+
+const NO_SCRUB = ["--scrub-rate", "0"];
+const verify = ({ file, nodes }: TestCluster) =>
+  run(KISEKI, ["serve", "--verify", "--cluster", file, "--data-dir", nodes.get("a")?.dataDir ?? ""]);
+
+test("[SNAP-5, CHECK-2, CLUSTER-9] a corrupt replica is found by a reader, by --verify or by the scrub, and replaced during writes", async () => {
+  const cluster = await clusterWithFile(["a", "b"]);
+  const owner = await cluster.owner();
+  const name = owner === "a" ? "b" : "a";
+  const replica = cluster.node(name);
+
+  let hasLogged = await corrupt(replica, "history", ...NO_SCRUB);
+  const binary = await releaseBinary("9cc5e22");
+  // Every second mount chooses the replica, and uses it once it is connected.
+  await until(async () => {
+    const reader = await TestMount.mount(cluster, { binary, args: ["-o", "snapshot=v1"] });
+    expect(await sh(reader, "ls e; sleep 0.3; test -e none || sleep 0.3; cat d/f")).toBe(OLD);
+    await reader.unmount();
+    return hasLogged(FOUND);
+  }, "a reader of the replica");
+  await until(() => hasLogged(REPLACED));
+
+  hasLogged = await corrupt(replica, "records", ...NO_SCRUB);
+  const line = new RegExp(`^tenant t: namespace default: replica ${name}: record \\w+ \\(inode \\d+\\): checksum mismatch\n`);
+  expect(await verify(cluster)).toMatchObject({ status: 1, stdout: expect.stringMatching(line) });
+  await until(() => hasLogged(REPLACED));
+
+  hasLogged = await corrupt(replica, "history");
+  await using mount = await TestMount.mount(cluster);
+  let written = 0;
+  await until(async () => {
+    await sh(mount, `echo ${++written} >> e/log; sync e/log`);
+    return hasLogged(REPLACED);
+  }, "the scrub");
+  expect(hasLogged(FOUND)).toBe(true);
+  await cluster.untilHealthy();
+  expect([await cluster.owner(), (await verify(cluster)).status]).toEqual([owner, 0]);
+
+  await cluster.command("drain", owner);
+  await using old = await TestMount.mount(cluster, { args: ["-o", "snapshot=v1"] });
+  await using fresh = await TestMount.mount(cluster);
+  expect([await sh(old, "cat d/f"), await sh(fresh, "wc -l < e/log; cat d/f")]).toEqual([OLD, `${written}\n${NEW}`]);
+  await Promise.all([mount, old, fresh].map((each) => each.unmount()));
+  await cluster.kill();
+});
+
+test("[CLUSTER-9] an owner that meets a corrupt record hands the tenant to an intact replica, and the read succeeds", async () => {
+  const cluster = await clusterWithFile(["a", "b"]);
+  const first = await cluster.owner();
+  const second = first === "a" ? "b" : "a";
+  const hasLogged = await corrupt(cluster.node(second), "records", ...NO_SCRUB);
+  await cluster.command("drain", first);
+  await cluster.node(first).restart();
+  await cluster.untilHealthy();
+  expect(await cluster.owner()).toBe(second);
+
+  const mount = await TestMount.mount(cluster);
+  expect(await sh(mount, "cat d/f")).toBe(NEW);
+  expect([hasLogged(FOUND), await cluster.owner()]).toEqual([true, first]);
+  await until(() => hasLogged(REPLACED));
+  await cluster.untilHealthy();
+  expect(await verify(cluster)).toMatchObject({ status: 0 });
+  await mount.unmount();
+  await cluster.kill();
+});
+
+test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact, and both fail the status until the file is deleted", async () => {
+  const cluster = await clusterWithFile(["a", "b"]);
+  await cluster.node("b").stop();
+  await corrupt(cluster.node("a"), "records", ...NO_SCRUB);
+  await until(async () => (await cluster.owner()) === "a");
+  await cluster.node("b").restart();
+  await cluster.add("c");
+  await until(() => ["a", "c"].every((name) => cluster.node(name).log().includes(REPLACED)));
+  expect(cluster.node("c").log()).toMatch(/the owner's copy of the namespace is corrupt.*"from":"b"/s);
+  await cluster.untilHealthy();
+  expect(await verify(cluster)).toMatchObject({ status: 0 });
+
+  for (const name of ["b", "c"]) {
+    await cluster.node(name).stop();
+    await cluster.command("remove", name);
+  }
+  await corrupt(cluster.node("a"), "records", ...NO_SCRUB);
+  await cluster.add("d");
+  const problems = ["a", "d"].map((name) => `node ${name}: metadata is corrupt: see the node's log, and run kiseki fsck on t/default`);
+  await until(async () => Bun.deepEquals((await cluster.status())?.problems.toSorted(), problems), "both nodes to report it");
+  const mount = await TestMount.mount(cluster);
+  await sh(mount, "rm d/f");
+  await mount.unmount();
+  await cluster.untilHealthy();
+  expect(await verify(cluster)).toMatchObject({ status: 0 });
+  await cluster.kill();
+});
