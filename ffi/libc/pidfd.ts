@@ -1,5 +1,6 @@
 /** Signals that are safe from pid reuse: pidfd_open(2), pidfd_send_signal(2). Linux 5.3. */
 import { dlopen, FFIType } from "bun:ffi";
+import { POLLIN } from "./constants.ts";
 import { LibcError } from "./errors.ts";
 import { close, errno } from "./libc.ts";
 
@@ -11,6 +12,7 @@ const SYS_PIDFD_GETFD = 438;
 // glibc has no wrappers before 2.36.
 const library = dlopen("libc.so.6", {
   syscall: { args: ["i64", "i64", "i64", "ptr", "i64"], returns: FFIType.i64_fast },
+  poll: { args: ["ptr", "u64", "int"], returns: "int" },
 });
 
 /** A descriptor for the process that has this pid now. @throws LibcError ESRCH if there is none */
@@ -30,6 +32,12 @@ export function pidfdGetFd(pidfd: number, fd: number): number {
   const copy = Number(library.symbols.syscall(SYS_PIDFD_GETFD, pidfd, fd, null, 0));
   if (copy < 0) throw new LibcError("pidfd_getfd", errno());
   return copy;
+}
+
+/** Whether the process has exited, though its parent may not have reaped it. */
+export function pidfdHasExited(pidfd: number): boolean {
+  // struct pollfd: int fd, short events, short revents.
+  return library.symbols.poll(Int32Array.of(pidfd, POLLIN), 1, 0) > 0;
 }
 
 export function pidfdClose(pidfd: number): void {

@@ -71,6 +71,8 @@ export interface MountOptions {
   readonly node?: NodeState | null;
   /** They write the replies to large reads. */
   readonly replyWorkers?: ReplyWorkers;
+  /** The value of REPORT_XATTR for this user. */
+  readonly report?: (uid: number) => Promise<string>;
   /** Counts and traces the kernel's requests. */
   readonly watch?: RequestWatch;
   /** On abort, runMount detaches the mount, replies to requests in flight, and returns. */

@@ -34,13 +34,18 @@ interface Surroundings {
   fuseConf?: string;
   /** A line of /etc/fstab. */
   fstab?: string;
+  /** Mount options of /proc. */
+  proc?: string;
 }
 
 /**
  * Runs a script as an ordinary user, in a mount and pid namespace of its own (all of it ends with the script): /mnt is the test's directory,
  * /dev/fuse and /etc/fuse.conf are as on Debian. In the script, kiseki_mount mounts /mnt/mnt.
  */
-async function asUser(script: string, { deviceMode = "666", fuseConf = "", fstab = "" }: Surroundings = {}): ReturnType<typeof run> {
+async function asUser(
+  script: string,
+  { deviceMode = "666", fuseConf = "", fstab = "", proc = "hidepid=0" }: Surroundings = {},
+): ReturnType<typeof run> {
   writeFileSync(join(directory, "fuse.conf"), fuseConf);
   writeFileSync(join(directory, "fstab"), `${fstab}\n`);
   writeFileSync(
@@ -59,6 +64,7 @@ mount --bind /mnt/fuse.conf /etc/fuse.conf
 [ -e /etc/fstab ] || touch /etc/fstab
 mount --bind /mnt/fstab /etc/fstab
 mkdir /dev/sbin; cp -a /usr/sbin/. /dev/sbin/; ln -sf /mnt/kiseki /dev/sbin/mount.kiseki; mount --bind /dev/sbin /usr/sbin
+mount -o remount,${proc} /proc
 cd /
 exec setpriv --reuid=${USER} --regid=${USER} --clear-groups env -i PATH="$PATH" HOME=/mnt/home TMPDIR=/mnt/tmp bash /mnt/script`;
   return await run("unshare", [
@@ -201,4 +207,38 @@ test("no access to /dev/fuse or the directory, or no fusermount3: exit status 1,
 test("set-id bits and device nodes have no effect in a user's mount", async () => {
   const result = await asUser("kiseki_mount && grep /mnt/mnt /proc/self/mounts; /mnt/kiseki umount /mnt/mnt");
   expect(result.stdout).toMatch(/nosuid,nodev/);
+});
+
+test("[HOST-6] under hidepid, commands find, replace, flush and end a mount whose processes they cannot see", async () => {
+  const result = await asUser(
+    `
+    set -e
+    kiseki_mount
+    field() { /mnt/kiseki status /mnt/mnt --json | python3 -c "import json, sys; print(json.load(sys.stdin)['$1'])"; }
+    first=$(field pid)
+    [ ! -e /proc/$first ] && kill -0 $first
+    field state
+    /mnt/kiseki mount --replace /mnt/mnt
+    second=$(field pid)
+    [ $second != $first ]
+    echo hidden > /mnt/mnt/hidden
+    /mnt/kiseki umount /mnt/mnt
+    kiseki_mount -o pid_file=/mnt/home/pid
+    cat /mnt/mnt/hidden
+    # A supervisor that is still starting dies of the signal, and is replaced.
+    while grep -q ' /mnt/mnt ' /proc/self/mounts; do
+      supervisor=$(cat /mnt/home/pid)
+      kill $supervisor 2>/dev/null || true
+      while kill -0 $supervisor 2>/dev/null; do sleep 0.1; done
+      sleep 0.5
+    done
+    kiseki_mount
+    kill -STOP $(field pid)
+    /mnt/kiseki umount --force /mnt/mnt
+    /mnt/kiseki run /mnt/mnt --data-addr ${node.addr} --credentials /mnt/t.json -- cat /mnt/mnt/hidden`,
+    { proc: "hidepid=2" },
+  );
+  const lines = ["/mnt/mnt: flushed and unmounted", "hidden", "/mnt/mnt: unmounted; unflushed data is lost", "hidden", ""];
+  expect(result).toMatchObject({ status: 0, stderr: "", stdout: expect.stringContaining(lines.join("\n")) });
+  expect(result.stdout).toStartWith("ok\n");
 });

@@ -16,6 +16,7 @@ import {
   type WipeReport,
   wipeReportSchema,
 } from "./control.ts";
+import { type MountReport, mountReportSchema } from "./mount-report.ts";
 import {
   type FileInfo,
   fileInfoSchema,
@@ -82,6 +83,10 @@ export class ControlClient {
 
   async activity(): Promise<MountActivity> {
     return await this.#read(mountActivitySchema, this.#get("/activity"));
+  }
+
+  async report(): Promise<MountReport> {
+    return await this.#read(mountReportSchema, this.#get("/report"));
   }
 
   /** Resolves after `ms`. */

@@ -8,6 +8,7 @@
  *     POST /stage     {path, timeoutSeconds?}   -> lines of JSON: StageEvent, the last one "done" or "failed"
  *     POST /release   {path} or {all: true}     -> ReleaseReport
  *     GET  /activity, /profile, /file, /quota   of a mount: mount-view.ts
+ *     GET  /report    MountReport
  *     POST /handover  {socket}                  -> {} when the lock has been sent
  *     GET  /settings  MountSettings
  *     POST /succession                          -> see client/upgrade/handover-messages.ts
@@ -18,6 +19,7 @@
  * schemas.
  */
 import { z } from "zod";
+import type { MountReport } from "./mount-report.ts";
 import type { MountView } from "./mount-view.ts";
 import { openEnum } from "./open-enum.ts";
 import { type CacheStats, type StagedDataset, type StatsSource, stagedDatasetSchema } from "./stats.ts";
@@ -163,6 +165,8 @@ export interface ControlTarget {
   readonly end?: () => void;
   /** The mount's options. Absent for a staging daemon. */
   readonly settings?: MountSettings;
+  /** Absent for a staging daemon. */
+  readonly report?: () => Promise<MountReport>;
   /** Handles one step of a live upgrade. @throws ControlError */
   readonly succeed?: (request: unknown) => Promise<object>;
 }

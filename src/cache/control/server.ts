@@ -130,6 +130,7 @@ function routesOf(target: ControlTarget, describe: ControlServerOptions["describ
         return Response.json({});
       },
     },
+    "/report": { GET: withoutTimeout(async () => (target.report === undefined ? noMount() : Response.json(await target.report()))) },
     "/settings": { GET: () => (target.settings === undefined ? noMount() : Response.json(target.settings)) },
     "/succession": {
       POST: withoutTimeout(async (request) =>

@@ -5,9 +5,10 @@ import { join, resolve } from "node:path";
 import { ControlClient } from "../../cache/control/client.ts";
 import { messageOf } from "../../message-of.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { findRuntimeEntry, type RuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
+import type { RuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
 import { mountAt } from "../../process/system/mountinfo.ts";
 import { VERSION } from "../../version.ts";
+import { findMountIfResponsive } from "../shared/mounts/find-mount.ts";
 import { mountpointOf } from "../shared/mounts/mounted-path.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
@@ -29,7 +30,7 @@ export async function debugCommand(text: string, options: DebugOptions): Promise
   const time = new Date().toISOString().replace(/\.\d+|[:-]/g, "");
   const path = resolve(options.out ?? `kiseki-debug-${time}.tar.gz`);
   if (existsSync(path)) throw new CommandError(ExitStatus.failure, `${path} already exists; give another --out`);
-  const entry = findRuntimeEntry(mountpoint);
+  const entry = findMountIfResponsive(mountpoint)?.entry ?? null;
   const parts = new Map<string, string>([
     ["versions.txt", `kiseki ${VERSION}\nBun ${Bun.version}\nLinux ${release()}\n${version()}\n${readText("/etc/os-release") ?? ""}`],
     ["mount.json", `${JSON.stringify({ ...mountAt(mountpoint), hasProcess: entry !== null }, null, 2)}\n`],

@@ -1,12 +1,12 @@
 /** The checks of `kiseki doctor`. Each takes milliseconds and changes nothing. */
 import { accessSync, closeSync, constants, existsSync, openSync, readFileSync, statfsSync, statSync } from "node:fs";
 import { isClockSynchronized } from "../../../ffi/libc/timex.ts";
-import { findRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
 import { hasDevices } from "../../process/system/kernel-devices.ts";
 import { isAtLeast, Kernel, OLDEST_KERNEL } from "../../process/system/kernel-features.ts";
 import { readMounts } from "../../process/system/mountinfo.ts";
+import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
+import { filedMount } from "../shared/mounts/find-mount.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
-import { probeMount } from "../shared/mounts/probe-mount.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
 
 /** "lacks": mounting is impossible. "could": mounting works, but could work better. */
@@ -174,8 +174,8 @@ export function mountHelper(): Diagnosis {
 
 /** One diagnosis for each mount whose process has exited. */
 export async function deadMounts(): Promise<Diagnosis[]> {
-  const mounts = readMounts().filter(({ type, mountpoint }) => type === MOUNT_TYPE && findRuntimeEntry(mountpoint) === null);
-  const responses = await Promise.all(mounts.map(({ mountpoint }) => probeMount(mountpoint)));
+  const mounts = readMounts().filter((mount) => mount.type === MOUNT_TYPE && filedMount(mount) === null);
+  const responses = await Promise.all(mounts.map(askThroughKernel));
   return mounts
     .filter((_, i) => responses[i] === "dead")
     .map(({ mountpoint }) => ({

@@ -57,6 +57,14 @@ export function registerMount(program: Command): void {
     });
 
   program
+    .command("mount-report", { hidden: true })
+    .argument("<mountpoint>")
+    .action(async (mountpoint: string) => {
+      const { printReport } = await import("../shared/mounts/ask-through-kernel.ts");
+      printReport(mountpoint);
+    });
+
+  program
     .command("mount-keeper", { hidden: true })
     .argument("<mountpoint>")
     .argument("[pid]")

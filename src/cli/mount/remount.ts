@@ -1,4 +1,5 @@
 /** mount -o remount: changes the named flags of an existing mount with mount(2), and keeps the others. */
+
 import {
   MS_NOATIME,
   MS_NODEV,
@@ -12,8 +13,8 @@ import {
 import { LibcError } from "../../../ffi/libc/errors.ts";
 import { remount } from "../../../ffi/libc/libc.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { findRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
 import { mountAt } from "../../process/system/mountinfo.ts";
+import { findMount } from "../shared/mounts/find-mount.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
 
 /** The flags that each word of mount(8) sets and clears. */
@@ -53,7 +54,7 @@ export function remountCommand(mountpoint: string, words: readonly string[]): vo
     throw new CommandError(ExitStatus.failure, `${mountpoint}: no kiseki mount to change with -o remount; see: findmnt -t fuse.kiseki`);
   }
   // mount(8) adds rw to a remount that does not say ro, so a snapshot stays read-only instead of refusing it.
-  const forced = (findRuntimeEntry(mountpoint)?.snapshot ?? null) === null ? [] : ["ro"];
+  const forced = (findMount(mountpoint)?.snapshot ?? null) === null ? [] : ["ro"];
   try {
     remount(mountpoint, flagsAfter(mount.options, [...words, ...forced]));
   } catch (error) {

@@ -6,8 +6,12 @@ import { ConfigError } from "../../config/config-error.ts";
 import { type MountConfig, resolveMountConfig } from "../../config/mount-config.ts";
 import { type GivenOption, isMountOption, parseMountWords } from "../../config/mount-options.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { findRuntimeFile } from "../../process/lifecycle/runtime-file.ts";
-import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
+import { printable } from "../../process/printable.ts";
+import { mountAt, ownerOfMount } from "../../process/system/mountinfo.ts";
+import { isRunning } from "../../process/system/start-ticks.ts";
+import { findMountProcess } from "../shared/mounts/find-mount.ts";
+import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
+import { NO_CONTROL } from "../shared/mounts/running-mounts.ts";
 
 /** Settings that the kernel got at mount time, or that select the files, and so cannot change. The values are option names. */
 const FIXED = {
@@ -44,22 +48,7 @@ export interface Replacement {
  * @throws CommandError if there is no such mount or it cannot be replaced; ConfigError
  */
 export async function settingsToReplace(mountpoint: string, start: Asked): Promise<Replacement> {
-  const found = findRuntimeFile(mountpoint);
-  // The process also runs after a lazy unmount, or for a mount in another mount namespace.
-  if (found === null || !isKisekiMount(mountpoint)) {
-    throw new CommandError(ExitStatus.failure, `${mountpoint}: no running kiseki mount to replace; mount it without --replace`);
-  }
-  // Check the owner first. Otherwise root would apply settings, such as the log file, from another user's process.
-  const { uid } = lstatSync(found.path);
-  if (uid !== process.geteuid?.()) {
-    throw new CommandError(ExitStatus.failure, `${mountpoint}: mounted by user ${uid}; replace it as that user`);
-  }
-  const { control } = found.entry;
-  if (control === null)
-    throw new CommandError(
-      ExitStatus.failure,
-      `${mountpoint}: the mount has no control socket (see its log); unmount it and mount it again`,
-    );
+  const control = controlToReplace(mountpoint);
   const settings = await settingsOf(mountpoint, control);
   const before = settings.given.flatMap(({ name, ...rest }): GivenOption[] => (isMountOption(name) ? [{ name, ...rest }] : []));
   // The new process always adopts the mount's current pool.
@@ -68,6 +57,29 @@ export async function settingsToReplace(mountpoint: string, start: Asked): Promi
   const config = resolveMountConfig(mountpoint, [start.given, given, kept], kernelFlags.length > 0 ? kernelFlags : settings.kernelFlags);
   requireSame(config, resolveMountConfig(mountpoint, [kept], settings.kernelFlags));
   return { config, replaces: control };
+}
+
+/** @throws CommandError unless this process can replace the mount's */
+function controlToReplace(mountpoint: string): string {
+  const refusal = (why: string): CommandError => new CommandError(ExitStatus.failure, `${mountpoint}: ${why}`);
+  const mount = mountAt(mountpoint);
+  if (mount?.type !== MOUNT_TYPE) throw refusal("no running kiseki mount to replace; mount it without --replace");
+  // Check the owner first. Otherwise root would apply settings, such as the log file, from another user's process.
+  const requireOwn = (uid: number | undefined): void => {
+    if (uid !== process.geteuid?.()) throw refusal(`mounted by user ${uid}; replace it as that user`);
+  };
+  requireOwn(ownerOfMount(mount)?.uid);
+  const found = findMountProcess(mountpoint);
+  if (found === null)
+    throw refusal(
+      "no running kiseki mount to replace was found; if kiseki status says that its process has ended, mount it without --replace",
+    );
+  const { entry, path } = found;
+  if (path !== null) requireOwn(lstatSync(path).uid);
+  if (entry.mountpoint !== mountpoint) throw refusal(`a bind mount or a moved mount of ${printable(entry.mountpoint)}; replace it there`);
+  if (entry.control === null) throw refusal(NO_CONTROL);
+  if (!isRunning(entry)) throw refusal("its process runs in another pid namespace; replace it there");
+  return entry.control;
 }
 
 async function settingsOf(mountpoint: string, control: string): Promise<MountSettings> {

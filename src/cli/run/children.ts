@@ -1,8 +1,9 @@
 /** The child processes of kiseki run, including the orphans that it adopts as a subreaper. */
-import { constants as fileConstants, readdirSync, readFileSync, readlinkSync } from "node:fs";
+import { existsSync, constants as fileConstants, readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { constants } from "node:os";
 import { LibcError } from "../../../ffi/libc/errors.ts";
 import { reapChild, spawn } from "../../../ffi/libc/spawn.ts";
+import { HIDDEN, startTicksOf } from "../../process/system/start-ticks.ts";
 import { ownStrings } from "./inheritance.ts";
 
 /** Polled, because on kernels without pidfd the runtime needs SIGCHLD for itself. */
@@ -61,12 +62,23 @@ function isMountProcess(pid: number): boolean {
   }
 }
 
+/** The children of this process that hidepid hides: set-id and other non-dumpable programs. */
+function hiddenChildren(): ProcessInfo[] {
+  const path = `/proc/self/task/${process.pid}/children`;
+  // The file needs CONFIG_PROC_CHILDREN.
+  const pids = existsSync(path) ? (readFileSync(path, "latin1").match(/\d+/g) ?? []).map(Number) : [];
+  return pids.filter((pid) => startTicksOf(pid) === HIDDEN).map((pid) => ({ pid, name: "hidden", parent: process.pid, group: 0 }));
+}
+
 /** The live descendants of this process, parents first, without `excluded` and without mounts. */
-export function descendants(excluded: number | null): ProcessInfo[] {
-  const all = readdirSync("/proc").flatMap((name) => (/^\d+$/.test(name) ? (processInfo(Number(name)) ?? []) : []));
+export function descendants(excluded: readonly (number | null | undefined)[]): ProcessInfo[] {
+  const visible = readdirSync("/proc").flatMap((name) => (/^\d+$/.test(name) ? (processInfo(Number(name)) ?? []) : []));
+  const all = [...visible, ...hiddenChildren()];
   const byParent = Map.groupBy(all, ({ parent }) => parent);
   const below = (parent: number): ProcessInfo[] =>
-    (byParent.get(parent) ?? []).filter(({ pid }) => pid !== excluded && !isMountProcess(pid)).flatMap((it) => [it, ...below(it.pid)]);
+    (byParent.get(parent) ?? [])
+      .filter(({ pid }) => !excluded.includes(pid) && !isMountProcess(pid))
+      .flatMap((it) => [it, ...below(it.pid)]);
   return below(process.pid);
 }
 
@@ -84,6 +96,6 @@ export function writesBelow(pid: number, directory: string): boolean {
   try {
     return readdirSync(`/proc/${pid}/fd`).some(isWriter);
   } catch {
-    return processInfo(pid) !== null;
+    return startTicksOf(pid) !== null;
   }
 }

@@ -8,14 +8,15 @@ import { LibcError } from "../../../ffi/libc/errors.ts";
 import { becomeSubreaper } from "../../../ffi/libc/spawn.ts";
 import { type GivenOption, longOption, MOUNT_OPTIONS, parseMountWords } from "../../config/mount-options.ts";
 import { parseSeconds } from "../../config/syntax/units.ts";
-import { clearDeadMount } from "../../mount/setup/mountpoint.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { ownCommand } from "../../process/lifecycle/own-command.ts";
 import { findRuntimeEntry, holdMount } from "../../process/lifecycle/runtime-file.ts";
 import { printable } from "../../process/printable.ts";
 import { mountAt } from "../../process/system/mountinfo.ts";
-import { isKisekiMount, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
-import { ChangesLost, detach, flushWithNode, lossOf, MountBusy, reportWhenSlow, untilEnded } from "../umount/run.ts";
+import { findMount, findMountProcess, RESTART_TIMEOUT_MS } from "../shared/mounts/find-mount.ts";
+import { MOUNT_TYPE, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
+import { ChangesLost, flushWithNode, lossOf, PROCESS_ENDED } from "../umount/flush.ts";
+import { detach, MountBusy, reportWhenSlow, untilEnded } from "../umount/run.ts";
 import { CHILD_POLL_MS, descendants, type ProcessInfo, startChild, waitForChild, writesBelow } from "./children.ts";
 import { ownStrings, passOnDescriptors } from "./inheritance.ts";
 import { SignalRelay, sendSignal } from "./signal-relay.ts";
@@ -69,7 +70,7 @@ export async function runWithMount(request: RunRequest): Promise<number> {
     // Not earlier: the mount's processes would be adopted.
     becomeSubreaper();
     const status = interrupted ?? (await runCommand(ownStrings("cmdline").slice(-request.commandLength), relay));
-    const survivors = await waitForSurvivors(relay, lingerMs);
+    const survivors = await waitForSurvivors(relay, mountpoint, lingerMs);
     try {
       await flushAndUnmount(mountpoint, survivors, flushTimeoutMs);
     } catch (error) {
@@ -143,8 +144,11 @@ async function runCommand(argv: readonly Buffer[], relay: SignalRelay): Promise<
  * Waits for the processes that outlive the command, and returns those that are left. After SIGTERM there is no time limit: the command was probably a
  * shell script, and its child is writing a last checkpoint.
  */
-async function waitForSurvivors(relay: SignalRelay, lingerMs: number): Promise<ProcessInfo[]> {
-  const survivors = (): ProcessInfo[] => descendants(relay.witnessPid);
+async function waitForSurvivors(relay: SignalRelay, mountpoint: string, lingerMs: number): Promise<ProcessInfo[]> {
+  const survivors = (): ProcessInfo[] => {
+    const mount = findRuntimeEntry(mountpoint);
+    return descendants([relay.witnessPid, mount?.pid, mount?.keeper?.pid]);
+  };
   const orphans = (): number[] => survivors().flatMap(({ pid, parent }) => (parent === process.pid ? [pid] : []));
   if (relay.isTermForwarded) for (const pid of orphans()) sendSignal(pid, "SIGTERM");
   relay.targets = orphans;
@@ -167,21 +171,24 @@ async function waitForSurvivors(relay: SignalRelay, lingerMs: number): Promise<P
 /** @throws CommandError: some of the command's data may not be on the storage node */
 async function flushAndUnmount(mountpoint: string, survivors: readonly ProcessInfo[], flushTimeoutMs: number): Promise<void> {
   const failure = (reason: string): CommandError => new CommandError(ExitStatus.failure, `${mountpoint}: ${reason}`);
-  if (!isKisekiMount(mountpoint)) throw failure("unmounted while the command ran, so its data cannot be confirmed as stored");
-  await clearDeadMount(mountpoint, (place) => findRuntimeEntry(place) !== null);
-  if (!isKisekiMount(mountpoint)) throw failure("the mount process and its supervisor were killed; unflushed data is lost");
+  const mount = mountAt(mountpoint);
+  if (mount?.type !== MOUNT_TYPE) throw failure("unmounted while the command ran, so its data cannot be confirmed as stored");
   // Before the flush: a process that closes its file in between has written after it.
   const writer = survivors.find(({ pid }) => writesBelow(pid, mountpoint));
-  const control = findRuntimeEntry(mountpoint)?.control ?? null;
-  const lost = await reportWhenSlow(`flushing ${printable(mountpoint)}`, flushWithNode(mountpoint, control, flushTimeoutMs)).catch(
-    (error) => (error instanceof ChangesLost ? null : Promise.reject(error)),
+  findMountProcess(mountpoint, Math.max(flushTimeoutMs, RESTART_TIMEOUT_MS));
+  const lost = await reportWhenSlow(`flushing ${printable(mountpoint)}`, flushWithNode(mount, flushTimeoutMs)).catch((error) =>
+    error instanceof ChangesLost ? null : Promise.reject(error),
   );
-  const loss = await lossOf(control);
-  const [entry, device] = [findRuntimeEntry(mountpoint), mountAt(mountpoint)?.device ?? null];
+  if (lost === PROCESS_ENDED) {
+    detach(mountpoint, { lazy: true });
+    throw failure("the mount process and its supervisor were killed; unflushed data is lost");
+  }
+  const loss = await lossOf(mount);
+  const entry = findMount(mountpoint);
   const isBusy = !tryDetach(mountpoint);
   if (isBusy) detach(mountpoint, { lazy: true });
   // The mount process wipes its disk cache before it exits, and the scheduler kills it as soon as this process has exited.
-  else if (entry !== null) await untilEnded(entry, device);
+  else if (entry !== null) await untilEnded(entry, mount.device);
   if (lost !== null) throw failure(`${lost}; unflushed data is lost`);
   if (loss !== null) throw failure(loss);
   if (writer !== undefined) {

@@ -1,11 +1,12 @@
 /** A daemon that is given a path inside a mount must stage from that mount's tenant, namespace and snapshot. */
+
 import { optionLayers } from "../../config/config-file.ts";
 import { GivenOptions } from "../../config/mount-config.ts";
 import type { GivenOption } from "../../config/mount-options.ts";
 import { parseMountSpec } from "../../config/mount-spec.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { findRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
 import type { MountEntry } from "../../process/system/mountinfo.ts";
+import { findMount } from "../shared/mounts/find-mount.ts";
 import type { NamedDataset } from "./datasets.ts";
 import { treeOf } from "./pools.ts";
 
@@ -16,7 +17,7 @@ export function daemonOptions(typed: readonly GivenOption[], datasets: readonly 
   const given = new GivenOptions(optionLayers(typed, first === undefined ? [] : optionsOf(first)));
   for (const { source, mountpoint } of mounts) {
     const own = new GivenOptions([parseMountSpec(source)]);
-    const snapshot = findRuntimeEntry(mountpoint)?.snapshot ?? null;
+    const snapshot = findMount(mountpoint)?.snapshot ?? null;
     if (snapshot !== given.read("snapshot")) {
       const conflict = `${mountpoint} shows ${treeOf(snapshot)}, but the daemon would stage from ${treeOf(given.read("snapshot"))}`;
       throw new CommandError(ExitStatus.usage, `${conflict}; give the path from the mount's root instead`);
@@ -31,7 +32,7 @@ export function daemonOptions(typed: readonly GivenOption[], datasets: readonly 
 }
 
 function optionsOf({ source, mountpoint }: MountEntry): GivenOption[] {
-  const entry = findRuntimeEntry(mountpoint);
+  const entry = findMount(mountpoint);
   const recorded = (["credentials", "snapshot"] as const).flatMap((name) => {
     const text = entry?.[name] ?? null;
     return text === null ? [] : [{ name, text, source }];

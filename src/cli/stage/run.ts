@@ -12,10 +12,11 @@ import { optionLayers } from "../../config/config-file.ts";
 import { GivenOptions } from "../../config/mount-config.ts";
 import { parseSeconds } from "../../config/syntax/units.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { findRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
 import { untilStopped } from "../../process/lifecycle/stop-signal.ts";
 import { printable } from "../../process/printable.ts";
 import { type MountEntry, mountAt } from "../../process/system/mountinfo.ts";
+import { startTicksOf } from "../../process/system/start-ticks.ts";
+import { findMount } from "../shared/mounts/find-mount.ts";
 import { requireUnmovedSubdir } from "../shared/mounts/unmoved-subdir.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import { daemonOptions } from "./daemon-options.ts";
@@ -105,7 +106,7 @@ async function poolFor(mount: MountEntry, { cacheDir, filter, isNamed }: PoolCho
   const { tenant, mountpoint: other } = named.status;
   const isSameTree = other === null ? tenant === mount.source.split("/")[1] : mountAt(other)?.source === mount.source;
   if (!isSameTree) throw usage(`pool ${named.place.id} caches another tenant or namespace than ${mountpoint}; leave --pool out`);
-  requireTree(named, findRuntimeEntry(mountpoint)?.snapshot ?? null);
+  requireTree(named, findMount(mountpoint)?.snapshot ?? null);
   return named;
 }
 
@@ -168,7 +169,7 @@ async function poolHolding({ path, mount }: NamedDataset, choice: PoolChoice): P
 
 /** Resolves when the pool is deleted, or its process has exited. */
 async function deleted(pool: string, pid: number): Promise<void> {
-  while (existsSync(pool) && existsSync(`/proc/${pid}`)) await Bun.sleep(DELETE_POLL_MS);
+  while (existsSync(pool) && startTicksOf(pid) !== null) await Bun.sleep(DELETE_POLL_MS);
 }
 
 async function releaseAll(cacheDir: string, filter: PoolFilter): Promise<void> {

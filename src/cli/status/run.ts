@@ -2,6 +2,7 @@
 
 import { understood } from "../../cache/control/client.ts";
 import { ControlUnsupported, type PoolStatus } from "../../cache/control/control.ts";
+import type { MountReport } from "../../cache/control/mount-report.ts";
 import type { MountActivity } from "../../cache/control/mount-view.ts";
 import { type CacheStats, cacheStatsSchema, type ReportedStats } from "../../cache/control/stats.ts";
 import { failureOf } from "../../client/error-messages.ts";
@@ -11,12 +12,13 @@ import { GivenOptions } from "../../config/mount-config.ts";
 import type { Membership } from "../../node/monitoring/node-view.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import type { RuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
-import { findRuntimeEntry, runtimeEntries } from "../../process/lifecycle/runtime-file.ts";
+import { findRuntimeFile } from "../../process/lifecycle/runtime-file.ts";
 import { printable } from "../../process/printable.ts";
-import { readMounts } from "../../process/system/mountinfo.ts";
+import { mountAt } from "../../process/system/mountinfo.ts";
+import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
+import { filedMount, ownMountpoints, respondingMount } from "../shared/mounts/find-mount.ts";
 import { mountpointOf } from "../shared/mounts/mounted-path.ts";
 import { isKisekiMount, MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
-import { probeMount } from "../shared/mounts/probe-mount.ts";
 import { askMount, chosenMount } from "../shared/mounts/running-mounts.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import { livePools, poolPlaces } from "../stage/pools.ts";
@@ -36,12 +38,14 @@ interface MountStatus {
   readonly told: { readonly cache: CacheStats; readonly activity: MountActivity } | null;
   /** Set for a mount of an older release, which can report only this. */
   readonly basics?: ReportedStats;
+  /** The mount could not be asked. */
+  readonly isUnknown?: true;
 }
 
 /** Sets exit status 1 if anything has a problem. @throws CommandError if nothing is running */
 export async function status(mountpoint: string | undefined, options: StatusOptions): Promise<void> {
   const isAll = mountpoint === undefined;
-  const mounts = Promise.all((isAll ? everyMountpoint() : [resolved(mountpoint)]).map(statusOf));
+  const mounts = Promise.all((isAll ? ownMountpoints() : [resolved(mountpoint)]).map(statusOf));
   const [found, daemons, nodes] = await Promise.all([mounts, isAll ? stagingDaemons() : [], isAll ? localNodes() : []]);
   if (found.length + daemons.length + nodes.length === 0)
     throw new CommandError(ExitStatus.failure, "no kiseki mount, staging daemon or storage node of this user is running");
@@ -96,15 +100,6 @@ function membershipLines(cluster: Membership | null): string[] {
   return [`  node     ${printable(cluster.node)}, of a cluster`, `  owners   ${printable(shown.join(", ")) || "no tenant yet"}`];
 }
 
-/** Includes the stale mounts of dead processes, which only the kernel lists. */
-function everyMountpoint(): string[] {
-  const isRoot = process.geteuid?.() === 0;
-  const seen = readMounts().filter(
-    ({ type, superOptions }) => type === MOUNT_TYPE && (isRoot || superOptions.includes(`user_id=${process.geteuid?.()},`)),
-  );
-  return [...new Set([...runtimeEntries().map((entry) => entry.mountpoint), ...seen.map((entry) => entry.mountpoint)])].sort();
-}
-
 function resolved(text: string): string {
   const mountpoint = mountpointOf(text);
   // chosenMount throws the right error for anything but a kiseki mount.
@@ -112,31 +107,47 @@ function resolved(text: string): string {
 }
 
 async function statusOf(mountpoint: string): Promise<MountStatus> {
-  const entry = findRuntimeEntry(mountpoint);
+  const mount = mountAt(mountpoint);
   const failed = (problem: string): MountStatus => ({ mountpoint, state: "problem", problems: [problem], warnings: [], told: null });
-  if (entry === null) {
-    const response = await probeMount(mountpoint);
-    if (response === "dead") return failed("its process has ended: clear it with kiseki umount, or mount again");
-    if (response === "silent") return failed("the mount does not respond, and its process was not found");
-    // The mount belongs to a container, or to a user with another $XDG_RUNTIME_DIR.
-    const warnings = ["the mount responds, but its status is unavailable: its control socket is in another runtime directory"];
-    return { mountpoint, state: "warning", problems: [], warnings, told: null };
+  // The process also runs after a lazy unmount, or for a mount in another mount namespace.
+  let entry = (mount?.type === MOUNT_TYPE ? filedMount(mount) : findRuntimeFile(mountpoint))?.entry;
+  if (entry?.control == null) {
+    const response = mount?.type === MOUNT_TYPE ? await askThroughKernel(mount) : "dead";
+    if (mount === null || response === "dead") return failed("its process has ended: clear it with kiseki umount, or mount again");
+    if (response === "silent") return failed("its process does not respond, or is being restarted: see its log");
+    entry = respondingMount(mount, response)?.entry;
+    if (entry?.control == null) return briefStatus(mountpoint, response);
   }
   try {
-    return await ask(entry);
+    return { ...(await ask(entry)), mountpoint };
   } catch (error) {
     return failed(failureOf(error).message.replace(`${mountpoint}: `, ""));
   }
 }
 
+/** For a mount of another user, or one in a container. */
+function briefStatus(mountpoint: string, report: MountReport | "unknown"): MountStatus {
+  if (report === "unknown") {
+    const warnings = ["the mount is closed to this user, or runs an older release: run kiseki status as its user, where it was mounted"];
+    return { mountpoint, state: "warning", problems: [], warnings, told: null, isUnknown: true };
+  }
+  const { warnings, unserved } = report;
+  const problems = unserved === null ? report.problems : [...report.problems, unserved];
+  return { mountpoint, state: stateOf(problems, warnings), problems, warnings, told: null };
+}
+
+/** For a request that older releases lack. */
+function unlessOlder(error: unknown): null {
+  if (error instanceof ControlUnsupported) return null;
+  throw error;
+}
+
 async function ask(entry: RuntimeEntry): Promise<MountStatus> {
   const { mountpoint } = entry;
   return await askMount(entry, async (client) => {
+    const report = await client.report().catch(unlessOlder);
     const basics = await client.stats();
-    const activity = await client.activity().catch((error: unknown) => {
-      if (error instanceof ControlUnsupported) return null;
-      throw error;
-    });
+    const activity = await client.activity().catch(unlessOlder);
     if (activity === null) {
       const problems = basics.l2?.outOfUse == null ? [] : [`the disk cache is out of use: ${basics.l2.outOfUse}`];
       const warnings = [new ControlUnsupported("report its connection to the node").message];
@@ -144,6 +155,7 @@ async function ask(entry: RuntimeEntry): Promise<MountStatus> {
     }
     const cache = understood(cacheStatsSchema, basics);
     const { problems, warnings } = healthOf(cache, activity);
+    if (report?.unserved != null) problems.push(report.unserved);
     return { mountpoint, state: stateOf(problems, warnings), problems, warnings, told: { cache, activity } };
   });
 }
@@ -161,7 +173,7 @@ function cacheLine({ mode, l1, l2, datasets }: ReportedStats): string {
   return `  cache        ${mode}: ${humanBytes(l1.bytes)} in memory, ${humanBytes(l2?.bytes ?? 0)} on disk${staged}`;
 }
 
-function toJson({ told, basics, ...health }: MountStatus): object {
+function toJson({ told, basics, isUnknown: _, ...health }: MountStatus): object {
   if (basics !== undefined) {
     const { pid, version, startedAt, tenant } = basics;
     return { ...health, pid, version, startedAt, tenant, cache: cacheJson(basics) };
@@ -186,8 +198,8 @@ function toJson({ told, basics, ...health }: MountStatus): object {
   };
 }
 
-function linesOf({ mountpoint, state, problems, warnings, told, basics }: MountStatus): string[] {
-  const lines = [`${printable(mountpoint)}  ${state === "problem" ? "NOT WELL" : "ok"}`];
+function linesOf({ mountpoint, state, problems, warnings, told, basics, isUnknown }: MountStatus): string[] {
+  const lines = [`${printable(mountpoint)}  ${state === "problem" ? "NOT WELL" : isUnknown === true ? "unknown" : "ok"}`];
   for (const problem of problems) lines.push(`  problem      ${printable(problem)}`);
   for (const warning of warnings) lines.push(`  warning      ${printable(warning)}`);
   if (basics !== undefined) {

@@ -23,7 +23,7 @@ import { RequestWatch } from "../../mount/loop/request-watch.ts";
 import { runMount } from "../../mount/run.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { writePidFile } from "../../process/lifecycle/pid-file.ts";
-import { noteSupervisor, removeDeadRuntimeFiles, writeRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
+import { completeRuntimeEntry, removeDeadRuntimeFiles, writeRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
 import { joinControlGroup } from "../../process/system/control-group.ts";
 import { formatAddress } from "../../protocol/address.ts";
 import { ROOT_INO } from "../../protocol/limits.ts";
@@ -63,14 +63,14 @@ class Publicity {
     this.#config = config;
     this.#log = log;
     const { mountpoint, credentialsPath, cacheDir, subdir, snapshot } = config;
-    this.#write("kiseki umount will not find this mount's process", () =>
-      writeRuntimeEntry(mountpoint, control, credentialsPath, cacheDir, { subdir, snapshot }),
+    this.#write("cannot write the runtime file: commands will be slower to find this mount", () =>
+      this.#written.push(writeRuntimeEntry(mountpoint, control, credentialsPath, cacheDir, { subdir, snapshot })),
     );
   }
 
-  #write(otherwise: string, write: () => () => void): void {
+  #write(otherwise: string, write: () => void): void {
     try {
-      this.#written.push(write());
+      write();
     } catch (error) {
       this.#log.warn({ err: error }, otherwise);
     }
@@ -78,11 +78,12 @@ class Publicity {
 
   /** Publishes the pid that represents the mount: the supervisor's, if there is one. */
   isKeptBy(pid: number): void {
-    const { mountpoint, pidFile } = this.#config;
-    if (pid !== process.pid)
-      this.#write("kiseki umount --force will not find this mount's supervisor", () => noteSupervisor(mountpoint, pid));
+    const { pidFile } = this.#config;
+    this.#write("cannot update the runtime file", () => completeRuntimeEntry(pid === process.pid ? null : pid));
     if (pidFile === null) return;
-    this.#write(`${pidFile} can't be written: a service manager will not find this mount's process`, () => writePidFile(pidFile, pid));
+    this.#write(`${pidFile} can't be written: a service manager will not find this mount's process`, () =>
+      this.#written.push(writePidFile(pidFile, pid)),
+    );
   }
 
   forget(): void {
@@ -165,6 +166,7 @@ async function serveMount(job: MountJob, incomingHandover: FormerProcess | null)
       node: nodeStateOf(opened.client),
       replyWorkers: opened.client.transfer,
       notes: kept,
+      report: async (uid) => JSON.stringify(await control?.report(uid)),
       mountpoint: config.mountpoint,
       source,
       attrTimeoutSec: opened.settings.attrTimeoutMs / 1_000,

@@ -2,6 +2,7 @@
 
 import { join } from "node:path";
 import { CONTROL_SOCKET, type ControlledCaches, type ControlTarget } from "../../cache/control/control.ts";
+import type { MountReport } from "../../cache/control/mount-report.ts";
 import type { MountView } from "../../cache/control/mount-view.ts";
 import { type ControlServer, serveControl, serveMetrics } from "../../cache/control/server.ts";
 import { collectStats } from "../../cache/control/stats.ts";
@@ -15,12 +16,15 @@ import { VERSION } from "../../version.ts";
 import { failureOf } from "../error-messages.ts";
 import { healthOf } from "./mount-health.ts";
 import { mountPage } from "./mount-page.ts";
+import { reportOf } from "./mount-report.ts";
 import { type ViewedMount, viewOf } from "./mount-view.ts";
 import { userCommands } from "./user-commands.ts";
 
 export interface MountControl {
   /** null: it could not be opened. */
   readonly socket: string | null;
+  /** `uid`: the user who asks. */
+  report(uid: number): Promise<MountReport>;
   /** Frees the ports for another process. */
   closePorts(): Promise<void>;
   close(): Promise<void>;
@@ -44,6 +48,11 @@ export function openMountControl(
   const { mode, pool } = caches;
   const { mountpoint } = config;
   const identity = { version: VERSION, pid: process.pid, mountpoint, tenant: mount.client.tenant, startedAt: new Date().toISOString() };
+  const report = (uid: number): Promise<MountReport> =>
+    reportOf(
+      { filesystem: mount.filesystem, allowOther: config.allowOther, stats: target.stats, activity: () => target.mount.activity() },
+      uid,
+    );
   const target = {
     kind: "mount" as const,
     snapshot: config.snapshot,
@@ -52,6 +61,8 @@ export function openMountControl(
     staging: () => caches.staging(),
     mount: viewOf({ ...mount, identity }),
     settings: { given: [...config.given], kernelFlags: [...config.kernelFlags] },
+    // Only the mount's user and root can connect.
+    report: () => report(0),
     succeed,
   } satisfies ControlTarget;
   mount.filesystem.onCommand = userCommands(mount.filesystem, target.mount, config);
@@ -77,6 +88,7 @@ export function openMountControl(
   const socket = open("in the runtime directory", () => runtimeSocketPath(config.mountpoint)) ?? inPool;
   return {
     socket,
+    report,
     closePorts,
     close: async () => {
       await closePorts();

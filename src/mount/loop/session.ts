@@ -81,6 +81,7 @@ export interface SessionSettings {
   readonly writebackCache: boolean;
   readonly allowOther?: boolean;
   readonly acls?: boolean;
+  readonly report?: OperationContext["report"];
   readonly locks: LockOptions;
   /** The kernel may read files with a local image directly, if it can. */
   readonly passthrough: boolean;
@@ -223,6 +224,7 @@ export class FuseSession implements RequestSource, Disposable {
       pageStore: null,
       lookahead: null,
       responses: new Map(),
+      report: settings.report ?? null,
       hasAcls: settings.acls === true,
       isDirectIo: (flags) => bypassesPageCache(flags, pageSettings, this.#hasDirectIoMappings),
       isDirectWriter: (flags, hasReaders) => writesPastPageCache(flags, pageSettings, hasReaders),

@@ -22,6 +22,8 @@ export interface OperationContext {
   readonly lookahead: Lookahead | null;
   /** The unfetched rest of each command's response, until its directory is closed (command-ioctl.ts). */
   readonly responses: Map<HandleId, Buffer>;
+  /** The value of REPORT_XATTR for this user; null: the mount has none. */
+  readonly report: ((uid: number) => Promise<string>) | null;
   /** The kernel enforces POSIX ACLs. */
   readonly hasAcls: boolean;
   /** Whether a descriptor that is opened with these flags gets FOPEN_DIRECT_IO. */

@@ -5,6 +5,7 @@
 
 import * as k from "../../../ffi/libfuse3/kernel.ts";
 import { FUSE_STATX } from "../../../ffi/libfuse3/statx.ts";
+import { REPORT_XATTR } from "../../cache/control/mount-report.ts";
 import {
   type Attr,
   after,
@@ -317,10 +318,11 @@ export const OPERATIONS: readonly Operation[] = [
   empty("setxattr", (context) => changing(context, [context.request.ino], setxattr, false)),
   operation<XattrReply>({
     name: "getxattr",
-    call: ({ vfs, request, hasAcls }) => {
+    call: ({ vfs, request, hasAcls, report }) => {
       const size = request.u32(BODY + k.fuse_getxattr_in.size);
-      const name = checkXattrName(request.lastName(BODY + k.fuse_getxattr_in.SIZE), hasAcls);
-      return after(vfs.getxattr(request.ino, name), (value) => valueReply(value, size));
+      const name = request.lastName(BODY + k.fuse_getxattr_in.SIZE);
+      if (name === REPORT_XATTR && report !== null) return report(request.uid).then((text) => valueReply(Buffer.from(text), size));
+      return after(vfs.getxattr(request.ino, checkXattrName(name, hasAcls)), (value) => valueReply(value, size));
     },
     reply: replyXattr,
   }),

@@ -8,8 +8,9 @@ import { basename } from "node:path";
 import { LibcError } from "../../../ffi/libc/errors.ts";
 import { pidfdClose, pidfdOpen, pidfdSendSignal } from "../../../ffi/libc/pidfd.ts";
 import { Kernel } from "../system/kernel-features.ts";
-import { mountAt } from "../system/mountinfo.ts";
-import { isRunning, type RuntimeEntry } from "./runtime-file.ts";
+import { mountAt, ownerOfMount } from "../system/mountinfo.ts";
+import { HIDDEN, isRunning, startTicksOf } from "../system/start-ticks.ts";
+import type { RuntimeEntry } from "./runtime-file.ts";
 
 /** The real user id of a process. null: it has exited, or is not visible. */
 function userOf(pid: number): number | null {
@@ -29,19 +30,15 @@ function programOf(pid: number): string | null {
   }
 }
 
-/** The owner of a FUSE mount, from its user_id option (proc_pid_mountinfo(5)), or null. */
-function ownerOfMount(mountpoint: string): number | null {
-  const user = /(?:^|,)user_id=(\d+)/.exec(mountAt(mountpoint)?.superOptions ?? "")?.[1];
-  return user === undefined ? null : Number(user);
-}
-
 /** Verifies that the entry's process serves its mountpoint. Returns the reason if that cannot be shown, else null. */
-function reasonNotToKill(entry: RuntimeEntry, path: string): string | null {
-  const user = userOf(entry.pid);
+function reasonNotToKill(entry: RuntimeEntry, path: string | null): string | null {
+  // A hidden process takes this user's signals, so it is this user's.
+  const user = startTicksOf(entry.pid) === HIDDEN ? (process.getuid?.() ?? null) : userOf(entry.pid);
   if (user === null) return isRunning(entry) ? "it cannot be inspected" : "it has ended";
-  if (lstatSync(path, { throwIfNoEntry: false })?.uid !== user) return "it does not belong to the owner of the mount's runtime file";
-  const owner = ownerOfMount(entry.mountpoint);
-  if (owner !== null && owner !== user) return "the mount belongs to another user";
+  if (path !== null && lstatSync(path, { throwIfNoEntry: false })?.uid !== user)
+    return "it does not belong to the owner of the mount's runtime file";
+  const mount = mountAt(entry.mountpoint);
+  if (mount === null || ownerOfMount(mount)?.uid !== user) return "the mount belongs to another user";
   const program = programOf(entry.pid);
   // Only root can read this for a non-dumpable process. Other users can kill only their own processes anyway.
   const isHidden = program === null && process.geteuid?.() !== 0;
@@ -49,15 +46,15 @@ function reasonNotToKill(entry: RuntimeEntry, path: string): string | null {
   return isRunning(entry) ? null : "it has ended";
 }
 
-/** Returns why the process was spared, or null if it is dead. `path`: the entry's file. @throws LibcError */
-export function endByForce(entry: RuntimeEntry, path: string): string | null {
+/** Returns why the process was spared, or null if it is dead. `path`: the entry's file, or null if the mount gave the entry. @throws LibcError */
+export function endByForce(entry: RuntimeEntry, path: string | null): string | null {
   const { keeper: supervisor } = entry;
   // Kill the supervisor first, or it would restart the mount.
   const why = supervisor === null ? null : endProcess({ ...entry, ...supervisor }, path);
   return why ?? endProcess(entry, path);
 }
 
-function endProcess(entry: RuntimeEntry, path: string): string | null {
+function endProcess(entry: RuntimeEntry, path: string | null): string | null {
   let pidfd: number | null = null;
   try {
     pidfd = openPidfd(entry.pid);

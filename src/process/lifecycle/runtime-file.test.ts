@@ -1,13 +1,7 @@
 import { expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync } from "node:fs";
-import {
-  findRuntimeEntry,
-  isRunning,
-  removeDeadRuntimeFiles,
-  runtimeEntries,
-  runtimeSocketPath,
-  writeRuntimeEntry,
-} from "./runtime-file.ts";
+import { isRunning } from "../system/start-ticks.ts";
+import { findRuntimeEntry, removeDeadRuntimeFiles, runtimeEntries, runtimeSocketPath, writeRuntimeEntry } from "./runtime-file.ts";
 
 test("a mount is found by its mountpoint until its process takes the entry back", () => {
   const mountpoint = `/nonexistent/${crypto.randomUUID()}`;

@@ -8,9 +8,10 @@ import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { z } from "zod";
-import { startTicksOf } from "../system/start-ticks.ts";
+import { mountAt } from "../system/mountinfo.ts";
+import { isRunning, startTicksOf } from "../system/start-ticks.ts";
 
-const schema = z.object({
+export const runtimeEntrySchema = z.object({
   mountpoint: z.string(),
   pid: z.int().positive(),
   /** Field 22 of /proc/PID/stat, to detect pid reuse. */
@@ -25,10 +26,15 @@ const schema = z.object({
   subdir: z.string().default("/"),
   /** The name of the mounted snapshot, or null. */
   snapshot: z.string().nullable().default(null),
+  /** MountEntry.device. null: not mounted yet, or a release before 0.4.0. */
+  device: z.string().nullable().default(null),
   /** The supervisor, or null. The field keeps its released name. */
   keeper: z.object({ pid: z.int().positive(), startTicks: z.string() }).nullable().default(null),
 });
-export type RuntimeEntry = z.infer<typeof schema>;
+export type RuntimeEntry = z.infer<typeof runtimeEntrySchema>;
+
+/** Kept apart from the file, which a mount of the same path in another mount namespace overwrites. */
+let ownEntry: RuntimeEntry | null = null;
 
 /** The path of this mount's control socket in the runtime directory. */
 export function runtimeSocketPath(mountpoint: string): string {
@@ -87,11 +93,6 @@ function fileName(mountpoint: string): string {
   return `${createHash("sha256").update(mountpoint).digest("hex").slice(0, 32)}.json`;
 }
 
-/** Whether an entry's process is still running. */
-export function isRunning(entry: Pick<RuntimeEntry, "pid" | "startTicks">): boolean {
-  return startTicksOf(entry.pid) === entry.startTicks;
-}
-
 /** This user's runtime directory, created if needed. @throws Error if another user owns it */
 function ownRuntimeDirectory(): string {
   const directory = runtimeDirectory();
@@ -113,22 +114,29 @@ export function writeRuntimeEntry(
   cacheDir: string | null = null,
   view: Pick<RuntimeEntry, "subdir" | "snapshot"> = { subdir: "/", snapshot: null },
 ): () => void {
+  const ownProcess = { pid: process.pid, startTicks: startTicksOf(process.pid) ?? "" };
+  ownEntry = { mountpoint, ...ownProcess, control, credentials, cacheDir, ...view, device: null, keeper: null };
   const path = join(ownRuntimeDirectory(), fileName(mountpoint));
-  const entry = { mountpoint, pid: process.pid, startTicks: startTicksOf(process.pid) ?? "", control, credentials, cacheDir, keeper: null };
-  replaceEntry(path, { ...entry, ...view });
+  replaceEntry(path, ownEntry);
   return () => {
     // Not when a new mount of the same directory has replaced it.
     if (readEntry(path)?.pid === process.pid) rmSync(path, { force: true });
   };
 }
 
-/** Adds the supervisor to this process's entry. The returned cleanup does nothing. */
-export function noteSupervisor(mountpoint: string, pid: number): () => void {
-  const path = join(ownRuntimeDirectory(), fileName(mountpoint));
-  const entry = readEntry(path);
-  const startTicks = startTicksOf(pid);
-  if (entry?.pid === process.pid && startTicks !== null) replaceEntry(path, { ...entry, keeper: { pid, startTicks } });
-  return () => {};
+/** Adds the mount's device to this process's entry, and its supervisor unless that is null. */
+export function completeRuntimeEntry(supervisorPid: number | null): void {
+  if (ownEntry === null) return;
+  const startTicks = supervisorPid === null ? null : startTicksOf(supervisorPid);
+  const keeper = supervisorPid === null || startTicks === null ? null : { pid: supervisorPid, startTicks };
+  ownEntry = { ...ownEntry, device: ownEntry.device ?? mountAt(ownEntry.mountpoint)?.device ?? null, keeper };
+  const path = join(ownRuntimeDirectory(), fileName(ownEntry.mountpoint));
+  if (readEntry(path)?.pid === process.pid) replaceEntry(path, ownEntry);
+}
+
+/** null: this process serves no mount. */
+export function ownRuntimeEntry(): RuntimeEntry | null {
+  return ownEntry;
 }
 
 const holdName = (mountpoint: string): string => fileName(mountpoint).replace(/json$/, "hold");
@@ -167,13 +175,13 @@ function replaceEntry(path: string, entry: RuntimeEntry): void {
 
 function readEntry(path: string): RuntimeEntry | null {
   try {
-    return schema.parse(JSON.parse(readFileSync(path, "utf8")));
+    return runtimeEntrySchema.parse(JSON.parse(readFileSync(path, "utf8")));
   } catch {
     return null; // none, or not ours
   }
 }
 
-/** The live process of `mountpoint`, or null. */
+/** The live process that the runtime file of `mountpoint` names, or null. Commands use cli/shared/mounts/find-mount.ts. */
 export function findRuntimeEntry(mountpoint: string): RuntimeEntry | null {
   return findRuntimeFile(mountpoint)?.entry ?? null;
 }

@@ -62,3 +62,9 @@ export function mountOf(path: string, mounts: readonly MountEntry[] = readMounts
 export function mountAt(path: string, mounts: readonly MountEntry[] = readMounts()): MountEntry | null {
   return mounts.findLast((entry) => entry.mountpoint === path) ?? null;
 }
+
+/** The user and group of a FUSE mount, or null. */
+export function ownerOfMount({ superOptions }: MountEntry): { readonly uid: number; readonly gid: number } | null {
+  const [, uid, gid] = /(?:^|,)user_id=(\d+),group_id=(\d+)/.exec(superOptions) ?? [];
+  return uid === undefined ? null : { uid: Number(uid), gid: Number(gid) };
+}

@@ -1,5 +1,10 @@
 /** A process's start time, which detects pid reuse, and how far the process has exited. */
 import { readFileSync } from "node:fs";
+import { LibcError } from "../../../ffi/libc/errors.ts";
+import { pidfdClose, pidfdHasExited, pidfdOpen } from "../../../ffi/libc/pidfd.ts";
+
+/** The start time of a process that runs but is not in /proc. hidepid hides a user's own non-dumpable processes, as kiseki's are. */
+export const HIDDEN = "";
 
 /** Indexes of proc_pid_stat(5)'s fields, counted from the state. */
 const STATE_AT = 0;
@@ -20,11 +25,37 @@ function statOf(pid: number): { isZombie: boolean; threads: number; startTicks: 
   }
 }
 
-/** When the process started, in clock ticks since boot; null when its main thread has exited. */
+/** Whether this user has a process with this pid, judged without /proc. */
+function isOwnProcess(pid: number): boolean {
+  try {
+    process.kill(pid, 0);
+  } catch {
+    return false;
+  }
+  try {
+    const pidfd = pidfdOpen(pid);
+    const hasExited = pidfdHasExited(pidfd);
+    pidfdClose(pidfd);
+    return !hasExited;
+  } catch (error) {
+    if (!(error instanceof LibcError)) throw error;
+    // Before Linux 5.3. Such a kernel does not hide a zombie.
+    return true;
+  }
+}
+
+/** When the process started, in clock ticks since boot, or HIDDEN; null when its main thread has exited. */
 export function startTicksOf(pid: number): string | null {
   const stat = statOf(pid);
+  if (stat === null) return pid > 0 && isOwnProcess(pid) ? HIDDEN : null;
   // A zombie counts as exited. In a container it may never be reaped.
-  return stat === null || stat.isZombie ? null : stat.startTicks;
+  return stat.isZombie ? null : stat.startTicks;
+}
+
+/** Whether the process that had this start time still runs. A hidden one is judged by its pid alone. */
+export function isRunning({ pid, startTicks }: { readonly pid: number; readonly startTicks: string }): boolean {
+  const now = startTicksOf(pid);
+  return now !== null && (now === startTicks || now === HIDDEN || startTicks === HIDDEN);
 }
 
 /** Whether the main thread has exited. False when /proc cannot be read, which is no proof of death. */

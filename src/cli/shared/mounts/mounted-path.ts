@@ -7,6 +7,7 @@ import { CommandError, ExitStatus } from "../../../process/failure.ts";
 import { findRuntimeEntry } from "../../../process/lifecycle/runtime-file.ts";
 import { type MountEntry, mountOf, readMounts } from "../../../process/system/mountinfo.ts";
 import { basename, dirname, join, normalize, pathBytes, pathText } from "../../../protocol/codec/path-text.ts";
+import { findMount } from "./find-mount.ts";
 import { MOUNT_TYPE, resolveMountpoint } from "./mountpoint.ts";
 
 const REASONS: Readonly<Record<string, string>> = {
@@ -68,7 +69,7 @@ export function locate(text: string, { follow = false }: Lookup = {}): LocatedPa
 
 /** The path from the root of the whole tree, of which the mount may show a subdirectory: the name of a dataset. */
 export function datasetPath({ mount, treePath }: LocatedPath): string {
-  return normalize(`${findRuntimeEntry(mount.mountpoint)?.subdir ?? ""}/${treePath}`);
+  return normalize(`${findMount(mount.mountpoint)?.subdir ?? ""}/${treePath}`);
 }
 
 /** @throws CommandError: there is no such file, or it is on another filesystem */

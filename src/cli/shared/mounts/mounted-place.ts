@@ -1,14 +1,15 @@
 /** Maps a path in a kiseki mount to its node, tenant, namespaces and inode, using the mount table and the mount process. */
+
 import { mkdir } from "node:fs/promises";
 import { ControlClient } from "../../../cache/control/client.ts";
 import { parseMountSpec } from "../../../config/mount-spec.ts";
 import { parseAddresses } from "../../../config/syntax/address.ts";
 import { NAMESPACE_SPAN } from "../../../fs/inodes/namespace.ts";
 import { SNAPSHOT_INDEX_MIN } from "../../../fs/snapshots/snapshot-directories.ts";
-import { findRuntimeEntry } from "../../../process/lifecycle/runtime-file.ts";
 import type { Address } from "../../../protocol/address.ts";
 import { join } from "../../../protocol/codec/path-text.ts";
 import { ROOT_INO } from "../../../protocol/limits.ts";
+import { findMount } from "./find-mount.ts";
 import { datasetPath, locate, mountedPath, mountedPathIn } from "./mounted-path.ts";
 
 export interface MountedPlace {
@@ -39,7 +40,7 @@ export async function mountedPlace(text: string, inside?: string): Promise<Mount
   const treePath = datasetPath(found ?? first);
   const { mountpoint } = entry;
   const options = new Map(parseMountSpec(entry.source).map(({ name, text }) => [name, text]));
-  const runtime = findRuntimeEntry(mountpoint);
+  const runtime = findMount(mountpoint);
   const named = options.get("namespace") ?? "default";
   const hasDirectories = named === "all" || named.includes(",");
   // After a rename, the name in the mount table may belong to another namespace.

@@ -2,14 +2,17 @@
 import { ControlClient, ControlUnreachable } from "../../../cache/control/client.ts";
 import { ControlError } from "../../../cache/control/control.ts";
 import { CommandError, ExitStatus } from "../../../process/failure.ts";
-import { findRuntimeEntry, type RuntimeEntry, runtimeEntries } from "../../../process/lifecycle/runtime-file.ts";
+import type { RuntimeEntry } from "../../../process/lifecycle/runtime-file.ts";
+import { findMount, ownOriginalMountpoints } from "./find-mount.ts";
 import { type LocatedPath, mountpointOf } from "./mounted-path.ts";
 import { isKisekiMount } from "./mountpoint.ts";
+
+export const NO_CONTROL = "the mount has no control socket here; run the command in the mount's container, or see its log";
 
 /** The mount at `text`, or else all of this user's mounts (root: all mounts), sorted. @throws CommandError if there is none */
 export function chosenMounts(text: string | undefined): RuntimeEntry[] {
   if (text !== undefined) return [chosenMount(text)];
-  const entries = runtimeEntries().toSorted((a, b) => a.mountpoint.localeCompare(b.mountpoint));
+  const entries = ownOriginalMountpoints().flatMap((mountpoint) => findMount(mountpoint) ?? []);
   if (entries.length === 0) throw new CommandError(ExitStatus.failure, "no kiseki mount of this user is running");
   return entries;
 }
@@ -17,7 +20,7 @@ export function chosenMounts(text: string | undefined): RuntimeEntry[] {
 /** The mount that a path is in. @throws CommandError when there is none */
 export function chosenMount(text: string): RuntimeEntry {
   const mountpoint = mountpointOf(text);
-  const entry = findRuntimeEntry(mountpoint);
+  const entry = findMount(mountpoint);
   if (entry !== null) return entry;
   const why = isKisekiMount(mountpoint)
     ? "its process has ended, or belongs to another user"
@@ -25,19 +28,24 @@ export function chosenMount(text: string): RuntimeEntry {
   throw new CommandError(ExitStatus.failure, `${mountpoint}: ${why}`);
 }
 
-/** The mount's control socket is closed to this user, who can only send commands through the mount (command-channel.ts). */
+/** The mount's control socket is closed to this user or out of reach, so the user can only send commands through the mount (command-channel.ts). */
 export function isForeign({ mount }: LocatedPath): boolean {
-  return findRuntimeEntry(mount.mountpoint) === null;
+  return (findMount(mount.mountpoint)?.control ?? null) === null;
 }
 
-/** @throws CommandError if the mount does not respond, or refuses */
+/**
+ * Asks again if the mount's process is restarted or replaced meanwhile, so `question` must be safe to repeat.
+ * @throws CommandError if the mount does not respond, or refuses
+ */
 export async function askMount<T>(entry: RuntimeEntry, question: (client: ControlClient) => Promise<T>): Promise<T> {
   const { mountpoint, control, pid } = entry;
-  if (control === null) throw new CommandError(ExitStatus.failure, `${mountpoint}: this mount has no control socket; its log says why`);
+  if (control === null) throw new CommandError(ExitStatus.failure, `${mountpoint}: ${NO_CONTROL}`);
   try {
     return await question(new ControlClient(control));
   } catch (error) {
     if (error instanceof ControlUnreachable) {
+      const next = findMount(mountpoint);
+      if (next !== null && next.pid !== pid) return await askMount(next, question);
       throw new CommandError(ExitStatus.failure, `${mountpoint}: process ${pid} does not respond`, { cause: error });
     }
     if (error instanceof ControlError) throw new CommandError(ExitStatus.failure, `${mountpoint}: ${error.message}`, { cause: error });

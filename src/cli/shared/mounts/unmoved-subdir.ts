@@ -1,15 +1,16 @@
 /** A dataset is named by its path from the namespace's root, which begins with the path that the subdir option had at mount time. */
+
 import { subdirStateSchema } from "../../../cache/control/user-commands.ts";
 import { CommandError, ExitStatus } from "../../../process/failure.ts";
-import { findRuntimeEntry } from "../../../process/lifecycle/runtime-file.ts";
 import { printable } from "../../../process/printable.ts";
 import type { MountEntry } from "../../../process/system/mountinfo.ts";
 import { CommandChannel } from "./command-channel.ts";
+import { findMount } from "./find-mount.ts";
 
 /** @throws CommandError: that path no longer leads to the mounted directory, so another one would be staged */
 export function requireUnmovedSubdir(mount: MountEntry): void {
   const { mountpoint } = mount;
-  const entry = findRuntimeEntry(mountpoint);
+  const entry = findMount(mountpoint);
   if (entry === null || entry.subdir === "/" || entry.snapshot !== null) return;
   using channel = new CommandChannel({ path: mountpoint, mount, treePath: "/" });
   if (!channel.send({ command: "subdir" }, subdirStateSchema).isMoved) return;

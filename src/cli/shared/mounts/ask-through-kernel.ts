@@ -1,0 +1,58 @@
+/**
+ * Reads a mount's report (cache/control/mount-report.ts) through the kernel, which knows the process that serves a mount, and holds the
+ * request while that process restarts. A child process makes the call, because a process that waits for a FUSE reply cannot exit.
+ */
+import { writeSync } from "node:fs";
+import { constants } from "node:os";
+import { getxattr } from "../../../../ffi/libc/xattr.ts";
+import { type MountReport, mountReportSchema, REPORT_XATTR } from "../../../cache/control/mount-report.ts";
+import { sameProgram } from "../../../process/lifecycle/own-command.ts";
+import type { MountEntry } from "../../../process/system/mountinfo.ts";
+import { pathBytes } from "../../../protocol/codec/path-text.ts";
+
+/** XATTR_SIZE_MAX. */
+const REPORT_MAX_BYTES = 65_536;
+/** As for a request on the control socket. */
+const RESPONSE_TIMEOUT_MS = 10_000;
+
+/**
+ * "dead": no process serves the mount. "silent": no reply in time. "unknown": the mount is of a release without reports, or does not
+ * admit this user.
+ */
+export type MountResponse = MountReport | "dead" | "silent" | "unknown";
+
+/** The child. It prints the report, and exits with 0 or the errno. */
+export function printReport(hexPath: string): void {
+  const value = Buffer.alloc(REPORT_MAX_BYTES);
+  const bytes = getxattr(Buffer.from(hexPath, "hex"), REPORT_XATTR, value);
+  if (bytes < 0) process.exitCode = -bytes;
+  else writeSync(1, value, 0, bytes);
+}
+
+const CHILD_OPTIONS = { cwd: "/", stdin: "ignore", stdout: "pipe", stderr: "ignore", detached: true, killSignal: "SIGKILL" } as const;
+
+function commandFor(mount: MountEntry): string[] {
+  // In hexadecimal, because an argument cannot carry every byte of a path.
+  return [...sameProgram().command, "mount-report", pathBytes(mount.mountpoint).toString("hex")];
+}
+
+function responseOf(status: number | null, output: string): MountResponse {
+  if (status === null) return "silent";
+  if (status === constants.errno.ENOTCONN || status === constants.errno.ECONNABORTED) return "dead";
+  try {
+    return mountReportSchema.parse(JSON.parse(output));
+  } catch {
+    return "unknown";
+  }
+}
+
+export async function askThroughKernel(mount: MountEntry): Promise<MountResponse> {
+  const child = Bun.spawn(commandFor(mount), { ...CHILD_OPTIONS, timeout: RESPONSE_TIMEOUT_MS });
+  const [output] = await Promise.all([child.stdout.text(), child.exited]);
+  return responseOf(child.exitCode, output);
+}
+
+export function askThroughKernelSync(mount: MountEntry, timeoutMs: number): MountResponse {
+  const { exitCode, stdout } = Bun.spawnSync(commandFor(mount), { ...CHILD_OPTIONS, timeout: timeoutMs });
+  return responseOf(exitCode, stdout.toString());
+}

@@ -1,0 +1,106 @@
+/**
+ * Finds the process of a mount. Its runtime file is only a shortcut: the file may be in another runtime directory, belong to a mount of the
+ * same path in another mount namespace, or name a process that is being restarted. The mount itself is then asked.
+ */
+import { existsSync } from "node:fs";
+import { CommandError, ExitStatus } from "../../../process/failure.ts";
+import { findRuntimeFile, type RuntimeEntry, runtimeEntries } from "../../../process/lifecycle/runtime-file.ts";
+import { type MountEntry, mountAt, ownerOfMount, readMounts } from "../../../process/system/mountinfo.ts";
+import { isRunning } from "../../../process/system/start-ticks.ts";
+import { askThroughKernel, askThroughKernelSync, type MountResponse } from "./ask-through-kernel.ts";
+import { MOUNT_TYPE } from "./mountpoint.ts";
+
+/** The supervisor's attempts to restart a mount process take most of a minute. */
+export const RESTART_TIMEOUT_MS = 60_000;
+/** Enough for a mount that works, on a loaded machine. */
+const BRIEF_TIMEOUT_MS = 3_000;
+
+export interface FoundMount {
+  /** Its mountpoint differs for a bind mount. Its pid may be one of another pid namespace, and its `control` is null if out of reach. */
+  readonly entry: RuntimeEntry;
+  /** The runtime file. null: the mount itself gave the entry. */
+  readonly path: string | null;
+}
+
+/** The mount does not reply. */
+class MountSilent extends CommandError {
+  constructor(mountpoint: string) {
+    const cause = "its process does not respond, or is being restarted and waits for a storage node";
+    super(ExitStatus.failure, `${mountpoint}: ${cause}; see its log, and try again`);
+  }
+}
+
+/** By device, so that a command asks once. */
+const asked = new Map<string, FoundMount>();
+
+/** The runtime file of this very mount, if its process runs. Never waits. */
+export function filedMount({ mountpoint, device }: MountEntry): FoundMount | null {
+  const found = findRuntimeFile(mountpoint);
+  return found !== null && (found.entry.device ?? device) === device ? found : null;
+}
+
+/** The process that has given this response. */
+export function respondingMount(mount: MountEntry, response: MountResponse): FoundMount | null {
+  // A mount of an older release has written its file again if the request waited for its restart.
+  if (typeof response === "string" || response.entry === null) return filedMount(mount);
+  const { entry } = response;
+  return { entry: { ...entry, control: entry.control !== null && existsSync(entry.control) ? entry.control : null }, path: null };
+}
+
+function isAdministered(mount: MountEntry): boolean {
+  return process.geteuid?.() === 0 || ownerOfMount(mount)?.uid === process.geteuid?.();
+}
+
+/**
+ * Waits while the process is being restarted. null: it has ended, belongs to another user, or is of an older release and has no runtime
+ * file here. @throws MountSilent
+ */
+export function findMountProcess(mountpoint: string, timeoutMs = RESTART_TIMEOUT_MS): FoundMount | null {
+  const mount = mountAt(mountpoint);
+  // The process also runs after a lazy unmount, or for a mount in another mount namespace.
+  if (mount?.type !== MOUNT_TYPE) return findRuntimeFile(mountpoint);
+  const earlier = asked.get(mount.device);
+  const known = filedMount(mount) ?? (earlier !== undefined && isRunning(earlier.entry) ? earlier : null);
+  if (known !== null || !isAdministered(mount)) return known;
+  const response = askThroughKernelSync(mount, timeoutMs);
+  if (response === "silent") throw new MountSilent(mountpoint);
+  const found = respondingMount(mount, response);
+  if (found !== null) asked.set(mount.device, found);
+  return found;
+}
+
+/** For commands that are used on a mount that hangs. As findMountProcess, but null after a short wait. */
+export function findMountIfResponsive(mountpoint: string): FoundMount | null {
+  try {
+    return findMountProcess(mountpoint, BRIEF_TIMEOUT_MS);
+  } catch (error) {
+    if (error instanceof MountSilent) return null;
+    throw error;
+  }
+}
+
+/** As findMountProcess. */
+export function findMount(mountpoint: string): RuntimeEntry | null {
+  return findMountProcess(mountpoint)?.entry ?? null;
+}
+
+/** Whether the kernel says that no process serves the mount. */
+export async function isDead(mountpoint: string): Promise<boolean> {
+  const mount = mountAt(mountpoint);
+  return mount !== null && filedMount(mount) === null && (await askThroughKernel(mount)) === "dead";
+}
+
+/** This user's mounts, or all for root: those with a runtime file, and those in the mount table. Sorted. */
+export function ownMountpoints(): string[] {
+  const listed = readMounts().filter((mount) => mount.type === MOUNT_TYPE && isAdministered(mount));
+  return [...new Set([...runtimeEntries(), ...listed].map(({ mountpoint }) => mountpoint))].sort();
+}
+
+/** As ownMountpoints, with only the first of the mounts that one process serves. */
+export function ownOriginalMountpoints(): string[] {
+  const [mounts, filed] = [readMounts(), new Set(runtimeEntries().map(({ mountpoint }) => mountpoint))];
+  return ownMountpoints().filter((mountpoint) => {
+    const copies = mounts.filter(({ device }) => device === mountAt(mountpoint, mounts)?.device);
+    return filed.has(mountpoint) || (copies[0]?.mountpoint === mountpoint && !copies.some((copy) => filed.has(copy.mountpoint)));
+  });
+}

@@ -1,0 +1,141 @@
+/** Flushes a mount from outside, for `kiseki umount` and `kiseki run`. */
+import { ControlClient } from "../../cache/control/client.ts";
+import type { MountReport } from "../../cache/control/mount-report.ts";
+import { describeLosses } from "../../fs/recovery/losses.ts";
+import { messageOf } from "../../message-of.ts";
+import { CommandError, ExitStatus } from "../../process/failure.ts";
+import { JOB_SIGNALS } from "../../process/lifecycle/stop-signal.ts";
+import { type MountEntry, ownerOfMount } from "../../process/system/mountinfo.ts";
+import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
+import { filedMount, findMount } from "../shared/mounts/find-mount.ts";
+
+/** The flush is abandoned after this time without a node. A mount detects a silent node within 6 s. */
+const NODE_TIMEOUT_MS = 7_000;
+/** A mount with nothing to flush completes its flush once it has detected the outage. That gets this long. */
+const CLEAN_FLUSH_MS = 2_000;
+const NODE_POLL_MS = 500;
+
+export const PROCESS_ENDED = "its process had ended";
+
+/** The flush has reported a loss. Everything else is stored, and the next flush succeeds. */
+export class ChangesLost extends CommandError {
+  constructor(mountpoint: string, loss: string) {
+    super(ExitStatus.failure, `${mountpoint}: ${loss}. Everything else is stored. It stays mounted; repeat the command to unmount it`);
+  }
+}
+
+/** As flush(), but gives up when no storage node is reachable after `timeoutMs`. @throws CommandError */
+export async function flushWithNode(mount: MountEntry, timeoutMs = NODE_TIMEOUT_MS): Promise<string | null> {
+  const isOver = new AbortController();
+  try {
+    const lost = nodeLost(mount, timeoutMs, isOver.signal).then((since) => Promise.reject(withoutNode(mount.mountpoint, since)));
+    return await Promise.race([flushOrReportLoss(mount, isOver.signal), lost]);
+  } finally {
+    isOver.abort();
+  }
+}
+
+/** After a loss, the mount fails one fsync of its root. A second fsync distinguishes that report from a failed flush. */
+async function flushOrReportLoss(mount: MountEntry, isOver: AbortSignal): Promise<string | null> {
+  try {
+    return await flush(mount, isOver);
+  } catch (error) {
+    const loss = isOver.aborted ? null : await lossOf(mount);
+    if (loss === null) throw error;
+    await flush(mount, isOver);
+    throw new ChangesLost(mount.mountpoint, loss);
+  }
+}
+
+/** One field of the mount's report. `overSocket` gets it from a mount of any release. null: the mount cannot say. */
+async function ask(
+  mount: MountEntry,
+  field: keyof Pick<MountReport, "loss" | "lostSince">,
+  overSocket: (client: ControlClient) => Promise<string | null>,
+): Promise<string | null> {
+  const control = filedMount(mount)?.entry.control ?? null;
+  try {
+    if (control !== null) return await overSocket(new ControlClient(control));
+  } catch {
+    // The socket was deleted, or its process has just died.
+  }
+  const response = await askThroughKernel(mount);
+  return typeof response === "string" ? null : response[field];
+}
+
+/** Describes the acknowledged changes that the mount could not apply; null: there are none, or the mount cannot say. */
+export function lossOf(mount: MountEntry): Promise<string | null> {
+  return ask(mount, "loss", async (client) => describeLosses((await client.activity()).losses));
+}
+
+function withoutNode(mountpoint: string, since: string): CommandError {
+  return new CommandError(
+    ExitStatus.unreachable,
+    `${mountpoint}: no storage node has responded since ${since}; it stays mounted and keeps unflushed data in memory until a node is back. --force discards that data`,
+  );
+}
+
+/** Once `timeoutMs` has passed and the mount has no node, resolves to the time of the disconnect. Otherwise it never resolves. */
+async function nodeLost(mount: MountEntry, timeoutMs: number, isOver: AbortSignal): Promise<string> {
+  const deadline = performance.now() + timeoutMs;
+  for (await Bun.sleep(NODE_POLL_MS); !isOver.aborted; await Bun.sleep(NODE_POLL_MS)) {
+    if (performance.now() < deadline) continue;
+    const since = await ask(mount, "lostSince", async (client) => (await client.stats()).node?.lostSince ?? null);
+    if (since !== null && Date.now() - Date.parse(since) >= CLEAN_FLUSH_MS) return since;
+  }
+  return await new Promise<never>(() => {});
+}
+
+/**
+ * Flushes the kernel's cache (syncfs), then the client's (fsync of the root directory). Returns null on success, or the reason why nothing
+ * can ever be written again.
+ */
+async function flush(mount: MountEntry, isOver: AbortSignal): Promise<string | null> {
+  const { mountpoint } = mount;
+  try {
+    // Only coreutils' sync reaches syncfs(2) from here; FUSE does not pass it on, which is why fsync follows.
+    await sync(mount, ["-f"], isOver);
+    await sync(mount, [], isOver);
+    return null;
+  } catch (error) {
+    const message = messageOf(error);
+    if (message.endsWith("Transport endpoint is not connected")) return PROCESS_ENDED;
+    if (message.endsWith("Key has been revoked")) return "the tenant was shredded";
+    // A mount's root is stale for no other reason.
+    if (message.endsWith("Stale file handle"))
+      return (findMount(mountpoint)?.subdir ?? "/") === "/"
+        ? "the namespace was deleted"
+        : "the mounted directory or its namespace was deleted";
+    throw new CommandError(
+      ExitStatus.failure,
+      `${mountpoint}: could not be flushed (${message}); it stays mounted. --force discards unflushed data`,
+    );
+  }
+}
+
+/** The ids with which root must enter another user's mount. Without allow_other the kernel admits no others. */
+function entryIds(mount: MountEntry): { readonly uid: number; readonly gid: number } | null {
+  const owner = ownerOfMount(mount);
+  const isOpen = mount.superOptions.split(",").includes("allow_other");
+  return process.geteuid?.() === 0 && owner !== null && owner.uid !== 0 && !isOpen ? owner : null;
+}
+
+/** Runs sync(1) as a child: a process that waits for a FUSE reply cannot exit, and this command must. @throws Error with its message */
+async function sync(mount: MountEntry, flags: readonly string[], isOver: AbortSignal): Promise<void> {
+  const child = Bun.spawn(["sync", ...flags, mount.mountpoint], {
+    ...entryIds(mount),
+    // Root's environment is not for another user's process.
+    env: { PATH: process.env.PATH, LC_ALL: "C" },
+    cwd: "/",
+    stdin: "ignore",
+    stdout: "ignore",
+    stderr: "pipe",
+    // A leftover child would keep the mount busy.
+    signal: isOver,
+    killSignal: "SIGKILL",
+  });
+  const status = await child.exited;
+  // kiseki run outlives signals to its whole process group or cgroup, and so must its flush.
+  if (JOB_SIGNALS.some((signal) => signal === child.signalCode)) return await sync(mount, flags, isOver);
+  if (status !== 0) throw new Error((await new Response(child.stderr).text()).trim().replace(/^sync: /, ""));
+}
