@@ -148,7 +148,7 @@ export const MOUNT_OPTIONS = [
     value: "TIME",
     env: "KISEKI_CONNECT_TIMEOUT",
     fallback: "60s",
-    description: "how long mounting waits for a slow storage node; a refused connection fails at once",
+    description: "how long mounting waits for a slow storage node or a failover; a refused connection fails at once",
   },
   {
     name: "hard",

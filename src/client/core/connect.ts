@@ -23,23 +23,32 @@ export function isAway(error: unknown): boolean {
 }
 
 /**
- * Retries slow attempts until the deadline, doubling their timeout each time. A refused connection fails at once.
+ * Retries slow attempts until the deadline, doubling their timeout each time, and waits for a failover. Otherwise a refused connection
+ * fails at once.
  * @throws TransportError, NodeError; CommandError when `stop` is aborted
  */
 export async function connectWithin(node: NodeClient, timeoutMs: number, log: Log, stop?: AbortSignal): Promise<Hello> {
   const deadlineMs = performance.now() + timeoutMs;
   const giveUp = (): void => void node.close();
   stop?.addEventListener("abort", giveUp);
+  let isFailingOver = false;
   try {
-    for (let attemptMs = CONNECT_TIMEOUT_MS; ; attemptMs *= 2) {
+    for (let attemptMs = CONNECT_TIMEOUT_MS; ; ) {
       const beginMs = performance.now();
       try {
-        return await node.connect(Math.min(attemptMs, Math.ceil(deadlineMs - beginMs)));
+        return await node.connect(Math.min(attemptMs, Math.max(CONNECT_REST_MS, Math.ceil(deadlineMs - beginMs))));
       } catch (error) {
         if (stop?.aborted === true) throw new CommandError(ExitStatus.failure, "interrupted while waiting for the storage node");
-        const wasSlow = error instanceof TransportError && isAway(error) && performance.now() - beginMs >= SLOW_MS;
-        if (!wasSlow || deadlineMs - performance.now() < CONNECT_REST_MS) throw error;
-        log.warn({ err: error }, "the storage node is slow to respond: trying again");
+        isFailingOver ||= error instanceof NodeError;
+        const wasSlow = performance.now() - beginMs >= SLOW_MS;
+        if (!(isAway(error) && (wasSlow || isFailingOver)) || deadlineMs - performance.now() < CONNECT_REST_MS) throw error;
+        if (wasSlow) {
+          attemptMs *= 2;
+          log.warn(
+            { err: error },
+            `${isFailingOver ? "no node serves the tenant yet" : "the storage node is slow to respond"}: trying again`,
+          );
+        } else await Bun.sleep(CONNECT_REST_MS);
       }
     }
   } finally {
