@@ -31,6 +31,10 @@ groups:
         for: 10m
         labels: { severity: critical }
         annotations: { summary: "{{ $labels.instance }}: the node's disk has {{ $value | humanizePercentage }} free" }
+      - alert: KisekiDataCorrupt
+        expr: kiseki_node_corrupt_namespaces > 0 or kiseki_node_damaged_chunks > 0
+        labels: { severity: critical }
+        annotations: { summary: "{{ $labels.instance }}: the node has found corrupt data" }
       - alert: KisekiNodeDiskFails
         expr: increase(kiseki_node_sync_failures_total[10m]) > 0
         labels: { severity: critical }

@@ -130,7 +130,7 @@ export class Scrubber {
     const done = new Set(this.#state.shardsDone);
     for (const name of shards.list().filter((shard) => !done.has(keyOf(shard)))) {
       await this.#scrubShard(name);
-      if (!findings.hasShard(name.tenant, name.namespace)) await this.#findMissingChunks(name);
+      await this.#findMissingChunks(name);
       if (this.#isStopped) return await this.#save();
       this.#state.shardsDone.push(keyOf(name));
     }
@@ -194,8 +194,8 @@ export class Scrubber {
     if (tenant === undefined || tenant.isUnmigrated || !this.#readsChunks) return;
     for (let part = 0; part < CHUNK_PARTS && this.#serves(tenant); part++) {
       const shard = await this.#options.shards.open(name);
-      // The namespace may have been deleted meanwhile.
-      for (const id of await Promise.try(() => shard?.referencedChunks(part) ?? []).catch(onCode("not_found", []))) {
+      // The namespace may have been deleted meanwhile. A corrupt database is a finding already.
+      for (const id of await Promise.try(() => shard?.referencedChunks(part) ?? []).catch(onCodes(["not_found", "damaged"], []))) {
         if (!this.#serves(tenant)) return;
         if (!(await tenant.chunks.exists(id))) await this.#checkChunk(tenant, id);
         await this.#sleep((1_000 * LOOKUP_BYTES) / this.#bytesPerSecond);
@@ -283,10 +283,10 @@ export class Scrubber {
   }
 }
 
-/** An error handler that returns `result` for one code. */
-function onCode<T>(code: NodeError["code"], result: T): (error: unknown) => T {
+/** An error handler that returns `result` for these codes. */
+function onCodes<T>(codes: readonly NodeError["code"][], result: T): (error: unknown) => T {
   return (error) => {
-    if (error instanceof NodeError && error.code === code) return result;
+    if (error instanceof NodeError && codes.includes(error.code)) return result;
     throw error;
   };
 }
@@ -295,7 +295,7 @@ function onCode<T>(code: NodeError["code"], result: T): (error: unknown) => T {
 async function faultOf(tenant: Tenant, id: Uint8Array): Promise<{ damage: string; isReferenced: boolean } | null> {
   const damage = (await tenant.chunks.exists(id)) ? await tenant.chunks.verify(id) : "it is missing";
   if (damage === null) return null;
-  const isReferenced = await tenant.references([id], 0).then(({ referenced }) => referenced.size > 0, onCode("damaged", true));
+  const isReferenced = await tenant.references([id], 0).then(({ referenced }) => referenced.size > 0, onCodes(["damaged"], true));
   // Read it again: it may have been deleted and uploaded meanwhile.
   const isFaulty = (await tenant.chunks.exists(id)) ? (await tenant.chunks.verify(id)) !== null : isReferenced;
   return isFaulty ? { damage, isReferenced } : null;

@@ -8,6 +8,7 @@ import type { DataDirectory } from "../../datadir/data-directory.ts";
 import { NodeDatabase } from "../../datadir/node-database.ts";
 import { parseRenamed } from "../../metadata/renamed-text.ts";
 import { SqliteEngine } from "../../metadata/sqlite/engine.ts";
+import { corruptionOfCopy } from "../../metadata/sqlite/scrub.ts";
 import { SqliteShard } from "../../metadata/sqlite/shard.ts";
 import { type Catalog, readCatalog } from "./catalog.ts";
 import { readSeen, type Seen } from "./etcd-history.ts";
@@ -58,7 +59,7 @@ function mergeKeys(disks: readonly NodeDisk[], tenants: ReadonlySet<string>, tar
   }
 }
 
-/** Puts the most advanced database of a namespace into `to`. False: no disk has a usable one. */
+/** Puts the most advanced database of a namespace into `to`; among equal ones, an intact one. False: no disk has a usable one. */
 async function copyNewest(disks: readonly NodeDisk[], path: string, mark: string | undefined, to: DataDirectory): Promise<boolean> {
   const candidate = join(to.path, "candidate", "shard.db");
   let best: { seq: number; mark: string } | null = null;
@@ -71,7 +72,11 @@ async function copyNewest(disks: readonly NodeDisk[], path: string, mark: string
     await shard.close();
     // An older disk may have a deleted namespace of the same name.
     const isSame = id.toHex() === (best?.mark ?? (disk === disks[0] ? undefined : mark) ?? id.toHex());
-    if (isSame && seq > (best?.seq ?? -1)) {
+    const isBetter =
+      seq === best?.seq
+        ? (await corruptionOfCopy(shardFile(to, path))) !== null && (await corruptionOfCopy(candidate)) === null
+        : seq > (best?.seq ?? -1);
+    if (isSame && isBetter) {
       best = { seq, mark: id.toHex() };
       mkdirSync(dirname(shardFile(to, path)), { recursive: true, mode: 0o700 });
       copyFileSync(candidate, shardFile(to, path));

@@ -87,6 +87,8 @@ export class Copies {
     if (corruption === null) findings.removeShard(tenant, namespace);
     else findings.addShard(tenant, namespace, corruption);
     logs.copied(tenant, namespace, seq);
+    // At once, or a restart would replace the copy again. Housekeeping repeats it after a failure.
+    if (corruption === null) await write([{ remove: corruptKey(node, tenant, namespace) }]).catch(() => undefined);
     logger.info({ tenant, namespace, seq, from: owner }, "this node has a new copy of the namespace");
   }
 
