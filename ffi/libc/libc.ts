@@ -129,6 +129,11 @@ export function ioctl(fd: number, request: number, argument: Uint8Array): number
   return result < 0 ? -errno() : result;
 }
 
+/** fallocate(2): gives a file blocks for its first `bytes`. */
+export function allocate(fd: number, bytes: number): void {
+  check("fallocate", libc.fallocate(fd, 0, 0, bytes));
+}
+
 /** close(2). */
 export function close(fd: number): void {
   check("close", libc.close(fd));

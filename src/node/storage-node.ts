@@ -38,6 +38,7 @@ import { ReplicaReads } from "./cluster/replication/replica-reads.ts";
 import { DataDirectory } from "./datadir/data-directory.ts";
 import { GRANTS_DATA_FORMAT, SNAPSHOT_DATA_FORMAT } from "./datadir/data-format.ts";
 import type { DescriptorBudget } from "./datadir/descriptors.ts";
+import { DiskReserve } from "./datadir/disk-reserve.ts";
 import { NodeDatabase } from "./datadir/node-database.ts";
 import type { ProviderStart } from "./fabric/messages.ts";
 import { RdmaService } from "./fabric/rdma-service.ts";
@@ -125,6 +126,7 @@ export class StorageNode implements NodeServices {
   readonly #engine: SqliteEngine;
   readonly #chunks: ChunkStores;
   readonly limits: LimitsStore;
+  readonly reserve: DiskReserve;
   readonly #tenants: TenantRegistry;
   readonly #logger: NodeLogger;
   readonly admission: AdmissionControl;
@@ -168,6 +170,7 @@ export class StorageNode implements NodeServices {
       ...options.admission,
     });
     this.#directory = directory;
+    this.reserve = new DiskReserve(directory.path);
     this.#engine = engine;
     this.#tenants = new TenantRegistry(tenants, { engine, chunks, limits, member, logger: options.logger });
     this.scheduler = scheduler;
@@ -510,6 +513,8 @@ export class StorageNode implements NodeServices {
     for (const { chunks } of this.#tenants.byName.values()) chunks.close();
     this.proxy?.close();
     await this.#chunks.close();
+    // Before the last checkpoints, which may need its space.
+    this.reserve.close();
     await this.#engine.close();
     this.#records[Symbol.dispose]();
     this.database.close();

@@ -1,6 +1,8 @@
 /** The storage node's disk is full: the writer gets an error, other clients keep working, and deleting frees space. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { readdirSync } from "node:fs";
 import { join } from "node:path";
+import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { smallDisk } from "../support/node/disk.ts";
 import { describeTree } from "../support/posix/trees.ts";
@@ -89,4 +91,39 @@ test("the node has no corruption", async () => {
   const { status, stdout } = await run(KISEKI, ["serve", "--data-dir", node.dataDir, "--verify"]);
   expect(stdout).toContain(" 0 damages");
   expect(status).toBe(0);
+});
+
+test("[SPACE-9] on a disk that something else has filled to the last block, every way to free space works", async () => {
+  const disk = await smallDisk("128M");
+  await using full = await TestNode.start({ dataDir: join(disk, "data"), args: ["--gc-grace", "1s"] });
+  const own = ["--data-addr", full.addr, "--credentials", await full.credentials("t")];
+  await runOk(KISEKI, ["namespace", "create", "other", ...own]);
+  await using all = await TestMount.mount(full, { namespace: "default,other" });
+  const sh = (script: string) => runOk("sh", ["-ec", script], { cwd: all.path });
+  const write = (names: string) => sh(`for name in ${names}; do head -c 8M /dev/urandom > $name; sync $name; done`);
+  const chunks = (): number =>
+    readdirSync(join(full.dataDir, "tenants/t/chunks"), { recursive: true, withFileTypes: true }).filter((entry) => entry.isFile()).length;
+  const fillDisk = () => run("sh", ["-c", `cat /dev/zero >> ${join(disk, "filler")}; sync ${join(disk, "filler")}`]);
+  /** Each file has two chunks. The last commit makes the node refill its reserve. */
+  const frees = async (work: () => Promise<unknown>): Promise<void> => {
+    const before = chunks();
+    await fillDisk();
+    await work();
+    await until(() => chunks() === before - 2, "the chunks to be collected");
+    await sh("chmod 755 default; sync default");
+  };
+  await write("default/kept");
+  await runOk(KISEKI, ["snapshot", "create", join(all.path, "default"), "v1"]);
+  await sh("rm default/kept");
+  await write("default/deleted default/truncated other/file");
+
+  await frees(() => runOk(KISEKI, ["snapshot", "delete", join(all.path, "default"), "v1"]));
+  await frees(() => sh("rm default/deleted"));
+  await frees(() => sh("truncate -s 0 default/truncated"));
+  await frees(async () => {
+    await runOk(KISEKI, ["namespace", "delete", "other", "--force", "--keep", "0", ...own]);
+    await until(async () => (await run(KISEKI, ["gc", ...own])).status === 0 && chunks() === 0, "gc to sweep the namespace's chunks");
+  });
+  await fillDisk();
+  await runOk(KISEKI, ["tenant", "shred", "t", "--yes", ...own]);
 });

@@ -37,6 +37,8 @@ export async function hello(connection: ConnectionState, request: RequestOf<"hel
   // Creating a session costs a disk write.
   const tenantQueue = services.scheduler.tenantQueue(tenantName);
   await tenantQueue.ready();
+  // Every command that frees space begins with a session.
+  if (role === "meta") services.reserve.releaseIfFull();
   const tenant = await services.tenant(tenantName);
   if (services.keys.isShredded(tenant.name)) throw new NodeError("key_revoked", `tenant ${tenant.name} was shredded`);
   requireKeySupport(services, tenant.name, request);

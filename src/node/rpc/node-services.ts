@@ -6,6 +6,7 @@ import type { AuditLog } from "../audit/audit-log.ts";
 import type { ChunkProxy } from "../cluster/chunks/chunk-proxy.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
 import type { ReplicaReads } from "../cluster/replication/replica-reads.ts";
+import type { DiskReserve } from "../datadir/disk-reserve.ts";
 import type { RdmaService } from "../fabric/rdma-service.ts";
 import type { GrantRegistry } from "../grants/grant-registry.ts";
 import type { Grants } from "../grants/grants.ts";
@@ -53,6 +54,7 @@ export interface NodeServices {
   /** null: no fabric. */
   readonly rdma: Pick<RdmaService, "offers" | "open"> | null;
   readonly limits: Pick<LimitsStore, "of" | "change">;
+  readonly reserve: Omit<DiskReserve, "close">;
   readonly view: ViewedNode;
   /** Records a session's description of itself. */
   introduced(session: Session, about: RequestOf<"introduce">): void;

@@ -45,7 +45,10 @@ export function adminHandlers(connection: ConnectionState): Pick<HandlerTable, A
       await addEpoch(connection, request);
       return DONE;
     },
-    keyShred: async () => ({ response: { keys: await services.shred(connection.tenant.name) } }),
+    keyShred: async () => {
+      services.reserve.releaseIfFull();
+      return { response: { keys: await services.shred(connection.tenant.name) } };
+    },
 
     tenantLimit: (request) => tenantLimit(connection, request),
     namespaceLimit: async ({ ns, ...change }) => {

@@ -29,10 +29,12 @@ export function namespaceHandlers(connection: ConnectionState): Pick<HandlerTabl
       return DONE;
     },
     namespaceDelete: async ({ name, force }) => {
+      services.reserve.releaseIfFull();
       await connection.tenant.deleteNamespace(name, force);
       return DONE;
     },
     namespaceRetire: async ({ name, keepSeconds }) => {
+      services.reserve.releaseIfFull();
       await connection.tenant.retireNamespace(name, keepSeconds);
       return DONE;
     },

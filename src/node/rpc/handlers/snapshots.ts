@@ -31,7 +31,7 @@ export function withSnapshots(connection: ConnectionState, live: LiveHandlers): 
     },
     snapshotList: async ({ ns }) => ({ response: { snapshots: [...(await connection.tenant.namespace(ns).shard.snapshots())] } }),
     snapshotDelete: async ({ ns, id }) => {
-      await connection.tenant.namespace(ns).snapshots.delete(id);
+      await connection.services.reserve.use(() => connection.tenant.namespace(ns).snapshots.delete(id));
       return DONE;
     },
     snapshotUsage: async () => ({ response: await connection.tenant.snapshotUsage.report() }),

@@ -1,6 +1,10 @@
 /** Metadata changes, and the resources that a writer holds: inode numbers, space credit, places in write queues, and leases. */
 
+import { NodeError } from "../../../protocol/errors.ts";
+import type { CommitResult, Delta } from "../../../protocol/messages.ts";
 import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
+import { isNoSpace } from "../../datadir/disk-reserve.ts";
+import type { Shard } from "../../metadata/engine.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { DONE } from "./replies.ts";
 
@@ -25,10 +29,20 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
     commit: async ({ ns, delta }) => {
       const session = connection.session;
       const tenant = connection.tenant;
-      services.sessions.uses(session, ns, delta.wantsExclusive);
       const hasNamespaceCredit = connection.features.includes("namespace-quota");
       const by = { id: session.id, session, generation: session.generation, hasNamespaceCredit };
-      return { response: await tenant.commit(tenant.namespace(ns), by, delta) };
+      const namespace = tenant.namespace(ns);
+      const commit = async (): Promise<CommitResult> => {
+        services.sessions.uses(session, ns, delta.wantsExclusive);
+        return await tenant.commit(namespace, by, delta);
+      };
+      try {
+        if (!services.reserve.isInUse) return { response: await commit() };
+      } catch (error) {
+        if (!isNoSpace(error)) throw error;
+      }
+      if (!(await mayUseReserve(namespace.shard, delta))) throw new NodeError("no_space", "the node's disk is full");
+      return { response: await services.reserve.use(commit) };
     },
     sync: async ({ ns }) => ({ response: { seq: await connection.tenant.namespace(ns).shard.sync() } }),
     queueJoin: async ({ ns, ino, locksDirectory }) => ({
@@ -44,4 +58,11 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
       return DONE;
     },
   };
+}
+
+/** A delta that adds nothing may. So may a batch, because the mount's deletions wait behind it. */
+async function mayUseReserve(shard: Shard, delta: Delta): Promise<boolean> {
+  if (delta.isBuffered) return true;
+  const { contentBytes, nameBytes } = await shard.growth(delta);
+  return contentBytes + nameBytes === 0;
 }
