@@ -82,12 +82,12 @@ test.each<[string, (i: number) => Partial<Delta>]>([
   ["a delete of nothing", (i) => ({ puts: [put(xattrKey(10 + i, randomBytes(16)), 100 * KIB)], deletes: [inodeKey(5)] })],
   ["a delete of the same key", (i) => ({ puts: [put(inodeKey(10 + i), 100 * KIB)], deletePrefixes: [inodePrefix(10 + i)] })],
   ["a batch", (i) => ({ puts: [put(inodeKey(10 + i), 100 * KIB)], isBuffered: true })],
-])("[GRANT-6] records count without being declared new: %s", async (_, next) => {
+])("[GRANT-7] records count without being declared new: %s", async (_, next) => {
   const { fill, used } = await project(MIB);
   expect([await fill(next), await used()]).toEqual([10, 1_000 * KIB]);
 });
 
-test("[GRANT-6] inodes count without being declared new, less those that a delta really deletes", async () => {
+test("[GRANT-7] inodes count without being declared new, less those that a delta really deletes", async () => {
   const { fill, commit, limit } = await project(null, 3);
   expect(await fill((i) => ({ puts: [put(inodeKey(10 + i), 50)] }))).toBe(3);
   const swap = (ino: number) => commit({ puts: [put(inodeKey(20 + ino), 50)], deletePrefixes: [inodePrefix(ino)] });
@@ -95,14 +95,14 @@ test("[GRANT-6] inodes count without being declared new, less those that a delta
   expect((await limit()).used.inodes).toBe(3);
 });
 
-test("[GRANT-6] a deleted record pays for only one of many concurrent deltas", async () => {
+test("[GRANT-7] a deleted record pays for only one of many concurrent deltas", async () => {
   const { commit, used } = await project(MIB, 1);
   await commit({ puts: [put(inodeKey(5), MIB)] });
   const swaps = range(8).map((i) => commit({ puts: [put(inodeKey(10 + i), MIB)], deletePrefixes: [inodePrefix(5)] }));
   expect([(await Promise.all(swaps)).filter((outcome) => outcome === "ok").length, await used()]).toEqual([1, MIB]);
 });
 
-test("[GRANT-6] appends, empty records and chunk lists count, and counters need an inode", async () => {
+test("[GRANT-7] appends, empty records and chunk lists count, and counters need an inode", async () => {
   const appends = await project(10 * KIB);
   await appends.commit({ puts: [put(regionKey(5, 0), KIB)] });
   expect(await appends.fill(() => ({ puts: [{ ...put(regionKey(5, 0), KIB), isAppend: true }] }))).toBe(9);
@@ -124,7 +124,7 @@ test("[GRANT-6] appends, empty records and chunk lists count, and counters need 
   expect(await commit({ deletes: [inodeKey(6)] })).toBe("bad_request");
 });
 
-test("[GRANT-6] the history of a snapshot ends at the overdraft, and deleting still works", async () => {
+test("[GRANT-7] the history of a snapshot ends at the overdraft, and deleting still works", async () => {
   const { commit, fill, used, snapshot } = await project(20 * MIB);
   const overwrite = (i: number) => ({ puts: [put(inodeKey(10 + i), MIB)] });
   expect(await fill(overwrite)).toBe(20);
@@ -135,7 +135,7 @@ test("[GRANT-6] the history of a snapshot ends at the overdraft, and deleting st
   expect(await used()).toBe(20 * MIB);
 });
 
-test("[GRANT-6] a little credit in each of many sessions lets through no more than the overdraft", async () => {
+test("[GRANT-7] a little credit in each of many sessions lets through no more than the overdraft", async () => {
   const { ns, another, commit, used } = await project(KIB);
   const clients = await Promise.all(range(8).map(() => another()));
   for (const client of clients) await client.call("namespaceCredit", { ns, bytes: 100, needed: 100 });
@@ -147,7 +147,7 @@ test("[GRANT-6] a little credit in each of many sessions lets through no more th
   expect(await used()).toBeWithin(15 * MIB, KIB + 2 * overdraftOf(KIB));
 });
 
-test("[GRANT-6] a chunk is charged with its stored size, also if its commit overtakes its upload", async () => {
+test("[GRANT-7] a chunk is charged with its stored size, also if its commit overtakes its upload", async () => {
   const { client, commit, used } = await project(MIB);
   const refer = (id: Uint8Array) => commit({ puts: [put(regionKey(5, count), 60, [id])] });
   const large = randomBytes(32);
@@ -158,7 +158,7 @@ test("[GRANT-6] a chunk is charged with its stored size, also if its commit over
   expect(await used()).toBe(0);
 });
 
-test("[GRANT-6] a repeated delta id charges nothing, and does not end the charge of an upload", async () => {
+test("[GRANT-7] a repeated delta id charges nothing, and does not end the charge of an upload", async () => {
   const { ns, client, used } = await project(5 * MIB);
   const send = (parts: Partial<Delta>) => client.call("commit", { ns, delta: makeDelta(1, parts) });
   const credit = async () => (await client.call("credit", { bytes: 200 * MIB, needed: 200 * MIB })).response.granted;
@@ -171,7 +171,7 @@ test("[GRANT-6] a repeated delta id charges nothing, and does not end the charge
   await client.close();
 });
 
-test("[GRANT-6] while a change of limits waits for batches, only the holders of exclusive leases can send a few", async () => {
+test("[GRANT-7] while a change of limits waits for batches, only the holders of exclusive leases can send a few", async () => {
   const { another, commit, fill, limit, used } = await project(null);
   const [recalled, acknowledged] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
   const onRecall = (): Promise<void> => {

@@ -93,6 +93,7 @@ export interface Client {
   /** RPCs for namespaces. Staged metadata is served locally, and the rest by the node. */
   readonly calls: AnyCalls;
   readonly keys: KeyRing;
+  readonly lateKeys: Pick<LateChunkKeys, "recovered">;
   readonly names: NamespaceNames;
   /** The configured namespaces, by original name; with the snapshot option, that snapshot's address. */
   readonly namespaces: readonly string[] | "all";
@@ -132,6 +133,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
   };
   let lifecycle: Lifecycle | null = null;
   let epochs: KeyEpochs | null = null;
+  let beforeCommit = (): Promise<void> | null => null;
   const adopted = adoptedPoolPath(job);
   const handedStore = incomingHandover?.knownStore ?? null;
   // A crashed process's commits belong to the node start that its own memory names. The pool's copy can be older.
@@ -158,6 +160,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     knownStore,
     acknowledged: kept?.acknowledged,
     onMembers: () => keepNodes(),
+    beforeCommit: () => beforeCommit(),
     beforeResponse: (op, response) => epochs?.before(op, response) ?? null,
     onRevoked: () => lifecycle?.revoke(),
     hasExpired: (): boolean => expiry.hasExpiredAtNode,
@@ -257,6 +260,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     };
     const known = new KeyEpochs({ node, keys, transfer, pool, onNew, log });
     epochs = known;
+    beforeCommit = () => late.beforeCommit(known);
     if (material !== null || node.connections !== connections) known.reconnected();
     const { cacheMode } = settings;
     const disk =
@@ -328,7 +332,23 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     const owner = { uid: process.geteuid?.() ?? 0, gid: process.getegid?.() ?? 0 };
     const calls = staging?.calls ?? node;
     const { policy } = opened;
-    const parts = { node, calls, keys, names, namespaces, policy, settings, arena, transfer, store, pool, disk, staging, lifecycle };
+    const parts = {
+      node,
+      calls,
+      keys,
+      lateKeys: late,
+      names,
+      namespaces,
+      policy,
+      settings,
+      arena,
+      transfer,
+      store,
+      pool,
+      disk,
+      staging,
+      lifecycle,
+    };
     isOpen = true;
     const isResumed = hello?.resumed ?? false;
     return {

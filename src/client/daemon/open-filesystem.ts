@@ -239,6 +239,7 @@ async function openVolumes(
       const namespaceOf = (name: string): NamespaceCache | null => volumes.get(name)?.namespace ?? null;
       const hasLostTail = (name: string): boolean => tailsLost.has(name);
       const mount = { isResumed: client.isResumed, openInos: kept?.handles.map(({ ino }) => ino) ?? [], stop, log };
+      client.lateKeys.recovered(journal.past);
       filesystem.wasReplayed(await replay({ journal, namespaceOf, writer, store, hasLostTail, ...mount }));
     }
   } catch (error) {

@@ -29,6 +29,8 @@ export interface KeyEpochsOptions {
 export class KeyEpochs {
   readonly #options: KeyEpochsOptions;
   #fetching: Promise<void> | null = null;
+  /** The tenant's first namespace epoch may have started since the keys were fetched. */
+  #mayLackFirst = false;
   /** Epochs whose keys failed to unwrap, and are already logged. */
   readonly #refused = new Set<number>();
 
@@ -70,14 +72,23 @@ export class KeyEpochs {
   /** Call after a reconnect: the node closes a tenant's connections when its first namespace epoch starts. */
   reconnected(): void {
     const { keys } = this.#options;
+    this.#mayLackFirst = !keys.isWiped && !isNamespaceEpoch(keys.newestEpoch);
     // The periodic check repeats it after a failure.
-    if (!keys.isWiped && !isNamespaceEpoch(keys.newestEpoch)) this.#ask().catch(() => undefined);
+    this.checkFirst()?.catch(() => undefined);
+  }
+
+  /** Resolves when the ring has the tenant's first namespace epoch, if one exists. null: that is already so. */
+  checkFirst(): Promise<void> | null {
+    return this.#mayLackFirst ? this.#ask() : null;
   }
 
   async #ask(): Promise<void> {
     this.#fetching ??= this.#options.node
       .call("keyList", {})
-      .then(({ response }) => this.restore(response.keys))
+      .then(({ response }) => {
+        this.#mayLackFirst = false;
+        this.restore(response.keys);
+      })
       .finally(() => {
         this.#fetching = null;
       });

@@ -3,21 +3,27 @@
  * (admin/prepare-grant.ts) misses those that are committed after it.
  *
  * The node closes the tenant's connections when the first namespace epoch starts, so the client learns of it as it reconnects. It then
- * stores the keys of its recent uploads, and that of each later one before the upload completes.
+ * stores the keys of its recent uploads, and that of each later one before the upload completes. Its commits wait for that, so no
+ * crash leaves a record whose chunk has no key. The process that recovers a crashed one's batches does the same for their chunks.
  */
 import { randomBytes } from "node:crypto";
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { KeyRing } from "../../crypto/key-ring.ts";
+import type { PastNamespace } from "../../fs/journal/history.ts";
+import { decodeRegion } from "../../fs/records/composition.ts";
 import type { Logger } from "../../log.ts";
-import { NodeError } from "../../protocol/errors.ts";
+import { NodeError, TransportError } from "../../protocol/errors.ts";
 import { SESSION_ID_BYTES } from "../../protocol/limits.ts";
 import { isNamespaceEpoch } from "../../protocol/model/namespace-epochs.ts";
 import { NodeClient } from "../../transport/rpc-client/node-client.ts";
 import type { NodeClientOptions } from "../../transport/rpc-client/node-client-options.ts";
+import type { KeyEpochs } from "./key-epochs.ts";
 import { ChunkKeyWriter } from "./stored-chunk-keys.ts";
 
 /** Between one and two times this many uploads are remembered: several times the chunks of a mount's buffered commits. */
 const RECENT_UPLOADS = 4_096;
+/** While commits wait for an unreachable node, the keys are sent again after this delay. */
+const RETRY_MS = 1_000;
 
 export class LateChunkKeys {
   readonly #link: Omit<NodeClientOptions, "role">;
@@ -25,6 +31,8 @@ export class LateChunkKeys {
   readonly #log: Logger;
   #recent: ChunkRef[] = [];
   #storing: Promise<void> = Promise.resolve();
+  /** The node has refused the keys, as on a full disk. Commits then go ahead, because they may free the space. */
+  #isRefused = false;
 
   constructor(link: Omit<NodeClientOptions, "role">, ring: KeyRing, log: Logger) {
     this.#link = link;
@@ -39,6 +47,29 @@ export class LateChunkKeys {
     else if (this.#recent.length >= 2 * RECENT_UPLOADS) this.#recent.splice(0, RECENT_UPLOADS);
   }
 
+  /** Call before the unsent batches of a dead process are sent. */
+  recovered(journal: ReadonlyMap<string, PastNamespace>): void {
+    // A grant cannot derive these keys, and has uploaded no such chunk.
+    if (this.#ring.grant !== undefined) return;
+    for (const [ns, { batches }] of journal) {
+      const unsent = [...batches.values()].filter(({ outcome }) => outcome === "unknown");
+      for (const { chunks, plaintext } of unsent.flatMap(({ changes }) => changes.flatMap(({ puts = [] }) => puts))) {
+        if (chunks.length === 0) continue;
+        for (const { source } of decodeRegion(plaintext, ns).map.extents)
+          if (source.kind === "chunk" && !isNamespaceEpoch(source.ref.epoch)) this.#recent.push(source.ref);
+      }
+    }
+  }
+
+  /** For NodeClient's beforeCommit. */
+  beforeCommit(epochs: Pick<KeyEpochs, "checkFirst">): Promise<void> | null {
+    if (this.#recent.length === 0 || this.#isRefused) return null;
+    const checked = epochs.checkFirst();
+    if (checked !== null) return checked.catch(() => Bun.sleep(RETRY_MS));
+    if (!this.#isDue) return null;
+    return this.store().then(() => (this.#isDue && !this.#isRefused ? Bun.sleep(RETRY_MS) : undefined));
+  }
+
   get #isDue(): boolean {
     return this.#recent.length > 0 && !this.#ring.isWiped && isNamespaceEpoch(this.#ring.newestEpoch);
   }
@@ -47,11 +78,15 @@ export class LateChunkKeys {
   store(): Promise<void> {
     this.#storing = this.#storing.then(async () => {
       if (!this.#isDue) return;
-      const refs = this.#recent.splice(0);
-      await this.#write(refs).catch((error: unknown) => {
-        this.#recent = [...refs, ...this.#recent];
+      const count = this.#recent.length;
+      try {
+        await this.#write(this.#recent.slice());
+        this.#recent.splice(0, count);
+        this.#isRefused = false;
+      } catch (error) {
+        this.#isRefused = !(error instanceof TransportError && (error.kind === "timeout" || error.kind === "unreachable"));
         this.#log.warn({ err: error }, "cannot store the keys of recently written chunks: grants cannot read them yet");
-      });
+      }
     });
     return this.#storing;
   }

@@ -35,5 +35,9 @@ export async function addEpoch({ services, tenant, session }: ConnectionState, {
   }
   await services.keys.addKey(tenant.name, epoch, wrapped);
   // A client fetches the keys when it reconnects. Otherwise it would use the earlier epoch until its next periodic check.
-  for (const { meta } of others()) meta?.close("the tenant's first grant has started a key epoch");
+  for (const other of others()) {
+    // A commit that still waits here could follow the grant's walk. The client sends it again once it has stored the keys of its chunks.
+    other.generation++;
+    other.meta?.close("the tenant's first grant has started a key epoch");
+  }
 }

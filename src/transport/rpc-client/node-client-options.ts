@@ -40,6 +40,8 @@ export interface NodeClientOptions {
   readonly acknowledged?: ReadonlyMap<string, number> | undefined;
   /** Called before "connected" if the node has lost acknowledged changes that were not yet durable, as after a power failure. */
   readonly onTailLost?: (namespaces: readonly NamespaceState[]) => void;
+  /** Called each time a commit is to be sent, also again. A promise holds the commit back until it resolves, while other requests pass. */
+  readonly beforeCommit?: () => Promise<void> | null;
   /** Inspects each response before the caller gets it, and may delay it. A rejection is passed to the caller. */
   readonly beforeResponse?: (op: OpName, response: ResponseOf<OpName>) => Promise<void> | null;
   /** Once, after connect(): the tenant's keys were destroyed, and no call succeeds any more. */

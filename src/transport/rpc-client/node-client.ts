@@ -44,6 +44,8 @@ export class NodeClient {
   #revoked: NodeError | null = null;
   #lastResponseAtMs = Number.NEGATIVE_INFINITY;
   #congested = false;
+  /** Commits stay queued: see beforeCommit. */
+  #areCommitsHeld = false;
   /** Counts invalid responses. */
   lies = 0;
   /** Request latencies, from send to response. */
@@ -237,6 +239,7 @@ export class NodeClient {
         signal.addEventListener("abort", pending.onAbort);
       }
       if (this.#canSend()) this.#send(pending);
+      else if (this.#areCommitsHeld && op !== "commit" && this.#hasSpace()) this.#send(pending);
       else this.#requests.addWaiting(pending);
     });
   }
@@ -290,6 +293,10 @@ export class NodeClient {
         ?.reject(new UnsupportedError(`the node at ${link.addr} (kiseki ${link.hello.nodeVersion})`, missingFeature));
       return;
     }
+    if (pending.op === "commit" && this.#holdCommits()) {
+      this.#requests.addWaiting(pending);
+      return;
+    }
     this.#requests.addSent(pending);
     pending.sentAtMs = performance.now();
     const drained = link.connection.send(pending.parts);
@@ -302,6 +309,19 @@ export class NodeClient {
         this.#sendWaiting();
       });
     }
+  }
+
+  #holdCommits(): boolean {
+    if (this.#areCommitsHeld) return true;
+    // Set first, so that the hook's own requests pass.
+    this.#areCommitsHeld = true;
+    const ready = this.#options.beforeCommit?.() ?? null;
+    this.#areCommitsHeld = ready !== null;
+    void ready?.then(() => {
+      this.#areCommitsHeld = false;
+      this.#sendWaiting();
+    });
+    return this.#areCommitsHeld;
   }
 
   #sendWaiting(): void {
