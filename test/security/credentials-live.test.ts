@@ -32,14 +32,15 @@ function copyWith(file: string, fields: object): string {
   return copy;
 }
 
-test("[CRED-1, CRED-2] renewed credentials decrypt the same data; the old ones work until they are revoked, which ends their mounts within seconds", async () => {
+test("[CRED-1, CRED-2, CRED-11] renewed credentials decrypt the same data; the old ones work until they are revoked, which ends their mounts within seconds", async () => {
   const node = await TestNode.start();
   const file = await node.credentials("t");
   const stolen = join(tempDirectory("stolen-"), "old.json");
   copyFileSync(file, stolen);
   chmodSync(stolen, 0o600);
   const old = serialIn(stolen);
-  const mount = await TestMount.mount(node);
+  const mount = await TestMount.mount({ addr: node.addr, credentials: async () => stolen });
+  const renewing = await TestMount.mount(node);
   await runOk("bash", ["-c", "echo before > a && sync a"], { cwd: mount.path });
 
   const renewed = await run(KISEKI, ["tenant", "renew", "t", "--ca", pki(node), "--credentials", file, "--days", "100"]);
@@ -50,6 +51,7 @@ test("[CRED-1, CRED-2] renewed credentials decrypt the same data; the old ones w
   expect(statSync(file).mode & 0o777).toBe(0o600);
   for (const either of [file, stolen]) expect(await list(node, either)).toMatchObject({ status: 0, stdout: "default\n" });
   const fresh = await TestMount.mount(node);
+  await until(() => renewing.log().includes("the credentials were renewed"));
   expect(await runOk("cat", ["a"], { cwd: fresh.path })).toBe("before\n");
 
   expect(await run(KISEKI, ["tenant", "revoke", "t", "--ca", pki(node), "--serial", "abcdef"])).toMatchObject({
@@ -66,6 +68,8 @@ test("[CRED-1, CRED-2] renewed credentials decrypt the same data; the old ones w
   expect(await list(node, stolen)).toMatchObject({ status: 4, stderr: expect.stringMatching(/^kiseki: [^\n]*revoked[^\n]*\n$/) });
   expect(await list(node, file)).toMatchObject({ status: 0 });
   await runOk("bash", ["-c", "echo more >> a && sync a"], { cwd: fresh.path });
+  await runOk("bash", ["-c", "seq 900000 > c && sync c"], { cwd: renewing.path });
+  await renewing.unmount();
   const lines = (await runOk(KISEKI, ["tenant", "list", "--ca", pki(node)])).trim().split("\n");
   expect(lines.map((line) => [line.includes(old), line.endsWith("revoked")])).toEqual([
     [true, true],

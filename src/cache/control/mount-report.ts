@@ -17,6 +17,8 @@ export const mountReportSchema = z.object({
   lostSince: z.string().nullable(),
   /** Describes the acknowledged changes that could not be applied, or null. */
   loss: z.string().nullable(),
+  /** Whether the mount has unflushed data, once the node refuses its credentials. null: the node does not. */
+  lockout: z.enum(["flushed", "unflushed"]).nullable(),
   /** Only for the mount's user and root. */
   entry: runtimeEntrySchema.nullable(),
 });

@@ -16,6 +16,7 @@ export function registerFsck(program: Command): void {
     .option("--no-snapshots", "skip the snapshots, each of which takes as long as the namespace's metadata")
     .option("--repair", "correct wrong counts, delete dangling names, and move orphaned files to lost+found")
     .addOption(new Option("--credentials <file>", "credentials file of the tenant (default: the mount's)").env("KISEKI_CREDENTIALS"))
+    .option("--credentials-command <command>", "shell command that prints a credentials file")
     .addOption(
       new Option("--passphrase-file <file>", "file whose first line is the passphrase of the credentials").env("KISEKI_PASSPHRASE_FILE"),
     )

@@ -4,6 +4,7 @@ export interface FsckOptions {
   readonly snapshots: boolean;
   readonly repair?: boolean;
   readonly credentials?: string;
+  readonly credentialsCommand?: string;
   readonly passphraseFile?: string | undefined;
   readonly passphraseCommand?: string | undefined;
   readonly json?: boolean;

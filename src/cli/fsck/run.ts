@@ -1,9 +1,8 @@
 /** Implements `kiseki fsck`. It runs as a separate client, concurrently with the mount and with the mount's credentials. */
 
 import { type CheckResult, checkTenant, type Problem } from "../../client/admin/fsck.ts";
-import { unlockCredentials } from "../../client/core/open-credentials.ts";
+import { findAndUnlock } from "../../client/core/open-credentials.ts";
 import { optionLayers } from "../../config/config-file.ts";
-import { findCredentials } from "../../config/credentials-path.ts";
 import { GivenOptions } from "../../config/mount-config.ts";
 import { requireMaster } from "../../crypto/credentials.ts";
 import { createLogger } from "../../log.ts";
@@ -13,6 +12,7 @@ import { passphraseSource } from "../../process/passphrase.ts";
 import { printable } from "../../process/printable.ts";
 import { pathText } from "../../protocol/codec/path-text.ts";
 import { parseSnapshotAddress } from "../../protocol/model/snapshots.ts";
+import { credentialsOfCommand } from "../shared/mounts/mount-credentials.ts";
 import { createDirectoryAt, type MountedPlace, mountedPlace, pathInMount } from "../shared/mounts/mounted-place.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
@@ -31,9 +31,12 @@ export async function fsckCommand(mountpoint: string, path: string | undefined, 
     );
   if (options.repair === true && place.namespaces?.some((ns) => parseSnapshotAddress(ns) !== null) === true)
     throw new CommandError(ExitStatus.usage, `${place.mountpoint}: a snapshot cannot be repaired; run the check without --repair`);
-  const file = options.credentials ?? place.credentials ?? findCredentials(place.tenant);
   const passphrase = passphraseSource(options.passphraseFile, options.passphraseCommand) ?? new GivenOptions(optionLayers()).passphrase;
-  const credentials = await unlockCredentials(file, passphrase);
+  const { path: file, credentials } = await findAndUnlock({
+    ...credentialsOfCommand(options, place.credentials),
+    tenant: place.tenant,
+    passphrase,
+  });
   requireMaster(file, credentials);
   if (credentials.tenant !== place.tenant) {
     throw new CommandError(ExitStatus.notAuthorized, `${file}: the credentials are for tenant ${credentials.tenant}, not ${place.tenant}`);

@@ -5,6 +5,7 @@ import type { CreateSnapshotOptions, SnapshotOptions } from "./options.ts";
 function withMountCredentials(command: Command): Command {
   return command
     .option("--credentials <file>", "credentials file (default: that of the mount)")
+    .option("--credentials-command <command>", "shell command that prints a credentials file")
     .option("--passphrase-file <file>", "file whose first line is the passphrase of the credentials")
     .option("--passphrase-command <command>", "shell command that prints the passphrase of the credentials");
 }

@@ -11,6 +11,7 @@ import { formatAddress } from "../../protocol/address.ts";
 import { namespaceOf, SNAPSHOT_NAME_PATTERN, SNAPSHOTS_MAX, type SnapshotInfo } from "../../protocol/model/snapshots.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
 import { withNode } from "../shared/connect/with-node.ts";
+import { credentialsOfCommand } from "../shared/mounts/mount-credentials.ts";
 import { mountedPlace } from "../shared/mounts/mounted-place.ts";
 import { columns } from "../shared/output/columns.ts";
 import { humanCount } from "../shared/output/quantities.ts";
@@ -88,12 +89,13 @@ async function withTarget<T>(path: string, options: SnapshotOptions, work: (targ
   const [shown] = namespaces ?? [];
   if (shown === undefined || namespaces?.length !== 1)
     throw new CommandError(ExitStatus.usage, `${mountpoint}: shows several namespaces; give the directory of one: ${mountpoint}/NAMESPACE`);
-  const credentials = options.credentials ?? ofMount;
+  const { credentialsPath: credentials, credentialsCommand } = credentialsOfCommand(options, ofMount);
   const passphrase = passphraseSource(options.passphraseFile, options.passphraseCommand) ?? new GivenOptions(optionLayers()).passphrase;
   const node = {
     dataAddr: dataAddresses.map(formatAddress).join(","),
     tenant,
     ...(credentials === null ? {} : { credentials }),
+    ...(credentialsCommand === null ? {} : { credentialsCommand }),
     ...(passphrase === null ? {} : "file" in passphrase ? { passphraseFile: passphrase.file } : { passphraseCommand: passphrase.command }),
   };
   const ns = namespaceOf(shown);

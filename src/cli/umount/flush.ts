@@ -1,6 +1,7 @@
 /** Flushes a mount from outside, for `kiseki umount` and `kiseki run`. */
 import { ControlClient } from "../../cache/control/client.ts";
 import type { MountReport } from "../../cache/control/mount-report.ts";
+import { lockoutOf } from "../../client/status/mount-health.ts";
 import { describeLosses } from "../../fs/recovery/losses.ts";
 import { messageOf } from "../../message-of.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
@@ -50,7 +51,7 @@ async function flushOrReportLoss(mount: MountEntry, isOver: AbortSignal): Promis
 /** One field of the mount's report. `overSocket` gets it from a mount of any release. null: the mount cannot say. */
 async function ask(
   mount: MountEntry,
-  field: keyof Pick<MountReport, "loss" | "lostSince">,
+  field: keyof Pick<MountReport, "loss" | "lostSince" | "lockout">,
   overSocket: (client: ControlClient) => Promise<string | null>,
 ): Promise<string | null> {
   const control = filedMount(mount)?.entry.control ?? null;
@@ -106,6 +107,16 @@ async function flush(mount: MountEntry, isOver: AbortSignal): Promise<string | n
       return (findMount(mountpoint)?.subdir ?? "/") === "/"
         ? "the namespace was deleted"
         : "the mounted directory or its namespace was deleted";
+    // Without credentials every fsync fails, even if the node has all the data.
+    const lockout = isOver.aborted
+      ? null
+      : await ask(mount, "lockout", async (client) => lockoutOf(await client.stats(), await client.activity()));
+    if (lockout === "flushed") return null;
+    if (lockout === "unflushed")
+      throw new CommandError(
+        ExitStatus.notAuthorized,
+        `${mountpoint}: its credentials have expired or were revoked; it stays mounted and keeps unflushed data in memory until its credentials file or command gives a new grant or certificate. --force discards that data`,
+      );
     throw new CommandError(
       ExitStatus.failure,
       `${mountpoint}: could not be flushed (${message}); it stays mounted. --force discards unflushed data`,

@@ -19,7 +19,6 @@ import type { Credentials } from "../../crypto/credentials.ts";
 import { KeyRing, wipeMaterial } from "../../crypto/key-ring.ts";
 import { ContentStore } from "../../fs/content/content-store.ts";
 import { guardedTransfer } from "../../fs/shard/guarded-calls.ts";
-import { grantSerialOf } from "../../pki/grant-scope.ts";
 import { formatAddress } from "../../protocol/address.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { HELLO_NAMESPACES_MAX, SESSION_ID_BYTES } from "../../protocol/limits.ts";
@@ -86,7 +85,6 @@ export interface Client {
   /** The node knew the session. */
   readonly isResumed: boolean;
   readonly node: NodeClient;
-  readonly grantSerial: string | null;
   readonly expiry: CredentialsExpiry;
   /** A mount or staging daemon starts it. */
   readonly renewal: CredentialsRenewal;
@@ -355,7 +353,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
       tenant: credentials.tenant,
       sessionId,
       isResumed,
-      grantSerial: grantSerialOf(credentials.cert),
+
       expiry,
       renewal,
       owner,

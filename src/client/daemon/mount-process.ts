@@ -3,6 +3,7 @@
  *   core/         the client: node session, keys, cache policy, L1, L2 pool and chunk workers
  *   daemon/       the mount process and the staging daemon
  *   jit-warmup/   the workload that a new mount process serves to itself, in a binary that has a JIT compiler
+ *   credentials/  their renewal and expiry
  *   keys/, rdma/  data keys and certificate expiry; fabric selection
  *   supervisor/   crash recovery: the supervisor process, and the shared memory that it preserves
  *   upgrade/      live upgrade: the handover between two processes
@@ -21,6 +22,7 @@ import type { Logger } from "../../log.ts";
 import type { Handable, IncomingHandover as HandingProcess } from "../../mount/loop/handover.ts";
 import { RequestWatch } from "../../mount/loop/request-watch.ts";
 import { runMount } from "../../mount/run.ts";
+import { grantSerialOf } from "../../pki/grant-scope.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { writePidFile } from "../../process/lifecycle/pid-file.ts";
 import { completeRuntimeEntry, removeDeadRuntimeFiles, writeRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
@@ -37,6 +39,7 @@ import type { FormerProcess } from "../upgrade/former-process.ts";
 import type { HandedState } from "../upgrade/handover-messages.ts";
 import { IncomingHandover } from "../upgrade/incoming-handover.ts";
 import { OutgoingHandover } from "../upgrade/outgoing-handover.ts";
+import { applyExpiry } from "./expiry-gate.ts";
 import type { MountJob } from "./mount-job.ts";
 import { nodeStateOf } from "./node-state.ts";
 import { type OpenedFilesystem, openFilesystem } from "./open-filesystem.ts";
@@ -109,7 +112,8 @@ export async function mountMain(job: MountJob): Promise<MountEnd> {
 
 /** Serves the mount after its previous process, if it has one. */
 async function serveAfter(job: MountJob): Promise<MountEnd> {
-  const incomingHandover = job.dead ?? (job.replaces == null ? null : await IncomingHandover.begin(job.replaces));
+  const incomingHandover =
+    job.dead ?? (job.replaces == null ? null : await IncomingHandover.begin(job.replaces, grantSerialOf(job.credentials.cert)));
   try {
     return await serveMount(job, incomingHandover);
   } finally {
@@ -139,6 +143,8 @@ async function serveMount(job: MountJob, incomingHandover: FormerProcess | null)
     throw error;
   });
   const { filesystem } = opened;
+  const { renewal } = opened.client;
+  applyExpiry(opened.client.expiry, filesystem);
   const isImmutable = config.snapshot !== null;
   const watch = new RequestWatch();
   let control: MountControl | null = null;
@@ -209,14 +215,18 @@ async function serveMount(job: MountJob, incomingHandover: FormerProcess | null)
         // Before the supervisor is started, which inherits the cgroup.
         if (incomingHandover?.alive != null) joinServiceOf(incomingHandover.alive.pid, log);
         if (kept === null || early !== null) isKeptBy(supervisorPid);
-        supervisor = early ?? (kept === null ? null : keep(kept, job, handable, isKeptBy));
+        // A restarted process may already have renewed its credentials.
+        const credentials = { ...job.credentials, ...renewal.tls };
+        supervisor = early ?? (kept === null ? null : keep(kept, { ...job, credentials }, handable, isKeptBy));
         job.onReady();
         // Until here, a failure or an interrupt leaves an adopted pool as it was.
         if (!job.stop.aborted) opened.client.pool?.confirm();
         // The kernel got no invalidations while the mount had no process.
         if (job.dead != null) for (const { ino } of kept?.handles ?? []) void kernelCache.invalidateInode(ino);
-        if (incomingHandover === null || job.dead != null) void warmUpOnce(opened, idle.nextStep, log);
-        else void settle(incomingHandover, opened, log);
+        if (incomingHandover === null || job.dead != null) {
+          renewal.start();
+          void warmUpOnce(opened, idle.nextStep, log);
+        } else void settle(incomingHandover, opened, log).finally(() => renewal.start());
         removeDeadRuntimeFiles().catch((error) => log.warn({ err: error }, "cannot remove the runtime files of killed mounts"));
       },
     });
@@ -280,7 +290,7 @@ function fuseHandover(incomingHandover: FormerProcess, { filesystem, client, loc
   return {
     handOver: async () => {
       requireUninterrupted(incomingHandover, stop);
-      const { device, session, files, namespaces } = await incomingHandover.handOver(acceptedBy(client, incomingHandover));
+      const { device, session, files, namespaces } = await incomingHandover.handOver(await acceptedBy(client, incomingHandover));
       if (client.pool?.isOwn === false) client.staging?.catchUp();
       await filesystem.openAgain(files, namespaces);
       return { device, ...session };
@@ -300,13 +310,25 @@ function fuseHandover(incomingHandover: FormerProcess, { filesystem, client, loc
   };
 }
 
-function acceptedBy({ pool, staging, node, grantSerial }: OpenedFilesystem["client"], { alive }: FormerProcess): HandedState[] {
+async function acceptedBy(client: OpenedFilesystem["client"], { alive }: FormerProcess): Promise<HandedState[]> {
+  const { pool, staging, node } = client;
   const accepted: HandedState[] = [];
   if (pool?.isOwn === false && staging !== null) accepted.push("datasets");
-  // The node lets a grant inherit only from its own sessions.
-  const mayInherit = grantSerial === null || alive === null || alive.grantSerial === grantSerial;
-  if (mayInherit && node.terms?.features.includes("lock-handover") === true) accepted.push("locks");
+  if ((await mayInherit(client, alive)) && node.terms?.features.includes("lock-handover") === true) accepted.push("locks");
   return accepted;
+}
+
+/** The node lets a grant inherit locks only from its own sessions, and from those whose successor it is. */
+async function mayInherit({ node, renewal }: OpenedFilesystem["client"], alive: FormerProcess["alive"]): Promise<boolean> {
+  const grantSerial = grantSerialOf(renewal.tls.cert);
+  if (grantSerial === null || alive === null || alive.grantSerial === grantSerial) return true;
+  if (alive.renewalProof === undefined) return false;
+  const { certificate, signature } = alive.renewalProof;
+  const proof = { certificate: Uint8Array.fromBase64(certificate), signature: Uint8Array.fromBase64(signature) };
+  return await node.call("sessionRenew", { sessionId: Uint8Array.fromHex(alive.sessionId), proof }).then(
+    () => true,
+    () => false,
+  );
 }
 
 /** Leaves the cgroup of the parent (a package update, for example), which may kill all its processes. */

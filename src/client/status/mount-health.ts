@@ -1,6 +1,7 @@
 /** Derives a mount's problems and warnings from its statistics. */
+import type { MountReport } from "../../cache/control/mount-report.ts";
 import type { MountActivity } from "../../cache/control/mount-view.ts";
-import type { CacheStats } from "../../cache/control/stats.ts";
+import type { CacheStats, ReportedStats } from "../../cache/control/stats.ts";
 import { describeLosses } from "../../fs/recovery/losses.ts";
 import { VERSION } from "../../version.ts";
 import { describeExpiry } from "../credentials/expiry-messages.ts";
@@ -46,4 +47,14 @@ export function healthOf(cache: CacheStats, activity: MountActivity, nowMs = Dat
   if (nodeVersion !== null && nodeVersion !== activity.version)
     warnings.push(`the node runs version ${nodeVersion}, the mount ${activity.version}`);
   return { problems, warnings };
+}
+
+/** See MountReport. */
+export function lockoutOf(
+  { node, exclusive }: Pick<ReportedStats, "node" | "exclusive">,
+  { dirty }: Pick<MountActivity, "dirty">,
+): MountReport["lockout"] {
+  // The text serves for mounts of every release.
+  if (!/revoked|expired/.test(node?.refusal ?? "")) return null;
+  return dirty.files === 0 && (exclusive?.unsent ?? 0) === 0 ? "flushed" : "unflushed";
 }

@@ -7,7 +7,7 @@ import type { Vfs } from "../../fs/posix/vfs.ts";
 import { describeLosses } from "../../fs/recovery/losses.ts";
 import { messageOf } from "../../message-of.ts";
 import { ownRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
-import { healthOf } from "./mount-health.ts";
+import { healthOf, lockoutOf } from "./mount-health.ts";
 
 /** The root's attributes take one round trip at most. Commands wait 10 s for the report. */
 const ROOT_TIMEOUT_MS = 7_000;
@@ -33,6 +33,7 @@ export async function reportOf({ filesystem, allowOther, stats, activity }: Repo
     unserved: cache.node.connected ? rootFailure : null,
     lostSince: cache.node.lostSince,
     loss: describeLosses(now.losses),
+    lockout: lockoutOf(cache, now),
     entry: isAdministrator ? ownRuntimeEntry() : null,
   };
 }

@@ -68,7 +68,7 @@ export class IncomingHandover implements FormerProcess {
   }
 
   /** @param controlSocket the running mount's @throws ControlError if it refuses the handover; ControlUnreachable */
-  static async begin(controlSocket: string, grantSerial: string | null = null): Promise<IncomingHandover> {
+  static async begin(controlSocket: string, grantSerial: string | null): Promise<IncomingHandover> {
     const control = new ControlClient(controlSocket);
     const socketPath = join(dirname(controlSocket), `next-${process.pid}.sock`);
     rmSync(socketPath, { force: true });
