@@ -89,7 +89,8 @@ export async function deleteNamespaceCommand(name: string, options: DeleteNamesp
       report(options, { name, deletedUntil: null });
       return;
     } catch (error) {
-      if (!(error instanceof NodeError && error.code === "not_empty")) throw error;
+      // A corrupt namespace may have files.
+      if (!(error instanceof NodeError && (error.code === "not_empty" || error.code === "damaged"))) throw error;
     }
     if (options.force !== true) {
       confirmName(name, {
