@@ -188,11 +188,14 @@ export class GrantRecords implements Disposable {
     for (const grant of rowsOf(this.#open(), filter)) if (!seen.has(grantName(grant.tenant, grant.record.serial))) yield grant;
   }
 
-  /** Durable when it returns. @returns the names of the records that were missing or outdated */
-  add(grants: Iterable<TenantGrant>): string[] {
+  /**
+   * Durable when it returns, unless the records are `replicas` of those in etcd: syncing a file for each could outlast the node's lease.
+   * @returns the names of the records that were missing or outdated
+   */
+  add(grants: Iterable<TenantGrant>, { replicas = false } = {}): string[] {
     const added: string[] = [];
     for (const batch of batchesOf(grants, BATCH_RECORDS))
-      for (const name of this.hasDatabase ? this.#putRows(batch) : this.#putFiles(batch)) added.push(name);
+      for (const name of this.hasDatabase ? this.#putRows(batch) : this.#putFiles(batch, !replicas)) added.push(name);
     return added;
   }
 
@@ -208,7 +211,7 @@ export class GrantRecords implements Disposable {
     return added;
   }
 
-  #putFiles(grants: readonly TenantGrant[]): string[] {
+  #putFiles(grants: readonly TenantGrant[], flush: boolean): string[] {
     const isNewer = ({ tenant, record }: TenantGrant): boolean => {
       const before = this.get(tenant, record.serial);
       return before === null || grantText(record).length > grantText(before).length;
@@ -224,11 +227,11 @@ export class GrantRecords implements Disposable {
       const file = join(this.pki, grantPath(tenant, record.serial));
       directories.add(dirname(file));
       mkdirSync(dirname(file), { recursive: true, mode: 0o700 });
-      writeFileSync(`${file}.new`, grantText(record), { mode: 0o600, flush: true });
+      writeFileSync(`${file}.new`, grantText(record), { mode: 0o600, flush });
       renameSync(`${file}.new`, file);
       this.#changes++;
     }
-    for (const directory of directories) syncDirectory(directory);
+    if (flush) for (const directory of directories) syncDirectory(directory);
     return added.map(({ tenant, record }) => grantName(tenant, record.serial));
   }
 

@@ -12,6 +12,8 @@ import { SERIAL_PATTERN } from "../protocol/model/grants.ts";
 
 /** The closing mark shows that a full disk has not cut off digits. */
 const UNTIL = / until=(\d+);\s*$/;
+/** The start of a line that kiseki has written. Most lines need no other check. */
+const PLAIN = /^[0-9a-f]{2,40} /;
 const HORIZON = /^# grants-expired=(\d+);\s*$/;
 
 /** Lines by their names. */
@@ -63,6 +65,10 @@ export function parseRevocations(text: string, firstLine = 1): ParsedRevocations
   const lines = new Map<string, string>();
   let malformed: string | null = null;
   for (const [index, line] of text.split("\n").entries()) {
+    if (PLAIN.test(line)) {
+      lines.set(line.slice(0, line.indexOf(" ")), line.trim());
+      continue;
+    }
     const word = firstWord(line);
     const name = HORIZON.test(line) ? `horizon-${horizonOf(line)}` : parseSerial(word);
     if (name !== null) lines.set(name, line.trim());

@@ -51,7 +51,7 @@ export function grantText(record: StoredGrant): string {
 export function parseGrant(name: string, content: Uint8Array | string): TenantGrant | null {
   const { tenant } = parseGrantName(name);
   try {
-    const record = parseJson(typeof content === "string" ? Buffer.from(content) : content, recordSchema);
+    const record = typeof content === "string" ? recordSchema.parse(JSON.parse(content)) : parseJson(content, recordSchema);
     return grantNameOfPath(grantPath(tenant, record.serial)) === name ? { tenant, record } : null;
   } catch {
     return null;

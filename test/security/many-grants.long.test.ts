@@ -70,9 +70,11 @@ test(
     await node.stop();
 
     const site = await Site.create(["--ca", pki, "--lease", "10s"]);
+    const start = (name: string, directory: string): Promise<TestNode> =>
+      TestNode.start({ dataDir: directory, args: [...site.as(name), "--metadata-backup-interval", "0"], startTimeoutMs: TIMEOUT_MS });
     await timed("cluster import", () => kiseki("cluster", "import", ...site.as("a"), "--data-dir", node.dataDir));
-    const a = await timed("first start in the cluster", () => site.start("a", node.dataDir, ["--metadata-backup-interval", "0"]));
-    const b = await timed("a new node serves", () => site.start("b", newDirectory(), ["--metadata-backup-interval", "0"]));
+    const a = await timed("first start in the cluster", () => start("a", node.dataDir));
+    const b = await timed("a new node serves", () => start("b", newDirectory()));
     await expect(connect(b.addr, identityIn(first.file), { role: "chunks" })).rejects.toThrow("revoked");
     await timed("it has all records", () => eventually(() => countsIn(b.dataDir)[0] === GRANTS));
     await b.stop();
@@ -94,7 +96,7 @@ test(
     await timed("metadata backup", () =>
       eventually(() => existsSync(join(site.chunks, "_kiseki/site")) && a.log().includes("metadata backed up")),
     );
-    await site.kill();
+    await a.kill();
     rmSync(a.dataDir, { recursive: true });
     await site.etcd.replace(null);
     const [recovered, file] = [newDirectory(), join(tempDirectory("cluster-"), "recovered.json")];

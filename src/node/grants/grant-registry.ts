@@ -5,9 +5,8 @@ import { PkiError } from "../../pki/cluster.ts";
 import type { GrantFilter, GrantRecords } from "../../pki/grant-records.ts";
 import { revocationsOf, serialsOfTenant } from "../../pki/revoke.ts";
 import type { RevokedList } from "../../pki/revoked.ts";
-import { grantName, grantText, type StoredGrant, type TenantGrant, withCurrentNames, withOriginalNames } from "../../pki/stored-grant.ts";
+import { grantName, type StoredGrant, type TenantGrant, withCurrentNames, withOriginalNames } from "../../pki/stored-grant.ts";
 import { NodeError } from "../../protocol/errors.ts";
-import { MIB } from "../../protocol/limits.ts";
 import type { RequestOf, ResponseOf } from "../../protocol/messages.ts";
 import { GRANTS_LISTED_MAX, GRANTS_PAGE_MAX, type GrantRecord, type ListedGrant } from "../../protocol/model/grants.ts";
 import type { SharedGrants } from "../cluster/grants/shared-grants.ts";
@@ -17,8 +16,10 @@ import type { ProvenTime } from "./proven-time.ts";
 
 /** A grant's record and revocation outlast its expiry by this much, for the clocks of its issuer and of other nodes. */
 const KEPT_AFTER_EXPIRY_MS = 3_600_000;
-/** A page ends once its records have this size as text, which is more than they have in a frame. */
-const PAGE_BYTES = 2 * MIB;
+/** A page ends after this many namespaces, of at most 512 bytes each, which keeps it within a frame. */
+const PAGE_NAMESPACES = 8_192;
+/** Serial numbers are random, so the first records are a fair sample. */
+const SAMPLE_RECORDS = 1_000;
 /** Records that are handled between other requests. */
 const STEP_RECORDS = 2_048;
 
@@ -91,11 +92,11 @@ export class GrantRegistry {
     records.migrate();
     const { name, renamed } = tenant;
     const grants: ListedGrant[] = [];
-    let bytes = 0;
+    let namespaces = 0;
     for (const { record } of records.all({ ...filter, tenant: name })) {
       if (!isListed(record)) continue;
-      if (grants.length === max || bytes > PAGE_BYTES) return { grants, more: true };
-      bytes += Buffer.byteLength(grantText(record));
+      if (grants.length === max || namespaces > PAGE_NAMESPACES) return { grants, more: true };
+      namespaces += record.namespaces.length;
       grants.push({ ...withCurrentNames(record, renamed), isRevoked: revoked.has(record.serial) });
     }
     return { grants, more: false };
@@ -105,7 +106,7 @@ export class GrantRegistry {
   async revoke(tenant: string, { serials, force, all }: RequestOf<"certificateRevoke">): Promise<void> {
     const { records, revoked, shared } = this.#parts;
     // Another node may have recorded the grant a moment ago.
-    if (serials.some((serial) => records.get(tenant, serial) === null)) await shared?.catchUp().catch(() => undefined);
+    if (shared !== null && serials.some((serial) => records.get(tenant, serial) === null)) await shared.catchUp().catch(() => undefined);
     let failure: string | null;
     try {
       failure = revoked.add(revocationsOf(records, tenant, all ? [...serials, ...serialsOfTenant(records.pki, tenant)] : serials, force));
@@ -119,7 +120,7 @@ export class GrantRegistry {
 
   /** The median time of issue, which a few issuers with wrong clocks cannot move far. null: there is no grant. */
   #pastMs(): number | null {
-    const times = Float64Array.from(this.#parts.records.all(), ({ record }) => record.createdMs).sort();
+    const times = Float64Array.from(this.#parts.records.all().take(SAMPLE_RECORDS), ({ record }) => record.createdMs).sort();
     return times[(times.length - 1) >> 1] ?? null;
   }
 

@@ -33,6 +33,8 @@ export interface TestNodeOptions {
   openFiles?: number;
   /** Default: a new directory, removed at the end. */
   dataDir?: string;
+  /** For a start that has much to read. */
+  startTimeoutMs?: number;
   /** In a cluster: a directory for the data of all its other parts, etcd's too. */
   clusterDisk?: string;
 }
@@ -177,7 +179,7 @@ export class TestNode implements AsyncDisposable {
       stdio: ["ignore", log, log],
     });
     this.#process = child;
-    const deadline = performance.now() + START_TIMEOUT_MS;
+    const deadline = performance.now() + (this.#options.startTimeoutMs ?? START_TIMEOUT_MS);
     for (;;) {
       const addr = existsSync(listen) ? readFileSync(listen, "utf8").trim() : "";
       if (addr !== "") {

@@ -15,8 +15,8 @@ const TXN_CHANGES = 100;
 const TXN_BYTES = 64 * 1024;
 /** etcd syncs concurrent transactions together. */
 const TXNS_AT_ONCE = 8;
-/** Records that are read at one revision. A longer read could outlast etcd's history. */
-const READ_RECORDS = 16_384;
+/** Records that are read at one revision. A longer read could outlast etcd's history, and storing it would delay requests. */
+const READ_RECORDS = 4_096;
 const RETRY_MS = 100;
 /** After a failure of this node's disk, which a quick retry would not cure. */
 const STORE_RETRY_MS = 5_000;

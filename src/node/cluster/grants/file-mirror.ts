@@ -66,7 +66,10 @@ export class FileMirror {
   /** Stores the grants that other nodes have mirrored. @returns the names of the new ones @throws as GrantRecords */
   readGrants(): string[] {
     const { state, records } = this.#parts;
-    const added = records.add([...this.#unread].flatMap((name) => parseGrant(name, state.text(keyOfGrant(name)) ?? "") ?? []));
+    const added = records.add(
+      [...this.#unread].flatMap((name) => parseGrant(name, state.text(keyOfGrant(name)) ?? "") ?? []),
+      { replicas: true },
+    );
     this.#unread.clear();
     return added;
   }

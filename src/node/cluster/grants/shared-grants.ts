@@ -62,7 +62,11 @@ export class SharedGrants {
     });
     this.#grants = new EtcdRecords(etcd, prefix + GRANT_RECORDS, {
       names: () => records.names(),
-      add: (texts) => void records.add(texts.flatMap(([name, text]) => parseGrant(name, text) ?? [])),
+      add: (texts) =>
+        void records.add(
+          texts.flatMap(([name, text]) => parseGrant(name, text) ?? []),
+          { replicas: true },
+        ),
     });
     this.#revocationPublisher = new Publisher("revocations", () => this.#publishRevocations(), logger);
     this.#grantPublisher = new Publisher("records of grants", () => this.#publishGrants(), logger);
