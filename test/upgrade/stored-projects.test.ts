@@ -1,8 +1,9 @@
-/** The snapshots, grants, revocations, quota and trash that 0.3.0 stored, on a single node and in a cluster. */
+/** The snapshots, grants, revocations, quota and trash that 0.3.0 stored, and the many grants of later formats, on a single node and in a cluster. */
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { describeMounted, Fixture } from "../fixtures/fixture.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
+import { connect, identityIn } from "../support/node/modified-client.ts";
 
 setDefaultTimeout(300_000);
 afterAll(cleanUp);
@@ -57,4 +58,20 @@ test.each(SITES)("the projects of %s open, and its revocation holds", async (arc
   await runOk("bash", ["-ec", restore, KISEKI], { cwd: point });
   expect(await runOk(KISEKI, ["fsck", point, "--data"])).toContain("all is well");
   await runOk(KISEKI, ["umount", point]);
+});
+
+test.each([
+  ["format-5", "data/pki", SITES[0][2]],
+  ["format-6-cluster", "b/pki", SITES[1][2]],
+] as const)("the grants and revocations of %s hold", async (archive, pki, start) => {
+  const fixture = await Fixture.unpack(archive);
+  const addr = await start(fixture);
+  const listed = (await runOk(KISEKI, ["tenant", "grants", "acme", "--ca", fixture.path(pki)])).trimEnd().split("\n");
+  expect([listed.length, listed.filter((line) => !line.endsWith("\trevoked")).map((line) => line.split("\t").at(-1))]).toEqual([
+    1_102,
+    ["job"],
+  ]);
+  await expect(connect(addr, identityIn(fixture.path("revoked.json")))).rejects.toThrow("revoked");
+  expect(await fixture.tree(addr, "acme")).toEqual(fixture.expectedTree("acme"));
+  await (await connect(addr, identityIn(fixture.path("job.json")))).close();
 });
