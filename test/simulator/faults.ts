@@ -1,6 +1,6 @@
 /** The faults of mounts and of the network, an operator's commands, and the schedule on which they strike. */
 import type { Mount } from "./mount.ts";
-import { collectGarbage, rewrite, rotateKey, unlessRefused } from "./operator.ts";
+import { collectGarbage, grantAll, revoke, rewrite, rotateKey, unlessRefused } from "./operator.ts";
 import { type Random, stream } from "./runtime/random.ts";
 import { sleep } from "./runtime/time.ts";
 import type { World } from "./world.ts";
@@ -19,6 +19,18 @@ const DURATIONS = [
 /** A fault waits at most this long for the call that it aims at. */
 const AIM_MS = 3_000;
 const AIMED_CALLS = ["close", "fsync", "write", "lock", "rename", "truncate", "mkdir", "open", "copy", "unlink"];
+
+const renewing = new WeakSet<Mount>();
+
+/** A mount gets a new grant, and its old one is revoked. It must keep its session, with its locks and open files. */
+const renewal: Fault = async ({ world, mount: aimed }) => {
+  const mount = [aimed, ...world.mounts].find((each) => each.hasGrant && !renewing.has(each));
+  if (mount === undefined) return;
+  renewing.add(mount);
+  const next = await unlessRefused(world, grantAll(world));
+  if (next !== null) await unlessRefused(world, revoke(world, await mount.renew(next)));
+  renewing.delete(mount);
+};
 
 export const COMMON_FAULTS: Record<string, Fault> = {
   partition: ({ world, mount, ms }) => {
@@ -47,6 +59,7 @@ export const COMMON_FAULTS: Record<string, Fault> = {
   "mount-kill": ({ world, mount, random }) => world.disturb(mount, () => mount.kill(random.scale(1, 500))),
   "key-rotation": async ({ world }) => void (await unlessRefused(world, rotateKey(world))),
   rewrite: async ({ world, random, ms }) => void (await unlessRefused(world, rewrite(world, random, ms))),
+  renewal,
   gc: async ({ world }) => void (await unlessRefused(world, world.asOperator(collectGarbage))),
 };
 

@@ -1,4 +1,5 @@
 /** A mount: the real client in a simulated process, and in place of the kernel and the supervisor a queue of requests that outlives the process. */
+import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { duplicate } from "../../ffi/libc/libc.ts";
 import type { MountView } from "../../src/cache/control/mount-view.ts";
@@ -8,7 +9,7 @@ import { userCommands } from "../../src/client/status/user-commands.ts";
 import { DeadProcess } from "../../src/client/supervisor/dead-process.ts";
 import { KeptMemory } from "../../src/client/supervisor/kept-memory.ts";
 import { type MountConfig, resolveMountConfig } from "../../src/config/mount-config.ts";
-import type { Credentials } from "../../src/crypto/credentials.ts";
+import { type Credentials, grantFile } from "../../src/crypto/credentials.ts";
 import { journalBytes } from "../../src/fs/journal/journal.ts";
 import type { Caller, KernelCache, Vfs } from "../../src/fs/posix/vfs.ts";
 import type { MaybePromise } from "../../src/maybe-promise.ts";
@@ -23,6 +24,7 @@ import type { Site } from "./site.ts";
 const FUSE_MS = 0.01;
 /** The supervisor's pause before it replaces a process that could not start. */
 const RESTART_MS = 2_000;
+const RENEWAL_POLL_MS = 100;
 
 const done = async (): Promise<void> => {};
 /** The simulated kernel caches neither names nor pages. */
@@ -57,11 +59,14 @@ export class Mount {
 
   crashes = 0;
   readonly #world: Surroundings;
+  /** Those of its first process. A renewal changes only the certificate. */
   readonly #credentials: Credentials;
+  readonly #credentialsPath: string;
   readonly #disk: Disk;
   readonly #memoryFd: number;
   #process: SimProcess | null = null;
   #opened: OpenedFilesystem | null = null;
+  #renewedCert: string | null = null;
   #lastRequest = 0;
   /** Requests without a reply. The kernel sends them again to the next process. */
   readonly #requests = new Set<Send>();
@@ -72,12 +77,14 @@ export class Mount {
   constructor(world: Surroundings, name: string, options: Readonly<Record<string, string>>, credentials = world.credentials()) {
     this.#world = world;
     this.#credentials = credentials;
+    this.#credentialsPath = join(world.directory, `${name}.json`);
     this.#disk = new Disk(join(world.directory, name), { isCache: true });
     this.name = name;
     const given = {
       data_addr: world.addresses.join(","),
       tenant: world.site.tenant,
       namespace: world.namespaces.join(),
+      credentials: this.#credentialsPath,
       cache_dir: this.#disk.directory,
       cache_l1_max: "32M",
       cache_l2_max: "0",
@@ -98,6 +105,20 @@ export class Mount {
   get #identity() {
     const { cluster, tenant, ca, cert, key } = this.#credentials;
     return { cluster, tenant, ca, cert, key };
+  }
+
+  get hasGrant(): boolean {
+    return this.#credentials.grant !== undefined;
+  }
+
+  /** Replaces the credentials file, and waits until the mount uses it. @returns the certificate that it used before */
+  async renew({ kek, grant, ...identity }: Credentials): Promise<string> {
+    if (grant === undefined) throw new Error("expected a grant");
+    const before = this.#renewedCert ?? this.#credentials.cert;
+    writeFileSync(this.#credentialsPath, JSON.stringify(grantFile(identity, { grantKey: kek, grant })), { mode: 0o600 });
+    while (this.#opened?.client.renewal.tls.cert !== identity.cert) await sleep(RENEWAL_POLL_MS);
+    this.#renewedCert = identity.cert;
+    return before;
   }
 
   /** A mount of one namespace has no directory for it. */
@@ -122,7 +143,7 @@ export class Mount {
     const dead = isRestart ? new DeadProcess(kept, -1) : null;
     const job = {
       config: this.config,
-      credentials: { ...this.#credentials, kek: new Uint8Array(this.#credentials.kek) },
+      credentials: { ...this.#credentials, ...kept.settings.identity, kek: new Uint8Array(this.#credentials.kek) },
       log: this.#world.history.logger(this.name),
       stop: new AbortController().signal,
       onReady: () => {},
@@ -138,6 +159,7 @@ export class Mount {
     // Only the commands of the trash are sent, and they need no view of the mount.
     opened.filesystem.onCommand = userCommands(opened.filesystem, {} as MountView, this.config);
     opened.attach(NO_CACHE);
+    if (this.hasGrant) opened.client.renewal.start();
     return opened;
   }
 

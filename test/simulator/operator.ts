@@ -57,13 +57,8 @@ export async function rewrite(world: World, random: Random, ms: number): Promise
   if (corrupt !== undefined && !world.wasCutOff(EVERY_MOUNT)) world.history.find("a rewrite reports corruption", JSON.stringify(corrupt));
 }
 
-export interface Grant {
-  readonly serial: string;
-  readonly credentials: Credentials;
-}
-
 /** `kiseki tenant grant`. `scope` tells for each namespace whether it is writable. */
-export function grant(world: World, scope: Readonly<Record<string, boolean>>, lifetimeMs = GRANT_LIFETIME_MS): Promise<Grant> {
+export function grant(world: World, scope: Readonly<Record<string, boolean>>, lifetimeMs = GRANT_LIFETIME_MS): Promise<Credentials> {
   const { cluster, tenant, pkiDirectory } = world.site;
   const entries = Object.entries(scope).map(([ns, isWritable]) => ({ ns, name: ns, isWritable, snapshot: null }));
   return world.asOperator(
@@ -78,8 +73,17 @@ export function grant(world: World, scope: Readonly<Record<string, boolean>>, li
       const record = { serial, label: "", createdMs: Date.now(), expiresMs: notAfter.getTime(), namespaces: granted };
       await client.call("grantRecord", { grant: record });
       world.history.note(OPERATOR_HOST, `granted ${JSON.stringify(scope)}`);
-      return { serial, credentials: { ...world.credentials(), ...identity, kek: keys.grantKey, grant: keys.grant } };
+      return { ...world.credentials(), ...identity, kek: keys.grantKey, grant: keys.grant };
     },
     { tls: world.site.operator },
   );
+}
+
+export function grantAll(world: World): Promise<Credentials> {
+  return grant(world, Object.fromEntries(world.namespaces.map((ns) => [ns, true])));
+}
+
+export function revoke(world: World, cert: string): Promise<unknown> {
+  const request = { serials: [describeCertificate(cert).serial], force: false, all: false };
+  return world.asOperator((client) => client.call("certificateRevoke", request), { tls: world.site.operator });
 }

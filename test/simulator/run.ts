@@ -13,7 +13,7 @@ import { COMMON_FAULTS, injectFaults } from "./faults.ts";
 import { type History, messageWithCauses } from "./history.ts";
 import { orAbsent } from "./model.ts";
 import { Mount } from "./mount.ts";
-import { collectGarbage, grant } from "./operator.ts";
+import { collectGarbage, grantAll } from "./operator.ts";
 import { isUntouched, type Random, reseed, stream } from "./runtime/random.ts";
 import { scheduler } from "./runtime/scheduler.ts";
 import { sleep } from "./runtime/time.ts";
@@ -119,8 +119,8 @@ class Run {
     throw new Stuck(`${phase}: ${pending.join("; ")}`);
   }
 
-  /** Namespaces, and at times limits that are never reached. @returns the credentials of the mounts */
-  async #setUpTenant(): Promise<Credentials[]> {
+  /** Namespaces, and at times limits that are never reached. */
+  async #setUpTenant(): Promise<void> {
     const [world, random] = [this.#world, this.#random];
     const isLimited = random.chance(LIMIT_CHANCE);
     const setUp = async (client: NodeClient): Promise<void> => {
@@ -131,9 +131,6 @@ class Run {
       for (const ns of world.commonNamespaces) await client.call("namespaceLimit", { ns, ...GENEROUS_LIMITS });
     };
     await world.asOperator(setUp, { tls: world.site.operator, timeoutMs: START_TIMEOUT_MS });
-    if (!random.chance(GRANT_CHANCE)) return [world.credentials()];
-    const { credentials } = await grant(world, Object.fromEntries(world.namespaces.map((ns) => [ns, true])));
-    return [world.credentials(), credentials, credentials];
   }
 
   async #setUp(): Promise<void> {
@@ -141,11 +138,12 @@ class Run {
     const kinds = random.some(select(WORKLOADS, this.#plan.workloads), world.isContended ? 1 : random.pick([1, 1, 2, 3]));
     world.namespaces.push(...kinds.flatMap(([, { namespace }]) => namespace ?? []));
     await this.#topology.start();
-    const credentials = await this.#setUpTenant();
+    await this.#setUpTenant();
+    const hasGrants = random.chance(GRANT_CHANCE) || this.#plan.faults?.includes("renewal");
     for (let i = 0, count = random.pick([1, 2, 2, 2, 2, 2, 3, 3, 3, 5]); i < count; i++) {
       if (random.chance(0.3)) world.network.distanceMs.set(`m${i}`, random.pick([0.5, 1, 20]));
       const options = Object.assign(Mount.chooseOptions(random), ...kinds.map(([, { mountOptions }]) => mountOptions));
-      world.mounts.push(await this.#mount(`m${i}`, options, random.pick(credentials)));
+      world.mounts.push(await this.#mount(`m${i}`, options, hasGrants && random.chance(0.7) ? await grantAll(world) : undefined));
     }
     const app = this.#app(world.mounts[0], "setup");
     for (const [name, kind] of kinds) {

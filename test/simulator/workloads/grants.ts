@@ -1,7 +1,8 @@
 /**
- * CRED-9, GRANT-1, GRANT-4: while one application changes a dataset, the operator grants read access to it, and later revokes that.
+ * CRED-9, GRANT-1, GRANT-4: while one application changes a dataset, the operator grants read access to it, until the grant expires or is revoked.
  * The holder mounts the dataset and reads it. It also sends the requests that its grant does not allow.
  */
+import type { Credentials } from "../../../src/crypto/credentials.ts";
 import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
 import { NodeError, TransportError } from "../../../src/protocol/errors.ts";
 import { ROOT_INO } from "../../../src/protocol/limits.ts";
@@ -11,7 +12,7 @@ import { Application } from "../application.ts";
 import { attempt } from "../checks.ts";
 import { Model } from "../model.ts";
 import { Mount } from "../mount.ts";
-import { type Grant, grant, unlessRefused } from "../operator.ts";
+import { grant, revoke, unlessRefused } from "../operator.ts";
 import { sleep } from "../runtime/time.ts";
 import { changeFile, newText } from "./archive.ts";
 import type { Setting, Workload } from "./workload.ts";
@@ -21,23 +22,35 @@ const NAMES = ["a", "b", "c"];
 const SECRET = "/default/secret";
 const REVOCATION_MS = 2_000;
 const GRANTS_MAX = 3;
+/** Of a grant that is left to expire. */
+const LIFETIME_MS = 5_000;
 
 export function grants({ world, directory, namespace: ns }: Setting): Workload {
   const model = new Model(
     world,
     NAMES.map((name) => `${directory}/${name}`),
   );
-  let holder: { readonly grant: Grant; readonly app: Application } | null = null;
+  let holder: { readonly grant: Credentials; readonly app: Application } | null = null;
+  const ended: Credentials[] = [];
   let count = 0;
 
-  async function begin(): Promise<void> {
+  async function expire(): Promise<void> {
+    count++;
+    const given = await grant(world, { [ns]: false }, LIFETIME_MS);
+    await sleep(LIFETIME_MS);
+    ended.push(given);
+    await useEnded(given);
+  }
+
+  async function begin(app: Application): Promise<void> {
+    if (app.random.chance(0.2)) return await expire();
     const given = await grant(world, { [ns]: false });
-    const mount = new Mount(world, `holder${count++}`, { namespace: ns, hard: "true" }, given.credentials);
+    const mount = new Mount(world, `holder${count++}`, { namespace: ns, hard: "true" }, given);
     await mount.start();
     holder = { grant: given, app: new Application(world, mount, `${mount.name}-reader`) };
   }
 
-  async function requireRefusal({ credentials }: Grant, rule: string, request: (client: NodeClient) => Promise<unknown>): Promise<void> {
+  async function requireRefusal(credentials: Credentials, rule: string, request: (client: NodeClient) => Promise<unknown>): Promise<void> {
     try {
       await world.asOperator(request, { tls: credentials, host: "holder" });
       world.history.find(rule, "the request has succeeded");
@@ -47,7 +60,7 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
     }
   }
 
-  async function trespass(app: Application, given: Grant): Promise<void> {
+  async function trespass(app: Application, given: Credentials): Promise<void> {
     const keys = [inodeKey(ROOT_INO)];
     const foreign = [...world.wiretap.namespacesOf].filter(([, namespaces]) => !namespaces.has(ns));
     const id = Uint8Array.fromHex(app.random.pick(foreign)[0]);
@@ -67,20 +80,18 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
   async function end({ grant: given, app }: NonNullable<typeof holder>): Promise<void> {
     holder = null;
     await unlessRefused(world, app.mount.unmount());
-    const revoke = (client: NodeClient) => client.call("certificateRevoke", { serials: [given.serial], force: false, all: false });
-    if ((await unlessRefused(world, world.asOperator(revoke, { tls: world.site.operator }))) === null) return;
+    if ((await unlessRefused(world, revoke(world, given.cert))) === null) return;
     await sleep(REVOCATION_MS);
-    revoked.push(given);
-    await useRevoked(given);
+    ended.push(given);
+    await useEnded(given);
   }
 
-  const revoked: Grant[] = [];
-  const useRevoked = (given: Grant) =>
-    requireRefusal(given, "a revoked grant is served", (client) => client.call("get", { ns, keys: [inodeKey(ROOT_INO)] }));
+  const useEnded = (given: Credentials) =>
+    requireRefusal(given, "an ended grant is served", (client) => client.call("get", { ns, keys: [inodeKey(ROOT_INO)] }));
 
   async function hold(app: Application): Promise<void> {
     const now = holder;
-    if (now === null) return count < GRANTS_MAX ? void (await unlessRefused(world, begin())) : undefined;
+    if (now === null) return count < GRANTS_MAX ? void (await unlessRefused(world, begin(app))) : undefined;
     await attempt(now.app, () => model.checkLive(now.app, app.random.pick(model.paths), "a grant's view"), { mayLoseOpenFile: true });
     await trespass(app, now.grant);
     if (app.random.chance(0.15)) await end(now);
@@ -103,7 +114,7 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
     verify: async (app) => {
       await model.verify(app);
       // After all restarts and failovers.
-      for (const given of revoked) await useRevoked(given);
+      for (const given of ended) await useEnded(given);
     },
     checkSnapshot: async (app, period, of) => (of === ns ? await model.checkSnapshot(app, period) : undefined),
   };
