@@ -32,6 +32,8 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
   );
   let holder: { readonly grant: Credentials; readonly app: Application } | null = null;
   const ended: Credentials[] = [];
+  /** Given, and not known to be revoked. */
+  const valid = new Set<Credentials>();
   let count = 0;
 
   async function expire(): Promise<void> {
@@ -45,6 +47,7 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
   async function begin(app: Application): Promise<void> {
     if (app.random.chance(0.2)) return await expire();
     const given = await grant(world, { [ns]: false });
+    valid.add(given);
     const mount = new Mount(world, `holder${count++}`, { namespace: ns, hard: "true" }, given);
     await mount.start();
     holder = { grant: given, app: new Application(world, mount, `${mount.name}-reader`) };
@@ -81,6 +84,7 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
     holder = null;
     await unlessRefused(world, app.mount.unmount());
     if ((await unlessRefused(world, revoke(world, given.cert))) === null) return;
+    valid.delete(given);
     await sleep(REVOCATION_MS);
     ended.push(given);
     await useEnded(given);
@@ -113,6 +117,8 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
     finish: async (app) => (app === holding && holder !== null ? await end(holder) : undefined),
     verify: async (app) => {
       await model.verify(app);
+      // An outage can leave a holder's session behind, for which the node keeps chunks after a restart (SPACE-2).
+      for (const { cert } of valid) await revoke(world, cert);
       // After all restarts and failovers.
       for (const given of ended) await useEnded(given);
     },

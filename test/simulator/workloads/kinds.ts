@@ -4,6 +4,7 @@ import { checkpoint } from "./checkpoint.ts";
 import { counter } from "./counter.ts";
 import { grants } from "./grants.ts";
 import { largeDelete } from "./large-delete.ts";
+import { lateCommit } from "./late-commit.ts";
 import { log } from "./log.ts";
 import { privateFiles } from "./private-files.ts";
 import { publish } from "./publish.ts";
@@ -34,6 +35,7 @@ export const WORKLOADS: Readonly<Record<string, Kind>> = {
   trees: { create: trees },
   archive: { create: archive, wantsSnapshots: true },
   "large-delete": { create: largeDelete, wantsSnapshots: true },
+  "late-commit": { create: lateCommit },
   quota: { create: quota, namespace: "limited" },
   grants: { create: grants, namespace: "dataset" },
   trash: { create: trash, mountOptions: { trash_days: "30" } },
