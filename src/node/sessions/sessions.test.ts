@@ -193,3 +193,11 @@ test("[ATOMIC-7] a delta that arrived on a replaced connection is not applied", 
   expect(await late.catch(({ code }) => code)).toBe("session_lost");
   expect(await hasOrphan()).toBeFalse();
 });
+
+test("[SPACE-4] a tenant that moves to another node leaves no space reserved on this one", async () => {
+  const { session } = visit();
+  await tenant.space.credit(session, MIB, MIB);
+  expect(tenant.chunks.promised.bytes).toBe(MIB);
+  sessions.drop(tenant.name);
+  expect(tenant.chunks.promised.bytes).toBe(0);
+});

@@ -122,6 +122,8 @@ export class Sessions {
       if (session.tenant !== tenant) continue;
       session.endRecalls();
       session.ended = true;
+      // The space that is promised on the store is counted across tenants, and outlives this one.
+      this.#tenants.get(tenant)?.endCredits(session.id);
       this.#sessions.delete(name);
     }
     this.#awaited.get(tenant)?.over();
