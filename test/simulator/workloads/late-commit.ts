@@ -45,7 +45,14 @@ export function lateCommit({ world, namespace: ns }: Setting): Workload {
   }
 
   return {
-    steps: [async (app) => rounds++ < ROUNDS_MAX && (await unlessRefused(world, world.asOperator((client) => race(app, client))))],
+    steps: [
+      async (app) =>
+        rounds++ < ROUNDS_MAX &&
+        (await unlessRefused(
+          world,
+          world.asOperator((client) => race(app, client)),
+        )),
+    ],
     // The checks of the stored state have seen the records by now.
     verify: async () => {
       await world.asOperator((client) => client.call("commit", { ns, delta: makeDelta(1, { deletes: keys }) }));
