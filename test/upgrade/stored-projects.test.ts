@@ -1,6 +1,6 @@
 /** The snapshots, grants, revocations, quota and trash that 0.3.0 stored, and the many grants of later formats, on a single node and in a cluster. */
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
-import { describeMounted, Fixture } from "../fixtures/fixture.ts";
+import { describeMounted, Fixture, isFile } from "../fixtures/fixture.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
@@ -51,6 +51,8 @@ test.each(SITES)("the projects of %s open, and its revocation holds", async (arc
   expect(perNamespace).toMatchObject([{ namespace: "default", bytes: { limit: 2 ** 30 }, inodes: { limit: 1_000 } }]);
   await runOk(KISEKI, ["umount", point]);
   await runOk(KISEKI, mount("acme"));
+  expect(fixture.expectedTrash("acme")).toHaveLength(5);
+  expect((await describeMounted(`${point}/.kiseki/trash`)).filter(isFile)).toEqual(fixture.expectedTrash("acme"));
   const restore = `
     cd later
     "$0" trash restore tree; seq 90000 | cmp - tree/inner/large; seq 10 | cmp - tree/small
