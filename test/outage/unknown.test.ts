@@ -56,15 +56,19 @@ test("[STAGE-3, OUTAGE-9] a mount that starts without a node knows the size of i
   const first = await TestMount.mount(node, { namespace: "all" });
   const pool = poolOf(first);
   await stage(pool, "/default/data");
+  // The top directory of this dataset leaves it, so the pool has its name but not its attributes.
+  await sh(first.path, "mkdir default/changed");
+  await stage(pool, "/default/changed");
+  await sh(first.path, "chmod 750 default/changed; sync .");
   await first.kill();
   await node.kill();
   const mount = await TestMount.mount(node, { namespace: "all", cacheDir: first.cacheDir, args: ["-o", `pool_id=${basename(pool)}`] });
-  const waiting = Promise.all([sh(mount.path, "ls"), sh(mount.path, "cat two/f")]);
+  const waiting = Promise.all([sh(mount.path, "ls"), sh(mount.path, "cat two/f"), sh(mount.path, "stat -c %a default/changed")]);
   expect(await sh(mount.path, "cat default/data/val/f")).toBe("val\n");
   // The node's disk is shared with other tests, so its figures drift.
   expect(await sizeOf(mount)).toBeWithin(blocks / 2, blocks * 2);
   await node.restart();
-  expect(await waiting).toEqual(["default\ntwo\n", "other\n"]);
+  expect(await waiting).toEqual(["default\ntwo\n", "other\n", "750\n"]);
   await mount.unmount();
 });
 

@@ -110,8 +110,10 @@ export class StagedView {
   offlineBundle(ino: number, region0MaxBytes: number): InodeBundle | null {
     const staged = this.bundle(ino, region0MaxBytes);
     if (staged !== null) return staged;
-    const ancestors = this.#below(ino)?.ancestors;
-    if (ancestors === undefined) return null;
+    const manifest = this.#below(ino);
+    // A dataset's top directory is also among the ancestors. Once it has left, that copy would undo this client's change.
+    if (manifest === undefined || manifest.stateOf(ino)?.state === StageState.left) return null;
+    const { ancestors } = manifest;
     return { ino, attr: ancestors.record(inodeKey(ino)), counters: ancestors.counters(ino), region0: null, leased: false };
   }
 
