@@ -1,5 +1,5 @@
 /** A mount: the real client in a simulated process, and in place of the kernel and the supervisor a queue of requests that outlives the process. */
-import { writeFileSync } from "node:fs";
+import { renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { duplicate } from "../../ffi/libc/libc.ts";
 import type { MountView } from "../../src/cache/control/mount-view.ts";
@@ -115,7 +115,10 @@ export class Mount {
   async renew({ kek, grant, ...identity }: Credentials): Promise<string> {
     if (grant === undefined) throw new Error("expected a grant");
     const before = this.#renewedCert ?? this.#credentials.cert;
-    writeFileSync(this.#credentialsPath, JSON.stringify(grantFile(identity, { grantKey: kek, grant })), { mode: 0o600 });
+    // The rename gives the file a virtual time. Two renewals can have the same real one.
+    const next = `${this.#credentialsPath}.new`;
+    writeFileSync(next, JSON.stringify(grantFile(identity, { grantKey: kek, grant })), { mode: 0o600 });
+    renameSync(next, this.#credentialsPath);
     while (this.#opened?.client.renewal.tls.cert !== identity.cert) await sleep(RENEWAL_POLL_MS);
     this.#renewedCert = identity.cert;
     return before;
