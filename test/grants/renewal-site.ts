@@ -7,22 +7,24 @@ import { until } from "../support/deadline.ts";
 import { KISEKI, runOk, type TestNode, tempDirectory } from "../support/harness.ts";
 import { identityIn } from "../support/node/modified-client.ts";
 
+type Issuer = Pick<TestNode, "addr" | "dataDir" | "binary" | "credentials">;
+
 export const serialIn = (file: string): string => describeCertificate(identityIn(file).cert).serial;
 export const sh = (script: string, cwd: string): Promise<string> => runOk("bash", ["-ec", script], { cwd });
 
-export async function grantArguments(node: TestNode, scope: string, lifetime: string, tenant = "t"): Promise<string[]> {
+export async function grantArguments(node: Issuer, scope: string, lifetime: string, tenant = "t"): Promise<string[]> {
   const issuer = ["--ca", join(node.dataDir, "pki"), "--data-addr", node.addr, "--credentials", await node.credentials(tenant)];
   return ["tenant", "grant", tenant, ...issuer, "--namespace", scope, "--expires", lifetime];
 }
 
 /** Returns the grant's file. */
-export async function newGrant(node: TestNode, scope = "default", lifetime = "1h", tenant = "t"): Promise<string> {
+export async function newGrant(node: Issuer, scope = "default", lifetime = "1h", tenant = "t"): Promise<string> {
   const out = join(tempDirectory("grant-"), "grant.json");
   await runOk(node.binary, [...(await grantArguments(node, scope, lifetime, tenant)), "--out", out]);
   return out;
 }
 
-export async function revoke(node: TestNode, serial: string): Promise<void> {
+export async function revoke(node: Issuer, serial: string): Promise<void> {
   await runOk(node.binary, ["tenant", "revoke", "t", "--ca", join(node.dataDir, "pki"), "--data-addr", node.addr, "--serial", serial]);
 }
 
@@ -30,7 +32,7 @@ export class GrantMount {
   readonly path = mountpoint();
   readonly #directory = tempDirectory("renewal-");
 
-  async mount(node: TestNode, ...options: string[]): Promise<this> {
+  async mount(node: Issuer, ...options: string[]): Promise<this> {
     const files = ["--cache-dir", join(this.#directory, "cache"), "--log-file", join(this.#directory, "mount.log")];
     await runOk(KISEKI, ["mount", this.path, "--data-addr", node.addr, ...files, ...options]);
     return this;
