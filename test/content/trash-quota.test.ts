@@ -58,7 +58,8 @@ test("[TRASH-1] a tree is deleted and restored, also in parts, without a free in
   await as("kiseki trash restore tree/a/f");
   await as("kiseki trash restore tree/a/b; kiseki trash restore tree/a/link; kiseki trash restore tree/c");
   expect([await as(describe), await as("cat tree/a/f"), await as(versions)]).toEqual([before, "new\n", oldest]);
-  expect(JSON.parse(await runOk(KISEKI, ["fsck", mount.path, "--json"]))).toMatchObject({ inodes: 100 });
+  // Only the inode of the long name was freed.
+  expect(JSON.parse(await runOk(KISEKI, ["fsck", mount.path, "--json"]))).toMatchObject({ inodes: 99 });
 });
 
 test("[TRASH-6] a file for which the quota leaves no trash directory is deleted, and logged without its name", async () => {
