@@ -3,12 +3,9 @@ import { mkdtempSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
-import { makeCa, makeIdentity } from "../pki/testing/pki.ts";
 import { NodeError, TransportError } from "../protocol/errors.ts";
 import { CACHE_MODES, DEFAULT_POLICY, type EffectivePolicy, STRICTEST_POLICY } from "../protocol/model/policy.ts";
 import { anyPolicy } from "../protocol/testing/policy.ts";
-import { NodeClient } from "../transport/rpc-client/node-client.ts";
-import { ScriptedNode } from "../transport/testing/scripted-node.ts";
 import { applyPolicy, type CacheChoice, clampChoice, openPolicy, type PolicyNode, rememberPolicy } from "./policy.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-policy-"));
@@ -123,10 +120,10 @@ test("[POLICY-4] a stored policy is read back, and an invalid file is ignored", 
   expect(statSync(path).mode & 0o777).toBe(0o600);
   for (const text of ["", "{", "{}", JSON.stringify({ ...DEFAULT_POLICY, mode: "fast" }), JSON.stringify({ ...DEFAULT_POLICY, more: 1 })]) {
     writeFileSync(path, text);
-    expect(await openPolicy(clientThat(late), SUBJECT, directory, log)).toEqual(FALLBACK);
+    expect(await openPolicy(clientThat(late, false), SUBJECT, directory, log)).toEqual(FALLBACK);
   }
   rmSync(path);
-  expect(await openPolicy(clientThat(late), SUBJECT, directory, log)).toEqual(FALLBACK);
+  expect(await openPolicy(clientThat(late, false), SUBJECT, directory, log)).toEqual(FALLBACK);
 });
 
 test("a pool stores the node's last policy but never the fallback, and a failure to store it is logged", async () => {
@@ -151,37 +148,11 @@ test("the node's policy takes precedence over the stored one", async () => {
   ]);
 });
 
-test("[POLICY-4] without a response or a pool, the fallback is organic, 10 GB, 5 s", async () => {
-  expect(await openPolicy(clientThat(late), SUBJECT, null, log)).toEqual(FALLBACK);
+test("[POLICY-4] a mount with a node, and without a stored policy, guesses none", async () => {
+  rmSync(path, { force: true });
+  for (const pool of [null, directory]) await expect(openPolicy(clientThat(late), SUBJECT, pool, log)).rejects.toBe(late);
   expect(FALLBACK.policy).toMatchObject({ mode: "organic", metadata_ttl_ms: 5_000 });
 });
-
-test("a node that predates policies closes the connection, and the client continues with the fallback", async () => {
-  const ca = await makeCa("cluster");
-  const node = new ScriptedNode(await makeIdentity(ca, { uri: "spiffe://c/node/n1", ip: "127.0.0.1" }));
-  node.response = (op) => {
-    if (op === "policyGet") queueMicrotask(() => node.cut());
-    return op === "hello" || op === "policyGet" ? undefined : { response: {} };
-  };
-  await node.listen();
-  const client = new NodeClient({
-    addrs: [node.addr],
-    tls: await makeIdentity(ca, { uri: "spiffe://c/tenant/t1" }),
-    sessionId: new Uint8Array(16),
-    role: "meta",
-    clientVersion: "test",
-    requestTimeoutMs: 5_000,
-    connectTimeoutMs: 5_000,
-  });
-  try {
-    await client.connect();
-    expect(await openPolicy(client, SUBJECT, null, log)).toEqual(FALLBACK);
-    await client.call("ping", {});
-  } finally {
-    client.abandon();
-    node.stop();
-  }
-}, 20_000);
 
 test("without a connection the stored policy applies at once", async () => {
   rememberPolicy(directory, { policy: { ...DEFAULT_POLICY, max_cache_bytes: 7 }, origin: "node" }, log);

@@ -20,7 +20,7 @@ import {
   type PolicyNumber,
 } from "../protocol/model/policy.ts";
 
-/** A node too old for this operation closes the connection without a response, so the wait is bounded. */
+/** For a mount that can start from its pool instead. */
 const POLICY_TIMEOUT_MS = 3_000;
 
 /** In a pool: the policy of its last session. */
@@ -46,7 +46,7 @@ export interface OpenedPolicy {
 /** The part of NodeClient (transport/rpc-client/node-client.ts) that is needed. */
 export interface PolicyNode {
   readonly connected: boolean;
-  call(op: "policyGet", request: RequestOf<"policyGet">, options: { timeoutMs: number }): Promise<{ response: ResponseOf<"policyGet"> }>;
+  call(op: "policyGet", request: RequestOf<"policyGet">, options: { timeoutMs?: number }): Promise<{ response: ResponseOf<"policyGet"> }>;
 }
 
 interface PolicyLogger {
@@ -56,7 +56,7 @@ interface PolicyLogger {
 
 /**
  * Fetches the policy for a new session. `poolPath`: an adopted pool, whose saved policy applies if no node provides one, or null.
- * @throws NodeError "not_authorized", "key_revoked"
+ * @throws NodeError "not_authorized", "key_revoked"; without such a pool, any failure of the request
  */
 export async function openPolicy(
   client: PolicyNode,
@@ -65,11 +65,14 @@ export async function openPolicy(
   log: PolicyLogger,
 ): Promise<OpenedPolicy> {
   const stored = poolPath === null ? null : readStoredPolicy(poolPath);
+  const request = { namespaces: subject.namespaces === "all" ? [] : [...subject.namespaces], workload: subject.workload ?? "" };
+  // A guess would last as long as the mount, which would then delete without the policy's trash, and cache what the policy forbids.
+  if (poolPath === null || (stored === null && client.connected))
+    return { ...(await client.call("policyGet", request, {})).response, origin: "node" };
   let why: unknown;
   try {
     // Not connected: a session that starts from its pool must not wait for a node.
     if (stored !== null && !client.connected) throw new Error("no node can be reached");
-    const request = { namespaces: subject.namespaces === "all" ? [] : [...subject.namespaces], workload: subject.workload ?? "" };
     const { response } = await client.call("policyGet", request, { timeoutMs: POLICY_TIMEOUT_MS });
     return { ...response, origin: "node" };
   } catch (error) {
