@@ -96,7 +96,7 @@ test(
     const next = `--credentials ${await grant("--namespace", "data")}`;
     // A lock stays with its grant.
     const refusal = await sh(mount.path, `exec 9< old; flock 9; ${replace} 9<&-; ! ${replace} ${next} 2>&1 9<&-`);
-    expect(refusal).toContain("cannot go to another grant");
+    expect(refusal).toContain("cannot go to a narrower grant");
     await sh(local, `${replace} ${next}`);
     await sh(mount.path, 'dd if=old iflag=direct bs=1M status=none | cmp "$1"');
     await sh(fresh.path, 'cmp "$2" restarted; tail -c 150000 "$1" | cmp buffered');
