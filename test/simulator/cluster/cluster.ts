@@ -24,10 +24,11 @@ const LATE_POLL_MS = 10;
 const SILENCE_MS = 6_000;
 /** Within this time a single fault must end in a failover. CLUSTER-2 promises less, but a simulated disk may be slow. */
 const FAILOVER_MS = 20_000;
+/** A node with an empty disk has its copies once an owner has served for this long: it looks for missing ones every 2 s. */
+const REFILL_MS = 4_000;
 
 /** Strikes a node for `ms`, and resolves when the node is back. */
 type NodeFault = (node: SimulatedNode, ms: number, random: Random) => Promise<void>;
-const NEVER = Number.POSITIVE_INFINITY;
 
 export class Cluster implements Topology {
   readonly addresses: readonly string[];
@@ -38,8 +39,9 @@ export class Cluster implements Topology {
   /** Faults of the cluster that are not over, and since when at most one has been. */
   #active = 0;
   #singleSinceMs = 0;
-  /** When the node that has lost its disk starts again. */
-  #emptySinceMs = NEVER;
+  /** The node that has lost its disk, and for how long an owner has served since that node is back, up to REFILL_MS. */
+  #emptied: SimulatedNode | null = null;
+  #refilledMs = 0;
 
   constructor(world: World) {
     const random = stream("topology");
@@ -64,7 +66,10 @@ export class Cluster implements Topology {
 
   async start(): Promise<void> {
     await Promise.all(this.#nodes.map((node) => node.start()));
-    setInterval(() => this.#checkOwner(), POLL_MS);
+    setInterval(() => {
+      this.#checkOwner();
+      if (this.#hasEmptyNode) this.#refilledMs = this.#nodes.some(({ isServing }) => isServing) ? this.#refilledMs + POLL_MS : 0;
+    }, POLL_MS);
   }
 
   get chunkDirectory(): string {
@@ -81,6 +86,11 @@ export class Cluster implements Topology {
 
   get #owner(): string | null {
     return this.#etcd.text(`${prefixOf(this.#file)}owner/${this.#world.site.tenant}`);
+  }
+
+  /** A node that is back with an empty disk has nothing to serve: its fault lasts. */
+  get #hasEmptyNode(): boolean {
+    return this.#emptied?.running != null && this.#refilledMs < REFILL_MS;
   }
 
   /** CLUSTER-3. */
@@ -100,9 +110,7 @@ export class Cluster implements Topology {
   async #untilServed(): Promise<void> {
     const sinceMs = scheduler.nowMs;
     while (!this.#nodes.some(({ isServing }) => isServing)) {
-      // A node that is back with an empty disk has nothing to serve: its fault lasts.
-      const hasEmptyNode = this.#emptySinceMs >= sinceMs - SILENCE_MS && this.#emptySinceMs <= scheduler.nowMs;
-      if (hasEmptyNode && this.#active > 0) this.#singleSinceMs = scheduler.nowMs;
+      if (this.#hasEmptyNode && this.#active > 0) this.#singleSinceMs = scheduler.nowMs;
       if (this.#active <= 1 && scheduler.nowMs - Math.max(sinceMs, this.#singleSinceMs) > FAILOVER_MS) {
         this.#world.history.find("no failover", `etcd names ${this.#owner ?? "nobody"} as the owner`);
         return;
@@ -168,11 +176,11 @@ export class Cluster implements Topology {
       node.disk.losePower(stream("disk"));
     }),
     // Once in a run: two lost disks may hold the only copies.
-    "disk-loss": this.#outage((node, _, ms) => {
+    "disk-loss": this.#outage((node) => {
       node.kill();
-      if (this.#emptySinceMs !== NEVER) return;
+      if (this.#emptied !== null) return;
       node.replaceDisk();
-      this.#emptySinceMs = scheduler.nowMs + ms;
+      this.#emptied = node;
     }),
     drain: this.#outage(async (node, running) => {
       await this.#etcd.put(`${prefixOf(this.#file)}drain/${node.name}`);
