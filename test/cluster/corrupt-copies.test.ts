@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { sh, snapshot } from "../snapshots/support.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestMount, type TestNode } from "../support/harness.ts";
+import { cleanUp, KISEKI, run, TestMount, type TestNode } from "../support/harness.ts";
 import { corruptInlineFile, INLINE_BYTES } from "../support/node/corrupt-shard.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -108,9 +108,7 @@ test("[CLUSTER-9] an owner that meets a corrupt record hands the tenant to an in
 test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact, and both fail the status until the file is deleted", async () => {
   const cluster = await clusterWithFile(["a", "b"]);
   // A new replica needs no copy while etcd has the whole log.
-  const keys = () =>
-    runOk("etcdctl", ["--endpoints", cluster.etcd.urls.join(), "get", "", "--prefix", "--keys-only"], { env: { ETCDCTL_API: "3" } });
-  await until(async () => (await keys()).includes("/base/t/default"), "the log to be truncated");
+  await until(async () => (await cluster.etcd.keys()).includes("/base/t/default"), "the log to be truncated");
   await cluster.node("b").stop();
   await corrupt(cluster.node("a"), "records", ...NO_SCRUB);
   await until(async () => (await cluster.owner()) === "a");

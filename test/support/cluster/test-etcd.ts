@@ -1,9 +1,11 @@
 /** Three etcd members, each in its own process, with the shortest timeouts that one machine allows. Clients need a certificate. */
+
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { issueNode, makeCa } from "../../../src/pki/certificates.ts";
 import { freePorts } from "../free-port.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
+import { runOk } from "../run.ts";
 import type { TestHost } from "./test-network.ts";
 
 const MEMBERS = ["x", "y", "z"] as const;
@@ -50,6 +52,12 @@ export class TestEtcd {
   /** The options of `kiseki cluster init` for this etcd. */
   get options(): string[] {
     return ["--etcd", this.urls.join(), "--etcd-ca", this.#pem("ca"), "--etcd-cert", this.#pem("cert"), "--etcd-key", this.#pem("key")];
+  }
+
+  /** The names of all keys, one on each line. */
+  keys(): Promise<string> {
+    const tls = ["--cacert", this.#pem("ca"), "--cert", this.#pem("cert"), "--key", this.#pem("key")];
+    return runOk("etcdctl", ["--endpoints", this.urls.join(), ...tls, "get", "", "--prefix", "--keys-only"], { env: { ETCDCTL_API: "3" } });
   }
 
   #host(index: number): TestHost {
