@@ -31,7 +31,7 @@ export function registerTrash(program: Command): void {
     });
   trash
     .command("empty")
-    .description("Delete your own entries at or below a path for good, and free their space.")
+    .description("Delete your own entries at or below a path for good.")
     .argument("[path]", "a path in a kiseki mount, which may be deleted", ".")
     .option("--all-users", "also delete the entries of other users; needs root")
     .option("--json", "print JSON")
