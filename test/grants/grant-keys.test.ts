@@ -94,8 +94,9 @@ test(
     await sh(mount.path, 'dd if=old iflag=direct bs=1M status=none | cmp "$1"; cp "$2" restarted');
     const replace = `${KISEKI} mount --replace ${mount.path}`;
     const next = `--credentials ${await grant("--namespace", "data")}`;
-    // A lock stays with its grant.
-    const refusal = await sh(mount.path, `exec 9< old; flock 9; ${replace} 9<&-; ! ${replace} ${next} 2>&1 9<&-`);
+    const wider = `--credentials ${await grant("--namespace", "data,default")}`;
+    // A lock follows the mount only to a grant that gives no less.
+    const refusal = await sh(mount.path, `exec 9< old; flock 9; ${replace} ${wider} 9<&-; ! ${replace} ${next} 2>&1 9<&-`);
     expect(refusal).toContain("cannot go to a narrower grant");
     await sh(local, `${replace} ${next}`);
     await sh(mount.path, 'dd if=old iflag=direct bs=1M status=none | cmp "$1"');
