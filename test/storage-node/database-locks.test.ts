@@ -54,6 +54,8 @@ test("[NODE-9] a cluster node's databases stay locked after a metadata backup, a
     backup: () => runOk(KISEKI, ["backup", ...place, "--to", join(tempDirectory("backup-"), "to")]),
     verify: () => runOk(KISEKI, ["serve", "--verify", ...place]),
     replica: async () => {
+      // A new replica needs no copy while etcd has the whole log.
+      await until(async () => (await cluster.etcd.keys()).includes("/base/t/default"), "the log to be truncated");
       await cluster.add("b");
       await until(() => cluster.node("b").log().includes("this node has a new copy of the namespace"));
       await cluster.node("b").stop();
