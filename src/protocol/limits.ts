@@ -129,6 +129,8 @@ export const DISCOVER_TTL_MS = 60_000;
 export const RECEIPT_BYTES = 33;
 /** Cluster nodes in one response. */
 export const MEMBERS_MAX = 1_024;
+/** Chunk servers in one response: 16 for each node. With the longest addresses they fill half a frame's header. */
+export const CHUNK_SERVERS_MAX = 16_384;
 /** HOST:PORT. */
 export const ADDRESS_MAX_LENGTH = 262;
 /** A namespace's database is copied from node to node in parts of this size. */

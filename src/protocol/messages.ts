@@ -79,6 +79,7 @@ export const Op = {
   discover: 60,
   /** Node to client. */
   discovered: 65,
+  chunkServers: 185,
   rdmaOpen: 61,
   rdmaProbe: 62,
   rdmaPut: 63,
@@ -321,6 +322,14 @@ export interface Member {
   role: MemberRole;
   /** Its fabrics, by libfabric's provider names. TLS is always available. */
   fabrics: string[];
+}
+
+/** A process that serves chunk-only connections. */
+export interface ChunkServer {
+  /** HOST:PORT, or :PORT for the host by which the client reached the node. Clients hash this text, so it must outlast a restart. */
+  address: string;
+  /** false: it serves only reads. */
+  takesUploads: boolean;
 }
 
 /** A body in the client's memory. */
@@ -566,7 +575,9 @@ export interface Messages extends SnapshotMessages {
   chunkVerify: { request: { id: Uint8Array }; response: Record<string, never> };
   /** The node's fabrics, best first, and its cluster's nodes (empty outside a cluster). Valid for `ttlMs`. */
   discover: { request: Record<string, never>; response: { fabrics: FabricOffer[]; cluster: string; members: Member[]; ttlMs: number } };
-  /** The cluster's nodes have changed. */
+  /** All chunk servers for the tenant. Empty for a single node that serves its chunks in its own process. */
+  chunkServers: { request: Record<string, never>; response: { servers: ChunkServer[] } };
+  /** The cluster's nodes or the chunk servers have changed. `members` is empty outside a cluster. */
   discovered: { request: { members: Member[]; ttlMs: number }; response: Record<string, never> };
   /**
    * Lets the node read and write `bytes` of the client's memory by RDMA: at the provider's endpoint `name`, from `base`, under `key`. A

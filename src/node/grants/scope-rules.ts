@@ -119,6 +119,7 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   bye: always,
   introduce: always,
   discover: always,
+  chunkServers: always,
   nodeTime: always,
   // The handler checks the proof, and the scopes of both grants.
   sessionRenew: always,

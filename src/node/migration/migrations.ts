@@ -19,6 +19,7 @@ const ALWAYS_ALLOWED: ReadonlySet<OpName> = new Set<OpName>([
   "bye",
   "introduce",
   "discover",
+  "chunkServers",
   "clientList",
   "nodeStatus",
   "tenantLimit",

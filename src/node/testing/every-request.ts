@@ -82,6 +82,7 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
     chunkStored: { id: chunk, receipt: new Uint8Array(33) },
     chunkGet: { id: chunk, offset: 0, length: 100 },
     discover: {},
+    chunkServers: {},
     rdmaOpen: {
       provider: "net",
       domain: "",

@@ -314,6 +314,7 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     }),
     response: fc.record({ totalBytes: fc.integer({ min: 0, max: SEALED_CHUNK_MAX_BYTES }) }),
   },
+  chunkServers: { request: nothing, response: fc.record({ servers: few(fc.record({ address: text, takesUploads: fc.boolean() })) }) },
   discover: {
     request: nothing,
     response: fc.record({ fabrics: few(fc.record({ provider: text, domain: text })), cluster: text, members: few(member), ttlMs: count }),

@@ -48,7 +48,7 @@ import { chunkGetCodec, chunkPutCodec, chunkReleaseCodec, chunkStoredCodec, chun
 import { clientListCodec, introduceCodec } from "./messages/clients.ts";
 import { replicaCopyCodec, replicaKeysCodec } from "./messages/cluster.ts";
 import { decodeCommitResult, decodeDelta, encodeCommitResult, encodeDelta } from "./messages/commit.ts";
-import { discoverCodec, discoveredCodec } from "./messages/discovery.ts";
+import { chunkServersCodec, discoverCodec, discoveredCodec } from "./messages/discovery.ts";
 import { grantCodecs } from "./messages/grants.ts";
 import { helloCodec } from "./messages/hello.ts";
 import { creditCodec, decodeLimit, encodeLimit, namespaceCreditCodec, namespaceLimitCodec, tenantLimitCodec } from "./messages/limits.ts";
@@ -359,6 +359,7 @@ const codecs: { readonly [O in OpName]: OpCodec<RequestOf<O>, ResponseOf<O>> } =
   chunkRelease: { ...chunkReleaseCodec, encodeResponse: noFields.encode, decodeResponse: noFields.decode },
   chunkGet: chunkGetCodec,
   discover: { encodeRequest: noFields.encode, decodeRequest: noFields.decode, ...discoverCodec },
+  chunkServers: { encodeRequest: noFields.encode, decodeRequest: noFields.decode, ...chunkServersCodec },
   discovered: { ...discoveredCodec, encodeResponse: noFields.encode, decodeResponse: noFields.decode },
   rdmaOpen: rdmaOpenCodec,
   rdmaProbe: rdmaProbeCodec,

@@ -15,6 +15,7 @@ const TIMEOUT_MS = 60_000;
 export const HARMLESS: readonly string[] = [
   "bye",
   "chunkRelease",
+  "chunkServers",
   "credit",
   "discover",
   "fileDeclare",

@@ -5,7 +5,7 @@ import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts
 import type { ConnectionState } from "../connection-state.ts";
 import { DONE } from "./replies.ts";
 
-type SessionOp = "introduce" | "ping" | "bye" | "discover" | "nodeTime" | "sessionRenew";
+type SessionOp = "introduce" | "ping" | "bye" | "discover" | "chunkServers" | "nodeTime" | "sessionRenew";
 
 export function sessionHandlers(connection: ConnectionState): Pick<HandlerTable, SessionOp> {
   const { services } = connection;
@@ -30,6 +30,7 @@ export function sessionHandlers(connection: ConnectionState): Pick<HandlerTable,
       await services.sessions.end(connection.session);
       return DONE;
     },
+    chunkServers: () => ({ response: { servers: (services.member?.addresses ?? []).map((address) => ({ address, takesUploads: true })) } }),
     discover: () => {
       const { rdma, member, cluster } = services;
       const members = member?.members(connection.tenant.name) ?? [];

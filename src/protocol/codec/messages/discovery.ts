@@ -1,9 +1,9 @@
 /** Codecs for a node's description of its fabrics and its cluster. */
 
 import { ProtocolError } from "../../errors.ts";
-import { ADDRESS_MAX_LENGTH, FABRICS_MAX, MEMBERS_MAX } from "../../limits.ts";
-import { type FabricOffer, MEMBER_ROLES, type Member, type RequestOf, type ResponseOf } from "../../messages.ts";
-import { count, each, items, text, tuple } from "../fields.ts";
+import { ADDRESS_MAX_LENGTH, CHUNK_SERVERS_MAX, FABRICS_MAX, MEMBERS_MAX } from "../../limits.ts";
+import { type ChunkServer, type FabricOffer, MEMBER_ROLES, type Member, type RequestOf, type ResponseOf } from "../../messages.ts";
+import { count, each, flag, items, text, tuple } from "../fields.ts";
 import { fabricText } from "./rdma.ts";
 
 const CLUSTER_MAX_LENGTH = 256;
@@ -60,5 +60,21 @@ export const discoveredCodec = {
   decodeRequest: (f: unknown[]): RequestOf<"discovered"> => ({
     members: each(items(tuple(f, 2, "discovered")[0], MEMBERS_MAX, "members"), decodeMember),
     ttlMs: count(f[1], "ttlMs"),
+  }),
+};
+
+function encodeChunkServer(server: ChunkServer): unknown[] {
+  return [address(server.address), flag(server.takesUploads, "takesUploads")];
+}
+
+function decodeChunkServer(value: unknown): ChunkServer {
+  const t = tuple(value, 2, "chunk server");
+  return { address: address(t[0]), takesUploads: flag(t[1], "takesUploads") };
+}
+
+export const chunkServersCodec = {
+  encodeResponse: (a: ResponseOf<"chunkServers">): unknown[] => [each(items(a.servers, CHUNK_SERVERS_MAX, "servers"), encodeChunkServer)],
+  decodeResponse: (f: unknown[]): ResponseOf<"chunkServers"> => ({
+    servers: each(items(tuple(f, 1, "chunkServers response")[0], CHUNK_SERVERS_MAX, "servers"), decodeChunkServer),
   }),
 };
