@@ -19,9 +19,10 @@ class FakeNode implements ChunkNode {
   inFlight = 0;
   maxInFlight = 0;
 
-  async put(id: Uint8Array, sealed: Uint8Array): Promise<void> {
+  async put(id: Uint8Array, sealed: Uint8Array): Promise<null> {
     await this.#pass();
     this.chunks.set(id.toHex(), sealed.slice());
+    return null;
   }
 
   async get(id: Uint8Array, offset: number, into: BodySink): Promise<number> {
@@ -55,7 +56,7 @@ test("no more transfers run than there are buffers; the others follow, and each 
   gate.resolve();
   const refs = await Promise.all(puts);
   expect(node.maxInFlight).toBe(2);
-  await Promise.all(refs.map((ref, i) => pipeline.get(ref, 0, [8 + i], 10_000)));
+  await Promise.all(refs.map(({ ref }, i) => pipeline.get(ref, 0, [8 + i], 10_000)));
   for (let i = 0; i < 8; i++) expect(new Uint8Array(arena, (8 + i) * BLOCK_BYTES, 100 + i).every((byte) => byte === i + 1)).toBe(true);
 });
 
@@ -88,7 +89,7 @@ test("small transfers don't wait for the buffers of large ones", async () => {
   node.gate = gate.promise;
   const large = [pipeline.put([0, 1, 2], 3 * BLOCK_BYTES, 10_000), pipeline.put([3, 4, 5], 3 * BLOCK_BYTES, 10_000)];
   node.gate = Promise.resolve();
-  expect((await pipeline.put([6], 10, 10_000)).bytes).toBe(10);
+  expect((await pipeline.put([6], 10, 10_000)).ref.bytes).toBe(10);
   gate.resolve();
   await Promise.all(large);
 });
@@ -106,7 +107,7 @@ test("the wait for a buffer counts towards the deadline, and a failed transfer r
   node.gate = Promise.reject(new TransportError("aborted", "x"));
   expect(await pipeline.put([0], 10, 1_000).catch((error: unknown) => error)).toBeInstanceOf(TransportError);
   node.gate = Promise.resolve();
-  expect((await pipeline.put([0], 10, 1_000)).bytes).toBe(10);
+  expect((await pipeline.put([0], 10, 1_000)).ref.bytes).toBe(10);
 });
 
 test("without large buffers, large transfers are refused", async () => {
@@ -116,7 +117,7 @@ test("without large buffers, large transfers are refused", async () => {
 
 test("a stored chunk of another length is refused, even where the blocks asked for are whole", async () => {
   const pipeline = new ChunkPipeline({ arena, keys, node, buffers: { large: 1, small: 1 } });
-  const ref = await pipeline.put([0, 1, 2], 3 * BLOCK_BYTES, 1_000);
+  const { ref } = await pipeline.put([0, 1, 2], 3 * BLOCK_BYTES, 1_000);
   const stored = node.chunks.get(ref.id.toHex()) as Uint8Array;
   node.chunks.set(ref.id.toHex(), stored.subarray(0, stored.length - 1));
   await expect(pipeline.get(ref, 0, [9], 1_000)).rejects.toThrow(IntegrityError);

@@ -19,7 +19,7 @@ import type { KeyRing } from "../crypto/key-ring.ts";
 import { NodeError, TransportError } from "../protocol/errors.ts";
 import { BLOCK_BYTES, SEALED_CHUNK_MAX_BYTES } from "../protocol/limits.ts";
 import { BufferPool } from "./buffer-pool.ts";
-import type { ChunkNode } from "./chunk-node.ts";
+import type { ChunkNode, PutTarget } from "./chunk-node.ts";
 
 /** A transfer of at most this many blocks is small, and never waits behind whole chunks; a put takes a small buffer for it. */
 export const SMALL_BLOCKS_MAX = 2;
@@ -29,6 +29,13 @@ const PAGE_MIN_BYTES = 4096;
 
 /** The ids that a put tries for one content. It needs another for each time that this content was corrupted, lost or forged. */
 const VARIANTS_MAX = 8;
+
+/** A stored chunk. */
+export interface Upload {
+  readonly ref: ChunkRef;
+  /** Nothing protects the chunk from a sweep until the tenant's owner has accepted this. null: the owner holds it already. */
+  readonly receipt: Uint8Array | null;
+}
 
 /** Buffers for encrypted chunks. Their number limits concurrent puts. */
 export interface PipelineBuffers {
@@ -73,7 +80,7 @@ export class ChunkPipeline {
    * @param cells cell numbers in order, each full but the last
    * @throws NodeError, TransportError ("timeout" includes the wait for a buffer), RangeError
    */
-  async put(cells: ArrayLike<number>, bytes: number, timeoutMs: number, under?: ChunkKeyName): Promise<ChunkRef> {
+  async put(cells: ArrayLike<number>, bytes: number, timeoutMs: number, under?: ChunkKeyName, target: PutTarget = "any"): Promise<Upload> {
     if (cells.length !== blockCount(bytes)) throw new RangeError(`expected ${blockCount(bytes)} cells, got ${cells.length}`);
     const blocks = Array.from(cells, (cell, index) => this.#cell(cell).subarray(0, blockBytes(bytes, index)));
     if (cells.length > SMALL_BLOCKS_MAX) await this.#ownTurn();
@@ -85,8 +92,8 @@ export class ChunkPipeline {
         const mac = this.#node.beginMac?.(sealed.length) ?? null;
         const ref = sealChunk(keys, blocks, sealed, mac, variant);
         try {
-          await this.#node.put(ref.id, sealed, variant === 0 ? leftMs : deadlineMs - performance.now(), mac);
-          return { ...ref, namespace: under?.namespace };
+          const receipt = await this.#node.put(ref.id, sealed, variant === 0 ? leftMs : deadlineMs - performance.now(), mac, target);
+          return { ref: { ...ref, namespace: under?.namespace }, receipt };
         } catch (error) {
           if (keys.namespace === null || variant + 1 === VARIANTS_MAX || !isIdRefused(error, ref)) throw error;
         }

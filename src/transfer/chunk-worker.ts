@@ -48,9 +48,9 @@ function start({ arena, keys: material, node, limits, counts, replies, isWoken }
 async function outcomeOf({ id, job, timeoutMs }: NumberedJob): Promise<JobOutcome> {
   try {
     if (running === null) throw new Error("the chunk worker got a job before its start message");
-    if (job.kind === "put") return { id, ref: await running.pipeline.put(job.cells, job.bytes, timeoutMs, job.under) };
+    if (job.kind === "put") return { id, upload: await running.pipeline.put(job.cells, job.bytes, timeoutMs, job.under, job.target) };
     await running.pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs);
-    return { id, ref: null };
+    return { id, upload: null };
   } catch (error) {
     return { id, error: packError(error) };
   }

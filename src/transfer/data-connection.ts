@@ -24,24 +24,26 @@ const PUT_ELSEWHERE_MIN_BYTES = 256 * 1024;
 
 /** Routes chunks over the fabric if there is one, else through other nodes, and falls back to TLS to the owner. */
 function chunkNodeOf(client: NodeClient, rdma: RdmaPath | null, others: OtherNodes, counts: TransferCounts): ChunkNode {
-  const putElsewhere = async (id: Uint8Array, sealed: Uint8Array, deadlineMs: number): Promise<boolean> => {
+  const putElsewhere = async (id: Uint8Array, sealed: Uint8Array, deadlineMs: number): Promise<Uint8Array | null> => {
     const timeoutMs = firstTryMs(deadlineMs - performance.now());
     const put = await others.request(id, true, (other, signal) => other.call("chunkPut", { id }, { body: [sealed], timeoutMs, signal }));
-    if (put === null) return false;
-    const { receipt } = put.response;
-    return (await client.call("chunkStored", { id, receipt }, { timeoutMs: deadlineMs - performance.now() })).response.isStored;
+    // A copy, because a view would take its whole frame to the main thread.
+    return put === null ? null : Uint8Array.from(put.response.receipt);
   };
   return {
     beginMac: (bytes) => rdma?.beginMac(bytes) ?? null,
-    async put(id, sealed, timeoutMs, mac) {
+    async put(id, sealed, timeoutMs, mac, target) {
       const deadlineMs = performance.now() + timeoutMs;
-      if (rdma !== null && (await rdma.put(id, sealed, firstTryMs(timeoutMs), mac))) return;
-      if (rdma === null && sealed.length >= PUT_ELSEWHERE_MIN_BYTES && (await putElsewhere(id, sealed, deadlineMs))) {
+      if (rdma !== null && (await rdma.put(id, sealed, firstTryMs(timeoutMs), mac))) return null;
+      const goesElsewhere = rdma === null && target === "any" && sealed.length >= PUT_ELSEWHERE_MIN_BYTES;
+      const receipt = goesElsewhere ? await putElsewhere(id, sealed, deadlineMs) : null;
+      if (receipt !== null) {
         counts.byOtherNode(sealed.length);
-        return;
+        return receipt;
       }
       await client.call("chunkPut", { id }, { body: [sealed], timeoutMs: deadlineMs - performance.now() });
       counts.byTls(sealed.length);
+      return null;
     },
     async get(id, offset, into, timeoutMs) {
       const deadlineMs = performance.now() + timeoutMs;

@@ -17,8 +17,8 @@ import { type KeyMaterial, KeyRing } from "../crypto/key-ring.ts";
 import { ReplySlots, type ReplyWorkers } from "../process/reply-slots.ts";
 import { TransportError } from "../protocol/errors.ts";
 import type { TlsIdentity } from "../transport/transport.ts";
-import type { ChunkNode } from "./chunk-node.ts";
-import { ChunkPipeline, type PipelineBuffers, SMALL_BLOCKS_MAX } from "./chunk-pipeline.ts";
+import type { ChunkNode, PutTarget } from "./chunk-node.ts";
+import { ChunkPipeline, type PipelineBuffers, SMALL_BLOCKS_MAX, type Upload } from "./chunk-pipeline.ts";
 import { DataConnection, type NodeSettings } from "./data-connection.ts";
 import { rotatedFor } from "./fabric-candidates.ts";
 import { sumCounts, TransferCounts, type TransferTotals } from "./transfer-counts.ts";
@@ -66,6 +66,8 @@ export interface TransferPoolOptions {
   readonly node: NodeSettings;
   /** KeyRing.export(); copied. */
   readonly keys: KeyMaterial;
+  /** Presents a receipt to the tenant's owner. false: it was refused. Absent: put() uploads at the owner. */
+  readonly present?: (id: Uint8Array, receipt: Uint8Array, timeoutMs: number) => Promise<boolean>;
   /** A Worker was lost, or can't connect. */
   readonly onWarning?: (message: string) => void;
   /** false: no connection on the calling thread, everything goes to Workers. */
@@ -80,7 +82,7 @@ interface Waiting {
   readonly deadlineMs: number;
   readonly timeoutMs: number;
   attempts: number;
-  resolve(ref: ChunkRef | null): void;
+  resolve(upload: Upload | null): void;
   reject(error: Error): void;
 }
 
@@ -130,16 +132,33 @@ export class TransferPool implements ReplyWorkers {
    * meanwhile.
    * @throws NodeError, TransportError ("timeout" includes the wait for a Worker), RangeError
    */
+  async upload(
+    cells: ArrayLike<number>,
+    bytes: number,
+    timeoutMs: number,
+    under: ChunkKeyName | undefined,
+    target: PutTarget,
+  ): Promise<Upload> {
+    if (this.#inlineFits(cells.length)) return await this.#runInline((pipeline) => pipeline.put(cells, bytes, timeoutMs, under, target));
+    const upload = await this.#submit({ kind: "put", cells: Array.from(cells), bytes, under, target }, timeoutMs);
+    if (upload === null) throw new Error("a put returned no chunk reference");
+    return upload;
+  }
+
+  /** Like upload(), and resolves when the tenant's owner holds the chunk for the session. */
   async put(
     cells: ArrayLike<number>,
     bytes: number,
     timeoutMs = this.#options.node.requestTimeoutMs,
     under?: ChunkKeyName,
   ): Promise<ChunkRef> {
-    if (this.#inlineFits(cells.length)) return await this.putInline(cells, bytes, timeoutMs, under);
-    const ref = await this.#submit({ kind: "put", cells: Array.from(cells), bytes, under }, timeoutMs);
-    if (ref === null) throw new Error("a put returned no chunk reference");
-    return ref;
+    const { present } = this.#options;
+    const deadlineMs = performance.now() + timeoutMs;
+    if (present !== undefined) {
+      const { ref, receipt } = await this.upload(cells, bytes, timeoutMs, under, "any");
+      if (receipt === null || (await present(ref.id, receipt, deadlineMs - performance.now()))) return ref;
+    }
+    return (await this.upload(cells, bytes, deadlineMs - performance.now(), under, "owner")).ref;
   }
 
   /**
@@ -170,11 +189,6 @@ export class TransferPool implements ReplyWorkers {
     this.#options = { ...this.#options, node: { ...this.#options.node, tls } };
     this.#inline?.connection.useIdentity(tls);
     for (const thread of this.#threads) thread.useIdentity(tls);
-  }
-
-  /** put() on the calling thread, ignoring the concurrency limit. At most SMALL_BLOCKS_MAX blocks. */
-  async putInline(cells: ArrayLike<number>, bytes: number, timeoutMs: number, under?: ChunkKeyName): Promise<ChunkRef> {
-    return await this.#runInline((pipeline) => pipeline.put(cells, bytes, timeoutMs, under));
   }
 
   /** get() on the calling thread, ignoring the concurrency limit. At most SMALL_BLOCKS_MAX blocks. */
@@ -295,7 +309,7 @@ export class TransferPool implements ReplyWorkers {
     if (this.#state === "new") throw new Error("the transfer pool was not started");
   }
 
-  #submit(job: Job, timeoutMs: number): Promise<ChunkRef | null> {
+  #submit(job: Job, timeoutMs: number): Promise<Upload | null> {
     return new Promise((resolve, reject) => {
       this.#requireRunning();
       if (this.#threads.size === 0) throw new TransportError("closed", "all chunk workers have failed");
@@ -330,8 +344,8 @@ export class TransferPool implements ReplyWorkers {
     }
     waiting.attempts++;
     thread.run(waiting.job, waiting.kind, leftMs, {
-      done: (ref) => {
-        waiting.resolve(ref);
+      done: (upload) => {
+        waiting.resolve(upload);
         this.#dispatch();
       },
       failed: (error) => {

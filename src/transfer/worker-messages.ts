@@ -5,6 +5,8 @@ import type { KeyMaterial } from "../crypto/key-ring.ts";
 import { NodeError, TRANSPORT_ERROR_KINDS, TransportError, type TransportErrorKind } from "../protocol/errors.ts";
 import { NODE_ERRORS, type NodeErrorCode } from "../protocol/messages.ts";
 import type { TlsIdentity } from "../transport/transport.ts";
+import type { PutTarget } from "./chunk-node.ts";
+import type { Upload } from "./chunk-pipeline.ts";
 import type { NodeSettings } from "./data-connection.ts";
 
 export interface StartMessage {
@@ -26,6 +28,7 @@ export interface PutJob {
   readonly cells: readonly number[];
   readonly bytes: number;
   readonly under: ChunkKeyName | undefined;
+  readonly target: PutTarget;
 }
 
 export interface GetJob {
@@ -75,7 +78,7 @@ export interface ErrorMessage {
   readonly code: string;
 }
 
-export type JobOutcome = { readonly id: number; readonly ref: ChunkRef | null } | { readonly id: number; readonly error: ErrorMessage };
+export type JobOutcome = { readonly id: number; readonly upload: Upload | null } | { readonly id: number; readonly error: ErrorMessage };
 
 export type FromWorker =
   | { readonly kind: "ready" }

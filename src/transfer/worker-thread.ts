@@ -1,10 +1,10 @@
 /** TransferPool's handle on one chunk Worker. It sends jobs, collects results, and reports the thread's death. */
 
-import type { ChunkRef } from "../crypto/chunk-seal.ts";
 import { type KeyMaterial, wipeMaterial } from "../crypto/key-ring.ts";
 import { TransportError } from "../protocol/errors.ts";
 import type { TlsIdentity } from "../transport/transport.ts";
 import { workerUrl } from "../worker-url.ts";
+import type { Upload } from "./chunk-pipeline.ts";
 import {
   type FromWorker,
   type Job,
@@ -29,7 +29,7 @@ export function spawnChunkWorker(): WorkerLike {
 }
 
 export interface JobResult {
-  done(ref: ChunkRef | null): void;
+  done(upload: Upload | null): void;
   failed(error: Error): void;
   /** The thread died before it responded, and no longer touches the job's cells. */
   lost(): void;
@@ -142,7 +142,7 @@ export class WorkerThread {
       case "outcomes":
         for (const outcome of message.outcomes) {
           if ("error" in outcome) this.#settle(outcome.id)?.failed(unpackError(outcome.error));
-          else this.#settle(outcome.id)?.done(outcome.ref);
+          else this.#settle(outcome.id)?.done(outcome.upload);
         }
         break;
     }

@@ -244,6 +244,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
       workers,
       node: { ...link, knownStore: node.knownStore, rdma },
       keys: exported,
+      present: async (id, receipt, timeoutMs) => (await node.call("chunkStored", { id, receipt }, { timeoutMs })).response.isStored,
       onWarning: (message) => log.warn(message),
     });
     wipeMaterial(exported);

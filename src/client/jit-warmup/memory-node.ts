@@ -93,7 +93,7 @@ export class MemoryNode implements Transport, ChunkNode {
 
   readonly put: ChunkNode["put"] = (id, sealed) => {
     this.#chunks.set(byteText(id), sealed.slice());
-    return Promise.resolve();
+    return Promise.resolve(null);
   };
 
   readonly get: ChunkNode["get"] = (id, offset, into) => {

@@ -103,7 +103,7 @@ function storeOn(node: MemoryNode, keys: KeyRing, lifecycle: Lifecycle): Content
   const arena = new BlockArena(ARENA_MIN_BYTES);
   const pipeline = new ChunkPipeline({ arena: arena.memory, keys, node, buffers: { large: 0, small: 1 } });
   const transfer = guardedTransfer(lifecycle, {
-    put: (cells, bytes, under, timeoutMs) => pipeline.put(cells, bytes, timeoutMs, under),
+    put: async (cells, bytes, under, timeoutMs) => (await pipeline.put(cells, bytes, timeoutMs, under)).ref,
     get: (ref, first, cells, timeoutMs) => pipeline.get(ref, first, cells, timeoutMs),
   });
   return new ContentStore(
