@@ -4,68 +4,26 @@ import { randomBytes } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { AwsClient } from "aws4fetch";
-import { cachedDirectory } from "../../scripts/debian/cache.ts";
 import { ObjectChunkStores } from "../../src/node/chunks/objects/object-chunk-stores.ts";
 import { S3Place } from "../../src/node/chunks/s3/s3-place.ts";
 import { chunkStoreConformance, codeOf } from "../../src/node/chunks/testing/conformance.ts";
-import { until } from "../support/deadline.ts";
-import { freePorts } from "../support/free-port.ts";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { BUCKET, startMinio, startSeaweedfs } from "../support/stores/conda-s3.ts";
 import { bucketClient, createBucket, type S3Server, s3BucketSuite } from "../support/stores/s3-buckets.ts";
 
 const TIMEOUT_MS = 900_000;
 setDefaultTimeout(TIMEOUT_MS);
 afterAll(cleanUp);
 
-const PACKAGES = ["minio-server", "seaweedfs"];
-const BUCKET = "kiseki";
-const environment = { AWS_ACCESS_KEY_ID: "kiseki-test", AWS_SECRET_ACCESS_KEY: "kiseki-test-secret" };
-
-async function program(name: string): Promise<string> {
-  const directory = await cachedDirectory("conda-s3", PACKAGES.join(" "), async (into) => {
-    await runOk("micromamba", ["create", "-y", "-p", join(into, "env"), "-c", "conda-forge", ...PACKAGES], { timeoutMs: TIMEOUT_MS });
-  });
-  return join(directory, "env/bin", name);
-}
-
-async function minio(port: number) {
-  const env = {
-    MINIO_ROOT_USER: environment.AWS_ACCESS_KEY_ID,
-    MINIO_ROOT_PASSWORD: environment.AWS_SECRET_ACCESS_KEY,
-    MINIO_UPDATE: "off",
-    MINIO_BROWSER: "off",
-    HOME: tempDirectory("home-"),
-  };
-  return Bun.spawn([await program("minio"), "server", tempDirectory("minio-"), "--address", `127.0.0.1:${port}`], {
-    env,
-    stderr: "ignore",
-  });
-}
-
-async function seaweedfs(port: number) {
-  const names = ["master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc"];
-  const ports = (await freePorts(names.length)).map((free, i) => `-${names[i]}=${free}`);
-  const directory = tempDirectory("seaweed-");
-  const options = ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", `-dir=${directory}`, "-master.volumeSizeLimitMB=64", "-volume.max=100"];
-  const s3 = ["-s3", `-s3.port=${port}`, "-s3.port.iceberg=0", "-master.telemetry=false"];
-  return Bun.spawn([await program("weed"), "server", ...options, ...ports, ...s3], { cwd: directory, env: environment, stderr: "ignore" });
-}
-
 describe.each([
-  ["MinIO", minio],
-  ["SeaweedFS", seaweedfs],
+  ["MinIO", startMinio],
+  ["SeaweedFS", startSeaweedfs],
 ])("%s", (name, start) => {
   let server: S3Server;
-  let child: Bun.Subprocess;
+  let environment: S3Server["environment"];
   beforeAll(async () => {
-    const [port] = await freePorts(1);
-    server = { endpoint: `http://127.0.0.1:${port}`, environment };
-    child = await start(port);
-    await until(async () => (await codeOf(createBucket(server, BUCKET))) === "done", `${name} to start`);
-  });
-  afterAll(async () => {
-    child.kill("SIGKILL");
-    await child.exited;
+    server = await start();
+    ({ environment } = server);
   });
 
   let stores = 0;
