@@ -8,6 +8,7 @@
  *   tenant.ts     one tenant's namespaces, commit path and chunks; tenant/registry.ts holds all tenants
  *   metadata/     records in SQLite, behind a journal
  *   chunks/       chunks on a local disk, in Ceph or in S3; fabric/ moves them by RDMA
+ *   chunk-server/ transfers chunks for any tenant, without its metadata
  *   cluster/      ownership, replication and failover through etcd
  *   maintenance/  garbage collection and scrubbing; recovery/ decides whether deleting is safe
  *
@@ -26,11 +27,14 @@ import type { RequestOf } from "../protocol/messages.ts";
 import { FairScheduler } from "../transport/rpc-server/fair-scheduler.ts";
 import type { Transport } from "../transport/transport.ts";
 import { AuditLog } from "./audit/audit-log.ts";
+import type { ChunkServices } from "./chunk-server/chunk-connection.ts";
+import { ChunkServer } from "./chunk-server/chunk-server.ts";
+import { NodeAuthority } from "./chunk-server/node-authority.ts";
 import type { ChunkStores } from "./chunks/chunk-store.ts";
 import { DiskShare } from "./chunks/local/disk-share.ts";
 import { type ChunkStoreOptions, openChunkStores } from "./chunks/open-stores.ts";
 import { readPlace } from "./chunks/place-file.ts";
-import { ChunkProxy } from "./cluster/chunks/chunk-proxy.ts";
+import { Receipts } from "./cluster/chunks/receipts.ts";
 import type { ClusterFile } from "./cluster/cluster-file.ts";
 import { ClusterMember } from "./cluster/cluster-member.ts";
 import { Hosting, type HostingParts } from "./cluster/membership/hosting.ts";
@@ -131,8 +135,9 @@ export class StorageNode implements NodeServices {
   readonly #logger: NodeLogger;
   readonly admission: AdmissionControl;
   rdma: RdmaService | null = null;
-  readonly proxy: ChunkProxy | null;
-  readonly replicaReads: ReplicaReads | null;
+  readonly receipts: Receipts;
+  readonly authority: NodeAuthority;
+  readonly chunkServices: ChunkServices | null;
   #control: NodeControl | null = null;
   readonly #listener: NodeListener;
   readonly #stopping = new AbortController();
@@ -177,8 +182,9 @@ export class StorageNode implements NodeServices {
     this.database = database;
     this.member = member;
     this.keys = member?.keys ?? database;
-    this.proxy = member && new ChunkProxy({ version: options.version, member, stores: chunks, limits });
-    this.replicaReads = member && new ReplicaReads(engine, member);
+    this.receipts = new Receipts(member?.file ?? null);
+    const { version, keys, receipts } = this;
+    this.authority = new NodeAuthority({ cluster, version, keys, limits, receipts, engine, tenants, member });
     this.policy = new PolicyStore(directory.policy, options.logger);
     this.sessions = new Sessions(member?.sessions ?? database, tenants, options.logger, options.sessionTimeoutMs ?? SESSION_TIMEOUT_MS);
     this.#scrubber = new Scrubber({
@@ -218,6 +224,15 @@ export class StorageNode implements NodeServices {
     const { sessions, audit } = this;
     this.grants = new Grants({ revoked, sessions, audit, logger });
     this.grantRegistry = new GrantRegistry({ records, revoked, shared, time: new ProvenTime(directory.provenTime), logger });
+    const replicaReads = member && new ReplicaReads(engine, member);
+    this.chunkServices = replicaReads && {
+      server: new ChunkServer({ authority: this.authority.open(), stores: chunks }),
+      scheduler,
+      admission: this.admission,
+      audit,
+      ending: (grant) => this.grants.ending(grant),
+      readSnapshot: (client, op, request) => replicaReads.read(client, op, request),
+    };
     this.#listener = new NodeListener(this, options, this.#revoked, this.#stopping.signal);
     this.migrations = new Migrations(database, this.collector, options.logger);
   }
@@ -476,6 +491,7 @@ export class StorageNode implements NodeServices {
     } finally {
       if (this.keys.isShredded(name)) {
         this.#logger.warn({ tenant: name }, "tenant shredded: its keys are destroyed; its data is deleted when the node starts again");
+        this.authority.changed(name);
         this.sessions.endAll(name);
         try {
           recordShredded(this.#directory.pki, name);
@@ -511,7 +527,7 @@ export class StorageNode implements NodeServices {
     this.sessions.close();
     this.#endLimitsWatch();
     for (const { chunks } of this.#tenants.byName.values()) chunks.close();
-    this.proxy?.close();
+    this.chunkServices?.server.close();
     await this.#chunks.close();
     // Before the last checkpoints, which may need its space.
     this.reserve.close();

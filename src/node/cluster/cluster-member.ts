@@ -5,7 +5,7 @@
  *   membership/    a watched copy of etcd (cluster-state.ts), this node's lease (node-lease.ts), and failover (ownership.ts)
  *   replication/   the owner's writes to etcd (tenant-log.ts), which replicas read (log-reader.ts) and apply (shard-logs.ts)
  *   grants/        revocations and the records of grants, which every node has
- *   chunks/        fenced deletions, and transfers through nodes other than the owner
+ *   chunks/        fenced deletions, and the receipts for uploads through other nodes
  *   recovery/      detects a lost or restored etcd, and rebuilds it; import/ brings in a single node's data
  *
  * Each client request passes through response(). A node that does not own the tenant redirects it. The owner handles it locally, and holds
@@ -23,7 +23,6 @@ import { Findings } from "../maintenance/findings.ts";
 import type { SharedLogs } from "../metadata/sqlite/engine.ts";
 import type { SessionStore } from "../sessions/sessions.ts";
 import { ChunkDeletions } from "./chunks/chunk-deletions.ts";
-import { Receipts } from "./chunks/receipts.ts";
 import type { ClusterFile } from "./cluster-file.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 import { GrpcError, isAccessDenied, isOutOfSpace } from "./etcd/grpc.ts";
@@ -62,6 +61,9 @@ const ANNOUNCE_DELAY_MS = 200;
 /** Retry delay for getting a new lease. */
 const REJOIN_MS = 200;
 
+/** The kinds of keys whose changes chunk servers must learn of. */
+const TENANT_FACT_KINDS: ReadonlySet<string | undefined> = new Set(["ns", "kept", "renamed", "shredded"]);
+
 export interface ClusterHost extends TenantHost, CopiesHost {
   follow(tenant: string, namespace: string): Promise<void>;
   /** Forgets the applied delta ids of a session that has ended. */
@@ -95,7 +97,6 @@ export interface ClusterMemberOptions {
 export class ClusterMember {
   readonly file: ClusterFile;
   readonly deletions: ChunkDeletions;
-  readonly receipts: Receipts;
   readonly keeping: KeepingParts;
   readonly monitor: ClusterMonitor;
   readonly findings: Findings;
@@ -130,6 +131,7 @@ export class ClusterMember {
   #isRejoining = false;
   #started = false;
   #stopped = false;
+  #onTenantChange: (tenant: string) => void = () => {};
 
   constructor(options: ClusterMemberOptions, database: NodeDatabase, host: ClusterHost) {
     const { file, node, logger } = options;
@@ -224,7 +226,6 @@ export class ClusterMember {
     const sharing = { etcd, prefix: this.#prefix, state: this.#state, logger };
     this.#files = new SharedFiles({ ...sharing, directory: options.directory });
     this.grants = new SharedGrants({ ...sharing, revoked: options.revoked, records: options.records });
-    this.receipts = new Receipts(file);
     this.deletions = new ChunkDeletions(
       this.#state,
       (tenant) => this.#ownership.logOf(tenant),
@@ -284,6 +285,21 @@ export class ClusterMember {
   /** The newest etcd revision that this node has seen. */
   get revision(): number {
     return this.#state.revision;
+  }
+
+  /** How long this node's lease is certain to last; 0 or less: it is cut off from etcd. */
+  get leaseMs(): number {
+    return this.#lease.remainingMs;
+  }
+
+  /** The name numbers of the tenant's renamed chunks, by hexadecimal id. */
+  renamedChunks(tenant: string): [id: string, number: number][] {
+    return [...this.#state.below(`renamed/${tenant}/`)].map(([id, number]) => [id, Number(number)]);
+  }
+
+  /** `onChange` is called when a tenant's namespaces or chunk names change, when it is shredded, and when this node loses its lease. */
+  watchTenants(onChange: (tenant: string) => void): void {
+    this.#onTenantChange = onChange;
   }
 
   /** Whether this node is a replica with an intact copy of the namespace, which is not deleted. */
@@ -455,6 +471,7 @@ export class ClusterMember {
   /** The lease has expired, so other nodes may own this node's tenants. */
   async #rejoin(): Promise<void> {
     for (const tenant of this.#ownership.tenants) this.#ownership.lose(tenant);
+    for (const [tenant] of this.#state.below("tenant/")) this.#onTenantChange(tenant);
     this.#options.logger.warn({}, "the etcd lease was not renewed in time: this node stops serving until etcd is reachable");
     // A lease that is granted during a rejoin can end, too. Two loops would keep revoking each other's lease.
     if (this.#isRejoining) return;
@@ -489,6 +506,7 @@ export class ClusterMember {
     const [kind, name = ""] = event.key.split("/");
     if (event.key.startsWith(MIRROR_PREFIX)) this.grants.changed(event.key);
     if (kind === "file") this.#files.changed(event.key.slice("file/".length));
+    if (TENANT_FACT_KINDS.has(kind)) this.#onTenantChange(name);
     if (kind === "corrupt") this.#corrupt.changed(event);
     if (kind === "owner") this.#ownership.changed(name);
     if (kind === "owner" || kind === "node") this.#announceToClients();

@@ -4,7 +4,6 @@
  *   grant.ts          one grant, from its certificate (pki/grant-scope.ts)
  *   grant-registry.ts records, listings and revocation; proven-time.ts decides when to forget a grant
  *   scope-rules.ts    the rule for each request
- *   replica-rules.ts  the same, at a node that does not own the tenant
  *   grant-access.ts   the namespaces and chunks that a grant reaches
  *   grant-space.ts    bounds its credit and its uncommitted uploads
  *   recall-budget.ts  bounds the time that writers wait for a read-only holder
@@ -38,6 +37,12 @@ interface GrantsParts {
   readonly logger: NodeLogger;
 }
 
+/** Why the grant is no longer valid, or null. */
+function endingOf({ serial, expiresAtMs }: GrantValidity, revoked: Pick<RevokedList, "horizonMs" | "has">): string | null {
+  if (Date.now() > expiresAtMs || expiresAtMs <= revoked.horizonMs) return "the grant has expired";
+  return revoked.has(serial) ? "the grant was revoked" : null;
+}
+
 export class Grants {
   readonly #parts: GrantsParts;
   readonly #bySerial = new Map<string, Grant>();
@@ -57,9 +62,8 @@ export class Grants {
   }
 
   /** Why the grant is no longer valid, or null. */
-  ending({ serial, expiresAtMs }: GrantValidity): string | null {
-    if (Date.now() > expiresAtMs || expiresAtMs <= this.#parts.revoked.horizonMs) return "the grant has expired";
-    return this.#parts.revoked.has(serial) ? "the grant was revoked" : null;
+  ending(grant: GrantValidity): string | null {
+    return endingOf(grant, this.#parts.revoked);
   }
 
   /** Call before a connection joins or creates a session. A null `grant` is the tenant's own certificate. @throws NodeError */

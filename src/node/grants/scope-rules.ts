@@ -1,7 +1,7 @@
 /**
  * What a grant may do with each request. The table's type lists every operation, so a new one does not compile without a rule; choose
  * `denied` unless a mount needs it. A rule refuses the request, responds itself, or passes it on, possibly narrowed.
- * The few requests that nodes other than the owner serve are in replica-rules.ts.
+ * Chunk-only connections have their own rules, in ../chunk-server/.
  */
 import type { MaybePromise } from "../../maybe-promise.ts";
 import type { DeclaredLocks, Delta, InodeWant, RequestOf } from "../../protocol/messages.ts";

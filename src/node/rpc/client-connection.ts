@@ -4,7 +4,7 @@
  * listener.ts accepts the connection, admission.ts decides whether the peer may connect, and authorization.ts reads its tenant from its
  * certificate. The first request must be hello (handshake.ts), which binds the connection to a session. Each later request goes to its
  * handler in handlers/; in a cluster, only while this node owns the tenant. Local commands use control.ts instead.
- * A grant's request first passes its rule in ../grants/scope-rules.ts.
+ * A grant's request first passes its rule in ../grants/scope-rules.ts. A chunk-only connection is handed to ../chunk-server/ at its hello.
  *
  * The handshake and the handlers share a ConnectionState (connection-state.ts), and reach the rest of the node through node-services.ts.
  * certificate-watch.ts closes the connections of revoked certificates.
@@ -14,14 +14,12 @@ import type { MaybePromise } from "../../maybe-promise.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { DISCOVER_TTL_MS, LEASE_MS } from "../../protocol/limits.ts";
 import type { RequestOf } from "../../protocol/messages.ts";
-import { isSnapshotRead, type SnapshotReadOp } from "../../protocol/model/snapshots.ts";
 import type { ClientOpName, FrameHandler, FrameSession, HandlerTable, Reply } from "../../transport/rpc-server/frame-server.ts";
 import type { AuditedPeer } from "../audit/audit-log.ts";
 import { describeRequest, isAudited, isRedirection, isRefusal } from "../audit/audited-requests.ts";
+import { ChunkConnection } from "../chunk-server/chunk-connection.ts";
 import { ScopeError } from "../grants/grant-access.ts";
-import { requireAtReplica } from "../grants/replica-rules.ts";
 import { isDenied, serveInScope } from "../grants/scope-rules.ts";
-import { nodeCounts } from "../monitoring/node-counts.ts";
 import type { PeerRole } from "./authorization.ts";
 import { ConnectionState } from "./connection-state.ts";
 import { adminHandlers } from "./handlers/admin.ts";
@@ -33,7 +31,7 @@ import { readHandlers } from "./handlers/reads.ts";
 import { sessionHandlers } from "./handlers/session.ts";
 import { withSnapshots } from "./handlers/snapshots.ts";
 import { writeHandlers } from "./handlers/writes.ts";
-import { hello, helloForChunks } from "./handshake.ts";
+import { hello } from "./handshake.ts";
 import { requireKeySupport } from "./namespace-epochs.ts";
 import type { NodeServices } from "./node-services.ts";
 
@@ -41,6 +39,8 @@ export class ClientConnection implements FrameHandler {
   readonly #state: ConnectionState;
   readonly #table: HandlerTable;
   readonly #who: AuditedPeer;
+  /** Serves all requests, once the client has asked for a chunk-only connection. */
+  #chunks: ChunkConnection | null = null;
 
   constructor(services: NodeServices, role: PeerRole | NodeError, who: AuditedPeer) {
     this.#who = who;
@@ -64,6 +64,8 @@ export class ClientConnection implements FrameHandler {
   }
 
   handle<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array, requestId: number): MaybePromise<Reply<O>> {
+    if (op === "hello" && (request as RequestOf<"hello">).role === "chunks") this.#chunks ??= this.#openForChunks();
+    if (this.#chunks !== null) return this.#chunks.handle(op, request, body);
     const isLogged = isAudited(op, request);
     // The tenant's own data requests are the hot path, and only fail in ways that need no audit.
     if (!isLogged && this.#state.grant === null && this.#state.hasGreeted && !isDenied(op))
@@ -84,31 +86,31 @@ export class ClientConnection implements FrameHandler {
     }
   }
 
+  /** @throws NodeError "bad_request" */
+  #openForChunks(): ChunkConnection {
+    const { services, tenantName, grant, frames } = this.#state;
+    if (services.chunkServices === null)
+      throw new NodeError("bad_request", "chunk-only connections require a cluster, and this node is standalone");
+    if (this.#state.hasGreeted) throw new NodeError("bad_request", "hello was already sent on this connection");
+    const client = tenantName instanceof NodeError ? tenantName : { tenant: tenantName, grant };
+    const chunks = new ChunkConnection(services.chunkServices, client, this.#who);
+    if (frames !== null) chunks.attach(frames);
+    return chunks;
+  }
+
   #audit(op: ClientOpName, request: RequestOf<ClientOpName>, error: unknown): void {
     const { services, frames } = this.#state;
     services.audit.write({ who: this.#who, from: frames?.connection.remoteAddress ?? "", ...describeRequest(op, request, error) });
   }
 
   #handle<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array, requestId: number): MaybePromise<Reply<O>> {
-    const { services, tenantName, greeted, frames, isForChunks, grant } = this.#state;
+    const { services, tenantName, greeted, frames, grant } = this.#state;
     if (tenantName instanceof NodeError) throw tenantName;
     const ending = grant === null ? null : services.grants.ending(grant);
     if (ending !== null) throw new ScopeError("not_authorized", ending);
     if (services.keys.isShredded(tenantName))
       throw new NodeError("key_revoked", `tenant ${tenantName} was shredded: its keys are destroyed`);
-    const { proxy, member, replicaReads } = services;
-    const opensForChunks = op === "hello" && (request as RequestOf<"hello">).role === "chunks";
-    // The grant may have been revoked meanwhile. After this code a client turns to the owner.
-    if (grant !== null && (opensForChunks || isForChunks) && member?.monitor.hasLease === false)
-      throw new NodeError("not_found", "this node is cut off from etcd, and serves no grants");
-    if (opensForChunks) return helloForChunks(this.#state, tenantName) as Reply<O>;
-    if (isForChunks && proxy !== null && replicaReads !== null) {
-      const serve = (): MaybePromise<Reply<ClientOpName>> =>
-        isSnapshotRead(op, request)
-          ? replicaReads.handle<SnapshotReadOp>(tenantName, op, request as RequestOf<SnapshotReadOp>, body, requestId)
-          : proxy.handle(tenantName, op, request, body, grant, replicaReads);
-      return (grant === null ? serve() : requireAtReplica(grant, replicaReads, op, request).then(serve)) as MaybePromise<Reply<O>>;
-    }
+    const { member } = services;
     if (op !== "hello") {
       if (greeted === null) throw new NodeError("session_lost", "the first request must be hello");
       greeted.session?.heard(frames);
@@ -140,12 +142,8 @@ export class ClientConnection implements FrameHandler {
   }
 
   onResponded(op: ClientOpName, ms: number, error: string | null, receivedBytes: number, sentBytes: number): void {
-    const { greeted, isForChunks } = this.#state;
-    if (isForChunks && error === null && receivedBytes + sentBytes > 0) {
-      nodeCounts.carriedChunks++;
-      nodeCounts.carriedInBytes += receivedBytes;
-      nodeCounts.carriedOutBytes += sentBytes;
-    }
+    this.#chunks?.onResponded(op, ms, error, receivedBytes, sentBytes);
+    const { greeted } = this.#state;
     if (greeted === null) return;
     greeted.tenant.times.of(op).ended(ms, error, receivedBytes + sentBytes);
     const { session } = greeted;
@@ -156,7 +154,7 @@ export class ClientConnection implements FrameHandler {
   }
 
   get hasGreeted(): boolean {
-    return this.#state.hasGreeted;
+    return this.#chunks?.hasGreeted ?? this.#state.hasGreeted;
   }
 
   /** Announces a membership change. A client that misses it learns of it at its next hello. */
@@ -168,6 +166,7 @@ export class ClientConnection implements FrameHandler {
   }
 
   onClose(): void {
+    this.#chunks?.onClose();
     this.#state.close();
   }
 }

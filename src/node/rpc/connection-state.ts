@@ -28,8 +28,6 @@ export class ConnectionState {
   readonly grant: Grant | null;
   frames: FrameSession | null = null;
   greeted: Greeted | null = null;
-  /** The connection only transfers chunks. */
-  isForChunks = false;
   #isClosed = false;
   /** Admission control has counted the connection for its tenant. */
   #isCounted = false;
@@ -44,7 +42,7 @@ export class ConnectionState {
   }
 
   get hasGreeted(): boolean {
-    return this.greeted !== null || this.isForChunks;
+    return this.greeted !== null;
   }
 
   get isClosed(): boolean {

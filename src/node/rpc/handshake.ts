@@ -11,23 +11,6 @@ import type { ConnectionState } from "./connection-state.ts";
 import { requireKeySupport } from "./namespace-epochs.ts";
 import type { NodeServices } from "./node-services.ts";
 
-/** Opens a chunk-only connection. It has no session, and any node of a cluster serves it. */
-export function helloForChunks(connection: ConnectionState, tenant: string): Reply<"hello"> {
-  const { proxy, scheduler } = connection.services;
-  if (proxy === null || connection.hasGreeted)
-    throw new NodeError(
-      "bad_request",
-      proxy === null
-        ? "chunk-only connections require a cluster, and this node is standalone"
-        : "hello was already sent on this connection",
-    );
-  const response = proxy.hello(tenant);
-  connection.countFor(tenant);
-  connection.isForChunks = true;
-  connection.frames?.greeted(scheduler.tenantQueue(tenant));
-  return { response };
-}
-
 /** Binds the connection to its tenant and its session. */
 export async function hello(connection: ConnectionState, request: RequestOf<"hello">): Promise<Reply<"hello">> {
   const { sessionId, role } = request;

@@ -3,9 +3,9 @@ import type { MaybePromise } from "../../maybe-promise.ts";
 import type { RequestOf } from "../../protocol/messages.ts";
 import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
-import type { ChunkProxy } from "../cluster/chunks/chunk-proxy.ts";
+import type { ChunkServices } from "../chunk-server/chunk-connection.ts";
+import type { Receipts } from "../cluster/chunks/receipts.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
-import type { ReplicaReads } from "../cluster/replication/replica-reads.ts";
 import type { DiskReserve } from "../datadir/disk-reserve.ts";
 import type { RdmaService } from "../fabric/rdma-service.ts";
 import type { GrantRegistry } from "../grants/grant-registry.ts";
@@ -46,11 +46,10 @@ export interface NodeServices {
     recoveredSince(id: Uint8Array, tenant: string, namespace: string): number | null;
   };
   /** null outside a cluster. */
-  readonly member: Pick<ClusterMember, "monitor" | "response" | "addresses" | "members" | "receipts"> | null;
+  readonly member: Pick<ClusterMember, "monitor" | "response" | "addresses" | "members"> | null;
   /** Serves chunk-only connections; null outside a cluster. */
-  readonly proxy: Pick<ChunkProxy, "hello" | "handle"> | null;
-  /** Serves snapshots on those connections. */
-  readonly replicaReads: Pick<ReplicaReads, "handle" | "copyOf"> | null;
+  readonly chunkServices: ChunkServices | null;
+  readonly receipts: Receipts;
   /** null: no fabric. */
   readonly rdma: Pick<RdmaService, "offers" | "open"> | null;
   readonly limits: Pick<LimitsStore, "of" | "change">;

@@ -15,6 +15,7 @@ import type { ClusterFile } from "../cluster-file.ts";
 
 /** A client presents a receipt at once, so this only has to cover the nodes' clock skew. */
 const LIFE_MS = 600_000;
+const KEY_BYTES = 32;
 const MAC_BYTES = 16;
 /** The most that fits into a number. */
 const SPENT_KEY_BYTES = 6;
@@ -27,8 +28,12 @@ export class Receipts {
   #spentBefore = new Set<number>();
   #generationEndMs = 0;
 
-  constructor({ ca, instance }: Pick<ClusterFile, "ca" | "instance">) {
-    this.#key = new Uint8Array(hkdfSync("sha256", ca.key, Buffer.from(instance, "hex"), "kiseki chunk receipts", 32));
+  /** `cluster`: null on a single node, whose receipts are valid until it stops. */
+  constructor(cluster: Pick<ClusterFile, "ca" | "instance"> | null) {
+    this.#key =
+      cluster === null
+        ? crypto.getRandomValues(new Uint8Array(KEY_BYTES))
+        : new Uint8Array(hkdfSync("sha256", cluster.ca.key, Buffer.from(cluster.instance, "hex"), "kiseki chunk receipts", KEY_BYTES));
   }
 
   #mac(tenant: string, id: Uint8Array, plain: Uint8Array): Buffer {

@@ -42,6 +42,11 @@ export class NodeLease {
     return performance.now() < this.#validUntilMs;
   }
 
+  /** How long it is certain to last; 0 or less: it is not valid. */
+  get remainingMs(): number {
+    return this.#validUntilMs - performance.now();
+  }
+
   /** Whether the keys under this lease still exist. A later lease says nothing about an earlier one. */
   holds(id: bigint): boolean {
     return id === this.#id && this.isValid;

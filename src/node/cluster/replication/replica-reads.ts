@@ -3,17 +3,21 @@
  * the log, so no read needs the owner or etcd. For anything else, and from a corrupt copy, the response is "not_found", and the client asks
  * the owner.
  */
-import type { MaybePromise } from "../../../maybe-promise.ts";
+import type { GrantScope } from "../../../pki/grant-scope.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import type { RequestOf } from "../../../protocol/messages.ts";
 import { parseSnapshotAddress, type SnapshotReadOp } from "../../../protocol/model/snapshots.ts";
 import type { HandlerTable, Reply } from "../../../transport/rpc-server/frame-server.ts";
-import type { MetadataEngine, Shard } from "../../metadata/engine.ts";
+import type { ChunkClient } from "../../chunk-server/chunk-authority.ts";
+import { ScopeError } from "../../grants/grant-access.ts";
+import type { MetadataEngine } from "../../metadata/engine.ts";
 import { nodeCounts } from "../../monitoring/node-counts.ts";
 import { snapshotReadHandlers } from "../../rpc/handlers/snapshot-reads.ts";
 import type { ClusterMember } from "../cluster-member.ts";
 
 type Handlers = Pick<HandlerTable, SnapshotReadOp>;
+
+const NO_BODY = new Uint8Array(0);
 
 export class ReplicaReads {
   readonly #engine: Pick<MetadataEngine, "open">;
@@ -26,14 +30,20 @@ export class ReplicaReads {
     this.#member = member;
   }
 
-  handle<O extends SnapshotReadOp>(tenant: string, op: O, request: RequestOf<O>, body: Uint8Array, id: number): MaybePromise<Reply<O>> {
+  /** @throws NodeError */
+  async read<O extends SnapshotReadOp>({ tenant, grant }: ChunkClient, op: O, request: RequestOf<O>): Promise<Reply<O>> {
+    if (grant !== null) await this.#requireGranted(grant.scope, request.ns);
     const handlers = this.#handlers.get(tenant) ?? this.#handlersOf(tenant);
-    return handlers[op](request, body, id);
+    return await handlers[op](request, NO_BODY, 0);
   }
 
-  /** null: this node is no replica, or has no usable copy. */
-  async copyOf(tenant: string, namespace: string): Promise<Shard | null> {
-    return this.#member.follows(tenant, namespace) ? await this.#engine.open(tenant, namespace) : null;
+  /** @throws NodeError "not_found" */
+  async #requireGranted({ tenant, namespaces }: GrantScope, text: string): Promise<void> {
+    const address = parseSnapshotAddress(text);
+    const entry = namespaces.find(({ ns, snapshot }) => ns === address?.ns && (snapshot === null || snapshot === address.id));
+    if (entry === undefined) throw new ScopeError("not_found", `no namespace ${text}`);
+    const copy = this.#member.follows(tenant, entry.ns) ? await this.#engine.open(tenant, entry.ns) : null;
+    if (copy === null || (await copy.state()).id.toHex() !== entry.id) throw new NodeError("not_found", `this node has no copy of ${text}`);
   }
 
   #handlersOf(tenant: string): Handlers {

@@ -16,7 +16,7 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
       return { response: { existed, receipt: new Uint8Array(0) } };
     },
     chunkStored: async ({ id, receipt }) => {
-      const stored = services.member?.receipts.check(connection.tenant.name, id, receipt) ?? null;
+      const stored = services.receipts.check(connection.tenant.name, id, receipt);
       if (stored === null) return { response: { isStored: false } };
       const access = connection.greeted?.access ?? null;
       const bound = access === null ? undefined : await access.space();

@@ -1,0 +1,142 @@
+/**
+ * One chunk-only connection (hello with the role "chunks"). It has no session. The process that accepts it must call `closeIfEnded`
+ * regularly, and close it when its certificate is revoked.
+ */
+import type { MaybePromise } from "../../maybe-promise.ts";
+import { NodeError } from "../../protocol/errors.ts";
+import type { RequestOf } from "../../protocol/messages.ts";
+import { isSnapshotRead, type SnapshotReadOp } from "../../protocol/model/snapshots.ts";
+import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
+import type { ClientOpName, FrameHandler, FrameSession, Reply } from "../../transport/rpc-server/frame-server.ts";
+import type { AuditedPeer, AuditLog } from "../audit/audit-log.ts";
+import { describeRequest, isAudited, isRefusal } from "../audit/audited-requests.ts";
+import type { GrantValidity } from "../grants/grant.ts";
+import { ScopeError } from "../grants/grant-access.ts";
+import { nodeCounts } from "../monitoring/node-counts.ts";
+import type { AdmissionControl } from "../rpc/admission.ts";
+import { chunkReply } from "../rpc/handlers/chunk-reply.ts";
+import { DONE, then } from "../rpc/handlers/replies.ts";
+import type { ChunkClient } from "./chunk-authority.ts";
+import type { ChunkServer } from "./chunk-server.ts";
+
+/** The parts of a process that its chunk-only connections use. */
+export interface ChunkServices {
+  readonly server: ChunkServer;
+  readonly scheduler: FairScheduler;
+  readonly admission: Pick<AdmissionControl, "greeted" | "tenantLeft">;
+  readonly audit: Pick<AuditLog, "write">;
+  /** Why the grant is no longer valid, or null. */
+  ending(grant: GrantValidity): string | null;
+  /** Absent in a child process, which has no metadata. @throws NodeError */
+  readSnapshot?(client: ChunkClient, op: SnapshotReadOp, request: RequestOf<SnapshotReadOp>): Promise<Reply<SnapshotReadOp>>;
+}
+
+export class ChunkConnection implements FrameHandler {
+  readonly reuseBodies = true;
+  readonly isUnauthenticated = true;
+  readonly #services: ChunkServices;
+  readonly #client: ChunkClient | NodeError;
+  readonly #who: AuditedPeer;
+  #frames: FrameSession | null = null;
+  #hasGreeted = false;
+  #isClosed = false;
+
+  /** `client`: an error if the certificate is refused. */
+  constructor(services: ChunkServices, client: ChunkClient | NodeError, who: AuditedPeer) {
+    this.#services = services;
+    this.#client = client;
+    this.#who = who;
+  }
+
+  attach(frames: FrameSession): void {
+    this.#frames = frames;
+  }
+
+  get hasGreeted(): boolean {
+    return this.#hasGreeted;
+  }
+
+  handle<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array): MaybePromise<Reply<O>> {
+    const failed = (error: unknown): never => {
+      if (isRefusal(error) || isAudited(op, request)) {
+        const from = this.#frames?.connection.remoteAddress ?? "";
+        this.#services.audit.write({ who: this.#who, from, ...describeRequest(op, request, error) });
+      }
+      throw error;
+    };
+    try {
+      const reply = this.#handle(op, request, body) as MaybePromise<Reply<O>>;
+      return reply instanceof Promise ? reply.catch(failed) : reply;
+    } catch (error) {
+      return failed(error);
+    }
+  }
+
+  #handle(op: ClientOpName, request: RequestOf<ClientOpName>, body: Uint8Array): MaybePromise<Reply<ClientOpName>> {
+    const client = this.#client;
+    if (client instanceof NodeError) throw client;
+    const ending = this.#ending;
+    if (ending !== null) throw new ScopeError("not_authorized", ending);
+    if (op === "hello") return this.#hello(client, request as RequestOf<"hello">);
+    if (!this.#hasGreeted) throw new NodeError("session_lost", "the first request must be hello");
+    const { server } = this.#services;
+    switch (op) {
+      case "ping":
+      case "bye":
+        return then(server.requireServed(client), () => DONE);
+      case "chunkPut":
+        return server.put(client, (request as RequestOf<"chunkPut">).id, body).then((response) => ({ response }));
+      case "chunkGet":
+        return this.#get(client, request as RequestOf<"chunkGet">);
+      default:
+        if (isSnapshotRead(op, request)) return this.#readSnapshot(client, op as SnapshotReadOp, request as RequestOf<SnapshotReadOp>);
+        throw new ScopeError("not_authorized", "a chunk connection accepts only chunks and snapshots");
+    }
+  }
+
+  async #hello(client: ChunkClient, { role }: RequestOf<"hello">): Promise<Reply<"hello">> {
+    const { server, admission, scheduler } = this.#services;
+    if (role !== "chunks") throw new NodeError("bad_request", "this is the port of a chunk server; use the address of its node");
+    const response = await server.hello(client);
+    if (this.#isClosed) throw new NodeError("session_lost", "the connection is closed");
+    if (this.#hasGreeted) throw new NodeError("bad_request", "hello was already sent on this connection");
+    admission.greeted(client.tenant);
+    this.#hasGreeted = true;
+    this.#frames?.greeted(scheduler.tenantQueue(client.tenant));
+    return { response };
+  }
+
+  async #get(client: ChunkClient, { id, offset, length }: RequestOf<"chunkGet">): Promise<Reply<"chunkGet">> {
+    const store = await this.#services.server.storeToRead(client, id);
+    return chunkReply(await store.get(id, offset, length));
+  }
+
+  async #readSnapshot(client: ChunkClient, op: SnapshotReadOp, request: RequestOf<SnapshotReadOp>): Promise<Reply<SnapshotReadOp>> {
+    await this.#services.server.requireServed(client);
+    if (this.#services.readSnapshot === undefined) throw new NodeError("not_found", "a chunk server has no copy of a snapshot");
+    return await this.#services.readSnapshot(client, op, request);
+  }
+
+  get #ending(): string | null {
+    const grant = this.#client instanceof NodeError ? null : this.#client.grant;
+    return grant === null ? null : this.#services.ending(grant);
+  }
+
+  /** Closes the connection if its grant has ended. */
+  closeIfEnded(): void {
+    const ending = this.#ending;
+    if (ending !== null) this.#frames?.close(ending);
+  }
+
+  onResponded(_op: ClientOpName, _ms: number, error: string | null, receivedBytes: number, sentBytes: number): void {
+    if (error !== null || receivedBytes + sentBytes === 0) return;
+    nodeCounts.carriedChunks++;
+    nodeCounts.carriedInBytes += receivedBytes;
+    nodeCounts.carriedOutBytes += sentBytes;
+  }
+
+  onClose(): void {
+    this.#isClosed = true;
+    if (this.#hasGreeted && !(this.#client instanceof NodeError)) this.#services.admission.tenantLeft(this.#client.tenant);
+  }
+}
