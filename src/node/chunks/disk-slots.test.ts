@@ -1,35 +1,69 @@
 import { expect, test } from "bun:test";
-import { DiskSlots } from "./disk-slots.ts";
+import { DiskSlots, type TenantSlots } from "./disk-slots.ts";
 
-/** Work that completes on request. */
-function makeWork(order: string[]) {
-  const ends: (() => void)[] = [];
-  const work = (name: string) => () => {
-    order.push(name);
-    return new Promise<void>((resolve) => ends.push(resolve));
+/** Operations that complete on request. */
+function makeWork() {
+  const running = new Map<string, () => void>();
+  return {
+    start(tenant: TenantSlots, name: string, count: number, bytes = 0): void {
+      for (let n = 1; n <= count; n++) void tenant.use(() => new Promise<void>((resolve) => running.set(`${name}${n}`, resolve)), bytes);
+    },
+    /** Ends these operations, and returns those that run afterwards. */
+    async after(...names: string[]): Promise<string> {
+      for (const name of names) {
+        running.get(name)?.();
+        running.delete(name);
+      }
+      await Bun.sleep(0);
+      return [...running.keys()].sort().join(" ");
+    },
   };
-  return { ends, work };
 }
 
-test("[NODE-5] slots are limited per tenant and in total, and waiting tenants are served round-robin", async () => {
+test("[NODE-5] a tenant borrows all slots but one share, which a newcomer gets at once", async () => {
+  const slots = new DiskSlots(6, 2);
+  const { start, after } = makeWork();
+  start(slots.tenant(), "a", 9);
+  expect(await after()).toBe("a1 a2 a3 a4");
+  start(slots.tenant(), "b", 9);
+  expect(await after()).toBe("a1 a2 a3 a4 b1 b2");
+  expect(await after("a1", "a2")).toBe("a3 a4 b1 b2");
+  expect(await after("b1")).toBe("a3 a4 b2 b3");
+});
+
+test("[NODE-5] a free slot goes to the waiting tenant that uses the fewest, and in turn among equals", async () => {
   const slots = new DiskSlots(3, 2);
-  const [a, b, c] = [slots.tenant(), slots.tenant(), slots.tenant()];
-  const order: string[] = [];
-  const { ends, work } = makeWork(order);
-  const all = [1, 2, 3, 4].map((n) => a.use(work(`a${n}`)));
-  all.push(...[1, 2, 3].map((n) => b.use(work(`b${n}`))), c.use(work("c1")));
-  await Bun.sleep(0);
-  expect(order).toEqual(["a1", "a2", "b1"]);
-  for (let ended = 0; ended < 8; ended++) {
-    ends[ended]?.();
-    await Bun.sleep(0);
-    expect(order.length).toBeLessThanOrEqual(Math.min(8, ended + 4));
-    expect(a.used).toBeLessThanOrEqual(2);
-  }
-  await Promise.all(all);
-  expect(order.slice(0, 6)).toEqual(["a1", "a2", "b1", "a3", "b2", "c1"]);
-  expect(order.toSorted()).toEqual(["a1", "a2", "a3", "a4", "b1", "b2", "b3", "c1"]);
-  expect([a.used, b.used, c.used]).toEqual([0, 0, 0]);
+  const { start, after } = makeWork();
+  for (const name of ["a", "b", "c", "d"]) start(slots.tenant(), name, 3);
+  expect(await after()).toBe("a1 a2 b1");
+  expect(await after("a1")).toBe("a2 b1 c1");
+  expect(await after("a2")).toBe("a3 b1 c1");
+  expect(await after("b1")).toBe("a3 b2 c1");
+  expect(await after("c1")).toBe("a3 b2 d1");
+});
+
+test("[NODE-5] bytes are limited, and small operations do not overtake a large one", async () => {
+  const slots = new DiskSlots(100, 1, { max: 50, lentMax: 30 });
+  const { start, after } = makeWork();
+  start(slots.tenant(), "a", 5, 10);
+  expect(await after()).toBe("a1 a2 a3");
+  start(slots.tenant(), "b", 1, 35);
+  start(slots.tenant(), "c", 1, 1);
+  expect(await after("a1")).toBe("a2 a3");
+  expect(await after("a2")).toBe("a3 b1 c1");
+});
+
+test("[NODE-5] a tenant that may not borrow keeps to its share", async () => {
+  let mayBorrow = false;
+  const { start, after } = makeWork();
+  start(
+    new DiskSlots(6, 2).tenant(() => mayBorrow),
+    "a",
+    9,
+  );
+  expect(await after()).toBe("a1 a2");
+  mayBorrow = true;
+  expect(await after("a1")).toBe("a2 a3 a4 a5");
 });
 
 test("a failed operation releases its slot", async () => {

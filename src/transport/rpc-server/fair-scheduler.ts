@@ -30,8 +30,8 @@ const TIMER_MIN_MS = 0.5;
 /** The CPU cost of receiving a MiB over TLS, or of sending one that the socket did not take at once. Measured: 0.6 to 1.2 ms. */
 const TLS_MS_PER_MIB = 0.8;
 
-/** Limit on the memory of one tenant's requests, from arrival to response: 64 chunks. Beyond it, its connections are not read. */
-const HELD_MAX_BYTES = 256 * 1024 * 1024;
+/** Limit on the memory of one tenant's requests, from arrival to response: 64 chunks, and the commits of their stream. Beyond it, its connections are not read. */
+const HELD_MAX_BYTES = 264 * 1024 * 1024;
 
 /** Runs pending work while TenantQueue.mayRun holds. Returns whether more is left. */
 export type TenantQueueWork = () => boolean;

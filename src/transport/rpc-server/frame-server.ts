@@ -89,7 +89,7 @@ export interface FrameSession {
   close(reason: string): void;
 }
 
-/** Limit on request and response bodies in flight on one connection. 16 whole chunks keep any link busy. */
+/** Limit on the bodies in flight on one connection, except for those that its tenant's queue limits. 16 whole chunks keep any link busy. */
 const IN_FLIGHT_BODIES_MAX_BYTES = 16 * CHUNK_MAX_BYTES;
 
 /** An asynchronous response to RECORDS_OPS can be this large, so it counts as a body of this size. */
@@ -306,7 +306,12 @@ class FrameServer implements FrameSession {
 
   #hasSpace(frame: Frame): boolean {
     if (this.#congested || this.#inFlight >= IN_FLIGHT_MAX) return false;
-    return this.#inFlight === 0 || this.#bodiesBytes + frame.body.length <= IN_FLIGHT_BODIES_MAX_BYTES;
+    return this.#inFlight === 0 || this.#bodiesBytes + this.#ownBodyBytes(frame) <= IN_FLIGHT_BODIES_MAX_BYTES;
+  }
+
+  /** A tenant's uploads count against its queue's memory alone, so one connection can keep a slow store busy. */
+  #ownBodyBytes({ op, body }: Frame): number {
+    return op === "chunkPut" && this.#tenantQueue !== null ? 0 : body.length;
   }
 
   #start(frame: Frame): void {
@@ -317,7 +322,7 @@ class FrameServer implements FrameSession {
       this.connection.send(encodeErrorFrame(op, frame.requestId, "shutting_down", "the node is shutting down"));
       return;
     }
-    let costBytes = frame.op === "chunkGet" ? (request as RequestOf<"chunkGet">).length : frame.body.length;
+    let costBytes = frame.op === "chunkGet" ? (request as RequestOf<"chunkGet">).length : this.#ownBodyBytes(frame);
     this.#inFlight++;
     this.#bodiesBytes += costBytes;
     const atMs = performance.now();

@@ -10,12 +10,17 @@ import { DiskShare } from "./disk-share.ts";
 import { LocalChunkStore } from "./local.ts";
 import { OpenFiles } from "./open-files.ts";
 
+/** In total: enough to saturate any disk. */
+const SLOTS = 16;
+/** For each tenant, at 4 MiB each. Other tenants' fsyncs wait behind at most these. */
+const SLOTS_PER_TENANT = 4;
+
 export class LocalChunkStores implements ChunkStores {
   readonly #directory: DataDirectory;
   readonly #open: OpenFiles;
-  readonly #slots = new DiskSlots();
+  readonly #slots = new DiskSlots(SLOTS, SLOTS_PER_TENANT);
   /** Separate slots for large writes, whose pauses must not delay reads and small writes. */
-  readonly #largeSlots = new DiskSlots();
+  readonly #largeSlots = new DiskSlots(SLOTS, SLOTS_PER_TENANT);
   readonly #disk: DiskShare;
   readonly #promised = { bytes: 0 };
 
@@ -28,8 +33,8 @@ export class LocalChunkStores implements ChunkStores {
   of(tenant: string, names?: ChunkNames): ChunkStore {
     return new LocalChunkStore(this.#directory.chunks(tenant), this.#directory.aside(tenant), {
       open: this.#open,
-      slots: this.#slots.tenant(),
-      largeSlots: this.#largeSlots.tenant(),
+      slots: this.#slots.tenant(() => false),
+      largeSlots: this.#largeSlots.tenant(() => false),
       disk: this.#disk.tenant(tenant),
       promised: this.#promised,
       names,

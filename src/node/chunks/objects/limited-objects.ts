@@ -1,43 +1,43 @@
-/** Limits a tenant's concurrent object transfers to its share of the slots. */
+/** Limits a tenant's concurrent requests to an object store (store-slots.ts). */
 
 import type { TakeMemory } from "../chunk-store.ts";
-import type { TenantSlots } from "../disk-slots.ts";
 import type { IsWanted, ObjectDirectory, ObjectInfo, ObjectPart } from "./object-directory.ts";
+import type { RequestSlots } from "./store-slots.ts";
 
 export class LimitedObjects implements ObjectDirectory {
   readonly #objects: ObjectDirectory;
-  readonly #slots: TenantSlots;
+  readonly #slots: RequestSlots;
 
-  constructor(objects: ObjectDirectory, slots: TenantSlots) {
+  constructor(objects: ObjectDirectory, slots: RequestSlots) {
     this.#objects = objects;
     this.#slots = slots;
   }
 
   put(name: string, body: Uint8Array, trailer: Uint8Array): Promise<void> {
-    return this.#slots.use(() => this.#objects.put(name, body, trailer));
+    return this.#slots.transfers.use(() => this.#objects.put(name, body, trailer), body.length);
   }
 
   create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean> {
-    return this.#slots.use(() => this.#objects.create(name, body, trailer));
+    return this.#slots.transfers.use(() => this.#objects.create(name, body, trailer), body.length);
   }
 
   get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null> {
-    return this.#slots.use(() => this.#objects.get(name, offset, length, take));
+    return this.#slots.transfers.use(() => this.#objects.get(name, offset, length, take), length);
   }
 
   touch(name: string): Promise<boolean> {
-    return this.#objects.touch(name);
+    return this.#slots.transfers.use(() => this.#objects.touch(name));
   }
 
   stat(name: string): Promise<ObjectInfo | null> {
-    return this.#objects.stat(name);
+    return this.#slots.lookups.use(() => this.#objects.stat(name));
   }
 
   delete(name: string, isWanted?: IsWanted): Promise<boolean> {
-    return this.#objects.delete(name, isWanted);
+    return this.#slots.upkeep.use(() => this.#objects.delete(name, isWanted));
   }
 
   list(part: number): Promise<(ObjectInfo & { readonly name: string })[]> {
-    return this.#objects.list(part);
+    return this.#slots.upkeep.use(() => this.#objects.list(part));
   }
 }

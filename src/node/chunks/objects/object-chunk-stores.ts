@@ -9,7 +9,6 @@ import { type ChunkNames, parseChunkName } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
 import { CachedObjects } from "../disk-cache/cached-objects.ts";
 import type { ChunkCache } from "../disk-cache/chunk-cache.ts";
-import { DiskSlots } from "../disk-slots.ts";
 import { PlacedObjects } from "../placement/placed-objects.ts";
 import type { TenantPlaces } from "../placement/tenant-places.ts";
 import { LimitedObjects } from "./limited-objects.ts";
@@ -17,11 +16,9 @@ import { ObjectChunkStore } from "./object-chunk-store.ts";
 import type { ObjectDirectory } from "./object-directory.ts";
 import { MARK_NAME, type ObjectPlace } from "./object-place.ts";
 import { MARK_WITH_CLAIMS } from "./object-records.ts";
+import { StoreSlots } from "./store-slots.ts";
 import { timedObjects } from "./timed-objects.ts";
 
-/** Concurrent transfers for one store (128 MiB), and for one tenant. */
-const TRANSFERS_MAX = 32;
-const TRANSFERS_PER_TENANT_MAX = 16;
 /** Concurrent deletions. */
 const REMOVE_AT_ONCE = 16;
 
@@ -31,8 +28,7 @@ export class ObjectChunkStores implements ChunkStores {
   readonly #place: ObjectPlace;
   readonly #cache: ChunkCache | null;
   readonly #places: TenantPlaces | null;
-  /** Separate for each store, so that a hung store does not starve the others. */
-  readonly #slots = new Map<ObjectPlace, DiskSlots>();
+  readonly #slots = new StoreSlots();
   readonly #promised = { bytes: 0 };
 
   /** `cache`: null to read the store directly. `places`: null if all tenants are in `place`. */
@@ -58,9 +54,7 @@ export class ObjectChunkStores implements ChunkStores {
   }
 
   #limited(place: ObjectPlace, tenant: string): ObjectDirectory {
-    const slots = this.#slots.get(place) ?? new DiskSlots(TRANSFERS_MAX, TRANSFERS_PER_TENANT_MAX);
-    this.#slots.set(place, slots);
-    return new LimitedObjects(timedObjects(place.objects(tenant)), slots.tenant());
+    return new LimitedObjects(timedObjects(place.objects(tenant)), this.#slots.tenant(place));
   }
 
   /** Until the tenant's store is known, `space` is that of the main one. */
