@@ -149,8 +149,8 @@ export class RadosPool implements Disposable {
     return asPointer(out[0] as bigint);
   }
 
-  /** The names in hash slice `part` of `parts`. Blocks this thread. @throws RadosError */
-  list(part: number, parts: number): string[] {
+  /** The names in hash slice `part` of `parts`; null if there are more than `max`. Blocks this thread. @throws RadosError */
+  list(part: number, parts: number, max: number): string[] | null {
     const symbols = this.#symbols;
     const ioctx = this.#ioctx;
     const names: string[] = [];
@@ -174,6 +174,7 @@ export class RadosPool implements Disposable {
         const count = check("rados_object_list", result);
         for (let i = 0; i < count; i++) names.push(textAt(items.at(i * rados_object_list_item.SIZE)));
         symbols.rados_object_list_free(count, items.address);
+        if (names.length > max) return null;
       }
       return names;
     } finally {

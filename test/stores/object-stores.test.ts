@@ -4,7 +4,9 @@ import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "
 import { randomBytes } from "node:crypto";
 import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { pagesOfParts } from "../../src/node/chunks/listing.ts";
 import { ObjectChunkStores } from "../../src/node/chunks/objects/object-chunk-stores.ts";
+import { objectPages } from "../../src/node/chunks/objects/object-directory.ts";
 import type { ObjectPlace } from "../../src/node/chunks/objects/object-place.ts";
 import { proposeRecord } from "../../src/node/chunks/placement/record.ts";
 import { TenantPlaces } from "../../src/node/chunks/placement/tenant-places.ts";
@@ -14,7 +16,6 @@ import { S3Credentials } from "../../src/node/chunks/s3/s3-credentials.ts";
 import { S3Place } from "../../src/node/chunks/s3/s3-place.ts";
 import { chunkStoreConformance } from "../../src/node/chunks/testing/conformance.ts";
 import { trailerOf } from "../../src/node/chunks/trailer.ts";
-import { CHUNK_PARTS } from "../../src/protocol/limits.ts";
 import { TestCluster, until } from "../support/cluster/test-cluster.ts";
 import { TestEtcd } from "../support/cluster/test-etcd.ts";
 import { freePort } from "../support/free-port.ts";
@@ -132,7 +133,7 @@ describe.each(Object.keys(places))("a node whose chunks are in %s", (kind) => {
     // One extra chunk, one corrupt chunk and one missing chunk.
     const objects = (await sites[kind]?.())?.objects("t");
     if (objects === undefined) throw new Error(`no place in ${kind}`);
-    const [corrupt, missing] = (await Promise.all(Array.from({ length: CHUNK_PARTS }, (_, part) => objects.list(part)))).flat();
+    const [corrupt, missing] = (await Array.fromAsync(pagesOfParts((part) => objectPages(objects, part)))).flat();
     if (corrupt === undefined || missing === undefined) throw new Error("the node has stored no chunks");
     const body = randomBytes(100_000);
     await objects.put("ab".repeat(32), body, trailerOf(body));
@@ -239,7 +240,7 @@ async function radosPlace(name: string, namespace: string): Promise<ObjectPlace>
 }
 
 async function chunksIn(place: ObjectPlace, tenant: string): Promise<number> {
-  return (await Promise.all(Array.from({ length: CHUNK_PARTS }, (_, part) => place.objects(tenant).list(part)))).flat().length;
+  return (await Array.fromAsync(pagesOfParts((part) => objectPages(place.objects(tenant), part)))).flat().length;
 }
 
 test.each(["rados", "s3"])(

@@ -9,6 +9,8 @@ import { issueNode } from "../../pki/certificates.ts";
 import { adoptCluster } from "../../pki/cluster.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
 import { type ChunkNames, numberedName, PLAIN_NAMES, parseChunkName } from "../chunks/chunk-names.ts";
+import { pagesOfParts } from "../chunks/listing.ts";
+import { listFiles } from "../chunks/local/list-files.ts";
 import { openStoredChunks } from "../chunks/open-stores.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import type { EtcdClient } from "../cluster/etcd/client.ts";
@@ -203,8 +205,8 @@ async function ownerOf(tenant: string, read: () => Promise<Known>): Promise<{ no
 }
 
 export interface ClusterChunks extends StoredChunks {
-  /** Lists the ids, in hexadecimal, in one of CHUNK_PARTS parts. */
-  readonly lister: (tenant: string) => (part: number) => Promise<string[]>;
+  /** Lists a tenant's chunks in pages of ids, in hexadecimal. */
+  readonly list: (tenant: string) => AsyncIterable<string[]>;
 }
 
 /** Opens the cluster's chunks. `directory` is any node's, for the object store's access settings. @throws Error, NodeError */
@@ -217,18 +219,18 @@ export async function openClusterChunks(file: ClusterFile, directory: DataDirect
     // Not through LocalChunkStore, which would remove a node's temporary files.
     const store = new DirectoryStore(file.chunks);
     const read = (tenant: string, name: string) => store.get(`${tenant}/${name.slice(0, 2)}/${name}`);
-    const lister = (tenant: string) => async (part: number) => {
-      const files = await store.files(`${tenant}/${part.toString(16).padStart(2, "0")}`);
-      return [...files.keys()].flatMap((name) => parseChunkName(name)?.id ?? []);
+    const list = async function* (tenant: string): AsyncGenerator<string[]> {
+      for (const part of await store.directories(tenant))
+        for await (const names of listFiles(join(file.chunks, tenant, part))) yield names.flatMap((name) => parseChunkName(name)?.id ?? []);
     };
-    return { lister, of: (tenant) => (id) => read(tenant, nameOf(tenant, id)), [Symbol.dispose]: () => undefined };
+    return { list, of: (tenant) => (id) => read(tenant, nameOf(tenant, id)), [Symbol.dispose]: () => undefined };
   }
   const stores = await openStoredChunks(directory);
   const names = (tenant: string): ChunkNames => ({ ...PLAIN_NAMES, of: (id) => nameOf(tenant, id) });
-  const lister = (tenant: string) => {
+  const list = async function* (tenant: string): AsyncGenerator<string[]> {
     // Without the names, because listing would otherwise delete outdated objects.
     const store = stores.of(tenant);
-    return async (part: number) => (await store.listPart(part)).map(({ id }) => id.toHex());
+    for await (const page of pagesOfParts((part) => store.listPart(part))) yield page.map(({ id }) => id.toHex());
   };
-  return { lister, of: (tenant) => readObject(stores.of(tenant, names(tenant))), [Symbol.dispose]: () => void stores.close() };
+  return { list, of: (tenant) => readObject(stores.of(tenant, names(tenant))), [Symbol.dispose]: () => void stores.close() };
 }

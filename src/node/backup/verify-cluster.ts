@@ -1,7 +1,6 @@
 /** Verifies every record and chunk of a running cluster from a backup snapshot, during which the owners delete nothing. */
 import { existsSync, mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { CHUNK_PARTS } from "../../protocol/limits.ts";
 import { trailerFits } from "../chunks/trailer.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
@@ -91,10 +90,8 @@ async function verifyChunks(
   ended: AbortSignal,
   onCorruption: OnCorruption,
 ): Promise<void> {
-  const list = chunks.lister(tenant);
-  for (let part = 0; part < CHUNK_PARTS; part++) {
+  for await (const ids of chunks.list(tenant)) {
     ended.throwIfAborted();
-    const ids = await list(part);
     report.chunks += ids.length;
     report.unreferenced += ids.filter((id) => !referred.has(id)).length;
   }

@@ -21,6 +21,12 @@ import type { ChunkNames } from "./chunk-names.ts";
 /** Header, and one block with at least one byte. */
 const SEALED_CHUNK_MIN_BYTES = CHUNK_HEADER_BYTES + 1 + TAG_BYTES;
 
+/**
+ * Chunks in one batch of deletions, whose marks fit into one transaction of etcd. S3 would take 1,000, but needs seconds for them, and an
+ * upload of one of the chunks waits for the whole batch.
+ */
+export const BATCH_CHUNKS_MAX = 100;
+
 export interface ChunkInfo {
   id: Uint8Array;
   /** Encrypted size. */
@@ -85,8 +91,11 @@ export interface ChunkStore {
    * call, puts of this id wait and `exists` returns false.
    */
   delete(id: Uint8Array, keep: (touchedMs: number) => MaybePromise<boolean>): Promise<boolean>;
-  /** Lists one of CHUNK_PARTS parts, in any order. Also deletes objects with former names (chunk-names.ts). */
-  listPart(part: number): Promise<ChunkInfo[]>;
+  /**
+   * Lists one of CHUNK_PARTS parts in pages (listing.ts), in any order. A page may be empty, and chunks may be put and deleted meanwhile.
+   * Also deletes objects with former names (chunk-names.ts).
+   */
+  listPart(part: number): AsyncIterable<ChunkInfo[]>;
   /** Reads the store itself, past all caches. @returns a description of the chunk's corruption, or null */
   verify(id: Uint8Array): Promise<string | null>;
   /** The store's size, and the space available for chunks. */

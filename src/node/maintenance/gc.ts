@@ -14,6 +14,7 @@ import { NodeError } from "../../protocol/errors.ts";
 import { CHUNK_PARTS } from "../../protocol/limits.ts";
 import type { GcReport } from "../../protocol/messages.ts";
 import type { ChunkInfo } from "../chunks/chunk-store.ts";
+import { pagesOfParts } from "../chunks/listing.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
 import { nodeCounts } from "../monitoring/node-counts.ts";
@@ -184,7 +185,9 @@ export class GarbageCollector {
   /** Why the tenant's metadata seems incomplete; null: it does not. Concurrent callers share one check. @throws NodeError */
   checkComplete(tenant: Tenant, graceMs = this.#graceMs): Promise<string | null> {
     const check = async (): Promise<string | null> => {
-      const { objection, isProvisional } = await judgeSweep(tenant, graceMs).finally(() => this.#checks.delete(tenant));
+      const { objection, isProvisional } = await judgeSweep(tenant, graceMs, this.#stopping.signal).finally(() =>
+        this.#checks.delete(tenant),
+      );
       if (objection !== null && (this.#verdicts.get(tenant)?.objection ?? null) === null)
         this.#logger.error({ tenant: tenant.name }, objection);
       this.#verdicts.set(tenant, { objection, isProvisional, atMs: performance.now() });
@@ -295,13 +298,15 @@ export class GarbageCollector {
     if ((await this.checkComplete(tenant)) !== null) return;
     let deleted = 0;
     let found: ChunkInfo[] = [];
-    for (let part = 0; part < CHUNK_PARTS && !this.#isStopped; part++) {
-      found.push(...(await tenant.chunks.listPart(part)));
-      await Bun.sleep(PAUSE_MS);
-      if (found.length < SWEEP_SLICE && part + 1 < CHUNK_PARTS) continue;
-      deleted += (await this.#sweepChunks(tenant, found, { graceMs: this.#graceMs, dryRun: false })).freedChunks;
+    const how = { graceMs: this.#graceMs, dryRun: false };
+    for await (const page of pagesOfParts((part) => tenant.chunks.listPart(part))) {
+      if (this.#isStopped) return;
+      found = found.concat(page);
+      if (found.length < SWEEP_SLICE) continue;
+      deleted += (await this.#sweepChunks(tenant, found, how)).freedChunks;
       found = [];
     }
+    deleted += (await this.#sweepChunks(tenant, found, how)).freedChunks;
     // Chunks released during this sweep count for the next one.
     if (!holds.hasForgotten) holds.releasedUnnamed = 0;
     else if (Number.isFinite(expected)) holds.releasedUnnamed -= expected;
@@ -318,7 +323,9 @@ export class GarbageCollector {
       const objection = isValid ? known.objection : await this.checkComplete(tenant, how.graceMs);
       if (objection !== null) throw new NodeError("bad_request", objection);
     }
-    return await this.#sweepChunks(tenant, await tenant.chunks.listPart(part), how);
+    let report = NO_CHUNKS;
+    for await (const page of tenant.chunks.listPart(part)) report = sumReports(report, await this.#sweepChunks(tenant, page, how));
+    return report;
   }
 
   /** Runs sweepPart for all parts. */

@@ -193,22 +193,32 @@ export class Scrubber {
     // A migration deletes chunks that converted records still list.
     if (tenant === undefined || tenant.isUnmigrated || !this.#readsChunks) return;
     for (let part = 0; part < CHUNK_PARTS && this.#serves(tenant); part++) {
-      const shard = await this.#options.shards.open(name);
-      // The namespace may have been deleted meanwhile. A corrupt database is a finding already.
-      for (const id of await Promise.try(() => shard?.referencedChunks(part) ?? []).catch(onCodes(["not_found", "damaged"], []))) {
-        if (!this.#serves(tenant)) return;
-        if (!(await tenant.chunks.exists(id))) await this.#checkChunk(tenant, id);
-        await this.#sleep((1_000 * LOOKUP_BYTES) / this.#bytesPerSecond);
+      let ids = await this.#referencedChunks(name, part);
+      for (; ids.length > 0; ids = await this.#referencedChunks(name, part, ids.at(-1))) {
+        for (const id of ids) {
+          if (!this.#serves(tenant)) return;
+          if (!(await tenant.chunks.exists(id))) await this.#checkChunk(tenant, id);
+          await this.#sleep((1_000 * LOOKUP_BYTES) / this.#bytesPerSecond);
+        }
       }
     }
   }
 
+  /** The namespace may have been deleted meanwhile. A corrupt database is a finding already. */
+  async #referencedChunks(name: ShardName, part: number, after?: Uint8Array): Promise<Uint8Array[]> {
+    const shard = await this.#options.shards.open(name);
+    return await Promise.try(() => shard?.referencedChunks(part, after) ?? []).catch(onCodes(["not_found", "damaged"], []));
+  }
+
   async #readChunks(tenant: Tenant, part: number): Promise<void> {
-    for (const { id, bytes } of this.#serves(tenant) ? await tenant.chunks.listPart(part) : []) {
-      if (!this.#serves(tenant)) return;
-      await this.#checkChunk(tenant, id);
-      this.#state.chunks++;
-      await this.#spend(bytes);
+    if (!this.#serves(tenant)) return;
+    for await (const page of tenant.chunks.listPart(part)) {
+      for (const { id, bytes } of page) {
+        if (!this.#serves(tenant)) return;
+        await this.#checkChunk(tenant, id);
+        this.#state.chunks++;
+        await this.#spend(bytes);
+      }
     }
   }
 

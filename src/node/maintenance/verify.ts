@@ -1,7 +1,7 @@
 /** Checks every record and chunk of a stopped node's data directory for corruption. */
 import { existsSync } from "node:fs";
-import { CHUNK_PARTS } from "../../protocol/limits.ts";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
+import { pagesOfParts } from "../chunks/listing.ts";
 import { openStoredChunks } from "../chunks/open-stores.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import { NodeDatabase } from "../datadir/node-database.ts";
@@ -54,8 +54,8 @@ async function verifyTenant(tenant: Tenant, report: VerifyReport, onCorruption: 
     for await (const line of shard.verify((id) => referred.set(chunkName(id), id))) onCorruption(`namespace ${name}: ${line}`);
   }
   if (tenant.isUnmigrated) for (const name of replacedChunks(referred)) referred.delete(name);
-  for (let part = 0; part < CHUNK_PARTS; part++) {
-    for (const { id } of await tenant.chunks.listPart(part)) {
+  for await (const page of pagesOfParts((part) => tenant.chunks.listPart(part))) {
+    for (const { id } of page) {
       report.chunks++;
       if (!referred.delete(chunkName(id))) report.unreferenced++;
       const corruption = await tenant.chunks.verify(id);

@@ -192,8 +192,8 @@ export interface Shard extends ShardReader {
   newChunks(puts: Delta["puts"]): MaybePromise<NewChunks>;
   /** Whether a record, live or in a snapshot, refers to the chunk, or did so within the last `graceMs`. */
   holdsChunk(id: Uint8Array, graceMs: number): MaybePromise<boolean>;
-  /** The referenced chunks whose ids begin with the byte `part`. */
-  referencedChunks(part: number): MaybePromise<Uint8Array[]>;
+  /** A page of the referenced chunks whose ids begin with the byte `part`, sorted, from behind the id `after`. Empty at the end. */
+  referencedChunks(part: number, after?: Uint8Array): MaybePromise<Uint8Array[]>;
   /** Up to `limit` chunks whose last reference was removed at least `graceMs` ago, oldest first. */
   looseChunks(graceMs: number, limit: number): MaybePromise<Uint8Array[]>;
   /** Removes from looseChunks those of `ids` that are still unreferenced. */

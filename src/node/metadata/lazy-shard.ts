@@ -326,8 +326,8 @@ export class LazyShard implements Shard {
   holdsChunk(id: Uint8Array, graceMs: number): MaybePromise<boolean> {
     return this.#use((shard) => shard.holdsChunk(id, graceMs));
   }
-  referencedChunks(part: number): MaybePromise<Uint8Array[]> {
-    return this.#use((shard) => shard.referencedChunks(part));
+  referencedChunks(part: number, after?: Uint8Array): MaybePromise<Uint8Array[]> {
+    return this.#use((shard) => shard.referencedChunks(part, after));
   }
   chunkCount(): MaybePromise<number> {
     return this.#use((shard) => shard.chunkCount());

@@ -3,9 +3,9 @@
  * finishes, the node admits that one session to the tenant's data and suspends the tenant's garbage collection.
  */
 import { NodeError } from "../../protocol/errors.ts";
-import { CHUNK_PARTS } from "../../protocol/limits.ts";
 import type { OpName, RequestOf, ResponseOf } from "../../protocol/messages.ts";
 import { migratedChunkId, unmigratedError } from "../../protocol/model/migration.ts";
+import { pagesOfParts } from "../chunks/listing.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
 import type { GarbageCollector } from "../maintenance/gc.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
@@ -92,9 +92,10 @@ export class Migrations {
 
   /** The same for every chunk. A command that was killed after a commit has not released that batch, and no record names it any more. */
   async #releaseAll(tenant: Tenant): Promise<boolean> {
-    for (let part = 0; part < CHUNK_PARTS && !this.#collector.isHeld; part++) {
+    for await (const page of pagesOfParts((part) => tenant.chunks.listPart(part))) {
+      if (this.#collector.isHeld) return false;
       const copied: Uint8Array[] = [];
-      for (const { id } of await tenant.chunks.listPart(part)) if (await tenant.chunks.exists(migratedChunkId(id))) copied.push(id);
+      for (const { id } of page) if (await tenant.chunks.exists(migratedChunkId(id))) copied.push(id);
       if (copied.length > 0 && !(await this.#release(tenant, copied))) return false;
     }
     return !this.#collector.isHeld;

@@ -6,8 +6,8 @@ import { ChunkCharges, countCharges } from "./chunk-charges.ts";
 
 const ID = new Uint8Array(32).fill(200);
 const inPart = <T>(part: number, item: T): T[] => (part === ID[0] ? [item] : []);
-const store = { extraBytes: 8, listPart: async (part: number) => inPart(part, { id: ID, bytes: 10_000 }) } as unknown as ChunkStore;
-const healthy = { chunkCount: () => 1, referencedChunks: (part: number) => inPart(part, ID) };
+const store = { extraBytes: 8, listPart: (part: number) => [inPart(part, { id: ID, bytes: 10_000 })] } as unknown as ChunkStore;
+const healthy = { chunkCount: () => 1, referencedChunks: (part: number, after?: Uint8Array) => (after ? [] : inPart(part, ID)) };
 
 test.each(["chunkCount", "referencedChunks"])("a shard whose %s fails does not keep the others from being counted", async (call) => {
   const error = new NodeError("damaged", "the database is corrupt");

@@ -88,13 +88,16 @@ export async function countCharges(chunks: ChunkStore, ledgers: readonly ChunkCh
     if (ledger.isCounted) uncounted.delete(ledger);
   });
   for (let first = 0; first < CHUNK_PARTS && uncounted.size > 0; first += LISTS_AT_ONCE) {
-    const lists = await Promise.all(Array.from({ length: LISTS_AT_ONCE }, (_, i) => chunks.listPart(first + i)));
+    const lists = await Promise.all(
+      Array.from({ length: LISTS_AT_ONCE }, async (_, i) => (await Array.fromAsync(chunks.listPart(first + i))).flat()),
+    );
     for (const [i, list] of lists.entries()) {
       const sizes = new Map(list.map(({ id, bytes }) => [chunkName(id), chargedBytes(chunks, bytes)]));
       if (sizes.size === 0) continue;
       await forEachLedger(async (ledger) => {
-        const ids = await ledger.shard.referencedChunks(first + i);
-        ledger.add(ids.flatMap((id) => chargeOf(id, sizes.get(chunkName(id)))));
+        const { shard } = ledger;
+        for (let ids = await shard.referencedChunks(first + i); ids.length > 0; ids = await shard.referencedChunks(first + i, ids.at(-1)))
+          ledger.add(ids.flatMap((id) => chargeOf(id, sizes.get(chunkName(id)))));
         await new Promise((resolve) => setImmediate(resolve));
       });
     }

@@ -78,7 +78,7 @@ export class SnapshotUsage {
     for (const [part, own] of Map.groupBy(names, (name) => name.charCodeAt(0))) {
       const found =
         own.length > READS_PER_PART_MAX
-          ? await chunks.listPart(part)
+          ? (await Array.fromAsync(chunks.listPart(part))).flat()
           : await Promise.all(own.map(chunkIdOf).map(async (id) => ({ id, bytes: await storedBytes(chunks, id) })));
       for (const { id, bytes } of found) if (bytes !== null && names.has(chunkName(id))) sizes.set(chunkName(id), bytes);
     }

@@ -4,6 +4,7 @@
  */
 import { CHUNK_PARTS } from "../../protocol/limits.ts";
 import type { ChunkInfo } from "../chunks/chunk-store.ts";
+import { PARTS_AT_ONCE, pagesOfParts } from "../chunks/listing.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
 import type { Tenant } from "../tenant.ts";
 
@@ -15,16 +16,28 @@ const SAMPLE_CHUNKS = 4_096;
 /** Requests to the store in flight. */
 const REQUESTS_AT_ONCE = 8;
 
-async function sample({ chunks }: Tenant): Promise<{ listed: ChunkInfo[]; parts: number }> {
-  let listed: ChunkInfo[] = [];
+interface Sample {
+  readonly examined: ChunkInfo[];
+  /** An estimate of the chunks in the store. */
+  readonly total: number;
+}
+
+/** Whole parts are counted, and their first chunks examined. @throws the reason of `stop` */
+async function sample({ chunks }: Tenant, stop: AbortSignal): Promise<Sample> {
+  const examined: ChunkInfo[] = [];
+  let listed = 0;
   let parts = 0;
-  while (parts < CHUNK_PARTS && listed.length < SAMPLE_CHUNKS) {
+  while (parts < CHUNK_PARTS && listed < SAMPLE_CHUNKS) {
     // The first part alone: in a large store it is the whole sample.
-    const count = parts === 0 ? 1 : Math.min(REQUESTS_AT_ONCE, CHUNK_PARTS - parts);
-    listed = listed.concat(...(await Promise.all(Array.from({ length: count }, (_, i) => chunks.listPart(parts + i)))));
-    parts += count;
+    const end = parts === 0 ? 1 : Math.min(parts + PARTS_AT_ONCE, CHUNK_PARTS);
+    for await (const page of pagesOfParts((part) => chunks.listPart(part), { first: parts, end })) {
+      stop.throwIfAborted();
+      listed += page.length;
+      for (const chunk of page.slice(0, SAMPLE_CHUNKS - examined.length)) examined.push(chunk);
+    }
+    parts = end;
   }
-  return { listed, parts };
+  return { examined, total: (listed * CHUNK_PARTS) / parts };
 }
 
 export interface SweepVerdict {
@@ -34,16 +47,14 @@ export interface SweepVerdict {
   readonly isProvisional: boolean;
 }
 
-/** @throws NodeError */
-export async function judgeSweep(tenant: Tenant, graceMs: number): Promise<SweepVerdict> {
+/** @throws NodeError, and the reason of `stop` */
+export async function judgeSweep(tenant: Tenant, graceMs: number, stop: AbortSignal): Promise<SweepVerdict> {
   if (tenant.isUnmigrated) return { objection: null, isProvisional: false };
   const { holds, chunks } = tenant;
   const settledMs = Date.now() - graceMs;
-  const { listed, parts } = await sample(tenant);
-  const examined = listed.slice(0, SAMPLE_CHUNKS);
+  const { examined, total } = await sample(tenant, stop);
   /** Chunks in the store for each examined one. */
-  const scale = (CHUNK_PARTS / parts) * (listed.length / Math.max(1, examined.length));
-  const total = examined.length * scale;
+  const scale = total / Math.max(1, examined.length);
   const isTooMany = (count: number): boolean =>
     count * scale - holds.releasedUnnamed > Math.max(UNEXPLAINED_CHUNKS_MAX, UNEXPLAINED_SHARE_MAX * total);
   const unheld = examined.filter(({ id }) => !holds.knows(id));
@@ -58,6 +69,7 @@ export async function judgeSweep(tenant: Tenant, graceMs: number): Promise<Sweep
   // Garbage collection may have deleted them since they were listed.
   let unexplained = 0;
   for (let at = 0; at < suspects.length; at += REQUESTS_AT_ONCE) {
+    stop.throwIfAborted();
     const found = await Promise.all(suspects.slice(at, at + REQUESTS_AT_ONCE).map((id) => chunks.exists(id)));
     unexplained += found.filter(Boolean).length;
   }

@@ -8,7 +8,7 @@ import { MIB, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
 import { giveBuffer } from "../../../transport/buffer-pool.ts";
 import { nodeCounts } from "../../monitoring/node-counts.ts";
 import type { TakeMemory } from "../chunk-store.ts";
-import type { IsWanted, ObjectDirectory, ObjectInfo, ObjectPart } from "../objects/object-directory.ts";
+import type { BatchDeletion, IsWanted, ObjectDirectory, ObjectInfo, ObjectPage, ObjectPart } from "../objects/object-directory.ts";
 import { TRAILER_BYTES, trailerFits } from "../trailer.ts";
 import type { ChunkCache } from "./chunk-cache.ts";
 
@@ -131,8 +131,13 @@ export class CachedObjects implements ObjectDirectory {
     return await this.#objects.delete(name, isWanted);
   }
 
-  list(part: number): Promise<(ObjectInfo & { readonly name: string })[]> {
-    return this.#objects.list(part);
+  deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion> {
+    for (const name of names) this.#forget(name);
+    return this.#objects.deleteBatch(names, isWanted);
+  }
+
+  list(part: number, cursor?: string): Promise<ObjectPage> {
+    return this.#objects.list(part, cursor);
   }
 }
 

@@ -2,11 +2,13 @@
 import { existsSync } from "node:fs";
 import { readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
+import { batchesOf } from "../../../batches.ts";
 import type { DataDirectory } from "../../datadir/data-directory.ts";
 import type { ChunkNames } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
 import { DiskSlots } from "../disk-slots.ts";
 import { DiskShare } from "./disk-share.ts";
+import { listFiles } from "./list-files.ts";
 import { LocalChunkStore } from "./local.ts";
 import { OpenFiles } from "./open-files.ts";
 
@@ -14,6 +16,11 @@ import { OpenFiles } from "./open-files.ts";
 const SLOTS = 16;
 /** For each tenant, at 4 MiB each. Other tenants' fsyncs wait behind at most these. */
 const SLOTS_PER_TENANT = 4;
+
+/** They share a thread pool and a disk with other tenants' fsyncs. */
+const UNLINKS_AT_ONCE = 4;
+
+const remove = (path: string): Promise<void> => rm(path, { recursive: true, force: true });
 
 export class LocalChunkStores implements ChunkStores {
   readonly #directory: DataDirectory;
@@ -41,13 +48,16 @@ export class LocalChunkStores implements ChunkStores {
     });
   }
 
-  /** One directory at a time. */
   async remove(tenant: string, stop: AbortSignal): Promise<void> {
     const chunks = this.#directory.chunks(tenant);
-    const parts = existsSync(chunks) ? await readdir(chunks) : [];
+    const parts = existsSync(chunks) ? await readdir(chunks, { withFileTypes: true }) : [];
     for (const part of parts) {
-      if (stop.aborted) return;
-      await rm(join(chunks, part), { recursive: true, force: true });
+      const directory = join(chunks, part.name);
+      for await (const names of part.isDirectory() ? listFiles(directory) : []) {
+        if (stop.aborted) return;
+        for (const batch of batchesOf(names, UNLINKS_AT_ONCE)) await Promise.all(batch.map((name) => remove(join(directory, name))));
+      }
+      await remove(directory);
     }
   }
 

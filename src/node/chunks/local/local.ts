@@ -4,7 +4,7 @@
  */
 import { ptr } from "bun:ffi";
 import { existsSync, mkdirSync, readdirSync, rmSync, statfsSync, statSync } from "node:fs";
-import { readdir, unlink, utimes } from "node:fs/promises";
+import { unlink, utimes } from "node:fs/promises";
 import { join } from "node:path";
 import type { MaybePromise } from "../../../maybe-promise.ts";
 import { messageOf } from "../../../message-of.ts";
@@ -33,6 +33,7 @@ import { CacheAdmission, PART_BYTES } from "./cache-admission.ts";
 import { ChunkUsage } from "./chunk-usage.ts";
 import { ChunkWriter } from "./chunk-writer.ts";
 import { DiskShare, PIECE_BYTES, type TenantDisk } from "./disk-share.ts";
+import { listFiles } from "./list-files.ts";
 import { OpenFiles } from "./open-files.ts";
 
 /** Cache of existing ids, which spares a commit the disk: about 8 MiB. */
@@ -417,26 +418,24 @@ export class LocalChunkStore implements ChunkStore {
     );
   }
 
-  async listPart(part: number): Promise<ChunkInfo[]> {
+  async *listPart(part: number): AsyncGenerator<ChunkInfo[]> {
     const directory = join(this.#root, partName(part));
-    const found: ChunkInfo[] = [];
     try {
-      for (const name of await readdir(directory)) {
-        const chunk = parseChunkName(name);
-        if (chunk === null) continue;
-        if (isOutdated(name, this.#names)) {
-          await this.#unlink(part, join(directory, name));
-          continue;
+      for await (const names of listFiles(directory)) {
+        const found: ChunkInfo[] = [];
+        for (const name of names) {
+          const chunk = parseChunkName(name);
+          if (chunk === null) continue;
+          const stats = statSync(join(directory, name), { throwIfNoEntry: false });
+          if (stats === undefined) continue;
+          if (isOutdated(name, this.#names)) await this.#unlink(part, join(directory, name));
+          else found.push({ id: Uint8Array.fromHex(chunk.id), bytes: Math.max(0, stats.size - TRAILER_BYTES), touchedMs: stats.mtimeMs });
         }
-        // Synchronous: 1 us against 50 us through the thread pool, and a directory has few.
-        const stats = statSync(join(directory, name), { throwIfNoEntry: false });
-        if (stats === undefined) continue;
-        found.push({ id: Uint8Array.fromHex(chunk.id), bytes: Math.max(0, stats.size - TRAILER_BYTES), touchedMs: stats.mtimeMs });
+        yield found;
       }
     } catch (error) {
       throw toNodeError(error);
     }
-    return found;
   }
 
   async verify(id: Uint8Array): Promise<string | null> {

@@ -1,7 +1,7 @@
 /** Limits a tenant's concurrent requests to an object store (store-slots.ts). */
 
 import type { TakeMemory } from "../chunk-store.ts";
-import type { IsWanted, ObjectDirectory, ObjectInfo, ObjectPart } from "./object-directory.ts";
+import type { BatchDeletion, IsWanted, ObjectDirectory, ObjectInfo, ObjectPage, ObjectPart } from "./object-directory.ts";
 import type { RequestSlots } from "./store-slots.ts";
 
 export class LimitedObjects implements ObjectDirectory {
@@ -37,7 +37,11 @@ export class LimitedObjects implements ObjectDirectory {
     return this.#slots.upkeep.use(() => this.#objects.delete(name, isWanted));
   }
 
-  list(part: number): Promise<(ObjectInfo & { readonly name: string })[]> {
-    return this.#slots.upkeep.use(() => this.#objects.list(part));
+  deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion> {
+    return this.#slots.upkeep.use(() => this.#objects.deleteBatch(names, isWanted));
+  }
+
+  list(part: number, cursor?: string): Promise<ObjectPage> {
+    return this.#slots.upkeep.use(() => this.#objects.list(part, cursor));
   }
 }

@@ -16,7 +16,7 @@ import {
 } from "../chunk-store.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
 import { type ChunkSlot, probeExclusiveCreate, storeOnce } from "../write-once.ts";
-import type { ObjectDirectory, ObjectInfo } from "./object-directory.ts";
+import { type ObjectDirectory, type ObjectInfo, objectPages } from "./object-directory.ts";
 import { ObjectUsage } from "./object-usage.ts";
 
 /** Cache of existing chunks and their put times, which spares a commit the store: about 8 MiB. */
@@ -223,17 +223,19 @@ export class ObjectChunkStore implements ChunkStore {
     return !isKept;
   }
 
-  async listPart(part: number): Promise<ChunkInfo[]> {
-    const chunks: ChunkInfo[] = [];
-    for (const object of await this.#objects.list(part)) {
-      const id = parseChunkName(object.name)?.id;
-      if (isOutdated(object.name, this.#names)) await this.#usage.delete(object.bytes, () => this.#objects.delete(object.name));
-      else if (id !== undefined) {
-        const bytes = Math.max(0, object.bytes - TRAILER_BYTES);
-        chunks.push({ id: Uint8Array.fromHex(id), bytes, touchedMs: this.#touchedMs(id, object) });
+  async *listPart(part: number): AsyncGenerator<ChunkInfo[]> {
+    for await (const page of objectPages(this.#objects, part)) {
+      const chunks: ChunkInfo[] = [];
+      for (const object of page) {
+        const id = parseChunkName(object.name)?.id;
+        if (isOutdated(object.name, this.#names)) await this.#usage.delete(object.bytes, () => this.#objects.delete(object.name));
+        else if (id !== undefined) {
+          const bytes = Math.max(0, object.bytes - TRAILER_BYTES);
+          chunks.push({ id: Uint8Array.fromHex(id), bytes, touchedMs: this.#touchedMs(id, object) });
+        }
       }
+      yield chunks;
     }
-    return chunks;
   }
 
   /** @throws NodeError "io": an unreachable store says nothing about the chunk */
@@ -249,7 +251,7 @@ export class ObjectChunkStore implements ChunkStore {
   }
 
   usedBytes(): MaybePromise<number> {
-    return this.#usage.isCounted ? this.#usage.bytes : this.#usage.count((part) => this.#objects.list(part));
+    return this.#usage.isCounted ? this.#usage.bytes : this.#usage.count((part) => objectPages(this.#objects, part));
   }
 
   space(): { totalBytes: number; freeBytes: number } {

@@ -3,24 +3,25 @@
  * collection deletes every chunk that it does not know.
  */
 import { NodeError } from "../../../protocol/errors.ts";
-import { CHUNK_PARTS } from "../../../protocol/limits.ts";
 import type { StoreRecords } from "../../recovery/store-records.ts";
 import { type ChunkNames, parseChunkName } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
 import { CachedObjects } from "../disk-cache/cached-objects.ts";
 import type { ChunkCache } from "../disk-cache/chunk-cache.ts";
+import { joinPages, pagesOfParts } from "../listing.ts";
 import { PlacedObjects } from "../placement/placed-objects.ts";
 import type { TenantPlaces } from "../placement/tenant-places.ts";
+import { discardObjects } from "./delete-objects.ts";
 import { LimitedObjects } from "./limited-objects.ts";
 import { ObjectChunkStore } from "./object-chunk-store.ts";
-import type { ObjectDirectory } from "./object-directory.ts";
+import { type ObjectDirectory, objectPages } from "./object-directory.ts";
 import { MARK_NAME, type ObjectPlace } from "./object-place.ts";
 import { MARK_WITH_CLAIMS } from "./object-records.ts";
 import { StoreSlots } from "./store-slots.ts";
 import { timedObjects } from "./timed-objects.ts";
 
-/** Concurrent deletions. */
-const REMOVE_AT_ONCE = 16;
+/** Objects of a shredded tenant that are listed, and then deleted. */
+const REMOVED_TOGETHER = 8_000;
 
 export class ObjectChunkStores implements ChunkStores {
   /** Set once the place is known to be the cluster's. */
@@ -83,13 +84,11 @@ export class ObjectChunkStores implements ChunkStores {
   async remove(tenant: string, stop: AbortSignal): Promise<void> {
     this.#cache?.forget(tenant);
     const { objects } = this.#placed(tenant);
-    for (let part = 0; part < CHUNK_PARTS; part++) {
+    const pages = pagesOfParts((part) => objectPages(objects, part), { stop });
+    for await (const found of joinPages(pages, REMOVED_TOGETHER)) {
       // The tenant's RADOS namespace may be where another place has its marks.
-      const found = (await objects.list(part)).filter(({ name }) => parseChunkName(name) !== null);
-      for (let at = 0; at < found.length; at += REMOVE_AT_ONCE) {
-        if (stop.aborted) return;
-        await Promise.all(found.slice(at, at + REMOVE_AT_ONCE).map(({ name }) => objects.delete(name)));
-      }
+      const names = found.map(({ name }) => name).filter((name) => parseChunkName(name) !== null);
+      await discardObjects(objects, names, stop);
     }
   }
 

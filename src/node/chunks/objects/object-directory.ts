@@ -18,6 +18,27 @@ export interface ObjectPart {
   readonly release?: () => void;
 }
 
+export interface NamedObject extends ObjectInfo {
+  readonly name: string;
+}
+
+export interface ObjectPage {
+  /** At most PAGE_ENTRIES_MAX (../listing.ts). */
+  readonly objects: NamedObject[];
+  /** Continues the listing; null at its end. */
+  readonly cursor: string | null;
+}
+
+export interface BatchDeletion {
+  /** The objects whose deletion the store has confirmed. */
+  readonly deleted: ReadonlySet<string>;
+  /** No attempt can still execute. */
+  readonly isOver: boolean;
+}
+
+/** From a store that has no request for several deletions. */
+export const NO_BATCH_DELETION: BatchDeletion = { deleted: new Set(), isOver: true };
+
 export type IsWanted = () => MaybePromise<boolean>;
 
 /**
@@ -41,6 +62,16 @@ export interface ObjectDirectory {
    * an attempt may still execute.
    */
   delete(name: string, isWanted?: IsWanted): Promise<boolean>;
-  /** The objects, each in one of CHUNK_PARTS parts. */
-  list(part: number): Promise<(ObjectInfo & { readonly name: string })[]>;
+  /** As delete, for several objects in one request. The caller deletes the unconfirmed ones singly: see delete-objects.ts. */
+  deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion>;
+  /** A page of one of CHUNK_PARTS parts; without `cursor`, the first. */
+  list(part: number, cursor?: string): Promise<ObjectPage>;
+}
+
+/** All pages of a part. @throws NodeError */
+export async function* objectPages(objects: Pick<ObjectDirectory, "list">, part: number): AsyncGenerator<NamedObject[]> {
+  for (let page = await objects.list(part); ; page = await objects.list(part, page.cursor)) {
+    yield page.objects;
+    if (page.cursor === null) return;
+  }
 }

@@ -2,10 +2,7 @@
  * The total size of one tenant's objects. It is counted once by a listing, concurrently with puts, and then maintained. An object put
  * during the count may or may not be listed, so only its put counts it.
  */
-import { CHUNK_PARTS } from "../../../protocol/limits.ts";
-
-/** Parts that are listed at once: each is a round trip to the store at least. */
-const LISTS_AT_ONCE = 8;
+import { pagesOfParts } from "../listing.ts";
 
 interface Listed {
   readonly name: string;
@@ -20,7 +17,7 @@ export class ObjectUsage {
   #own: Set<string> | null = null;
   #counting: Promise<number> | null = null;
 
-  count(list: (part: number) => Promise<readonly Listed[]>): Promise<number> {
+  count(list: (part: number) => AsyncIterable<Listed[]>): Promise<number> {
     this.#counting ??= this.#count(list).finally(() => {
       this.#own = null;
       this.#counting = null;
@@ -28,14 +25,11 @@ export class ObjectUsage {
     return this.#counting;
   }
 
-  async #count(list: (part: number) => Promise<readonly Listed[]>): Promise<number> {
+  async #count(list: (part: number) => AsyncIterable<Listed[]>): Promise<number> {
     this.bytes = 0;
     const own = new Set(this.#inFlight);
     this.#own = own;
-    for (let part = 0; part < CHUNK_PARTS; part += LISTS_AT_ONCE) {
-      const lists = await Promise.all(Array.from({ length: LISTS_AT_ONCE }, (_, i) => list(part + i)));
-      for (const { name, bytes } of lists.flat()) if (!own.has(name)) this.bytes += bytes;
-    }
+    for await (const page of pagesOfParts(list)) for (const { name, bytes } of page) if (!own.has(name)) this.bytes += bytes;
     this.isCounted = true;
     return this.bytes;
   }

@@ -1,7 +1,7 @@
 /** A tenant's objects, with each request to the store counted and timed. Its retries are part of a request. */
 import { NodeError } from "../../../protocol/errors.ts";
 import { nodeCounts } from "../../monitoring/node-counts.ts";
-import type { ObjectDirectory } from "./object-directory.ts";
+import type { BatchDeletion, ObjectDirectory } from "./object-directory.ts";
 
 async function timed<T>(operation: keyof ObjectDirectory, request: () => Promise<T>, bytesOf?: (result: T) => number): Promise<T> {
   const record = nodeCounts.objectRequests.of(operation);
@@ -9,6 +9,20 @@ async function timed<T>(operation: keyof ObjectDirectory, request: () => Promise
   try {
     const result = await request();
     record.ended(performance.now() - begunMs, null, bytesOf?.(result));
+    return result;
+  } catch (error) {
+    record.ended(performance.now() - begunMs, error instanceof NodeError ? error.code : "io");
+    throw error;
+  }
+}
+
+/** Each deleted object counts as a request, as Amazon's rate limits count it. A failed batch counts once. */
+async function timedBatch(request: () => Promise<BatchDeletion>): Promise<BatchDeletion> {
+  const record = nodeCounts.objectRequests.of("delete");
+  const begunMs = performance.now();
+  try {
+    const result = await request();
+    for (const _ of result.deleted) record.ended(performance.now() - begunMs, null);
     return result;
   } catch (error) {
     record.ended(performance.now() - begunMs, error instanceof NodeError ? error.code : "io");
@@ -40,6 +54,7 @@ export function timedObjects(objects: ObjectDirectory): ObjectDirectory {
     touch: (name) => timed("touch", () => objects.touch(name)),
     stat: (name) => timed("stat", () => objects.stat(name)),
     delete: (name, isWanted) => timed("delete", () => objects.delete(name, isWanted)),
-    list: (part) => timed("list", () => objects.list(part)),
+    deleteBatch: (names, isWanted) => timedBatch(() => objects.deleteBatch(names, isWanted)),
+    list: (part, cursor) => timed("list", () => objects.list(part, cursor)),
   };
 }

@@ -1,7 +1,9 @@
 /** The operator's side of record.ts. Nodes may run meanwhile. */
-import { CHUNK_PARTS } from "../../../protocol/limits.ts";
+
 import type { DataDirectory } from "../../datadir/data-directory.ts";
+import { pagesOfParts } from "../listing.ts";
 import { ObjectChunkStores } from "../objects/object-chunk-stores.ts";
+import { objectPages } from "../objects/object-directory.ts";
 import type { ObjectPlace } from "../objects/object-place.ts";
 import { openPlace } from "../open-place.ts";
 import { readPlace, type StoredAccess, type StoredPlace } from "../place-file.ts";
@@ -90,7 +92,7 @@ async function reserve(target: ObjectPlace, chunks: string, tenant: string, main
 
 async function hasChunks(place: ObjectPlace, tenant: string): Promise<boolean> {
   const objects = place.objects(tenant);
-  for (let part = 0; part < CHUNK_PARTS; part++) if ((await objects.list(part)).length > 0) return true;
+  for await (const page of pagesOfParts((part) => objectPages(objects, part))) if (page.length > 0) return true;
   return false;
 }
 

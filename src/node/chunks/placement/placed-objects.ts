@@ -1,6 +1,6 @@
 /** A tenant's objects, in whichever store has them: calls wait until that is known. */
 import type { TakeMemory } from "../chunk-store.ts";
-import type { IsWanted, ObjectDirectory, ObjectInfo, ObjectPart } from "../objects/object-directory.ts";
+import type { BatchDeletion, IsWanted, ObjectDirectory, ObjectInfo, ObjectPage, ObjectPart } from "../objects/object-directory.ts";
 import { Undecided } from "./tenant-places.ts";
 
 export class PlacedObjects implements ObjectDirectory {
@@ -46,7 +46,11 @@ export class PlacedObjects implements ObjectDirectory {
     return await (await this.#existing()).delete(name, isWanted);
   }
 
-  async list(part: number): Promise<(ObjectInfo & { readonly name: string })[]> {
-    return await (await this.#existing()).list(part);
+  async deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion> {
+    return await (await this.#existing()).deleteBatch(names, isWanted);
+  }
+
+  async list(part: number, cursor?: string): Promise<ObjectPage> {
+    return await (await this.#existing()).list(part, cursor);
   }
 }

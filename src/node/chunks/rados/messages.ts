@@ -19,7 +19,7 @@ export type RadosJob =
   | { readonly what: "put"; readonly name: string; readonly isNew: boolean; readonly memory: AddressedMemory }
   | { readonly what: "get"; readonly name: string; readonly offset: number; readonly memory: AddressedMemory }
   | { readonly what: "touch" | "stat" | "delete"; readonly name: string }
-  | { readonly what: "list"; readonly part: number; readonly parts: number }
+  | { readonly what: "list"; readonly part: number; readonly parts: number; readonly max: number }
   | { readonly what: "free" };
 
 export type ToRadosWorker =
@@ -33,7 +33,7 @@ export interface RadosObject {
   readonly modifiedMs: number;
 }
 
-/** A job's result. null instead means that the object does not exist, or that it does for a put with `isNew`. */
+/** A job's result. null instead means that the object does not exist, that it does for a put with `isNew`, or that a list exceeds `max`. */
 export interface RadosResult {
   readonly bytesRead: number;
   readonly objects: readonly RadosObject[];

@@ -4,12 +4,23 @@ import { NodeError } from "../../../protocol/errors.ts";
 import { CHUNK_PARTS } from "../../../protocol/limits.ts";
 import { giveBuffer, takeBuffer, withSpare } from "../../../transport/buffer-pool.ts";
 import type { TakeMemory } from "../chunk-store.ts";
-import type { IsWanted, ObjectDirectory, ObjectInfo, ObjectPart } from "../objects/object-directory.ts";
+import { PAGE_ENTRIES_MAX } from "../listing.ts";
+import {
+  type BatchDeletion,
+  type IsWanted,
+  NO_BATCH_DELETION,
+  type ObjectDirectory,
+  type ObjectInfo,
+  type ObjectPage,
+  type ObjectPart,
+} from "../objects/object-directory.ts";
 import type { AddressedMemory } from "./messages.ts";
 import type { RadosThread } from "./rados-thread.ts";
 
 /** Smaller arrays have no memory of their own, and may move while the library uses them. */
 const MEMORY_MIN_BYTES = 4_096;
+/** The hash has 32 bits, so a slice of this many is not halved again. */
+const SLICES_MAX = 2 ** 31;
 
 export class RadosObjects implements ObjectDirectory {
   readonly #transfers: RadosThread;
@@ -69,9 +80,19 @@ export class RadosObjects implements ObjectDirectory {
     return true;
   }
 
-  async list(part: number): Promise<(ObjectInfo & { readonly name: string })[]> {
-    const result = await this.#lists.do(this.#namespace, { what: "list", part, parts: CHUNK_PARTS });
-    return [...(result?.objects ?? [])];
+  /** RADOS has no such request. */
+  async deleteBatch(): Promise<BatchDeletion> {
+    return NO_BATCH_DELETION;
+  }
+
+  /** A cursor of librados cannot be kept as text. So a page is a slice of the pool's hash range, which is halved until it fits. */
+  async list(part: number, cursor = `${part}/${CHUNK_PARTS}`): Promise<ObjectPage> {
+    const [slice = 0, slices = 0] = cursor.split("/").map(Number);
+    const max = slices < SLICES_MAX ? PAGE_ENTRIES_MAX : Number.POSITIVE_INFINITY;
+    const result = await this.#lists.do(this.#namespace, { what: "list", part: slice, parts: slices, max });
+    if (result === null) return await this.list(part, `${2 * slice}/${2 * slices}`);
+    const isLast = (slice + 1) % (slices / CHUNK_PARTS) === 0;
+    return { objects: [...result.objects], cursor: isLast ? null : `${slice + 1}/${slices}` };
   }
 }
 

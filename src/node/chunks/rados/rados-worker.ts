@@ -109,19 +109,20 @@ function objectOf(name: string, { size, mtimeSeconds }: RadosOutcome): RadosObje
   return { name, bytes: size, modifiedMs: mtimeSeconds * 1_000 };
 }
 
-async function list(pool: RadosPool, part: number, parts: number): Promise<RadosObject[]> {
-  let names: string[];
+async function list(pool: RadosPool, part: number, parts: number, max: number): Promise<RadosResult | null> {
+  let names: string[] | null;
   try {
-    names = pool.list(part, parts);
+    names = pool.list(part, parts, max);
   } finally {
     requirePool();
   }
+  if (names === null) return null;
   const found: RadosObject[] = [];
   for (let at = 0; at < names.length; at += STATS_AT_ONCE) {
     const objects = await Promise.all(names.slice(at, at + STATS_AT_ONCE).map((name) => stat(pool, name)));
-    found.push(...objects.filter((object) => object !== null));
+    for (const object of objects) if (object !== null) found.push(object);
   }
-  return found;
+  return { ...NOTHING, objects: found };
 }
 
 const statsSchema = z.object({
@@ -162,7 +163,7 @@ async function perform(namespace: string, work: RadosJob): Promise<RadosResult |
       return object === null ? null : { ...NOTHING, objects: [object] };
     }
     case "list":
-      return { ...NOTHING, objects: await list(pool, work.part, work.parts) };
+      return await list(pool, work.part, work.parts, work.max);
     case "free":
       return { ...NOTHING, space: space() };
   }

@@ -31,7 +31,7 @@ const UNTRUSTED = /^CERT_|^UNABLE_TO_(GET_ISSUER|VERIFY)|SELF_SIGNED|ALTNAME_INV
 const SHA256_OF_NOTHING = createHash("sha256").digest("hex");
 
 export interface S3Request {
-  readonly method: "GET" | "PUT" | "DELETE";
+  readonly method: "GET" | "PUT" | "POST" | "DELETE";
   /** Without a leading slash; "" for the bucket. */
   readonly key: string;
   readonly query?: Readonly<Record<string, string>>;

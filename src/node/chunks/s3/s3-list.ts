@@ -19,30 +19,45 @@ const pageSchema = z.object({
 });
 const responseSchema = z.object({ ListBucketResult: z.preprocess((page) => (page === "" ? {} : page), pageSchema) });
 
+export interface ListedPage {
+  readonly objects: ListedObject[];
+  readonly prefixes: string[];
+  /** Continues the listing; null at its end. */
+  readonly token: string | null;
+}
+
+/** One request. @throws NodeError */
+export async function listPage(client: S3Client, query: Readonly<Record<string, string>>, token?: string): Promise<ListedPage> {
+  const more = token === undefined ? {} : { "continuation-token": token };
+  const { bytes } = await client.send({ method: "GET", key: "", query: { "list-type": "2", ...query, ...more } });
+  const page = parseXml(bytes, responseSchema)?.ListBucketResult;
+  if (page === undefined) throw unreadable();
+  const next = page.IsTruncated === "true" ? (page.NextContinuationToken ?? "") : null;
+  if (next === "" || next === token) throw unreadable();
+  return {
+    objects: page.Contents.map(({ Key, Size, LastModified }) => ({ key: Key, bytes: Number(Size), modified: LastModified })),
+    prefixes: page.CommonPrefixes.map(({ Prefix }) => Prefix),
+    token: next,
+  };
+}
+
 /** All objects under `prefix`. @throws NodeError */
 export async function* listObjects(client: S3Client, prefix: string): AsyncGenerator<ListedObject> {
-  for await (const page of pages(client, { prefix }))
-    for (const { Key, Size, LastModified } of page.Contents) yield { key: Key, bytes: Number(Size), modified: LastModified };
+  for await (const { objects } of pages(client, { prefix })) yield* objects;
 }
 
 /** The distinct path components that follow `prefix`. @throws NodeError */
 export async function listDirectories(client: S3Client, prefix: string): Promise<string[]> {
   const found: string[] = [];
-  for await (const page of pages(client, { prefix, delimiter: "/" }))
-    for (const { Prefix } of page.CommonPrefixes) found.push(Prefix.slice(prefix.length).replace(/\/$/, ""));
+  for await (const { prefixes } of pages(client, { prefix, delimiter: "/" }))
+    for (const directory of prefixes) found.push(directory.slice(prefix.length).replace(/\/$/, ""));
   return found;
 }
 
-async function* pages(client: S3Client, query: Readonly<Record<string, string>>): AsyncGenerator<z.infer<typeof pageSchema>> {
-  for (let token: string | undefined; ; ) {
-    const more = token === undefined ? {} : { "continuation-token": token };
-    const { bytes } = await client.send({ method: "GET", key: "", query: { "list-type": "2", ...query, ...more } });
-    const page = parseXml(bytes, responseSchema)?.ListBucketResult;
-    if (page === undefined) throw unreadable();
+async function* pages(client: S3Client, query: Readonly<Record<string, string>>): AsyncGenerator<ListedPage> {
+  for (let page = await listPage(client, query); ; page = await listPage(client, query, page.token)) {
     yield page;
-    if (page.IsTruncated !== "true") return;
-    if (!page.NextContinuationToken || page.NextContinuationToken === token) throw unreadable();
-    token = page.NextContinuationToken;
+    if (page.token === null) return;
   }
 }
 

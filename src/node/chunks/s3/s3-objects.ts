@@ -4,13 +4,24 @@ import { NodeError } from "../../../protocol/errors.ts";
 import { giveBuffer, takeBuffer } from "../../../transport/buffer-pool.ts";
 import { parseChunkName } from "../chunk-names.ts";
 import type { TakeMemory } from "../chunk-store.ts";
-import type { IsWanted, ObjectDirectory, ObjectInfo, ObjectPart } from "../objects/object-directory.ts";
+import {
+  type BatchDeletion,
+  type IsWanted,
+  NO_BATCH_DELETION,
+  type ObjectDirectory,
+  type ObjectInfo,
+  type ObjectPage,
+  type ObjectPart,
+} from "../objects/object-directory.ts";
 import type { S3Client, S3Request, S3Response } from "./s3-client.ts";
-import { listObjects } from "./s3-list.ts";
+import { deletedKeys, deleteRequest } from "./s3-delete.ts";
+import { listPage } from "./s3-list.ts";
 import { parseXml } from "./s3-xml.ts";
 
 /** An abandoned request may wait in a proxy or the store's queue for this long, and still execute. */
 const ECHO_MS = 15_000;
+/** A store that has refused DeleteObjects is asked again after this time, because the cause may have been expired credentials. */
+const BATCH_RETRY_MS = 60_000;
 
 /** A conditional write finds the object, or meets another write of it. */
 const ALREADY_THERE = [409, 412];
@@ -29,6 +40,7 @@ export class S3Objects implements ObjectDirectory {
   /** As the last `stat` found it; one precedes every `touch`. */
   #isVersioned = false;
   #rejectsConditions = false;
+  #batchRefusedMs = Number.NEGATIVE_INFINITY;
 
   constructor(client: S3Client, bucket: string, prefix: string) {
     this.#client = client;
@@ -151,13 +163,30 @@ export class S3Objects implements ObjectDirectory {
   }
 
   async delete(name: string, isWanted?: IsWanted): Promise<boolean> {
-    const request = { method: "DELETE", key: this.#key(name), expected: [404] } as const;
-    let hasEcho = true;
+    return !(await this.#sendDeletion({ method: "DELETE", key: this.#key(name), expected: [404] }, [name], isWanted)).hasEcho;
+  }
+
+  async deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion> {
+    if (performance.now() - this.#batchRefusedMs < BATCH_RETRY_MS) return NO_BATCH_DELETION;
+    const response = await this.#sendDeletion(deleteRequest(names.map((name) => this.#key(name))), names, isWanted);
+    const keys = deletedKeys(response);
+    if (keys === null) this.#batchRefusedMs = performance.now();
+    return { deleted: new Set(names.filter((name) => keys?.has(this.#key(name)))), isOver: !response.hasEcho };
+  }
+
+  async #sendDeletion(request: S3Request, names: readonly string[], isWanted: IsWanted = () => true): Promise<S3Response> {
+    let hasEcho = false;
+    const isAttempted = async (): Promise<boolean> => {
+      if (!(await isWanted())) return false;
+      hasEcho = true;
+      return true;
+    };
     try {
-      ({ hasEcho } = await this.#client.send(isWanted === undefined ? request : { ...request, isWanted }));
-      return !hasEcho;
+      const response = await this.#client.send({ ...request, isWanted: isAttempted });
+      hasEcho = response.hasEcho;
+      return response;
     } finally {
-      if (hasEcho) this.#expectEcho(name);
+      if (hasEcho) for (const name of names) this.#expectEcho(name);
     }
   }
 
@@ -170,13 +199,13 @@ export class S3Objects implements ObjectDirectory {
     }, ECHO_MS).unref();
   }
 
-  async list(part: number): Promise<(ObjectInfo & { readonly name: string })[]> {
-    const found: (ObjectInfo & { name: string })[] = [];
-    for await (const { key, bytes, modified } of listObjects(this.#client, `${this.#prefix}${part.toString(16).padStart(2, "0")}/`)) {
+  async list(part: number, cursor?: string): Promise<ObjectPage> {
+    const page = await listPage(this.#client, { prefix: `${this.#prefix}${part.toString(16).padStart(2, "0")}/` }, cursor);
+    const objects = page.objects.flatMap(({ key, bytes, modified }) => {
       const name = key.slice(key.lastIndexOf("/") + 1);
-      if (parseChunkName(name) !== null) found.push({ name, bytes, modifiedMs: this.#ownTime(modified) });
-    }
-    return found;
+      return parseChunkName(name) === null ? [] : [{ name, bytes, modifiedMs: this.#ownTime(modified) }];
+    });
+    return { objects, cursor: page.token };
   }
 }
 

@@ -3,7 +3,7 @@ import { XMLParser } from "fast-xml-parser";
 import type { z } from "zod";
 
 /** Elements that repeat; a single one would otherwise parse as an object. */
-const REPEATED = new Set(["Contents", "CommonPrefixes"]);
+const REPEATED = new Set(["Contents", "CommonPrefixes", "Deleted"]);
 
 const parser = new XMLParser({
   // A key such as 1e5 or 007 is text.

@@ -2,8 +2,9 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import type { MaybePromise } from "../../../maybe-promise.ts";
 import { NodeError } from "../../../protocol/errors.ts";
-import { CHUNK_PARTS, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
-import type { ChunkInfo, ChunkStore } from "../chunk-store.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
+import type { ChunkStore } from "../chunk-store.ts";
+import { pagesOfParts } from "../listing.ts";
 
 export interface ChunkStoreFixture {
   open(): MaybePromise<ChunkStore>;
@@ -11,9 +12,6 @@ export interface ChunkStoreFixture {
   openShared?(): ChunkStore;
   destroy(): void;
 }
-
-/** Parts listed at once. */
-const LIST_AT_ONCE = 16;
 
 function chunkId(n: number): Uint8Array {
   return new Uint8Array(32).fill(n);
@@ -45,13 +43,7 @@ export function chunkStoreConformance(name: string, makeFixture: () => ChunkStor
       fixture.destroy();
     });
 
-    const listed = async () => {
-      const all: ChunkInfo[] = [];
-      for (let part = 0; part < CHUNK_PARTS; part += LIST_AT_ONCE) {
-        all.push(...(await Promise.all(Array.from({ length: LIST_AT_ONCE }, (_, i) => store.listPart(part + i)))).flat());
-      }
-      return all;
-    };
+    const listed = async () => (await Array.fromAsync(pagesOfParts((part) => store.listPart(part)))).flat();
     const always = () => true;
     const never = () => false;
 

@@ -2,7 +2,16 @@
 import { NodeError } from "../../../protocol/errors.ts";
 import { CHUNK_PARTS } from "../../../protocol/limits.ts";
 import type { TakeMemory } from "../chunk-store.ts";
-import type { IsWanted, ObjectDirectory, ObjectInfo, ObjectPart } from "../objects/object-directory.ts";
+import { PAGE_ENTRIES_MAX } from "../listing.ts";
+import {
+  type BatchDeletion,
+  type IsWanted,
+  NO_BATCH_DELETION,
+  type ObjectDirectory,
+  type ObjectInfo,
+  type ObjectPage,
+  type ObjectPart,
+} from "../objects/object-directory.ts";
 
 export class MemoryObjects implements ObjectDirectory {
   readonly objects = new Map<string, { bytes: Buffer; modifiedMs: number }>();
@@ -48,9 +57,15 @@ export class MemoryObjects implements ObjectDirectory {
     return true;
   }
 
-  async list(part: number): Promise<(ObjectInfo & { readonly name: string })[]> {
-    return [...this.objects]
-      .filter(([name]) => Number.parseInt(name.slice(0, 2), 16) % CHUNK_PARTS === part)
-      .map(([name, { bytes, modifiedMs }]) => ({ name, bytes: bytes.length, modifiedMs }));
+  async deleteBatch(_names: readonly string[], _isWanted: IsWanted): Promise<BatchDeletion> {
+    return NO_BATCH_DELETION;
+  }
+
+  async list(part: number, cursor = ""): Promise<ObjectPage> {
+    const left = [...this.objects]
+      .filter(([name]) => Number.parseInt(name.slice(0, 2), 16) % CHUNK_PARTS === part && name > cursor)
+      .sort(([a], [b]) => (a < b ? -1 : 1));
+    const objects = left.slice(0, PAGE_ENTRIES_MAX).map(([name, { bytes, modifiedMs }]) => ({ name, bytes: bytes.length, modifiedMs }));
+    return { objects, cursor: left.length > objects.length ? (objects.at(-1)?.name ?? null) : null };
   }
 }

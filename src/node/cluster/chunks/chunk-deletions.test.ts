@@ -130,10 +130,10 @@ describe.each(Object.entries(PLACES))("%s", (_, makePlace) => {
     const again = place.open(deletions.names("t"));
     expect(await again.exists(CHUNK)).toBeTrue();
     expect(await again.verify(CHUNK)).toBeNull();
-    expect((await again.listPart(0xab)).map(({ id }) => id)).toEqual([CHUNK]);
+    expect((await Array.fromAsync(again.listPart(0xab))).flat().map(({ id }) => id)).toEqual([CHUNK]);
     // Afterwards it can be deleted and uploaded again like any other chunk.
     expect(await again.delete(CHUNK, () => false)).toBeTrue();
-    expect(await again.listPart(0xab)).toEqual([]);
+    expect((await Array.fromAsync(again.listPart(0xab))).flat()).toEqual([]);
     expect(await again.put(CHUNK, BODY)).toEqual({ existed: false });
     expect(await again.delete(CHUNK, () => false)).toBeTrue();
     expect(cluster.marks()).toEqual([]);

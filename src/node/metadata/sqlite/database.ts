@@ -103,7 +103,7 @@ export interface Statements {
   dropRef: Statement<unknown, [number, Blob]>;
   setRefs: Statement<unknown, [Blob, number]>;
   countRefs: Statement<{ count: number }, [number]>;
-  liveRefs: Statement<{ id: Blob }, [Blob, Blob]>;
+  liveRefs: Statement<{ id: Blob }, [Blob, Blob, number]>;
   looseRefs: Statement<{ id: Blob }, [number, number]>;
   forgetRef: Statement<unknown, [Blob]>;
   allDrops: Statement<{ prefix: Blob }, []>;
@@ -214,7 +214,7 @@ export function prepareStatements(db: Database): Statements {
     dropRef: db.prepare("UPDATE chunk_refs SET refs = refs - 1, since = ? WHERE id = ? AND refs > 0"),
     setRefs: db.prepare("INSERT OR REPLACE INTO chunk_refs(id, refs, since) VALUES(?, ?, 0)"),
     countRefs: db.prepare("SELECT count(*) AS count FROM (SELECT 1 FROM chunk_refs LIMIT ?)"),
-    liveRefs: db.prepare("SELECT id FROM chunk_refs WHERE id BETWEEN ? AND ? AND refs > 0"),
+    liveRefs: db.prepare("SELECT id FROM chunk_refs WHERE id > ? AND id <= ? AND refs > 0 ORDER BY id LIMIT ?"),
     looseRefs: db.prepare("SELECT id FROM chunk_refs WHERE refs = 0 AND since <= ? ORDER BY since LIMIT ?"),
     forgetRef: db.prepare("DELETE FROM chunk_refs WHERE id = ? AND refs = 0"),
     allDrops: db.prepare("SELECT prefix FROM drops"),

@@ -58,6 +58,8 @@ const INO_RUN = 2 ** 18;
 const SKIPPED_INOS = 2 ** 32;
 /** Counting this many rows blocks the event loop for some 50 ms. */
 const COUNTED_CHUNKS_MAX = 1_000_000;
+/** Reading this many ids takes under a millisecond. */
+const REFERENCED_PAGE_CHUNKS = 1_000;
 const SKIPPED_SEQS = 2 ** 44;
 
 /** Ignoring a failed sync is safe: the next one fails too, and its caller sees that. */
@@ -255,9 +257,9 @@ export class SqliteShard implements Shard {
   looseChunks(graceMs: number, limit: number): Uint8Array[] {
     return this.#read(() => this.#writer.sql.looseRefs.all(Date.now() - graceMs, limit)).map(({ id }) => id);
   }
-  referencedChunks(part: number): Uint8Array[] {
+  referencedChunks(part: number, after: Uint8Array = Uint8Array.of(part)): Uint8Array[] {
     const last = new Uint8Array(CHUNK_ID_BYTES).fill(0xff).fill(part, 0, 1);
-    return this.#read(() => this.#writer.sql.liveRefs.all(Uint8Array.of(part), last)).map(({ id }) => id);
+    return this.#read(() => this.#writer.sql.liveRefs.all(after, last, REFERENCED_PAGE_CHUNKS)).map(({ id }) => id);
   }
   chunkCount(): number {
     const count = this.#read(() => this.#writer.sql.countRefs.get(COUNTED_CHUNKS_MAX))?.count ?? 0;
