@@ -1,6 +1,7 @@
-/** Reads only from the page cache. Needs glibc 2.26 and Linux 4.14, and reads nothing without them. */
+/** Reads only from the page cache. Needs glibc 2.26 and Linux 4.14. */
 import { dlopen, FFIType, ptr } from "bun:ffi";
-import { RWF_NOWAIT } from "./constants.ts";
+import { EAGAIN, RWF_NOWAIT } from "./constants.ts";
+import { errno } from "./libc.ts";
 
 /** struct iovec: address and length. Held here as long as the process lives. */
 const iovec = new BigUint64Array(2);
@@ -19,12 +20,16 @@ let preadv2: ReturnType<typeof load> | undefined;
 
 /**
  * Fills `target` from `position` of the file, as far as the data is cached (preadv2(2), RWF_NOWAIT). Main thread only.
- * @returns bytes read: 0 if the read would block, or at the end of the file
+ * @returns bytes read: 0 if the read would block, or at the end of the file. null if the system cannot tell what is cached, as on NFS,
+ *   overlayfs and FUSE
  */
-export function readCached(fd: number, target: Uint8Array, position: number): number {
+export function readCached(fd: number, target: Uint8Array, position: number): number | null {
   if (preadv2 === undefined) preadv2 = load();
-  if (preadv2 === null || target.length === 0) return 0;
+  if (preadv2 === null) return null;
+  if (target.length === 0) return 0;
   iovec[0] = BigInt(ptr(target));
   iovec[1] = BigInt(target.length);
-  return Math.max(0, Number(preadv2(fd, ptr(iovec), 1, position, RWF_NOWAIT)));
+  const count = Number(preadv2(fd, ptr(iovec), 1, position, RWF_NOWAIT));
+  if (count >= 0) return count;
+  return errno() === EAGAIN ? 0 : null;
 }

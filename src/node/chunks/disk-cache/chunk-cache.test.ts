@@ -69,6 +69,14 @@ test("a chunk is fetched once for repeated and concurrent reads, also across a r
   again.close();
 });
 
+test("a burst of chunks is cached, though the disk takes them a few at a time", async () => {
+  const path = newDirectory();
+  const cache = new ChunkCache(path, 100 * MIB);
+  await Promise.all(Array.from({ length: 64 }, (_, n) => cache.keep(`acme/${n}`, content(n, 1_000))));
+  expect(files(path)).toHaveLength(64);
+  cache.close();
+});
+
 test("a modified, truncated or deleted cache file is fetched again", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();

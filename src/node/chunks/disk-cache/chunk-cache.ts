@@ -5,9 +5,10 @@
 import { constants, mkdirSync, readdirSync, rmSync, statfsSync, statSync } from "node:fs";
 import { open, rename, rm, utimes } from "node:fs/promises";
 import { join } from "node:path";
-import { MIB } from "../../../protocol/limits.ts";
+import { KIB, MIB } from "../../../protocol/limits.ts";
 import { giveBuffer, takeBuffer } from "../../../transport/buffer-pool.ts";
 import type { TakeMemory } from "../chunk-store.ts";
+import { DiskSlots } from "../disk-slots.ts";
 import { OpenFiles } from "../local/open-files.ts";
 import type { ObjectPart } from "../objects/object-directory.ts";
 import { blocksAround, objectLength, sumsFit, sumsLength, sumsOf } from "./cache-file.ts";
@@ -20,8 +21,12 @@ const SPACE_CHECK_MS = 5_000;
 const SUMS_MAX = 4_096;
 /** Minimum interval for updating a file's mtime, which only restores the LRU order after a restart. */
 const USED_MS = 600_000;
-/** Concurrent writes. Further chunks are not cached. */
+/** Concurrent writes. They share a thread pool with the node's fsyncs. */
 const WRITES_MAX = 8;
+/** Memory of the objects that wait for the disk, twice a reader's read-ahead. Further ones are not cached. */
+const PENDING_MAX_BYTES = 128 * MIB;
+/** An object counts as at least this, which bounds the number that wait. */
+const PENDING_MIN_BYTES = 32 * KIB;
 /** With more writes in flight the disk is behind, and the page cache absorbs the burst. */
 const DIRECT_WRITES_MAX = 4;
 /** Smaller chunks are not worth a second open and write. */
@@ -41,7 +46,8 @@ export class ChunkCache {
   readonly #entries = new Map<string, Entry>();
   readonly #sums = new Map<string, Buffer>();
   #bytes = 0;
-  #writes = 0;
+  readonly #writes = new DiskSlots(WRITES_MAX, WRITES_MAX).tenant();
+  #pendingBytes = 0;
   /** Size of the writes in flight. */
   #comingBytes = 0;
   #writeCount = 0;
@@ -139,7 +145,7 @@ export class ChunkCache {
 
   /** @throws Error */
   async #fill(path: string, target: Uint8Array, offset: number): Promise<void> {
-    const cached = this.#open.readCached(path, target, offset);
+    const cached = this.#open.readCached(path, target, offset) ?? 0;
     if (cached === target.length) return;
     if (cached + (await this.#open.read(path, target.subarray(cached), offset + cached)) < target.length)
       throw new Error("the file is truncated");
@@ -166,9 +172,16 @@ export class ChunkCache {
 
   /** Caches a whole object if space and the disk allow. Resolves when `object` is no longer read; never rejects. */
   async keep(key: string, object: Uint8Array): Promise<void> {
+    const memoryBytes = Math.max(PENDING_MIN_BYTES, object.buffer.byteLength);
+    if (this.#pendingBytes + memoryBytes > PENDING_MAX_BYTES) return;
+    this.#pendingBytes += memoryBytes;
+    await this.#writes.use(() => this.#write(key, object));
+    this.#pendingBytes -= memoryBytes;
+  }
+
+  async #write(key: string, object: Uint8Array): Promise<void> {
     const bytes = object.length + sumsLength(object.length);
-    if (this.#writes >= WRITES_MAX || this.#entries.has(key) || !this.#freeSpace(bytes)) return;
-    this.#writes++;
+    if (this.#entries.has(key) || !this.#freeSpace(bytes)) return;
     this.#comingBytes += bytes;
     const path = join(this.#directory, key);
     const temporaryPath = `${path}.${this.#writeCount++}`;
@@ -176,7 +189,7 @@ export class ChunkCache {
       mkdirSync(join(path, ".."), { recursive: true, mode: 0o700 });
       const file = await open(temporaryPath, "wx", 0o600);
       try {
-        const isDirect = object.length >= DIRECT_MIN_BYTES && this.#writes <= DIRECT_WRITES_MAX;
+        const isDirect = object.length >= DIRECT_MIN_BYTES && this.#writes.used <= DIRECT_WRITES_MAX;
         const written = isDirect ? await writeDirect(temporaryPath, object) : 0;
         await file.writev([object.subarray(written), sumsOf(object)], written);
       } finally {
@@ -188,7 +201,6 @@ export class ChunkCache {
     } catch {
       await rm(temporaryPath, { force: true }).catch(() => undefined);
     } finally {
-      this.#writes--;
       this.#comingBytes -= bytes;
     }
   }

@@ -3,46 +3,55 @@ import { existsSync } from "node:fs";
 import { readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { batchesOf } from "../../../batches.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
 import type { DataDirectory } from "../../datadir/data-directory.ts";
 import type { ChunkNames } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
-import { DiskSlots } from "../disk-slots.ts";
+import { type ByteLimits, DiskSlots } from "../disk-slots.ts";
 import { DiskShare } from "./disk-share.ts";
 import { listFiles } from "./list-files.ts";
 import { LocalChunkStore } from "./local.ts";
 import { OpenFiles } from "./open-files.ts";
 
-/** In total: enough to saturate any disk. */
-const SLOTS = 16;
-/** For each tenant, at 4 MiB each. Other tenants' fsyncs wait behind at most these. */
+/** Chunk reads and writes share a thread pool and the disk with all fsyncs, in FIFO order. In total: enough to saturate any disk. */
+const SLOTS = 32;
+/** For each tenant, while others use the disk. Their fsyncs wait behind at most these. */
 const SLOTS_PER_TENANT = 4;
+/** A tenant that is alone borrows slots for small operations, but queues no more bytes before a newcomer's fsync than its share can. */
+const BYTE_LIMITS: ByteLimits = { max: 16 * SEALED_CHUNK_MAX_BYTES, lentMax: SLOTS_PER_TENANT * SEALED_CHUNK_MAX_BYTES };
 
 /** They share a thread pool and a disk with other tenants' fsyncs. */
 const UNLINKS_AT_ONCE = 4;
 
 const remove = (path: string): Promise<void> => rm(path, { recursive: true, force: true });
+/** Each write takes two descriptors, so a node with a small `ulimit -n` lends no slots. */
+const LENDING_OPEN_FILES_MIN = 2 * SLOTS;
 
 export class LocalChunkStores implements ChunkStores {
   readonly #directory: DataDirectory;
   readonly #open: OpenFiles;
-  readonly #slots = new DiskSlots(SLOTS, SLOTS_PER_TENANT);
+  readonly #slots = new DiskSlots(SLOTS, SLOTS_PER_TENANT, BYTE_LIMITS);
   /** Separate slots for large writes, whose pauses must not delay reads and small writes. */
-  readonly #largeSlots = new DiskSlots(SLOTS, SLOTS_PER_TENANT);
+  readonly #largeSlots = new DiskSlots(SLOTS, SLOTS_PER_TENANT, BYTE_LIMITS);
   readonly #disk: DiskShare;
+  readonly #lends: boolean;
   readonly #promised = { bytes: 0 };
 
   constructor(directory: DataDirectory, openFilesMax?: number, disk = new DiskShare()) {
     this.#disk = disk;
+    this.#lends = openFilesMax === undefined || openFilesMax >= LENDING_OPEN_FILES_MIN;
     this.#directory = directory;
     this.#open = new OpenFiles(openFilesMax);
   }
 
   of(tenant: string, names?: ChunkNames): ChunkStore {
+    const disk = this.#disk.tenant(tenant);
+    const mayBorrow = (): boolean => this.#lends && disk.isAlone;
     return new LocalChunkStore(this.#directory.chunks(tenant), this.#directory.aside(tenant), {
       open: this.#open,
-      slots: this.#slots.tenant(() => false),
-      largeSlots: this.#largeSlots.tenant(() => false),
-      disk: this.#disk.tenant(tenant),
+      slots: this.#slots.tenant(mayBorrow),
+      largeSlots: this.#largeSlots.tenant(mayBorrow),
+      disk,
       promised: this.#promised,
       names,
     });

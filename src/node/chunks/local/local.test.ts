@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -8,9 +8,11 @@ import { DataDirectory } from "../../datadir/data-directory.ts";
 import { PLAIN_NAMES } from "../chunk-names.ts";
 import { chunkStoreConformance, codeOf } from "../testing/conformance.ts";
 import { trailerOf } from "../trailer.ts";
+import { ChunkWriter } from "./chunk-writer.ts";
 import { DiskShare } from "./disk-share.ts";
 import { LocalChunkStore } from "./local.ts";
 import { LocalChunkStores } from "./local-stores.ts";
+import { OpenFiles } from "./open-files.ts";
 
 function makeStore(): { directory: string; open: () => LocalChunkStore } {
   const directory = mkdtempSync(join(tmpdir(), "kiseki-chunks-"));
@@ -76,6 +78,48 @@ test.each([40_000, 110_000, CHUNK_MAX_BYTES / 4])("a chunk of %i bytes enters th
   }
   rmSync(directory, { recursive: true });
   expect(cached).toEqual([false, false, true]);
+});
+
+test.skipIf(process.getuid?.() !== 0)("on a filesystem without RWF_NOWAIT, every read after the first uses the page cache", async () => {
+  const directory = mkdtempSync("/var/tmp/kiseki-chunks-");
+  const script = "mkdir l u w m && mount -t overlay -o lowerdir=l,upperdir=u,workdir=w none m";
+  expect(Bun.spawnSync(["sh", "-c", script], { cwd: directory }).exitCode).toBe(0);
+  const store = new LocalChunkStore(join(directory, "m/chunks"), join(directory, "m/tmp"));
+  try {
+    const ids = Array.from({ length: 100 }, (_, n) => new Uint8Array(32).fill(n));
+    await Promise.all(ids.map((id) => store.put(id, new Uint8Array(40_000))));
+    using direct = spyOn(OpenFiles.prototype, "readDirect");
+    for (let pass = 0; pass < 5; pass++) for (const id of ids) await store.get(id, 0, SEALED_CHUNK_MAX_BYTES);
+    expect(direct).toHaveBeenCalledTimes(ids.length);
+  } finally {
+    store.close();
+    Bun.spawnSync(["umount", "-l", join(directory, "m")]);
+    rmSync(directory, { recursive: true });
+  }
+});
+
+test("[NODE-5] a tenant has more than 4 small writes in flight only while it is alone, and never more than 4 whole chunks", async () => {
+  const directory = mkdtempSync(join(tmpdir(), "kiseki-chunks-"));
+  const disk = new DiskShare();
+  using isAlone = spyOn(disk, "isAlone");
+  const store = new LocalChunkStores(new DataDirectory(directory), undefined, disk).of("t");
+  let chunks = 0;
+  const inFlight = async (count: number, bytes: number): Promise<number> => {
+    const gate = Promise.withResolvers<boolean>();
+    using write = spyOn(ChunkWriter.prototype, "write").mockReturnValue(gate.promise);
+    const body = new Uint8Array(bytes);
+    const puts = Array.from({ length: count }, () => store.put(new Uint8Array(32).fill(chunks++), body));
+    await Bun.sleep(0);
+    const started = write.mock.calls.length;
+    gate.resolve(true);
+    await Promise.all(puts);
+    return started;
+  };
+  isAlone.mockReturnValue(true);
+  expect([await inFlight(40, 110_000), await inFlight(8, CHUNK_MAX_BYTES)]).toEqual([28, 4]);
+  isAlone.mockReturnValue(false);
+  expect(await inFlight(40, 110_000)).toBe(4);
+  rmSync(directory, { recursive: true });
 });
 
 test("a chunk half written before a restart is never visible, and is deleted", async () => {

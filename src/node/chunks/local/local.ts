@@ -215,7 +215,7 @@ export class LocalChunkStore implements ChunkStore {
         // The other node's receipt accounts for its file.
         () => (isWritten === false ? 0 : this.#sizeOf(path)),
         async () => {
-          isWritten = await this.#onDisk(write, body.length > PIECE_BYTES ? this.#largeSlots : this.#slots);
+          isWritten = await this.#onDisk(body.length, write, body.length > PIECE_BYTES ? this.#largeSlots : this.#slots);
         },
       );
     } catch (error) {
@@ -259,9 +259,9 @@ export class LocalChunkStore implements ChunkStore {
     return statSync(path, { throwIfNoEntry: false })?.size ?? 0;
   }
 
-  /** Runs disk I/O in one of the tenant's slots. */
-  #onDisk<T>(work: () => Promise<T>, slots = this.#slots): Promise<T> {
-    return slots === null ? work() : slots.use(work);
+  /** Runs disk I/O of `bytes` in one of the tenant's slots. */
+  #onDisk<T>(bytes: number, work: () => Promise<T>, slots = this.#slots): Promise<T> {
+    return slots === null ? work() : slots.use(work, bytes);
   }
 
   #checkSpace(bytes: number): void {
@@ -283,14 +283,16 @@ export class LocalChunkStore implements ChunkStore {
       const spansFile = offset < DEVICE_BLOCK_BYTES && end === totalBytes;
       const mayBypass = this.#canReadDirect && end - offset >= (spansFile ? WHOLE_DIRECT_MIN_BYTES : PART_BYTES);
       if (mayBypass && !this.#admission.admits(id, offset)) {
-        return this.#onDisk(() => this.#disk.use(() => this.#readDirect(id, path, offset, end, totalBytes, take)));
+        return this.#onDisk(end - offset, () => this.#disk.use(() => this.#readDirect(id, path, offset, end, totalBytes, take)));
       }
       const buffer = take(end - offset + (whole ? TRAILER_BYTES : 0));
       const isReadAtOnce = buffer.length <= READ_AT_ONCE_MAX_BYTES;
-      const done = isReadAtOnce ? this.#open.readCached(path, buffer, offset) : 0;
-      if (mayBypass) this.#admission.found(id, offset, (isReadAtOnce ? done : this.#open.readCached(path, probe, offset)) > 0);
+      const cached = isReadAtOnce || mayBypass ? this.#open.readCached(path, isReadAtOnce ? buffer : probe, offset) : null;
+      // Where the filesystem cannot tell, no part counts as evicted, so every later read uses the page cache.
+      if (mayBypass && cached !== null) this.#admission.found(id, offset, cached > 0);
+      const done = isReadAtOnce ? (cached ?? 0) : 0;
       if (done < buffer.length)
-        return this.#onDisk(() => this.#disk.use(() => this.#readOn(id, path, buffer, done, offset, totalBytes, whole)));
+        return this.#onDisk(end - offset, () => this.#disk.use(() => this.#readOn(id, path, buffer, done, offset, totalBytes, whole)));
       return this.#checked(id, buffer, totalBytes, whole);
     } catch (error) {
       return Promise.reject(readError(id, error));
@@ -305,8 +307,8 @@ export class LocalChunkStore implements ChunkStore {
       // A whole chunk is verified against its trailer, which needs its bytes.
       if (offset >= end || (offset === 0 && end === totalBytes)) return null;
       // One thread sends to all clients, so it must not wait for the disk.
-      const isCached = [offset, end - 1].every((at) => this.#open.readCached(path, probe.subarray(0, 1), at) > 0);
-      if (!isCached) await this.#onDisk(() => this.#disk.use(() => this.#open.load(path, offset, end)));
+      const isCached = [offset, end - 1].every((at) => this.#open.readCached(path, probe.subarray(0, 1), at) === 1);
+      if (!isCached) await this.#onDisk(end - offset, () => this.#disk.use(() => this.#open.load(path, offset, end)));
       return { fd: this.#open.duplicate(path), length: end - offset, totalBytes };
     } catch (error) {
       throw readError(id, error);

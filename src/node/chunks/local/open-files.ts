@@ -44,8 +44,11 @@ export class OpenFiles {
     return this.#open(path, expectsDirect).bytes;
   }
 
-  /** Synchronously fills `target` from `offset`, as far as the page cache has the data. @returns the bytes read @throws system errors */
-  readCached(path: string, target: Uint8Array, offset: number): number {
+  /**
+   * Synchronously fills `target` from `offset`, as far as the page cache has the data.
+   * @returns the bytes read; null if the filesystem cannot tell what is cached @throws system errors
+   */
+  readCached(path: string, target: Uint8Array, offset: number): number | null {
     return readCached(bufferedFd(this.#open(path)), target, offset);
   }
 
