@@ -29,6 +29,7 @@ test("defaults", () => {
     cacheMode: null,
     cacheDir: process.geteuid?.() === 0 ? "/tmp/kiseki-cache" : `/tmp/kiseki-cache-${process.geteuid?.()}`,
     cacheL1MaxBytes: 256 * 2 ** 20,
+    transferWorkers: null,
     cacheL2MaxBytes: null,
     cachePoolId: null,
     workload: null,
@@ -126,6 +127,9 @@ test("namespaces and addresses given several times in one layer add up", () => {
 
 test.each([
   [{ cache_mode: "foo" }, '--cache-mode: expected pinned, organic or bypass, got "foo"'],
+  [{ transfer_workers: "0" }, '--transfer-workers: expected a number of threads from 1 to 32, got "0"'],
+  [{ transfer_workers: "33" }, '--transfer-workers: expected a number of threads from 1 to 32, got "33"'],
+  [{ transfer_workers: "2.5" }, '--transfer-workers: expected a number of threads from 1 to 32, got "2.5"'],
   [{ cache_l1_max: "1M" }, '--cache-l1-max: expected a size from 16M to 1T, such as 256M or 50G, got "1M"'],
   [{ cache_l2_max: "lots" }, '--cache-l2-max: expected a size from 0 to 1P, such as 256M or 50G, got "lots"'],
   [{ meta_ttl_ms: "2h" }, '--meta-ttl-ms: expected milliseconds from 0 to 3600000, or a time such as 5s, got "2h"'],

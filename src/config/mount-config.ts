@@ -33,6 +33,8 @@ const L1_MIN_BYTES = 16 * MIB;
 /** Larger values are assumed to be typing errors. */
 const L1_MAX_BYTES = 1024 * KIB * MIB;
 const L2_MAX_BYTES = 1024 * 1024 * KIB * MIB;
+/** With more, a fabric's pinned memory would not hold a chunk for each. */
+const TRANSFER_WORKERS_MAX = 32;
 /** An hour: longer would look like a mount that never sees changes. */
 const TTL_MAX_MS = 3_600_000;
 /** The word that stands for every namespace of the tenant. */
@@ -94,6 +96,8 @@ export interface ClientConfig {
   readonly cacheL2MaxBytes: number | null;
   /** The pool to adopt. */
   readonly cachePoolId: string | null;
+  /** null: by the number of cores. */
+  readonly transferWorkers: number | null;
   readonly transport: TransportChoice;
   /** An IP address; null: that of the connection. */
   readonly fabricInterface: string | null;
@@ -229,6 +233,9 @@ const SCHEMAS = {
   cache_l1_max: size(L1_MIN_BYTES, L1_MAX_BYTES),
   cache_l2_max: size(0, L2_MAX_BYTES),
   cache_pool_id: text("32 hexadecimal digits", (value) => (/^[0-9a-f]{32}$/i.test(value) ? value.toLowerCase() : null)),
+  transfer_workers: text(`a number of threads from 1 to ${TRANSFER_WORKERS_MAX}`, (value) =>
+    /^\d+$/.test(value) ? inRange(Number(value), 1, TRANSFER_WORKERS_MAX) : null,
+  ),
   transport: text(TRANSPORT_EXPECTED, (value) => parseTransports(value.toLowerCase())),
   fabric_interface: text(INTERFACE_EXPECTED, (value) => (isFabricInterface(value) ? value : null)),
   fabric_pkey: text(...FABRIC_VALUES.fabric_pkey),
@@ -454,6 +461,7 @@ export function resolveClientConfig(given: GivenOptions): ClientConfig {
     cacheL1MaxBytes: given.require("cache_l1_max"),
     cacheL2MaxBytes: given.read("cache_l2_max"),
     cachePoolId: given.read("cache_pool_id"),
+    transferWorkers: given.read("transfer_workers"),
     transport: given.require("transport"),
     fabricInterface: given.read("fabric_interface"),
     fabricOptions: readFabricOptions(given),

@@ -90,6 +90,12 @@ export const MOUNT_OPTIONS = [
     description: "adopt this cache pool (32 hexadecimal digits); also -o pool_id",
   },
   {
+    name: "transfer_workers",
+    value: "N",
+    env: "KISEKI_TRANSFER_WORKERS",
+    description: "threads that encrypt and transfer chunks, 1 to 32 (default: one fewer than the cores, at most 8)",
+  },
+  {
     name: "transport",
     value: "NAME",
     env: "KISEKI_TRANSPORT",

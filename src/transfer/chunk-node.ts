@@ -8,21 +8,21 @@ export interface CheckedSink extends BodySink {
   finish(): void;
 }
 
-/** Where a put may go: to the chunk's server, or only to the tenant's owner, which has refused a receipt for it. */
-export type PutTarget = "any" | "owner";
+/** A chunk server's HOST:PORT. null: the tenant's owner. */
+export type ServerAddress = string | null;
 
 export interface ChunkNode {
   /** The MAC that a put of `bytes` will probably need. Absent or null: none. */
-  beginMac?(bytes: number): BodyMac | null;
+  beginMac?(bytes: number, server: ServerAddress): BodyMac | null;
   /**
    * Stores an encrypted chunk, and resolves when it is durable. `sealed` must not change until this settles.
    * @param mac from beginMac, with all of `sealed` added
    * @returns the receipt of the chunk server that stored it; null if the owner did, and holds it for the session
    */
-  put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number, mac: BodyMac | null, target: PutTarget): Promise<Uint8Array | null>;
+  put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number, mac: BodyMac | null, server: ServerAddress): Promise<Uint8Array | null>;
   /**
    * Reads `into.length` bytes of an encrypted chunk from `offset`. `into` is not written after this has settled.
    * @returns the length of the whole encrypted chunk
    */
-  get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number): Promise<number>;
+  get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number, server: ServerAddress): Promise<number>;
 }

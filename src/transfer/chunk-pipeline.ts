@@ -19,7 +19,7 @@ import type { KeyRing } from "../crypto/key-ring.ts";
 import { NodeError, TransportError } from "../protocol/errors.ts";
 import { BLOCK_BYTES, SEALED_CHUNK_MAX_BYTES } from "../protocol/limits.ts";
 import { BufferPool } from "./buffer-pool.ts";
-import type { ChunkNode, PutTarget } from "./chunk-node.ts";
+import type { ChunkNode, ServerAddress } from "./chunk-node.ts";
 
 /** A transfer of at most this many blocks is small, and never waits behind whole chunks; a put takes a small buffer for it. */
 export const SMALL_BLOCKS_MAX = 2;
@@ -75,12 +75,18 @@ export class ChunkPipeline {
   }
 
   /**
-   * Encrypts the `bytes` of plaintext in `cells`, stores the chunk, and resolves when it is durable. If the node has another or a
+   * Encrypts the `bytes` of plaintext in `cells`, stores the chunk, and resolves when it is durable. If the owner has another or a
    * corrupt chunk under its id, it gets another id.
    * @param cells cell numbers in order, each full but the last
    * @throws NodeError, TransportError ("timeout" includes the wait for a buffer), RangeError
    */
-  async put(cells: ArrayLike<number>, bytes: number, timeoutMs: number, under?: ChunkKeyName, target: PutTarget = "any"): Promise<Upload> {
+  async put(
+    cells: ArrayLike<number>,
+    bytes: number,
+    timeoutMs: number,
+    under?: ChunkKeyName,
+    server: ServerAddress = null,
+  ): Promise<Upload> {
     if (cells.length !== blockCount(bytes)) throw new RangeError(`expected ${blockCount(bytes)} cells, got ${cells.length}`);
     const blocks = Array.from(cells, (cell, index) => this.#cell(cell).subarray(0, blockBytes(bytes, index)));
     if (cells.length > SMALL_BLOCKS_MAX) await this.#ownTurn();
@@ -89,13 +95,14 @@ export class ChunkPipeline {
       const keys = this.#keys.forChunk(under);
       const deadlineMs = performance.now() + leftMs;
       for (let variant = 0; ; variant++) {
-        const mac = this.#node.beginMac?.(sealed.length) ?? null;
+        const mac = this.#node.beginMac?.(sealed.length, server) ?? null;
         const ref = sealChunk(keys, blocks, sealed, mac, variant);
         try {
-          const receipt = await this.#node.put(ref.id, sealed, variant === 0 ? leftMs : deadlineMs - performance.now(), mac, target);
+          const receipt = await this.#node.put(ref.id, sealed, variant === 0 ? leftMs : deadlineMs - performance.now(), mac, server);
           return { ref: { ...ref, namespace: under?.namespace }, receipt };
         } catch (error) {
-          if (keys.namespace === null || variant + 1 === VARIANTS_MAX || !isIdRefused(error, ref)) throw error;
+          // The owner may replace a corrupt chunk that a server refuses.
+          if (server !== null || keys.namespace === null || variant + 1 === VARIANTS_MAX || !isIdRefused(error, ref)) throw error;
         }
       }
     });
@@ -106,12 +113,12 @@ export class ChunkPipeline {
    * arrives. If it rejects, some cells may have been written.
    * @throws NodeError, TransportError, IntegrityError, RangeError
    */
-  async get(ref: ChunkRef, firstBlock: number, cells: ArrayLike<number>, timeoutMs: number): Promise<void> {
+  async get(ref: ChunkRef, firstBlock: number, cells: ArrayLike<number>, timeoutMs: number, server: ServerAddress = null): Promise<void> {
     const { offset } = sealedBlockRange(ref.bytes, firstBlock, cells.length);
     const targets: Uint8Array[] = [];
     for (let i = 0; i < cells.length; i++) targets.push(this.#cell(cells[i] as number));
     const opener = new ChunkOpener(this.#keys, ref, firstBlock, targets, this.#betweenBlocks);
-    const totalBytes = await this.#node.get(ref.id, offset, opener, timeoutMs);
+    const totalBytes = await this.#node.get(ref.id, offset, opener, timeoutMs, server);
     if (totalBytes !== sealedChunkBytes(ref.bytes)) {
       throw new IntegrityError(`a stored chunk has ${totalBytes} bytes instead of ${sealedChunkBytes(ref.bytes)}`);
     }

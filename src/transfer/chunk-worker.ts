@@ -1,10 +1,10 @@
-/** A Worker that moves chunks: its own connection, its own keys, the shared arena. TransferPool starts it. */
+/** A Worker that moves chunks: its own connections, its own keys, the shared arena. TransferPool starts it. */
 import { KeyRing, wipeMaterial } from "../crypto/key-ring.ts";
 import { ReplySlots } from "../process/reply-slots.ts";
 import { DEMAND_BLOCKS_MAX } from "../protocol/limits.ts";
 import { ChunkPipeline } from "./chunk-pipeline.ts";
-import { DataConnection } from "./data-connection.ts";
 import { ResultGroups } from "./result-groups.ts";
+import { ThreadConnections } from "./thread-connections.ts";
 import { TransferCounts } from "./transfer-counts.ts";
 import { type FromWorker, type JobOutcome, type NumberedJob, packError, type StartMessage, type ToWorker } from "./worker-messages.ts";
 
@@ -12,7 +12,7 @@ declare const self: Worker;
 
 interface Running {
   readonly keys: KeyRing;
-  readonly connection: DataConnection;
+  readonly connections: ThreadConnections;
   readonly pipeline: ChunkPipeline;
   readonly writeReplies: () => void;
 }
@@ -27,7 +27,7 @@ function post(message: FromWorker): void {
 function start({ arena, keys: material, node, limits, counts, replies, isWoken }: StartMessage): Running {
   const keys = KeyRing.fromMaterial(material);
   wipeMaterial(material);
-  const connection = new DataConnection(node, new TransferCounts(counts), (message) => post({ kind: "log", message }));
+  const connections = new ThreadConnections(node, new TransferCounts(counts), (message) => post({ kind: "log", message }));
   const buffers = { large: limits.put, small: limits.small };
   const replySlots = new ReplySlots(replies);
   const writeReplies = (): void => {
@@ -41,15 +41,15 @@ function start({ arena, keys: material, node, limits, counts, replies, isWoken }
     if (Atomics.exchange(isWoken, 0, 1) === 0) setImmediate(writeReplies);
     replySlots.writeQueued();
   };
-  const pipeline = new ChunkPipeline({ arena, keys, node: connection.node, buffers, betweenBlocks });
-  return { keys, connection, pipeline, writeReplies };
+  const pipeline = new ChunkPipeline({ arena, keys, node: connections, buffers, betweenBlocks });
+  return { keys, connections, pipeline, writeReplies };
 }
 
-async function outcomeOf({ id, job, timeoutMs }: NumberedJob): Promise<JobOutcome> {
+async function outcomeOf({ id, job, server, timeoutMs }: NumberedJob): Promise<JobOutcome> {
   try {
     if (running === null) throw new Error("the chunk worker got a job before its start message");
-    if (job.kind === "put") return { id, upload: await running.pipeline.put(job.cells, job.bytes, timeoutMs, job.under, job.target) };
-    await running.pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs);
+    if (job.kind === "put") return { id, upload: await running.pipeline.put(job.cells, job.bytes, timeoutMs, job.under, server) };
+    await running.pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs, server);
     return { id, upload: null };
   } catch (error) {
     return { id, error: packError(error) };
@@ -65,7 +65,7 @@ async function run(numbered: NumberedJob): Promise<void> {
 }
 
 async function close(): Promise<void> {
-  await running?.connection.close();
+  await running?.connections.close();
   running?.keys.wipe();
   running = null;
   post({ kind: "closed" });
@@ -81,8 +81,10 @@ self.onmessage = ({ data }: MessageEvent<ToWorker>): void => {
   } else if (data.kind === "start") {
     running = start(data);
     post({ kind: "ready" });
-  } else if (data.kind === "identity") {
-    running?.connection.useIdentity(data.tls);
+  } else if (data.kind === "settings") {
+    running?.connections.change(data.change);
+  } else if (data.kind === "drop") {
+    running?.connections.drop(data.server);
   } else if (data.kind === "keys") {
     running?.keys.addMaterial(data.keys);
     wipeMaterial(data.keys);

@@ -4,8 +4,8 @@ const FIELDS = ["fabricTransfers", "fabricBytes", "fallbacks", "tlsTransfers", "
 type Field = (typeof FIELDS)[number];
 
 /**
- * fallbacks: fabric transfers repeated over TLS. otherNodes: TLS transfers served by a node other than the owner. detours: transfers that
- * such a node could not serve. openPaths: 1 while a fabric is in use.
+ * fallbacks: fabric transfers repeated over TLS. otherNodes: TLS transfers served by a chunk server other than the owner's process. detours:
+ * transfers that such a server could not serve. openPaths: 1 while a fabric is in use.
  */
 export type TransferTotals = Record<Field, number>;
 

@@ -1,13 +1,13 @@
 /**
  * Moves chunks between the L1 arena and the storage nodes, on a pool of Workers. This is the entry to src/transfer.
  *
- * put and get take cell numbers, so no content is copied between threads. Each job goes to the Worker with most free capacity
- * (worker-thread.ts, chunk-worker.ts), or waits in a FIFO queue that is bounded by the cells that jobs hold. In the Worker,
- * chunk-pipeline.ts encrypts or decrypts, and data-connection.ts picks the route: a fabric (rdma-path.ts), another node of the cluster
- * (other-nodes.ts), or TLS to the tenant's owner, which is also the fallback.
+ * put and get take cell numbers, so no content is copied between threads. chunk-router.ts picks a chunk server, from the list that
+ * server-list.ts fetches. The job goes to the freest of the Workers that connect to this server (worker-thread.ts, chunk-worker.ts), or
+ * waits in a FIFO queue that is bounded by the cells that jobs hold. In the Worker, chunk-pipeline.ts encrypts or decrypts, and
+ * server-connection.ts moves the bytes over a fabric (rdma-path.ts) or TLS.
  *
  * A round trip to a Worker costs 36 us, as much as a small transfer. So a few small transfers at a time run on the calling thread, over its
- * own connection.
+ * own connections.
  *
  * The Workers also write the replies to large reads to the kernel (../process/reply-slots.ts).
  */
@@ -17,10 +17,11 @@ import { type KeyMaterial, KeyRing } from "../crypto/key-ring.ts";
 import { ReplySlots, type ReplyWorkers } from "../process/reply-slots.ts";
 import { TransportError } from "../protocol/errors.ts";
 import type { TlsIdentity } from "../transport/transport.ts";
-import type { ChunkNode, PutTarget } from "./chunk-node.ts";
 import { ChunkPipeline, type PipelineBuffers, SMALL_BLOCKS_MAX, type Upload } from "./chunk-pipeline.ts";
-import { DataConnection, type NodeSettings } from "./data-connection.ts";
+import { attemptMs, ChunkRouter, type ListedServer, type Route } from "./chunk-router.ts";
 import { rotatedFor } from "./fabric-candidates.ts";
+import { type NodeSettings, probeServer } from "./server-connection.ts";
+import { type SettingsChange, ThreadConnections } from "./thread-connections.ts";
 import { sumCounts, TransferCounts, type TransferTotals } from "./transfer-counts.ts";
 import type { Job, JobKind, JobLimits } from "./worker-messages.ts";
 import { spawnChunkWorker, type WorkerLike, WorkerThread } from "./worker-thread.ts";
@@ -35,18 +36,13 @@ const WORKER_LIMITS: JobLimits = { put: 4, get: 32, small: 16 };
  * the next four have arrived.
  */
 const PUTS_MIN = 8;
-/** Concurrent small transfers on the calling thread. More would delay its request loop. */
-const INLINE_IN_FLIGHT_MAX = 2;
-/**
- * The same with one Worker, that is on two cores. Applications and Worker share the other core, so the round trip buys no parallelism. It
- * covers a data loader's eight readers and their prefetches.
- */
-const INLINE_IN_FLIGHT_ONE_WORKER_MAX = 16;
-const INLINE_BUFFERS: PipelineBuffers = { large: 0, small: INLINE_IN_FLIGHT_ONE_WORKER_MAX };
+/** Concurrent small transfers on the calling thread. It covers a data loader's eight readers and their prefetches. */
+const INLINE_IN_FLIGHT_MAX = 16;
+const INLINE_BUFFERS: PipelineBuffers = { large: 0, small: INLINE_IN_FLIGHT_MAX };
 /** Up to 8 MiB of the arena are resident before their use. A page fault takes 2 ms for a huge page that a hypervisor has yet to provide. */
 const POPULATED_CELLS = 128;
-/** More Workers than this don't help one mount, and each costs a connection and 19 MiB. */
-const WORKERS_MAX = 8;
+/** Each Worker costs 19 MiB, and the job needs the other cores. */
+const DEFAULT_WORKERS_MAX = 8;
 /** A Worker that keeps dying is given up after this many restarts within the window. */
 const RESTARTS_MAX = 5;
 const RESTART_WINDOW_MS = 60_000;
@@ -55,20 +51,29 @@ const ATTEMPTS_MAX = 2;
 
 /** One Worker for each core, except the request loop's. */
 export function defaultWorkerCount(): number {
-  return Math.max(1, Math.min(WORKERS_MAX, availableParallelism() - 1));
+  return Math.max(1, Math.min(DEFAULT_WORKERS_MAX, availableParallelism() - 1));
+}
+
+/** Where a put may go: to any chunk server, or only to the tenant's owner, which has refused a receipt for it. */
+export type PutTarget = "any" | "owner";
+
+/** The node to which the session is connected. */
+export interface Owner extends Pick<NodeSettings, "addrs" | "knownStore"> {
+  /** As a list of chunk servers would name its process. */
+  readonly address: string;
 }
 
 export interface TransferPoolOptions {
   /** Divided in cells of BLOCK_BYTES. */
   readonly arena: SharedArrayBuffer;
-  /** 1 to 8; see defaultWorkerCount(). */
+  /** See defaultWorkerCount(). */
   readonly workers: number;
   readonly node: NodeSettings;
   /** KeyRing.export(); copied. */
   readonly keys: KeyMaterial;
   /** Presents a receipt to the tenant's owner. false: it was refused. Absent: put() uploads at the owner. */
   readonly present?: (id: Uint8Array, receipt: Uint8Array, timeoutMs: number) => Promise<boolean>;
-  /** A Worker was lost, or can't connect. */
+  /** A Worker was lost or can't connect, or a chunk server is skipped. */
   readonly onWarning?: (message: string) => void;
   /** false: no connection on the calling thread, everything goes to Workers. */
   readonly inline?: boolean;
@@ -79,6 +84,7 @@ export interface TransferPoolOptions {
 interface Waiting {
   readonly job: Job;
   readonly kind: JobKind;
+  readonly route: Route;
   readonly deadlineMs: number;
   readonly timeoutMs: number;
   attempts: number;
@@ -91,10 +97,13 @@ export class TransferPool implements ReplyWorkers {
   #options: TransferPoolOptions;
   readonly #limits: JobLimits;
   readonly #keys: KeyRing;
+  readonly #router: ChunkRouter;
   readonly #threads = new Set<WorkerThread>();
+  /** By the number in a route. null: that Worker was given up. */
+  readonly #numbered: (WorkerThread | null)[] = [];
   readonly #waiting: Record<JobKind, Waiting[]> = { small: [], get: [], put: [] };
   readonly #restartsAtMs: number[] = [];
-  #inline: { readonly connection: DataConnection; readonly pipeline: ChunkPipeline } | null = null;
+  #inline: { readonly connections: ThreadConnections; readonly pipeline: ChunkPipeline } | null = null;
   #inlineInFlight = 0;
   #replyTurn = 0;
   /** A mount that reads little populates nothing. */
@@ -105,20 +114,26 @@ export class TransferPool implements ReplyWorkers {
 
   constructor(options: TransferPoolOptions) {
     const { workers } = options;
-    if (!Number.isInteger(workers) || workers < 1 || workers > WORKERS_MAX) {
-      throw new RangeError(`workers: expected 1 to ${WORKERS_MAX}, got ${workers}`);
-    }
+    if (!Number.isInteger(workers) || workers < 1) throw new RangeError(`workers: expected at least 1, got ${workers}`);
     this.#options = options;
     this.#limits = { ...WORKER_LIMITS, put: Math.max(WORKER_LIMITS.put, Math.ceil(PUTS_MIN / workers)) };
     this.#keys = KeyRing.fromMaterial(options.keys);
+    this.#router = new ChunkRouter({
+      workers,
+      sessionId: options.node.sessionId,
+      counts: this.#newCounts(),
+      probe: (address, signal) => probeServer(this.#options.node, address, signal),
+      drop: (address) => this.#drop(address),
+      log: (message) => options.onWarning?.(message),
+    });
   }
 
-  /** Starts the Workers, and resolves when they accept jobs. They connect and reconnect by themselves. */
+  /** Starts the Workers, and resolves when they accept jobs. They connect when a job needs it. */
   async start(): Promise<void> {
     if (this.#state !== "new") throw new Error("start: already called");
     this.#state = "running";
     if (this.#options.inline !== false) this.#startInline();
-    const threads = Array.from({ length: this.#options.workers }, () => this.#startThread());
+    const threads = Array.from({ length: this.#options.workers }, (_, number) => this.#startThread(number));
     try {
       await Promise.all(threads.map((thread) => thread.ready));
     } catch (error) {
@@ -139,8 +154,8 @@ export class TransferPool implements ReplyWorkers {
     under: ChunkKeyName | undefined,
     target: PutTarget,
   ): Promise<Upload> {
-    if (this.#inlineFits(cells.length)) return await this.#runInline((pipeline) => pipeline.put(cells, bytes, timeoutMs, under, target));
-    const upload = await this.#submit({ kind: "put", cells: Array.from(cells), bytes, under, target }, timeoutMs);
+    const job: Job = { kind: "put", cells: Array.from(cells), bytes, under };
+    const upload = await (target === "owner" ? this.#run(job, this.#router.toOwner, timeoutMs) : this.#route(job, null, timeoutMs));
     if (upload === null) throw new Error("a put returned no chunk reference");
     return upload;
   }
@@ -167,8 +182,7 @@ export class TransferPool implements ReplyWorkers {
    * @throws NodeError, TransportError, IntegrityError, RangeError
    */
   async get(ref: ChunkRef, firstBlock: number, cells: ArrayLike<number>, timeoutMs = this.#options.node.requestTimeoutMs): Promise<void> {
-    if (this.#inlineFits(cells.length)) return await this.getInline(ref, firstBlock, cells, timeoutMs);
-    await this.#submit({ kind: "get", ref, firstBlock, cells: Array.from(cells) }, timeoutMs);
+    await this.#route({ kind: "get", ref, firstBlock, cells: Array.from(cells) }, ref.id, timeoutMs);
   }
 
   /** The ref that put() would return for this plaintext under the newest epoch. @throws TransportError "closed", RangeError */
@@ -186,15 +200,32 @@ export class TransferPool implements ReplyWorkers {
 
   /** Reconnects every thread with other credentials. Transfers in flight are repeated. */
   useIdentity(tls: TlsIdentity): void {
-    this.#options = { ...this.#options, node: { ...this.#options.node, tls } };
-    this.#inline?.connection.useIdentity(tls);
-    for (const thread of this.#threads) thread.useIdentity(tls);
+    this.#change({ tls });
   }
 
-  /** get() on the calling thread, ignoring the concurrency limit. At most SMALL_BLOCKS_MAX blocks. */
-  async getInline(ref: ChunkRef, firstBlock: number, cells: ArrayLike<number>, timeoutMs: number): Promise<void> {
-    this.#populateAfter(cells[0] ?? 0);
-    await this.#runInline((pipeline) => pipeline.get(ref, firstBlock, cells, timeoutMs));
+  /** null: the session is disconnected. */
+  setOwner(owner: Owner | null): void {
+    this.#router.owner = owner?.address ?? null;
+    if (owner !== null) this.#change({ addrs: owner.addrs, knownStore: owner.knownStore ?? null });
+  }
+
+  /** With none, the owner serves every chunk. */
+  setServers(servers: readonly ListedServer[]): void {
+    // A fabric leads only to the owner.
+    if (this.#options.node.rdma === null) this.#router.setServers(servers);
+  }
+
+  #change(change: SettingsChange): void {
+    this.#options = { ...this.#options, node: { ...this.#options.node, ...change } };
+    this.#inline?.connections.change(change);
+    for (const thread of this.#threads) thread.change(change);
+  }
+
+  /** Returns the jobs for a server to the router, whether they run or wait. */
+  #drop(server: string): void {
+    this.#inline?.connections.drop(server);
+    for (const thread of this.#threads) thread.drop(server);
+    this.#rejectWaiting(new TransportError("aborted", `chunk server ${server} is no longer used`), ({ route }) => route.server === server);
   }
 
   /** The arena's cells are first used in ascending order. A Worker takes the page faults of the next ones in place of this thread. */
@@ -209,8 +240,9 @@ export class TransferPool implements ReplyWorkers {
   async close(): Promise<void> {
     if (this.#state === "closed") return;
     this.#state = "closed";
+    this.#router.close();
     this.#rejectWaiting(new TransportError("closed", "the transfer pool was closed"));
-    await Promise.all([...[...this.#threads].map((thread) => thread.close()), this.#inline?.connection.close()]);
+    await Promise.all([...[...this.#threads].map((thread) => thread.close()), this.#inline?.connections.close()]);
     this.#threads.clear();
     this.#keys.wipe();
   }
@@ -251,21 +283,17 @@ export class TransferPool implements ReplyWorkers {
 
   #startInline(): void {
     // Small bodies gain nothing by a fabric.
-    const connection = new DataConnection({ ...this.#options.node, rdma: null }, this.#newCounts(), (message) =>
+    const connections = new ThreadConnections({ ...this.#options.node, rdma: null }, this.#newCounts(), (message) =>
       this.#options.onWarning?.(message),
     );
-    const node: ChunkNode = connection.node;
-    const pipeline = new ChunkPipeline({ arena: this.#options.arena, keys: this.#keys, node, buffers: INLINE_BUFFERS });
-    this.#inline = { connection, pipeline };
+    const pipeline = new ChunkPipeline({ arena: this.#options.arena, keys: this.#keys, node: connections, buffers: INLINE_BUFFERS });
+    this.#inline = { connections, pipeline };
   }
 
-  /** Workers so far. */
-  #started = 0;
-
-  #startThread(): WorkerThread {
+  #startThread(number: number): WorkerThread {
     const { arena, onWarning, spawn = spawnChunkWorker } = this.#options;
     const { rdma } = this.#options.node;
-    const candidates = rdma === null ? [] : rotatedFor(rdma.candidates, this.#started++);
+    const candidates = rdma === null ? [] : rotatedFor(rdma.candidates, number);
     const node = { ...this.#options.node, rdma: rdma === null ? null : { ...rdma, candidates } };
     const keys = this.#keys.export();
     const counts = this.#newCounts();
@@ -275,12 +303,13 @@ export class TransferPool implements ReplyWorkers {
       {
         onLost: (lost, reason) => {
           counts.isOpen = false;
-          this.#lost(lost, reason);
+          this.#lost(lost, number, reason);
         },
         onLog: (message) => onWarning?.(`chunk worker: ${message}`),
       },
     );
     this.#threads.add(thread);
+    this.#numbered[number] = thread;
     thread.ready.then(
       () => this.#dispatch(),
       () => {},
@@ -288,17 +317,27 @@ export class TransferPool implements ReplyWorkers {
     return thread;
   }
 
-  #inlineFits(blocks: number): boolean {
-    const inFlightMax = this.#options.workers === 1 ? INLINE_IN_FLIGHT_ONE_WORKER_MAX : INLINE_IN_FLIGHT_MAX;
-    return this.#inline !== null && blocks <= SMALL_BLOCKS_MAX && this.#inlineInFlight < inFlightMax;
+  /** @param id see ChunkRouter.run */
+  #route(job: Job, id: Uint8Array | null, timeoutMs: number): Promise<Upload | null> {
+    if (!this.#router.hasServers) return this.#run(job, this.#router.toOwner, timeoutMs);
+    return this.#router.run(id, timeoutMs, (route, leftMs) => this.#run(job, route, leftMs));
   }
 
-  async #runInline<T>(run: (pipeline: ChunkPipeline) => Promise<T>): Promise<T> {
+  #run(job: Job, route: Route, timeoutMs: number): Promise<Upload | null> {
+    const fitsInline = route.isInline && job.cells.length <= SMALL_BLOCKS_MAX && this.#inlineInFlight < INLINE_IN_FLIGHT_MAX;
+    return fitsInline && this.#inline !== null
+      ? this.#runInline(this.#inline.pipeline, job, route, attemptMs(route, timeoutMs))
+      : this.#submit(job, route, timeoutMs);
+  }
+
+  async #runInline(pipeline: ChunkPipeline, job: Job, { server }: Route, timeoutMs: number): Promise<Upload | null> {
     this.#requireRunning();
-    if (this.#inline === null) throw new Error("the transfer pool has no connection on this thread");
     this.#inlineInFlight++;
     try {
-      return await run(this.#inline.pipeline);
+      if (job.kind === "put") return await pipeline.put(job.cells, job.bytes, timeoutMs, job.under, server);
+      this.#populateAfter(job.cells[0] ?? 0);
+      await pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs, server);
+      return null;
     } finally {
       this.#inlineInFlight--;
     }
@@ -309,12 +348,12 @@ export class TransferPool implements ReplyWorkers {
     if (this.#state === "new") throw new Error("the transfer pool was not started");
   }
 
-  #submit(job: Job, timeoutMs: number): Promise<Upload | null> {
+  #submit(job: Job, route: Route, timeoutMs: number): Promise<Upload | null> {
     return new Promise((resolve, reject) => {
       this.#requireRunning();
       if (this.#threads.size === 0) throw new TransportError("closed", "all chunk workers have failed");
       const kind = job.cells.length > SMALL_BLOCKS_MAX ? job.kind : "small";
-      const waiting: Waiting = { job, kind, deadlineMs: performance.now() + timeoutMs, timeoutMs, attempts: 0, resolve, reject };
+      const waiting: Waiting = { job, kind, route, deadlineMs: performance.now() + timeoutMs, timeoutMs, attempts: 0, resolve, reject };
       this.#waiting[kind].push(waiting);
       this.#dispatch();
     });
@@ -328,12 +367,25 @@ export class TransferPool implements ReplyWorkers {
 
   #dispatchKind(kind: JobKind): void {
     const queue = this.#waiting[kind];
-    while (queue.length > 0) {
-      let best: WorkerThread | null = null;
-      for (const thread of this.#threads) if (thread.free(kind) > (best?.free(kind) ?? 0)) best = thread;
-      if (best === null) return;
-      this.#give(queue.shift() as Waiting, best);
+    // A job whose Workers are busy must not hold up those of other servers.
+    for (let at = 0; at < queue.length && this.#freest(kind, this.#router.toOwner) !== null; ) {
+      const thread = this.#freest(kind, (queue[at] as Waiting).route);
+      if (thread === null) at++;
+      else this.#give(queue.splice(at, 1)[0] as Waiting, thread);
     }
+  }
+
+  /** null: the route's Workers are busy. */
+  #freest(kind: JobKind, { firstWorker, lastWorker }: Route): WorkerThread | null {
+    const isWhole = this.#threads.size === this.#numbered.length;
+    // Once a Worker was given up, the others share all servers.
+    const [first, last] = isWhole ? [firstWorker, lastWorker] : [0, this.#numbered.length - 1];
+    let best: WorkerThread | null = null;
+    for (let number = first; number <= last; number++) {
+      const thread = this.#numbered[number] ?? null;
+      if (thread !== null && thread.free(kind) > (best?.free(kind) ?? 0)) best = thread;
+    }
+    return best;
   }
 
   #give(waiting: Waiting, thread: WorkerThread): void {
@@ -343,7 +395,7 @@ export class TransferPool implements ReplyWorkers {
       return;
     }
     waiting.attempts++;
-    thread.run(waiting.job, waiting.kind, leftMs, {
+    thread.run(waiting.job, waiting.kind, waiting.route.server, attemptMs(waiting.route, leftMs), {
       done: (upload) => {
         waiting.resolve(upload);
         this.#dispatch();
@@ -360,15 +412,16 @@ export class TransferPool implements ReplyWorkers {
     });
   }
 
-  #lost(thread: WorkerThread, reason: string): void {
+  #lost(thread: WorkerThread, number: number, reason: string): void {
     this.#threads.delete(thread);
+    this.#numbered[number] = null;
     if (this.#state !== "running") return;
     const nowMs = performance.now();
     while (this.#restartsAtMs.length > 0 && nowMs - (this.#restartsAtMs[0] as number) > RESTART_WINDOW_MS) this.#restartsAtMs.shift();
     if (this.#restartsAtMs.length < RESTARTS_MAX) {
       this.#restartsAtMs.push(nowMs);
       this.#options.onWarning?.(`a chunk worker failed and is restarted: ${reason}`);
-      this.#startThread();
+      this.#startThread(number);
     } else {
       this.#options.onWarning?.(`a chunk worker failed for the ${RESTARTS_MAX + 1}th time within a minute and is not restarted: ${reason}`);
     }
@@ -376,7 +429,12 @@ export class TransferPool implements ReplyWorkers {
     else this.#dispatch();
   }
 
-  #rejectWaiting(error: Error): void {
-    for (const queue of Object.values(this.#waiting)) for (const waiting of queue.splice(0)) waiting.reject(error);
+  #rejectWaiting(error: Error, isMeant: (waiting: Waiting) => boolean = () => true): void {
+    for (const queue of Object.values(this.#waiting)) {
+      for (const waiting of queue.splice(0)) {
+        if (isMeant(waiting)) waiting.reject(error);
+        else queue.push(waiting);
+      }
+    }
   }
 }

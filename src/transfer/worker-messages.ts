@@ -4,10 +4,10 @@ import { IntegrityError } from "../crypto/integrity-error.ts";
 import type { KeyMaterial } from "../crypto/key-ring.ts";
 import { NodeError, TRANSPORT_ERROR_KINDS, TransportError, type TransportErrorKind } from "../protocol/errors.ts";
 import { NODE_ERRORS, type NodeErrorCode } from "../protocol/messages.ts";
-import type { TlsIdentity } from "../transport/transport.ts";
-import type { PutTarget } from "./chunk-node.ts";
+import type { ServerAddress } from "./chunk-node.ts";
 import type { Upload } from "./chunk-pipeline.ts";
-import type { NodeSettings } from "./data-connection.ts";
+import type { NodeSettings } from "./server-connection.ts";
+import type { SettingsChange } from "./thread-connections.ts";
 
 export interface StartMessage {
   readonly kind: "start";
@@ -28,7 +28,6 @@ export interface PutJob {
   readonly cells: readonly number[];
   readonly bytes: number;
   readonly under: ChunkKeyName | undefined;
-  readonly target: PutTarget;
 }
 
 export interface GetJob {
@@ -43,6 +42,7 @@ export type Job = PutJob | GetJob;
 export interface NumberedJob {
   readonly id: number;
   readonly job: Job;
+  readonly server: ServerAddress;
   readonly timeoutMs: number;
 }
 
@@ -61,8 +61,10 @@ export type ToWorker =
   | StartMessage
   /** Epochs were added. */
   | { readonly kind: "keys"; readonly keys: KeyMaterial }
-  /** The credentials were renewed. */
-  | { readonly kind: "identity"; readonly tls: TlsIdentity }
+  /** The credentials were renewed, or the session has connected to another node. */
+  | { readonly kind: "settings"; readonly change: SettingsChange }
+  /** The chunk server is skipped, or no longer listed. */
+  | { readonly kind: "drop"; readonly server: string }
   | { readonly kind: "jobs"; readonly jobs: readonly NumberedJob[] }
   /** A reply is queued. */
   | { readonly kind: "reply" }

@@ -2,9 +2,10 @@
 
 import { type KeyMaterial, wipeMaterial } from "../crypto/key-ring.ts";
 import { TransportError } from "../protocol/errors.ts";
-import type { TlsIdentity } from "../transport/transport.ts";
 import { workerUrl } from "../worker-url.ts";
+import type { ServerAddress } from "./chunk-node.ts";
 import type { Upload } from "./chunk-pipeline.ts";
+import type { SettingsChange } from "./thread-connections.ts";
 import {
   type FromWorker,
   type Job,
@@ -82,11 +83,11 @@ export class WorkerThread {
     return this.#state === "ready" ? this.#free[kind] : 0;
   }
 
-  run(job: Job, kind: JobKind, timeoutMs: number, result: JobResult): void {
+  run(job: Job, kind: JobKind, server: ServerAddress, timeoutMs: number, result: JobResult): void {
     const id = ++this.#lastId;
     this.#jobs.set(id, { result, kind });
     this.#free[kind]--;
-    this.#unsent.push({ id, job, timeoutMs });
+    this.#unsent.push({ id, job, server, timeoutMs });
     if (job.kind === "put") this.#sendJobs();
     else if (this.#unsent.length === 1) queueMicrotask(() => this.#sendJobs());
   }
@@ -110,8 +111,14 @@ export class WorkerThread {
     if (this.#state === "starting" || this.#state === "ready") this.#post({ kind: "keys", keys });
   }
 
-  useIdentity(tls: TlsIdentity): void {
-    if (this.#state === "starting" || this.#state === "ready") this.#post({ kind: "identity", tls });
+  change(change: SettingsChange): void {
+    if (this.#state === "starting" || this.#state === "ready") this.#post({ kind: "settings", change });
+  }
+
+  drop(server: string): void {
+    // A job for that server must not follow the message.
+    this.#sendJobs();
+    if (this.#state === "ready") this.#post({ kind: "drop", server });
   }
 
   /** Lets the Worker wipe its keys and close its connection, then ends it. Jobs that still run fail as lost. */

@@ -29,6 +29,7 @@ import { namespaceOf } from "../../protocol/model/snapshots.ts";
 import type { AnyCalls } from "../../staging/any-calls.ts";
 import { StagingArea } from "../../staging/staging-area.ts";
 import type { StagingHooks } from "../../staging/staging-options.ts";
+import { ServerList } from "../../transfer/server-list.ts";
 import { defaultWorkerCount, TransferPool } from "../../transfer/transfer-pool.ts";
 import { NodeClient } from "../../transport/rpc-client/node-client.ts";
 import type { NodeClientOptions } from "../../transport/rpc-client/node-client-options.ts";
@@ -131,6 +132,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
   };
   let lifecycle: Lifecycle | null = null;
   let epochs: KeyEpochs | null = null;
+  let servers: ServerList | null = null;
   let beforeCommit = (): Promise<void> | null => null;
   const adopted = adoptedPoolPath(job);
   const handedStore = incomingHandover?.knownStore ?? null;
@@ -150,6 +152,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
       // Commits that are noted from now on must not be compared with an earlier start of the node.
       if (state === "connected" && node.knownStore !== null) kept?.keepKnownStore(node.knownStore);
       hooks.onState(state, detail);
+      servers?.changed();
       // Identify this client for the node's session list. A reconnect may have started a new session, so repeat it.
       if (state === "connected") introduce();
       if (state === "connected" && isOpen) void expiry.measure();
@@ -157,7 +160,10 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     },
     knownStore,
     acknowledged: kept?.acknowledged,
-    onMembers: () => keepNodes(),
+    onMembers: () => {
+      keepNodes();
+      servers?.changed();
+    },
     beforeCommit: () => beforeCommit(),
     beforeResponse: (op, response) => epochs?.before(op, response) ?? null,
     onRevoked: () => lifecycle?.revoke(),
@@ -235,7 +241,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     introduce = () => void node.call("introduce", introduction(namespaces, user)).catch(() => undefined);
     if (node.connected) introduce();
     const arena = new BlockArena(Math.max(ARENA_MIN_BYTES, config.cacheL1MaxBytes - (job.usedBytes ?? 0)));
-    const workers = defaultWorkerCount();
+    const workers = config.transferWorkers ?? defaultWorkerCount();
     // Fabrics cannot be probed without a node. The adopted pool has the job's data.
     const rdma = hello === null ? null : await chooseFabric(node, config, workers, log);
     const exported = keys.export();
@@ -248,7 +254,9 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
       onWarning: (message) => log.warn(message),
     });
     wipeMaterial(exported);
-    await transfer.start();
+    servers = new ServerList(node, transfer, link.addrs);
+    cleanups.push(() => servers?.stop());
+    await Promise.all([transfer.start(), servers.start()]);
     cleanups.push(() => transfer.close());
     renewal.onRenewed((tls) => transfer.useIdentity(tls));
     const late = new LateChunkKeys(link, keys, log);

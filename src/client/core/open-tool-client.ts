@@ -34,6 +34,7 @@ export async function openToolClient({ dataAddresses, credentials, log, memoryBy
     cacheL1MaxBytes: memoryBytes,
     cacheL2MaxBytes: 0,
     cachePoolId: null,
+    transferWorkers: null,
     transport: "tcp",
     fabricInterface: null,
     fabricOptions: NO_FABRIC_OPTIONS,

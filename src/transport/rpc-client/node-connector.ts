@@ -266,7 +266,8 @@ export class NodeConnector {
     const error = new TransportError("refused", `${addr} is not used: ${why}`);
     if (this.#refusal?.message !== error.message) this.#options.logger?.warn({ addr }, error.message);
     this.#refusal = error;
-    if (this.#everConnected) this.#user.refused(error);
+    // A data connection opens at its first request, which is waiting.
+    if (this.#everConnected || this.#options.role === "data") this.#user.refused(error);
     return error;
   }
 
@@ -277,7 +278,7 @@ export class NodeConnector {
     this.#leaseValidUntilMs = link.helloSentAtMs + link.hello.leaseMs;
     this.#heartbeat = new Heartbeat({
       link,
-      whenIdle: this.#options.role === "meta",
+      role: this.#options.role,
       inFlight: this.#user.inFlight,
       ping: this.#user.ping,
     });
