@@ -230,6 +230,7 @@ export class StorageNode implements NodeServices {
       scheduler,
       admission: this.admission,
       audit,
+      fabrics: () => this.rdma,
       ending: (grant) => this.grants.ending(grant),
       readSnapshot: (client, op, request) => replicaReads.read(client, op, request),
     };
@@ -329,7 +330,7 @@ export class StorageNode implements NodeServices {
       if (fabrics.length > 0) node.rdma = await RdmaService.start(fabrics, options.logger);
       hosting.parts = node.#hosting();
       await node.#listener.listen(tls);
-      await member?.start(tls, options.cluster?.address ?? node.address, node.rdma?.offers.map(({ provider }) => provider) ?? []);
+      await member?.start(tls, options.cluster?.address ?? node.address, () => node.rdma?.offers.map(({ provider }) => provider) ?? []);
       node.#watch();
       node.#control = serveNodeControl({
         directory,

@@ -28,6 +28,7 @@ export const FEATURES: FeatureTable = {
   grants: { ops: ["grantRecord", "grantList", "certificateRevoke"], since: "0.3.0", description: "grants" },
   "chunk-verify": { ops: ["chunkVerify"], since: "0.4.0", description: "verifying a stored chunk" },
   "chunk-servers": { ops: ["chunkServers"], since: "0.4.0", description: "listing its chunk servers" },
+  "chunk-fabrics": { ops: [], since: "0.4.0", description: "fabrics on chunk-only connections" },
   "grant-pages": { ops: ["grantPage"], since: "0.4.0", description: "listing grants in large pages" },
   renewal: { ops: ["nodeTime", "sessionRenew"], since: "0.4.0", description: "renewing the grant of a running mount" },
   "lock-handover": { ops: ["lockInherit"], since: "0.2.0", description: "handing over locks in a live upgrade" },

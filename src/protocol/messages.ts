@@ -598,8 +598,8 @@ export interface Messages extends SnapshotMessages {
   replicaCopy: { request: { tenant: string; ns: string; offset: number; length: number }; response: { seq: number; totalBytes: number } };
   /** The node reads `bytes` from the start of the client's memory, verifies them, and writes them back directly after. */
   rdmaProbe: { request: RdmaBody; response: Record<string, never> };
-  /** chunkPut, with the body at `at` in the client's memory. */
-  rdmaPut: { request: { id: Uint8Array; body: RdmaBody }; response: { existed: boolean } };
+  /** chunkPut, with the body at `at` in the client's memory. Only a chunk-only connection ("chunk-fabrics") returns a `receipt`. */
+  rdmaPut: { request: { id: Uint8Array; body: RdmaBody }; response: { existed: boolean; receipt?: Uint8Array } };
   /** chunkGet, with the response's body written at `at` in the client's memory. `placed` is its length. */
   rdmaGet: {
     request: { id: Uint8Array; offset: number; length: number; at: number };

@@ -74,7 +74,7 @@ export class Members implements AsyncDisposable {
       const member = new ClusterMember({ file, node, directory, logger, ...grants }, database, { ...idleHost, startOwning });
       this.#databases.push(database);
       this.#members.set(node, member);
-      await this.#complete(member.start({ ca: "", cert: "", key: "" }, `${node}:1`, []));
+      await this.#complete(member.start({ ca: "", cert: "", key: "" }, `${node}:1`, () => []));
     }
     await this.write(`tenant/${TENANT}`);
     return await this.untilServed();

@@ -4,12 +4,14 @@
  */
 import type { MaybePromise } from "../../maybe-promise.ts";
 import { NodeError } from "../../protocol/errors.ts";
+import { DISCOVER_TTL_MS } from "../../protocol/limits.ts";
 import type { RequestOf } from "../../protocol/messages.ts";
 import { isSnapshotRead, type SnapshotReadOp } from "../../protocol/model/snapshots.ts";
 import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
 import type { ClientOpName, FrameHandler, FrameSession, Reply } from "../../transport/rpc-server/frame-server.ts";
 import type { AuditedPeer, AuditLog } from "../audit/audit-log.ts";
 import { describeRequest, isAudited, isRefusal } from "../audit/audited-requests.ts";
+import { ConnectionFabric, type Fabrics } from "../fabric/connection-fabric.ts";
 import type { GrantValidity } from "../grants/grant.ts";
 import { ScopeError } from "../grants/grant-access.ts";
 import { nodeCounts } from "../monitoring/node-counts.ts";
@@ -25,6 +27,8 @@ export interface ChunkServices {
   readonly scheduler: FairScheduler;
   readonly admission: Pick<AdmissionControl, "greeted" | "tenantLeft">;
   readonly audit: Pick<AuditLog, "write">;
+  /** null: the process has no fabric. */
+  fabrics(): Fabrics | null;
   /** Why the grant is no longer valid, or null. */
   ending(grant: GrantValidity): string | null;
   /** Absent in a child process, which has no metadata. @throws NodeError */
@@ -37,6 +41,7 @@ export class ChunkConnection implements FrameHandler {
   readonly #services: ChunkServices;
   readonly #client: ChunkClient | NodeError;
   readonly #who: AuditedPeer;
+  readonly #fabric = new ConnectionFabric();
   #frames: FrameSession | null = null;
   #hasGreeted = false;
   #isClosed = false;
@@ -88,6 +93,16 @@ export class ChunkConnection implements FrameHandler {
         return server.put(client, (request as RequestOf<"chunkPut">).id, body).then((response) => ({ response }));
       case "chunkGet":
         return this.#get(client, request as RequestOf<"chunkGet">);
+      case "discover":
+        return then(server.requireServed(client), () => this.#discover());
+      case "rdmaOpen":
+        return this.#rdmaOpen(client, request as RequestOf<"rdmaOpen">);
+      case "rdmaProbe":
+        return this.#rdmaProbe(client, request as RequestOf<"rdmaProbe">);
+      case "rdmaPut":
+        return this.#rdmaPut(client, request as RequestOf<"rdmaPut">);
+      case "rdmaGet":
+        return this.#rdmaGet(client, request as RequestOf<"rdmaGet">);
       default:
         if (isSnapshotRead(op, request)) return this.#readSnapshot(client, op as SnapshotReadOp, request as RequestOf<SnapshotReadOp>);
         throw new ScopeError("not_authorized", "a chunk connection accepts only chunks and snapshots");
@@ -109,6 +124,33 @@ export class ChunkConnection implements FrameHandler {
   async #get(client: ChunkClient, { id, offset, length }: RequestOf<"chunkGet">): Promise<Reply<"chunkGet">> {
     const store = await this.#services.server.storeToRead(client, id);
     return chunkReply(await store.get(id, offset, length));
+  }
+
+  /** Only this process's fabrics. Clients learn of the cluster from the tenant's owner. */
+  #discover(): Reply<"discover"> {
+    return { response: { fabrics: [...(this.#services.fabrics()?.offers ?? [])], cluster: "", members: [], ttlMs: DISCOVER_TTL_MS } };
+  }
+
+  async #rdmaOpen(client: ChunkClient, request: RequestOf<"rdmaOpen">): Promise<Reply<"rdmaOpen">> {
+    await this.#services.server.requireServed(client);
+    return { response: await this.#fabric.open(this.#services.fabrics(), request, client.tenant) };
+  }
+
+  async #rdmaProbe(client: ChunkClient, body: RequestOf<"rdmaProbe">): Promise<Reply<"rdmaProbe">> {
+    await this.#services.server.requireServed(client);
+    await this.#fabric.peer.probe(body);
+    return DONE;
+  }
+
+  async #rdmaPut(client: ChunkClient, { id, body }: RequestOf<"rdmaPut">): Promise<Reply<"rdmaPut">> {
+    const { server } = this.#services;
+    await server.requireServed(client);
+    return { response: await this.#fabric.peer.fetch(body, (bytes, crc) => server.put(client, id, bytes, crc)) };
+  }
+
+  async #rdmaGet(client: ChunkClient, request: RequestOf<"rdmaGet">): Promise<Reply<"rdmaGet">> {
+    const store = await this.#services.server.storeToRead(client, request.id);
+    return { response: await this.#fabric.peer.place(store, request) };
   }
 
   async #readSnapshot(client: ChunkClient, op: SnapshotReadOp, request: RequestOf<SnapshotReadOp>): Promise<Reply<SnapshotReadOp>> {
@@ -137,6 +179,7 @@ export class ChunkConnection implements FrameHandler {
 
   onClose(): void {
     this.#isClosed = true;
+    this.#fabric.close();
     if (this.#hasGreeted && !(this.#client instanceof NodeError)) this.#services.admission.tenantLeft(this.#client.tenant);
   }
 }

@@ -123,7 +123,7 @@ export class ClusterMember {
   readonly #host: ClusterHost;
   #tls: TlsIdentity | null = null;
   #address = "";
-  #fabrics = "";
+  #fabrics: () => readonly string[] = () => [];
   #announceTimer: ReturnType<typeof setTimeout> | null = null;
   #keepingHouse = false;
   /** The last housekeeping has failed. */
@@ -365,11 +365,11 @@ export class ClusterMember {
   }
 
   /**
-   * Loads the cluster's state and joins. `address` is the advertised HOST:PORT, and `fabrics` has the offered libfabric providers.
+   * Loads the cluster's state and joins. `address` is the advertised HOST:PORT, and `fabrics` returns the providers that it offers now.
    * @throws GrpcError; Error if etcd holds the format of another kiseki version
    */
-  async start(tls: TlsIdentity, address: string, fabrics: readonly string[]): Promise<void> {
-    this.#fabrics = [...new Set(fabrics)].join(" ");
+  async start(tls: TlsIdentity, address: string, fabrics: () => readonly string[]): Promise<void> {
+    this.#fabrics = fabrics;
     this.#tls = tls;
     this.#address = address;
     await this.#whenSpace(() => requireEtcdFormat(this.#etcd, this.#prefix).catch((error: unknown) => this.#failed(error)));
@@ -438,7 +438,7 @@ export class ClusterMember {
     let { modRevision } = await readClusterFormat(this.#etcd, this.#prefix);
     await this.#lease.begin().catch((error: unknown) => this.#failed(error));
     const changes = [
-      { put: `fabrics/${node}`, value: this.#fabrics, lease: this.#lease.id },
+      this.#fabricsKey,
       { put: `node/${node}`, value: address, lease: this.#lease.id },
       this.#id.key(this.#lease.id),
       { put: `release/${node}`, value: JSON.stringify(OWN_RELEASE) },
@@ -449,6 +449,16 @@ export class ClusterMember {
       if (await this.#writeIf([sameFormat, await this.#id.require()], changes)) return;
       ({ modRevision } = await readClusterFormat(this.#etcd, this.#prefix));
     }
+  }
+
+  get #fabricsKey(): { put: string; value: string; lease: bigint } {
+    return { put: `fabrics/${this.#options.node}`, value: [...new Set(this.#fabrics())].join(" "), lease: this.#lease.id };
+  }
+
+  /** A fabric may open after the node has joined, or fail. */
+  #fabricReports(): Change[] {
+    const key = this.#fabricsKey;
+    return (this.#state.text(key.put) ?? "") === key.value ? [] : [key];
   }
 
   /** Changes that need no owner. @throws GrpcError */
@@ -531,7 +541,8 @@ export class ClusterMember {
       // Not awaited: a copy can take minutes, and the log must be truncated meanwhile.
       void this.#copies.fetch();
       // Without a lease, the id may be another process's.
-      const reports = this.#lease.isValid && !this.#isRejoining ? [...this.#logs.reports(), ...this.#corrupt.reports()] : [];
+      const reports =
+        this.#lease.isValid && !this.#isRejoining ? [...this.#logs.reports(), ...this.#corrupt.reports(), ...this.#fabricReports()] : [];
       for (let i = 0; i < reports.length; i += 100) await this.#write(reports.slice(i, i + 100));
       for (const tenant of this.#ownership.tenants) {
         const replicas = this.#replicasOf(tenant);

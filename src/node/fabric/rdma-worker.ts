@@ -8,7 +8,7 @@ import { type FabricProvider, fabricProvider } from "../../protocol/fabric/provi
 import { FABRICS_MAX } from "../../protocol/limits.ts";
 import { FabricLibraries } from "../../transport/rdma/fabric-libraries.ts";
 import { FabricPump, type Pumped } from "../../transport/rdma/fabric-pump.ts";
-import type { BufferMemory, FromRdmaWorker, ToRdmaWorker } from "./messages.ts";
+import type { BufferMemory, FromRdmaWorker, ToRdmaWorker, Transfer } from "./messages.ts";
 
 declare const self: Worker;
 
@@ -19,14 +19,19 @@ const IDLE_POLL_MS = 1_000;
 
 class OpenEndpoint implements Pumped {
   readonly endpoint: InitiatorEndpoint;
-  readonly buffers: MemoryRegion;
+  /** By address. */
+  readonly segments = new Map<number, MemoryRegion>();
   /** By the number of their operation. */
   readonly running = new Map<number, Transfer>();
   readonly free = Array.from({ length: OPERATIONS }, (_, i) => i);
 
-  constructor(endpoint: InitiatorEndpoint, buffers: MemoryRegion) {
+  constructor(endpoint: InitiatorEndpoint) {
     this.endpoint = endpoint;
-    this.buffers = buffers;
+  }
+
+  /** @throws Error */
+  register({ address, bytes }: BufferMemory): void {
+    this.segments.set(address, this.endpoint.register({ address: asPointer(address), length: bytes }, "local"));
   }
 
   readonly onCompletion = (operation: number, error: Error | null): void => {
@@ -42,8 +47,6 @@ interface Peer {
   readonly at: OpenEndpoint;
   readonly address: bigint;
 }
-
-type Transfer = Extract<ToRdmaWorker, { kind: "transfer" }>;
 
 /** By provider, then by domain: a machine may have several adapters that are equally good. */
 const endpoints = new Map<string, Map<string, OpenEndpoint>>();
@@ -64,9 +67,10 @@ function finish({ job, file }: Transfer, error: string | null): void {
 function openAt(libraries: FabricLibraries, provider: FabricProvider, source: string | null, port: number, memory: BufferMemory): string {
   const endpoint = libraries.openInitiator(provider, source, OPERATIONS, port);
   try {
-    const buffers = endpoint.register({ address: asPointer(memory.address), length: memory.bytes }, "local");
+    const opened = new OpenEndpoint(endpoint);
+    opened.register(memory);
     const domains = endpoints.get(provider.name) ?? new Map<string, OpenEndpoint>();
-    endpoints.set(provider.name, domains.set(endpoint.device.domain, new OpenEndpoint(endpoint, buffers)));
+    endpoints.set(provider.name, domains.set(endpoint.device.domain, opened));
     return endpoint.device.domain;
   } catch (error) {
     endpoint.close();
@@ -85,7 +89,7 @@ function start({ providers, memory }: Extract<ToRdmaWorker, { kind: "start" }>):
     try {
       open();
     } catch (error) {
-      failed.push({ provider, reason: textOf(error) });
+      failed.push({ provider, reason: messageOf(error) });
     }
   };
   for (const { name, source, options, port = 0 } of providers) {
@@ -118,19 +122,34 @@ function admit({ id, provider, domain, name }: Extract<ToRdmaWorker, { kind: "pe
     if (at === undefined) throw new Error("the fabric endpoint is closed");
     const inserted = at.endpoint.insert(name);
     peers.set(id, { at, address: inserted.peer });
-    send({ kind: "peer", id, name: inserted.name, error: null });
+    send({ kind: "response", id, name: inserted.name, error: null });
   } catch (error) {
-    send({ kind: "peer", id, name: null, error: textOf(error) });
+    send({ kind: "response", id, error: messageOf(error) });
   }
 }
 
-function textOf(error: unknown): string {
-  return messageOf(error);
+/** With all endpoints or none. Returns null on success, else the reason. */
+function register(memory: BufferMemory): string | null {
+  try {
+    for (const endpoint of allEndpoints()) endpoint.register(memory);
+    return null;
+  } catch (error) {
+    deregister(memory);
+    return messageOf(error);
+  }
+}
+
+function deregister({ address }: BufferMemory): void {
+  for (const { segments } of allEndpoints()) {
+    segments.get(address)?.close();
+    segments.delete(address);
+  }
 }
 
 /** Returns false if the endpoint's queue is full. @throws Error */
-function startOperation(operation: number, peer: Peer, { direction, offset, file, bytes, address, key }: Transfer): boolean {
-  const { endpoint, buffers } = peer.at;
+function startOperation(operation: number, peer: Peer, { direction, segment, offset, file, bytes, address, key }: Transfer): boolean {
+  const { endpoint, segments } = peer.at;
+  const buffers = segments.get(segment) as MemoryRegion;
   if (direction === "fetch") return endpoint.read(operation, buffers, offset, bytes, peer.address, address, key);
   if (file === undefined) return endpoint.write(operation, buffers, offset, bytes, peer.address, address, key);
   if (endpoint.writeFile === undefined) throw new Error("the fabric cannot send files");
@@ -154,7 +173,7 @@ function begin(transfer: Transfer): void {
     isStarted = startOperation(operation, peer, transfer);
   } catch (error) {
     free.push(operation);
-    finish(transfer, textOf(error));
+    finish(transfer, messageOf(error));
     return;
   }
   if (isStarted) running.set(operation, transfer);
@@ -174,15 +193,18 @@ function busy(): Set<OpenEndpoint> {
   return found;
 }
 
-const pump = new FabricPump(findEventLoopFd(), busy, () => {
+function beginWaiting(): void {
   for (const transfer of waiting.splice(0)) begin(transfer);
-});
+}
 
-const idlePoll = setInterval(() => {
+function pollAll(): void {
   for (const { endpoint, onCompletion } of allEndpoints()) endpoint.poll(onCompletion);
-}, IDLE_POLL_MS);
+}
 
-function stop(): void {
+const pump = new FabricPump(findEventLoopFd(), busy, beginWaiting, guarded);
+const idlePoll = setInterval(() => guarded(pollAll), IDLE_POLL_MS);
+
+function stop(reason: string): void {
   clearInterval(idlePoll);
   for (const [name, domains] of endpoints) {
     // An endpoint that cannot be closed safely at once is left to the process's exit.
@@ -191,19 +213,38 @@ function stop(): void {
       try {
         endpoint.close();
       } catch {
-        // The process ends.
+        // The thread ends.
       }
     }
   }
   endpoints.clear();
   peers.clear();
-  send({ kind: "stopped" });
+  waiting.length = 0;
+  send({ kind: "stopped", reason });
 }
 
-self.onmessage = ({ data }: MessageEvent<ToRdmaWorker>): void => {
+/** Closes the endpoints after an exception: the next thread needs their ports, and clients must not wait for them. */
+function guarded(work: () => void): void {
+  try {
+    work();
+  } catch (error) {
+    stop(messageOf(error));
+  }
+}
+
+self.onmessage = ({ data }: MessageEvent<ToRdmaWorker>): void => guarded(() => handle(data));
+
+function handle(data: ToRdmaWorker): void {
   switch (data.kind) {
     case "start":
       start(data);
+      break;
+    case "register":
+      send({ kind: "response", id: data.id, error: register(data.memory) });
+      break;
+    case "deregister":
+      deregister(data.memory);
+      send({ kind: "response", id: data.id, error: null });
       break;
     case "peer":
       admit(data);
@@ -223,7 +264,7 @@ self.onmessage = ({ data }: MessageEvent<ToRdmaWorker>): void => {
       pump.kick();
       break;
     case "stop":
-      stop();
+      stop("it was stopped");
       break;
   }
-};
+}

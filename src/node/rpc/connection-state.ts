@@ -1,7 +1,7 @@
 /** The state of one client connection, shared by the handshake and the handlers. A getter throws if the request came too early. */
 import { NodeError } from "../../protocol/errors.ts";
 import type { FrameSession } from "../../transport/rpc-server/frame-server.ts";
-import type { RdmaPeer } from "../fabric/rdma-service.ts";
+import { ConnectionFabric } from "../fabric/connection-fabric.ts";
 import type { Grant } from "../grants/grant.ts";
 import type { GrantAccess } from "../grants/grant-access.ts";
 import type { Session } from "../sessions/session.ts";
@@ -26,13 +26,12 @@ export class ConnectionState {
   readonly isOperator: boolean;
   /** null: the certificate is no grant. */
   readonly grant: Grant | null;
+  readonly fabric = new ConnectionFabric();
   frames: FrameSession | null = null;
   greeted: Greeted | null = null;
   #isClosed = false;
   /** Admission control has counted the connection for its tenant. */
   #isCounted = false;
-  /** The client's registered memory, for RDMA transfers of bodies. */
-  #peer: RdmaPeer | null = null;
 
   constructor(services: NodeServices, role: PeerRole | NodeError) {
     this.services = services;
@@ -54,12 +53,6 @@ export class ConnectionState {
     return this.frames?.terms.features ?? [];
   }
 
-  /** @throws NodeError "fabric" */
-  get rdma(): RdmaPeer {
-    if (this.#peer === null) throw new NodeError("fabric", "RDMA is not set up on this connection; send rdmaOpen first");
-    return this.#peer;
-  }
-
   get tenant(): Tenant {
     if (this.greeted === null) throw new NodeError("session_lost", "the first request must be hello");
     return this.greeted.tenant;
@@ -78,15 +71,6 @@ export class ConnectionState {
     return this.greeted.sessionId;
   }
 
-  /** Replaces the client's registered memory. The connection may have closed while `peer` was being opened. */
-  setRdma(peer: RdmaPeer): void {
-    if (this.#isClosed) peer.close();
-    else {
-      this.#peer?.close();
-      this.#peer = peer;
-    }
-  }
-
   /** Counts the connection against the tenant's limit until it closes. @throws NodeError "too_many" */
   countFor(tenant: string): void {
     this.services.admission.greeted(tenant);
@@ -95,8 +79,7 @@ export class ConnectionState {
 
   close(): void {
     this.#isClosed = true;
-    this.#peer?.close();
-    this.#peer = null;
+    this.fabric.close();
     if (this.#isCounted && typeof this.tenantName === "string") this.services.admission.tenantLeft(this.tenantName);
     const session = this.greeted?.session ?? null;
     if (session !== null && this.frames !== null) this.services.sessions.disconnected(session, this.frames);

@@ -7,7 +7,7 @@ import type { ChunkServices } from "../chunk-server/chunk-connection.ts";
 import type { Receipts } from "../cluster/chunks/receipts.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
 import type { DiskReserve } from "../datadir/disk-reserve.ts";
-import type { RdmaService } from "../fabric/rdma-service.ts";
+import type { Fabrics } from "../fabric/connection-fabric.ts";
 import type { GrantRegistry } from "../grants/grant-registry.ts";
 import type { Grants } from "../grants/grants.ts";
 import type { GarbageCollector } from "../maintenance/gc.ts";
@@ -51,7 +51,7 @@ export interface NodeServices {
   readonly chunkServices: ChunkServices | null;
   readonly receipts: Receipts;
   /** null: no fabric. */
-  readonly rdma: Pick<RdmaService, "offers" | "open"> | null;
+  readonly rdma: Fabrics | null;
   readonly limits: Pick<LimitsStore, "of" | "change">;
   readonly reserve: Omit<DiskReserve, "close">;
   readonly view: ViewedNode;

@@ -332,7 +332,10 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     response: fc.record({ name: bytes(0, 256) }),
   },
   rdmaProbe: { request: rdmaBody, response: nothing },
-  rdmaPut: { request: fc.record({ id, body: rdmaBody }), response: fc.record({ existed: fc.boolean() }) },
+  rdmaPut: {
+    request: fc.record({ id, body: rdmaBody }),
+    response: fc.record({ existed: fc.boolean(), receipt: bytes(0, 33) }, { requiredKeys: ["existed"] }),
+  },
   rdmaGet: {
     request: fc.record({
       id,

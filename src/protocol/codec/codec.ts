@@ -363,11 +363,7 @@ const codecs: { readonly [O in OpName]: OpCodec<RequestOf<O>, ResponseOf<O>> } =
   discovered: { ...discoveredCodec, encodeResponse: noFields.encode, decodeResponse: noFields.decode },
   rdmaOpen: rdmaOpenCodec,
   rdmaProbe: rdmaProbeCodec,
-  rdmaPut: {
-    ...rdmaPutCodec,
-    encodeResponse: (a) => [flag(a.existed, "existed")],
-    decodeResponse: (f) => ({ existed: flag(tuple(f, 1, "rdmaPut response")[0], "existed") }),
-  },
+  rdmaPut: rdmaPutCodec,
   rdmaGet: rdmaGetCodec,
   replicaKeys: replicaKeysCodec,
   replicaCopy: replicaCopyCodec,

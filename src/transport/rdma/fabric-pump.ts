@@ -22,6 +22,7 @@ export class FabricPump {
   readonly #loopFd: number | null;
   readonly #busy: () => Iterable<Pumped>;
   readonly #afterPoll: () => void;
+  readonly #turn: () => void;
   readonly #pollfds = new MappedMemory((ENDPOINTS_MAX + 1) * pollfd.SIZE);
   #isTurning = false;
 
@@ -29,8 +30,15 @@ export class FabricPump {
    * @param loopFd this thread's epoll descriptor. null: unknown, and the pump never blocks
    * @param busy the endpoints with operations in flight. With none, the pump stops until the next kick()
    * @param afterPoll called after each round of polling
+   * @param guard runs each round, and may catch its exception
    */
-  constructor(loopFd: number | null, busy: () => Iterable<Pumped>, afterPoll: () => void = () => undefined) {
+  constructor(
+    loopFd: number | null,
+    busy: () => Iterable<Pumped>,
+    afterPoll: () => void = () => undefined,
+    guard?: (round: () => void) => void,
+  ) {
+    this.#turn = guard === undefined ? this.#tick : (): void => guard(this.#tick);
     this.#loopFd = loopFd;
     this.#busy = busy;
     this.#afterPoll = afterPoll;
@@ -40,7 +48,7 @@ export class FabricPump {
   kick(): void {
     if (this.#isTurning) return;
     this.#isTurning = true;
-    setImmediate(this.#tick);
+    setImmediate(this.#turn);
   }
 
   readonly #tick = (): void => {

@@ -60,7 +60,7 @@ export interface FrameHandler {
   readonly isUnauthenticated?: boolean;
   /** Default: those of this build. */
   readonly capabilities?: Capabilities;
-  /** Called for each completed request, with the handler's time, the error code (null: success) and the sizes of both bodies. */
+  /** Called for each completed request, with the handler's time, the error code (null: success) and the sizes of both bodies, on a fabric too. */
   onResponded?(op: ClientOpName, ms: number, error: string | null, receivedBytes: number, sentBytes: number): void;
   /** Called once, when the connection closes. Running handlers may finish, but their responses are dropped. */
   onClose?(reason: string): void;
@@ -326,10 +326,11 @@ class FrameServer implements FrameSession {
     this.#inFlight++;
     this.#bodiesBytes += costBytes;
     const atMs = performance.now();
-    const receivedBytes = frame.body.length;
+    const receivedBytes = op === "rdmaPut" ? (request as RequestOf<"rdmaPut">).body.bytes : frame.body.length;
     const count = (reply: Reply<ClientOpName> | null, error: unknown): void => {
       const why = reply !== null ? null : error instanceof NodeError ? error.code : "internal";
-      this.#handler.onResponded?.(op, performance.now() - atMs, why, receivedBytes, byteLength(reply?.body ?? NO_BODY));
+      const placed = op === "rdmaGet" ? (reply as Reply<"rdmaGet"> | null)?.response.placed : undefined;
+      this.#handler.onResponded?.(op, performance.now() - atMs, why, receivedBytes, placed ?? byteLength(reply?.body ?? NO_BODY));
     };
     let result: MaybePromise<Reply<ClientOpName>>;
     try {

@@ -27,7 +27,7 @@ import {
   TOKEN_BYTES,
 } from "./wire.ts";
 
-/** A peer whose oldest transfer takes this long is disconnected, which frees the node's buffers for other clients. */
+/** A peer that completes no transfer for this long is disconnected, which frees the node's buffers for other clients. */
 const TRANSFER_MS = 4_000;
 /** Connections accepted in one poll, so that a flood of them cannot stall the transfers. */
 const ACCEPTS_MAX = 16;
@@ -37,7 +37,6 @@ interface Transfer {
   readonly command: Command;
   /** A READ's target, or a WRITE's source. */
   readonly place: Source;
-  readonly startedMs: number;
 }
 
 interface Peer {
@@ -47,6 +46,8 @@ interface Peer {
   failure: Error | null;
   /** Oldest first. */
   readonly transfers: Transfer[];
+  /** When the oldest transfer got its turn. */
+  turnMs: number;
 }
 
 export class TcpNodeEndpoint implements InitiatorEndpoint {
@@ -91,7 +92,7 @@ export class TcpNodeEndpoint implements InitiatorEndpoint {
   insert(name: Uint8Array): InsertedPeer {
     const token = name.toHex();
     if (name.length !== TOKEN_BYTES || this.#expected.has(token)) throw new Error(`expected a new token of ${TOKEN_BYTES} bytes`);
-    const peer: Peer = { token, stream: null, failure: null, transfers: [] };
+    const peer: Peer = { token, stream: null, failure: null, transfers: [], turnMs: 0 };
     this.#peers.set(++this.#lastPeer, peer);
     this.#expected.set(token, peer);
     return { peer: this.#lastPeer, name: this.#name };
@@ -121,7 +122,8 @@ export class TcpNodeEndpoint implements InitiatorEndpoint {
     const peer = this.#peers.get(id);
     if (peer === undefined) throw new Error("unknown peer");
     if (peer.failure !== null) throw peer.failure;
-    const transfer = { operation, command, place, startedMs: performance.now() };
+    const transfer = { operation, command, place };
+    if (peer.transfers.length === 0) peer.turnMs = performance.now();
     peer.transfers.push(transfer);
     this.#busy.add(peer);
     if (peer.stream !== null) this.#send(peer, peer.stream, transfer);
@@ -132,6 +134,7 @@ export class TcpNodeEndpoint implements InitiatorEndpoint {
   #send(peer: Peer, stream: ByteStream, { operation, command, place }: Transfer): void {
     const complete = (): void => {
       peer.transfers.shift();
+      peer.turnMs = performance.now();
       if (peer.transfers.length === 0) this.#busy.delete(peer);
       this.#completed.push({ operation, error: null });
     };
@@ -191,8 +194,7 @@ export class TcpNodeEndpoint implements InitiatorEndpoint {
     } catch (error) {
       this.#fail(peer, `the connection was lost: ${causeOf(error)}`);
     }
-    const [oldest] = peer.transfers;
-    if (oldest !== undefined && performance.now() - oldest.startedMs > TRANSFER_MS)
+    if (peer.transfers.length > 0 && performance.now() - peer.turnMs > TRANSFER_MS)
       this.#fail(peer, `a transfer timed out after ${TRANSFER_MS / 1000} s`);
   }
 

@@ -33,22 +33,17 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
       return DONE;
     },
 
-    rdmaOpen: async (request) => {
-      if (services.rdma === null) throw new NodeError("fabric", "this node uses no fabric");
-      const { peer, name } = await services.rdma.open(request, connection.tenant.name);
-      connection.setRdma(peer);
-      return { response: { name } };
-    },
+    rdmaOpen: async (request) => ({ response: await connection.fabric.open(services.rdma, request, connection.tenant.name) }),
     rdmaProbe: async (body) => {
-      await connection.rdma.probe(body);
+      await connection.fabric.peer.probe(body);
       return DONE;
     },
     rdmaPut: async ({ id, body }) => {
-      return { response: await connection.rdma.fetch(body, (bytes, crc) => putChunk(connection, id, bytes, crc)) };
+      return { response: await connection.fabric.peer.fetch(body, (bytes, crc) => putChunk(connection, id, bytes, crc)) };
     },
     rdmaGet: async (request) => {
       const { chunks } = connection.tenant;
-      return { response: await connection.rdma.place(chunks, request) };
+      return { response: await connection.fabric.peer.place(chunks, request) };
     },
   };
 }

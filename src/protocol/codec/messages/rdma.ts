@@ -1,8 +1,15 @@
 /** Codecs for RDMA transfers. See ../codec.ts. */
 
-import { FABRIC_NAME_MAX_BYTES, MAC_KEY_BYTES, RDMA_MEMORY_MAX_BYTES, SEALED_CHUNK_MAX_BYTES, TAG_BYTES } from "../../limits.ts";
+import {
+  FABRIC_NAME_MAX_BYTES,
+  MAC_KEY_BYTES,
+  RDMA_MEMORY_MAX_BYTES,
+  RECEIPT_BYTES,
+  SEALED_CHUNK_MAX_BYTES,
+  TAG_BYTES,
+} from "../../limits.ts";
 import type { RdmaBody, RequestOf, ResponseOf } from "../../messages.ts";
-import { bytes, chunkId, count, integer, text, tuple } from "../fields.ts";
+import { bytes, chunkId, count, flag, integer, text, tuple } from "../fields.ts";
 
 /** Names of providers and devices. */
 const FABRIC_TEXT_MAX_LENGTH = 64;
@@ -80,6 +87,12 @@ export const rdmaProbeCodec = {
 export const rdmaPutCodec = {
   encodeRequest: (r: RequestOf<"rdmaPut">): unknown[] => [chunkId(r.id), encodeBody(r.body)],
   decodeRequest: (f: unknown[]): RequestOf<"rdmaPut"> => ({ id: chunkId(tuple(f, 2, "rdmaPut")[0]), body: decodeBody(f[1]) }),
+  encodeResponse: ({ existed, receipt }: ResponseOf<"rdmaPut">): unknown[] =>
+    receipt === undefined ? [flag(existed, "existed")] : [flag(existed, "existed"), bytes(receipt, 0, RECEIPT_BYTES, "receipt")],
+  decodeResponse: (f: unknown[]): ResponseOf<"rdmaPut"> =>
+    f.length === 2
+      ? { existed: flag(f[0], "existed"), receipt: bytes(f[1], 0, RECEIPT_BYTES, "receipt") }
+      : { existed: flag(tuple(f, 1, "rdmaPut response")[0], "existed") },
 };
 
 export const rdmaGetCodec = {
