@@ -6,7 +6,7 @@ import { NodeError } from "../../protocol/errors.ts";
 import { isShared } from "../cluster/replication/shared-files.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
-import type { DeletionPermit } from "../maintenance/gc.ts";
+import type { DeletionPermit } from "../maintenance/disposal.ts";
 import { formatRenamed } from "../metadata/renamed-text.ts";
 import { repeat } from "../recovery/repeat.ts";
 import { Serial } from "../recovery/serial.ts";

@@ -10,10 +10,10 @@ export interface ChunkNames {
   of(id: string): string;
   /** null if `of` is valid. Otherwise resolves when the chunk is renamed; until then it must not be stored or relied on. */
   renaming(id: string): Promise<void> | null;
-  /** Call before deleting the chunk's object, and await any result: every future owner then knows of the deletion. */
-  deleting(id: string): Promise<void> | null;
-  /** Call after the deletion. `isOver`: no attempt can still execute. Otherwise the chunk is renamed before this resolves. */
-  deleted(id: string, isOver: boolean): MaybePromise<void>;
+  /** Call before deleting a batch of chunks' objects, and await it: every future owner then knows of the deletions. */
+  deleting(ids: readonly string[]): MaybePromise<void>;
+  /** Call after the deletions. For those in `unsettled` an attempt can still execute, so they are renamed before this resolves. */
+  deleted(ids: readonly string[], unsettled: ReadonlySet<string>): MaybePromise<void>;
   /** Whether a node that had seen this etcd revision, and then found or stored the chunk, was unaffected by any deletion. */
   isSince(id: string, revision: number): boolean;
 }
@@ -22,7 +22,7 @@ export interface ChunkNames {
 export const PLAIN_NAMES: ChunkNames = {
   of: (id) => id,
   renaming: () => null,
-  deleting: () => null,
+  deleting: () => undefined,
   deleted: () => undefined,
   isSince: () => false,
 };

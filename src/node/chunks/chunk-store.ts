@@ -35,6 +35,14 @@ export interface ChunkInfo {
   touchedMs: number;
 }
 
+export interface DeletionCandidate {
+  readonly id: Uint8Array;
+  /** As a listing has shown it; 0 if only the recent puts of this process matter. An object store then need not be asked for it. */
+  readonly touchedMs?: number | undefined;
+}
+
+export type KeepChunk = (id: Uint8Array, touchedMs: number) => MaybePromise<boolean>;
+
 export interface ChunkPart {
   bytes: Uint8Array;
   totalBytes: number;
@@ -92,6 +100,11 @@ export interface ChunkStore {
    */
   delete(id: Uint8Array, keep: (touchedMs: number) => MaybePromise<boolean>): Promise<boolean>;
   /**
+   * As delete, for up to BATCH_CHUNKS_MAX chunks, with few round trips. A missing chunk may count as deleted if it has `touchedMs`.
+   * @returns the number of deleted chunks @throws the first failure, after all deletions have ended
+   */
+  deleteBatch(chunks: readonly DeletionCandidate[], keep: KeepChunk): Promise<number>;
+  /**
    * Lists one of CHUNK_PARTS parts in pages (listing.ts), in any order. A page may be empty, and chunks may be put and deleted meanwhile.
    * Also deletes objects with former names (chunk-names.ts).
    */
@@ -102,7 +115,7 @@ export interface ChunkStore {
   space(): { totalBytes: number; freeBytes: number };
   /** True for a directory, where reserved space is certain to be available. */
   readonly isOwnDisk: boolean;
-  /** Useful concurrency for deletions, each of which may take a round trip or two. */
+  /** The chunks whose deletions should be in flight now, in all batches together. */
   readonly deletionsAtOnce: number;
   /** A chunk's storage overhead, as usedBytes counts it. */
   readonly extraBytes: number;

@@ -14,7 +14,7 @@ import { GrpcError } from "../cluster/etcd/grpc.ts";
 import { EtcdWitness } from "../cluster/recovery/etcd-witness.ts";
 import { clusterCounts } from "../cluster/status/counts.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
-import type { DeletionPermit } from "../maintenance/gc.ts";
+import type { DeletionPermit } from "../maintenance/disposal.ts";
 import { nodeCounts } from "../monitoring/node-counts.ts";
 import { DirectoryHistory } from "./directory-history.ts";
 import { repeat } from "./repeat.ts";

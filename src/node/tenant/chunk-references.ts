@@ -16,6 +16,9 @@ import { chunkName } from "../metadata/tables/chunk-list.ts";
 import type { SpaceAccount } from "../quota/space-account.ts";
 import type { NamespaceSet } from "./namespace-set.ts";
 
+/** Lookups between two turns of the event loop, at 3 us each. */
+const STEP_LOOKUPS = 1_024;
+
 /** A further limit on a session's uploads. */
 export interface UploadBound {
   /** Called while the chunk is held, just before space is reserved for it. @throws NodeError */
@@ -59,7 +62,7 @@ export class ChunkReferences {
   committed(session: Uint8Array, added: readonly Uint8Array[], { puts }: Delta): void {
     if (!this.#pins.covers(puts)) violated("chunk pins", { chunks: added.length });
     for (const watch of this.#watches) for (const id of added) watch.add(chunkName(id));
-    this.#holds.settle(session, added);
+    this.#holds.settle(session, added, true);
     this.#holds.named(session, puts);
   }
 
@@ -69,18 +72,36 @@ export class ChunkReferences {
 
   /** Returns, by chunkName, the chunks that any namespace references now, and those referenced within the last `graceMs`. */
   async references(ids: readonly Uint8Array[], graceMs: number): Promise<{ referenced: Set<string>; recent: Set<string> }> {
-    // The chunks of a moving namespace would look unreferenced.
-    while (this.#namespaces.moving !== null) await this.#namespaces.moving;
     const referenced = new Set<string>();
     const recent = new Set<string>();
-    for (const shard of this.#namespaces.allShards()) {
-      for (const id of ids) {
+    const names = ids.map(chunkName);
+    let lookups = 0;
+    const lookUpIn = async (shard: Shard): Promise<void> => {
+      for (const [i, id] of ids.entries()) {
+        const name = names[i] as string;
+        if (referenced.has(name)) continue;
+        if (++lookups % STEP_LOOKUPS === 0) await new Promise((resolve) => setImmediate(resolve));
         if (!(await shard.holdsChunk(id, graceMs))) continue;
-        recent.add(chunkName(id));
-        if (await shard.holdsChunk(id, 0)) referenced.add(chunkName(id));
+        recent.add(name);
+        if (await shard.holdsChunk(id, 0)) referenced.add(name);
+      }
+    };
+    for (const shard of await this.#allShards()) {
+      try {
+        await lookUpIn(shard);
+      } catch (error) {
+        if ((await this.#allShards()).includes(shard)) throw error;
+        // Its namespace was deleted, or has moved to a shard that this loop does not know.
+        return await this.references(ids, graceMs);
       }
     }
     return { referenced, recent };
+  }
+
+  async #allShards(): Promise<Shard[]> {
+    // The chunks of a moving namespace would look unreferenced.
+    while (this.#namespaces.moving !== null) await this.#namespaces.moving;
+    return this.#namespaces.allShards();
   }
 
   /** Collects, by chunkName, the chunks that commits add to records from now on. Dispose of the set when done. */

@@ -15,12 +15,16 @@ import { syncDirectory } from "../../metadata/journal/file-sync.ts";
 import { toNodeError } from "../../metadata/sqlite/errors.ts";
 import { chunkName } from "../../metadata/tables/chunk-list.ts";
 import type { PromisedBytes } from "../../quota/space-credits.ts";
+import { ChunkLocks, type Deletions } from "../chunk-locks.ts";
 import { type ChunkNames, isOutdated, PLAIN_NAMES, parseChunkName } from "../chunk-names.ts";
 import {
+  BATCH_CHUNKS_MAX,
   type ChunkInfo,
   type ChunkPart,
   type ChunkStore,
   checkSealedSize,
+  type DeletionCandidate,
+  type KeepChunk,
   type OpenPart,
   type StoredElsewhere,
   type TakeMemory,
@@ -51,7 +55,10 @@ const WHOLE_DIRECT_MIN_BYTES = 32 * 1024;
 /** Position, length and memory of such a read are multiples of this (open(2), O_DIRECT). */
 const DEVICE_BLOCK_BYTES = 4_096;
 
-const SHARED_DELETIONS_AT_ONCE = 64;
+/** One after the other, because they share a thread pool and a disk with all fsyncs. An upload of one of them waits for all. */
+const OWN_DELETIONS_AT_ONCE = 16;
+/** Concurrently, because each is a round trip to a file server. */
+const SHARED_DELETIONS_AT_ONCE = BATCH_CHUNKS_MAX;
 /** Prefix of this process's temporary files, in all its stores. */
 const RUN = crypto.randomUUID();
 let temporaryCount = 0;
@@ -91,20 +98,17 @@ export class LocalChunkStore implements ChunkStore {
   readonly #known = new Set<string>();
   /** Ids whose write failed late, so that the file may not be durable. The next put of the same bytes writes it again. */
   readonly #unsynced = new Set<string>();
-  /** The put or delete in flight for each id. */
-  readonly #busy = new Map<string, Promise<unknown>>();
-  /** Ids whose deletion is being decided or done. */
-  readonly #deleting = new Set<string>();
+  readonly #locks: ChunkLocks;
   readonly #usage = new ChunkUsage();
   readonly extraBytes = TRAILER_BYTES;
-  /** Above 1 in a cluster, where each deletion waits for etcd. */
   readonly deletionsAtOnce: number;
   readonly promised: PromisedBytes;
 
   /** Creates both directories (mode 0700), and deletes an earlier process's files from the temporary one, which is not shared. @throws NodeError */
   constructor(root: string, temporaryDirectory: string, { open, slots, largeSlots, disk, promised, names }: SharedDisk = {}) {
     this.#names = names ?? PLAIN_NAMES;
-    this.deletionsAtOnce = names === undefined ? 1 : SHARED_DELETIONS_AT_ONCE;
+    this.#locks = new ChunkLocks(this.#names);
+    this.deletionsAtOnce = names === undefined ? OWN_DELETIONS_AT_ONCE : SHARED_DELETIONS_AT_ONCE;
     this.promised = promised ?? { bytes: 0 };
     this.#open = open ?? new OpenFiles();
     this.#slots = slots ?? null;
@@ -143,25 +147,6 @@ export class LocalChunkStore implements ChunkStore {
     this.#known.add(name);
   }
 
-  /** Runs `work` when no other put or delete of this id runs, and its name is certain. */
-  async #alone<T>(id: Uint8Array, work: () => Promise<T>): Promise<T> {
-    const renaming = this.#names.renaming(id.toHex());
-    if (renaming !== null) await renaming;
-    const name = chunkName(id);
-    for (let other = this.#busy.get(name); other !== undefined; other = this.#busy.get(name)) await other;
-    const running = work();
-    const settled = running.then(
-      () => {},
-      () => {},
-    );
-    this.#busy.set(name, settled);
-    try {
-      return await running;
-    } finally {
-      this.#busy.delete(name);
-    }
-  }
-
   async put(
     id: Uint8Array,
     body: Uint8Array,
@@ -170,7 +155,7 @@ export class LocalChunkStore implements ChunkStore {
     restriction?: UploadRestriction,
   ): Promise<{ existed: boolean }> {
     checkSealedSize(body);
-    return await this.#alone(id, async () => {
+    return await this.#locks.alone(id.toHex(), async () => {
       const path = this.#path(id);
       const write = (isNew: boolean): Promise<boolean> => {
         if (!isPromised) this.#checkSpace(body.length);
@@ -244,7 +229,7 @@ export class LocalChunkStore implements ChunkStore {
   }
 
   async take(id: Uint8Array, { bytes, existed, revision }: StoredElsewhere): Promise<boolean> {
-    return await this.#alone(id, async () => {
+    return await this.#locks.alone(id.toHex(), async () => {
       const storedBytes = bytes + TRAILER_BYTES;
       if (this.#unsynced.has(chunkName(id))) return false;
       if (!this.#names.isSince(id.toHex(), revision) && this.#sizeOf(this.#path(id)) !== storedBytes) return false;
@@ -372,44 +357,51 @@ export class LocalChunkStore implements ChunkStore {
   exists(id: Uint8Array): boolean {
     const name = chunkName(id);
     if (this.#known.has(name)) return true;
-    if (this.#deleting.has(name) || this.#names.renaming(id.toHex()) !== null || !existsSync(this.#path(id))) return false;
+    const hex = id.toHex();
+    if (this.#locks.isDeleting(hex) || this.#names.renaming(hex) !== null || !existsSync(this.#path(id))) return false;
     this.#remember(name);
     return true;
   }
 
   async delete(id: Uint8Array, keep: (touchedMs: number) => MaybePromise<boolean>): Promise<boolean> {
-    return await this.#alone(id, async () => {
+    return (await this.deleteBatch([{ id }], (_, touchedMs) => keep(touchedMs))) > 0;
+  }
+
+  async deleteBatch(chunks: readonly DeletionCandidate[], keep: KeepChunk): Promise<number> {
+    const ids = new Map(chunks.map(({ id }) => [id.toHex(), id]));
+    const isKept = (hex: string): MaybePromise<boolean> => {
+      const id = ids.get(hex) as Uint8Array;
+      this.#known.delete(chunkName(id));
+      const stats = statSync(this.#path(id), { throwIfNoEntry: false });
+      return stats === undefined || keep(id, stats.mtimeMs);
+    };
+    try {
+      return (await this.#locks.delete([...ids.keys()], isKept, (marked) => this.#deleteFiles(marked, isKept))).size;
+    } catch (error) {
+      throw toNodeError(error);
+    }
+  }
+
+  async #deleteFiles(ids: readonly string[], isKept: (hex: string) => MaybePromise<boolean>): Promise<Deletions> {
+    const result: Deletions = { deleted: new Set(), unsettled: new Set(), failures: [] };
+    const deleteFile = async (hex: string): Promise<void> => {
+      const id = Uint8Array.fromHex(hex);
       const path = this.#path(id);
-      const name = chunkName(id);
-      this.#known.delete(name);
-      this.#deleting.add(name);
       try {
-        const { mtimeMs } = statSync(path);
-        if (await keep(mtimeMs)) return false;
-        const announced = this.#names.deleting(id.toHex());
-        if (announced !== null) await announced;
-        let isOver = true;
-        try {
-          if (announced !== null && (await keep(mtimeMs))) return false;
-          // A network filesystem's server may still execute a failed unlink later.
-          isOver = false;
-          await this.#unlink(id[0] ?? 0, path);
-          isOver = true;
-          this.#open.drop(path);
-          return true;
-        } catch (error) {
-          if (isMissing(error)) isOver = true;
-          throw error;
-        } finally {
-          await this.#names.deleted(id.toHex(), isOver);
-        }
+        if (await isKept(hex)) return;
+        // A network filesystem's server may still execute a failed unlink later.
+        result.unsettled.add(hex);
+        await this.#unlink(id[0] ?? 0, path);
+        this.#open.drop(path);
+        result.deleted.add(hex);
       } catch (error) {
-        if (isMissing(error)) return false;
-        throw toNodeError(error);
-      } finally {
-        this.#deleting.delete(name);
+        if (!isMissing(error)) return void result.failures.push(error);
       }
-    });
+      result.unsettled.delete(hex);
+    };
+    if (this.#names === PLAIN_NAMES) for (const hex of ids) await deleteFile(hex);
+    else await Promise.all(ids.map(deleteFile));
+    return result;
   }
 
   async #unlink(part: number, path: string): Promise<void> {

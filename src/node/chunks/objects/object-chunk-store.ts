@@ -1,21 +1,27 @@
 /** One tenant's chunks in an object store: one object for each chunk, with its trailer (../trailer.ts). */
 
+import { batchesOf } from "../../../batches.ts";
 import type { MaybePromise } from "../../../maybe-promise.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import { CHUNK_ID_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
 import type { PromisedBytes } from "../../quota/space-credits.ts";
+import { Serial } from "../../recovery/serial.ts";
+import { ChunkLocks, type Deletions } from "../chunk-locks.ts";
 import { type ChunkNames, isOutdated, PLAIN_NAMES, parseChunkName } from "../chunk-names.ts";
 import {
   type ChunkInfo,
   type ChunkPart,
   type ChunkStore,
   checkSealedSize,
+  type DeletionCandidate,
+  type KeepChunk,
   type StoredElsewhere,
   type TakeMemory,
   type UploadRestriction,
 } from "../chunk-store.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
 import { type ChunkSlot, probeExclusiveCreate, storeOnce } from "../write-once.ts";
+import { DeletionPace, deleteObjects, discardObjects } from "./delete-objects.ts";
 import { type ObjectDirectory, type ObjectInfo, objectPages } from "./object-directory.ts";
 import { ObjectUsage } from "./object-usage.ts";
 
@@ -23,6 +29,8 @@ import { ObjectUsage } from "./object-usage.ts";
 const KNOWN_MAX = 65_536;
 /** An object modified within this time counts as just put, which saves the request for a touch. */
 const FRESH_MS = 60_000;
+/** Lookups before deletions. They share their slots with those of uploads (store-slots.ts). */
+const LOOKUPS_AT_ONCE = 24;
 
 /** Resources that the tenants' stores share. */
 export interface SharedObjects {
@@ -38,13 +46,11 @@ export class ObjectChunkStore implements ChunkStore {
   readonly #names: ChunkNames;
   /** By id, when it was last put (ms since the epoch); the oldest first. */
   readonly #known = new Map<string, number>();
-  /** The put or delete in flight for each id. */
-  readonly #busy = new Map<string, Promise<unknown>>();
-  /** Those whose deletion is being decided or done. */
-  readonly #deleting = new Set<string>();
+  readonly #locks: ChunkLocks;
+  readonly #pace = new DeletionPace();
+  readonly #lookups = new Serial();
   readonly #usage = new ObjectUsage();
   readonly extraBytes = TRAILER_BYTES;
-  readonly deletionsAtOnce = 16;
   readonly promised: PromisedBytes;
 
   /** `stored`: the same objects without any cache, for comparison and verification. */
@@ -53,6 +59,7 @@ export class ObjectChunkStore implements ChunkStore {
     this.#stored = stored;
     this.#shared = shared;
     this.#names = names;
+    this.#locks = new ChunkLocks(names);
     this.promised = shared.promised;
   }
 
@@ -67,26 +74,6 @@ export class ObjectChunkStore implements ChunkStore {
     return Math.max(modifiedMs, this.#known.get(id) ?? 0);
   }
 
-  /** Runs `work` when no other put or delete of this id runs, and its name is certain. */
-  async #alone<T>(id: string, work: () => Promise<T>): Promise<T> {
-    const renaming = this.#names.renaming(id);
-    if (renaming !== null) await renaming;
-    for (let other = this.#busy.get(id); other !== undefined; other = this.#busy.get(id)) await other;
-    const running = work();
-    this.#busy.set(
-      id,
-      running.then(
-        () => {},
-        () => {},
-      ),
-    );
-    try {
-      return await running;
-    } finally {
-      this.#busy.delete(id);
-    }
-  }
-
   async put(
     chunk: Uint8Array,
     body: Uint8Array,
@@ -96,7 +83,7 @@ export class ObjectChunkStore implements ChunkStore {
   ): Promise<{ existed: boolean }> {
     checkSealedSize(body);
     const id = hexOf(chunk);
-    return await this.#alone(id, async () => {
+    return await this.#locks.alone(id, async () => {
       const name = this.#names.of(id);
       let there: ObjectInfo | null = null;
       const slot: ChunkSlot = {
@@ -123,7 +110,7 @@ export class ObjectChunkStore implements ChunkStore {
 
   async take(chunk: Uint8Array, { bytes, existed, revision }: StoredElsewhere): Promise<boolean> {
     const id = hexOf(chunk);
-    return await this.#alone(id, async () => {
+    return await this.#locks.alone(id, async () => {
       const storedBytes = bytes + TRAILER_BYTES;
       const name = this.#names.of(id);
       if (!this.#names.isSince(id, revision) && (await this.#objects.stat(name))?.bytes !== storedBytes) return false;
@@ -169,8 +156,8 @@ export class ObjectChunkStore implements ChunkStore {
 
   exists(chunk: Uint8Array): MaybePromise<boolean> {
     const id = hexOf(chunk);
-    if (this.#deleting.has(id)) return false;
-    return this.#known.has(id) || this.#alone(id, () => this.#isThere(id));
+    if (this.#locks.isDeleting(id)) return false;
+    return this.#known.has(id) || this.#locks.alone(id, () => this.#isThere(id));
   }
 
   /** Must not run concurrently with a deletion, or a late response could report a deleted chunk. */
@@ -180,60 +167,68 @@ export class ObjectChunkStore implements ChunkStore {
     return there !== null;
   }
 
-  async delete(chunk: Uint8Array, keep: (touchedMs: number) => MaybePromise<boolean>): Promise<boolean> {
-    const id = hexOf(chunk);
-    return await this.#alone(id, async () => {
-      this.#deleting.add(id);
-      try {
-        const there = await this.#objects.stat(this.#names.of(id));
-        if (there === null) {
-          this.#known.delete(id);
-          return false;
-        }
-        const touchedMs = this.#touchedMs(id, there);
-        if (await keep(touchedMs)) return false;
-        this.#known.delete(id);
-        return await this.#deleteObject(id, there.bytes, () => keep(touchedMs));
-      } finally {
-        this.#deleting.delete(id);
-      }
-    });
+  get deletionsAtOnce(): number {
+    return this.#pace.atOnce;
   }
 
-  async #deleteObject(id: string, bytes: number, keep: () => MaybePromise<boolean>): Promise<boolean> {
-    const name = this.#names.of(id);
-    await this.#names.deleting(id);
-    let isKept = false;
-    // True until the first request is sent.
-    let isOver = true;
-    const isWanted = async (): Promise<boolean> => {
-      isKept = await keep();
-      if (!isKept) isOver = false;
-      return !isKept;
+  async delete(id: Uint8Array, keep: (touchedMs: number) => MaybePromise<boolean>): Promise<boolean> {
+    return (await this.deleteBatch([{ id }], (_, touchedMs) => keep(touchedMs))) > 0;
+  }
+
+  async deleteBatch(chunks: readonly DeletionCandidate[], keep: KeepChunk): Promise<number> {
+    const found = await this.#withTimes(chunks);
+    const isKept = (id: string): MaybePromise<boolean> => {
+      const chunk = found.get(id);
+      return chunk === undefined || keep(chunk.id, Math.max(chunk.touchedMs, this.#known.get(id) ?? 0));
     };
-    try {
-      await this.#usage.delete(bytes, async () => {
-        isOver = await this.#objects.delete(name, isWanted);
-      });
-    } catch (error) {
-      if (!isKept) throw error;
-    } finally {
-      await this.#names.deleted(id, isOver);
+    return (await this.#locks.delete([...found.keys()], isKept, (ids) => this.#deleteObjects(ids, isKept))).size;
+  }
+
+  /** The candidates by id, without those that a lookup finds missing. After a failure, the lookups show whether the store is back. */
+  async #withTimes(chunks: readonly DeletionCandidate[]): Promise<Map<string, Omit<ChunkInfo, "bytes">>> {
+    const found = new Map<string, Omit<ChunkInfo, "bytes">>();
+    const unknown: Uint8Array[] = [];
+    for (const chunk of chunks) {
+      const id = hexOf(chunk.id);
+      const touchedMs = this.#known.get(id) ?? chunk.touchedMs;
+      if (touchedMs === undefined || this.#pace.hasFailed) unknown.push(chunk.id);
+      else found.set(id, { id: chunk.id, touchedMs: Math.max(touchedMs, chunk.touchedMs ?? 0) });
     }
-    return !isKept;
+    const lookUp = (chunk: Uint8Array, id = hexOf(chunk)): Promise<void> =>
+      this.#locks.alone(id, async () => {
+        const there = await this.#objects.stat(this.#names.of(id));
+        if (there === null) this.#known.delete(id);
+        else found.set(id, { id: chunk, touchedMs: this.#touchedMs(id, there) });
+      });
+    for (const batch of batchesOf(unknown, LOOKUPS_AT_ONCE))
+      await this.#lookups.run(() => Promise.all(batch.map((chunk) => lookUp(chunk))));
+    return found;
+  }
+
+  async #deleteObjects(ids: readonly string[], isKept: (id: string) => MaybePromise<boolean>): Promise<Deletions> {
+    const idsByName = new Map(ids.map((id) => [this.#names.of(id), id]));
+    const idOf = (name: string): string => idsByName.get(name) as string;
+    const result = await deleteObjects(this.#objects, [...idsByName.keys()], async (name) => !(await isKept(idOf(name))), this.#pace);
+    const [deleted, unsettled] = [new Set([...result.deleted].map(idOf)), new Set([...result.unsettled].map(idOf))];
+    for (const id of deleted.union(unsettled)) this.#known.delete(id);
+    this.#usage.isCounted = false;
+    return { deleted, unsettled, failures: result.failures };
   }
 
   async *listPart(part: number): AsyncGenerator<ChunkInfo[]> {
     for await (const page of objectPages(this.#objects, part)) {
       const chunks: ChunkInfo[] = [];
+      const outdated: string[] = [];
       for (const object of page) {
         const id = parseChunkName(object.name)?.id;
-        if (isOutdated(object.name, this.#names)) await this.#usage.delete(object.bytes, () => this.#objects.delete(object.name));
+        if (isOutdated(object.name, this.#names)) outdated.push(object.name);
         else if (id !== undefined) {
           const bytes = Math.max(0, object.bytes - TRAILER_BYTES);
           chunks.push({ id: Uint8Array.fromHex(id), bytes, touchedMs: this.#touchedMs(id, object) });
         }
       }
+      await discardObjects(this.#objects, outdated, this.#pace);
+      if (outdated.length > 0) this.#usage.isCounted = false;
       yield chunks;
     }
   }

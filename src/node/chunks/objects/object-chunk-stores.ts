@@ -11,7 +11,7 @@ import type { ChunkCache } from "../disk-cache/chunk-cache.ts";
 import { joinPages, pagesOfParts } from "../listing.ts";
 import { PlacedObjects } from "../placement/placed-objects.ts";
 import type { TenantPlaces } from "../placement/tenant-places.ts";
-import { discardObjects } from "./delete-objects.ts";
+import { DeletionPace, discardObjects } from "./delete-objects.ts";
 import { LimitedObjects } from "./limited-objects.ts";
 import { ObjectChunkStore } from "./object-chunk-store.ts";
 import { type ObjectDirectory, objectPages } from "./object-directory.ts";
@@ -84,11 +84,12 @@ export class ObjectChunkStores implements ChunkStores {
   async remove(tenant: string, stop: AbortSignal): Promise<void> {
     this.#cache?.forget(tenant);
     const { objects } = this.#placed(tenant);
+    const pace = new DeletionPace();
     const pages = pagesOfParts((part) => objectPages(objects, part), { stop });
     for await (const found of joinPages(pages, REMOVED_TOGETHER)) {
       // The tenant's RADOS namespace may be where another place has its marks.
       const names = found.map(({ name }) => name).filter((name) => parseChunkName(name) !== null);
-      await discardObjects(objects, names, stop);
+      await discardObjects(objects, names, pace, stop);
     }
   }
 

@@ -46,11 +46,4 @@ export class ObjectUsage {
       this.#inFlight.delete(name);
     }
   }
-
-  /** Does `work`, which deletes an object, when nothing is being counted. */
-  async delete(bytes: number, work: () => Promise<unknown>): Promise<void> {
-    await this.#counting?.catch(() => undefined);
-    await work();
-    this.bytes -= bytes;
-  }
 }

@@ -118,8 +118,11 @@ export class ChunkHolds {
     }
   }
 
-  /** Settles one put of each chunk: a record now references it, or the session has released it. */
-  settle(session: Uint8Array, ids: readonly Uint8Array[]): void {
+  /**
+   * Settles one put of each chunk: the session has released it, or a record now references it. A committed chunk is not queued for
+   * garbage collection, which would look it up in every namespace: its shard lists it when the reference ends.
+   */
+  settle(session: Uint8Array, ids: readonly Uint8Array[], isCommitted = false): void {
     const own = this.#sessions.get(session.toHex());
     // Usually empty when a delta references only existing chunks.
     if (own === undefined || own.holds.size === 0) return;
@@ -129,7 +132,7 @@ export class ChunkHolds {
       if (hold === undefined) continue;
       hold.puts--;
       hold.isPartlySettled = true;
-      if (hold.puts === 0) this.#drop(own, name);
+      if (hold.puts === 0) this.#drop(own, name, isCommitted);
     }
   }
 
@@ -148,7 +151,7 @@ export class ChunkHolds {
     }
   }
 
-  #drop(own: SessionHolds, name: string): void {
+  #drop(own: SessionHolds, name: string, isCommitted = false): void {
     own.chargedBytes -= own.holds.get(name)?.chargedBytes ?? 0;
     own.holds.delete(name);
     const holders = (this.#holders.get(name) ?? 1) - 1;
@@ -157,7 +160,7 @@ export class ChunkHolds {
       return;
     }
     this.#holders.delete(name);
-    this.#markLoose(name);
+    if (!isCommitted) this.#markLoose(name);
   }
 
   #markLoose(name: string): void {
@@ -181,6 +184,11 @@ export class ChunkHolds {
   isQueued(id: Uint8Array): boolean {
     const name = chunkName(id);
     return this.#loose.has(name) || this.#postponed.has(name);
+  }
+
+  /** The rest of the queue is for the chunks that sessions release, which nothing else lists. */
+  get isCrowded(): boolean {
+    return this.#loose.size + this.#postponed.size >= LOOSE_MAX / 2;
   }
 
   /** Requeues a chunk that could not be deleted yet. */
@@ -220,6 +228,11 @@ export class ChunkHolds {
     this.#postponed = new Set();
     // Only a sweep finds the other chunks that were kept for it.
     this.hasForgotten ||= this.#hasKeptExpected;
+  }
+
+  /** Whether isExpected can hold for any chunk. */
+  get expectsSessions(): boolean {
+    return this.#expected.size > 0;
   }
 
   /** Whether a session of the node's previous run may still commit a chunk that was put at this time. */

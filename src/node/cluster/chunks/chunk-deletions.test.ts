@@ -38,7 +38,7 @@ class Cluster {
     const log = {
       ended: false,
       revision: 0,
-      push: (...changes: Change[]): void => {
+      pushAll: (changes: readonly Change[]): void => {
         if (log.ended) return;
         if (!this.hasSpace) throw new NodeError("no_space", "no space");
         for (const change of changes) {
@@ -154,6 +154,7 @@ test("a deletion without a response does not delete a chunk that is uploaded aga
   objects.late = late.promise;
   objects.reportsDeletions = false;
   const deleting = store.delete(CHUNK, () => false);
+  await Bun.sleep(0);
   const putting = store.put(CHUNK, BODY);
   await deleting;
   expect(await putting).toEqual({ existed: false });
@@ -178,7 +179,7 @@ test("a referenced chunk keeps its name in a failover", async () => {
   const cluster = new Cluster();
   const before = cluster.startOwning();
   const id = CHUNK.toHex();
-  await before.names("t").deleting(id);
+  await before.names("t").deleting([id]);
   const after = cluster.startOwning();
   expect(await after.startOwning("t", async (ids) => new Set(ids))).toBe(0);
   expect(after.names("t").of(id)).toBe(id);
@@ -188,7 +189,7 @@ test("a referenced chunk keeps its name in a failover", async () => {
 test("while etcd has no space for a new name, the chunk's upload waits, and other chunks stay available", async () => {
   const cluster = new Cluster();
   const objects = new LateObjects();
-  await cluster.startOwning().names("t").deleting(CHUNK.toHex());
+  await cluster.startOwning().names("t").deleting([CHUNK.toHex()]);
   const deletions = cluster.startOwning();
   cluster.hasSpace = false;
   const store = new ObjectChunkStore(objects, { promised: { bytes: 0 }, space: () => UNKNOWN_SPACE }, objects, deletions.names("t"));
@@ -208,7 +209,7 @@ test("while etcd has no space for a new name, the chunk's upload waits, and othe
 test("another node's receipt is valid if it is newer than both the owner's epoch and the chunk's last deletion", async () => {
   const cluster = new Cluster();
   const before = cluster.startOwning();
-  await before.names("t").deleting("other");
+  await before.names("t").deleting(["other"]);
   const old = cluster.revision - 1;
   const deletions = cluster.startOwning();
   const names = deletions.names("t");
@@ -217,8 +218,8 @@ test("another node's receipt is valid if it is newer than both the owner's epoch
   await deletions.startOwning("t", NONE);
   const heard = cluster.revision;
   expect([names.isSince(id, old), names.isSince(id, heard)]).toEqual([false, true]);
-  await names.deleting(id);
-  await names.deleted(id, true);
+  await names.deleting([id]);
+  await names.deleted([id], new Set());
   expect([names.isSince(id, heard), names.isSince(id, cluster.revision), names.isSince("another", heard)]).toEqual([false, true, true]);
   expect(deletions.namesToRead("t").isSince(id, cluster.revision)).toBeFalse();
 });

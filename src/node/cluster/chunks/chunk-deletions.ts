@@ -10,7 +10,9 @@
  * 4. Another node's receipt counts only if that node had seen the current owner, and the end of the chunk's last deletion, before it
  *    checked the store. Otherwise the owner checks the store itself.
  */
+import { batchesOf } from "../../../batches.ts";
 import { type ChunkNames, numberedName, PLAIN_NAMES } from "../../chunks/chunk-names.ts";
+import { Serial } from "../../recovery/serial.ts";
 import type { Change } from "../etcd/messages.ts";
 import type { ClusterState } from "../membership/cluster-state.ts";
 import type { TenantLog } from "../replication/tenant-log.ts";
@@ -21,8 +23,10 @@ const HEAR_POLL_MS = 2;
 const SPACE_POLL_MS = 500;
 /** Deletions remembered in order to reject older receipts: about 16 MiB. */
 const ENDED_MAX = 65_536;
+/** Each takes two of a transaction's 120 changes. */
+const RENAMES_AT_ONCE = 50;
 
-type OwnersLog = Pick<TenantLog, "push" | "barrier" | "ended" | "revision">;
+type OwnersLog = Pick<TenantLog, "pushAll" | "barrier" | "ended" | "revision">;
 
 /** A tenant's marks, read from etcd at `revision` and not from this node's watch. */
 export interface Marks {
@@ -37,6 +41,8 @@ interface Memory {
   /** Receipts older than this are rejected for every chunk. */
   fromRevision: number;
   readonly renaming: Map<string, Promise<void>>;
+  /** One batch at a time, so that a client's commit queues behind one transaction of marks and not behind all. */
+  readonly writes: Serial;
 }
 
 export class ChunkDeletions {
@@ -65,11 +71,19 @@ export class ChunkDeletions {
     return {
       ...this.namesToRead(tenant),
       renaming: (id) => memory.renaming.get(id) ?? null,
-      deleting: (id) => write(log, { put: `deleting/${tenant}/${id}`, value: "" }),
-      deleted: async (id, isOver) => {
-        if (!isOver) return await this.#rename(tenant, log, id);
-        await write(log, { remove: `deleting/${tenant}/${id}` });
-        remember(memory, id, log.revision);
+      deleting: (ids) =>
+        this.#write(
+          log,
+          ids.map((id) => ({ put: `deleting/${tenant}/${id}`, value: "" })),
+        ),
+      deleted: async (ids, unsettled) => {
+        const settled = ids.filter((id) => !unsettled.has(id));
+        await this.#write(
+          log,
+          settled.map((id) => ({ remove: `deleting/${tenant}/${id}` })),
+        );
+        for (const id of settled) remember(memory, id, log.revision);
+        for (const batch of batchesOf(unsettled, RENAMES_AT_ONCE)) await this.#rename(tenant, log, batch);
       },
       isSince: (id, revision) => revision >= memory.fromRevision && revision >= (memory.ended.get(id) ?? 0),
     };
@@ -78,7 +92,7 @@ export class ChunkDeletions {
   #memoryOf(log: OwnersLog): Memory {
     let memory = this.#memories.get(log);
     if (memory === undefined) {
-      memory = { ended: new Map(), fromRevision: Number.POSITIVE_INFINITY, renaming: new Map() };
+      memory = { ended: new Map(), fromRevision: Number.POSITIVE_INFINITY, renaming: new Map(), writes: new Serial() };
       this.#memories.set(log, memory);
     }
     return memory;
@@ -88,22 +102,36 @@ export class ChunkDeletions {
     return Number(this.#state.text(`renamed/${tenant}/${id}`) ?? 0);
   }
 
-  /** Resolves when this node sees the chunk's new name, or loses ownership. */
-  async #rename(tenant: string, log: OwnersLog, id: string): Promise<void> {
-    const number = this.#number(tenant, id) + 1;
-    const changes = [{ put: `renamed/${tenant}/${id}`, value: String(number) }, { remove: `deleting/${tenant}/${id}` }];
+  /**
+   * Resolves when etcd has the changes or ownership is lost, which garbage collection checks before it deletes.
+   * @throws NodeError "no_space"
+   */
+  async #write(log: OwnersLog, changes: readonly Change[]): Promise<void> {
+    if (changes.length === 0) return;
+    await this.#memoryOf(log).writes.run(async () => {
+      log.pushAll(changes);
+      await log.barrier();
+    });
+  }
+
+  /** Resolves when this node sees the chunks' new names, or loses ownership. */
+  async #rename(tenant: string, log: OwnersLog, ids: readonly string[]): Promise<void> {
+    const renames = ids.map((id) => ({ id, number: this.#number(tenant, id) + 1 }));
+    const changes = renames.flatMap(({ id, number }): Change[] => [
+      { put: `renamed/${tenant}/${id}`, value: String(number) },
+      { remove: `deleting/${tenant}/${id}` },
+    ]);
     while (!log.ended) {
       try {
-        log.push(...changes);
+        await this.#write(log, changes);
         break;
       } catch {
-        // etcd is at its quota. Uploads of the chunk wait.
+        // etcd is at its quota. Uploads of the chunks wait.
         await Bun.sleep(SPACE_POLL_MS);
       }
     }
-    await log.barrier();
-    while (!log.ended && this.#number(tenant, id) < number) await Bun.sleep(HEAR_POLL_MS);
-    remember(this.#memoryOf(log), id, log.revision);
+    while (!log.ended && renames.some(({ id, number }) => this.#number(tenant, id) < number)) await Bun.sleep(HEAR_POLL_MS);
+    for (const id of ids) remember(this.#memoryOf(log), id, log.revision);
   }
 
   /**
@@ -119,13 +147,13 @@ export class ChunkDeletions {
     memory.fromRevision = revision;
     if (ids.length === 0) return 0;
     const kept = await referenced(ids);
-    for (const id of kept) log.push({ remove: `deleting/${tenant}/${id}` });
+    for (const id of kept) log.pushAll([{ remove: `deleting/${tenant}/${id}` }]);
     const given = ids.filter((id) => !kept.has(id));
-    for (const id of given) {
-      memory.renaming.set(
-        id,
-        this.#rename(tenant, log, id).finally(() => memory.renaming.delete(id)),
-      );
+    for (const batch of batchesOf(given, RENAMES_AT_ONCE)) {
+      const renamed = this.#rename(tenant, log, batch).finally(() => {
+        for (const id of batch) memory.renaming.delete(id);
+      });
+      for (const id of batch) memory.renaming.set(id, renamed);
     }
     return given.length;
   }
@@ -139,12 +167,4 @@ function remember(memory: Memory, id: string, revision: number): void {
     memory.ended.delete(oldest);
     memory.fromRevision = Math.max(memory.fromRevision, before);
   }
-}
-
-/**
- * Resolves when etcd has the change or ownership is lost, which garbage collection checks before it deletes. @throws NodeError "no_space"
- */
-async function write(log: OwnersLog, change: Change): Promise<void> {
-  log.push(change);
-  await log.barrier();
 }

@@ -7,6 +7,7 @@
  * permanently is split, because etcd may have lower limits than the defaults. A refused single change ends the log.
  */
 
+import { pushAll } from "../../../arrays.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { type GrpcError, isOutOfSpace, isPermanent } from "../etcd/grpc.ts";
 import type { Change } from "../etcd/messages.ts";
@@ -100,13 +101,19 @@ export class TenantLog {
 
   /** @throws NodeError "no_space" */
   push(...changes: Change[]): void {
+    this.pushAll(changes);
+  }
+
+  /** For a list of any length. @throws NodeError "no_space" */
+  pushAll(changes: readonly Change[]): void {
     if (this.#ended) return;
     if (this.#options.etcdQuota.isFull) {
       if (changes.some((change) => "put" in change)) this.requireSpace();
-      this.#later.push(...changes);
+      pushAll(this.#later, changes);
       return;
     }
-    this.#queue.push(...this.#later, ...changes);
+    pushAll(this.#queue, this.#later);
+    pushAll(this.#queue, changes);
     this.#pushed += this.#later.length + changes.length;
     this.#later = [];
     if (!this.#sending) void this.#send();

@@ -1,0 +1,130 @@
+/** Judges candidates for deletion, and deletes the unneeded ones in batches. gc.ts has the rules. */
+import { batchesOf } from "../../batches.ts";
+import { BATCH_CHUNKS_MAX, type DeletionCandidate } from "../chunks/chunk-store.ts";
+import type { ClusterMember } from "../cluster/cluster-member.ts";
+import { chunkName } from "../metadata/tables/chunk-list.ts";
+import type { Tenant } from "../tenant.ts";
+
+/** Clients have priority, so deletion pauses after this many chunks at the earliest. */
+const UNPAUSED_CHUNKS = 256;
+const PAUSE_MS = 5;
+
+/** The outcome for a deletion candidate. */
+export type Outcome = "gone" | "missing" | "referenced" | "held" | "expected" | "recent";
+
+export interface DeletionPermit {
+  /** The result of the last check. */
+  readonly mayDelete: boolean;
+  /** Resolves when `mayDelete` is true and recent. @throws NodeError, and the errors of the store and of etcd */
+  confirm(): Promise<void>;
+}
+
+/** Returning sessions may commit chunks uploaded between these times (ms since the epoch), so they are kept until `untilMs`. */
+export interface Returning {
+  readonly putFromMs: number;
+  readonly putToMs: number;
+  readonly untilMs: number;
+}
+
+export interface DisposalOptions {
+  readonly graceMs: number;
+  readonly dryRun: boolean;
+}
+
+export interface DisposalParts {
+  readonly tenants: ReadonlyMap<string, Tenant>;
+  /** null for a single node. */
+  readonly cluster: Pick<ClusterMember, "serves" | "settled"> | null;
+  readonly permit: DeletionPermit;
+  /** A backup runs, or the node is stopping. */
+  readonly isSuspended: () => boolean;
+}
+
+export class Disposal {
+  returning: Returning | null;
+  readonly #parts: DisposalParts;
+
+  constructor(parts: DisposalParts, returning: Returning | null) {
+    this.#parts = parts;
+    this.returning = returning;
+  }
+
+  /** After a failover and back, a Tenant object no longer knows the current holds and commits. */
+  serves(tenant: Tenant): boolean {
+    return this.#parts.cluster?.serves(tenant.name) !== false && this.#parts.tenants.get(tenant.name) === tenant;
+  }
+
+  /** Deletes the unneeded ones of these distinct chunks, except in a dry run. Each namespace is queried once for all of them. */
+  async dispose(tenant: Tenant, chunks: readonly DeletionCandidate[], { graceMs, dryRun }: DisposalOptions): Promise<Outcome[]> {
+    if (chunks.length === 0) return [];
+    if (!dryRun) await this.#parts.permit.confirm();
+    using added = tenant.watchAdded();
+    const ids = chunks.map(({ id }) => id);
+    const { referenced, recent } = await tenant.references(ids, graceMs);
+    // etcd may still refuse the delta that removed the last reference.
+    await this.#parts.cluster?.settled(tenant.name);
+    const judgeUse = (id: Uint8Array): Outcome | null => {
+      const name = chunkName(id);
+      if (referenced.has(name) || added.has(name)) return "referenced";
+      return recent.has(name) ? "recent" : this.#judgeUse(tenant, id, dryRun);
+    };
+    const outcomes = new Map<Uint8Array, Outcome>();
+    // It runs while no put or commit can find the chunk.
+    const keep = (id: Uint8Array, touchedMs: number): boolean => {
+      const outcome = judgeUse(id) ?? this.#judgeAge(tenant, touchedMs, graceMs);
+      outcomes.set(id, outcome);
+      return outcome !== "gone" || dryRun;
+    };
+    const needsAge = this.#returningNow() !== null || tenant.holds.expectsSessions;
+    const unused = function* (): Generator<DeletionCandidate> {
+      for (const { id, touchedMs } of chunks) {
+        const outcome = judgeUse(id);
+        if (outcome !== null) outcomes.set(id, outcome);
+        // The store remembers the recent puts, and older ones matter only for sessions of an earlier run.
+        else yield { id, touchedMs: touchedMs ?? (needsAge ? undefined : 0) };
+      }
+    };
+    await deleteAll(tenant, unused(), keep);
+    return ids.map((id) => outcomes.get(id) ?? "missing");
+  }
+
+  /** Why the chunk is kept whatever its age; null if there is no reason. */
+  #judgeUse(tenant: Tenant, id: Uint8Array, dryRun: boolean): Outcome | null {
+    if (!this.serves(tenant) || tenant.isUnmigrated) return "held";
+    // Before the holds: a commit ends its hold without queueing the chunk again.
+    if (tenant.isPinned(id)) return "recent";
+    if (tenant.holds.isHeld(id)) return "held";
+    return this.#parts.isSuspended() || !(dryRun || this.#parts.permit.mayDelete) ? "recent" : null;
+  }
+
+  #judgeAge(tenant: Tenant, touchedMs: number, graceMs: number): Outcome {
+    const back = this.#returningNow();
+    if (back !== null && touchedMs >= back.putFromMs && touchedMs <= back.putToMs) return "recent";
+    if (tenant.holds.isExpected(touchedMs)) return "expected";
+    return touchedMs > Date.now() - graceMs ? "recent" : "gone";
+  }
+
+  #returningNow(): Returning | null {
+    return this.returning !== null && Date.now() < this.returning.untilMs ? this.returning : null;
+  }
+}
+
+/** @throws the first failure, after the batches in flight have ended */
+async function deleteAll(
+  { chunks: store }: Tenant,
+  candidates: Iterator<DeletionCandidate>,
+  keep: (id: Uint8Array, touchedMs: number) => boolean,
+): Promise<void> {
+  for (let unpaused = 0; ; ) {
+    const wave: DeletionCandidate[] = [];
+    for (let next = candidates.next(); next.done !== true; next = candidates.next())
+      if (wave.push(next.value) >= store.deletionsAtOnce) break;
+    if (wave.length === 0) return;
+    const batches = [...batchesOf(wave, BATCH_CHUNKS_MAX)].map((batch) => store.deleteBatch(batch, keep));
+    await Promise.all(batches).finally(() => Promise.allSettled(batches));
+    unpaused += wave.length;
+    if (unpaused < UNPAUSED_CHUNKS) continue;
+    unpaused = 0;
+    await Bun.sleep(PAUSE_MS);
+  }
+}
