@@ -183,8 +183,6 @@ export class StorageNode implements NodeServices {
     this.member = member;
     this.keys = member?.keys ?? database;
     this.receipts = new Receipts(member?.file ?? null);
-    const { version, keys, receipts } = this;
-    this.authority = new NodeAuthority({ cluster, version, keys, limits, receipts, engine, tenants, member });
     this.policy = new PolicyStore(directory.policy, options.logger);
     this.sessions = new Sessions(member?.sessions ?? database, tenants, options.logger, options.sessionTimeoutMs ?? SESSION_TIMEOUT_MS);
     this.#scrubber = new Scrubber({
@@ -224,6 +222,9 @@ export class StorageNode implements NodeServices {
     const { sessions, audit } = this;
     this.grants = new Grants({ revoked, sessions, audit, logger });
     this.grantRegistry = new GrantRegistry({ records, revoked, shared, time: new ProvenTime(directory.provenTime), logger });
+    const { version, keys, receipts } = this;
+    const parts = { engine, tenants, scheduler, sessions, grants: this.grants };
+    this.authority = new NodeAuthority({ ...parts, cluster, version, keys, limits, receipts, member });
     const replicaReads = member && new ReplicaReads(engine, member);
     this.chunkServices = replicaReads && {
       server: new ChunkServer({ authority: this.authority.open(), stores: chunks }),
@@ -529,6 +530,7 @@ export class StorageNode implements NodeServices {
     this.#endLimitsWatch();
     for (const { chunks } of this.#tenants.byName.values()) chunks.close();
     this.chunkServices?.server.close();
+    this.authority.stop();
     await this.#chunks.close();
     // Before the last checkpoints, which may need its space.
     this.reserve.close();

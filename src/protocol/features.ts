@@ -29,6 +29,11 @@ export const FEATURES: FeatureTable = {
   "chunk-verify": { ops: ["chunkVerify"], since: "0.4.0", description: "verifying a stored chunk" },
   "chunk-servers": { ops: ["chunkServers"], since: "0.4.0", description: "listing its chunk servers" },
   "chunk-fabrics": { ops: [], since: "0.4.0", description: "fabrics on chunk-only connections" },
+  "chunk-peers": {
+    ops: ["chunkLookup", "allowanceRenew", "allowanceRecall"],
+    since: "0.4.0",
+    description: "checking grants and quotas for other nodes",
+  },
   "grant-pages": { ops: ["grantPage"], since: "0.4.0", description: "listing grants in large pages" },
   renewal: { ops: ["nodeTime", "sessionRenew"], since: "0.4.0", description: "renewing the grant of a running mount" },
   "lock-handover": { ops: ["lockInherit"], since: "0.2.0", description: "handing over locks in a live upgrade" },

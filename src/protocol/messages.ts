@@ -13,6 +13,7 @@
  */
 
 import type { MigrateMessage } from "./migrate-message.ts";
+import type { ChunkPeerMessages } from "./model/chunk-peers.ts";
 import type { GrantMessages } from "./model/grants.ts";
 import type { RangeLock } from "./model/lock-ranges.ts";
 import type { CeilingKey, EffectivePolicy } from "./model/policy.ts";
@@ -87,6 +88,9 @@ export const Op = {
   introduce: 70,
   clientList: 71,
   nodeStatus: 72,
+  chunkLookup: 170,
+  allowanceRenew: 171,
+  allowanceRecall: 172,
   replicaKeys: 80,
   replicaCopy: 81,
   migrate: 90,
@@ -415,7 +419,7 @@ export const CLIENT_ROLES = ["meta", "data", "chunks"] as const;
 export type ClientRole = (typeof CLIENT_ROLES)[number];
 
 /** Requests and responses by operation. `body` is the raw part of the frame. */
-export interface Messages extends SnapshotMessages {
+export interface Messages extends SnapshotMessages, ChunkPeerMessages {
   hello: {
     /**
      * `lastStart`: the startId of the client's last hello response, or empty. `namespaces`: those whose state the client wants to compare

@@ -1,7 +1,5 @@
 /** Joins the questions of one turn of the event loop into batches. */
-
-/** Keeps the node's thread from one long run of lookups, and a message between nodes small. */
-const BATCH_ITEMS_MAX = 256;
+import { LOOKUP_IDS_MAX } from "../../protocol/model/chunk-peers.ts";
 
 interface Waiting<Item, Result> extends PromiseWithResolvers<Result> {
   readonly item: Item;
@@ -23,7 +21,7 @@ export class Batcher<Item, Result> {
   }
 
   #flush(): void {
-    while (this.#waiting.length > 0) void this.#send(this.#waiting.splice(0, BATCH_ITEMS_MAX));
+    while (this.#waiting.length > 0) void this.#send(this.#waiting.splice(0, LOOKUP_IDS_MAX));
   }
 
   async #send(batch: readonly Waiting<Item, Result>[]): Promise<void> {

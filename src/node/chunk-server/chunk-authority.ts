@@ -30,6 +30,8 @@ export interface TenantFacts {
 }
 
 export interface Upload {
+  /** As the client named it in hello. The owner checks that claim. */
+  readonly session: Uint8Array;
   readonly id: Uint8Array;
   /** Encrypted size. */
   readonly bytes: number;
@@ -48,11 +50,13 @@ export interface Admission {
 /** Only the owner can accept the upload. */
 export interface Referral {
   readonly reason: string;
+  /** False: the next upload may well be accepted. */
+  readonly isLasting: boolean;
 }
 
 export interface UploadResult {
   readonly ticket: number;
-  /** "failed": the chunk may have been stored nevertheless. */
+  /** "failed": the chunk may have been stored nevertheless, and is then left to a sweep. */
   readonly outcome: "created" | "existed" | "failed";
 }
 

@@ -1,5 +1,5 @@
 /**
- * One chunk-only connection (hello with the role "chunks"). It has no session. The process that accepts it must call `closeIfEnded`
+ * One chunk-only connection (hello with the role "chunks"). It belongs to no session. The process that accepts it must call `closeIfEnded`
  * regularly, and close it when its certificate is revoked.
  */
 import type { MaybePromise } from "../../maybe-promise.ts";
@@ -44,6 +44,8 @@ export class ChunkConnection implements FrameHandler {
   readonly #fabric = new ConnectionFabric();
   #frames: FrameSession | null = null;
   #hasGreeted = false;
+  /** As the client names it. The owner charges that session for the uploads whose receipts it does not get. */
+  #session = new Uint8Array(0);
   #isClosed = false;
 
   /** `client`: an error if the certificate is refused. */
@@ -90,7 +92,7 @@ export class ChunkConnection implements FrameHandler {
       case "bye":
         return then(server.requireServed(client), () => DONE);
       case "chunkPut":
-        return server.put(client, (request as RequestOf<"chunkPut">).id, body).then((response) => ({ response }));
+        return server.put(client, this.#session, (request as RequestOf<"chunkPut">).id, body).then((response) => ({ response }));
       case "chunkGet":
         return this.#get(client, request as RequestOf<"chunkGet">);
       case "discover":
@@ -109,7 +111,7 @@ export class ChunkConnection implements FrameHandler {
     }
   }
 
-  async #hello(client: ChunkClient, { role }: RequestOf<"hello">): Promise<Reply<"hello">> {
+  async #hello(client: ChunkClient, { role, sessionId }: RequestOf<"hello">): Promise<Reply<"hello">> {
     const { server, admission, scheduler } = this.#services;
     if (role !== "chunks") throw new NodeError("bad_request", "this is the port of a chunk server; use the address of its node");
     const response = await server.hello(client);
@@ -117,6 +119,7 @@ export class ChunkConnection implements FrameHandler {
     if (this.#hasGreeted) throw new NodeError("bad_request", "hello was already sent on this connection");
     admission.greeted(client.tenant);
     this.#hasGreeted = true;
+    this.#session = sessionId.slice();
     this.#frames?.greeted(scheduler.tenantQueue(client.tenant));
     return { response };
   }
@@ -145,7 +148,7 @@ export class ChunkConnection implements FrameHandler {
   async #rdmaPut(client: ChunkClient, { id, body }: RequestOf<"rdmaPut">): Promise<Reply<"rdmaPut">> {
     const { server } = this.#services;
     await server.requireServed(client);
-    return { response: await this.#fabric.peer.fetch(body, (bytes, crc) => server.put(client, id, bytes, crc)) };
+    return { response: await this.#fabric.peer.fetch(body, (bytes, crc) => server.put(client, this.#session, id, bytes, crc)) };
   }
 
   async #rdmaGet(client: ChunkClient, request: RequestOf<"rdmaGet">): Promise<Reply<"rdmaGet">> {

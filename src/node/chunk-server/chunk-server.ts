@@ -4,7 +4,9 @@
  *
  *   chunk-connection.ts  one chunk-only connection
  *   chunk-authority.ts   the questions that the server asks its node
- *   node-authority.ts    the node's responses
+ *   node-authority.ts    the node's responses, for which it consults other nodes:
+ *   chunk-lookups.ts     the replicas, on whether a grant's namespaces refer to a chunk
+ *   node-allowances.ts   the owner, on how much may be stored under a quota
  *
  * The client's certificate names the tenant, and a chunk's location ties it to that tenant.
  */
@@ -99,14 +101,14 @@ export class ChunkServer {
       });
   }
 
-  /** `crc`: see ChunkStore.put. @throws NodeError; for "over_quota" clients of all releases turn to the owner */
-  async put(client: ChunkClient, id: Uint8Array, body: Uint8Array, crc?: number): Promise<ResponseOf<"chunkPut">> {
+  /** `crc`: see ChunkStore.put. @throws NodeError. Clients of all releases turn to the owner: after "over_quota" for a minute */
+  async put(client: ChunkClient, session: Uint8Array, id: Uint8Array, body: Uint8Array, crc?: number): Promise<ResponseOf<"chunkPut">> {
     await this.requireServed(client);
     if (client.grant !== null) requireUpload(client.grant, id);
     if (this.#options.isReadOnly === true) throw new NodeError("over_quota", "only the node itself writes to its disk");
     checkSealedSize(body);
-    const admission = await this.#questionsOf(client).uploads.ask({ id, bytes: body.length });
-    if ("reason" in admission) throw new NodeError("over_quota", admission.reason);
+    const admission = await this.#questionsOf(client).uploads.ask({ session, id, bytes: body.length });
+    if ("reason" in admission) throw new NodeError(admission.isLasting ? "over_quota" : "not_found", admission.reason);
     const { ticket } = admission;
     const { existed } = await this.#write(client.tenant, id, body, crc, admission).catch(async (error: unknown) => {
       await this.#results.ask({ ticket, outcome: "failed" });

@@ -1,30 +1,37 @@
 /** Responds to the questions of a node's chunk servers (chunk-authority.ts), in a cluster or on a single node. */
+import type { GrantedNamespace } from "../../pki/grant-scope.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { LEASE_MS } from "../../protocol/limits.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
+import { isMarked, isMarkedFor } from "../../protocol/model/chunk-ids.ts";
 import { isNamespaceEpoch } from "../../protocol/model/namespace-epochs.ts";
-import type { Receipts } from "../cluster/chunks/receipts.ts";
+import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
+import { TRAILER_BYTES } from "../chunks/trailer.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
-import { namespaceOfUpload } from "../grants/grant-access.ts";
-import type { MetadataEngine, Shard } from "../metadata/engine.ts";
+import type { MetadataEngine } from "../metadata/engine.ts";
+import { CHUNK_CHARGE_MIN_BYTES } from "../quota/chunk-charges.ts";
 import { type LimitsStore, limitsOfNamespace } from "../quota/limits.ts";
 import type { NodeServices } from "../rpc/node-services.ts";
 import type { Tenant } from "../tenant.ts";
-import type { Admission, ChunkAuthority, ChunkClient, Referral, TenantFacts, Upload, UploadResult } from "./chunk-authority.ts";
-import { LocalReferences } from "./local-references.ts";
+import type { Admission, ChunkAuthority, ChunkClient, GrantFacts, Referral, TenantFacts, Upload, UploadResult } from "./chunk-authority.ts";
+import { ChunkLookups } from "./chunk-lookups.ts";
+import { type HeldAllowance, NO_OWNER } from "./held-allowance.ts";
+import { NodeAllowances } from "./node-allowances.ts";
+import type { RenewalParts } from "./renew-allowance.ts";
 
 /** A child whose parent is frozen stops serving after this time. */
 const FACTS_VALID_MS = 1_000;
 /** How soon a server asks again while the node has no lease. */
 const NO_LEASE_MS = 100;
 const NO_RECEIPT = new Uint8Array(0);
+const UNKNOWN_REFERENCES: Referral = { reason: "this node cannot check the chunk: only the tenant's owner accepts it", isLasting: false };
 
-export interface NodeAuthorityParts {
+export interface NodeAuthorityParts extends RenewalParts {
   readonly cluster: string;
   readonly version: string;
   readonly keys: NodeServices["keys"];
   readonly limits: Pick<LimitsStore, "of">;
-  readonly receipts: Receipts;
+  readonly scheduler: FairScheduler;
   readonly engine: Pick<MetadataEngine, "open">;
   /** The tenants that this node owns. */
   readonly tenants: ReadonlyMap<string, Tenant>;
@@ -37,11 +44,20 @@ interface OpenUpload extends Upload {
   readonly tenant: string;
   /** Read before the store is checked, so that the receipt does not cover a later deletion. */
   readonly revision: number;
+  /** null: no quota applies. */
+  readonly allowance: HeldAllowance | null;
+}
+
+/** The uploads of one chunk server, by ticket. */
+interface OpenUploads {
+  readonly byTicket: Map<number, OpenUpload>;
+  isClosed: boolean;
 }
 
 export class NodeAuthority {
   readonly #parts: NodeAuthorityParts;
-  readonly #references = new LocalReferences((tenant, ns) => this.#shardOf(tenant, ns));
+  readonly #lookups: ChunkLookups;
+  readonly #allowances: NodeAllowances;
   readonly #watchers = new Set<() => void>();
   /** TenantFacts.generation, by tenant. */
   readonly #generations = new Map<string, number>();
@@ -51,26 +67,42 @@ export class NodeAuthority {
 
   constructor(parts: NodeAuthorityParts) {
     this.#parts = parts;
-    parts.member?.watchTenants((tenant) => this.changed(tenant));
+    const owned = (tenant: string): Tenant | undefined => this.#owned(tenant);
+    this.#lookups = new ChunkLookups({ ...parts, owned });
+    this.#allowances = new NodeAllowances({ ...parts, owned });
+    parts.member?.serveChunks({
+      changed: (tenant) => this.changed(tenant),
+      lookUp: (lookup) => this.#lookups.here(lookup),
+      renew: (request) => this.#allowances.renew(request),
+      giveBack: (request) => this.#allowances.giveBack(request),
+    });
   }
 
   /** Returns the authority for one chunk server. */
   open(): ChunkAuthority {
-    const uploads = new Map<number, OpenUpload>();
+    const uploads = { byTicket: new Map<number, OpenUpload>(), isClosed: false };
     let onChange = (): void => {};
     const watcher = (): void => onChange();
     this.#watchers.add(watcher);
     return {
       hello: async (tenant) => this.#hello(tenant),
       facts: async (tenant) => this.#facts(tenant),
-      readable: ({ scope }, ids) => this.#references.readable(scope.tenant, scope.namespaces, ids),
-      admit: (client, wanted) => Promise.all(wanted.map((upload) => this.#admit(client, upload, uploads))),
+      readable: (grant, ids) => this.#readable(grant, ids),
+      admit: (client, wanted) => this.#admit(client, wanted, uploads),
       finish: async (results) => results.map((result) => this.#finish(result, uploads)),
       watch: (listener) => {
         onChange = listener;
       },
-      close: () => void this.#watchers.delete(watcher),
+      close: () => {
+        this.#watchers.delete(watcher);
+        uploads.isClosed = true;
+        for (const ticket of uploads.byTicket.keys()) this.#finish({ ticket, outcome: "failed" }, uploads);
+      },
     };
+  }
+
+  stop(): void {
+    this.#allowances.stop();
   }
 
   /** Call when the facts about the tenant have changed: see TenantFacts. */
@@ -111,41 +143,83 @@ export class NodeAuthority {
     return member?.serves(tenant) === false ? undefined : tenants.get(tenant);
   }
 
-  async #shardOf(tenant: string, ns: string): Promise<Shard | null> {
-    const { member, engine } = this.#parts;
-    if (member?.follows(tenant, ns) === true) return await engine.open(tenant, ns);
-    return this.#owned(tenant)?.find(ns)?.shard ?? null;
+  /** A replica that is behind may still have a namespace that this node knows to be deleted. */
+  #liveEntries({ scope }: GrantFacts): GrantedNamespace[] {
+    return scope.namespaces.filter(({ ns, id }) => this.#parts.member?.isLive(scope.tenant, ns, id) ?? true);
   }
 
-  async #admit({ tenant, grant }: ChunkClient, upload: Upload, open: Map<number, OpenUpload>): Promise<Admission | Referral> {
-    const { member, keys } = this.#parts;
-    const limits = this.#parts.limits.of(tenant);
-    if (grant?.scope.namespaces.every(({ ns, isWritable }) => !isWritable || limitsOfNamespace(limits, ns).bytes !== undefined) === true)
-      return { reason: "the grant's namespaces have limits: only the tenant's owner accepts its chunks" };
-    if (limits.bytes !== undefined) return { reason: `tenant ${tenant} has a limit: only its owner accepts its chunks` };
-    let isReferenced: boolean | null = false;
-    if (grant !== null) {
-      const marked = namespaceOfUpload(grant.scope.namespaces, upload.id);
-      const names = marked === null ? (member?.keeping.logs.namespaces(tenant) ?? this.#owned(tenant)?.names() ?? []) : [marked];
-      isReferenced = (await this.#references.isReferenced(tenant, names, upload.id)) ?? (marked === null ? null : false);
-    }
-    if (isReferenced === null) return { reason: `this node lacks a namespace of ${tenant}: only the owner accepts this chunk` };
-    const ticket = ++this.#lastTicket;
-    open.set(ticket, { ...upload, tenant, revision: member?.revision ?? 0 });
-    return {
-      ticket,
-      nameNumber: this.#renamedOf(tenant).get(upload.id.toHex()) ?? 0,
-      isReferenced,
-      // The tenant's own uploads too: a grant's write at the owner could land on top of one.
-      needsExclusiveCreate: grant !== null || keys.keys(tenant).some(({ epoch }) => isNamespaceEpoch(epoch)),
+  async #readable(grant: GrantFacts, ids: readonly Uint8Array[]): Promise<boolean[]> {
+    const namespaces = this.#liveEntries(grant);
+    if (namespaces.length === 0) return ids.map(() => false);
+    const found = await this.#lookups.anywhere({ tenant: grant.scope.tenant, namespaces, isCurrent: false, ids: [...ids] }, true);
+    return found.map((isFound) => isFound === true);
+  }
+
+  /** Admission.isReferenced for each upload; null: unknown. Only the namespace of its mark can refer to a marked id. */
+  async #referenced(
+    tenant: string,
+    writable: readonly GrantedNamespace[],
+    uploads: readonly Upload[],
+  ): Promise<Map<Upload, boolean | null>> {
+    const results = new Map<Upload, boolean | null>();
+    const groups = Map.groupBy(uploads, ({ id }) => (isMarked(id) ? writable.find(({ ns }) => isMarkedFor(id, ns)) : null));
+    const lookUp = async ([entry, group]: [GrantedNamespace | null | undefined, Upload[]]): Promise<void> => {
+      if (entry === undefined || writable.length === 0) return;
+      const lookup = { tenant, namespaces: entry === null ? [] : [entry], isCurrent: true, ids: group.map(({ id }) => id) };
+      const found = await this.#lookups.anywhere(lookup, false);
+      for (const [at, upload] of group.entries()) results.set(upload, found[at] ?? null);
     };
+    await Promise.all([...groups].map(lookUp));
+    return results;
   }
 
-  #finish({ ticket, outcome }: UploadResult, open: Map<number, OpenUpload>): Uint8Array {
-    const upload = open.get(ticket);
-    open.delete(ticket);
-    if (upload === undefined || outcome === "failed") return NO_RECEIPT;
-    const { tenant, id, revision, bytes } = upload;
-    return this.#parts.receipts.give(tenant, id, { revision, bytes, existed: outcome === "existed" });
+  async #admit(client: ChunkClient, uploads: readonly Upload[], open: OpenUploads): Promise<(Admission | Referral)[]> {
+    const { member, keys } = this.#parts;
+    const { tenant, grant } = client;
+    const writable = grant && (await this.#writableEntries(grant));
+    const referenced = writable && (await this.#referenced(tenant, writable, uploads));
+    const limits = this.#parts.limits.of(tenant);
+    const isLimited = limits.bytes !== undefined || writable?.every(({ ns }) => limitsOfNamespace(limits, ns).bytes !== undefined) === true;
+    // The tenant's own uploads too: a grant's write at the owner could land on top of one.
+    const needsExclusiveCreate = grant !== null || keys.keys(tenant).some(({ epoch }) => isNamespaceEpoch(epoch));
+    const admitOne = async (upload: Upload): Promise<Admission | Referral> => {
+      const isReferenced = referenced === null ? false : (referenced.get(upload) ?? null);
+      if (isReferenced === null) return UNKNOWN_REFERENCES;
+      if (isLimited) return { reason: "a quota applies: only the owner accepts this chunk", isLasting: true };
+      const allowance = isLimited ? this.#allowances.of(client) : null;
+      if (isLimited && allowance === null) return NO_OWNER;
+      const referral = (await allowance?.admit(chargeOf(upload))) ?? null;
+      if (referral !== null) return referral;
+      const ticket = ++this.#lastTicket;
+      open.byTicket.set(ticket, { ...upload, tenant, revision: member?.revision ?? 0, allowance });
+      if (open.isClosed) this.#finish({ ticket, outcome: "failed" }, open);
+      return { ticket, nameNumber: this.#renamedOf(tenant).get(upload.id.toHex()) ?? 0, isReferenced, needsExclusiveCreate };
+    };
+    return await Promise.all(uploads.map(admitOne));
   }
+
+  /** Without deleted namespaces, which have no limits any more. */
+  async #writableEntries(grant: GrantFacts): Promise<GrantedNamespace[]> {
+    const writable = this.#liveEntries(grant).filter(({ isWritable }) => isWritable);
+    if (this.#parts.member !== null) return writable;
+    const tenant = this.#owned(grant.scope.tenant);
+    const states = await Promise.all(writable.map(({ ns }) => tenant?.find(ns)?.shard.state()));
+    return writable.filter(({ id }, at) => states[at]?.id.toHex() === id);
+  }
+
+  #finish({ ticket, outcome }: UploadResult, open: OpenUploads): Uint8Array {
+    const upload = open.byTicket.get(ticket);
+    if (upload === undefined) return NO_RECEIPT;
+    open.byTicket.delete(ticket);
+    const { tenant, session, id, revision, bytes, allowance } = upload;
+    const stored = { revision, bytes, existed: outcome === "existed" };
+    const receipt = outcome === "failed" ? NO_RECEIPT : this.#parts.receipts.give(tenant, id, stored);
+    allowance?.finish(chargeOf(upload), outcome === "created" ? { session, id: id.slice(), receipt } : null);
+    return receipt;
+  }
+}
+
+/** The most that a quota counts for the upload. */
+function chargeOf({ bytes }: Upload): number {
+  return Math.max(bytes + TRAILER_BYTES, CHUNK_CHARGE_MIN_BYTES);
 }

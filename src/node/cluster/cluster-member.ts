@@ -47,7 +47,8 @@ import { ClusterKeys } from "./replication/cluster-keys.ts";
 import { Copies, type CopiesHost } from "./replication/copies.ts";
 import { CorruptCopies } from "./replication/corrupt-copies.ts";
 import { LogReader } from "./replication/log-reader.ts";
-import { PeerConnection } from "./replication/peer-connection.ts";
+import { type ChunkPeerServices, PeerConnection } from "./replication/peer-connection.ts";
+import { PeerLinks } from "./replication/peer-links.ts";
 import { fetchKeys } from "./replication/peers.ts";
 import { ShardLogs } from "./replication/shard-logs.ts";
 import { SharedFiles } from "./replication/shared-files.ts";
@@ -78,6 +79,22 @@ export interface ClusterHost extends TenantHost, CopiesHost {
   shred(tenant: string): void;
 }
 
+/** The part of the node that its chunk servers consult. */
+interface ChunkHost extends ChunkPeerServices {
+  /** The tenant's namespaces or chunk names have changed, it was shredded, or this node has lost its lease. */
+  changed(tenant: string): void;
+}
+
+/** The addresses of the other live nodes that have a tenant's metadata. */
+interface TenantRoute {
+  /** null: it has none, or this node is the owner. */
+  readonly owner: string | null;
+  /** Without the owner. */
+  readonly replicas: readonly string[];
+  /** Changes with each failover. */
+  readonly epoch: number;
+}
+
 export interface ClusterMemberOptions {
   readonly file: ClusterFile;
   readonly node: string;
@@ -101,6 +118,7 @@ export class ClusterMember {
   readonly monitor: ClusterMonitor;
   readonly findings: Findings;
   readonly grants: SharedGrants;
+  readonly peers = new PeerLinks(() => this.#identity());
   readonly #options: ClusterMemberOptions;
   readonly #etcd: EtcdClient;
   readonly #prefix: string;
@@ -131,7 +149,9 @@ export class ClusterMember {
   #isRejoining = false;
   #started = false;
   #stopped = false;
-  #onTenantChange: (tenant: string) => void = () => {};
+  #chunkHost: ChunkHost | null = null;
+  /** The results of #replicasOf, which passes over all keys of the cluster. */
+  readonly #replicas = new Map<string, readonly string[]>();
 
   constructor(options: ClusterMemberOptions, database: NodeDatabase, host: ClusterHost) {
     const { file, node, logger } = options;
@@ -297,9 +317,28 @@ export class ClusterMember {
     return [...this.#state.below(`renamed/${tenant}/`)].map(([id, number]) => [id, Number(number)]);
   }
 
-  /** `onChange` is called when a tenant's namespaces or chunk names change, when it is shredded, and when this node loses its lease. */
-  watchTenants(onChange: (tenant: string) => void): void {
-    this.#onTenantChange = onChange;
+  /** Call before `start`. */
+  serveChunks(host: ChunkHost): void {
+    this.#chunkHost = host;
+  }
+
+  /** The advertised HOST:PORT. */
+  get address(): string {
+    return this.#address;
+  }
+
+  routeOf(tenant: string): TenantRoute {
+    const owner = this.#state.text(`owner/${tenant}`);
+    const addressOf = (node: string | null): string | null =>
+      node === null || node === this.#options.node ? null : this.#state.text(`node/${node}`);
+    const replicas = this.#replicasOf(tenant).flatMap((node) => (node === owner ? [] : (addressOf(node) ?? [])));
+    return { owner: addressOf(owner), replicas, epoch: this.#state.modRevision(`owner/${tenant}`) };
+  }
+
+  /** Whether the namespace with this id (hexadecimal) exists, and is not deleted. */
+  isLive(tenant: string, namespace: string, id: string): boolean {
+    const of = `${tenant}/${namespace}`;
+    return this.#state.text(`ns/${of}`) === id && parseKept(this.#state.text(`kept/${of}`), id) === null;
   }
 
   /** Whether this node is a replica with an intact copy of the namespace, which is not deleted. */
@@ -324,10 +363,13 @@ export class ClusterMember {
   }
 
   #replicasOf(tenant: string): string[] {
-    return ranked(
-      tenant,
-      [...this.#state.below("member/")].map(([node]) => node),
-    ).slice(0, this.file.replicas);
+    let replicas = this.#replicas.get(tenant);
+    if (replicas === undefined) {
+      const members = [...this.#state.below("member/")].map(([node]) => node);
+      replicas = ranked(tenant, members).slice(0, this.file.replicas);
+      this.#replicas.set(tenant, replicas);
+    }
+    return [...replicas];
   }
 
   #living(nodes: readonly string[]): string[] {
@@ -354,6 +396,7 @@ export class ClusterMember {
       version,
       instance: this.#keys.instance,
       directory: this.#options.directory,
+      chunks: () => (this.#stopped ? null : this.#chunkHost),
       keys: (tenant) => this.#keys.keysHere(tenant),
       copy: async (tenant, namespace, path) => {
         // The owner would create it by opening it.
@@ -481,7 +524,7 @@ export class ClusterMember {
   /** The lease has expired, so other nodes may own this node's tenants. */
   async #rejoin(): Promise<void> {
     for (const tenant of this.#ownership.tenants) this.#ownership.lose(tenant);
-    for (const [tenant] of this.#state.below("tenant/")) this.#onTenantChange(tenant);
+    for (const [tenant] of this.#state.below("tenant/")) this.#chunkHost?.changed(tenant);
     this.#options.logger.warn({}, "the etcd lease was not renewed in time: this node stops serving until etcd is reachable");
     // A lease that is granted during a rejoin can end, too. Two loops would keep revoking each other's lease.
     if (this.#isRejoining) return;
@@ -512,11 +555,12 @@ export class ClusterMember {
   }
 
   #changed(event: KeyEvent, before: string | null): void {
+    if (event.key.startsWith("member/")) this.#replicas.clear();
     this.#logs.changed(event, before);
     const [kind, name = ""] = event.key.split("/");
     if (event.key.startsWith(MIRROR_PREFIX)) this.grants.changed(event.key);
     if (kind === "file") this.#files.changed(event.key.slice("file/".length));
-    if (TENANT_FACT_KINDS.has(kind)) this.#onTenantChange(name);
+    if (TENANT_FACT_KINDS.has(kind)) this.#chunkHost?.changed(name);
     if (kind === "corrupt") this.#corrupt.changed(event);
     if (kind === "owner") this.#ownership.changed(name);
     if (kind === "owner" || kind === "node") this.#announceToClients();
@@ -620,6 +664,7 @@ export class ClusterMember {
   async stop(): Promise<void> {
     this.#stopped = true;
     clearInterval(this.#timer);
+    this.peers.close();
     this.#keys.stop();
     this.#files.stop();
     const grantsStopped = this.grants.stop();

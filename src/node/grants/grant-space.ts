@@ -1,6 +1,7 @@
 /**
  * Keeps a grant from taking the space of other namespaces. Credit of the tenant and uploads name no namespace, so no namespace's quota
  * covers them. If each namespace that the grant writes has a limit on bytes, their sum over all its sessions is bounded instead.
+ * The allowances of chunk servers (../quota/allowances.ts) count too: a request that needs their part waits for their return.
  * An upload within a session's credit is never refused, because its mount has accepted the writes.
  */
 import { NodeError } from "../../protocol/errors.ts";
@@ -24,23 +25,44 @@ export class GrantSpace {
   readonly #grant: Grant;
   readonly #tenant: Tenant;
   readonly #session: Uint8Array;
-  readonly #boundBytes: number;
+  readonly #writable: readonly Namespace[];
+  #boundBytes = Number.POSITIVE_INFINITY;
 
-  private constructor(grant: Grant, tenant: Tenant, session: Uint8Array, boundBytes: number) {
+  private constructor(grant: Grant, tenant: Tenant, session: Uint8Array, writable: readonly Namespace[]) {
     this.#grant = grant;
     this.#tenant = tenant;
     this.#session = session;
-    this.#boundBytes = boundBytes;
+    this.#writable = writable;
   }
 
   /** There is no bound if one of `writable` has no limit on bytes. @throws NodeError */
   static async of(grant: Grant, tenant: Tenant, session: Uint8Array, writable: readonly Namespace[]): Promise<GrantSpace> {
-    const { quotas } = tenant;
-    if (writable.some((namespace) => quotas.limits(namespace).bytes === undefined))
-      return new GrantSpace(grant, tenant, session, Number.POSITIVE_INFINITY);
+    const space = new GrantSpace(grant, tenant, session, writable);
+    await space.#measure();
+    return space;
+  }
+
+  async #measure(): Promise<void> {
+    const { quotas } = this.#tenant;
     let leftBytes = 0;
-    for (const namespace of writable) leftBytes += await quotas.committableBytes(namespace);
-    return new GrantSpace(grant, tenant, session, leftBytes * (1 + OVERHEAD_PART) + CREDIT_SLACK_BYTES);
+    if (this.#writable.some((namespace) => quotas.limits(namespace).bytes === undefined)) leftBytes = Number.POSITIVE_INFINITY;
+    else for (const namespace of this.#writable) leftBytes += await quotas.committableBytes(namespace);
+    this.#boundBytes = leftBytes * (1 + OVERHEAD_PART) + CREDIT_SLACK_BYTES;
+  }
+
+  get #allowedBytes(): number {
+    return this.#tenant.space.allowances.bytesOf(this.#grant.serial);
+  }
+
+  /** Commits go on meanwhile, so the bound is measured again. */
+  async #recallAllowances(): Promise<void> {
+    await this.#tenant.space.allowances.recall(this.#grant.serial);
+    await this.#measure();
+  }
+
+  /** The part of the bound from which allowances can be given. */
+  unreservedBytes(): number {
+    return this.#boundBytes === Number.POSITIVE_INFINITY ? this.#boundBytes : this.#freeBytes() - CREDIT_SLACK_BYTES;
   }
 
   /** Negative if a quota has shrunk. */
@@ -57,30 +79,35 @@ export class GrantSpace {
     return freeBytes;
   }
 
-  /** The most that the session's credit may grow by, if it needs `neededBytes` more. */
-  creditFor(neededBytes: number): number {
+  /** The most that the session's credit may grow by, if it needs `neededBytes` more. After a promise, ask again. */
+  creditFor(neededBytes: number): number | Promise<void> {
     if (this.#boundBytes === Number.POSITIVE_INFINITY) return this.#boundBytes;
-    const freeBytes = this.#freeBytes();
+    const freeBytes = this.#freeBytes() - this.#allowedBytes;
+    if (neededBytes > Math.max(0, freeBytes) && this.#allowedBytes > 0) return this.#recallAllowances();
     const aheadBytes = (freeBytes - CREDIT_SLACK_BYTES / 2) * CREDIT_AHEAD_PART;
     return Math.floor(Math.max(0, Math.min(freeBytes, Math.max(neededBytes, aheadBytes))));
   }
 
-  /** Counts an upload until its hold ends. The caller then reserves space for a chunk that `isNew`. @throws NodeError "over_quota" */
-  admit(id: Uint8Array, bytes: number, isNew: boolean): void {
+  /** See UploadBound. Counts an upload until its hold ends. @throws NodeError "over_quota" */
+  admit(id: Uint8Array, bytes: number, isNew: boolean, isAllowed = false): Promise<void> | null {
     const { holds, space } = this.#tenant;
     const session = this.#session;
     const charge = Math.max(bytes, CHUNK_CHARGE_MIN_BYTES);
     // Concurrent uploads of one id can differ in size, and any of them may be the one that is stored.
     const added = charge - holds.chargeOf(session, id);
-    if (added <= 0) return;
+    if (added <= 0) return null;
     if (this.#boundBytes !== Number.POSITIVE_INFINITY) {
       const credit = space.credits.of(session);
-      if (added > credit && added - credit > this.#freeBytes() + UPLOAD_SLACK_BYTES)
+      const allowedBytes = isAllowed ? 0 : this.#allowedBytes;
+      if (added > credit && added - credit > this.#freeBytes() - allowedBytes + UPLOAD_SLACK_BYTES) {
+        if (allowedBytes > 0) return this.#recallAllowances();
         throw new NodeError("over_quota", "the grant's uncommitted uploads exceed the quotas of its namespaces");
+      }
       // A hold keeps an existing chunk from garbage collection, so it uses credit like a new one.
       const unreserved = isNew ? charge - bytes : added;
       if (unreserved > 0 && credit > 0) space.credits.set(session, Math.max(0, credit - unreserved));
     }
     holds.charge(session, id, charge, this.#grant);
+    return null;
   }
 }

@@ -5,7 +5,7 @@
  *
  * Write-behind is acknowledged before the node sees it, so it must always fit. Each session that uses it has a headroom below the limits
  * that exceeds its largest backlog. A request that would use the headroom first waits until all those sessions have flushed and stopped
- * buffering.
+ * buffering. Likewise, a request that needs the space of allowances (allowances.ts) first waits for their return.
  */
 
 import type { MaybePromise } from "../../maybe-promise.ts";
@@ -15,6 +15,7 @@ import type { ResponseOf } from "../../protocol/messages.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
 import type { Growth } from "../metadata/engine.ts";
 import type { Session } from "../sessions/session.ts";
+import { Allowances } from "./allowances.ts";
 import type { NamespaceLimits } from "./limits.ts";
 import { Overdraft } from "./overdraft.ts";
 import { SpaceCredits } from "./space-credits.ts";
@@ -56,10 +57,13 @@ interface Wanted extends Partial<Growth> {
   /** Of stored chunks that a commit adds to a namespace. */
   readonly uploadedBytes?: number;
   readonly isBuffered?: boolean;
+  /** An allowance covers it, and ends only after this reservation. */
+  readonly isAllowed?: boolean;
 }
 
 export class SpaceAccount {
   readonly credits: SpaceCredits;
+  readonly allowances = new Allowances();
   /** performance.now() when a session was last refused space that the disk and the limit could have held. */
   refusedAtMs = Number.NEGATIVE_INFINITY;
   /** For errors, such as "tenant acme". */
@@ -92,7 +96,7 @@ export class SpaceAccount {
     if (this.#chunks.space().freeBytes - this.#chunks.promised.bytes < WRITE_BEHIND_FREE_MIN_BYTES) return false;
     if (!this.#isLimited(HEADROOM.inodes, HEADROOM.bytes)) return true;
     const used = this.#usage();
-    if (!(used instanceof Promise)) return this.#leavesHeadroom(used, HEADROOM);
+    if (!(used instanceof Promise)) return this.#leavesHeadroom(used, { ...HEADROOM, bytes: HEADROOM.bytes + this.allowances.bytes });
     // The next change finds the count done, or gets its error.
     used.catch(() => undefined);
     return false;
@@ -103,8 +107,23 @@ export class SpaceAccount {
     return this.#excess(used, wanted.inodes + count * HEADROOM.inodes, wanted.bytes + count * HEADROOM.bytes) === null;
   }
 
-  /** Recalls write-behind if `wanted` would use its headroom. Await the result and check again; null means proceed. */
+  /** The bytes below the limit that nothing but allowances has a claim on. */
+  unreservedBytes(): MaybePromise<number> {
+    if (this.#limits().bytes === undefined) return Number.POSITIVE_INFINITY;
+    const used = this.#usage();
+    return used instanceof Promise ? used.then(() => this.unreservedBytes()) : this.#unreservedBytes(used);
+  }
+
+  #unreservedBytes(used: Usage): number {
+    const { bytes: limit = Number.POSITIVE_INFINITY } = this.#limits();
+    return limit - used.bytes - this.#coming.bytes - this.credits.bytes - this.#bufferingSessions.count() * HEADROOM.bytes;
+  }
+
+  /** Recalls allowances or write-behind if `wanted` would use their space. Await the result and check again; null means proceed. */
   #clearHeadroom(used: Usage | null, wanted: Usage): Promise<void> | null {
+    const { allowances } = this;
+    if (used !== null && wanted.bytes > 0 && allowances.bytes > 0 && wanted.bytes + allowances.bytes > this.#unreservedBytes(used))
+      return allowances.recall();
     return used === null || this.#bufferingSessions.count() === 0 || this.#leavesHeadroom(used, wanted)
       ? null
       : this.#bufferingSessions.recall();
@@ -130,10 +149,15 @@ export class SpaceAccount {
 
   /**
    * Sets the session's credit; see the message `credit`. As in reserve, the check and the grant are atomic.
-   * `bound` returns the most that the credit may grow by, given the growth that is needed.
+   * `bound` returns the most that the credit may grow by, given the growth that is needed; or a promise, after which it is asked again.
    * @throws NodeError "session_lost"
    */
-  async credit(session: Session, bytes: number, needed: number, bound?: (neededBytes: number) => number): Promise<ResponseOf<"credit">> {
+  async credit(
+    session: Session,
+    bytes: number,
+    needed: number,
+    bound?: (neededBytes: number) => number | Promise<void>,
+  ): Promise<ResponseOf<"credit">> {
     const { credits } = this;
     const { isOwnDisk } = this.#chunks;
     for (;;) {
@@ -154,11 +178,15 @@ export class SpaceAccount {
         limit === undefined || used === null ? Number.POSITIVE_INFINITY : limit - used.bytes - this.#coming.bytes - credits.bytes;
       const disk = this.#chunks.space().freeBytes - this.#chunks.promised.bytes;
       const free = Math.max(0, Math.min(quota, disk));
-      // Credit beyond the session's need must not end any session's write-behind.
+      // Credit beyond the session's need must not end any session's write-behind, or any allowance.
       const bufferingSessions = used === null ? 0 : this.#bufferingSessions.count();
-      const ahead = Math.max(0, free - 2 * bufferingSessions * HEADROOM.bytes) * CREDIT_AHEAD_PART;
+      const ahead = Math.max(0, Math.min(free, quota - this.allowances.bytes) - 2 * bufferingSessions * HEADROOM.bytes) * CREDIT_AHEAD_PART;
       const wanted = Math.min(bytes - held, Math.max(needed - held, Math.floor(ahead)));
       const allowed = bound?.(needed - held) ?? Number.POSITIVE_INFINITY;
+      if (allowed instanceof Promise) {
+        await allowed;
+        continue;
+      }
       const granted = held + Math.min(wanted, free, allowed);
       const clearing = this.#clearHeadroom(used, { inodes: 0, bytes: granted - held });
       if (clearing !== null) {
@@ -196,7 +224,7 @@ export class SpaceAccount {
           await used;
           continue;
         }
-        const clearing = this.#clearHeadroom(used, { inodes, bytes: isRemoval ? checked : rest });
+        const clearing = want.isAllowed === true ? null : this.#clearHeadroom(used, { inodes, bytes: isRemoval ? checked : rest });
         // A batch must not wait: the headroom exists for it, and the recall waits for it.
         if (clearing !== null && want.isBuffered !== true) {
           await clearing;

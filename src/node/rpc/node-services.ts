@@ -50,6 +50,8 @@ export interface NodeServices {
   /** Serves chunk-only connections; null outside a cluster. */
   readonly chunkServices: ChunkServices | null;
   readonly receipts: Receipts;
+  /** Tells the chunk servers that a namespace of the tenant is gone. */
+  readonly authority: { changed(tenant: string): void };
   /** null: no fabric. */
   readonly rdma: Fabrics | null;
   readonly limits: Pick<LimitsStore, "of" | "change">;

@@ -97,6 +97,9 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
     rdmaGet: { id: chunk, offset: 0, length: 100, at: 0 },
     migrate: { step: "release", chunks: [chunk] },
     replicaKeys: { tenant },
+    chunkLookup: { tenant, namespaces: [], isCurrent: true, ids: [chunk] },
+    allowanceRenew: { tenant, grant: null, holder: "", returnedId: 0, uploads: [], keptBytes: 1, wantsMore: true },
+    allowanceRecall: { tenant, serial: "" },
     replicaCopy: { tenant, ns, offset: 0, length: 100 },
     bye: {},
   };

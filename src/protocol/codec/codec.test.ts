@@ -349,6 +349,23 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     request: fc.record({ step: fc.constantFrom("begin", "release", "finish"), chunks: few(bytes(32, 32)) }),
     response: fc.record({ state: fc.constantFrom("migrating", "paused", "migrated") }),
   },
+  chunkLookup: {
+    request: fc.record({ tenant: ns, namespaces: few(fc.record({ ns, id: text })), isCurrent: fc.boolean(), ids: few(bytes(32, 32)) }),
+    response: fc.record({ found: few(fc.boolean()), isComplete: fc.boolean() }),
+  },
+  allowanceRenew: {
+    request: fc.record({
+      tenant: ns,
+      grant: fc.option(fc.record({ serial: text, expiresAtMs: count, uris: few(text) })),
+      holder: text,
+      returnedId: count,
+      uploads: few(fc.record({ session: bytes(16, 16), id: bytes(32, 32), receipt: bytes(33, 33) })),
+      keptBytes: count,
+      wantsMore: fc.boolean(),
+    }),
+    response: fc.record({ id: count, bytes: count, validMs: count }),
+  },
+  allowanceRecall: { request: fc.record({ tenant: ns, serial: text }), response: nothing },
   replicaKeys: {
     request: fc.record({ tenant: ns }),
     response: fc.record({ keys: few(fc.record({ epoch: count, wrapped: bytes(1, 60) })) }),

@@ -44,6 +44,7 @@ import {
   text,
   tuple,
 } from "./fields.ts";
+import { chunkPeerCodecs } from "./messages/chunk-peers.ts";
 import { chunkGetCodec, chunkPutCodec, chunkReleaseCodec, chunkStoredCodec, chunkVerifyCodec } from "./messages/chunks.ts";
 import { clientListCodec, introduceCodec } from "./messages/clients.ts";
 import { replicaCopyCodec, replicaKeysCodec } from "./messages/cluster.ts";
@@ -365,6 +366,7 @@ const codecs: { readonly [O in OpName]: OpCodec<RequestOf<O>, ResponseOf<O>> } =
   rdmaProbe: rdmaProbeCodec,
   rdmaPut: rdmaPutCodec,
   rdmaGet: rdmaGetCodec,
+  ...chunkPeerCodecs,
   replicaKeys: replicaKeysCodec,
   replicaCopy: replicaCopyCodec,
   migrate: migrateCodec,

@@ -13,20 +13,30 @@ import { RECEIPT_BYTES } from "../../../protocol/limits.ts";
 import type { StoredElsewhere } from "../../chunks/chunk-store.ts";
 import type { ClusterFile } from "../cluster-file.ts";
 
-/** A client presents a receipt at once, so this only has to cover the nodes' clock skew. */
-const LIFE_MS = 600_000;
+/** A client presents a receipt within seconds, so this mostly has to cover the nodes' clock skew. */
+const RECEIPT_LIFE_MS = 600_000;
+/** Spent receipts are kept in generations: at most about 32 MiB, which last 36 s at 25,000 receipts a second. */
+const GENERATION_RECEIPTS = 131_072;
+const GENERATIONS_MAX = 8;
 const KEY_BYTES = 32;
 const MAC_BYTES = 16;
 /** The most that fits into a number. */
 const SPENT_KEY_BYTES = 6;
 const PLAIN_BYTES = RECEIPT_BYTES - MAC_BYTES;
 
+interface Generation {
+  /** The start of each MAC. */
+  readonly keys: Set<number>;
+  /** The latest time of issue. */
+  newestMs: number;
+}
+
 export class Receipts {
   readonly #key: Uint8Array;
-  /** The start of the MAC of each accepted receipt for a new chunk, in two generations that together outlast any receipt. */
-  #spent = new Set<number>();
-  #spentBefore = new Set<number>();
-  #generationEndMs = 0;
+  /** The accepted receipts for new chunks, the oldest first. */
+  readonly #spent: Generation[] = [];
+  /** Receipts that were issued until this time count as spent, because their generation is gone. */
+  #forgottenMs = 0;
 
   /** `cluster`: null on a single node, whose receipts are valid until it stops. */
   constructor(cluster: Pick<ClusterFile, "ca" | "instance"> | null) {
@@ -55,20 +65,30 @@ export class Receipts {
     if (given.length !== RECEIPT_BYTES) return null;
     const receipt = Buffer.from(given);
     if (!timingSafeEqual(receipt.subarray(PLAIN_BYTES), this.#mac(tenant, id, receipt.subarray(0, PLAIN_BYTES)))) return null;
-    if (Math.abs(nowMs - receipt.readUIntBE(0, 6)) > LIFE_MS) return null;
-    const existed = receipt.readUInt8(16) === 1 || !this.#spend(receipt.readUIntBE(PLAIN_BYTES, SPENT_KEY_BYTES), nowMs);
+    if (Math.abs(nowMs - receipt.readUIntBE(0, 6)) > RECEIPT_LIFE_MS) return null;
+    const existed = receipt.readUInt8(16) === 1 || !this.#spend(receipt, nowMs);
     return { revision: receipt.readUIntBE(6, 6), bytes: receipt.readUInt32BE(12), existed };
   }
 
-  /** False for a replay, which would add the chunk to the tenant's usage again. */
-  #spend(key: number, nowMs: number): boolean {
-    if (nowMs >= this.#generationEndMs) {
-      [this.#spentBefore, this.#spent] = [this.#spent, new Set()];
-      // A receipt is valid before and after its time.
-      this.#generationEndMs = nowMs + 2 * LIFE_MS;
+  /** Whether `check` has seen this receipt for a new chunk. It does not verify the receipt. */
+  isSpent(given: Uint8Array): boolean {
+    const receipt = Buffer.from(given.buffer, given.byteOffset, given.length);
+    const key = receipt.readUIntBE(PLAIN_BYTES, SPENT_KEY_BYTES);
+    return receipt.readUIntBE(0, 6) <= this.#forgottenMs || this.#spent.some(({ keys }) => keys.has(key));
+  }
+
+  /** False for a replay, which would use the tenant's space again. */
+  #spend(receipt: Buffer, nowMs: number): boolean {
+    if (this.isSpent(receipt)) return false;
+    const spent = this.#spent;
+    while (spent[0] !== undefined && spent[0].newestMs < nowMs - RECEIPT_LIFE_MS) spent.shift();
+    let newest = spent.at(-1);
+    if (newest === undefined || newest.keys.size >= GENERATION_RECEIPTS) {
+      newest = { keys: new Set(), newestMs: 0 };
+      if (spent.push(newest) > GENERATIONS_MAX) this.#forgottenMs = Math.max(this.#forgottenMs, spent.shift()?.newestMs ?? 0);
     }
-    if (this.#spent.has(key) || this.#spentBefore.has(key)) return false;
-    this.#spent.add(key);
+    newest.keys.add(receipt.readUIntBE(PLAIN_BYTES, SPENT_KEY_BYTES));
+    newest.newestMs = Math.max(newest.newestMs, receipt.readUIntBE(0, 6));
     return true;
   }
 }

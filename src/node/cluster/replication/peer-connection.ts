@@ -1,13 +1,22 @@
-/** Serves a connection from another cluster node: wrapped keys, which etcd must not hold, and copies of databases. */
+/** Serves a connection from another cluster node: wrapped keys, which etcd must not hold, copies of databases, and questions about chunks. */
 import { closeSync, openSync, readSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import type { MaybePromise } from "../../../maybe-promise.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import { LEASE_MS } from "../../../protocol/limits.ts";
-import type { RequestOf } from "../../../protocol/messages.ts";
+import type { RequestOf, ResponseOf } from "../../../protocol/messages.ts";
 import type { ClientOpName, FrameHandler, FrameSession, Reply } from "../../../transport/rpc-server/frame-server.ts";
 
+/** The handlers of protocol/model/chunk-peers.ts. */
+export interface ChunkPeerServices {
+  lookUp(request: RequestOf<"chunkLookup">): Promise<ResponseOf<"chunkLookup">>;
+  renew(request: RequestOf<"allowanceRenew">): Promise<ResponseOf<"allowanceRenew">>;
+  giveBack(request: RequestOf<"allowanceRecall">): Promise<void>;
+}
+
 export interface PeerServices {
+  /** null: the node is stopping. */
+  chunks(): ChunkPeerServices | null;
   readonly cluster: string;
   readonly version: string;
   readonly instance: Uint8Array;
@@ -59,9 +68,22 @@ export class PeerConnection implements FrameHandler {
         return { response: { keys: this.#services.keys((request as RequestOf<"replicaKeys">).tenant) } };
       case "replicaCopy":
         return this.#part(request as RequestOf<"replicaCopy">);
+      case "chunkLookup":
+        return this.#chunks.lookUp(request as RequestOf<"chunkLookup">).then((response) => ({ response }));
+      case "allowanceRenew":
+        return this.#chunks.renew(request as RequestOf<"allowanceRenew">).then((response) => ({ response }));
+      case "allowanceRecall":
+        return this.#chunks.giveBack(request as RequestOf<"allowanceRecall">).then(() => ({ response: {} }));
       default:
         throw new NodeError("not_authorized", "a peer node may not send this request");
     }
+  }
+
+  /** @throws NodeError */
+  get #chunks(): ChunkPeerServices {
+    const chunks = this.#services.chunks();
+    if (chunks === null) throw new NodeError("shutting_down", "the node is shutting down");
+    return chunks;
   }
 
   #hello(): Reply<"hello"> {

@@ -23,7 +23,10 @@ type AdminOp =
   | "gc"
   | "migrate"
   | "replicaKeys"
-  | "replicaCopy";
+  | "replicaCopy"
+  | "chunkLookup"
+  | "allowanceRenew"
+  | "allowanceRecall";
 
 export function adminHandlers(connection: ConnectionState): Pick<HandlerTable, AdminOp> {
   const { services } = connection;
@@ -70,6 +73,9 @@ export function adminHandlers(connection: ConnectionState): Pick<HandlerTable, A
     migrate: async (request) => ({ response: await services.migrations.step(connection.tenant, connection.session, request) }),
     replicaKeys: () => refuseTenant(),
     replicaCopy: () => refuseTenant(),
+    chunkLookup: () => refuseTenant(),
+    allowanceRenew: () => refuseTenant(),
+    allowanceRecall: () => refuseTenant(),
   };
 }
 

@@ -31,11 +31,13 @@ export function namespaceHandlers(connection: ConnectionState): Pick<HandlerTabl
     namespaceDelete: async ({ name, force }) => {
       services.reserve.releaseIfFull();
       await connection.tenant.deleteNamespace(name, force);
+      services.authority.changed(connection.tenant.name);
       return DONE;
     },
     namespaceRetire: async ({ name, keepSeconds }) => {
       services.reserve.releaseIfFull();
       await connection.tenant.retireNamespace(name, keepSeconds);
+      services.authority.changed(connection.tenant.name);
       return DONE;
     },
     namespaceRevive: async ({ name }) => {

@@ -1,0 +1,91 @@
+/** Connects the allowances that this node holds (held-allowance.ts) with those that it gives as an owner (renew-allowance.ts). */
+import { urisOfScope } from "../../pki/grant-scope.ts";
+import { NodeError } from "../../protocol/errors.ts";
+import type { RequestOf, ResponseOf } from "../../protocol/messages.ts";
+import type { AllowanceRenewal } from "../../protocol/model/chunk-peers.ts";
+import type { ClusterMember } from "../cluster/cluster-member.ts";
+import type { Tenant } from "../tenant.ts";
+import type { ChunkClient } from "./chunk-authority.ts";
+import { HeldAllowance } from "./held-allowance.ts";
+import { type RenewalParts, renewAllowance } from "./renew-allowance.ts";
+
+interface AllowanceParts extends RenewalParts {
+  /** null outside a cluster. */
+  readonly member: Pick<ClusterMember, "address" | "addresses" | "leaseMs" | "peers" | "routeOf"> | null;
+  /** undefined: this node is not its owner. */
+  owned(tenant: string): Tenant | undefined;
+}
+
+export class NodeAllowances {
+  readonly #parts: AllowanceParts;
+  /** By #keyOf. */
+  readonly #held = new Map<string, HeldAllowance>();
+  #isStopped = false;
+
+  constructor(parts: AllowanceParts) {
+    this.#parts = parts;
+  }
+
+  get #address(): string {
+    return this.#parts.member?.address ?? "";
+  }
+
+  #keyOf(tenant: string, serial: string): string {
+    return `${tenant} ${serial} ${this.#parts.member?.routeOf(tenant).epoch}`;
+  }
+
+  /** null while this node is cut off from etcd: the owner then takes its allowances back without asking. */
+  of({ tenant, grant }: ChunkClient): HeldAllowance | null {
+    const { member } = this.#parts;
+    if (this.#isStopped || (member !== null && member.leaseMs <= 0)) return null;
+    const serial = grant?.serial ?? "";
+    const key = this.#keyOf(tenant, serial);
+    const known = this.#held.get(key);
+    if (known !== undefined) return known;
+    const sender = { tenant, grant: grant && { serial, expiresAtMs: grant.expiresAtMs, uris: urisOfScope(grant.scope) } };
+    const isCurrent = (): boolean => !this.#isStopped && this.#keyOf(tenant, serial) === key;
+    const held = new HeldAllowance({
+      isCurrent,
+      forget: () => void this.#held.delete(key),
+      renew: async (request) => {
+        if (!isCurrent()) throw new NodeError("not_found", `tenant ${tenant} has another owner`);
+        const owner = member?.routeOf(tenant).owner ?? null;
+        const renewal = { ...sender, ...request, holder: this.#address };
+        return await (member === null || owner === null ? this.renew(renewal) : member.peers.call(owner, "allowanceRenew", renewal));
+      },
+    });
+    this.#held.set(key, held);
+    return held;
+  }
+
+  /** As the holder. @throws NodeError "not_found" */
+  async giveBack({ tenant, serial }: RequestOf<"allowanceRecall">): Promise<void> {
+    if ((await this.#held.get(this.#keyOf(tenant, serial))?.giveBack()) === false)
+      throw new NodeError("not_found", `this node cannot report its uploads to the owner of tenant ${tenant}`);
+  }
+
+  /** As the owner. @throws NodeError */
+  async renew(request: AllowanceRenewal): Promise<ResponseOf<"allowanceRenew">> {
+    const { member, owned } = this.#parts;
+    const tenant = owned(request.tenant);
+    if (tenant === undefined) throw new NodeError("not_found", `this node does not own tenant ${request.tenant}`);
+    const { holder } = request;
+    const recalled = { tenant: tenant.name, serial: request.grant?.serial ?? "" };
+    const recall = (): Promise<boolean> => this.#recall(holder, recalled);
+    return await renewAllowance(this.#parts, tenant, request, { nodes: member?.addresses.length ?? 1, recall });
+  }
+
+  async #recall(holder: string, request: RequestOf<"allowanceRecall">): Promise<boolean> {
+    const { member } = this.#parts;
+    try {
+      await (member === null || holder === this.#address ? this.giveBack(request) : member.peers.call(holder, "allowanceRecall", request));
+      return true;
+    } catch {
+      return this.#isStopped || member?.addresses.includes(holder) === false;
+    }
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+  }
+}
