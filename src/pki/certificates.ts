@@ -5,6 +5,7 @@
 import { X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import type { JsonGeneralName } from "@peculiar/x509";
+import { pushAll } from "../arrays.ts";
 import { type GrantScope, urisOfScope } from "./grant-scope.ts";
 
 /** Loaded on first use, because only commands that issue certificates need it. It requires the Reflect polyfill to be loaded first. */
@@ -109,7 +110,7 @@ export async function issueNode(
   days: number,
 ): Promise<CertificateAndKey> {
   const names: JsonGeneralName[] = [{ type: "url", value: `spiffe://${cluster}/node/${encodeURIComponent(node)}` }];
-  names.push(...[...new Set(hosts)].map(hostName));
+  pushAll(names, [...new Set(hosts)].map(hostName));
   return await issue(ca, node, names, [SERVER_AUTH, CLIENT_AUTH], days);
 }
 

@@ -2,6 +2,8 @@
  * Writes and destroys a pool's chunk files. A file may have holes, and gets its trailer once it has every block. The caller reserves space
  * before a write (blockSpace), and the space is released once the file is deleted. Small chunks may share a pack (pack-format.ts).
  */
+
+import { pushAll } from "../../arrays.ts";
 import { blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
 import { BLOCK_BYTES } from "../../protocol/limits.ts";
@@ -146,7 +148,7 @@ export class DiskChunks {
       packBytes += packedBytes(ref.bytes);
       slots.push(slot);
       refs.push(ref);
-      allCells.push(...cells);
+      pushAll(allCells, cells);
     }
     const path = pool.packPath(pack);
     try {

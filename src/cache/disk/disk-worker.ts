@@ -18,6 +18,7 @@ import {
 import { constants as os } from "node:os";
 import { getSystemErrorName } from "node:util";
 import { FALLOC_PUNCH_HOLE, SEEK_DATA, SEEK_HOLE } from "../../../ffi/libc/constants.ts";
+import { pushAll } from "../../arrays.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
 import { messageOf } from "../../message-of.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES, DEMAND_BLOCKS_MAX } from "../../protocol/limits.ts";
@@ -109,8 +110,8 @@ function writePack({ path, header, cells: numbers }: PackJob): number[] {
       const sums = views.map((view) => Bun.hash.crc32(view));
       const { whole, rest } = inSectors(views, bytes, chunkCrc32(id, bytes, sums), usedBytes);
       usedBytes += rest.length;
-      pieces.push(...whole, rest);
-      crcs.push(...sums);
+      pushAll(pieces, [...whole, rest]);
+      pushAll(crcs, sums);
     }
     withDirectFile(path, constants.O_WRONLY | constants.O_NOFOLLOW | constants.O_CREAT | constants.O_EXCL, (fd) => {
       punchHole(fd, 0, SECTOR_BYTES);

@@ -1,5 +1,6 @@
 /** Implements `kiseki restore`. */
 import { join, resolve } from "node:path";
+import { pushAll } from "../../arrays.ts";
 import { DirectoryStore } from "../../node/backup/directory-store.ts";
 import { readPoints } from "../../node/backup/point.ts";
 import { restoreBackup } from "../../node/backup/restore.ts";
@@ -68,18 +69,21 @@ function printRevocations({ merged, accepted, shreddedSince }: RevocationReport,
   const lines: string[] = [];
   if (merged.length > 0) {
     lines.push(`kiseki: still revoked: ${counted(merged.length, "certificate")} revoked after the backup`);
-    lines.push(...merged.map(({ tenant, serial }) => `  ${serial}${tenant === null ? "" : `  tenant ${tenant}`}`));
+    pushAll(
+      lines,
+      merged.map(({ tenant, serial }) => `  ${serial}${tenant === null ? "" : `  tenant ${tenant}`}`),
+    );
   }
   for (const tenant of shreddedSince)
     lines.push(
       `kiseki: warning: tenant ${tenant} was shredded after the backup, and its keys are back; shred it again with kiseki tenant shred`,
     );
   if (accepted.length > 0) {
-    lines.push(
+    pushAll(lines, [
       `kiseki: warning: the node accepts these certificates and any issued after ${madeAt}, even if they were revoked since then:`,
       ...accepted.map(({ tenant, serial, expires }) => `  ${serial}  tenant ${tenant}, expires ${expires.slice(0, 10)}`),
       `kiseki: repeat any such revocation before you start the node: kiseki tenant revoke TENANT --ca ${pki} --serial SERIAL --force`,
-    );
+    ]);
   }
   for (const line of lines) process.stdout.write(`${line}\n`);
 }

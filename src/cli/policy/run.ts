@@ -2,6 +2,7 @@
 
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
+import { maxOf } from "../../arrays.ts";
 import { optionLayers } from "../../config/config-file.ts";
 import { ALL_NAMESPACES, GivenOptions } from "../../config/mount-config.ts";
 import { describeEffective, formatPolicyValue, parsePolicyKey, parsePolicyWords } from "../../config/policy-values.ts";
@@ -163,7 +164,7 @@ function print(policy: EffectivePolicy, origins: Record<PolicyKey, string> | nul
     return;
   }
   const rows = POLICY_KEYS.map((key) => [key, describeEffective(policy, key), origins === null ? "" : `from: ${origins[key]}`] as const);
-  const width = (column: 0 | 1) => Math.max(...rows.map((row) => row[column].length));
+  const width = (column: 0 | 1) => maxOf(rows.map((row) => row[column].length));
   for (const [key, value, origin] of rows) {
     process.stdout.write(`${`${key.padEnd(width(0))}  ${value.padEnd(width(1))}  ${origin}`.trimEnd()}\n`);
   }

@@ -1,4 +1,6 @@
 /** The details of `kiseki stats --operations`: each operation, retries and leases. */
+
+import { maxOf } from "../../arrays.ts";
 import type { MountActivity } from "../../cache/control/mount-view.ts";
 import { LATENCY_BOUNDS_SECONDS, latencyQuantile } from "../../metrics/latency-histogram.ts";
 import { BLOCK_BYTES } from "../../protocol/limits.ts";
@@ -8,7 +10,7 @@ import type { Sample } from "./rates.ts";
 import { shortNumber } from "./table.ts";
 
 /** Stands for the last bucket, which has no bound: JSON has no Infinity. */
-const LONGEST_SECONDS = Math.max(...LATENCY_BOUNDS_SECONDS);
+const LONGEST_SECONDS = maxOf(LATENCY_BOUNDS_SECONDS);
 
 /** Quantiles are upper bounds of buckets that double. */
 interface OperationRate {

@@ -1,6 +1,7 @@
 /** Implements `kiseki tenant grants`. It reads a node's own pki directory directly, and from elsewhere asks a running node. */
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
+import { pushAll } from "../../arrays.ts";
 import { readCatalog } from "../../node/cluster/recovery/catalog.ts";
 import type { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { parseRenamed } from "../../node/metadata/renamed-text.ts";
@@ -39,7 +40,10 @@ export async function grantsOfNode(node: NodeClient, label?: string): Promise<Li
   for (let after = ""; ; ) {
     const page = hasPages ? node.call("grantPage", { after, label: label ?? "" }) : node.call("grantList", { after });
     const { grants, more } = (await page).response;
-    all.push(...grants.filter((grant) => grant.label === (label ?? grant.label)));
+    pushAll(
+      all,
+      grants.filter((grant) => grant.label === (label ?? grant.label)),
+    );
     const last = grants.at(-1);
     if (!more || last === undefined) return all;
     after = last.serial;

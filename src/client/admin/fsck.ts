@@ -1,4 +1,6 @@
 /** Checks and repairs a tenant's namespaces. It runs as a client without a mount, concurrently with mounts. */
+
+import { pushAll } from "../../arrays.ts";
 import { type ChunkRef, chunkRefOf } from "../../crypto/chunk-seal.ts";
 import type { Credentials } from "../../crypto/credentials.ts";
 import type { KeyRing } from "../../crypto/key-ring.ts";
@@ -90,11 +92,11 @@ export async function checkTenant(job: CheckJob): Promise<CheckResult> {
       const found = await new NamespaceJob(job, client, calls, namespace).run(read);
       result.inodes += found.inodes;
       result.bytesRead += found.bytesRead;
-      result.problems.push(...found.problems);
+      pushAll(result.problems, found.problems);
       if (!job.withSnapshots || namespaceOf(namespace) !== namespace) continue;
       for await (const { bytesRead, problems } of checkSnapshots(job, client, calls, namespace, read)) {
         result.bytesRead += bytesRead;
-        result.problems.push(...problems);
+        pushAll(result.problems, problems);
       }
     }
     return result;

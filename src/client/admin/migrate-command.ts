@@ -1,6 +1,7 @@
 /** Completes the node's refusal of an unmigrated tenant with the exact command to run. */
 
 import { resolve } from "node:path";
+import { pushAll } from "../../arrays.ts";
 import { findCredentials } from "../../config/credentials-path.ts";
 import type { PassphraseSource } from "../../process/passphrase.ts";
 import { NodeError } from "../../protocol/errors.ts";
@@ -30,6 +31,6 @@ export function withMigrateCommand(
   if (credentialsPath === null && credentialsCommand !== null) words.push("--credentials-command", "COMMAND");
   else words.push("--credentials", resolve(credentialsPath ?? findCredentials(tenant)));
   if (passphrase !== null)
-    words.push(...("file" in passphrase ? ["--passphrase-file", resolve(passphrase.file)] : ["--passphrase-command", "COMMAND"]));
+    pushAll(words, "file" in passphrase ? ["--passphrase-file", resolve(passphrase.file)] : ["--passphrase-command", "COMMAND"]);
   return new NodeError(error.code, error.message.slice(0, -MIGRATE_COMMAND.length) + words.map(shellWord).join(" "));
 }

@@ -4,6 +4,7 @@ import { LibcError } from "../../../ffi/libc/errors.ts";
 import { close, duplicate, poll, write } from "../../../ffi/libc/libc.ts";
 import { MappedMemory } from "../../../ffi/libc/memory.ts";
 import { pollfd } from "../../../ffi/libfuse3/layout.ts";
+import { maxOf } from "../../arrays.ts";
 import type { FullKeyMaterial } from "../../crypto/key-ring.ts";
 import type { Filesystem } from "../../fs/filesystem.ts";
 import type { HandedFiles } from "../../fs/handover.ts";
@@ -82,7 +83,7 @@ export class DeadProcess implements FormerProcess {
       handles,
       rootIno,
       snapshots: kept.snapshots,
-      nextHandle: 1 + Math.max(0, ...handles.map(({ id }) => id)),
+      nextHandle: 1 + maxOf([0, ...handles.map(({ id }) => id)]),
     };
     const session = { init, modes: hasModes ? modes : null, moved, waiting: [] };
     return { device: this.device, namespaces, session, files };

@@ -3,6 +3,8 @@
  * miss in a directory on, each miss also fetches region 0 of the file's siblings, which holds a small file's data. Their number grows with
  * each miss, and region-cache.ts bounds their total. chunk-prefetch.ts then fetches the data of somewhat larger siblings.
  */
+
+import { maxOf } from "../../arrays.ts";
 import { freeMemory } from "../../process/free-memory.ts";
 import { type DirectoryEntry, LOOKUPS_BEFORE_LISTING } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -16,7 +18,7 @@ import type { RegionCache } from "./region-cache.ts";
 
 /** Siblings in one round trip, by the number of misses in their directory. The last value holds for all further misses. */
 const FILES_BY_MISS = [0, 32, 128, 256];
-const FILES_MAX = Math.max(...FILES_BY_MISS);
+const FILES_MAX = maxOf(FILES_BY_MISS);
 /** A `get` response has at most 4 MiB. */
 const RESPONSE_BYTES_MAX = 1024 * 1024;
 /** Entries examined for each miss. Bounds the cost when few of them can be prefetched. */

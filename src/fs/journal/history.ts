@@ -2,6 +2,8 @@
  * Derives from a journal the acknowledged changes that were not on the node when its process died. Pure: replay.ts asks the node for the
  * outcome of the deltas that were in flight.
  */
+
+import { pushAll } from "../../arrays.ts";
 import type { PendingAttributes } from "../inodes/pending-attributes.ts";
 import { addOffset, distance, maxOffset } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
@@ -115,8 +117,8 @@ export class PastNamespace {
         const change = unpackChange(second);
         const batch = this.#batch(first, position);
         batch.changes.push(change);
-        batch.origins.push(...unpackOrigins(fourth));
-        batch.chunks.push(...unpackUnsent(third));
+        pushAll(batch.origins, unpackOrigins(fourth));
+        pushAll(batch.chunks, unpackUnsent(third));
         // The change was acknowledged, so the writes count as stored if the batch is.
         this.#affects(change.buffered ?? null, () => true);
         return;

@@ -1,5 +1,6 @@
 /** rename(2): one delta that moves, replaces or exchanges names, with checks that prevent directory cycles. */
 
+import { pushAll } from "../../arrays.ts";
 import { sumHashes } from "../../crypto/file-id.ts";
 import type { Check } from "../../protocol/messages.ts";
 import { dentryKey, dentryPrefix, inodeKey, inodePrefix } from "../../protocol/model/record-keys.ts";
@@ -123,7 +124,7 @@ export class Renamer {
     else {
       whiteout.named(hashText(oldHash));
       change.checks.push({ kind: "absent", key: inodeKey(whiteout.number) });
-      change.puts.push(dentryPut(from, oldKey, name, whiteout), ...whiteout.puts(this.#entries.namespace));
+      pushAll(change.puts, [dentryPut(from, oldKey, name, whiteout), ...whiteout.puts(this.#entries.namespace)]);
     }
     const whiteouts = whiteout === null ? 0 : 1;
     change.puts.push(dentryPut(to, newKey, newName, inode), inodePut(inode.number, attributes));

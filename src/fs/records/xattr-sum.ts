@@ -58,7 +58,11 @@ export class XattrDigest {
     const own: Entry[] = value === null ? [] : [[name, value]];
     const entries = [...before.filter(([other]) => other < name), ...own, ...before.filter(([other]) => other > name)];
     const listBytes = this.listBytes + (entries.length - before.length) * (name.length + 1);
-    return new XattrDigest(this.#pages.toSpliced(index, 1, ...pagesOf(entries)), this.#states.slice(0, index + 1), listBytes);
+    return new XattrDigest(
+      [...this.#pages.slice(0, index), ...pagesOf(entries), ...this.#pages.slice(index + 1)],
+      this.#states.slice(0, index + 1),
+      listBytes,
+    );
   }
 
   get sum(): string {

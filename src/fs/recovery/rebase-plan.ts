@@ -1,4 +1,6 @@
 /** One attempt to rebase a refused batch: builds the single delta that applies everything that does not conflict, and lists the rest. */
+
+import { pushAll } from "../../arrays.ts";
 import { sumHashes } from "../../crypto/file-id.ts";
 import { nameHash } from "../../crypto/name-hash.ts";
 import { COMMIT_TARGET_BYTES, ROOT_INO } from "../../protocol/limits.ts";
@@ -92,8 +94,8 @@ export class RebasePlan {
       else if (stored === null || this.#isUntouchable(inode, stored)) await this.#skip(inode, stored);
       else await this.#update(inode, stored);
     }
-    this.#change.checks.push(...this.#names.ancestorChecks);
-    this.#change.deletes.push(...this.#intent.orphanDeletes);
+    pushAll(this.#change.checks, this.#names.ancestorChecks);
+    pushAll(this.#change.deletes, this.#intent.orphanDeletes);
     this.#addBumps();
     // Removes the duplicates among checks and deletes.
     const delta = new BufferedChange();
@@ -125,7 +127,7 @@ export class RebasePlan {
       await this.#conflict(inode, false, slot.path);
     } else if (slots.length < inode.added.length) await this.#conflict(inode, false);
     this.#change.checks.push({ kind: "absent", key: inodeKey(inode.number) });
-    this.#change.puts.push(...inode.regions.puts, ...inode.xattrs.puts, inodePut(inode.number, attributes));
+    pushAll(this.#change.puts, [...inode.regions.puts, ...inode.xattrs.puts, inodePut(inode.number, attributes)]);
     if (inode.orphanPut !== null) this.#change.puts.push(inode.orphanPut);
   }
 
@@ -157,15 +159,15 @@ export class RebasePlan {
     const { bytes } = weightOf({ checks: [], puts: append.puts });
     if (bytes > this.#spareBytes) return false;
     this.#spareBytes -= bytes;
-    this.#change.puts.push(...append.puts);
+    pushAll(this.#change.puts, append.puts);
     Object.assign(attributes, append.attributes);
     return true;
   }
 
   #addRecords({ puts, deletes, deletePrefixes }: FullChange): void {
-    this.#change.puts.push(...puts);
-    this.#change.deletes.push(...deletes);
-    this.#change.deletePrefixes.push(...deletePrefixes);
+    pushAll(this.#change.puts, puts);
+    pushAll(this.#change.deletes, deletes);
+    pushAll(this.#change.deletePrefixes, deletePrefixes);
   }
 
   #applyNames(inode: InodeIntent, attributes: InodeAttributes): void {
@@ -178,7 +180,7 @@ export class RebasePlan {
   }
 
   #addName({ number }: InodeIntent, attributes: InodeAttributes, name: Name, { dir, key, checks }: Slot): void {
-    this.#change.checks.push(...checks);
+    pushAll(this.#change.checks, checks);
     this.#change.puts.push(dentryPut(dir, key, name, { number, fileId: attributes.fileId, type: attributes.mode & FileType.MASK }));
     this.#countName(attributes, dir.number, key, 1);
     if (isDirectory(attributes)) attributes.parent = dir.number;

@@ -1,4 +1,6 @@
 /** Deletes expired entries. Every mount with a trash runs this, by the retention that each entry got at its deletion. */
+
+import { maxOf } from "../../arrays.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { Tree } from "../names/tree.ts";
 import { FsError } from "../posix/errno.ts";
@@ -28,7 +30,7 @@ export class TrashExpiry {
     if (trash === null) return;
     const days = [];
     for (const day of await daysOf(namespace)) days.push({ day, groups: await groupsOf(namespace, day) });
-    const unstated = Math.max(UNSTATED_DAYS_MIN, knownDays, ...days.flatMap(({ groups }) => groups.map((group) => group.days)));
+    const unstated = maxOf([UNSTATED_DAYS_MIN, knownDays, ...days.flatMap(({ groups }) => groups.map((group) => group.days))]);
     for (const { day, groups } of days) {
       const isExpired = (retention: number): boolean => expiryMs(day.name, retention) <= nowMs;
       for (const group of groups.filter((one) => isExpired(one.days))) {

@@ -8,6 +8,7 @@ import { POLLIN } from "../../../ffi/libc/constants.ts";
 import { poll } from "../../../ffi/libc/libc.ts";
 import { MappedMemory } from "../../../ffi/libc/memory.ts";
 import { pollfd } from "../../../ffi/libfuse3/layout.ts";
+import { minOf } from "../../arrays.ts";
 import { AdaptiveSpin } from "./adaptive-spin.ts";
 
 /** Requests handled before yielding to sockets, timers and promises. */
@@ -55,7 +56,7 @@ function findEventLoopFd(): number | null {
   } catch {
     return null;
   }
-  return candidates.length === 0 ? null : Math.min(...candidates);
+  return candidates.length === 0 ? null : minOf(candidates);
 }
 
 function linkOf(fd: number): string {

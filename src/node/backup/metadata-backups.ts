@@ -1,6 +1,7 @@
 /** Writes the metadata of the tenants that this node serves to the chunk store (metadata-objects.ts), and removes the keys of shredded tenants from it. */
 import { existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { pushAll } from "../../arrays.ts";
 import { messageOf } from "../../message-of.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { isShared } from "../cluster/replication/shared-files.ts";
@@ -106,7 +107,7 @@ export class MetadataBackups {
     const { database, tenants, permit, intervalMs } = this.#options;
     const steps = [...database.shreddedTenants].filter((name) => !this.#erased.has(name)).map((name) => () => this.#erase(name));
     if (intervalMs > 0 && permit.mayDelete)
-      steps.push(() => this.#writeSite(), ...[...tenants.values()].map((tenant) => () => this.#backUpIfDue(tenant)));
+      pushAll(steps, [() => this.#writeSite(), ...[...tenants.values()].map((tenant) => () => this.#backUpIfDue(tenant))]);
     const failures: unknown[] = [];
     for (const step of steps) if (!this.#stopping.signal.aborted) await step().catch((error: unknown) => failures.push(error));
     const [failure] = failures;

@@ -3,6 +3,7 @@
  * metrics (node-metrics.ts) and the dashboard (node-page.ts) all use it.
  */
 
+import { pushAll } from "../../arrays.ts";
 import { mergeOperations, type OperationSnapshot } from "../../metrics/operation-times.ts";
 import { PROBLEMS_MAX, TEXT_MAX_LENGTH } from "../../protocol/codec/messages/status.ts";
 import type { ClientInfo, ResponseOf } from "../../protocol/messages.ts";
@@ -116,7 +117,10 @@ export function problemsOf(node: ViewedNode, cluster: ClusterView | null, isForT
   // In a cluster's report they come with each node's name.
   const own = [...node.fileProblems(), ...(cluster?.hasLease === true ? [] : node.protection.problems)];
   // The reason can name a tenant.
-  problems.push(...own.map((problem) => (isForTenant ? (problem.split(": ", 1)[0] ?? "") : problem)));
+  pushAll(
+    problems,
+    own.map((problem) => (isForTenant ? (problem.split(": ", 1)[0] ?? "") : problem)),
+  );
   if (cluster?.hasLease === false) problems.push("this node has no lease in etcd, and serves nothing");
   if (cluster?.isEtcdFull === true) problems.push("etcd is at its quota: applications get ENOSPC");
   return [...problems, ...(cluster?.report.problems ?? [])].slice(0, PROBLEMS_MAX).map((problem) => problem.slice(0, TEXT_MAX_LENGTH));

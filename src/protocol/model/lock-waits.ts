@@ -1,4 +1,6 @@
 /** The wait-for graph of lock owners, for deadlock detection (EDEADLK). */
+
+import { pushAll } from "../../arrays.ts";
 import { conflictsWith, type RangeLock } from "./lock-ranges.ts";
 
 /** Search limit. As on Linux, a longer cycle may go undetected. */
@@ -38,7 +40,7 @@ export class LockWaits {
         if (owner === wanted.owner) return true;
         if (seen.has(owner)) continue;
         seen.add(owner);
-        next.push(...(this.#waits.get(owner) ?? []));
+        pushAll(next, this.#waits.get(owner) ?? []);
       }
     }
     return false;

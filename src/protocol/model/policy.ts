@@ -2,6 +2,8 @@
  * The cache policy. Its levels narrow each other: cluster -> organization (a tenant) -> project (a namespace) -> workload. These pure
  * functions compute a session's policy on the node, and a mount's on the client.
  */
+
+import { minOf } from "../../arrays.ts";
 import { KIB, MIB } from "../limits.ts";
 
 const GIB = KIB * MIB;
@@ -157,7 +159,7 @@ export function intersect(a: EffectivePolicy, b: EffectivePolicy): EffectivePoli
   // The longer retention is the safer one.
   const both = { ...narrow(a, level), trash_days: Math.max(a.trash_days, b.trash_days) };
   const percents = [a.max_node_cache_percent, percent].filter((value) => value !== null);
-  return { ...both, max_node_cache_percent: percents.length === 0 ? null : Math.min(...percents) };
+  return { ...both, max_node_cache_percent: percents.length === 0 ? null : minOf(percents) };
 }
 
 /** Bytes that all pools of a cache_dir may have together, on a filesystem of this size. */

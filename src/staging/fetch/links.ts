@@ -1,4 +1,6 @@
 /** Resolves the symbolic links of a dataset as the kernel will, so that their targets can be staged with it. Paths have one character per byte. */
+
+import { pushAll } from "../../arrays.ts";
 import type { UnstagedLink } from "../../cache/control/control.ts";
 import { FileType, type InodeAttributes } from "../../fs/records/inode-record.ts";
 import { pathBytes } from "../../protocol/codec/path-text.ts";
@@ -55,7 +57,7 @@ export class LinkResolver {
       if (link !== null) {
         const inside = this.#namesInside(link);
         if (inside === null) return { steps, reason: "outside" };
-        names.push(...inside.reverse());
+        pushAll(names, inside.reverse());
         if (link.startsWith("/")) at = await this.#directory(ROOT_INO);
         link = null;
         continue;

@@ -4,6 +4,7 @@
  * wherever they are in the namespace. The remaining work and the inodes seen are in the manifest too, not in memory.
  */
 
+import { pushAll } from "../../arrays.ts";
 import type { UnstagedLink } from "../../cache/control/control.ts";
 import { StagingError } from "../../cache/disk/staging-error.ts";
 import { REGION_BYTES } from "../../fs/posix/offsets.ts";
@@ -98,7 +99,7 @@ export class Walk {
     let hadAny = false;
     try {
       while (failures.length === 0) {
-        if (taken.length === 0) taken.push(...this.#options.manifest.queue.take(kind));
+        if (taken.length === 0) pushAll(taken, this.#options.manifest.queue.take(kind));
         if (taken.length === 0 && running.size === 0) break;
         const item = running.size < atOnce ? taken.shift() : undefined;
         if (item === undefined) {

@@ -1,5 +1,6 @@
 /** The release of each member and what it supports, as published in release/<node>. The key outlives the node's process, so a node that is down still counts. */
 import { z } from "zod";
+import { minOf } from "../../../arrays.ts";
 import { FEATURES } from "../../../protocol/features.ts";
 import { OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION } from "../../../protocol/messages.ts";
 import { VERSION } from "../../../version.ts";
@@ -40,5 +41,5 @@ export function releaseOf(state: Pick<ClusterState, "text" | "modRevision">, nod
 
 /** The newest format up to `target` that all of `members` support. */
 export function commonFormat(members: readonly NodeRelease[], target = DEFAULT_CLUSTER_FORMAT): number {
-  return Math.min(target, ...members.map(({ clusterFormats }) => clusterFormats.newest));
+  return minOf([target, ...members.map(({ clusterFormats }) => clusterFormats.newest)]);
 }

@@ -2,6 +2,8 @@
  * The logs of all namespaces. A replica applies the entries from log-reader.ts, so that a failover is fast. The owner appends, and
  * truncates the entries that all replicas have on disk.
  */
+
+import { minOf } from "../../../arrays.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import { newMark } from "../../metadata/journal/journal-mark.ts";
 import type { SharedLogs } from "../../metadata/sqlite/engine.ts";
@@ -98,7 +100,7 @@ export class ShardLogs implements SharedLogs {
     const owner = this.#owners.get(tenant);
     const log = `${LOG}${tenant}/${namespace}/`;
     const single = ["ns", "inos", "base", "kept"].map((kind): Change => ({ remove: `${kind}/${tenant}/${namespace}` }));
-    owner?.push(...single, { remove: log, end: `${log}~` });
+    owner?.pushAll([...single, { remove: log, end: `${log}~` }]);
     this.#deleting.add(`${tenant}/${namespace}`);
     await owner?.barrier();
     this.#deleting.delete(`${tenant}/${namespace}`);
@@ -321,8 +323,8 @@ export class ShardLogs implements SharedLogs {
       const { namespace } = known;
       // This node may serve the tenant without being one of its replicas any more.
       const counted = [this.#options.node, ...(isMuch || known.log.storedBytes > LOG_MAX_BYTES ? living : replicas)];
-      const seq = Math.min(
-        ...counted.map((node) => parseHas(this.#options.state.text(`has/${node}/${tenant}/${namespace}`), known.log.mark.toHex())),
+      const seq = minOf(
+        counted.map((node) => parseHas(this.#options.state.text(`has/${node}/${tenant}/${namespace}`), known.log.mark.toHex())),
       );
       if (seq <= this.#base(tenant, namespace) || this.#deleting.has(`${tenant}/${namespace}`)) continue;
       known.log.storedBytes = 0;

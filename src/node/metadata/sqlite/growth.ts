@@ -1,4 +1,6 @@
 /** Measures what a delta would add to a shard. It compares the delta with the stored rows, and ignores the delta's checks. */
+
+import { pushAll } from "../../../arrays.ts";
 import { byteText } from "../../../protocol/codec/byte-text.ts";
 import { KIB } from "../../../protocol/limits.ts";
 import type { Delta, Put } from "../../../protocol/messages.ts";
@@ -86,7 +88,11 @@ export class GrowthMeter {
     const rows = deletes.flatMap((key) => this.#row(key) ?? []);
     for (const prefix of deletePrefixes) {
       const end = prefixEnd(prefix);
-      if (end !== null) rows.push(...this.#sql.rangeSizes.all(prefix, end, PREFIX_ROWS_MAX).filter(({ key }) => !this.#drops.has(key)));
+      if (end !== null)
+        pushAll(
+          rows,
+          this.#sql.rangeSizes.all(prefix, end, PREFIX_ROWS_MAX).filter(({ key }) => !this.#drops.has(key)),
+        );
     }
     return new Map(rows.map((row) => [byteText(row.key), row] as const).filter(([name]) => !puts.has(name)));
   }
