@@ -3,6 +3,7 @@ import { NodeError } from "../../protocol/errors.ts";
 import { MIB } from "../../protocol/limits.ts";
 import type { S3Client } from "../chunks/s3/s3-client.ts";
 import { listDirectories, listObjects } from "../chunks/s3/s3-list.ts";
+import { S3Uploads } from "../chunks/s3/s3-uploads.ts";
 import type { BackupStore } from "./store.ts";
 
 /** Each part is one request, which must finish within its timeout. */
@@ -13,10 +14,12 @@ export class S3Store implements BackupStore {
   readonly #client: S3Client;
   /** Ends with a slash, unless it is empty. */
   readonly #prefix: string;
+  readonly #uploads: S3Uploads;
 
   constructor(client: S3Client, prefix: string) {
     this.#client = client;
     this.#prefix = prefix === "" ? "" : `${prefix}/`;
+    this.#uploads = new S3Uploads(client, this.#prefix);
   }
 
   async files(directory: string): Promise<Map<string, number>> {
@@ -31,7 +34,7 @@ export class S3Store implements BackupStore {
   }
 
   async put(path: string, content: Uint8Array): Promise<void> {
-    await this.#client.send({ method: "PUT", key: this.#prefix + path, body: new Uint8Array(content) });
+    await this.#uploads.put({ key: this.#prefix + path, body: new Uint8Array(content) });
   }
 
   async get(path: string): Promise<Uint8Array | null> {

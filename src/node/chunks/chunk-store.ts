@@ -82,7 +82,7 @@ export interface ChunkStore {
    * `isPromised`: space was reserved for it, so it may also use the reserve for records. `crc`: the CRC32 of `body`, if known.
    */
   put(id: Uint8Array, body: Uint8Array, isPromised?: boolean, crc?: number, restriction?: UploadRestriction): Promise<{ existed: boolean }>;
-  /** Whether the store itself lets only one of two nodes create a chunk. Each call writes and deletes a probe. */
+  /** Whether the store itself lets only one of two nodes create a chunk. It may write a probe. */
   hasExclusiveCreate(): Promise<boolean>;
   /** Accepts a chunk that another cluster node has stored, as if it were just put. False if it is missing or differs, and must be put. */
   take(id: Uint8Array, stored: StoredElsewhere): Promise<boolean>;

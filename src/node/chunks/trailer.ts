@@ -17,6 +17,11 @@ export function trailerOf(body: Uint8Array, crc: number = Bun.hash.crc32(body)):
   return trailer;
 }
 
+/** The CRC32 of a chunk followed by its `trailer`, without another pass over the chunk. */
+export function storedCrc(trailer: Uint8Array): number {
+  return Bun.hash.crc32(trailer, new DataView(trailer.buffer, trailer.byteOffset).getUint32(4));
+}
+
 /** `stored`: a whole chunk and its trailer. */
 export function trailerFits(stored: Uint8Array): boolean {
   const end = stored.length - TRAILER_BYTES;

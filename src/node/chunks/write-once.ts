@@ -8,6 +8,7 @@
  *   nothing           created                      created, unless a namespace references the id: that would repair a lost chunk
  *
  * The comparison covers every byte, because a client that knows a chunk's key can forge another with its size and checksum.
+ * A store that refuses to create an object twice need not be asked first, which makes a new chunk one request.
  */
 import type { MaybePromise } from "../../maybe-promise.ts";
 import { NodeError } from "../../protocol/errors.ts";
@@ -27,6 +28,8 @@ export interface ChunkSlot {
   create(): Promise<boolean>;
   /** Writes the upload over a corrupt chunk. */
   repair(): Promise<void>;
+  /** True to create before comparing. That needs proof that `create` never replaces a chunk. */
+  mayCreateFirst?(): Promise<boolean>;
 }
 
 /** @throws NodeError "exists" for other content, or "not_authorized" for any refusal of a restricted upload; the store's errors */
@@ -38,6 +41,7 @@ export async function storeOnce(
 ): Promise<{ existed: boolean }> {
   const refusal = (state: string): NodeError =>
     new NodeError(restriction === undefined ? "exists" : "not_authorized", `chunk ${id.toHex()} ${state}`);
+  if (await createFirst(slot, id, restriction)) return { existed: false };
   let isReferenced: boolean | undefined = false;
   for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
     switch (await compare(slot, body)) {
@@ -58,6 +62,27 @@ export async function storeOnce(
     }
   }
   throw new NodeError("io", `chunk ${id.toHex()} could be neither created nor found in the store; retry the upload`);
+}
+
+/** False if the upload must be compared with the store. */
+async function createFirst(slot: ChunkSlot, id: Uint8Array, restriction: UploadRestriction | undefined): Promise<boolean> {
+  try {
+    if ((await slot.mayCreateFirst?.()) !== true) return false;
+    return (await mayBeReferenced(id, restriction)) ? false : await slot.create();
+  } catch (error) {
+    // A duplicate needs no space.
+    if (error instanceof NodeError && error.code === "no_space") return false;
+    throw error;
+  }
+}
+
+/** A duplicate needs no answer to this, so a failure counts only once the chunk is found missing. */
+async function mayBeReferenced(id: Uint8Array, restriction: UploadRestriction | undefined): Promise<boolean> {
+  try {
+    return (await restriction?.isReferenced(id)) === true;
+  } catch {
+    return true;
+  }
 }
 
 async function compare(slot: ChunkSlot, body: Uint8Array): Promise<"same" | "different" | "corrupt" | "missing"> {

@@ -25,6 +25,10 @@ export class LimitedObjects implements ObjectDirectory {
     return this.#slots.transfers.use(() => this.#objects.get(name, offset, length, take), length);
   }
 
+  hasExclusiveCreate(): Promise<boolean> {
+    return this.#objects.hasExclusiveCreate();
+  }
+
   touch(name: string): Promise<boolean> {
     return this.#slots.transfers.use(() => this.#objects.touch(name));
   }

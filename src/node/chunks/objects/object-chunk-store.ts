@@ -3,7 +3,7 @@
 import { batchesOf } from "../../../batches.ts";
 import type { MaybePromise } from "../../../maybe-promise.ts";
 import { NodeError } from "../../../protocol/errors.ts";
-import { CHUNK_ID_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_ID_BYTES, MIB, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
 import type { PromisedBytes } from "../../quota/space-credits.ts";
 import { Serial } from "../../recovery/serial.ts";
 import { ChunkLocks, type Deletions } from "../chunk-locks.ts";
@@ -20,7 +20,7 @@ import {
   type UploadRestriction,
 } from "../chunk-store.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
-import { type ChunkSlot, probeExclusiveCreate, storeOnce } from "../write-once.ts";
+import { type ChunkSlot, storeOnce } from "../write-once.ts";
 import { DeletionPace, deleteObjects, discardObjects } from "./delete-objects.ts";
 import { type ObjectDirectory, type ObjectInfo, objectPages } from "./object-directory.ts";
 import { ObjectUsage } from "./object-usage.ts";
@@ -29,6 +29,8 @@ import { ObjectUsage } from "./object-usage.ts";
 const KNOWN_MAX = 65_536;
 /** An object modified within this time counts as just put, which saves the request for a touch. */
 const FRESH_MS = 60_000;
+/** Up to this size, uploading a duplicate in vain takes no longer than a lookup before each upload would. */
+const CREATE_FIRST_MAX_BYTES = MIB + BLOCK_BYTES;
 /** Lookups before deletions. They share their slots with those of uploads (store-slots.ts). */
 const LOOKUPS_AT_ONCE = 24;
 
@@ -94,6 +96,7 @@ export class ObjectChunkStore implements ChunkStore {
         touch: async () => Date.now() - (there?.modifiedMs ?? 0) < FRESH_MS || (await this.#objects.touch(name)),
         create: () => this.#usage.put(name, body.length + TRAILER_BYTES, () => this.#objects.create(name, body, trailerOf(body, crc))),
         repair: () => this.#objects.put(name, body, trailerOf(body, crc)),
+        mayCreateFirst: async () => body.length <= CREATE_FIRST_MAX_BYTES && !this.#known.has(id) && (await this.hasExclusiveCreate()),
       };
       const result = await storeOnce(slot, chunk, body, restriction);
       this.#remember(id, Date.now());
@@ -102,10 +105,7 @@ export class ObjectChunkStore implements ChunkStore {
   }
 
   hasExclusiveCreate(): Promise<boolean> {
-    return probeExclusiveCreate(
-      (name, body) => this.#stored.create(name, body, trailerOf(body)),
-      (name) => this.#stored.delete(name),
-    );
+    return this.#objects.hasExclusiveCreate();
   }
 
   async take(chunk: Uint8Array, { bytes, existed, revision }: StoredElsewhere): Promise<boolean> {

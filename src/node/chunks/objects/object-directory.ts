@@ -48,8 +48,13 @@ export type IsWanted = () => MaybePromise<boolean>;
 export interface ObjectDirectory {
   /** Atomically writes `body` followed by `trailer`. Resolves when the object is as durable as the store makes it. */
   put(name: string, body: Uint8Array, trailer: Uint8Array): Promise<void>;
-  /** As put, but an existing object stays and the result is false. A store without conditional writes replaces it. */
+  /**
+   * As put, but an existing object stays and the result is false. A store without conditional writes replaces it. `trailer` is the
+   * trailer of `body` (../trailer.ts), whose checksum S3 uses.
+   */
   create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean>;
+  /** Whether `create` is proven to keep an existing object. It may probe the store, but seldom does. */
+  hasExclusiveCreate(): Promise<boolean>;
   /** As put, and deletes the version that it replaces. Absent where a store has no versions. */
   replace?(name: string, body: Uint8Array): Promise<void>;
   /** Sets an object's modification time to now. False if it is missing. */

@@ -51,6 +51,7 @@ export function timedObjects(objects: ObjectDirectory): ObjectDirectory {
         () => objects.get(name, offset, length, take),
         (part) => part?.bytes.length ?? 0,
       ),
+    hasExclusiveCreate: () => objects.hasExclusiveCreate(),
     touch: (name) => timed("touch", () => objects.touch(name)),
     stat: (name) => timed("stat", () => objects.stat(name)),
     delete: (name, isWanted) => timed("delete", () => objects.delete(name, isWanted)),

@@ -30,6 +30,10 @@ export class PlacedObjects implements ObjectDirectory {
     return await (await this.#find()).create(name, body, trailer);
   }
 
+  async hasExclusiveCreate(): Promise<boolean> {
+    return await (await this.#find()).hasExclusiveCreate();
+  }
+
   async touch(name: string): Promise<boolean> {
     return await (await this.#existing()).touch(name);
   }

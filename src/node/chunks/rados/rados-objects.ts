@@ -52,6 +52,10 @@ export class RadosObjects implements ObjectDirectory {
     return result !== null;
   }
 
+  async hasExclusiveCreate(): Promise<boolean> {
+    return true;
+  }
+
   async touch(name: string): Promise<boolean> {
     return (await this.#transfers.do(this.#namespace, { what: "touch", name })) !== null;
   }

@@ -1,6 +1,6 @@
 /**
  * Signed requests to one S3 bucket, with deadlines. Network errors, truncated responses and transient refusals are retried. The signature
- * covers the body's SHA-256, so the store rejects a body that was corrupted in transit.
+ * covers the body's SHA-256 or a checksum header (s3-uploads.ts), so the store rejects a body that was corrupted in transit.
  */
 import { createHash } from "node:crypto";
 import { AwsV4Signer } from "aws4fetch";
@@ -9,7 +9,7 @@ import { backoffMs } from "../../../transport/backoff.ts";
 import type { IsWanted } from "../objects/object-directory.ts";
 import { bucketUrl, redirectTarget, type S3Bucket } from "./s3-address.ts";
 import type { S3Credentials } from "./s3-credentials.ts";
-import { isAuthFailure, isMissingObject, isSlowDown, isTransient, refusalOf, refused, type S3Refusal } from "./s3-errors.ts";
+import { isAuthFailure, isMissingObject, isSlowDown, isTransient, refusalOf, type S3Refusal, S3RefusedError } from "./s3-errors.ts";
 import type { S3Keys } from "./s3-role.ts";
 import { type Clock, REAL_CLOCK, SharedLink } from "./shared-link.ts";
 
@@ -39,6 +39,10 @@ export interface S3Request {
   readonly body?: Uint8Array<ArrayBuffer>;
   /** Error statuses that the caller handles. 404 means a missing object only, never a missing bucket. */
   readonly expected?: readonly number[];
+  /** The same for S3's error codes. */
+  readonly expectedCodes?: readonly string[];
+  /** The store verifies the body against a checksum header. Over https, which prevents a forgery, the body is then not signed. */
+  readonly isBodyChecked?: boolean;
   /** Asked right before each attempt. */
   readonly isWanted?: IsWanted;
 }
@@ -80,7 +84,9 @@ export class S3Client {
 
   /** @throws NodeError */
   async send(request: S3Request): Promise<S3Response> {
-    const sha256 = request.body === undefined ? SHA256_OF_NOTHING : createHash("sha256").update(request.body).digest("hex");
+    // No redirect leads from https to http.
+    const isUnsigned = request.isBodyChecked === true && bucketUrl(this.#bucket).startsWith("https:");
+    const sha256 = isUnsigned ? "UNSIGNED-PAYLOAD" : sha256Of(request.body);
     const clock = (request.body?.length ?? 0) >= BULK_MIN_BYTES ? this.#uploads : REAL_CLOCK;
     const endMs = clock.now() + REQUEST_MS;
     let hasEcho = false;
@@ -101,7 +107,7 @@ export class S3Client {
           this.#quietMs = QUIET_FIRST_MS;
           return { ...reply, hasEcho };
         }
-        failure = refused(this.#name, refusal);
+        failure = new S3RefusedError(this.#name, refusal);
         const otherRegion = refusal.region === region ? null : refusal.region;
         const target = redirectTarget(url, reply.status, reply.headers);
         if ((otherRegion !== null || target !== null) && redirects++ < REDIRECTS_MAX) {
@@ -201,7 +207,12 @@ export class S3Client {
   }
 }
 
-function isExpected({ expected }: S3Request, refusal: S3Refusal): boolean {
+function sha256Of(body: Uint8Array | undefined): string {
+  return body === undefined ? SHA256_OF_NOTHING : createHash("sha256").update(body).digest("hex");
+}
+
+function isExpected({ expected, expectedCodes }: S3Request, refusal: S3Refusal): boolean {
+  if (expectedCodes?.includes(refusal.code) === true) return true;
   return expected?.includes(refusal.status) === true && (refusal.status !== 404 || isMissingObject(refusal));
 }
 

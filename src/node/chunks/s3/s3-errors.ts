@@ -32,13 +32,22 @@ export function isMissingObject({ code, hasBody }: S3Refusal): boolean {
   return code === "NoSuchKey" || code === "NoSuchVersion" || !hasBody;
 }
 
+/** Amazon's and Ceph's code for a body that does not match its checksum header, and MinIO's. */
+export const CHECKSUM_MISMATCH_CODES = ["BadDigest", "XAmzContentChecksumMismatch"];
+/** Stores use these when they require a checksum header, but also for other faults of a request. */
+const LACKING_CHECKSUM_CODES = new Set(["InvalidRequest", "InvalidArgument", "MissingContentMD5"]);
+
+export function mayLackChecksum({ status, code }: S3Refusal): boolean {
+  return status === 400 && LACKING_CHECKSUM_CODES.has(code);
+}
+
 /** Transient errors. */
 const TRANSIENT_STATUSES = new Set([408, 429, 500, 502, 503, 504]);
 const TRANSIENT_CODES = new Set([
   "RequestTimeout",
   "SlowDown",
   // The body was corrupted or truncated in transit.
-  "BadDigest",
+  ...CHECKSUM_MISMATCH_CODES,
   "IncompleteBody",
   "XAmzContentSHA256Mismatch",
   // The response corrects the clock for the retry.
@@ -69,10 +78,18 @@ export function isAuthFailure({ status, code }: S3Refusal): boolean {
   return status === 401 || status === 403 || (status === 400 && code === "ExpiredToken");
 }
 
-export function refused(store: string, refusal: S3Refusal): NodeError {
-  const { status, code } = refusal;
-  if (status === 507 || FULL_CODES.has(code)) return new NodeError("no_space", `the object store ${store} is full`);
+export class S3RefusedError extends NodeError {
+  readonly refusal: S3Refusal;
+
+  constructor(store: string, refusal: S3Refusal) {
+    const isFull = refusal.status === 507 || FULL_CODES.has(refusal.code);
+    super(isFull ? "no_space" : "io", `the object store ${store} ${isFull ? "is full" : `refused: ${describe(refusal)}`}`);
+    this.refusal = refusal;
+  }
+}
+
+function describe({ status, code }: S3Refusal): string {
   const reported = `${status}${code === "" ? "" : ` ${code}`}`;
   const remedy = REMEDIES.get(code);
-  return new NodeError("io", `the object store ${store} refused: ${remedy === undefined ? reported : `${remedy} (${reported})`}`);
+  return remedy === undefined ? reported : `${remedy} (${reported})`;
 }

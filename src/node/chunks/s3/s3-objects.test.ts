@@ -30,19 +30,19 @@ test("a deletion that the store has delayed is cancelled if the chunk is needed 
 test.each([
   ["ignores", 200],
   ["rejects", 501],
-])("[GRANT-6] a store that %s conditional writes takes chunks, and is known to have no exclusive creation", async (_, status) => {
-  let puts = 0;
+])("[GRANT-6] a store that %s conditional writes is asked before each upload, and has no exclusive creation", async (_, status) => {
+  const requests: string[] = [];
   using server = Bun.serve({
     port: 0,
     hostname: "127.0.0.1",
-    fetch: ({ method, headers }) => {
-      if (method !== "PUT") return new Response(null, { status: 404 });
-      const response = new Response(null, { status: headers.has("if-none-match") ? status : 200 });
-      if (response.ok) puts++;
+    fetch: ({ method, headers, url }) => {
+      const response = new Response(null, { status: method !== "PUT" ? 404 : headers.has("if-none-match") ? status : 200 });
+      if (!url.includes("_probe")) requests.push(`${method} ${response.status}`);
       return response;
     },
   });
   const store = storeAt(server.port);
-  expect([await store.put(new Uint8Array(32), new Uint8Array(100)), puts]).toEqual([{ existed: false }, 1]);
+  expect(await store.put(new Uint8Array(32), new Uint8Array(100))).toEqual({ existed: false });
+  expect(requests).toEqual(["GET 404", "PUT 200"]);
   expect(await store.hasExclusiveCreate()).toBeFalse();
 });

@@ -13,20 +13,19 @@ import {
   type ObjectPage,
   type ObjectPart,
 } from "../objects/object-directory.ts";
+import { storedCrc } from "../trailer.ts";
 import type { S3Client, S3Request, S3Response } from "./s3-client.ts";
 import { deletedKeys, deleteRequest } from "./s3-delete.ts";
 import { listPage } from "./s3-list.ts";
+import { ALREADY_THERE, IF_ABSENT, type S3Put, S3Uploads } from "./s3-uploads.ts";
 import { parseXml } from "./s3-xml.ts";
 
 /** An abandoned request may wait in a proxy or the store's queue for this long, and still execute. */
 const ECHO_MS = 15_000;
 /** A store that has refused DeleteObjects is asked again after this time, because the cause may have been expired credentials. */
 const BATCH_RETRY_MS = 60_000;
-
-/** A conditional write finds the object, or meets another write of it. */
-const ALREADY_THERE = [409, 412];
-/** The status with which a store without conditional writes rejects one. */
-const NOT_IMPLEMENTED = 501;
+/** The store reports whole seconds, and the correction of its clock is as coarse. */
+const STORE_CLOCK_ERROR_MS = 4_000;
 
 const copiedSchema = z.object({ CopyObjectResult: z.union([z.object({}), z.literal("")]) });
 
@@ -35,14 +34,16 @@ export class S3Objects implements ObjectDirectory {
   readonly #bucket: string;
   /** Ends with a slash. */
   readonly #prefix: string;
+  readonly #uploads: S3Uploads;
   /** Objects that an earlier deletion may still remove, even after a new put. */
   readonly #echoes = new Map<string, Promise<void>>();
   /** As the last `stat` found it; one precedes every `touch`. */
   #isVersioned = false;
-  #rejectsConditions = false;
   #batchRefusedMs = Number.NEGATIVE_INFINITY;
 
-  constructor(client: S3Client, bucket: string, prefix: string) {
+  /** `uploads`: shared by the tenants of a store, so that it is probed once. */
+  constructor(client: S3Client, bucket: string, prefix: string, uploads = new S3Uploads(client, prefix)) {
+    this.#uploads = uploads;
     this.#client = client;
     this.#bucket = bucket;
     this.#prefix = prefix;
@@ -57,28 +58,30 @@ export class S3Objects implements ObjectDirectory {
   }
 
   async create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean> {
-    if (!this.#rejectsConditions) {
-      const conditional = { headers: { "if-none-match": "*" }, expected: [...ALREADY_THERE, NOT_IMPLEMENTED] };
-      const { status, hasEcho } = await this.#write(name, body, trailer, conditional);
-      // An earlier attempt, whose response was lost, may have created it.
-      if (ALREADY_THERE.includes(status)) return hasEcho && (await this.#holds(name, Buffer.concat([body, trailer])));
-      if (status !== NOT_IMPLEMENTED) return true;
-      this.#rejectsConditions = true;
-    }
-    await this.put(name, body, trailer);
-    return true;
+    const options = (await this.#uploads.conditions()) === "rejected" ? {} : { headers: IF_ABSENT, expected: ALREADY_THERE };
+    const begunMs = Date.now();
+    const { status, hasEcho } = await this.#write(name, body, trailer, options, storedCrc(trailer));
+    // An earlier attempt, whose response was lost, may have created it.
+    return status < 300 || (hasEcho && (await this.#wasWritten(name, Buffer.concat([body, trailer]), begunMs)));
   }
 
-  async #holds(name: string, content: Buffer): Promise<boolean> {
+  async hasExclusiveCreate(): Promise<boolean> {
+    return (await this.#uploads.conditions()) === "checked";
+  }
+
+  async #wasWritten(name: string, content: Buffer, sinceMs: number): Promise<boolean> {
+    if (((await this.stat(name))?.modifiedMs ?? 0) < sinceMs - STORE_CLOCK_ERROR_MS) return false;
     const part = await this.get(name, 0, content.length);
     return part?.totalBytes === content.length && content.equals(part.bytes);
   }
 
-  async #write(name: string, body: Uint8Array, trailer: Uint8Array, options: Pick<S3Request, "headers" | "expected">): Promise<S3Response> {
+  /** Waits for earlier deletions. */
+  async #write(name: string, body: Uint8Array, trailer: Uint8Array, options: Omit<S3Put, "key">, crc?: number): Promise<S3Response> {
+    await this.#echoes.get(name);
     const whole = takeBuffer(body.length + trailer.length) as Uint8Array<ArrayBuffer>;
     whole.set(body);
     whole.set(trailer, body.length);
-    const response = await this.#client.send({ ...options, method: "PUT", key: this.#key(name), body: whole });
+    const response = await this.#uploads.put({ ...options, key: this.#key(name), body: whole }, crc);
     // An attempt that was given up may still read it, and so may one that the store has refused before its end.
     if (!response.hasEcho && response.status < 300) giveBuffer(whole);
     return response;
@@ -88,8 +91,7 @@ export class S3Objects implements ObjectDirectory {
   async touch(name: string): Promise<boolean> {
     const key = this.#key(name);
     const before = this.#isVersioned ? versionOf((await this.#firstByte(name)).headers) : null;
-    const { status, bytes } = await this.#client.send({
-      method: "PUT",
+    const { status, bytes } = await this.#uploads.put({
       key,
       headers: { "x-amz-copy-source": `/${this.#bucket}/${key}`, "x-amz-metadata-directive": "REPLACE" },
       expected: [404],
@@ -138,7 +140,7 @@ export class S3Objects implements ObjectDirectory {
     return { bytes: memory.subarray(0, bytes.length), totalBytes: Number(totalBytes) };
   }
 
-  /** Waits for earlier deletions. Every put is preceded by a stat. */
+  /** Waits for earlier deletions. */
   async stat(name: string): Promise<ObjectInfo | null> {
     await this.#echoes.get(name);
     const { status, headers, bytes } = await this.#firstByte(name);

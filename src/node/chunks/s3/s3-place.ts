@@ -3,21 +3,21 @@ import type { ObjectDirectory } from "../objects/object-directory.ts";
 import { MARK_NAME, type ObjectPlace, UNKNOWN_SPACE } from "../objects/object-place.ts";
 import type { S3Client } from "./s3-client.ts";
 import { S3Objects } from "./s3-objects.ts";
-
-/** The status with which a store without conditional writes rejects one. */
-const NOT_IMPLEMENTED = 501;
+import { ALREADY_THERE, IF_ABSENT, NOT_IMPLEMENTED, S3Uploads } from "./s3-uploads.ts";
 
 export class S3Place implements ObjectPlace {
   readonly #client: S3Client;
   readonly #bucket: string;
   /** Ends with a slash, unless it is empty. */
   readonly #prefix: string;
+  readonly #uploads: S3Uploads;
 
   /** `prefix`: without slashes at its ends; may be empty. */
   constructor(client: S3Client, bucket: string, prefix: string) {
     this.#client = client;
     this.#bucket = bucket;
     this.#prefix = prefix === "" ? "" : `${prefix}/`;
+    this.#uploads = new S3Uploads(client, this.#prefix);
   }
 
   async mark(name = MARK_NAME): Promise<string | null> {
@@ -26,14 +26,14 @@ export class S3Place implements ObjectPlace {
   }
 
   async setMark(text: string, name = MARK_NAME): Promise<void> {
-    const request = { method: "PUT", key: `${this.#prefix}${name}`, body: Buffer.from(text) } as const;
-    const { status } = await this.#client.send({ ...request, headers: { "if-none-match": "*" }, expected: [409, 412, NOT_IMPLEMENTED] });
+    const request = { key: `${this.#prefix}${name}`, body: Buffer.from(text) };
+    const { status } = await this.#uploads.put({ ...request, headers: IF_ABSENT, expected: [...ALREADY_THERE, NOT_IMPLEMENTED] });
     // The same as on stores that ignore the condition: callers read before and after, and `tenant place` refuses both kinds.
-    if (status === NOT_IMPLEMENTED) await this.#client.send(request);
+    if (status === NOT_IMPLEMENTED) await this.#uploads.put(request);
   }
 
   objects(tenant: string): ObjectDirectory {
-    return new S3Objects(this.#client, this.#bucket, `${this.#prefix}${tenant}/`);
+    return new S3Objects(this.#client, this.#bucket, `${this.#prefix}${tenant}/`, this.#uploads);
   }
 
   space(): { totalBytes: number; freeBytes: number } {

@@ -29,6 +29,10 @@ export class MemoryObjects implements ObjectDirectory {
     return true;
   }
 
+  async hasExclusiveCreate(): Promise<boolean> {
+    return true;
+  }
+
   async touch(name: string): Promise<boolean> {
     const object = this.objects.get(name);
     if (object !== undefined) object.modifiedMs = Date.now();
