@@ -4,7 +4,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
+import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { killClient, mountProcesses } from "../support/mount/mount-processes.ts";
 
@@ -88,11 +88,12 @@ test("a failed mount does not touch the log of the mount that runs on that direc
 
 test("the mountpoint of a killed client can be reused at once", async () => {
   const path = mountpoint();
-  expect((await kiseki(["mount", path, ...args])).status).toBe(0);
+  const cache = ownCacheArguments();
+  expect((await kiseki(["mount", path, ...args, ...cache])).status).toBe(0);
   await runOk("bash", ["-c", "echo kept > kept; sync kept"], { cwd: path });
   killClient(path);
   expect((await run("ls", [path])).stderr).toMatch(/not connected|Software caused connection abort|Connection reset|Transport/);
-  const again = await kiseki(["mount", path, ...args]);
+  const again = await kiseki(["mount", path, ...args, ...cache]);
   expect(again).toEqual({ status: 0, stdout: "", stderr: "" });
   expect(await runOk("cat", [join(path, "kept")])).toBe("kept\n");
   expect((await kiseki(["umount", path])).status).toBe(0);

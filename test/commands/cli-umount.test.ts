@@ -4,7 +4,7 @@ import { createHash } from "node:crypto";
 import { chownSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { readMounts } from "../../src/process/system/mountinfo.ts";
-import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
+import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { cleanEnvironment, cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcessEnded, mountProcesses } from "../support/mount/mount-processes.ts";
 
@@ -28,7 +28,7 @@ afterAll(cleanUp);
 
 async function mounted(): Promise<string> {
   const path = mountpoint();
-  expect(await kiseki(["mount", path, ...args])).toEqual({ status: 0, stdout: "", stderr: "" });
+  expect(await kiseki(["mount", path, ...args, ...ownCacheArguments()])).toEqual({ status: 0, stdout: "", stderr: "" });
   return path;
 }
 
@@ -231,7 +231,7 @@ test("with unflushed data and no node, kiseki umount fails and keeps the data; -
   expect(await kiseki(["umount", path])).toMatchObject({ status: 0, stdout: `${path}: flushed and unmounted\n` });
   expect(await readElsewhere("kept")).toBe("kept\n");
 
-  expect(await kiseki(["mount", path, ...args])).toMatchObject({ status: 0 });
+  expect(await kiseki(["mount", path, ...args, ...ownCacheArguments()])).toMatchObject({ status: 0 });
   const loser = await write("lost");
   await node.kill();
   loser.kill();

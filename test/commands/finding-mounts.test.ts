@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { chmodSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { findRuntimeFile } from "../../src/process/lifecycle/runtime-file.ts";
-import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
+import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
@@ -22,7 +22,7 @@ afterAll(cleanUp);
 async function mounted(...options: string[]): Promise<string> {
   const path = mountpoint();
   chmodSync(dirname(path), 0o755);
-  await runOk(KISEKI, ["mount", path, ...args, ...options]);
+  await runOk(KISEKI, ["mount", path, ...args, ...ownCacheArguments(), ...options]);
   return path;
 }
 

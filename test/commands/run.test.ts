@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "../../src/process/lifecycle/runtime-file.ts";
-import { kiseki as kisekiWithProgress, mountArguments, mountpoint } from "../support/cli.ts";
+import { kiseki as kisekiWithProgress, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import {
   cleanEnvironment,
@@ -207,7 +207,7 @@ test.each([
 });
 
 test("a mount that died with its supervisor gives 125, although the command succeeded", async () => {
-  const job = await start(`echo x > "$1/doomed"; ${WAIT}`);
+  const job = await start(`echo x > "$1/doomed"; ${WAIT}`, ownCacheArguments());
   await untilDead(killClient(job.path));
   job.proceed();
   expect(await job.result()).toEqual({ status: 125, stderr: expect.stringContaining("exit status was 0") });

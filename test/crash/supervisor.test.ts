@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { findRuntimeEntry } from "../../src/process/lifecycle/runtime-file.ts";
 import { startTicksOf } from "../../src/process/system/start-ticks.ts";
 import { SEED } from "../random/settings.ts";
-import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
+import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { cleanEnvironment, cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
 setDefaultTimeout(600_000);
@@ -40,6 +40,7 @@ async function kill(path: string): Promise<void> {
 async function mountKept(...more: string[]): Promise<string> {
   const path = mountpoint();
   const args = [...(await mountArguments(node)), "--log-file", join(tempDirectory("log-"), "mount.log"), ...more];
+  if (!more.includes("--cache-dir")) args.push(...ownCacheArguments());
   expect(await kiseki(["mount", path, ...args])).toEqual({ status: 0, stdout: "", stderr: "" });
   return path;
 }
@@ -205,7 +206,13 @@ test("[CRASH-2] a staged file that is open by passthrough stays readable, and ca
 
 test("[CRASH-4] a foreground mount's first process stays while others serve the mount, and ends it on a signal", async () => {
   const path = mountpoint();
-  const args = [...(await mountArguments(node)), "--log-file", join(tempDirectory("log-"), "mount.log"), "--foreground"];
+  const args = [
+    ...(await mountArguments(node)),
+    "--log-file",
+    join(tempDirectory("log-"), "mount.log"),
+    "--foreground",
+    ...ownCacheArguments(),
+  ];
   const child = Bun.spawn([KISEKI, "mount", path, ...args], { env: cleanEnvironment(), stdio: ["ignore", "ignore", "inherit"] });
   while (!isMounted(path) && child.exitCode === null) await Bun.sleep(20);
   for (let i = 0; i < 2; i++) await kill(path);

@@ -17,6 +17,14 @@ export async function mountArguments(node: TestNode, tenant = "t"): Promise<stri
   return ["--data-addr", node.addr, "--tenant", tenant, "--credentials", await node.credentials(tenant)];
 }
 
+/**
+ * A cache_dir for one mount. A test that kills a mount needs it: a mount that starts in a shared cache_dir scrubs the dead pools there, and
+ * detaches their mounts.
+ */
+export function ownCacheArguments(): string[] {
+  return ["--cache-dir", join(tempDirectory("cache-"), "cache")];
+}
+
 /** Creates an empty mountpoint. When the test file ends, any mount on it is removed and its process is stopped. */
 export function mountpoint(): string {
   const path = join(tempDirectory("point-"), "mnt");
