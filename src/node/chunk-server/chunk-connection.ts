@@ -117,7 +117,7 @@ export class ChunkConnection implements FrameHandler {
     const response = await server.hello(client);
     if (this.#isClosed) throw new NodeError("session_lost", "the connection is closed");
     if (this.#hasGreeted) throw new NodeError("bad_request", "hello was already sent on this connection");
-    admission.greeted(client.tenant);
+    admission.greeted(client.tenant, this.#frames?.connection.remoteAddress ?? "");
     this.#hasGreeted = true;
     this.#session = sessionId.slice();
     this.#frames?.greeted(scheduler.tenantQueue(client.tenant));

@@ -15,13 +15,27 @@ test("[NODE-1] connections are limited for each address and in total, and a clos
   expect(admission.connections).toBe(5);
 });
 
+test("[NODE-1] connections before their hello have lower limits, from which a hello frees them", () => {
+  const admission = new AdmissionControl(() => {});
+  for (let port = 0; port < 2_048; port++) expect(admission.refusal(`10.0.0.0:${port}`)).toBeNull();
+  expect(admission.refusal("10.0.0.0:9999")).toContain("address has reached its limit of 2048 connections without hello");
+  admission.greeted("acme", "10.0.0.0:1");
+  expect(admission.refusal("10.0.0.0:9999")).toBeNull();
+  // Its end frees no second place.
+  admission.left("10.0.0.0:1");
+  expect(admission.refusal("10.0.0.0:9998")).not.toBeNull();
+  for (let i = 2_048; i < 16_384; i++) admission.refusal(`10.0.0.${i >> 11}:${i}`);
+  expect(admission.refusal("10.0.1.1:1")).toContain("the node has reached its limit of 16384 connections");
+  expect(admission.connections).toBe(16_384);
+});
+
 test("[NODE-6] one tenant is limited to a share of all connections", () => {
   const admission = new AdmissionControl(() => undefined, { total: 8 });
-  for (let i = 0; i < 6; i++) admission.greeted("acme");
-  expect(() => admission.greeted("acme")).toThrow(expect.objectContaining({ code: "too_many" }));
-  admission.greeted("other");
+  for (let i = 0; i < 6; i++) admission.greeted("acme", "10.0.0.1:1");
+  expect(() => admission.greeted("acme", "10.0.0.1:1")).toThrow(expect.objectContaining({ code: "too_many" }));
+  admission.greeted("other", "10.0.0.1:1");
   admission.tenantLeft("acme");
-  admission.greeted("acme");
+  admission.greeted("acme", "10.0.0.1:1");
 });
 
 test("[NODE-1] rejections are logged at a limited rate, with the number suppressed", () => {

@@ -1,15 +1,22 @@
 /**
- * Admission control. A connection must send hello in time, and connections are limited for each address, for each tenant and in total.
+ * Admission control. A connection must send hello in time. Connections are limited for each address, for each tenant and in total, and
+ * those that have not sent hello are limited more strictly.
  * Rejections are logged at a limited rate, with a count, so that a flood cannot fill the log.
  */
+import { totalmem } from "node:os";
 import { NodeError } from "../../protocol/errors.ts";
+import { KIB } from "../../protocol/limits.ts";
 
 /** A client sends hello in its first packet. A connection without one is closed after this time. */
 const HELLO_TIMEOUT_MS = 10_000;
-/** A client process has up to 9 connections, a compute node tens of processes, and a whole rack may share one address. */
-const CONNECTIONS_PER_ADDRESS_MAX = 2_048;
-/** About 30 KiB each. */
-const CONNECTIONS_MAX = 16_384;
+/** Connections before their hello. A whole rack may share one address, and start a job at once. */
+const PENDING_PER_ADDRESS_MAX = 2_048;
+const PENDING_MAX = 16_384;
+/** The memory of an idle connection, and the share of the machine's memory that all connections may use. */
+const CONNECTION_BYTES = 30 * KIB;
+const MEMORY_PART = 1 / 8;
+/** Share of all connections that one address may use. */
+const ADDRESS_PART = 0.5;
 /** Share of all connections that one tenant may use. */
 const TENANT_PART = 0.75;
 /** At most one log line for each reason in this interval. */
@@ -29,20 +36,43 @@ function hostOf(remoteAddress: string): string {
 /** Omitted limits have their defaults. */
 export type PartialLimits = { readonly [K in keyof AdmissionLimits]?: AdmissionLimits[K] | undefined };
 
+function connectionsMax(): number {
+  const memoryBytes = Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY);
+  return Math.max(PENDING_MAX, Math.floor((MEMORY_PART * memoryBytes) / CONNECTION_BYTES));
+}
+
+/** Numbers of connections by key. */
+class Counts {
+  readonly #counts = new Map<string, number>();
+
+  of(key: string): number {
+    return this.#counts.get(key) ?? 0;
+  }
+
+  add(key: string, change: 1 | -1): void {
+    const count = this.of(key) + change;
+    if (count > 0) this.#counts.set(key, count);
+    else this.#counts.delete(key);
+  }
+}
+
 export class AdmissionControl {
   readonly #limits: AdmissionLimits;
   readonly #log: (fields: object, message: string) => void;
-  readonly #byHost = new Map<string, number>();
-  readonly #byTenant = new Map<string, number>();
+  readonly #byHost = new Counts();
+  readonly #byTenant = new Counts();
+  /** The remote addresses of connections before their hello. */
+  readonly #pending = new Counts();
+  readonly #pendingByHost = new Counts();
+  #pendingTotal = 0;
   #total = 0;
   /** By reason: the time of the last log line, and the rejections since. */
   readonly #logged = new Map<string, { atMs: number; since: number }>();
 
   constructor(log: (fields: object, message: string) => void, limits: PartialLimits = {}) {
     this.#log = log;
-    const total = Math.min(CONNECTIONS_MAX, limits.total ?? CONNECTIONS_MAX);
-    // One address must not take all connections.
-    const perAddress = limits.perAddress ?? Math.min(CONNECTIONS_PER_ADDRESS_MAX, Math.ceil(total / 2));
+    const total = Math.min(connectionsMax(), limits.total ?? Number.POSITIVE_INFINITY);
+    const perAddress = limits.perAddress ?? Math.ceil(ADDRESS_PART * total);
     this.#limits = { helloTimeoutMs: limits.helloTimeoutMs ?? HELLO_TIMEOUT_MS, perAddress, total };
   }
 
@@ -53,35 +83,43 @@ export class AdmissionControl {
   /** Returns the reason to refuse a new connection. null admits it: call `left` when it closes. */
   refusal(remoteAddress: string): string | null {
     const host = hostOf(remoteAddress);
-    const count = this.#byHost.get(host) ?? 0;
-    if (this.#total >= this.#limits.total) return `the node has reached its limit of ${this.#limits.total} connections`;
-    if (count >= this.#limits.perAddress) return `the peer's address has reached its limit of ${this.#limits.perAddress} connections`;
-    this.#byHost.set(host, count + 1);
+    const { total, perAddress } = this.#limits;
+    if (this.#total >= total) return `the node has reached its limit of ${total} connections`;
+    if (this.#byHost.of(host) >= perAddress) return `the peer's address has reached its limit of ${perAddress} connections`;
+    if (this.#pendingTotal >= PENDING_MAX) return `the node has reached its limit of ${PENDING_MAX} connections without hello`;
+    if (this.#pendingByHost.of(host) >= PENDING_PER_ADDRESS_MAX)
+      return `the peer's address has reached its limit of ${PENDING_PER_ADDRESS_MAX} connections without hello`;
+    this.#byHost.add(host, 1);
     this.#total++;
+    this.#countPending(remoteAddress, 1);
     return null;
   }
 
+  #countPending(remoteAddress: string, change: 1 | -1): void {
+    if (change === -1 && this.#pending.of(remoteAddress) === 0) return;
+    this.#pending.add(remoteAddress, change);
+    this.#pendingByHost.add(hostOf(remoteAddress), change);
+    this.#pendingTotal += change;
+  }
+
   left(remoteAddress: string): void {
-    const host = hostOf(remoteAddress);
-    const count = (this.#byHost.get(host) ?? 1) - 1;
-    if (count === 0) this.#byHost.delete(host);
-    else this.#byHost.set(host, count);
+    this.#countPending(remoteAddress, -1);
+    this.#byHost.add(hostOf(remoteAddress), -1);
     this.#total--;
   }
 
   /** Counts a connection for the tenant. @throws NodeError "too_many" at the tenant's limit */
-  greeted(tenant: string): void {
-    const count = this.#byTenant.get(tenant) ?? 0;
+  greeted(tenant: string, remoteAddress: string): void {
+    const count = this.#byTenant.of(tenant);
     // One tenant must not lock out the others.
     const max = Math.ceil(TENANT_PART * this.#limits.total);
     if (count >= max) throw new NodeError("too_many", `tenant ${tenant} has ${count} connections, which is its limit`);
-    this.#byTenant.set(tenant, count + 1);
+    this.#byTenant.add(tenant, 1);
+    this.#countPending(remoteAddress, -1);
   }
 
   tenantLeft(tenant: string): void {
-    const count = (this.#byTenant.get(tenant) ?? 1) - 1;
-    if (count === 0) this.#byTenant.delete(tenant);
-    else this.#byTenant.set(tenant, count);
+    this.#byTenant.add(tenant, -1);
   }
 
   /** Calls `close` unless hello arrives in time. Returns a function that cancels the timer. */

@@ -73,7 +73,7 @@ export class ConnectionState {
 
   /** Counts the connection against the tenant's limit until it closes. @throws NodeError "too_many" */
   countFor(tenant: string): void {
-    this.services.admission.greeted(tenant);
+    this.services.admission.greeted(tenant, this.frames?.connection.remoteAddress ?? "");
     this.#isCounted = true;
   }
 
