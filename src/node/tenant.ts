@@ -193,8 +193,8 @@ export class Tenant {
     return put;
   }
 
-  async takeChunk(session: Uint8Array, id: Uint8Array, stored: StoredElsewhere, bound?: UploadBound): Promise<boolean> {
-    const isStored = await this.#references.take(session, id, stored, bound);
+  async takeChunk(session: Uint8Array, id: Uint8Array, stored: StoredElsewhere, bound?: UploadBound, isReported = false): Promise<boolean> {
+    const isStored = await this.#references.take(session, id, stored, bound, isReported);
     if (isStored) this.quotas.uploaded(id, stored.existed ? null : stored.bytes);
     return isStored;
   }

@@ -185,7 +185,6 @@ export class NodeAuthority {
     const admitOne = async (upload: Upload): Promise<Admission | Referral> => {
       const isReferenced = referenced === null ? false : (referenced.get(upload) ?? null);
       if (isReferenced === null) return UNKNOWN_REFERENCES;
-      if (isLimited) return { reason: "a quota applies: only the owner accepts this chunk", isLasting: true };
       const allowance = isLimited ? this.#allowances.of(client) : null;
       if (isLimited && allowance === null) return NO_OWNER;
       const referral = (await allowance?.admit(chargeOf(upload))) ?? null;

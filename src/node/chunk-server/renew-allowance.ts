@@ -76,7 +76,7 @@ async function takeUpload(parts: RenewalParts, tenant: Tenant, grant: Grant | nu
   const bound = await boundOf(tenant, grant, session);
   const stored = receipts.check(tenant.name, upload.id, upload.receipt);
   if (stored === null || stored.existed) return;
-  await tenant.takeChunk(session, upload.id, stored, bound).catch((error: unknown) => {
+  await tenant.takeChunk(session, upload.id, stored, bound, true).catch((error: unknown) => {
     // The limit was lowered, or the store has failed. The chunk is garbage now.
     if (!(error instanceof NodeError)) throw error;
   });

@@ -13,7 +13,7 @@ import { ChunkPins } from "../chunks/references/chunk-pins.ts";
 import { requireChunks } from "../chunks/references/require-chunks.ts";
 import type { Shard } from "../metadata/engine.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
-import type { SpaceAccount } from "../quota/space-account.ts";
+import type { Reservation, SpaceAccount } from "../quota/space-account.ts";
 import type { NamespaceSet } from "./namespace-set.ts";
 
 /** Lookups between two turns of the event loop, at 3 us each. */
@@ -21,8 +21,11 @@ const STEP_LOOKUPS = 1_024;
 
 /** A further limit on a session's uploads. */
 export interface UploadBound {
-  /** Called while the chunk is held, just before space is reserved for it. @throws NodeError */
-  admit(id: Uint8Array, bytes: number, isNew: boolean): void;
+  /**
+   * Called while the chunk is held, just before space is reserved for it. After a promise, call it again.
+   * `isAllowed`: an allowance covers the chunk. @throws NodeError
+   */
+  admit(id: Uint8Array, bytes: number, isNew: boolean, isAllowed: boolean): Promise<void> | null;
 }
 
 export class ChunkReferences {
@@ -121,11 +124,9 @@ export class ChunkReferences {
     restriction?: UploadRestriction,
   ): Promise<{ existed: boolean }> {
     const chunkBytes = body.length + this.#chunks.extraBytes;
-    return await this.#holdChunk(session, id, async () => {
+    return await this.#holdChunk(session, id, false, async () => {
       const exists = await this.#chunks.exists(id);
-      bound?.admit(id, chunkBytes, !exists);
-      // An existing chunk needs no space.
-      const reserved = exists ? null : await this.#space.reserve(session, { chunkBytes });
+      const reserved = await this.#admit(session, id, { chunkBytes, isNew: !exists, isAllowed: false }, bound);
       try {
         const put = await this.#chunks.put(id, body, reserved?.isPromised ?? false, crc, restriction);
         this.#holds.stored(session, id);
@@ -137,18 +138,21 @@ export class ChunkReferences {
     });
   }
 
-  /** Like put, for a chunk that another node has stored. False means that the client must upload it here. */
-  async take(session: Uint8Array, id: Uint8Array, stored: StoredElsewhere, bound?: UploadBound): Promise<boolean> {
+  /**
+   * Like put, for a chunk that a chunk server has stored. False means that the client must upload it here.
+   * `isReported`: the receipt comes from that server's node, and the client may never present it.
+   */
+  async take(session: Uint8Array, id: Uint8Array, stored: StoredElsewhere, bound?: UploadBound, isReported = false): Promise<boolean> {
     const chunkBytes = stored.bytes + this.#chunks.extraBytes;
-    return await this.#holdChunk(session, id, async () => {
-      bound?.admit(id, chunkBytes, !stored.existed);
-      const reserved = stored.existed ? null : await this.#space.reserve(session, { chunkBytes });
+    return await this.#holdChunk(session, id, isReported, async () => {
+      const reserved = await this.#admit(session, id, { chunkBytes, isNew: !stored.existed, isAllowed: isReported }, bound);
       try {
         const isStored = await this.#chunks.take(id, stored);
         if (isStored) {
-          this.#holds.stored(session, id);
+          // The session's name is only the client's claim, so a report gives it no access to the chunk.
+          if (!isReported) this.#holds.stored(session, id);
           reserved?.stored();
-        } else this.#holds.settle(session, [id]);
+        } else this.#release(session, id, isReported);
         return isStored;
       } finally {
         reserved?.failed();
@@ -156,13 +160,32 @@ export class ChunkReferences {
     });
   }
 
-  async #holdChunk<T>(session: Uint8Array, id: Uint8Array, work: () => Promise<T>): Promise<T> {
+  /** Checks the bound, and reserves the space. null: an existing chunk needs none. @throws NodeError */
+  async #admit(
+    session: Uint8Array,
+    id: Uint8Array,
+    { chunkBytes, isNew, isAllowed }: { chunkBytes: number; isNew: boolean; isAllowed: boolean },
+    bound: UploadBound | undefined,
+  ): Promise<Reservation | null> {
+    for (;;) {
+      const waiting = bound?.admit(id, chunkBytes, isNew, isAllowed) ?? null;
+      if (waiting === null) return isNew ? await this.#space.reserve(session, { chunkBytes, isAllowed }) : null;
+      await waiting;
+    }
+  }
+
+  #release(session: Uint8Array, id: Uint8Array, isReported: boolean): void {
+    if (isReported) this.#holds.releaseReported(session, id);
+    else this.#holds.settle(session, [id]);
+  }
+
+  async #holdChunk<T>(session: Uint8Array, id: Uint8Array, isReported: boolean, work: () => Promise<T>): Promise<T> {
     // Hold it first: garbage collection could run before the write is seen to finish.
-    this.#holds.hold(session, id);
+    this.#holds.hold(session, id, isReported);
     try {
       return await work();
     } catch (error) {
-      this.#holds.settle(session, [id]);
+      this.#release(session, id, isReported);
       throw error;
     }
   }

@@ -25,6 +25,8 @@ interface Hold {
   /** performance.now() of the last put. */
   lastMs: number;
   isPartlySettled: boolean;
+  /** A chunk server has reported the upload, and the session has not. It ends like the hold of a lost session. */
+  isOnlyReported: boolean;
   /** One of the puts has succeeded. Until then the session has only named the id. */
   isStored: boolean;
   /** See `charge`. */
@@ -63,7 +65,8 @@ export class ChunkHolds {
   /** Chunks were released whose ids are unknown, so a sweep is needed. */
   hasForgotten = false;
 
-  hold(session: Uint8Array, id: Uint8Array): void {
+  /** `isReported`: by a chunk server. Such a hold stands in for the session's own, and never adds to it. */
+  hold(session: Uint8Array, id: Uint8Array, isReported = false): void {
     const key = session.toHex();
     let own = this.#sessions.get(key);
     if (own === undefined) {
@@ -73,7 +76,9 @@ export class ChunkHolds {
     const name = chunkName(id);
     const known = own.holds.get(name);
     if (known !== undefined) {
-      known.puts++;
+      if (isReported) return;
+      if (!known.isOnlyReported) known.puts++;
+      known.isOnlyReported = false;
       known.lastMs = performance.now();
       return;
     }
@@ -81,8 +86,20 @@ export class ChunkHolds {
     this.#postponed.delete(name);
     const [oldest] = own.holds.keys();
     if (oldest !== undefined && own.holds.size >= HOLDS_PER_SESSION_MAX) this.#drop(own, oldest);
-    own.holds.set(name, { puts: 1, lastMs: performance.now(), isPartlySettled: false, isStored: false, chargedBytes: 0 });
+    own.holds.set(name, {
+      puts: 1,
+      lastMs: performance.now(),
+      isPartlySettled: false,
+      isOnlyReported: isReported,
+      isStored: false,
+      chargedBytes: 0,
+    });
     this.#holders.set(name, (this.#holders.get(name) ?? 0) + 1);
+  }
+
+  /** Ends a reported hold, unless the session has made it its own. */
+  releaseReported(session: Uint8Array, id: Uint8Array): void {
+    if (this.#sessions.get(session.toHex())?.holds.get(chunkName(id))?.isOnlyReported === true) this.settle(session, [id]);
   }
 
   /** A put of the held chunk has succeeded. */
@@ -269,7 +286,7 @@ export class ChunkHolds {
     for (const [key, own] of this.#sessions) {
       const isLost = own.endMs !== Number.POSITIVE_INFINITY;
       if (isLost && (full || now >= own.endMs)) this.#end(key, own);
-      for (const [name, hold] of own.holds) if (hold.isPartlySettled && now - hold.lastMs > PARTLY_SETTLED_MS) this.#drop(own, name);
+      for (const [name, hold] of own.holds) if (now - hold.lastMs > lifeMsOf(hold)) this.#drop(own, name);
     }
     this.#checkCounts();
   }
@@ -313,6 +330,11 @@ export class ChunkHolds {
     this.#loose = new Set();
     return loose;
   }
+}
+
+function lifeMsOf({ isOnlyReported, isPartlySettled }: Hold): number {
+  if (isOnlyReported) return LOST_SESSION_HOLD_MS;
+  return isPartlySettled ? PARTLY_SETTLED_MS : Number.POSITIVE_INFINITY;
 }
 
 function setCharge(own: SessionHolds, hold: Hold, bytes: number): void {
