@@ -1,13 +1,15 @@
 /**
- * Protects a process's memory against core dumps and tracing (prctl(2), getrlimit(2)), and against swapping (mlock(2)). Main thread only:
- * the first call opens the library.
+ * Protects a process's memory against core dumps and tracing (prctl(2), getrlimit(2)), and against swapping (mlock(2)), and keeps a process
+ * from outliving its parent. Main thread only: the first call opens the library.
  */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 
 /** asm-generic/resource.h */
 const RLIMIT_CORE = 4;
 /** linux/prctl.h */
+const PR_SET_PDEATHSIG = 1;
 const PR_SET_DUMPABLE = 4;
+const SIGKILL = 9;
 
 function load() {
   return dlopen("libc.so.6", {
@@ -31,4 +33,10 @@ export function forbidDumps(): boolean {
 export function lockMemory(bytes: Uint8Array): boolean {
   libc ??= load();
   return bytes.length === 0 || libc.mlock(ptr(bytes), bytes.length) === 0;
+}
+
+/** The kernel kills this process when the thread that started it ends, even while this process is stopped or blocked. */
+export function dieWithParent(): void {
+  libc ??= load();
+  libc.prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0);
 }

@@ -9,6 +9,7 @@
  *   metadata/     records in SQLite, behind a journal
  *   chunks/       chunks on a local disk, in Ceph or in S3; fabric/ moves them by RDMA
  *   chunk-server/ transfers chunks for any tenant, without its metadata
+ *   child-servers/ runs chunk servers in child processes
  *   cluster/      ownership, replication and failover through etcd
  *   maintenance/  garbage collection and scrubbing; recovery/ decides whether deleting is safe
  *
@@ -22,11 +23,13 @@ import type { MaybePromise } from "../maybe-promise.ts";
 import { adoptCluster, ensureCluster, recordShredded } from "../pki/cluster.ts";
 import { GrantRecords } from "../pki/grant-records.ts";
 import { RevokedList } from "../pki/revoked.ts";
+import { formatAddress, requireAddress } from "../protocol/address.ts";
 import { SESSION_TIMEOUT_MS } from "../protocol/limits.ts";
-import type { RequestOf } from "../protocol/messages.ts";
+import type { ChunkServer as ListedChunkServer, RequestOf } from "../protocol/messages.ts";
 import { FairScheduler } from "../transport/rpc-server/fair-scheduler.ts";
-import type { Transport } from "../transport/transport.ts";
+import type { TlsIdentity, Transport } from "../transport/transport.ts";
 import { AuditLog } from "./audit/audit-log.ts";
+import { type ChildServerOptions, ChildServers } from "./child-servers/child-servers.ts";
 import type { ChunkServices } from "./chunk-server/chunk-connection.ts";
 import { ChunkServer } from "./chunk-server/chunk-server.ts";
 import { NodeAuthority } from "./chunk-server/node-authority.ts";
@@ -73,6 +76,7 @@ import type { Session } from "./sessions/session.ts";
 import { Sessions } from "./sessions/sessions.ts";
 import { openTenants, TenantRegistry } from "./tenant/registry.ts";
 import type { Tenant } from "./tenant.ts";
+import { waitAtMost } from "./wait-at-most.ts";
 
 /** Time that requests in flight get to finish at shutdown. */
 const DRAIN_MS = 10_000;
@@ -104,6 +108,8 @@ export interface StorageNodeOptions {
   readonly fabrics?: readonly ProviderStart[];
   /** Location of the chunks, if outside the data directory. */
   readonly chunks?: ChunkStoreOptions;
+  /** Chunk servers in child processes. Default: none. */
+  readonly chunkServers?: ChildServerOptions | undefined;
 }
 
 export class StorageNode implements NodeServices {
@@ -138,6 +144,7 @@ export class StorageNode implements NodeServices {
   readonly receipts: Receipts;
   readonly authority: NodeAuthority;
   readonly chunkServices: ChunkServices | null;
+  #children: ChildServers | null = null;
   #control: NodeControl | null = null;
   readonly #listener: NodeListener;
   readonly #stopping = new AbortController();
@@ -235,7 +242,7 @@ export class StorageNode implements NodeServices {
       ending: (grant) => this.grants.ending(grant),
       readSnapshot: (client, op, request) => replicaReads.read(client, op, request),
     };
-    this.#listener = new NodeListener(this, options, this.#revoked, this.#stopping.signal);
+    this.#listener = new NodeListener(this, options, this.#stopping.signal);
     this.migrations = new Migrations(database, this.collector, options.logger);
   }
 
@@ -271,6 +278,7 @@ export class StorageNode implements NodeServices {
           );
     let sessions: Sessions | null = null;
     let chunks: ChunkStores | null = null;
+    let children: ChildServers | null = null;
     const scheduler = new FairScheduler();
     const limits = new LimitsStore(directory.limits, (problem) => options.logger.error({ path: directory.limits }, problem));
     const disk = new DiskShare();
@@ -330,7 +338,10 @@ export class StorageNode implements NodeServices {
       const { fabrics = [] } = options;
       if (fabrics.length > 0) node.rdma = await RdmaService.start(fabrics, options.logger);
       hosting.parts = node.#hosting();
-      await node.#listener.listen(tls);
+      node.grants.trustedCa = tls.ca;
+      await node.#listener.listen(options.port, tls);
+      children = node.#createChildren(tls);
+      await children?.start();
       await member?.start(tls, options.cluster?.address ?? node.address, () => node.rdma?.offers.map(({ provider }) => provider) ?? []);
       node.#watch();
       node.#control = serveNodeControl({
@@ -363,6 +374,7 @@ export class StorageNode implements NodeServices {
       directory.announce(node.address);
       return node;
     } catch (error) {
+      await children?.stop();
       sessions?.close();
       await chunks?.close();
       await engine.close();
@@ -370,6 +382,40 @@ export class StorageNode implements NodeServices {
       database.close();
       throw error;
     }
+  }
+
+  #createChildren(tls: TlsIdentity): ChildServers | null {
+    const { chunkServers, host, fabrics = [], descriptors, logger } = this.#options;
+    if (chunkServers === undefined || chunkServers.ports.length === 0) return null;
+    const { cluster, member, authority, audit } = this;
+    let ports = "";
+    const onChange = (): void => {
+      const listed = this.#children?.listed ?? [];
+      if (member !== null) {
+        const advertised = requireAddress(this.#options.cluster?.address ?? this.address);
+        member.setServers(listed.map(({ port, isUp }) => ({ address: formatAddress({ ...advertised, port }), isUp })));
+        return;
+      }
+      const before = ports;
+      ports = listed.map(({ port }) => port).join();
+      if (ports !== before) this.#listener.announceMembers();
+    };
+    const parts = { cluster, host, fabrics, descriptors, member, authority, audit, logger, onChange };
+    this.#children = new ChildServers(chunkServers, { ...parts, directory: this.#directory, revoked: this.#revoked }, tls);
+    return this.#children;
+  }
+
+  chunkServers(): ListedChunkServer[] {
+    if (this.member !== null) return this.member.chunkServers.map((address) => ({ address, takesUploads: true }));
+    // Without a host: only the client knows by which it reaches this node.
+    return this.#children?.listed.map(({ port }) => ({ address: `:${port}`, takesUploads: this.#children?.takesUploads === true })) ?? [];
+  }
+
+  /** After a renewal of the node's certificate. */
+  async useIdentity(tls: TlsIdentity): Promise<void> {
+    this.grants.trustedCa = tls.ca;
+    this.#children?.useIdentity(tls);
+    await this.#listener.relisten(tls);
   }
 
   /** The parts of this node that a failover of a tenant needs. */
@@ -494,6 +540,7 @@ export class StorageNode implements NodeServices {
       if (this.keys.isShredded(name)) {
         this.#logger.warn({ tenant: name }, "tenant shredded: its keys are destroyed; its data is deleted when the node starts again");
         this.authority.changed(name);
+        this.#children?.closeTenant(name, "the tenant was shredded");
         this.sessions.endAll(name);
         try {
           recordShredded(this.#directory.pki, name);
@@ -518,7 +565,7 @@ export class StorageNode implements NodeServices {
       // The disk refuses writes. Connected clients must still get their responses.
       this.#logger.warn({ err: error }, "the node's address could not be removed from the data directory at shutdown");
     }
-    await waitAtMost(this.#listener.drain(), DRAIN_MS);
+    await Promise.all([waitAtMost(this.#listener.drain(), DRAIN_MS), this.#children?.stop()]);
     this.#stopping.abort();
     await this.#control?.close();
     await this.#removal;
@@ -538,13 +585,6 @@ export class StorageNode implements NodeServices {
     this.#records[Symbol.dispose]();
     this.database.close();
   }
-}
-
-async function waitAtMost(work: Promise<unknown>, ms: number): Promise<void> {
-  const late = Promise.withResolvers<void>();
-  const timer = setTimeout(late.resolve, ms);
-  await Promise.race([work, late.promise]);
-  clearTimeout(timer);
 }
 
 async function skipNumbers(tenants: ReadonlyMap<string, Tenant>): Promise<void> {

@@ -94,6 +94,8 @@ const NOTHING_PARSED = { bytes: 0, lines: 0, checksum: 0 };
 export class RevokedList {
   /** Called with the name of each line that is new to this node. */
   onAdded: (name: string) => void = () => undefined;
+  /** Called after `onAdded`. */
+  onChange: () => void = () => undefined;
   readonly #directory: string;
   readonly #isShared: boolean;
   readonly #file: ReloadedFile<ParsedRevocations>;
@@ -192,6 +194,7 @@ export class RevokedList {
     this.#horizonMs = Math.max(this.#horizonMs, horizonOf(line));
     this.#changes++;
     this.onAdded(name);
+    this.onChange();
     return true;
   }
 

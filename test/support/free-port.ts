@@ -19,17 +19,27 @@ function tryListen(address: ListenOptions): Promise<Server | null> {
 }
 
 /** A loopback port that nobody listens on, and that no other test is given while this process lives. */
-export async function freePort(): Promise<number> {
+export function freePort(): Promise<number> {
+  return freePortRange(1);
+}
+
+/** The first of `count` consecutive such ports. */
+export async function freePortRange(count: number): Promise<number> {
   for (;;) {
-    const port = randomInt(FIRST_PORT, END_PORT);
-    const reservation = await tryListen({ path: `\0kiseki-test-port-${port}` });
-    if (reservation === null) continue;
-    reservations.push(reservation.unref());
-    const probe = await tryListen({ host: "127.0.0.1", port });
-    if (probe === null) continue;
-    await new Promise((closed) => probe.close(closed));
-    return port;
+    const first = randomInt(FIRST_PORT, END_PORT - count + 1);
+    let reserved = 0;
+    while (reserved < count && (await reserve(first + reserved))) reserved++;
+    if (reserved === count) return first;
   }
+}
+
+async function reserve(port: number): Promise<boolean> {
+  const reservation = await tryListen({ path: `\0kiseki-test-port-${port}` });
+  if (reservation === null) return false;
+  reservations.push(reservation.unref());
+  const probe = await tryListen({ host: "127.0.0.1", port });
+  if (probe !== null) await new Promise((closed) => probe.close(closed));
+  return probe !== null;
 }
 
 export function freePorts(count: number): Promise<number[]> {

@@ -1,4 +1,4 @@
-/** Declares `kiseki serve`. */
+/** Declares `kiseki serve`, and the hidden command of its chunk servers. */
 import { type Command, Option } from "commander";
 import { enterServingEnvironment, NODE_OPTIONS } from "../../process/lifecycle/own-command.ts";
 import { addFabricFlags } from "../shared/options/fabric-flags.ts";
@@ -16,6 +16,14 @@ export function registerServe(program: Command): void {
     .option("--cluster <file>", "join a cluster, with the file from kiseki cluster init")
     .option("--node-id <name>", "name of this node in the cluster (default: the host name)")
     .option("--advertise <host:port>", "address that clients and other nodes connect to (default: that of --listen)")
+    .option(
+      "--chunk-servers <count>",
+      "child processes that transfer file content; 0 for none (default: one for every 2 CPUs and 2 GiB, at most 16; none with up to 4 CPUs)",
+    )
+    .option(
+      "--chunk-server-port <port>",
+      "first of the chunk servers' consecutive TCP ports (default: 10000 + 40 * (the node's port mod 500), which is 14000 for 9100)",
+    )
     .option("--chunk-cache-max <size>", "size limit of the read cache for an object store, kept in the data directory", "10G")
     .option("--gc-grace <time>", "grace period before unreferenced chunks are deleted; 1 s on a disk that is 90 % full", "30s")
     .option(
@@ -58,4 +66,12 @@ export function registerServe(program: Command): void {
       await serve(options);
     });
   addFabricFlags(serve);
+
+  program
+    .command("chunk-server", { hidden: true })
+    .argument("<index>")
+    .action(async () => {
+      const { runServer } = await import("../../node/child-servers/child-process.ts");
+      await runServer();
+    });
 }

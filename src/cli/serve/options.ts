@@ -8,6 +8,8 @@ export interface ServeOptions extends ChunksOptions, FabricFlags {
   readonly cluster?: string;
   readonly nodeId?: string;
   readonly advertise?: string;
+  readonly chunkServers?: string;
+  readonly chunkServerPort?: string;
   readonly gcGrace: string;
   readonly metadataBackupInterval: string;
   readonly scrubRate?: string;

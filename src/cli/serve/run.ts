@@ -10,6 +10,7 @@ import { parseAddresses } from "../../config/syntax/address.ts";
 import { parseSeconds, parseSize } from "../../config/syntax/units.ts";
 import { createLogger, reopenLog } from "../../log.ts";
 import { messageOf } from "../../message-of.ts";
+import { spawnServer } from "../../node/child-servers/child-process.ts";
 import { type ClusterFile, readClusterFile } from "../../node/cluster/cluster-file.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { divideDescriptors } from "../../node/datadir/descriptors.ts";
@@ -18,13 +19,15 @@ import { StorageNode, type StorageNodeOptions } from "../../node/storage-node.ts
 import { pageFailure } from "../../page/page-failure.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { untilStopped, whileServing } from "../../process/lifecycle/stop-signal.ts";
-import { type Address, formatAddress } from "../../protocol/address.ts";
+import { machineSize } from "../../process/system/machine-size.ts";
+import { type Address, formatAddress, requireAddress } from "../../protocol/address.ts";
 import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
 import { TENANT_NAME_PATTERN } from "../../protocol/limits.ts";
 import { tcpTls } from "../../transport/tls/tcp-tls.ts";
 import { VERSION } from "../../version.ts";
 import { chunksOf } from "../shared/options/chunks-options.ts";
 import { counted } from "../shared/output/quantities.ts";
+import { serverPortsOf } from "./chunk-servers.ts";
 import { fabricsOf } from "./fabrics.ts";
 import { openPage, pageAddress } from "./open-page.ts";
 import type { ServeOptions } from "./options.ts";
@@ -157,6 +160,15 @@ export async function serve(options: ServeOptions): Promise<void> {
   const cluster = clusterOf(options, host);
   const chunks = chunksOf(cluster === undefined ? options : { ...options, chunks: inObjectStore(cluster.file) }, cluster?.file.access);
   const page = pageAddress(options);
+  const tcpDirect = fabrics.find(({ name }) => name === TCP_DIRECT);
+  const ports = {
+    // Two containers of one host may listen on the same port, and advertise different ones.
+    node: cluster?.address == null ? port : requireAddress(cluster.address).port,
+    own: [port, page?.port ?? 0, tcpDirect?.port ?? 0],
+    hasTcpDirect: tcpDirect !== undefined,
+  };
+  const logsDebug = ["trace", "debug"].includes(options.logLevel);
+  const chunkServers = { ...serverPortsOf(options, ports, machineSize), start: spawnServer, logsDebug };
   if (page !== null && !existsSync(new DataDirectory(dataDir).database)) checkPage(page);
   // SQLite creates its files with mode 0644, and other users must not read them.
   process.umask(0o077);
@@ -174,6 +186,7 @@ export async function serve(options: ServeOptions): Promise<void> {
     cluster,
     fabrics,
     chunks,
+    chunkServers,
     version: VERSION,
     transport: tcpTls,
     logger,

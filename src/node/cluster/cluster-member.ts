@@ -41,6 +41,7 @@ import { NodeLease } from "./membership/node-lease.ts";
 import { OWN_RELEASE } from "./membership/node-release.ts";
 import { Ownership, type TenantHost } from "./membership/ownership.ts";
 import { ranked } from "./membership/placement.ts";
+import { chunkServerAddresses, type PublishedServer, serversKey } from "./membership/published-servers.ts";
 import type { KeepingParts } from "./namespaces/kept-namespaces.ts";
 import type { EtcdWitness } from "./recovery/etcd-witness.ts";
 import { ClusterKeys } from "./replication/cluster-keys.ts";
@@ -113,6 +114,7 @@ export interface ClusterMemberOptions {
 
 export class ClusterMember {
   readonly file: ClusterFile;
+  readonly node: string;
   readonly deletions: ChunkDeletions;
   readonly keeping: KeepingParts;
   readonly monitor: ClusterMonitor;
@@ -142,6 +144,10 @@ export class ClusterMember {
   #tls: TlsIdentity | null = null;
   #address = "";
   #fabrics: () => readonly string[] = () => [];
+  /** The value for servers/<node>. */
+  #servers = "[]";
+  /** null until a client asks. */
+  #chunkServers: string[] | null = null;
   #announceTimer: ReturnType<typeof setTimeout> | null = null;
   #keepingHouse = false;
   /** The last housekeeping has failed. */
@@ -156,6 +162,7 @@ export class ClusterMember {
   constructor(options: ClusterMemberOptions, database: NodeDatabase, host: ClusterHost) {
     const { file, node, logger } = options;
     this.file = file;
+    this.node = node;
     this.#options = options;
     this.#host = host;
     this.#directoryId = database.instance;
@@ -289,6 +296,25 @@ export class ClusterMember {
   /** Addresses of all live nodes, this one first. */
   get addresses(): string[] {
     return [...new Set([this.#address, ...[...this.#state.below("node/")].map(([, address]) => address)])];
+  }
+
+  /** Addresses of the chunk servers of all live nodes. */
+  get chunkServers(): readonly string[] {
+    this.#chunkServers ??= chunkServerAddresses(this.#state);
+    return this.#chunkServers;
+  }
+
+  /** Publishes the servers in this node's child processes, now or when it joins. */
+  setServers(servers: readonly PublishedServer[]): void {
+    this.#servers = JSON.stringify(servers);
+    this.#publishServers();
+  }
+
+  #publishServers(): void {
+    const key = serversKey(this.node);
+    if (!this.#started || this.#isRejoining || !this.#lease.isValid || this.#state.text(key) === this.#servers) return;
+    // After a failure the key still differs, and the next housekeeping tries again.
+    this.#write([{ put: key, value: this.#servers, lease: this.#lease.id }]).catch(() => undefined);
   }
 
   /** All live nodes, with their roles for the tenant. */
@@ -482,6 +508,7 @@ export class ClusterMember {
     await this.#lease.begin().catch((error: unknown) => this.#failed(error));
     const changes = [
       this.#fabricsKey,
+      { put: serversKey(node), value: this.#servers, lease: this.#lease.id },
       { put: `node/${node}`, value: address, lease: this.#lease.id },
       this.#id.key(this.#lease.id),
       { put: `release/${node}`, value: JSON.stringify(OWN_RELEASE) },
@@ -564,9 +591,17 @@ export class ClusterMember {
     if (kind === "corrupt") this.#corrupt.changed(event);
     if (kind === "owner") this.#ownership.changed(name);
     if (kind === "owner" || kind === "node") this.#announceToClients();
+    if (kind === "node" || kind === "servers") this.#serversChanged();
     if (kind === "drain" && name === this.#options.node && !event.deleted && this.#started) void this.#ownership.handOverAll();
     if (this.#started && kind === "tenant" && !event.deleted) this.#consider(name);
     if (this.#started && (kind === "keys" || kind === "keymark" || kind === "shredded")) this.#keys.changed(name);
+  }
+
+  /** A server that only restarts is no news. */
+  #serversChanged(): void {
+    const before = this.#chunkServers;
+    this.#chunkServers = null;
+    if (before !== null && !Bun.deepEquals(before, this.chunkServers)) this.#announceToClients();
   }
 
   #announceToClients(): void {
@@ -582,6 +617,7 @@ export class ClusterMember {
     this.#keepingHouse = true;
     try {
       this.#considerAll();
+      this.#publishServers();
       // Not awaited: a copy can take minutes, and the log must be truncated meanwhile.
       void this.#copies.fetch();
       // Without a lease, the id may be another process's.

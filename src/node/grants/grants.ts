@@ -38,7 +38,7 @@ interface GrantsParts {
 }
 
 /** Why the grant is no longer valid, or null. */
-function endingOf({ serial, expiresAtMs }: GrantValidity, revoked: Pick<RevokedList, "horizonMs" | "has">): string | null {
+export function endingOf({ serial, expiresAtMs }: GrantValidity, revoked: Pick<RevokedList, "horizonMs" | "has">): string | null {
   if (Date.now() > expiresAtMs || expiresAtMs <= revoked.horizonMs) return "the grant has expired";
   return revoked.has(serial) ? "the grant was revoked" : null;
 }

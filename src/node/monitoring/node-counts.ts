@@ -31,3 +31,22 @@ export const nodeCounts = {
   /** Milliseconds since 1970; 0: not yet. */
   collectedAt: 0,
 };
+
+/** The counters to which a chunk server in a child process contributes. */
+const SERVER_COUNTERS = ["carriedChunks", "carriedInBytes", "carriedOutBytes", "chunkCacheHits", "chunkCacheMisses"] as const;
+export type ServerCounts = Readonly<Record<(typeof SERVER_COUNTERS)[number], number>>;
+
+function countsOf(value: (counter: keyof ServerCounts) => number): ServerCounts {
+  return Object.fromEntries(SERVER_COUNTERS.map((counter) => [counter, value(counter)])) as ServerCounts;
+}
+
+export const NO_SERVER_COUNTS = countsOf(() => 0);
+
+/** Those of this process. */
+export function serverCounts(): ServerCounts {
+  return countsOf((counter) => nodeCounts[counter]);
+}
+
+export function addCounts(a: ServerCounts, b: ServerCounts): ServerCounts {
+  return countsOf((counter) => a[counter] + b[counter]);
+}

@@ -2,6 +2,7 @@
 import { hostname } from "node:os";
 import { renewNode } from "../../pki/cluster.ts";
 import type { RevokedList } from "../../pki/revoked.ts";
+import type { TlsIdentity } from "../../transport/transport.ts";
 import type { GrantRegistry } from "../grants/grant-registry.ts";
 import type { Grants } from "../grants/grants.ts";
 import type { NodeLogger } from "../logger.ts";
@@ -21,6 +22,7 @@ export class CertificateWatch {
   readonly #grants: Grants;
   readonly #sessions: Sessions;
   readonly #registry: GrantRegistry;
+  readonly #useIdentity: (tls: TlsIdentity) => Promise<void>;
   readonly #logger: NodeLogger;
   #loggedProblem: string | null = null;
 
@@ -28,12 +30,13 @@ export class CertificateWatch {
     pkiDirectory: string,
     revoked: RevokedList,
     listener: NodeListener,
-    node: { grants: Grants; grantRegistry: GrantRegistry; sessions: Sessions },
+    node: { grants: Grants; grantRegistry: GrantRegistry; sessions: Sessions; useIdentity(tls: TlsIdentity): Promise<void> },
     logger: NodeLogger,
   ) {
     this.#grants = node.grants;
     this.#sessions = node.sessions;
     this.#registry = node.grantRegistry;
+    this.#useIdentity = (tls) => node.useIdentity(tls);
     this.#pkiDirectory = pkiDirectory;
     this.#revoked = revoked;
     this.#listener = listener;
@@ -56,7 +59,7 @@ export class CertificateWatch {
     const { problem } = this.#revoked;
     if (problem !== null && problem !== this.#loggedProblem) this.#logger.error({}, problem);
     this.#loggedProblem = problem;
-    this.#listener.closeRevoked();
+    this.#listener.closeRevoked(this.#revoked);
     this.#listener.closeEndedGrants();
     this.#grants.endSessions();
     this.#sessions.endAbandonedUploads((grant) => this.#grants.ending(grant) !== null);
@@ -67,7 +70,7 @@ export class CertificateWatch {
     try {
       const tls = await renewNode(this.#pkiDirectory, hostname());
       if (tls === null) return;
-      await this.#listener.listen(tls);
+      await this.#useIdentity(tls);
       this.#logger.info({}, "the node's certificate was renewed");
     } catch (error) {
       this.#logger.error({ err: error }, "the node's certificate could not be renewed; retrying in an hour");

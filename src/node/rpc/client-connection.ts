@@ -157,11 +157,11 @@ export class ClientConnection implements FrameHandler {
     return this.#chunks?.hasGreeted ?? this.#state.hasGreeted;
   }
 
-  /** Announces a membership change. A client that misses it learns of it at its next hello. */
+  /** Announces a change of the members or the chunk servers. A client that misses it learns of it at its next hello. */
   announceMembers(): void {
     const { services, greeted, frames, isClosed } = this.#state;
-    if (services.member === null || greeted === null || isClosed) return;
-    const news = { members: services.member.members(greeted.tenant.name), ttlMs: DISCOVER_TTL_MS };
+    if (greeted === null || isClosed) return;
+    const news = { members: services.member?.members(greeted.tenant.name) ?? [], ttlMs: DISCOVER_TTL_MS };
     frames?.call("discovered", news, LEASE_MS).catch(() => undefined);
   }
 

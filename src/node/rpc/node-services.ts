@@ -1,6 +1,6 @@
 /** The interface between the RPC layer and the rest of the node. StorageNode implements it. */
 import type { MaybePromise } from "../../maybe-promise.ts";
-import type { RequestOf } from "../../protocol/messages.ts";
+import type { ChunkServer, RequestOf } from "../../protocol/messages.ts";
 import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import type { ChunkServices } from "../chunk-server/chunk-connection.ts";
@@ -50,6 +50,8 @@ export interface NodeServices {
   /** Serves chunk-only connections; null outside a cluster. */
   readonly chunkServices: ChunkServices | null;
   readonly receipts: Receipts;
+  /** Those of all nodes. */
+  chunkServers(): ChunkServer[];
   /** Tells the chunk servers that a namespace of the tenant is gone. */
   readonly authority: { changed(tenant: string): void };
   /** null: no fabric. */

@@ -2,10 +2,12 @@
 
 import { existsSync, openSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { defaultServerCount } from "../../../src/cli/serve/chunk-servers.ts";
+import { machineSize } from "../../../src/process/system/machine-size.ts";
 import { ClusterPeers } from "../cluster/cluster-peers.ts";
 import type { TestHost } from "../cluster/test-network.ts";
-import { DeadlineError } from "../deadline.ts";
-import { freePort } from "../free-port.ts";
+import { DeadlineError, until } from "../deadline.ts";
+import { freePort, freePortRange } from "../free-port.ts";
 import { requireInvariants } from "../invariants.ts";
 import { KISEKI, onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, run, runOk } from "../run.ts";
@@ -18,6 +20,8 @@ const MORE_ARGS = (process.env.KISEKI_TEST_SERVE_ARGS ?? "").split(" ").filter((
  * Each node of a suite is one of a three-node cluster. Stopping, freezing and starting apply to all three, so they always affect the owner.
  */
 const IN_CLUSTER = process.env.KISEKI_TEST_CLUSTER === "1";
+/** A test gets chunk servers only if it asks for them, also on a machine that would have them by default. */
+const NO_SERVERS = defaultServerCount(machineSize()) === 0 ? [] : ["--chunk-servers", "0"];
 /** SIGTERM lets requests in flight finish. */
 const STOP_TIMEOUT_MS = 15_000;
 
@@ -51,6 +55,8 @@ export class TestNode implements AsyncDisposable {
   #process: Bun.Subprocess | null = null;
   #addr = "127.0.0.1:0";
   #peers: ClusterPeers | null = null;
+  /** Reserved for chunk servers, and kept over restarts. */
+  #serverPorts = { first: 0, count: 0 };
 
   private constructor(options: TestNodeOptions) {
     this.#directory = tempDirectory("node-");
@@ -80,6 +86,29 @@ export class TestNode implements AsyncDisposable {
     return this.#process.pid;
   }
 
+  /** The processes of its chunk servers, by index. */
+  get serverPids(): number[] {
+    const read = (path: string): string => {
+      try {
+        return readFileSync(path, "utf8");
+      } catch {
+        // The process has ended.
+        return "";
+      }
+    };
+    const pids: number[] = [];
+    for (const pid of read(`/proc/${this.pid}/task/${this.pid}/children`).split(" ")) {
+      const [, command, index] = read(`/proc/${pid}/cmdline`).split("\0");
+      if (command === "chunk-server") pids[Number(index)] = Number(pid);
+    }
+    return pids;
+  }
+
+  /** HOST:PORT of a chunk server. */
+  serverAddr(index: number): string {
+    return this.#addr.replace(/\d+$/, String(this.#serverPorts.first + index));
+  }
+
   /** The credentials file of a tenant, which is created the first time. */
   credentials(tenant: string): Promise<string> {
     let made = this.#credentials.get(tenant);
@@ -95,6 +124,7 @@ export class TestNode implements AsyncDisposable {
   async stop(signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
     const child = this.#process;
     if (child === null) return;
+    const servers = this.serverPids;
     child.kill(signal);
     const exited = this.#peers?.stop(signal, child.exited) ?? child.exited;
     const ended = await Promise.race([exited.then(() => true), Bun.sleep(STOP_TIMEOUT_MS).then(() => false)]);
@@ -103,6 +133,8 @@ export class TestNode implements AsyncDisposable {
       await child.exited;
     }
     this.#process = null;
+    // The kernel kills them after their parent. Until then they keep its disk busy.
+    await until(() => !servers.some(isRunning), "the chunk servers to end");
     if (!ended) throw new DeadlineError(`kiseki serve did not end after ${signal}`);
   }
 
@@ -134,7 +166,7 @@ export class TestNode implements AsyncDisposable {
   }
 
   get #pids(): number[] {
-    return [this.pid, ...(this.#peers?.pids ?? [])];
+    return [this.pid, ...this.serverPids.flat(), ...(this.#peers?.pids ?? [])];
   }
 
   /** Stops it, and gives the result of `kiseki serve --verify`. A cluster is verified while it still runs. */
@@ -154,12 +186,23 @@ export class TestNode implements AsyncDisposable {
     await this.kill();
   }
 
+  /** The default ports of chunk servers may be another test's. */
+  async #serverArgs(args: readonly string[]): Promise<string[]> {
+    if (!args.includes("--chunk-servers")) return this.binary === KISEKI ? NO_SERVERS : [];
+    // Each has a second port for tcp-direct.
+    const count = 2 * Number(args[args.lastIndexOf("--chunk-servers") + 1]);
+    if (count === 0 || args.includes("--chunk-server-port")) return [];
+    if (count > this.#serverPorts.count) this.#serverPorts = { first: await freePortRange(count), count };
+    return ["--chunk-server-port", String(this.#serverPorts.first)];
+  }
+
   async #start(more: readonly string[] = []): Promise<void> {
     await this.#peers?.start(this.#options.env);
     // A port that the kernel chose could go to another process during a restart.
     if (this.#addr === "127.0.0.1:0") this.#addr = `127.0.0.1:${await freePort()}`;
     const listen = join(this.dataDir, "listen");
     rmSync(listen, { force: true });
+    const own = [...MORE_ARGS, ...(this.#options.args ?? []), ...more];
     const args = [
       "serve",
       "--data-dir",
@@ -167,9 +210,8 @@ export class TestNode implements AsyncDisposable {
       "--listen",
       this.#addr,
       ...(this.#peers === null ? [] : ["--cluster", this.#peers.file, "--node-id", "a"]),
-      ...MORE_ARGS,
-      ...(this.#options.args ?? []),
-      ...more,
+      ...own,
+      ...(await this.#serverArgs(own)),
     ];
     const log = openSync(this.logFile, "a");
     const { openFiles, host } = this.#options;
@@ -194,5 +236,14 @@ export class TestNode implements AsyncDisposable {
       }
       await Bun.sleep(START_POLL_MS);
     }
+  }
+}
+
+/** False for a zombie, which an init process in a container may never reap. */
+export function isRunning(pid: number): boolean {
+  try {
+    return !/^State:\s+[ZX]/m.test(readFileSync(`/proc/${pid}/status`, "utf8"));
+  } catch {
+    return false;
   }
 }

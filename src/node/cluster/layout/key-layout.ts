@@ -5,6 +5,7 @@
  *     node/<node>                     its address, while the node is live
  *     process/<node>                  identifies its locked data directory, while the node is live: see node-id.ts
  *     fabrics/<node>                  its fabrics, while the node is live
+ *     servers/<node>                  its chunk servers, while the node is live: see published-servers.ts
  *     store/<node>                    STORE_OK, or why it cannot reach the chunk store, while the node is live
  *     problem/<node>                  why it refuses to serve, delete or back up: see recovery/etcd-witness.ts
  *     member/<node>                   its address, until the node is removed

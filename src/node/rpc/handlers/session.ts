@@ -30,7 +30,7 @@ export function sessionHandlers(connection: ConnectionState): Pick<HandlerTable,
       await services.sessions.end(connection.session);
       return DONE;
     },
-    chunkServers: () => ({ response: { servers: (services.member?.addresses ?? []).map((address) => ({ address, takesUploads: true })) } }),
+    chunkServers: () => ({ response: { servers: services.chunkServers() } }),
     discover: () => {
       const { rdma, member, cluster } = services;
       const members = member?.members(connection.tenant.name) ?? [];

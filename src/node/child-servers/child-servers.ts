@@ -1,0 +1,177 @@
+/**
+ * A node's chunk servers in child processes. They are processes because the runtime has one thread for all HTTP requests of a process.
+ *
+ *   supervised-server.ts  the node's side of one server
+ *   child-server.ts       the server's side; child-connection.ts is one of its connections, and served-store.ts opens its store
+ *   messages.ts           the calls between the two, which channel.ts carries
+ *   child-process.ts      starts a server as a process of this binary. The simulator starts them in its own process instead
+ *
+ * A server is no member of the cluster. It gets the node's TLS identity and the store's settings, and neither the CA's key nor etcd's.
+ */
+import type { RevokedList } from "../../pki/revoked.ts";
+import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
+import type { TlsIdentity } from "../../transport/transport.ts";
+import type { AuditLog } from "../audit/audit-log.ts";
+import type { NodeAuthority } from "../chunk-server/node-authority.ts";
+import { readPlace } from "../chunks/place-file.ts";
+import type { ClusterMember } from "../cluster/cluster-member.ts";
+import type { DataDirectory } from "../datadir/data-directory.ts";
+import type { NodeLogger } from "../logger.ts";
+import { waitAtMost } from "../wait-at-most.ts";
+import { SERVER_DRAIN_MS } from "./child-server.ts";
+import type { ServedStore, ServerSettings } from "./messages.ts";
+import { type StartedServer, SupervisedServer } from "./supervised-server.ts";
+
+const CHECK_MS = 1_000;
+/** Unless the servers are required, the node starts without those that take longer. */
+const START_WAIT_MS = 5_000;
+/** A server has this long, after its drain, to close its store and its fabrics. */
+const CLOSE_MS = 3_000;
+
+export interface ChildServerOptions {
+  /** One for each server. 0: any free port. */
+  readonly ports: readonly number[];
+  /** The same for the transport tcp-direct. Default: any. */
+  readonly tcpDirectPorts?: readonly number[];
+  /** The node fails to start if a server does. Otherwise a server whose port is taken uses another. */
+  readonly isRequired: boolean;
+  readonly start: (index: number) => StartedServer;
+  readonly logsDebug?: boolean;
+}
+
+interface NodeParts extends Pick<ServerSettings, "cluster" | "host" | "fabrics" | "descriptors"> {
+  readonly directory: DataDirectory;
+  /** null outside a cluster. */
+  readonly member: Pick<ClusterMember, "file" | "node" | "leaseMs"> | null;
+  readonly authority: Pick<NodeAuthority, "open">;
+  readonly revoked: RevokedList;
+  readonly audit: AuditLog;
+  readonly logger: NodeLogger;
+  /** Called when `listed` has changed. */
+  readonly onChange: () => void;
+}
+
+/** A server that has a port. It stays listed while it restarts, so that it keeps its share of the chunks. */
+export interface ListedServer {
+  readonly port: number;
+  readonly isUp: boolean;
+}
+
+export class ChildServers {
+  /** False if the chunks are on the node's own disk, which only the node writes. */
+  readonly takesUploads: boolean;
+  readonly #options: ChildServerOptions;
+  readonly #parts: NodeParts;
+  readonly #servers: SupervisedServer[];
+  #tls: TlsIdentity;
+  #announcedChanges: number;
+  #hadLease = false;
+  #timer: ReturnType<typeof setInterval> | undefined;
+
+  constructor(options: ChildServerOptions, parts: NodeParts, tls: TlsIdentity) {
+    this.#options = options;
+    this.#parts = parts;
+    this.#tls = tls;
+    const { authority, revoked, audit, onChange } = parts;
+    const stores = options.ports.map((_, index) => storeOf(parts, index));
+    this.takesUploads = stores.every(({ kind }) => kind !== "own disk");
+    this.#announcedChanges = revoked.changes;
+    revoked.onChange = () => queueMicrotask(() => this.#announceRevocations());
+    this.#servers = stores.map(
+      (store, index) =>
+        new SupervisedServer({
+          start: () => options.start(index),
+          settings: (lastPort) => this.#settings(index, store, lastPort),
+          authority: () => authority.open(),
+          revoked,
+          catchUp: () => {
+            revoked.refresh();
+            this.#announceRevocations();
+          },
+          audit,
+          logger: withFields(parts.logger, { chunkServer: index }),
+          onChange,
+        }),
+    );
+  }
+
+  #settings(index: number, store: ServedStore, lastPort: number | null): ServerSettings {
+    const { ports, tcpDirectPorts, isRequired, logsDebug = false } = this.#options;
+    const { cluster, directory, host, fabrics, descriptors } = this.#parts;
+    const wanted = ports[index] ?? 0;
+    const others = isRequired && wanted !== 0 ? [] : [lastPort ?? 0, 0];
+    return {
+      cluster,
+      dataDir: directory.path,
+      store,
+      host,
+      ports: [...new Set(wanted === 0 ? others : [wanted, ...others])],
+      tls: this.#tls,
+      fabrics: fabrics.map((fabric) => (fabric.name === TCP_DIRECT ? { ...fabric, port: tcpDirectPorts?.[index] ?? 0 } : fabric)),
+      descriptors,
+      logsDebug,
+    };
+  }
+
+  /** @throws Error, one line, if a required server does not start. Call `stop` then too */
+  async start(): Promise<void> {
+    this.#timer = setInterval(() => this.#check(), CHECK_MS);
+    const started = this.#servers.map(async (server, index) => {
+      const failure = await server.start();
+      if (failure !== null && this.#options.isRequired) throw new Error(`chunk server ${index} ${failure}; ${remedyFor(failure)}`);
+    });
+    await (this.#options.isRequired ? Promise.all(started) : waitAtMost(Promise.all(started), START_WAIT_MS));
+  }
+
+  get listed(): ListedServer[] {
+    return this.#servers.flatMap(({ port, pid }) => (port === null ? [] : [{ port, isUp: pid !== null }]));
+  }
+
+  #check(): void {
+    const hasLease = (this.#parts.member?.leaseMs ?? 1) > 0;
+    for (const server of this.#servers) {
+      server.check();
+      // They have refused the requests of grants since the lease's end.
+      if (this.#hadLease && !hasLease) server.tell("closeGrants", "the node is cut off from etcd");
+    }
+    this.#hadLease = hasLease;
+  }
+
+  #announceRevocations(): void {
+    const { changes } = this.#parts.revoked;
+    if (changes === this.#announcedChanges) return;
+    this.#announcedChanges = changes;
+    for (const server of this.#servers) server.announceRevocations();
+  }
+
+  closeTenant(tenant: string, reason: string): void {
+    for (const server of this.#servers) server.tell("closeTenant", tenant, reason);
+  }
+
+  useIdentity(tls: TlsIdentity): void {
+    this.#tls = tls;
+    for (const server of this.#servers) server.tell("useIdentity", tls);
+  }
+
+  /** The servers ask the node questions until this resolves. */
+  async stop(): Promise<void> {
+    clearInterval(this.#timer);
+    await Promise.all(this.#servers.map((server) => server.stop(SERVER_DRAIN_MS + CLOSE_MS)));
+  }
+}
+
+function storeOf({ directory, member }: NodeParts, index: number): ServedStore {
+  const place = readPlace(directory.chunksPlace);
+  if (place !== null) return { kind: "objects", place };
+  // No node's name has a plus sign.
+  return member === null ? { kind: "own disk" } : { kind: "shared", path: member.file.chunks, writer: `${member.node}+${index}` };
+}
+
+function remedyFor(failure: string): string {
+  return failure.startsWith("cannot listen") ? "give another --chunk-server-port" : "give --chunk-servers 0 to serve without them";
+}
+
+function withFields(logger: NodeLogger, own: object): NodeLogger {
+  const at = (level: keyof NodeLogger) => (fields: object, message: string) => logger[level]({ ...own, ...fields }, message);
+  return { debug: at("debug"), info: at("info"), warn: at("warn"), error: at("error") };
+}

@@ -1,0 +1,72 @@
+/** The calls between a node and a chunk server in a child process (channel.ts). */
+import type { OperationSnapshot } from "../../metrics/operation-times.ts";
+import type { TlsIdentity } from "../../transport/transport.ts";
+import type { AuditEvent } from "../audit/audit-log.ts";
+import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
+import type { StoredPlace } from "../chunks/place-file.ts";
+import type { DescriptorBudget } from "../datadir/descriptors.ts";
+import type { ProviderStart } from "../fabric/messages.ts";
+import type { NodeLogger } from "../logger.ts";
+import type { ServerCounts } from "../monitoring/node-counts.ts";
+
+/** The location of the node's chunks. */
+export type ServedStore =
+  | { readonly kind: "objects"; readonly place: StoredPlace }
+  /** `writer` names the server's own directory for partly written chunks. */
+  | { readonly kind: "shared"; readonly path: string; readonly writer: string }
+  | { readonly kind: "own disk" };
+
+/** All that a chunk server knows of its node. `tls` is the node's identity, without the CA's key. */
+export interface ServerSettings {
+  readonly cluster: string;
+  readonly dataDir: string;
+  readonly store: ServedStore;
+  readonly host: string;
+  /** It listens on the first of these that is free. 0: any port. */
+  readonly ports: readonly number[];
+  readonly tls: TlsIdentity;
+  readonly fabrics: readonly ProviderStart[];
+  readonly descriptors: DescriptorBudget | undefined;
+  readonly logsDebug: boolean;
+}
+
+/** The totals since the server's start. */
+export interface ServerTotals {
+  readonly counts: ServerCounts;
+  readonly objectRequests: Readonly<Record<string, OperationSnapshot>>;
+  readonly cpuSeconds: number;
+}
+
+export interface ServerReport extends ServerTotals {
+  readonly connections: number;
+  readonly inFlight: number;
+  readonly residentBytes: number;
+}
+
+/** The node calls these. */
+export interface ServerCalls {
+  /** @returns its port, or null if all of them are taken */
+  start(settings: ServerSettings): Promise<number | null>;
+  report(): ServerReport;
+  /** See ChunkAuthority.watch. */
+  factsChanged(): void;
+  /** `horizonMs`: see RevokedList. */
+  revoked(serials: readonly string[], horizonMs: number): void;
+  closeTenant(tenant: string, reason: string): void;
+  closeGrants(reason: string): void;
+  useIdentity(tls: TlsIdentity): void;
+  /** Drains the requests in flight. The node then ends the process. */
+  stop(): Promise<void>;
+}
+
+/** The functions of ChunkAuthority that a server relays. */
+export type Questions = Omit<ChunkAuthority, "watch" | "close">;
+
+/** The chunk server calls these. */
+export interface NodeCalls extends Questions {
+  /** Returns whether the certificate is revoked. Its later revocation is announced until `unwatchPeer`. */
+  watchPeer(serial: string): boolean;
+  unwatchPeer(serial: string): void;
+  audit(event: AuditEvent): void;
+  log(level: keyof NodeLogger, fields: object, message: string): void;
+}

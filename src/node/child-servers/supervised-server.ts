@@ -1,0 +1,228 @@
+/** The node's side of one chunk server: starts it, responds to its questions, and replaces it when it dies or stops responding. */
+import { messageOf } from "../../message-of.ts";
+import { mergeOperations } from "../../metrics/operation-times.ts";
+import type { RevokedList } from "../../pki/revoked.ts";
+import type { AuditLog } from "../audit/audit-log.ts";
+import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
+import type { NodeLogger } from "../logger.ts";
+import { addCounts, NO_SERVER_COUNTS } from "../monitoring/node-counts.ts";
+import { waitAtMost } from "../wait-at-most.ts";
+import { Calls, type Channel } from "./channel.ts";
+import type { NodeCalls, ServerCalls, ServerReport, ServerSettings, ServerTotals } from "./messages.ts";
+
+/** A server that has missed this many checks in a row is replaced. They are counted, not timed, so that a frozen node blames no server. */
+const MISSED_CHECKS_MAX = 10;
+/** The same before its first response, when all servers start at once. */
+const MISSED_AT_START_MAX = 60;
+/** The pause before a restart doubles from the first to the longest, and starts over after a run of STABLE_MS. */
+const RESTART_FIRST_MS = 100;
+const RESTART_MAX_MS = 30_000;
+const STABLE_MS = 60_000;
+/** A process in uninterruptible sleep survives SIGKILL. */
+const KILL_WAIT_MS = 2_000;
+
+export interface StartedServer {
+  readonly pid: number;
+  readonly channel: Channel;
+  /** Resolves with the cause, such as "exited with 1". */
+  readonly exited: Promise<string>;
+  /** Ends it at once, like SIGKILL. */
+  kill(): void;
+}
+
+export interface SupervisedParts {
+  readonly start: () => StartedServer;
+  /** `lastPort`: that of its previous run, or null. */
+  readonly settings: (lastPort: number | null) => ServerSettings;
+  readonly authority: () => ChunkAuthority;
+  readonly revoked: Pick<RevokedList, "has" | "horizonMs">;
+  /** Announces new revocations to all servers. */
+  readonly catchUp: () => void;
+  readonly audit: Pick<AuditLog, "write">;
+  readonly logger: NodeLogger;
+  /** It has started listening, or has ended. */
+  readonly onChange: () => void;
+}
+
+/** One process. */
+interface Run {
+  readonly process: StartedServer;
+  readonly calls: Calls<ServerCalls, NodeCalls>;
+  /** The number of connections of each certificate. */
+  readonly peers: Map<string, number>;
+  report: ServerReport | null;
+  missedChecks: number;
+  isListening: boolean;
+  /** Why the node has killed it. */
+  failure: string | null;
+}
+
+export class SupervisedServer {
+  /** null until it has listened once. */
+  port: number | null = null;
+  restarts = 0;
+  /** Why its last run has ended. */
+  failure: string | null = null;
+  readonly #parts: SupervisedParts;
+  readonly #firstStart = Promise.withResolvers<string | null>();
+  readonly #stopping = Promise.withResolvers<void>();
+  #isStopping = false;
+  #run: Run | null = null;
+  /** The totals of its earlier runs. */
+  #earlier: ServerTotals = { counts: NO_SERVER_COUNTS, objectRequests: {}, cpuSeconds: 0 };
+
+  constructor(parts: SupervisedParts) {
+    this.#parts = parts;
+  }
+
+  /** Resolves with null when it listens, or with the reason why its first run has failed. It is restarted until `stop`. */
+  start(): Promise<string | null> {
+    void this.#supervise();
+    return this.#firstStart.promise;
+  }
+
+  /** null unless it is listening. */
+  get pid(): number | null {
+    return this.#run?.isListening === true ? this.#run.process.pid : null;
+  }
+
+  /** As of the last check. The totals include earlier runs. */
+  get report(): ServerReport {
+    const now = this.#run?.report;
+    return now == null ? { ...this.#earlier, connections: 0, inFlight: 0, residentBytes: 0 } : { ...now, ...addTotals(this.#earlier, now) };
+  }
+
+  tell<Name extends keyof ServerCalls>(name: Name, ...args: Parameters<ServerCalls[Name]>): void {
+    this.#run?.calls.tell(name, ...args);
+  }
+
+  announceRevocations(): void {
+    const { revoked } = this.#parts;
+    const serials = [...(this.#run?.peers.keys() ?? [])].filter((serial) => revoked.has(serial));
+    this.tell("revoked", serials, revoked.horizonMs);
+  }
+
+  /** Call regularly. */
+  check(): void {
+    const run = this.#run;
+    if (run === null) return;
+    if (++run.missedChecks > (run.report === null ? MISSED_AT_START_MAX : MISSED_CHECKS_MAX)) kill(run, "has stopped responding");
+    else if (run.missedChecks === 1) void this.refresh();
+  }
+
+  /** Resolves when `report` is current, or the process has ended. */
+  async refresh(): Promise<void> {
+    const run = this.#run;
+    const report = await run?.calls.call("report").catch(() => null);
+    if (run !== null && report != null) [run.report, run.missedChecks] = [report, 0];
+  }
+
+  async #supervise(): Promise<void> {
+    const { logger, onChange } = this.#parts;
+    for (let pauseMs = RESTART_FIRST_MS; !this.#isStopping; pauseMs = Math.min(2 * pauseMs, RESTART_MAX_MS)) {
+      const startedMs = performance.now();
+      this.failure = await this.#runOnce().catch((error: unknown) => `cannot start: ${messageOf(error)}`);
+      this.#firstStart.resolve(this.failure);
+      if (performance.now() - startedMs > STABLE_MS) pauseMs = RESTART_FIRST_MS;
+      if (!this.#isStopping) onChange();
+      // A signal to the whole process group may reach the server first.
+      await waitAtMost(this.#stopping.promise, RESTART_FIRST_MS);
+      if (this.#isStopping) return;
+      logger.warn({ reason: this.failure, pauseMs }, "a chunk server has ended, and is restarted");
+      await waitAtMost(this.#stopping.promise, pauseMs - RESTART_FIRST_MS);
+      this.restarts++;
+    }
+  }
+
+  /** Resolves with the reason when the process has ended. @throws the system's error */
+  async #runOnce(): Promise<string> {
+    const process = this.#parts.start();
+    const authority = this.#parts.authority();
+    const peers = new Map<string, number>();
+    const calls = new Calls<ServerCalls, NodeCalls>(process.channel, this.#responses(authority, peers));
+    const run: Run = { process, calls, peers, report: null, missedChecks: 0, isListening: false, failure: null };
+    this.#run = run;
+    authority.watch(() => calls.tell("factsChanged"));
+    this.announceRevocations();
+    void this.#listen(run);
+    const cause = await process.exited;
+    const failure = run.failure ?? cause;
+    this.#run = null;
+    calls.close();
+    authority.close();
+    if (run.report !== null) this.#earlier = addTotals(this.#earlier, run.report);
+    return failure;
+  }
+
+  async #listen(run: Run): Promise<void> {
+    const { logger, onChange } = this.#parts;
+    const settings = this.#parts.settings(this.port);
+    const [wanted] = settings.ports;
+    try {
+      const port = await run.calls.call("start", settings);
+      if (port === null) return kill(run, `cannot listen: port ${wanted} is in use`);
+      if (wanted !== 0 && port !== wanted) logger.warn({ wanted, port }, "the port of a chunk server is in use, so it has taken another");
+      logger.info({ port, serverPid: run.process.pid }, "a chunk server is listening");
+      // A renewal during its start has found no listener.
+      const { tls } = this.#parts.settings(port);
+      if (tls !== settings.tls) run.calls.tell("useIdentity", tls);
+      [this.port, run.isListening] = [port, true];
+      this.#firstStart.resolve(null);
+      onChange();
+      await this.refresh();
+    } catch (error) {
+      kill(run, `cannot start: ${messageOf(error)}`);
+    }
+  }
+
+  #responses(authority: ChunkAuthority, peers: Map<string, number>): NodeCalls {
+    const { revoked, catchUp, audit, logger } = this.#parts;
+    return {
+      ...authority,
+      facts: (tenant) => {
+        // This process may have been frozen since its last look at the revocations.
+        catchUp();
+        return authority.facts(tenant);
+      },
+      watchPeer: (serial) => {
+        peers.set(serial, (peers.get(serial) ?? 0) + 1);
+        return revoked.has(serial);
+      },
+      unwatchPeer: (serial) => {
+        const left = (peers.get(serial) ?? 0) - 1;
+        if (left > 0) peers.set(serial, left);
+        else peers.delete(serial);
+      },
+      audit: (event) => audit.write(event),
+      log: (level, fields, message) => logger[level](fields, message),
+    };
+  }
+
+  /** Gives the server `drainMs` for its requests in flight, and ends it. */
+  async stop(drainMs: number): Promise<void> {
+    this.#isStopping = true;
+    this.#stopping.resolve();
+    const run = this.#run;
+    if (run === null) return;
+    if (run.isListening)
+      await waitAtMost(
+        run.calls.call("stop").catch(() => undefined),
+        drainMs,
+      );
+    run.process.kill();
+    await waitAtMost(run.process.exited, KILL_WAIT_MS);
+  }
+}
+
+function kill(run: Run, failure: string): void {
+  run.failure ??= failure;
+  run.process.kill();
+}
+
+function addTotals(a: ServerTotals, b: ServerTotals): ServerTotals {
+  return {
+    counts: addCounts(a.counts, b.counts),
+    objectRequests: mergeOperations([a.objectRequests, b.objectRequests]),
+    cpuSeconds: a.cpuSeconds + b.cpuSeconds,
+  };
+}
