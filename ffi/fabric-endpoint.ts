@@ -1,7 +1,7 @@
 /**
  * The common interface of libfabric (libfabric/rdm-endpoint.ts) and ibverbs (ibverbs/rc-endpoint.ts) endpoints, which carry chunk bodies.
- * The target registers memory, and sends its name and key out of band. The initiator inserts that name and returns its own, which the
- * target accepts. The initiator then starts RMA reads and writes, and polls for their completions.
+ * The target registers memory, creates a link for each initiator, and sends the link's name and the key out of band. The initiator inserts
+ * that name and returns its own, which the link accepts. The initiator then starts RMA reads and writes, and polls for their completions.
  */
 import type { Pointer } from "bun:ffi";
 import type { MappedMemory } from "./libc/memory.ts";
@@ -36,10 +36,23 @@ export interface InsertedPeer {
   readonly name: Uint8Array;
 }
 
+/** One initiator's access to a target's memory. */
+export interface TargetLink {
+  /** The name to pass to the initiator's insert(). */
+  readonly name: Uint8Array;
+  /** Admits the initiator whose insert() returned this name. @throws Error */
+  accept(name: Uint8Array): void | Promise<void>;
+  /**
+   * Serves a read of `bytes.length` at `offset` of the registered memory from `bytes`, which saves copying them there. They are not used
+   * after the returned function is called.
+   */
+  lend?(offset: number, bytes: Uint8Array): () => void;
+  /** Ends the initiator's access, also of operations in flight. Absent: only closing the endpoint does. @throws Error */
+  revoke?(): void;
+}
+
 export interface FabricEndpoint {
   readonly device: FabricDevice;
-  /** The name to pass to the initiator's insert(). May be empty for an initiator. */
-  readonly name: Uint8Array;
   /** Readable when there may be completions. null: there is no descriptor, so busy-poll. */
   readonly waitFd: number | null;
   /** Remote operations progress without the target calling poll(). */
@@ -48,8 +61,8 @@ export interface FabricEndpoint {
   insert(name: Uint8Array): InsertedPeer;
   /** Initiator: removes a target, and ends its operations in flight. */
   remove(peer: bigint): void;
-  /** Target: admits the initiator whose insert() returned this name. @throws Error */
-  accept(name: Uint8Array): void | Promise<void>;
+  /** Target: access to its registered memory for one more initiator. `nodeIp`: that one's end of the TLS connection. @throws Error */
+  link(nodeIp: string | null): TargetLink;
   /** For this endpoint's own operations ("local"), or for peers' ("remote"). @throws Error; PinningError where RLIMIT_MEMLOCK is too low */
   register(memory: FixedMemory, use: "local" | "remote"): MemoryRegion;
   /**
@@ -71,14 +84,9 @@ export interface FabricEndpoint {
 type EitherRole = "device" | "waitFd" | "register" | "poll" | "mayWait" | "close";
 
 /** The client's end. */
-export interface TargetEndpoint extends Pick<FabricEndpoint, EitherRole | "name" | "isPassive" | "accept"> {
+export interface TargetEndpoint extends Pick<FabricEndpoint, EitherRole | "isPassive" | "link"> {
   /** Its memory changes only during poll(), so the thread can use received bytes in place. */
   readonly writesOnlyInPoll?: boolean;
-  /**
-   * Serves a read of `bytes.length` at `offset` of the registered memory from `bytes`, which saves copying them there. They are not used
-   * after the returned function is called.
-   */
-  lend?(offset: number, bytes: Uint8Array): () => void;
 }
 
 /** The bytes of an open file, from a position on. */

@@ -1,5 +1,5 @@
 /**
- * An endpoint made of reliable connected (RC) queue pairs: a target has one, and an initiator one for each target. One thread owns it.
+ * An endpoint made of reliable connected (RC) queue pairs: one for each peer. One thread owns it.
  *
  * The target's adapter serves RDMA reads and writes without its CPU. The initiator follows each write with a read of its last bytes. A
  * write's completion only means that the target's adapter has the data, and the read cannot overtake it on the way to memory (InfiniBand
@@ -17,6 +17,7 @@ import {
   type MemoryRegion,
   type OnCompletion,
   PinningError,
+  type TargetLink,
 } from "../fabric-endpoint.ts";
 import { setNonBlocking } from "../libc/libc.ts";
 import { MappedMemory } from "../libc/memory.ts";
@@ -72,7 +73,6 @@ export interface RcOptions {
 
 export class RcEndpoint implements FabricEndpoint {
   readonly device: FabricDevice;
-  readonly name: Uint8Array = new Uint8Array();
   readonly waitFd: number | null = null;
   readonly isPassive: boolean;
   readonly #lib: Ibverbs;
@@ -92,8 +92,8 @@ export class RcEndpoint implements FabricEndpoint {
   readonly #peers = new Map<bigint, Peer>();
   readonly #leaving = new Set<Peer>();
   readonly #running = new Map<number, Operation>();
-  /** A target's only queue pair. */
-  readonly #own: QueuePair | null = null;
+  /** A target's queue pairs. */
+  readonly #links = new Set<QueuePair>();
   #lastPeer = 0n;
   /** Completions that mayWait() found. */
   #found = 0;
@@ -115,12 +115,7 @@ export class RcEndpoint implements FabricEndpoint {
       this.#cq = this.#keep(lib.create("ibv_create_cq", this.#context, capacity, null, this.#channel, 0), "ibv_destroy_cq");
       this.#path = lib.dataPath(this.#context);
       this.#flushed = this.register(this.#flushedInto, "local");
-      if (role === "target") {
-        // Remote access must be granted on both the queue pair and the memory region.
-        const access = layout.IBV_ACCESS_REMOTE_READ | layout.IBV_ACCESS_REMOTE_WRITE;
-        this.#own = new QueuePair(lib, this.#port, { pd: this.#pd, cq: this.#cq, requests: 1, access });
-        this.name = encodeName(this.#own.name);
-      } else this.waitFd = fd;
+      if (role === "initiator") this.waitFd = fd;
     } catch (error) {
       try {
         this.#end();
@@ -190,10 +185,23 @@ export class RcEndpoint implements FabricEndpoint {
     peer.queuePair.breakOff();
   }
 
-  accept(name: Uint8Array): void {
+  link(): TargetLink {
     this.#requireOpen();
-    if (this.#own === null) throw new Error("an initiator endpoint cannot expose memory");
-    this.#own.readyToReceive(decodeName(name));
+    if (!this.isPassive) throw new Error("an initiator endpoint cannot expose memory");
+    // Remote access must be granted on both the queue pair and the memory region.
+    const access = layout.IBV_ACCESS_REMOTE_READ | layout.IBV_ACCESS_REMOTE_WRITE;
+    const queuePair = new QueuePair(this.#lib, this.#port, { pd: this.#pd, cq: this.#cq, requests: 1, access });
+    this.#links.add(queuePair);
+    return {
+      name: encodeName(queuePair.name),
+      accept: (name) => {
+        if (!this.#links.has(queuePair)) throw new Error("the link is closed");
+        queuePair.readyToReceive(decodeName(name));
+      },
+      revoke: () => {
+        if (this.#links.delete(queuePair)) queuePair.close();
+      },
+    };
   }
 
   register(memory: FixedMemory, use: "local" | "remote"): MemoryRegion {
@@ -343,7 +351,7 @@ export class RcEndpoint implements FabricEndpoint {
   #end(): void {
     this.#closed = true;
     const queuePairs = [...this.#peers.values(), ...this.#leaving].map(({ queuePair }) => queuePair);
-    if (this.#own !== null) queuePairs.push(this.#own);
+    for (const queuePair of this.#links) queuePairs.push(queuePair);
     const steps = [...queuePairs.map((queuePair) => (): void => queuePair.close()), ...this.#regions, ...this.#undo.splice(0).reverse()];
     let failure: unknown = null;
     for (const step of steps) {
@@ -355,6 +363,7 @@ export class RcEndpoint implements FabricEndpoint {
     }
     this.#peers.clear();
     this.#leaving.clear();
+    this.#links.clear();
     this.#running.clear();
     this.#post.close();
     this.#completions.close();

@@ -15,6 +15,7 @@ import {
   type MemoryRegion,
   type OnCompletion,
   PinningError,
+  type TargetLink,
 } from "../fabric-endpoint.ts";
 import { asPointer } from "../libc/libc.ts";
 import { MappedMemory } from "../libc/memory.ts";
@@ -166,6 +167,9 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
   readonly #readBackRegion: MemoryRegion | null;
   /** By operation, until the read has started. */
   readonly #readBacks = new Map<number, ReadBack>();
+  /** By name. A client's endpoint may come over two connections at once, and providers differ in how they treat a duplicate. */
+  readonly #inserted = new Map<string, bigint>();
+  readonly #peers = new Map<bigint, { readonly name: string; uses: number }>();
   #closed = false;
 
   /** @throws FabricError; Error when the provider is not there */
@@ -279,6 +283,16 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
   /** @throws FabricError */
   insert(name: Uint8Array): InsertedPeer {
     this.#requireOpen();
+    const hex = name.toHex();
+    const peer = this.#inserted.get(hex) ?? this.#insertAddress(name);
+    const entry = this.#peers.get(peer) ?? { name: hex, uses: 0 };
+    entry.uses++;
+    this.#peers.set(peer, entry);
+    this.#inserted.set(entry.name, peer);
+    return { peer, name: NO_NAME };
+  }
+
+  #insertAddress(name: Uint8Array): bigint {
     const insert = this.#lib.inline("fi_av_insert", this.#av, layout.fid_av.ops, layout.fi_ops_av.insert);
     const address = new BigUint64Array([layout.FI_ADDR_UNSPEC]);
     // Pad the name: the provider reads its full address length.
@@ -286,17 +300,22 @@ export class RdmEndpoint implements FabricEndpoint, Disposable {
     padded.set(name);
     const count = insert(this.#av, padded, 1, ptr(address), 0, null);
     if (count !== 1) throw count < 0 ? this.#lib.error("fi_av_insert", count) : new Error("fi_av_insert: not an address of this fabric");
-    return { peer: address[0] as bigint, name: NO_NAME };
+    return address[0] as bigint;
   }
 
   /** The endpoint is connectionless, so any peer with the key has access. */
-  accept(_name: Uint8Array): void {
+  link(): TargetLink {
     this.#requireOpen();
+    return { name: this.name, accept: () => undefined };
   }
 
-  /** Its connections are closed, where the provider has any. */
+  /** Undoes one insert(). The last closes its connections, where the provider has any. */
   remove(peer: bigint): void {
     this.#requireOpen();
+    const entry = this.#peers.get(peer);
+    if (entry === undefined || --entry.uses > 0) return;
+    this.#peers.delete(peer);
+    this.#inserted.delete(entry.name);
     for (const readBack of this.#readBacks.values()) readBack.isOrphan ||= readBack.peer === peer;
     const remove = this.#lib.inline("fi_av_remove", this.#av, layout.fid_av.ops, layout.fi_ops_av.remove);
     const status = remove(this.#av, new BigUint64Array([peer]), 1, 0);

@@ -1,77 +1,71 @@
-/** Opens and closes the client's end of a fabric for RdmaPath: an endpoint, and the memory slots that it exposes to the node. */
-import { type MemoryRegion, PinningError, type TargetEndpoint } from "../../ffi/fabric-endpoint.ts";
-import { MappedMemory } from "../../ffi/libc/memory.ts";
-import { MAC_KEY_BYTES, SEALED_CHUNK_MAX_BYTES } from "../protocol/limits.ts";
-import type { Pumped } from "../transport/rdma/fabric-pump.ts";
+/** One life of an RdmaPath over one route, and the handshake that opens it. */
+import { BodyMac } from "../protocol/fabric/body-mac.ts";
+import { KIB, MAC_KEY_BYTES } from "../protocol/limits.ts";
+import type { NodeClient } from "../transport/rpc-client/node-client.ts";
 import type { FabricCandidate } from "./fabric-candidates.ts";
+import type { FabricLink, ThreadFabric } from "./thread-fabric.ts";
 
-/** Space for one encrypted chunk, in whole pages. */
-export const SLOT_BYTES = Math.ceil(SEALED_CHUNK_MAX_BYTES / 4_096) * 4_096;
+/** Timeout of each step. */
+export const HANDSHAKE_MS = 3_000;
+const PROBE_BYTES = 64 * KIB;
 
-export interface OpenPath extends Pumped {
+export interface OpenPath {
+  readonly link: FabricLink;
   readonly candidate: FabricCandidate;
-  readonly endpoint: TargetEndpoint;
-  readonly memory: MappedMemory;
-  readonly region: MemoryRegion;
+  /** Among the candidates that the server's offers gave. */
+  readonly position: number;
+  readonly isLast: boolean;
+  /** All of the thread's slots. */
+  readonly memory: Uint8Array;
   readonly macKey: Uint8Array;
-  /** Offsets of the free slots. */
-  readonly free: number[];
   counter: number;
-  inUse: number;
-  /** It is out of use, but still polled until it is closed. */
-  isRetired: boolean;
-  /** Aborted when the path is dropped, so that its requests fall back to TLS at once. */
-  readonly gone: AbortController;
-  quarantined: number;
+  /** "leaving": it takes no new transfers. */
+  state: "opening" | "open" | "leaving" | "closed";
+  readonly dropped: PromiseWithResolvers<void>;
 }
 
-/**
- * Registers slot memory with an endpoint, and takes ownership of the endpoint.
- * @param slots the wanted number. If fewer can be pinned, that is logged @throws Error, after closing the endpoint, if none can
- */
-export function openPath(endpoint: TargetEndpoint, candidate: FabricCandidate, slots: number, log: (message: string) => void): OpenPath {
-  try {
-    const { memory, region, pinned } = offer(endpoint, slots);
-    if (pinned < slots) log(`${pinned} of ${slots} slots for the fabric can be pinned: raise ulimit -l (RLIMIT_MEMLOCK) for more`);
-    return {
-      candidate,
-      endpoint,
-      onCompletion: () => undefined,
-      memory,
-      region,
-      macKey: crypto.getRandomValues(new Uint8Array(MAC_KEY_BYTES)),
-      free: Array.from({ length: pinned }, (_, i) => i * SLOT_BYTES),
-      counter: 0,
-      inUse: 0,
-      quarantined: 0,
-      isRetired: false,
-      gone: new AbortController(),
-    };
-  } catch (error) {
-    endpoint.close();
-    throw error;
-  }
+export function newPath(link: FabricLink, candidate: FabricCandidate, position: number, isLast: boolean): OpenPath {
+  const macKey = crypto.getRandomValues(new Uint8Array(MAC_KEY_BYTES));
+  const memory = link.port.memory.mapped.bytes;
+  return { link, candidate, position, isLast, memory, macKey, counter: 0, state: "opening", dropped: Promise.withResolvers() };
 }
 
-function offer(endpoint: TargetEndpoint, wanted: number): { memory: MappedMemory; region: MemoryRegion; pinned: number } {
-  for (let pinned = wanted; ; pinned = Math.floor(pinned / 2)) {
-    const memory = new MappedMemory(pinned * SLOT_BYTES);
-    try {
-      return { memory, region: endpoint.register(memory, "remote"), pinned };
-    } catch (error) {
-      memory.close();
-      if (!(error instanceof PinningError) || pinned <= 1) throw error;
-    }
-  }
+export function newMac(path: OpenPath): BodyMac {
+  return new BodyMac(path.macKey, ++path.counter);
 }
 
-/** Closes the endpoint before unmapping the memory, so that no transfer can still write to it. */
-export function closePath({ endpoint, memory, macKey }: OpenPath): void {
-  try {
-    endpoint.close();
-    memory.close();
-  } catch {
-    // An endpoint that failed to close may still write, so its memory stays mapped.
-  }
-  macKey.fill(0);
+/** Announces the memory to the server, and probes it in both directions. @throws NodeError, TransportError, Error */
+export async function introduce(client: NodeClient, fabric: ThreadFabric, path: OpenPath): Promise<void> {
+  const { link, candidate, memory, macKey } = path;
+  const { base, key } = link.port.region;
+  const { signal } = link.gone;
+  const request = { ...candidate, name: link.target.name, base: word(base), key: word(key), bytes: memory.length, macKey };
+  const { response } = await client.call("rdmaOpen", request, { timeoutMs: HANDSHAKE_MS, signal });
+  signal.throwIfAborted();
+  await link.target.accept(response.name);
+  await probe(client, fabric, path);
+}
+
+/** Sends 64 KiB there and back. @throws NodeError, TransportError; Error if the bytes differ */
+export async function probe(client: NodeClient, fabric: ThreadFabric, path: OpenPath): Promise<void> {
+  const { link, memory } = path;
+  const { signal } = link.gone;
+  const slot = await fabric.take(link, 2 * PROBE_BYTES, HANDSHAKE_MS);
+  signal.throwIfAborted();
+  if (slot === null) throw new Error("no slot is free for the probe");
+  const sent = crypto.getRandomValues(new Uint8Array(PROBE_BYTES));
+  memory.set(sent, slot.at);
+  const mac = newMac(path).add(sent);
+  const body = { at: slot.at, bytes: PROBE_BYTES, counter: mac.counter, mac: mac.finish() };
+  await client.call("rdmaProbe", body, { timeoutMs: HANDSHAKE_MS, signal });
+  signal.throwIfAborted();
+  const returned = memory.subarray(slot.at + PROBE_BYTES, slot.at + 2 * PROBE_BYTES);
+  if (Buffer.compare(sent, returned) !== 0) throw new Error("the probe returned different bytes than were sent");
+  fabric.release(link, slot, true);
+}
+
+function word(value: bigint): Uint8Array {
+  const bytes = new Uint8Array(8);
+  new DataView(bytes.buffer).setBigUint64(0, value);
+  return bytes;
 }

@@ -1,56 +1,26 @@
 /** Chunk bodies over a fabric between a real storage node and a real client, with each provider that needs no hardware. */
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { createHash, randomBytes } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { readdirSync, statSync } from "node:fs";
 import { MappedMemory } from "../../ffi/libc/memory.ts";
-import { IntegrityError } from "../crypto/integrity-error.ts";
+import { until } from "../node/cluster/testing/etcd.ts";
+import { RdmaService } from "../node/fabric/rdma-service.ts";
 import { TestNode } from "../node/testing/node.ts";
-import { findEventLoopFd } from "../process/system/event-loop-fd.ts";
 import { NodeError } from "../protocol/errors.ts";
 import { BodyMac } from "../protocol/fabric/body-mac.ts";
 import { type FabricProvider, fabricProvider, TCP_DIRECT } from "../protocol/fabric/providers.ts";
 import { CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "../protocol/limits.ts";
 import { FabricLibraries } from "../transport/rdma/fabric-libraries.ts";
-import type { NodeClient } from "../transport/rpc-client/node-client.ts";
-import type { CheckedSink } from "./chunk-node.ts";
-import { probeFabric, RdmaPath, type RdmaSettings } from "./rdma-path.ts";
-import { sumCounts, TransferCounts } from "./transfer-counts.ts";
+import { RdmaPath } from "./rdma-path.ts";
+import { FABRIC_ADDRESS as ADDRESS, idOf, Kept, TEST_PROVIDERS as PROVIDERS, testThread, untilOpen } from "./testing/fabric.ts";
+import type { RdmaSettings } from "./thread-fabric.ts";
+import { sumCounts } from "./transfer-counts.ts";
 
 setDefaultTimeout(120_000);
 
-/** For other hardware: comma-separated libfabric provider names, and our address on that fabric. */
-const PROVIDERS = (process.env.KISEKI_TEST_FABRICS ?? "net,tcp;ofi_rxm,tcp-direct").split(",");
 const [ANY = ""] = PROVIDERS;
-const ADDRESS = process.env.KISEKI_TEST_FABRIC_ADDRESS ?? "127.0.0.1";
 const KIB = 1024;
 const TIMEOUT_MS = 20_000;
-const LOOP = findEventLoopFd();
-
-/** A sink that keeps its data. `finish` can be set to reject it. */
-class Kept implements CheckedSink {
-  readonly length: number;
-  readonly bytes: Buffer;
-  at = 0;
-  isWrong: boolean;
-
-  constructor(length: number, isWrong = false) {
-    this.length = length;
-    this.bytes = Buffer.alloc(length);
-    this.isWrong = isWrong;
-  }
-  begin(): void {
-    this.at = 0;
-  }
-  write(bytes: Uint8Array): void {
-    this.bytes.set(bytes, this.at);
-    this.at += bytes.length;
-  }
-  finish(): void {
-    if (this.isWrong) throw new IntegrityError("not what it should be");
-  }
-}
-
-const idOf = (body: Uint8Array): Uint8Array => new Uint8Array(createHash("sha256").update(body).digest());
 
 let node: TestNode;
 beforeAll(async () => {
@@ -60,31 +30,25 @@ afterAll(async () => {
   await node.stop();
 });
 
-async function openPath(
-  provider: string,
-  slots = 8,
-): Promise<{ path: RdmaPath; client: NodeClient; said: string[]; counts: TransferCounts }> {
-  const client = await node.client("acme");
-  const said: string[] = [];
-  const counts = new TransferCounts();
-  const path = new RdmaPath(
-    client,
-    { candidates: [{ provider, source: ADDRESS, domain: "", rank: 0 }], slots },
-    LOOP,
-    (message) => said.push(message),
-    counts,
-  );
-  expect(await path.tryOnce()).toBeNull();
-  return { path, client, said, counts };
+async function openPath(provider: string, slots = 8, tenant = "acme") {
+  const client = await node.client(tenant);
+  const thread = testThread([provider], { slots });
+  const path = new RdmaPath(client, thread.fabric);
+  await untilOpen(path);
+  const close = async () => {
+    path.close();
+    await thread.fabric.close();
+  };
+  return { ...thread, path, client, close };
 }
 
 describe.each(PROVIDERS)("%s", (provider) => {
   test("[FABRIC-1] get returns the bytes of put, whole and in parts, aligned or not", async () => {
-    const { path, client, counts } = await openPath(provider);
+    const { path, client, counts, close } = await openPath(provider);
     for (const length of [128 * KIB, 128 * KIB + 1, 1_000_003, CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES]) {
       const body = randomBytes(length);
       const id = idOf(body);
-      expect(await path.put(id, body, TIMEOUT_MS)).toBeTrue();
+      expect(await path.put(id, body, TIMEOUT_MS)).not.toBeNull();
       // TLS returns the same bytes.
       const { body: byTls } = await client.call("chunkGet", { id, offset: 0, length });
       expect(Buffer.compare(byTls, body)).toBe(0);
@@ -100,40 +64,46 @@ describe.each(PROVIDERS)("%s", (provider) => {
       }
     }
     expect(sumCounts([counts])).toMatchObject({ fabricTransfers: 20, fallbacks: 0, openPaths: 1 });
-    await path.close();
+    await close();
   });
 
-  test("concurrent transfers beyond the slot count use TLS", async () => {
-    const { path } = await openPath(provider, 4);
-    const bodies = Array.from({ length: 12 }, (_, i) => randomBytes(300_000 + i));
-    const puts = await Promise.all(bodies.map((body) => path.put(idOf(body), body, TIMEOUT_MS)));
-    expect(puts.filter((went) => went).length).toBe(4);
-    for (const [i, body] of bodies.entries()) if (!puts[i]) expect(await path.put(idOf(body), body, TIMEOUT_MS)).toBeTrue();
-    const sinks = bodies.slice(0, 4).map((body) => new Kept(body.length));
+  test("transfers wait for the path and for a slot, and small ones share the space of a whole chunk", async () => {
+    const { fabric, counts } = testThread([provider], { slots: 1 });
+    const path = new RdmaPath(await node.client("acme"), fabric);
+    const bodies = Array.from({ length: 16 }, (_, i) => randomBytes(300_000 + i));
+    // Only this machine's load can make a transfer give up.
+    await until("every transfer to use the fabric", async () => {
+      path.disconnected();
+      path.connected();
+      return (await Promise.all(bodies.map((body) => path.put(idOf(body), body, TIMEOUT_MS)))).every((response) => response !== null);
+    });
+    const sinks = bodies.slice(0, 13).map((body) => new Kept(body.length));
     await Promise.all(sinks.map((sink, i) => path.get(idOf(bodies[i] as Buffer), 0, sink, TIMEOUT_MS)));
     for (const [i, sink] of sinks.entries()) expect(Buffer.compare(sink.bytes, bodies[i] as Buffer)).toBe(0);
-    await path.close();
+    expect(counts.get("fallbacks")).toBe(0);
+    path.close();
+    await fabric.close();
   });
 
   test("small bodies, and all while the path is closed, go by TLS", async () => {
-    const { path } = await openPath(provider);
-    expect(await path.put(idOf(Buffer.from("x")), randomBytes(1_000), TIMEOUT_MS)).toBeFalse();
-    await path.close();
-    expect(await path.put(idOf(Buffer.from("y")), randomBytes(1_000_000), TIMEOUT_MS)).toBeFalse();
+    const { path, close } = await openPath(provider);
+    expect(await path.put(idOf(Buffer.from("x")), randomBytes(1_000), TIMEOUT_MS)).toBeNull();
+    await close();
+    expect(await path.put(idOf(Buffer.from("y")), randomBytes(1_000_000), TIMEOUT_MS)).toBeNull();
     expect(await path.get(idOf(Buffer.from("y")), 0, new Kept(1_000_000), TIMEOUT_MS)).toBeNull();
   });
 
   test("a node's error reaches the caller, and the path stays open", async () => {
-    const { path } = await openPath(provider);
+    const { path, close } = await openPath(provider);
     const missing = path.get(new Uint8Array(32), 0, new Kept(1_000_000), TIMEOUT_MS);
     await expect(missing).rejects.toMatchObject({ name: "NodeError", code: "not_found" });
     const body = randomBytes(200_000);
-    expect(await path.put(idOf(body), body, TIMEOUT_MS)).toBeTrue();
-    await path.close();
+    expect(await path.put(idOf(body), body, TIMEOUT_MS)).not.toBeNull();
+    await close();
   });
 
   test("[FABRIC-1] bytes that fail to decrypt are fetched over TLS, and the fabric is suspended", async () => {
-    const { path, said, counts } = await openPath(provider);
+    const { path, said, counts, close } = await openPath(provider);
     const body = randomBytes(200_000);
     await path.put(idOf(body), body, TIMEOUT_MS);
     expect(await path.get(idOf(body), 0, new Kept(body.length, true), TIMEOUT_MS)).toBeNull();
@@ -144,13 +114,13 @@ describe.each(PROVIDERS)("%s", (provider) => {
     const deadline = performance.now() + TIMEOUT_MS;
     while (!(await path.put(idOf(body), body, TIMEOUT_MS)) && performance.now() < deadline) await Bun.sleep(100);
     expect(path.isOpen).toBeTrue();
-    await path.close();
+    await close();
   });
 
   test("opening and closing paths leaks no descriptor or memory", async () => {
     const once = async () => {
-      const { path, client } = await openPath(provider, 2);
-      await path.close();
+      const { client, close } = await openPath(provider, 2);
+      await close();
       await client.close();
     };
     // Excludes files: the in-process node opens its shard, and chunks for scrubbing, at unpredictable times.
@@ -171,62 +141,52 @@ describe.each(PROVIDERS)("%s", (provider) => {
 });
 
 describe("with several candidates", () => {
-  const MISSING = { provider: ANY, source: "no-such-device", domain: "", rank: 0 };
-  const all = PROVIDERS.map((provider, i) => ({ provider, source: ADDRESS, domain: "", rank: i + 1 }));
-
-  async function until(went: () => Promise<boolean>): Promise<void> {
-    const deadline = performance.now() + TIMEOUT_MS;
-    while (!(await went()) && performance.now() < deadline) await Bun.sleep(20);
-  }
-
-  async function open(candidates: RdmaSettings["candidates"], betterAfterMs = 60_000) {
-    const said: string[] = [];
-    const path = new RdmaPath(await node.client("acme"), { candidates, slots: 2, betterAfterMs }, LOOP, (message) => said.push(message));
-    return { path, said, problem: await path.tryOnce() };
+  async function open(providers: string[], more: Partial<RdmaSettings> = {}) {
+    const { fabric, said } = testThread(providers, { slots: 2, ...more });
+    const path = new RdmaPath(await node.client("acme"), fabric);
+    const body = randomBytes(200_000);
+    const close = async () => {
+      path.close();
+      await fabric.close();
+    };
+    return { path, said, body, close, put: async () => (await path.put(idOf(body), body, TIMEOUT_MS)) !== null };
   }
 
   test("the first that opens is used", async () => {
-    const { path, said, problem } = await open([MISSING, ...all]);
-    expect(problem).toBeNull();
+    const { said, put, close } = await open(["cxi", ...PROVIDERS]);
+    await until("a transfer", put);
     expect(said).toEqual([expect.stringContaining(`bodies go over the fabric ${ANY}`)]);
-    const body = randomBytes(200_000);
-    expect(await path.put(idOf(body), body, TIMEOUT_MS)).toBeTrue();
-    await path.close();
+    await close();
   });
 
   test("if none opens, each reason is reported", async () => {
-    const { problem, path } = await open([MISSING, { ...MISSING, source: "another-device" }]);
-    expect(problem).toMatch(/no-such-device.*another-device/);
-    await path.close();
+    const { said, put, close } = await open(["cxi", ANY], { source: "no-such-device" });
+    await until("a report", async () => !(await put()) && said.length > 0);
+    expect(said).toEqual([expect.stringMatching(/^bodies go by TLS, .*cxi: the storage node does not offer it; .*no-such-device/)]);
+    await close();
   });
 
   test("[FABRIC-3] a failed fabric fails over to the next, and back when that fails too", async () => {
-    const { path, said } = await open(all);
-    const body = randomBytes(200_000);
-    const fails = async () => expect(await path.get(idOf(body), 0, new Kept(body.length, true), TIMEOUT_MS)).toBeNull();
-    for (const { provider } of all) {
-      await until(() => path.put(idOf(body), body, TIMEOUT_MS));
+    const { path, said, body, put, close } = await open(PROVIDERS);
+    for (const provider of PROVIDERS) {
+      await until("a transfer", put);
       expect(said.at(-1)).toContain(`bodies go over the fabric ${provider}`);
-      await fails();
+      expect(await path.get(idOf(body), 0, new Kept(body.length, true), TIMEOUT_MS)).toBeNull();
     }
     expect(said.at(-1)).toContain("bodies go by TLS for 1 s");
-    await until(() => path.put(idOf(body), body, TIMEOUT_MS));
+    await until("a transfer", put);
     expect(said.at(-1)).toContain(`bodies go over the fabric ${ANY}`);
-    await path.close();
+    await close();
   });
 
   test("[FABRIC-3] the best fabric is retried after a while, although its replacement works", async () => {
-    const { path, said } = await open(all, 500);
-    const body = randomBytes(200_000);
-    const put = () => path.put(idOf(body), body, TIMEOUT_MS);
+    const { path, said, body, put, close } = await open(PROVIDERS, { betterAfterMs: 500 });
     const uses = (provider: string | undefined) => said.at(-1)?.includes(`bodies go over the fabric ${provider} `) === true;
-    await put();
+    await until("a transfer", put);
     expect(await path.get(idOf(body), 0, new Kept(body.length, true), TIMEOUT_MS)).toBeNull();
-    await until(async () => (await put()) && uses(all[1]?.provider));
-    expect(uses(all[1]?.provider)).toBeTrue();
-    await until(async () => (await put()) && uses(ANY));
-    expect(uses(ANY)).toBeTrue();
-    await path.close();
+    await until("the second fabric", async () => (await put()) && uses(PROVIDERS[1]));
+    await until("the first again", async () => (await put()) && uses(ANY));
+    await close();
   });
 });
 
@@ -236,7 +196,8 @@ describe.each(PROVIDERS.filter((name) => name === ANY || name === TCP_DIRECT))("
   /** Introduces a client as RdmaPath does, with the fields in `change` altered. */
   async function introduce(change: { key?: bigint; bytes?: number } = {}) {
     const client = await node.client("acme");
-    const endpoint = libraries.openTarget(fabricProvider(provider) as FabricProvider, ADDRESS, client.remoteIp);
+    const endpoint = libraries.openTarget(fabricProvider(provider) as FabricProvider, ADDRESS);
+    const link = endpoint.link(client.remoteIp);
     const memory = new MappedMemory(1024 * KIB);
     const region = endpoint.register(memory, "remote");
     const word = (value: bigint) => {
@@ -249,13 +210,13 @@ describe.each(PROVIDERS.filter((name) => name === ANY || name === TCP_DIRECT))("
     const { response } = await client.call("rdmaOpen", {
       provider,
       domain: "",
-      name: endpoint.name,
+      name: link.name,
       base: word(region.base),
       key: word(change.key ?? region.key),
       bytes: change.bytes ?? memory.length,
       macKey,
     });
-    await endpoint.accept(response.name);
+    await link.accept(response.name);
     const close = async () => {
       clearInterval(polling);
       await client.close();
@@ -280,7 +241,7 @@ describe.each(PROVIDERS.filter((name) => name === ANY || name === TCP_DIRECT))("
   });
 
   test("[FABRIC-4] a wrong key, an out-of-range address or missing memory fails only that client", async () => {
-    const { path } = await openPath(provider);
+    const { path, close } = await openPath(provider);
     const body = randomBytes(300_000);
     await path.put(idOf(body), body, TIMEOUT_MS);
     const wrong = await introduce({ key: 12_345n });
@@ -300,33 +261,45 @@ describe.each(PROVIDERS.filter((name) => name === ANY || name === TCP_DIRECT))("
     await expect(none.call("rdmaGet", get)).rejects.toMatchObject({ code: "fabric" });
     const sink = new Kept(body.length);
     expect(await path.get(idOf(body), 0, sink, TIMEOUT_MS)).toBe(body.length);
-    await path.close();
+    await close();
   });
 
   test("[FABRIC-4] it cannot read another tenant's chunks", async () => {
-    const { path } = await openPath(provider);
+    const { path, close } = await openPath(provider);
     const body = randomBytes(300_000);
     await path.put(idOf(body), body, TIMEOUT_MS);
-    const stranger = await node.client("stranger");
-    const theirs = new RdmaPath(
-      stranger,
-      { candidates: [{ provider, source: ADDRESS, domain: "", rank: 0 }], slots: 2 },
-      LOOP,
-      () => undefined,
-    );
-    expect(await theirs.tryOnce()).toBeNull();
-    await expect(theirs.get(idOf(body), 0, new Kept(body.length), TIMEOUT_MS)).rejects.toBeInstanceOf(NodeError);
-    await theirs.close();
-    await path.close();
+    const stranger = await openPath(provider, 2, "stranger");
+    await expect(stranger.path.get(idOf(body), 0, new Kept(body.length), TIMEOUT_MS)).rejects.toBeInstanceOf(NodeError);
+    await stranger.close();
+    await close();
   });
 });
 
-test("a fabric that the node lacks is refused with the reason", async () => {
-  const plain = await TestNode.start();
-  const client = await plain.client("acme");
-  expect((await client.call("discover", {})).response.fabrics).toEqual([]);
-  expect(await probeFabric(client, { candidates: [{ provider: ANY, source: ADDRESS, domain: "", rank: 0 }], slots: 1 }, LOOP)).toContain(
-    "this node uses no fabric",
-  );
-  await plain.stop();
+test("[FABRIC-3] with transport=auto, a fabric that the node lacked at first is used once it is offered, at any port", async () => {
+  const own = await TestNode.start();
+  const client = await own.client("acme");
+  const { fabric, said, counts } = testThread([TCP_DIRECT], { isNamed: false });
+  const path = new RdmaPath(client, fabric);
+  const body = randomBytes(200_000);
+  const put = async () => (await path.put(idOf(body), body, TIMEOUT_MS)) !== null;
+  expect(await put()).toBeFalse();
+  expect(said).toEqual([]);
+  const logger = { info: () => undefined, warn: () => undefined };
+  for (let life = 0; life < 2; life++) {
+    await own.node.rdma?.stop();
+    own.node.rdma = await RdmaService.start([{ name: TCP_DIRECT, source: ADDRESS }], logger);
+    await until("a transfer", put);
+  }
+  expect(counts.provider).toBe(TCP_DIRECT);
+  path.close();
+  await fabric.close();
+  await own.stop();
+});
+
+test("a node takes the domain that a mount of 0.3.0 remembers from another node as one of its own", async () => {
+  const { fabric } = testThread([]);
+  const path = new RdmaPath(await node.client("acme"), fabric);
+  expect(await path.tryRoute({ provider: ANY, source: ADDRESS, domain: "elsewhere:1" })).toBeNull();
+  path.close();
+  await fabric.close();
 });

@@ -1,225 +1,213 @@
 /**
- * The client's side of chunk transfers over a fabric, one for each chunk Worker's connection. The node reads and writes encrypted bytes in
- * this path's memory slots. Requests, responses and the MACs of uploads stay in TLS. The slots are untrusted: a download is copied and then
- * authenticated, and an upload is checked by its MAC. After a fabric failure, the caller repeats the request over TLS.
+ * The client's side of chunk transfers over a fabric, one for each connection of a chunk Worker. The server reads and writes encrypted bytes
+ * in the thread's slots (thread-fabric.ts). Requests, responses and the MACs of uploads stay in TLS. The slots are untrusted: a download is
+ * copied and then authenticated, and an upload is checked by its MAC. After a fabric failure, the caller repeats the request over TLS.
  */
 
 import { messageOf } from "../message-of.ts";
 import { NodeError, TransportError } from "../protocol/errors.ts";
-import { BodyMac } from "../protocol/fabric/body-mac.ts";
-import type { FabricOptions } from "../protocol/fabric/options.ts";
-import { fabricProvider, sourceOf } from "../protocol/fabric/providers.ts";
+import type { BodyMac } from "../protocol/fabric/body-mac.ts";
 import { BLOCK_BYTES, TAG_BYTES } from "../protocol/limits.ts";
-import { FabricLibraries } from "../transport/rdma/fabric-libraries.ts";
-import { FabricPump } from "../transport/rdma/fabric-pump.ts";
+import type { ResponseOf } from "../protocol/messages.ts";
+import type { MemoryRange } from "../transport/rdma/free-ranges.ts";
 import type { NodeClient } from "../transport/rpc-client/node-client.ts";
-import type { CheckedSink } from "./chunk-node.ts";
+import type { CheckedSink, ServerAddress } from "./chunk-node.ts";
 import type { FabricCandidate } from "./fabric-candidates.ts";
-import { closePath, type OpenPath, openPath, SLOT_BYTES } from "./open-path.ts";
-import { TransferCounts } from "./transfer-counts.ts";
+import { HANDSHAKE_MS, introduce, newMac, newPath, type OpenPath, probe } from "./open-path.ts";
+import { SLOT_BYTES } from "./slot-memory.ts";
+import type { ThreadFabric } from "./thread-fabric.ts";
 
 /** Below this a body in TLS is as fast. */
 const BODY_MIN_BYTES = 2 * BLOCK_BYTES;
-/** One encrypted block. A download starts at a block boundary, so each block is decrypted in one call. */
-const PART_BYTES = BLOCK_BYTES + TAG_BYTES;
-/** Timeout for opening a path, and for its probe transfer. */
-const PROBE_MS = 3_000;
-const PROBE_BYTES = 64 * 1024;
+/** Transfers wait this long for a path that is opening, unless its last attempt has failed. Opening takes four round trips. */
+const OPEN_WAIT_MS = 1_000;
 /** Exponential backoff after a path fails. */
 const BACKOFF_FIRST_MS = 1_000;
 const BACKOFF_MAX_MS = 60_000;
-/** A slot whose transfer got no response may still be written to, and is quarantined. Beyond this many, the path is reopened. */
-const QUARANTINED_MAX = 4;
 /** After a fallback to a worse candidate, the better ones are retried after this long. */
 const BETTER_AFTER_MS = 60_000;
 
-export interface RdmaSettings {
-  /** Best first. */
-  readonly candidates: readonly FabricCandidate[];
-  /** The wanted number of slots. Fewer are used if their memory cannot be pinned. */
-  readonly slots: number;
-  readonly options?: FabricOptions;
-  /** For tests: instead of BETTER_AFTER_MS. */
-  readonly betterAfterMs?: number;
+/** One encrypted block. A download starts at a block boundary, so each block is decrypted in one call. */
+const scratch = new Uint8Array(BLOCK_BYTES + TAG_BYTES);
+
+/** One TLS connection, from before it is up. The server keeps no path beyond it. */
+interface Connection {
+  readonly up: PromiseWithResolvers<void>;
+  readonly ended: AbortController;
+  /** The attempt to open a path. */
+  opening: Promise<void> | null;
+}
+
+interface Transfer {
+  readonly path: OpenPath;
+  readonly slot: MemoryRange;
+  readonly options: { readonly timeoutMs: number; readonly signal: AbortSignal };
 }
 
 export class RdmaPath {
-  readonly #counts: TransferCounts;
   readonly #client: NodeClient;
-  readonly #settings: RdmaSettings;
-  readonly #log: (message: string) => void;
-  #libraries: FabricLibraries | null = null;
+  readonly #fabric: ThreadFabric;
+  readonly #server: ServerAddress;
+  #connection = newConnection();
   #path: OpenPath | null = null;
-  #opening = false;
   #backoffMs = BACKOFF_FIRST_MS;
+  /** 0: the last attempt has not failed. */
   #suspendedUntilMs = 0;
-  /** When to try the better ones again. */
+  #awaitedUntilMs = 0;
+  /** When to try the better candidates again. */
   #betterAtMs = 0;
-  #closed = false;
-  /** Paths that need polling. */
-  readonly #waitedFor = new Set<OpenPath>();
-  #lastLogged = "";
-  /** Why the last open failed. */
-  #problem = "it was closed";
-  readonly #retiring = new Set<Promise<void>>();
-  readonly #pump: FabricPump;
-  readonly #scratch = new Uint8Array(PART_BYTES);
 
-  /** @param loopFd see FabricPump */
-  constructor(
-    client: NodeClient,
-    settings: RdmaSettings,
-    loopFd: number | null,
-    log: (message: string) => void,
-    counts = new TransferCounts(),
-  ) {
-    this.#counts = counts;
-    this.#pump = new FabricPump(loopFd, () => this.#waitedFor);
+  constructor(client: NodeClient, fabric: ThreadFabric, server: ServerAddress = null) {
     this.#client = client;
-    this.#settings = settings;
-    this.#log = log;
+    this.#fabric = fabric;
+    this.#server = server;
+    if (client.connected) this.connected();
   }
 
   get isOpen(): boolean {
-    return this.#path !== null;
+    return this.#path?.state === "open";
   }
 
-  /** Reopens the path, since the node does not keep it across connections. */
   connected(): void {
-    this.#drop();
-    void this.#open();
+    this.#connection.up.resolve();
+    // Up to 0.3.0, a node refuses a fabric's requests on a chunk-only connection.
+    const isServed = this.#server === null || this.#client.terms?.features.includes("chunk-fabrics") === true;
+    this.#suspendedUntilMs = isServed ? 0 : Number.POSITIVE_INFINITY;
+    this.#backoffMs = BACKOFF_FIRST_MS;
+    this.#awaitedUntilMs = performance.now() + OPEN_WAIT_MS;
   }
 
   disconnected(): void {
-    this.#drop();
+    this.#connection.ended.abort();
+    this.#connection.up.resolve();
+    this.#connection = newConnection();
+    if (this.#path !== null) this.#drop(this.#path);
+  }
+
+  close(): void {
+    this.disconnected();
+    this.#connection.ended.abort();
+    this.#suspendedUntilMs = Number.POSITIVE_INFINITY;
   }
 
   /** Reads into the sink. Returns null if the caller must use TLS instead. @throws NodeError, TransportError */
   async get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number): Promise<number | null> {
-    const slot = this.#take(into.length);
-    if (slot === null) return null;
-    const { path, at } = slot;
+    const transfer = await this.#begin(into.length, timeoutMs);
+    if (transfer === null) return null;
+    const { path, slot, options } = transfer;
     try {
-      const call = this.#client.call("rdmaGet", { id, offset, length: into.length, at }, { timeoutMs, signal: path.gone.signal });
-      const { totalBytes, placed } = (await call).response;
+      const { totalBytes, placed } = (await this.#client.call("rdmaGet", { id, offset, length: into.length, at: slot.at }, options))
+        .response;
       into.begin();
-      // A dropped path's memory is unmapped.
-      path.gone.signal.throwIfAborted();
-      const body = path.memory.bytes.subarray(at, at + placed);
-      if (path.endpoint.writesOnlyInPoll === true) into.write(body);
-      else this.#writeCopy(body, into);
+      // A dropped path's memory may be unmapped, or another transfer's.
+      options.signal.throwIfAborted();
+      const body = path.memory.subarray(slot.at, slot.at + placed);
+      if (this.#fabric.isStill) into.write(body);
+      else writeCopy(body, into);
       into.finish();
-      this.#carried(path, at, placed);
+      this.#carried(transfer, placed);
       return totalBytes;
     } catch (error) {
-      return this.#failed(path, at, error);
-    }
-  }
-
-  /** With RDMA the node, or anyone on the fabric, can write to the slot at any time, so decrypt a copy. */
-  #writeCopy(body: Uint8Array, into: CheckedSink): void {
-    for (let done = 0; done < body.length; done += PART_BYTES) {
-      const part = this.#scratch.subarray(0, Math.min(PART_BYTES, body.length - done));
-      part.set(body.subarray(done, done + part.length));
-      into.write(part);
+      return this.#failed(transfer, error);
     }
   }
 
   /** See ChunkNode. */
   beginMac(bytes: number): BodyMac | null {
-    return this.#path === null || bytes < BODY_MIN_BYTES ? null : newMac(this.#path);
+    return this.#path?.state !== "open" || bytes < BODY_MIN_BYTES ? null : newMac(this.#path);
   }
 
-  /** Stores an encrypted chunk. Returns false if the caller must use TLS instead. @throws NodeError, TransportError */
-  async put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number, begun: BodyMac | null = null): Promise<boolean> {
-    const slot = this.#take(sealed.length);
-    if (slot === null) return false;
-    const { path, at } = slot;
-    const endLoan = path.endpoint.lend?.(at, sealed);
+  /** Stores an encrypted chunk. Returns null if the caller must use TLS instead. @throws NodeError, TransportError */
+  async put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number, begun: BodyMac | null = null): Promise<ResponseOf<"rdmaPut"> | null> {
+    const transfer = await this.#begin(sealed.length, timeoutMs);
+    if (transfer === null) return null;
+    const { path, slot, options } = transfer;
+    const endLoan = path.link.target.lend?.(slot.at, sealed);
     try {
+      options.signal.throwIfAborted();
       // Compute the MAC over the private copy, not the exposed slot.
       const mac = begun?.key === path.macKey ? begun : newMac(path).add(sealed);
-      if (endLoan === undefined) path.memory.bytes.set(sealed, at);
-      const body = { at, bytes: sealed.length, counter: mac.counter, mac: mac.finish() };
-      await this.#client.call("rdmaPut", { id, body }, { timeoutMs, signal: path.gone.signal });
-      this.#carried(path, at, sealed.length);
-      return true;
+      if (endLoan === undefined) path.memory.set(sealed, slot.at);
+      const body = { at: slot.at, bytes: sealed.length, counter: mac.counter, mac: mac.finish() };
+      const { response } = await this.#client.call("rdmaPut", { id, body }, options).finally(endLoan);
+      this.#carried(transfer, sealed.length);
+      return response;
     } catch (error) {
-      return this.#failed(path, at, error) !== null;
-    } finally {
-      endLoan?.();
+      return this.#failed(transfer, error);
     }
   }
 
-  #take(bytes: number): { path: OpenPath; at: number } | null {
+  /** Waits briefly for the path and a slot, which leaves at least half the time for the transfer. null: use TLS. */
+  async #begin(bytes: number, timeoutMs: number): Promise<Transfer | null> {
     if (bytes < BODY_MIN_BYTES || bytes > SLOT_BYTES) return null;
-    this.#leaveForBetter();
-    const path = this.#path;
-    if (path === null) {
-      if (!this.#opening && performance.now() >= this.#suspendedUntilMs) void this.#open();
-      return null;
+    const startMs = performance.now();
+    const waitUntilMs = startMs + timeoutMs / 2;
+    const idle = this.#path?.state === "open" && this.#path.link.inFlight.size === 0 ? this.#path : null;
+    if (idle !== null && idle.position > 0 && startMs >= this.#betterAtMs) this.#drop(idle);
+    for (;;) {
+      if (!this.isOpen) await this.#awaitOpening(waitUntilMs);
+      const path = this.#path;
+      if (path?.state !== "open") return null;
+      const slot = await this.#fabric.take(path.link, bytes, waitUntilMs - performance.now());
+      if (slot === null && path.state === "open") return null;
+      if (slot !== null)
+        return { path, slot, options: { timeoutMs: startMs + timeoutMs - performance.now(), signal: path.link.gone.signal } };
     }
-    const at = path.free.pop();
-    if (at === undefined) return null;
-    this.#use(path);
-    return { path, at };
   }
 
-  /** Drops an idle fallback path after a while, so that the best one is retried. */
-  #leaveForBetter(): void {
-    const path = this.#path;
-    if (path === null || path.candidate === this.#settings.candidates[0]) return;
-    if (path.inUse === 0 && performance.now() >= this.#betterAtMs) this.#drop();
+  async #awaitOpening(untilMs: number): Promise<void> {
+    void this.open();
+    const { opening } = this.#connection;
+    const waitMs = Math.min(untilMs, this.#awaitedUntilMs) - performance.now();
+    if (opening === null || waitMs <= 0) return;
+    const late = Promise.withResolvers<void>();
+    const timer = setTimeout(late.resolve, waitMs);
+    await Promise.race([opening, late.promise]);
+    clearTimeout(timer);
   }
 
-  /** Keeps the endpoint polled, so that the node's transfers make progress. */
-  #use(path: OpenPath): void {
-    path.inUse++;
-    if (path.endpoint.isPassive) return;
-    this.#waitedFor.add(path);
-    this.#pump.kick();
-  }
-
-  #unuse(path: OpenPath): void {
-    path.inUse--;
-    if (path.inUse === 0 && !path.isRetired) this.#waitedFor.delete(path);
-  }
-
-  #carried(path: OpenPath, at: number, bytes: number): void {
-    this.#unuse(path);
-    path.free.push(at);
-    this.#counts.byFabric(bytes);
+  #carried({ path, slot }: Transfer, bytes: number): void {
+    this.#release(path, slot, true);
+    this.#fabric.counts.byFabric(bytes, this.#server !== null);
     this.#backoffMs = BACKOFF_FIRST_MS;
   }
 
   /** Rethrows errors about the chunk. Returns null after a fabric error, so that the request falls back to TLS. */
-  #failed(path: OpenPath, at: number, error: unknown): null {
-    this.#unuse(path);
-    if (error instanceof NodeError && error.code !== "fabric") {
-      path.free.push(at);
-      throw error;
+  #failed({ path, slot, options }: Transfer, error: unknown): null {
+    const isRefusal = error instanceof NodeError && error.code !== "fabric";
+    const wasDropped = options.signal.aborted;
+    if (!isRefusal && !wasDropped) {
+      // The server may still use the slot, which is free again only with a new link.
+      if (error instanceof TransportError) this.#leave(path);
+      else this.#suspend(path, error);
     }
-    this.#counts.fellBack();
-    // The transfer may still be in flight, so the slot cannot be reused.
-    path.quarantined++;
-    if (path.gone.signal.aborted) return null;
-    if (error instanceof TransportError && error.kind !== "timeout") throw error;
-    if (error instanceof NodeError || path.quarantined > QUARANTINED_MAX || !(error instanceof TransportError)) this.#suspend(path, error);
+    this.#release(path, slot, isRefusal);
+    if (isRefusal || (!wasDropped && error instanceof TransportError && error.kind !== "timeout")) throw error;
+    this.#fabric.counts.fellBack();
     return null;
   }
 
-  /** Drops a failed path, and tries the next candidate or backs off. Only the first of concurrent failures counts. */
+  #release(path: OpenPath, slot: MemoryRange, isDone: boolean): void {
+    this.#fabric.release(path.link, slot, isDone);
+    if (path.state === "leaving") this.#leave(path);
+  }
+
+  /** Drops the path after its transfers in flight. The next transfer opens another. */
+  #leave(path: OpenPath): void {
+    if (path.state === "open") path.state = "leaving";
+    if (path.state === "leaving" && path.link.inFlight.size === 0) this.#drop(path);
+  }
+
+  /** Drops a failed path, and tries the next candidate or backs off. */
   #suspend(path: OpenPath, error: unknown): void {
-    if (this.#path !== path) return;
-    this.#drop();
-    const failed = `the fabric ${nameOf(path.candidate)} failed: ${textOf(error)}`;
-    const next = this.#settings.candidates.indexOf(path.candidate) + 1;
-    if (next < this.#settings.candidates.length) {
-      this.#logOnce(`${failed}; trying the next one`);
-      void this.#open(next);
-    } else {
-      this.#logOnce(`bodies go by TLS for ${this.#backoffMs / 1000} s, ${failed}`);
+    this.#drop(path);
+    const failed = `the fabric ${nameOf(path.candidate)} failed: ${messageOf(error)}`;
+    if (path.isLast) {
+      this.#fabric.report(this.#server, `bodies go by TLS for ${this.#backoffMs / 1000} s, ${failed}`);
       this.#backOff();
+    } else {
+      this.#fabric.report(this.#server, `${failed}; trying the next one`);
+      void this.open(path.position + 1);
     }
   }
 
@@ -228,162 +216,103 @@ export class RdmaPath {
     this.#backoffMs = Math.min(BACKOFF_MAX_MS, 2 * this.#backoffMs);
   }
 
-  /** Logs a message unless it repeats the last one. */
-  #logOnce(message: string): void {
-    if (message === this.#lastLogged) return;
-    this.#lastLogged = message;
-    this.#log(message);
+  #drop(path: OpenPath): void {
+    if (this.#path !== path) return;
+    this.#path = null;
+    if (path.state !== "opening") this.#fabric.closed();
+    path.state = "closed";
+    this.#fabric.unlink(path.link);
+    path.macKey.fill(0);
+    path.dropped.resolve();
   }
 
-  /** Opens the path now. Returns null on success, else the reason. */
-  async tryOnce(): Promise<string | null> {
-    await this.#open();
-    return this.isOpen ? null : this.#problem;
+  /**
+   * Tries to open the path, unless it is open or suspended. Never rejects.
+   * @param from the position of the first candidate to try
+   */
+  async open(from = 0): Promise<void> {
+    const connection = this.#connection;
+    if (this.isOpen || connection.opening !== null || performance.now() < this.#suspendedUntilMs) return;
+    if (this.#suspendedUntilMs === 0) this.#awaitedUntilMs = performance.now() + OPEN_WAIT_MS;
+    connection.opening = this.#open(connection, from).finally(() => {
+      connection.opening = null;
+    });
+    await connection.opening;
   }
 
-  /** Runs the probe transfer. No other transfer may be in flight. @throws NodeError, TransportError, Error */
-  async probe(): Promise<void> {
-    if (this.#path === null) throw new Error("the path is closed");
-    await this.#tryBothWays(this.#path);
-  }
-
-  /** Opens the first working candidate, starting at index `from`. */
-  async #open(from = 0): Promise<void> {
-    if (this.#opening || this.#closed) return;
-    this.#opening = true;
+  /** Tries the server's current offers: they change with a restart or a failover. */
+  async #open({ up, ended: { signal } }: Connection, from: number): Promise<void> {
+    await Promise.all([up.promise, this.#path?.dropped.promise]);
+    if (signal.aborted || performance.now() < this.#suspendedUntilMs) return;
     const problems: string[] = [];
-    for (const candidate of this.#settings.candidates.slice(from)) {
-      const problem = await this.#openOne(candidate);
-      if (problem === null || this.#closed) break;
-      problems.push(problem);
+    let isExpected = true;
+    try {
+      const { fabrics } = (await this.#client.call("discover", {}, { timeoutMs: HANDSHAKE_MS, signal })).response;
+      const candidates = this.#fabric.candidates(fabrics, problems);
+      const { isNamed, probed } = this.#fabric.settings;
+      isExpected = isNamed || probed !== null || candidates.length > 0;
+      for (let position = from < candidates.length ? from : 0; position < candidates.length && !signal.aborted; position++) {
+        const problem = await this.#openOne(candidates, position, signal);
+        if (problem === null) return;
+        problems.push(problem);
+      }
+    } catch (error) {
+      problems.push(messageOf(error));
     }
-    this.#opening = false;
-    if (this.#path !== null || this.#closed) return;
-    this.#problem = problems.join("; ");
-    this.#logOnce(`bodies go by TLS, no fabric can be used: ${this.#problem}`);
+    if (signal.aborted) return;
+    if (isExpected) this.#fabric.report(this.#server, `bodies go by TLS, no fabric can be used: ${problems.join("; ")}`);
     this.#backOff();
   }
 
   /** Returns null on success, else the reason. */
-  async #openOne(candidate: FabricCandidate): Promise<string | null> {
+  async #openOne(candidates: readonly FabricCandidate[], position: number, ended: AbortSignal): Promise<string | null> {
+    const candidate = candidates[position] as FabricCandidate;
     let path: OpenPath | null = null;
     try {
-      path = this.#openEndpoint(candidate);
-      await this.#introduce(path);
-      if (this.#closed) throw new Error("closed");
+      const link = await this.#fabric.link(candidate, this.#client, () => path !== null && this.#leave(path));
+      if (ended.aborted) this.#fabric.unlink(link);
+      ended.throwIfAborted();
+      path = newPath(link, candidate, position, position === candidates.length - 1);
       this.#path = path;
-      this.#counts.isOpen = true;
-      this.#betterAtMs = performance.now() + (this.#settings.betterAfterMs ?? BETTER_AFTER_MS);
-      this.#logOnce(`bodies go over the fabric ${candidate.provider} (${path.endpoint.device.domain})`);
+      await introduce(this.#client, this.#fabric, path);
+      link.gone.signal.throwIfAborted();
+      path.state = "open";
+      this.#suspendedUntilMs = 0;
+      this.#betterAtMs = performance.now() + (this.#fabric.settings.betterAfterMs ?? BETTER_AFTER_MS);
+      this.#fabric.opened(link, this.#server);
+      if (link.port.isWorn) this.#leave(path);
       return null;
     } catch (error) {
-      if (path !== null) this.#retire(path);
-      return `${nameOf(candidate)}: ${textOf(error)}`;
+      if (path !== null) this.#drop(path);
+      return `${nameOf(candidate)}: ${messageOf(error)}`;
     }
   }
 
-  #openEndpoint(candidate: FabricCandidate): OpenPath {
-    const { provider } = candidate;
-    const kind = fabricProvider(provider);
-    if (kind === null) throw new Error(`unknown fabric ${provider}`);
-    this.#libraries ??= new FabricLibraries("target", this.#settings.options);
-    const source = sourceOf(kind, candidate.source, this.#client.localAddress);
-    const endpoint = this.#libraries.openTarget(kind, source, this.#client.remoteIp);
-    return openPath(endpoint, candidate, this.#settings.slots, this.#log);
+  /** Opens the path over one route. Returns null on success, else the reason. */
+  tryRoute(candidate: FabricCandidate): Promise<string | null> {
+    return this.#openOne([candidate], 0, this.#connection.ended.signal);
   }
 
-  /** Announces the memory to the node, and probes it in both directions. */
-  async #introduce(path: OpenPath): Promise<void> {
-    const { endpoint, memory, region, macKey } = path;
-    const { provider, domain } = path.candidate;
-    const word = (value: bigint) => {
-      const bytes = new Uint8Array(8);
-      new DataView(bytes.buffer).setBigUint64(0, value);
-      return bytes;
-    };
-    const memoryOf = { base: word(region.base), key: word(region.key), bytes: memory.length, macKey };
-    this.#use(path);
-    try {
-      const call = this.#client.call("rdmaOpen", { provider, domain, name: endpoint.name, ...memoryOf }, { timeoutMs: PROBE_MS });
-      await endpoint.accept((await call).response.name);
-      await this.#tryBothWays(path);
-    } finally {
-      this.#unuse(path);
-    }
-  }
-
-  /** Sends 64 KiB there and back through the first slot. @throws NodeError, TransportError; Error if the bytes differ */
-  async #tryBothWays(path: OpenPath): Promise<void> {
-    const { memory, macKey } = path;
-    this.#use(path);
-    try {
-      const sent = crypto.getRandomValues(memory.bytes.subarray(0, PROBE_BYTES));
-      const counter = ++path.counter;
-      const body = { at: 0, bytes: PROBE_BYTES, counter, mac: new BodyMac(macKey, counter).add(sent).finish() };
-      await this.#client.call("rdmaProbe", body, { timeoutMs: PROBE_MS });
-      if (Buffer.compare(sent, memory.bytes.subarray(PROBE_BYTES, 2 * PROBE_BYTES)) !== 0)
-        throw new Error("the probe returned different bytes than were sent");
-    } finally {
-      this.#unuse(path);
-    }
-  }
-
-  #drop(): void {
-    const path = this.#path;
-    this.#path = null;
-    if (path === null) return;
-    this.#counts.isOpen = false;
-    path.gone.abort();
-    this.#retire(path);
-  }
-
-  /** Closes it when the provider can do so safely. */
-  #retire(path: OpenPath): void {
-    const end = (): void => {
-      this.#waitedFor.delete(path);
-      closePath(path);
-    };
-    const settleMs = fabricProvider(path.candidate.provider)?.settleMs ?? 0;
-    if (settleMs === 0) {
-      end();
-      return;
-    }
-    path.isRetired = true;
-    this.#waitedFor.add(path);
-    this.#pump.kick();
-    const retiring = Bun.sleep(settleMs).then(() => {
-      end();
-      this.#retiring.delete(retiring);
-    });
-    this.#retiring.add(retiring);
-  }
-
-  /** Resolves when all endpoints and memory are released. */
-  async close(): Promise<void> {
-    this.#closed = true;
-    this.#drop();
-    await Promise.all(this.#retiring);
+  /** Runs the probe transfer. @throws NodeError, TransportError, Error */
+  async probe(): Promise<void> {
+    if (this.#path === null) throw new Error("the path is closed");
+    await probe(this.#client, this.#fabric, this.#path);
   }
 }
 
-/** Probes the fabric between this machine and the node. Returns null if it works, else the reason. */
-export async function probeFabric(client: NodeClient, settings: RdmaSettings, loopFd: number | null): Promise<string | null> {
-  const path = new RdmaPath(client, settings, loopFd, () => undefined);
-  try {
-    return await path.tryOnce();
-  } finally {
-    await path.close();
+function newConnection(): Connection {
+  return { up: Promise.withResolvers(), ended: new AbortController(), opening: null };
+}
+
+/** With RDMA a server, or anyone on the fabric, can write to the slot at any time, so decrypt a copy. */
+function writeCopy(body: Uint8Array, into: CheckedSink): void {
+  for (let done = 0; done < body.length; done += scratch.length) {
+    const part = scratch.subarray(0, Math.min(scratch.length, body.length - done));
+    part.set(body.subarray(done, done + part.length));
+    into.write(part);
   }
 }
 
 function nameOf({ provider, source }: FabricCandidate): string {
   return source === null ? provider : `${provider} (${source})`;
-}
-
-function textOf(error: unknown): string {
-  return messageOf(error);
-}
-
-function newMac(path: OpenPath): BodyMac {
-  return new BodyMac(path.macKey, ++path.counter);
 }

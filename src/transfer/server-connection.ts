@@ -1,12 +1,12 @@
 /** A thread's connection to one chunk server, or to the tenant's owner. It opens at its first use, and closes when it is idle. */
 
 import { messageOf } from "../message-of.ts";
-import { findEventLoopFd } from "../process/system/event-loop-fd.ts";
 import { TransportError } from "../protocol/errors.ts";
 import type { BodyMac } from "../protocol/fabric/body-mac.ts";
 import { NodeClient, type NodeClientOptions } from "../transport/rpc-client/node-client.ts";
 import type { CheckedSink } from "./chunk-node.ts";
-import { RdmaPath, type RdmaSettings } from "./rdma-path.ts";
+import { RdmaPath } from "./rdma-path.ts";
+import type { RdmaSettings, ThreadFabric } from "./thread-fabric.ts";
 import type { TransferCounts } from "./transfer-counts.ts";
 
 /** How a thread reaches the storage nodes: plain data, for structured clone. */
@@ -25,7 +25,8 @@ export interface ThreadContext {
   /** Each new connection uses the current ones. */
   readonly settings: NodeSettings;
   readonly counts: TransferCounts;
-  /** Logs a failed first connection to the owner, and changes of the fabric's state. */
+  readonly fabric: ThreadFabric | null;
+  /** Logs a failed first connection to the owner. */
   readonly log: (message: string) => void;
 }
 
@@ -61,18 +62,18 @@ export class ServerConnection {
   readonly #thread: ThreadContext;
   #link: Link | null = null;
   #isClosed = false;
-  /** Fabric paths that have yet to release their memory. */
   readonly #closing = new Set<Promise<void>>();
 
   constructor(address: string | null, thread: ThreadContext) {
     this.#address = address;
     this.#thread = thread;
-    // A fabric leads only to the owner, and its path stays open.
-    if (this.#hasFabric) this.#open();
+    if (this.#staysOpen) this.#open();
   }
 
-  get #hasFabric(): boolean {
-    return this.#address === null && this.#thread.settings.rdma !== null;
+  /** One path of a mount that has found a fabric, so that its status and log tell whether the fabric works while it is idle. */
+  get #staysOpen(): boolean {
+    const { rdma } = this.#thread.settings;
+    return this.#address === null && rdma?.worker === 0 && rdma.probed !== null;
   }
 
   /** See ChunkNode. */
@@ -84,11 +85,13 @@ export class ServerConnection {
   put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number, mac: BodyMac | null): Promise<Uint8Array | null> {
     const deadlineMs = performance.now() + timeoutMs;
     return this.#use(async ({ client, rdma }) => {
-      if (rdma !== null && (await rdma.put(id, sealed, fabricMs(timeoutMs), mac))) return null;
-      const { response } = await client.call("chunkPut", { id }, { body: [sealed], timeoutMs: deadlineMs - performance.now() });
-      this.#countTls(sealed.length);
+      let response = rdma === null ? null : await rdma.put(id, sealed, fabricMs(timeoutMs), mac);
+      if (response === null) {
+        ({ response } = await client.call("chunkPut", { id }, { body: [sealed], timeoutMs: deadlineMs - performance.now() }));
+        this.#countTls(sealed.length);
+      }
       // A copy, because a view would take its whole frame to the main thread.
-      return this.#address === null ? null : Uint8Array.from(response.receipt);
+      return this.#address === null ? null : Uint8Array.from(response.receipt ?? []);
     });
   }
 
@@ -125,17 +128,19 @@ export class ServerConnection {
   }
 
   #open(): Link {
-    const { settings, counts, log } = this.#thread;
+    const { settings, fabric, log } = this.#thread;
     const isOwner = this.#address === null;
     const client = new NodeClient({
       ...clientOptions(settings, this.#address),
       onState: (state, { reason = "" }) => {
-        if (state === "connected") link.rdma?.connected();
-        else if (isOwner) link.rdma?.disconnected();
+        if (state === "connected") {
+          link.rdma?.connected();
+          if (this.#staysOpen) void link.rdma?.open();
+        } else if (isOwner) link.rdma?.disconnected();
         else this.#end(link, new TransportError("unreachable", `the connection was lost: ${reason}`));
       },
     });
-    const rdma = this.#hasFabric && settings.rdma !== null ? new RdmaPath(client, settings.rdma, findEventLoopFd(), log, counts) : null;
+    const rdma = fabric === null ? null : new RdmaPath(client, fabric, this.#address);
     const idleMs = settings.idleMs ?? (isOwner ? OWNER_IDLE_MS : SERVER_IDLE_MS);
     const idleTimer = setInterval(() => this.#closeIfIdle(link), idleMs / IDLE_CHECKS);
     const link: Link = { client, rdma, idleTimer, inFlight: 0, idleChecks: 0, endedBy: null };
@@ -152,7 +157,7 @@ export class ServerConnection {
   }
 
   #closeIfIdle(link: Link): void {
-    if (link.inFlight > 0 || this.#hasFabric || ++link.idleChecks <= IDLE_CHECKS) return;
+    if (link.inFlight > 0 || this.#staysOpen || ++link.idleChecks <= IDLE_CHECKS) return;
     this.#end(link, new TransportError("closed", "the connection was idle"));
   }
 

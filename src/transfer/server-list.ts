@@ -66,18 +66,19 @@ export class ServerList {
     try {
       this.#use((await this.#node.call("chunkServers", {}, { timeoutMs: REQUEST_MS })).response.servers);
     } catch (error) {
-      // Up to 0.3.0, each node of a cluster is one chunk server.
-      if (error instanceof UnsupportedError) this.#use(this.#node.members.map((address) => ({ address, takesUploads: true })));
+      // Up to 0.3.0, each node of a cluster is one chunk server, and only the owner serves over a fabric.
+      const nodes = this.#node.members.map((address) => ({ address, takesUploads: true }));
+      if (error instanceof UnsupportedError) this.#use(nodes, true);
       else this.#fetchIn(REQUEST_MS);
     }
   }
 
-  #use(servers: readonly ChunkServer[]): void {
+  #use(servers: readonly ChunkServer[], lackFabrics = false): void {
     const { peer, members } = this.#node;
     if (peer === null || this.#isStopped) return;
     const listed = withHosts(servers, peer.address);
     this.#known = listed.length;
-    this.#pool.setServers(listed.length === 1 && listed[0]?.address === members[0] ? [] : listed);
+    this.#pool.setServers(listed.length === 1 && listed[0]?.address === members[0] ? [] : listed, lackFabrics);
   }
 }
 

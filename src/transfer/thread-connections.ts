@@ -1,8 +1,10 @@
 /** A thread's connections for chunks: one to the tenant's owner, and one to each chunk server that its transfers name. */
 
+import { findEventLoopFd } from "../process/system/event-loop-fd.ts";
 import type { BodyMac } from "../protocol/fabric/body-mac.ts";
 import type { CheckedSink, ChunkNode, ServerAddress } from "./chunk-node.ts";
 import { type NodeSettings, ServerConnection, type ThreadContext } from "./server-connection.ts";
+import { ThreadFabric } from "./thread-fabric.ts";
 import type { TransferCounts } from "./transfer-counts.ts";
 
 /** The settings that change while a mount runs. */
@@ -12,6 +14,7 @@ export class ThreadConnections implements ChunkNode, ThreadContext {
   settings: NodeSettings;
   readonly counts: TransferCounts;
   readonly log: (message: string) => void;
+  readonly fabric: ThreadFabric | null;
   readonly #owner: ServerConnection;
   readonly #servers = new Map<string, ServerConnection>();
 
@@ -19,6 +22,7 @@ export class ThreadConnections implements ChunkNode, ThreadContext {
     this.settings = settings;
     this.counts = counts;
     this.log = log;
+    this.fabric = settings.rdma === null ? null : new ThreadFabric(settings.rdma, findEventLoopFd(), log, counts);
     this.#owner = new ServerConnection(null, this);
   }
 
@@ -61,5 +65,6 @@ export class ThreadConnections implements ChunkNode, ThreadContext {
 
   async close(): Promise<void> {
     await Promise.all(this.#all.map((connection) => connection.close()));
+    await this.fabric?.close();
   }
 }

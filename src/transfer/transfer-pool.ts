@@ -19,8 +19,9 @@ import { TransportError } from "../protocol/errors.ts";
 import type { TlsIdentity } from "../transport/transport.ts";
 import { ChunkPipeline, type PipelineBuffers, SMALL_BLOCKS_MAX, type Upload } from "./chunk-pipeline.ts";
 import { attemptMs, ChunkRouter, type ListedServer, type Route } from "./chunk-router.ts";
-import { rotatedFor } from "./fabric-candidates.ts";
+import type { FabricChoice } from "./fabric-candidates.ts";
 import { type NodeSettings, probeServer } from "./server-connection.ts";
+import { slotsFor } from "./slot-memory.ts";
 import { type SettingsChange, ThreadConnections } from "./thread-connections.ts";
 import { sumCounts, TransferCounts, type TransferTotals } from "./transfer-counts.ts";
 import type { Job, JobKind, JobLimits } from "./worker-messages.ts";
@@ -68,7 +69,7 @@ export interface TransferPoolOptions {
   readonly arena: SharedArrayBuffer;
   /** See defaultWorkerCount(). */
   readonly workers: number;
-  readonly node: NodeSettings;
+  readonly node: Omit<NodeSettings, "rdma"> & { readonly rdma: FabricChoice | null };
   /** KeyRing.export(); copied. */
   readonly keys: KeyMaterial;
   /** Presents a receipt to the tenant's owner. false: it was refused. Absent: put() uploads at the owner. */
@@ -122,7 +123,7 @@ export class TransferPool implements ReplyWorkers {
       workers,
       sessionId: options.node.sessionId,
       counts: this.#newCounts(),
-      probe: (address, signal) => probeServer(this.#options.node, address, signal),
+      probe: (address, signal) => probeServer({ ...this.#options.node, rdma: null }, address, signal),
       drop: (address) => this.#drop(address),
       log: (message) => options.onWarning?.(message),
     });
@@ -209,10 +210,9 @@ export class TransferPool implements ReplyWorkers {
     if (owner !== null) this.#change({ addrs: owner.addrs, knownStore: owner.knownStore ?? null });
   }
 
-  /** With none, the owner serves every chunk. */
-  setServers(servers: readonly ListedServer[]): void {
-    // A fabric leads only to the owner.
-    if (this.#options.node.rdma === null) this.#router.setServers(servers);
+  /** With none, the owner serves every chunk. So it does if a fabric leads to it, and `lackFabrics` says that none leads to the others. */
+  setServers(servers: readonly ListedServer[], lackFabrics = false): void {
+    this.#router.setServers(lackFabrics && this.#options.node.rdma?.probed != null ? [] : servers);
   }
 
   #change(change: SettingsChange): void {
@@ -265,9 +265,10 @@ export class TransferPool implements ReplyWorkers {
     return sumCounts(this.#counts);
   }
 
-  /** The preferred fabric. null: TLS only. */
+  /** The fabric that is in use, or was last. null: TLS only. */
   get fabric(): string | null {
-    return this.#options.node.rdma?.candidates[0]?.provider ?? null;
+    const used = this.#counts.find((counts) => counts.get("openPaths") > 0) ?? this.#counts.find(({ provider }) => provider !== null);
+    return used?.provider ?? this.#options.node.rdma?.probed ?? null;
   }
 
   #newCounts(): TransferCounts {
@@ -293,8 +294,8 @@ export class TransferPool implements ReplyWorkers {
   #startThread(number: number): WorkerThread {
     const { arena, onWarning, spawn = spawnChunkWorker } = this.#options;
     const { rdma } = this.#options.node;
-    const candidates = rdma === null ? [] : rotatedFor(rdma.candidates, number);
-    const node = { ...this.#options.node, rdma: rdma === null ? null : { ...rdma, candidates } };
+    const slots = slotsFor(this.#limits, this.#options.workers);
+    const node = { ...this.#options.node, rdma: rdma === null ? null : { ...rdma, slots, worker: number } };
     const keys = this.#keys.export();
     const counts = this.#newCounts();
     const thread = new WorkerThread(

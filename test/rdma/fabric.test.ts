@@ -139,7 +139,7 @@ test("[FABRIC-3] a node restarts without the fabric, and then with it", async ()
   await own.restart("SIGKILL");
   await copy(bytes, join(mount.path, "a"));
   await runOk("cmp", [bytes, join(mount.path, "a")]);
-  expect(mount.log()).toContain("this node uses no fabric");
+  expect(mount.log()).toContain("the storage node does not offer it");
   const before = timesIn(mount.log(), USED);
   await own.restart("SIGKILL", SERVE);
   await until(async () => {

@@ -16,6 +16,7 @@ test("a mount's content goes over RDMA verbs, and falls back to TLS when the fab
     "PASS reads from 1 byte to 4 MiB",
     "PASS many at a time to two peers, as many as there is room for",
     "PASS wrong keys and places are refused, nothing is written, and other peers go on",
+    "PASS two links share one registration, and revoking one leaves the other",
     "PASS a peer that is gone and forgotten: what is under way ends, and others go on",
     "PASS names that are none are refused",
     "PASS 1,000 peers that come and go leave no descriptor and no pinned memory",

@@ -242,8 +242,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     if (node.connected) introduce();
     const arena = new BlockArena(Math.max(ARENA_MIN_BYTES, config.cacheL1MaxBytes - (job.usedBytes ?? 0)));
     const workers = config.transferWorkers ?? defaultWorkerCount();
-    // Fabrics cannot be probed without a node. The adopted pool has the job's data.
-    const rdma = hello === null ? null : await chooseFabric(node, config, workers, log);
+    const rdma = await chooseFabric(hello === null ? null : node, config, log);
     const exported = keys.export();
     const transfer = new TransferPool({
       arena: arena.memory,

@@ -1,17 +1,16 @@
 /** Probes and measures every transport between this machine and a storage node, for `kiseki transports`. */
 import { randomBytes } from "node:crypto";
 import { messageOf } from "../../message-of.ts";
-import { findEventLoopFd } from "../../process/system/event-loop-fd.ts";
 import { hasDevices } from "../../process/system/kernel-devices.ts";
 import type { FabricOptions } from "../../protocol/fabric/options.ts";
 import { FABRIC_PROVIDERS, type FabricProvider, providersOf, sourceOf, transportWords } from "../../protocol/fabric/providers.ts";
 import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
 import type { FabricOffer } from "../../protocol/messages.ts";
 import type { CheckedSink } from "../../transfer/chunk-node.ts";
-import { RdmaPath } from "../../transfer/rdma-path.ts";
+import { type FabricPair, fabricPairs } from "../../transfer/fabric-candidates.ts";
 import { FabricLibraries } from "../../transport/rdma/fabric-libraries.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
-import { type FabricPair, fabricPairs } from "./fabric-pairs.ts";
+import { withRoute } from "./with-route.ts";
 
 const ROUND_TRIPS = 20;
 const GETS = 8;
@@ -101,7 +100,7 @@ async function probeProvider(
   source: string | null,
   offers: readonly FabricOffer[],
 ): Promise<FabricRow[]> {
-  const { name, devices } = provider;
+  const { devices } = provider;
   const nothing = {
     device: null,
     nodeDevice: null,
@@ -125,7 +124,7 @@ async function probeProvider(
       if (device === undefined) rows.push({ ...row, reason: "libfabric has no such provider here" });
       else if (client === null || chunk === null) rows.push({ ...row, device, reason: "" });
       else if (pair.domains.length === 0) rows.push({ ...row, device, reason: "the storage node does not offer it" });
-      else rows.push({ ...row, device, ...(await probePair(client, chunk, name, pair, options)) });
+      else rows.push({ ...row, device, ...(await probePair(client, chunk, pair, options)) });
     } catch (error) {
       rows.push({ ...row, reason: messageOf(error) });
     }
@@ -139,26 +138,21 @@ type Measured = Pick<ProbedTransport, "nodeDevice" | "roundTripMs" | "bytesPerSe
 async function probePair(
   client: NodeClient,
   chunk: Uint8Array,
-  provider: string,
-  { source, rank, domains }: FabricPair,
+  { provider, source, domains }: FabricPair,
   options: FabricOptions,
 ): Promise<Measured> {
   let reason = "";
   for (const domain of domains) {
-    const candidate = { provider, source, domain, rank };
-    const path = new RdmaPath(client, { candidates: [candidate], slots: 1, options }, findEventLoopFd(), () => undefined);
     try {
-      const problem = await path.tryOnce();
-      if (problem !== null) throw new Error(problem);
-      const roundTripMs = await shortest(() => path.probe());
-      const bytesPerSecond = await bandwidth(async () => {
-        if ((await path.get(chunk, 0, new Counting(), TIMEOUT_MS)) === null) throw new Error("a transfer failed");
+      return await withRoute(client, { provider, source, domain }, options, async (path) => {
+        const roundTripMs = await shortest(() => path.probe());
+        const bytesPerSecond = await bandwidth(async () => {
+          if ((await path.get(chunk, 0, new Counting(), TIMEOUT_MS)) === null) throw new Error("a transfer failed");
+        });
+        return { nodeDevice: domain, roundTripMs, bytesPerSecond, reason: "" };
       });
-      return { nodeDevice: domain, roundTripMs, bytesPerSecond, reason: "" };
     } catch (error) {
       reason = messageOf(error);
-    } finally {
-      await path.close();
     }
   }
   return { nodeDevice: domains[0] ?? null, roundTripMs: null, bytesPerSecond: null, reason };

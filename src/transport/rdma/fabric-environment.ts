@@ -18,7 +18,7 @@ const ADVISED = {
   IBV_FORK_SAFE: "1",
 };
 
-/** A client's endpoint has one peer. */
+/** A client's endpoint inserts no peer and starts no operation, however many chunk servers reach it. */
 const CLIENT_UNIVERSE = 16;
 /** libfabric's default. */
 const DEFAULT_UNIVERSE = 1_024;

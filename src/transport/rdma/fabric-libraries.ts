@@ -7,6 +7,7 @@ import { RcEndpoint } from "../../../ffi/ibverbs/rc-endpoint.ts";
 import { cxiAdapters, cxiAuthKey } from "../../../ffi/libfabric/cxi.ts";
 import { Libfabric } from "../../../ffi/libfabric/libfabric.ts";
 import { fabricDevices, RdmEndpoint } from "../../../ffi/libfabric/rdm-endpoint.ts";
+import { minOf } from "../../arrays.ts";
 import { type FabricOptions, NO_FABRIC_OPTIONS } from "../../protocol/fabric/options.ts";
 import { type FabricProvider, libfabricNames } from "../../protocol/fabric/providers.ts";
 import { TcpClientEndpoint } from "../tcp-direct/client-endpoint.ts";
@@ -65,7 +66,7 @@ export class FabricLibraries {
   #largestCompletionQueue(): number | null {
     const devices = rdmaPorts(null).map(({ device }) => device);
     try {
-      return devices.length === 0 ? null : Math.min(...devices.map((device) => this.#openIbverbs().completionQueueMax(device)));
+      return devices.length === 0 ? null : minOf(devices.map((device) => this.#openIbverbs().completionQueueMax(device)));
     } catch {
       // Then libfabric can't use the devices either, and reports that itself.
       return null;
@@ -122,15 +123,24 @@ export class FabricLibraries {
     throw new Error(provider.substitute === undefined ? missing : `${missing}; use libfabric:${provider.substitute} on both sides`);
   }
 
+  /** Loads libfabric, which sets variables and signal handlers, so that Workers need not. A failure is reported by its first use. */
+  preload(provider: FabricProvider): void {
+    try {
+      if (provider.library === "libfabric") this.#openLibfabric();
+    } catch {
+      // The library is optional.
+    }
+  }
+
   /** @throws Error when the library is missing or too old */
   hasProvider(provider: FabricProvider): boolean {
     return this.#installedName(provider) !== null;
   }
 
-  /** A client's endpoint. `nodeIp`: the node's end of the TLS connection. @throws Error, as openEndpoint does */
-  openTarget(provider: FabricProvider, source: string | null, nodeIp: string | null): TargetEndpoint {
+  /** A client's endpoint. @throws Error, as openEndpoint does */
+  openTarget(provider: FabricProvider, source: string | null): TargetEndpoint {
     if (provider.library !== "libc") return this.openEndpoint(provider, source, 1);
-    return new TcpClientEndpoint(source === null ? null : requireIp(source), nodeIp);
+    return new TcpClientEndpoint(source === null ? null : requireIp(source));
   }
 
   /** A node's endpoint. `port`: where tcp-direct listens, or 0 for any. @throws Error, as openEndpoint does */

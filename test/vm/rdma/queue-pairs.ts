@@ -45,8 +45,9 @@ class Pair {
     this.node = node;
     this.memory = new MappedMemory(bytes);
     this.slots = this.client.register(this.memory, "remote");
-    const { peer, name } = node.insert(this.client.name);
-    this.client.accept(name);
+    const link = this.client.link();
+    const { peer, name } = node.insert(link.name);
+    void link.accept(name);
     this.peer = peer;
   }
 
@@ -174,6 +175,27 @@ function all(): void {
   check(node.write(5, region, 0, 1_000, second.peer, second.slots.base, second.slots.key), "it starts");
   check(failures(ended(1)).length === 0, "others go on");
   console.log("PASS wrong keys and places are refused, nothing is written, and other peers go on");
+
+  // Two initiators of one target, as two chunk servers are. The software device retries a write to a destroyed queue pair forever.
+  const link = second.client.link();
+  const other = node.insert(link.name);
+  void link.accept(other.name);
+  const writeAsOther = () => check(node.write(6, region, 0, 1_000, other.peer, second.slots.base, second.slots.key), "it starts");
+  writeAsOther();
+  check(failures(ended(1)).length === 0, "a second link reaches the same memory");
+  link.revoke?.();
+  second.memory.bytes.fill(UNTOUCHED);
+  writeAsOther();
+  check(node.write(5, region, 0, 1_000, second.peer, second.slots.base + 1_000n, second.slots.key), "it starts");
+  const first = ended(1);
+  node.remove(other.peer);
+  const both = new Map([...first, ...ended(2 - first.size)]);
+  check(both.get(5) === null && both.get(6) !== null, "only the revoked link's write fails");
+  check(
+    second.memory.bytes.subarray(0, 1_000).every((byte) => byte === UNTOUCHED),
+    "a revoked link writes nothing",
+  );
+  console.log("PASS two links share one registration, and revoking one leaves the other");
 
   // A dead peer that is dropped while the device still retries. The software device of Linux 6.1 retries forever.
   const forgotten = new Pair(node, 65_536);
