@@ -118,6 +118,29 @@ test(
   TIMEOUT_MS,
 );
 
+/** The addresses to which a process has TCP connections. */
+async function peersOf(pid: number): Promise<string[]> {
+  const lines = (await runOk("ss", ["-Htnp", "state", "established"])).split("\n").filter((line) => line.includes(`pid=${pid},`));
+  return lines.map((line) => line.trim().split(/\s+/)[3] ?? "");
+}
+
+test(
+  "[CLUSTER-20, CLUSTER-22] small files are written and read through all nodes, over connections that open when they are needed",
+  async () => {
+    const args = ["-o", "cache_mode=bypass,transport=tcp,transfer_workers=4"];
+    await using writer = await TestMount.mount(cluster, { args });
+    expect(await peersOf(writer.pid)).toEqual([cluster.node(await cluster.owner()).addr]);
+    await runOk("sh", ["-c", `head -c 6600000 "${content}/0" | split -b 110000 - small- && sync small-*`], { cwd: writer.path });
+    // The owner's process takes its turn, unless it has chunk servers.
+    expect((await moved(writer)).otherNodes).toBeGreaterThanOrEqual(40);
+    await using reader = await TestMount.mount(cluster, { args });
+    await runOk("sh", ["-c", `cat small-* | cmp -n 6600000 - "${content}/0"`], { cwd: reader.path });
+    expect((await moved(reader)).otherNodes).toBeGreaterThan(20);
+    await runOk("sh", ["-c", "rm small-*"], { cwd: writer.path });
+  },
+  TIMEOUT_MS,
+);
+
 async function connect(tenant: string, role: ClientRole, addr: string): Promise<NodeClient> {
   const { ca, cert, key } = await readCredentialsFile(await cluster.credentials(tenant), async () => "");
   const client = new NodeClient({

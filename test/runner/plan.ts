@@ -42,6 +42,8 @@ const VARIABLES: Record<Size, Variables> = {
 const OVER_FABRICS = ["crash/crash", "content/data", "consistency/model", "consistency/two-mounts"];
 const MORE_OVER_FABRICS = ["storage-node/node-faults", "crash/power-failure", "posix/read-write", "crash/restart-node"];
 const LIBFABRIC: Variables = { KISEKI_TEST_SERVE_ARGS: "--transports libfabric:net", KISEKI_TEST_MOUNT_OPTIONS: "transport=libfabric:net" };
+/** A compute node gives a mount up to eight chunk workers, and a machine with two cores only one. */
+const FOUR_WORKERS: Variables = { KISEKI_TEST_MOUNT_OPTIONS: "transfer_workers=4" };
 
 /** Suites that run a second time in another configuration. `isLong`: only in a long run. */
 const VARIANTS: readonly { name: string; variables: Variables; suites: readonly string[]; isLong?: boolean }[] = [
@@ -58,6 +60,28 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
     name: "with wsync",
     variables: { KISEKI_TEST_MOUNT_OPTIONS: "wsync" },
     suites: ["consistency/model", "consistency/two-mounts", "consistency/two-mounts-names"],
+  },
+  { name: "with four workers", variables: FOUR_WORKERS, suites: ["consistency/model", "crash/crash", "content/streams"] },
+  {
+    name: "with four workers",
+    variables: FOUR_WORKERS,
+    suites: [
+      "consistency/model-page-cache",
+      "consistency/model-two-mounts",
+      "content/data",
+      "content/read-ahead",
+      "crash/power-failure",
+      "crash/restart-client",
+      "crash/restart-node",
+      "crash/supervisor",
+    ],
+    isLong: true,
+  },
+  {
+    name: "on a cluster with four workers",
+    variables: { ...FOUR_WORKERS, KISEKI_TEST_CLUSTER: "1" },
+    suites: ["consistency/model", "crash/crash"],
+    isLong: true,
   },
   {
     name: "on a cluster",

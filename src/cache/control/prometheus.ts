@@ -67,10 +67,10 @@ export function prometheusText(stats: CacheStats, activity: MountActivity | null
   page.counter("kiseki_transfers_total", "Chunk transfers.", byPath(transport.fabricTransfers, transport.tlsTransfers));
   page.counter("kiseki_transfer_bytes_total", "Encrypted bytes of chunk transfers.", byPath(transport.fabricBytes, transport.tlsBytes));
   page.counter("kiseki_transfer_fallbacks_total", "Chunk transfers that fell back from the fabric to TLS.", [[{}, transport.fallbacks]]);
-  page.counter("kiseki_transfers_other_nodes_total", "Chunk transfers through a node other than the tenant's owner.", [
+  page.counter("kiseki_transfers_other_nodes_total", "Chunk transfers through a chunk server other than the owner's process.", [
     [{}, transport.otherNodes],
   ]);
-  page.counter("kiseki_transfer_detours_total", "Chunk transfers sent to the tenant's owner because another node failed or was skipped.", [
+  page.counter("kiseki_transfer_detours_total", "Chunk transfers sent elsewhere because their chunk server failed or was skipped.", [
     [{}, transport.detours],
   ]);
   page.gauge("kiseki_fabric_paths", "Threads currently using the fabric.", [[{}, transport.openPaths]]);

@@ -100,9 +100,9 @@ export const cacheStatsSchema = z.object({
     tlsBytes: count,
     /** TLS transfers that first failed on the fabric. */
     fallbacks: count,
-    /** TLS transfers served by a node other than the tenant's owner. */
+    /** TLS transfers served by a chunk server other than the owner's process. */
     otherNodes: count,
-    /** Transfers that failed on such a node, and went to the owner. */
+    /** Transfers that such a server could not serve, and that went elsewhere. */
     detours: count,
   }),
 });

@@ -2,7 +2,8 @@
 import { issueNode, issueTenant, makeCa } from "../../pki/certificates.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { INSTANCE_ID_BYTES, LEASE_MS } from "../../protocol/limits.ts";
-import { serveFrames } from "../../transport/rpc-server/frame-server.ts";
+import type { ChunkServer } from "../../protocol/messages.ts";
+import { type FrameSession, serveFrames } from "../../transport/rpc-server/frame-server.ts";
 import { tcpTls } from "../../transport/tls/tcp-tls.ts";
 import type { TlsIdentity } from "../../transport/transport.ts";
 
@@ -26,22 +27,45 @@ export interface TestChunkNode {
   readonly gets: string[];
   /** Connections that said hello so far. */
   connections: number;
+  /** Connections that are open now. */
+  readonly sessions: ReadonlySet<object>;
+  /** chunkPut requests that succeeded. */
+  puts: number;
+  /** It responds to nothing, like a stopped process. */
+  isFrozen: boolean;
+  /** Its responses to hello and to chunkServers. */
+  members: string[];
+  servers: ChunkServer[];
   /** Called before each chunkPut's response. It may wait, or throw a NodeError. */
   beforePut: () => Promise<void> | void;
   beforeGet: () => Promise<void> | void;
+  /** Tells all clients that the lists have changed. */
+  announce(): void;
   /** Closes all connections; new ones are still taken. */
   dropConnections(): void;
   stop(): void;
 }
 
-/** @param keep false (for the benchmark): only the first chunk is stored, and it is returned for every get */
-export async function startTestChunkNode(tls: TlsIdentity, keep = true): Promise<TestChunkNode> {
-  const chunks = new Map<string, Uint8Array>();
+/**
+ * @param keep false (for the benchmark): only the first chunk is stored, and it is returned for every get
+ * @param chunks the store, which several nodes may share
+ */
+export async function startTestChunkNode(tls: TlsIdentity, keep = true, chunks = new Map<string, Uint8Array>()): Promise<TestChunkNode> {
+  const sessions = new Set<FrameSession>();
   const node: TestChunkNode = {
     port: 0,
     chunks,
     gets: [],
     connections: 0,
+    sessions,
+    puts: 0,
+    isFrozen: false,
+    members: [],
+    servers: [],
+    announce: () => {
+      const members = node.members.map((address) => ({ address, role: "other" as const, fabrics: [] }));
+      for (const session of sessions) session.call("discovered", { members, ttlMs: LEASE_MS }, LEASE_MS).catch(() => undefined);
+    },
     beforePut: () => {},
     beforeGet: () => {},
     dropConnections: () => {},
@@ -49,22 +73,26 @@ export async function startTestChunkNode(tls: TlsIdentity, keep = true): Promise
   };
   const id = new Uint8Array(INSTANCE_ID_BYTES).fill(1);
   const store = { instance: id, start: 1, startId: id, knowsLastStart: true, namespaces: [] };
-  const sessions = new Set<{ close(reason: string): void }>();
   const listener = await tcpTls.listen({ host: "127.0.0.1", port: 0, tls }, (connection) => {
     const session = serveFrames(connection, {
       async handle(op, request, body) {
         // The handler's type ties request and response to op, which a switch cannot narrow.
         const { id, offset = 0, length = 0 } = request as { id: Uint8Array; offset?: number; length?: number };
         const reply = (response: object, parts: Uint8Array[] = []) => ({ response: response as never, body: parts });
+        if (node.isFrozen) await new Promise(() => undefined);
+        const { members } = node;
         switch (op as string) {
           case "hello":
             node.connections++;
-            return reply({ nodeVersion: "test", cluster: "test", tenant: "acme", leaseMs: LEASE_MS, resumed: false, store, members: [] });
+            return reply({ nodeVersion: "test", cluster: "test", tenant: "acme", leaseMs: LEASE_MS, resumed: false, store, members });
+          case "chunkServers":
+            return reply({ servers: node.servers });
           case "ping":
           case "bye":
             return reply({});
           case "chunkPut": {
             await node.beforePut();
+            node.puts++;
             const name = id.toHex();
             const existed = chunks.has(name);
             if (keep || chunks.size === 0) chunks.set(name, body.slice());
