@@ -75,7 +75,7 @@ function kill(address: string): void {
   unreachable.add(address);
 }
 
-test("[CLUSTER-21] a dead server is asked once, logged once, leaves nothing to the owner, and gets its share back", async () => {
+test("[CLUSTER-11] a dead server is asked once, logged once, leaves nothing to the owner, and gets its share back", async () => {
   const [dead] = start(6);
   const before = await all(IDS);
   kill(dead);
@@ -94,7 +94,7 @@ test("[CLUSTER-21] a dead server is asked once, logged once, leaves nothing to t
   expect(await all(IDS)).toEqual(before);
 });
 
-test("[CLUSTER-21] a server that accepts connections but serves nothing costs half a timeout once, and then 2 s in 30", async () => {
+test("[CLUSTER-11] a server that accepts connections but serves nothing costs half a timeout once, and then 2 s in 30", async () => {
   const [slow] = start(6);
   const before = await all(IDS);
   const id = IDS[before.indexOf(slow)];
@@ -113,7 +113,7 @@ test("[CLUSTER-21] a server that accepts connections but serves nothing costs ha
   expect(await transfer(id)).toBe(slow);
 });
 
-test("[CLUSTER-21] if a firewall blocks all of 2,000 servers, only the first chunk waits for any", async () => {
+test("[CLUSTER-11] if a firewall blocks all of 2,000 servers, only the first chunk waits for any", async () => {
   const servers = start(2_000);
   for (const server of servers) kill(server);
   expect(new Set([...(await all(IDS)), ...(await puts(100))])).toEqual(new Set([OWNER]));

@@ -80,7 +80,7 @@ async function mount(workers: number, { idleMs, capabilities }: { idleMs?: numbe
   };
 }
 
-test("[CLUSTER-20] mounts agree on the chunks of 20 servers, spread uploads evenly, and connect about once to each", async () => {
+test("[CLUSTER-10] mounts agree on the chunks of 20 servers, spread uploads evenly, and connect about once to each", async () => {
   await startServers(20);
   const first = await mount(4);
   expect([owner, ...servers].map(({ connections }) => connections)).toEqual([1, ...new Array(20).fill(0)]);
@@ -108,7 +108,7 @@ test("all Workers share two servers, also after a renewal", async () => {
   expect(warnings).toEqual([]);
 });
 
-test("[CLUSTER-22] a single node has one connection from an idle mount", async () => {
+test("[NODE-10] a single node has one connection from an idle mount", async () => {
   const { write, read } = await mount(2, { idleMs: 200 });
   expect(owner.connections).toBe(1);
   const refs = await write();
@@ -117,7 +117,7 @@ test("[CLUSTER-22] a single node has one connection from an idle mount", async (
   expect(await read(refs)).toEqual([CHUNKS]);
 });
 
-test("[CLUSTER-21] the chunks of a frozen and of a dead server go to the others, and return to the frozen one", async () => {
+test("[CLUSTER-11] the chunks of a frozen and of a dead server go to the others, and return to the frozen one", async () => {
   await startServers(5);
   const { write, read } = await mount(2);
   const refs = await write();

@@ -125,7 +125,7 @@ async function peersOf(pid: number): Promise<string[]> {
 }
 
 test(
-  "[CLUSTER-20, CLUSTER-22] small files are written and read through all nodes, over connections that open when they are needed",
+  "[CLUSTER-10, NODE-10] small files are written and read through all nodes, over connections that open when they are needed",
   async () => {
     const args = ["-o", "cache_mode=bypass,transport=tcp,transfer_workers=4"];
     await using writer = await TestMount.mount(cluster, { args });

@@ -76,8 +76,7 @@ function datasets(staged: CacheStats["datasets"]): string[] {
 }
 
 function transport({ fabric, openPaths, fabricBytes, tlsBytes, fallbacks, otherNodes, detours }: CacheStats["transport"]): string {
-  const others =
-    otherNodes + detours === 0 ? "" : `; ${counted(otherNodes, "chunk")} through other nodes, ${humanCount(detours)} rerouted`;
+  const others = otherNodes + detours === 0 ? "" : `; ${counted(otherNodes, "chunk")} through other nodes, ${humanCount(detours)} rerouted`;
   if (fabric === null) return `transport tcp (TLS): ${humanBytes(tlsBytes)}${others}`;
   const state = openPaths > 0 ? "" : " (not in use now)";
   return `transport fabric ${fabric}${state}: ${humanBytes(fabricBytes)}; by TLS ${humanBytes(tlsBytes)}, ${humanCount(fallbacks)} fallbacks from the fabric`;
