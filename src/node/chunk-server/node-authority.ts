@@ -2,7 +2,7 @@
 import type { GrantedNamespace } from "../../pki/grant-scope.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { LEASE_MS } from "../../protocol/limits.ts";
-import type { ResponseOf } from "../../protocol/messages.ts";
+import type { OpName, ResponseOf } from "../../protocol/messages.ts";
 import { isMarked, isMarkedFor } from "../../protocol/model/chunk-ids.ts";
 import { isNamespaceEpoch } from "../../protocol/model/namespace-epochs.ts";
 import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
@@ -72,10 +72,26 @@ export class NodeAuthority {
     this.#allowances = new NodeAllowances({ ...parts, owned });
     parts.member?.serveChunks({
       changed: (tenant) => this.changed(tenant),
-      lookUp: (lookup) => this.#lookups.here(lookup),
-      renew: (request) => this.#allowances.renew(request),
+      lookUp: (lookup) => this.#timed(lookup.tenant, "chunkLookup", () => this.#lookups.here(lookup)),
+      renew: (request) => this.#timed(request.tenant, "allowanceRenew", () => this.#allowances.renew(request)),
       giveBack: (request) => this.#allowances.giveBack(request),
     });
+  }
+
+  /** The owner counts another node's request like those of the tenant's clients. */
+  async #timed<T>(tenant: string, op: OpName, work: () => Promise<T>): Promise<T> {
+    const startMs = performance.now();
+    let code: string | null = null;
+    try {
+      return await work();
+    } catch (error) {
+      code = error instanceof NodeError ? error.code : "internal";
+      throw error;
+    } finally {
+      this.#owned(tenant)
+        ?.times.of(op)
+        .ended(performance.now() - startMs, code);
+    }
   }
 
   /** Returns the authority for one chunk server. */
