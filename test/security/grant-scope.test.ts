@@ -191,7 +191,7 @@ describe.each([
       expect(await outcomeOf(recordsOf(reader, snapshotAddress("data", other)))).toBe("not_found");
       for (const op of ["get", "inode", "lookup", "list", "range"] as const)
         expect(await outcomeOf(reader.call(op, everyRequest(target(foreign, CHUNKS.secret))[op]))).toBe("not_found");
-      expect((await tryEverything(reader, target("data", CHUNKS.secret))).ok).toEqual(["bye", "ping"]);
+      expect((await tryEverything(reader, target("data", CHUNKS.secret))).ok).toEqual(["bye", "discover", "ping"]);
 
       const writer = await atReplica("out:rw");
       expect(await outcomeOf(upload(writer, { ...CHUNKS.secret, body: CHUNKS.out.body }))).toBe("not_authorized");
@@ -332,8 +332,8 @@ falseClaimsSuite("a node", async () => {
   return { addr: node.addr, nodes: [node], harm: harmIn(join(node.dataDir, "tenants/t/chunks")) };
 });
 
-falseClaimsSuite("a cluster with a shared directory", async () => {
-  const { addr, nodes, file } = await TestCluster.start({ names: ["a", "b"], serve: () => FABRIC_ARGS });
+falseClaimsSuite("a cluster with a shared directory, and a node that is no replica", async () => {
+  const { addr, nodes, file } = await TestCluster.start({ init: ["--replicas", "2"], serve: () => FABRIC_ARGS });
   return { addr, nodes: [...nodes.values()], harm: harmIn(join(file, "../chunks/t")) };
 });
 

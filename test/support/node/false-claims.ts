@@ -4,9 +4,9 @@ import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
 import { issueGrant } from "../../../src/pki/certificates.ts";
-import { readCluster } from "../../../src/pki/cluster.ts";
+import { issueForTenant, readCluster } from "../../../src/pki/cluster.ts";
 import { findEventLoopFd } from "../../../src/process/system/event-loop-fd.ts";
-import { CHUNK_ID_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../src/protocol/limits.ts";
+import { CHUNK_ID_BYTES, MIB, SEALED_CHUNK_MAX_BYTES } from "../../../src/protocol/limits.ts";
 import type { Delta, Put } from "../../../src/protocol/messages.ts";
 import { markedChunkId } from "../../../src/protocol/model/chunk-ids.ts";
 import { inodeKey, inodePrefix, regionKey, regionPrefix } from "../../../src/protocol/model/record-keys.ts";
@@ -25,6 +25,8 @@ export interface LiedToSite {
   readonly addr: string;
   /** Started with FABRIC_ARGS. */
   readonly nodes: readonly TestNode[];
+  /** The number of chunk servers that take uploads. Default: each node of a cluster is one. */
+  readonly chunkServers?: number;
   /** Changes a chunk of tenant t behind the nodes. null deletes it. */
   harm(id: Uint8Array, stored: Uint8Array | null): Promise<unknown>;
 }
@@ -40,6 +42,8 @@ type Route = (chunk: Chunk) => Promise<string>;
 const TIMEOUT_MS = 60_000;
 /** Large enough for a fabric. */
 const BODY_BYTES = 200_000;
+/** Just enough for each node to get an allowance. */
+const QUOTA_PER_NODE_BYTES = 48 * MIB;
 /** The grant reads the first, writes the second, and has no access to the third. */
 const NAMESPACES = ["data", "out", "secret"] as const;
 /** The CRC-32 polynomial. XORing it into a message leaves the checksum unchanged. */
@@ -72,7 +76,9 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
     let tenant: NodeClient;
     let holder: NodeClient;
     let fabric: RdmaPath;
-    /** Chunk connections to the nodes that do not own the tenant. */
+    /** Chunk connections to the replicas, which show when those have a change. */
+    const replicas: NodeClient[] = [];
+    /** Chunk connections to all chunk servers and all nodes of a cluster. */
     const elsewhere: { tenant: NodeClient; holder: NodeClient }[] = [];
     let routes: Route[];
     /** The chunks that records reference. */
@@ -95,6 +101,11 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
         const all = { ns, from: new Uint8Array(0), to: new Uint8Array(0), limit: 1_000 };
         return (await tenant.call("range", all)).response.records;
       });
+
+    async function untilReplicated(snapshot: string): Promise<void> {
+      for (const replica of replicas)
+        await until(async () => (await outcomeOf(replica.call("get", { ns: snapshot, keys: [inodeKey(1)] }))) === "ok", "the replica");
+    }
 
     async function expectIntact(chunk: Chunk): Promise<void> {
       await tenant.call("chunkVerify", { id: chunk.id });
@@ -122,18 +133,19 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
       const candidates = [{ provider: "tcp-direct", source: "127.0.0.1", domain: "", rank: 0 }];
       fabric = new RdmaPath(holder, { candidates, slots: 2 }, findEventLoopFd(), () => undefined, new TransferCounts());
       expect(await fabric.tryOnce()).toBeNull();
-      for (const { address, role } of (await tenant.call("discover", {})).response.members) {
-        if (role === "owner") continue;
+      const { members } = (await tenant.call("discover", {})).response;
+      for (const { address } of members.filter(({ role }) => role === "replica")) replicas.push(await connect(address, own, { role: "chunks" }));
+      await untilReplicated(addresses.at(-1) as string);
+      const serving = async () => (await tenant.call("chunkServers", {})).response.servers.filter(({ takesUploads }) => takesUploads);
+      await until(async () => (await serving()).length >= (site.chunkServers ?? members.length), "all chunk servers to be listed");
+      for (const address of new Set([...members, ...(await serving())].map((one) => one.address.replace(/^:/, "127.0.0.1:")))) {
         const other = {
           tenant: await connect(address, own, { role: "chunks" }),
           holder: await connect(address, grant, { role: "chunks" }),
         };
-        const last = { ns: addresses.at(-1) as string, keys: [inodeKey(1)] };
-        await until(async () => (await outcomeOf(other.tenant.call("get", last))) === "ok", "the replica to have the last snapshot");
-        await until(async () => (await outcomeOf(upload(other.holder, newChunk()))) === "ok", "the replica to have all namespaces");
+        await until(async () => (await outcomeOf(upload(other.holder, newChunk()))) === "ok", "the node to know all namespaces");
         elsewhere.push(other);
       }
-      expect(elsewhere).toHaveLength(site.nodes.length - 1);
       routes = [
         (chunk) => outcomeOf(upload(holder, chunk)),
         ({ id, body }) => outcomeOf(fabric.put(id, body, TIMEOUT_MS).then((isSent) => expect(isSent).toBeTrue())),
@@ -181,10 +193,7 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
       for (const chunk of [await store("harmed", newChunk()), await store("out", newChunk("out"))]) {
         const { id } = (await tenant.call("snapshotCreate", { ns: "out", name: `s${nextIno++}`, token: nextIno })).response.snapshot;
         const harmed = (await tenant.call("snapshotCreate", { ns: "harmed", name: `s${nextIno}`, token: nextIno })).response.snapshot;
-        for (const other of elsewhere) {
-          for (const ns of [snapshotAddress("out", id), snapshotAddress("harmed", harmed.id)])
-            await until(async () => (await outcomeOf(other.tenant.call("get", { ns, keys: [inodeKey(1)] }))) === "ok");
-        }
+        for (const ns of [snapshotAddress("out", id), snapshotAddress("harmed", harmed.id)]) await untilReplicated(ns);
         // The owner's caches still have it.
         for (let reads = 0; reads < 2; reads++) await fetchChunk(tenant, chunk);
         await site.harm(chunk.id, content);
@@ -204,6 +213,16 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
       ]);
       const outcomes = await Promise.all(attempts.map(outcomeOf));
       expect(outcomes).toEqual([0, 1, 2].flatMap(() => ["not_authorized", "not_found", "missing_chunk"]));
+    });
+
+    test("[GRANT-1] each chunk server lets the grant read the chunks of its namespaces, and no others", async () => {
+      const chunks = [...stored.slice(0, 2 * NAMESPACES.length), newChunk("out")];
+      // A receipt that is not presented gives no access.
+      await upload(elsewhere[0]?.holder ?? tenant, chunks.at(-1) as Chunk);
+      for (const client of [holder, ...elsewhere.map((other) => other.holder)]) {
+        const outcomes = await Promise.all(chunks.map((chunk) => outcomeOf(fetchChunk(client, chunk))));
+        expect(outcomes).toEqual(["ok", "ok", "ok", "ok", "not_found", "not_found", "not_found"]);
+      }
     });
 
     test("[GRANT-1] a receipt counts for its own chunk only, and a replay adds nothing to the tenant's usage", async () => {
@@ -245,6 +264,26 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
         const { chunks, keptChunks, freedChunks } = (await tenant.call("gc", { part, dryRun: true })).response;
         expect(chunks - keptChunks - freedChunks).toBe(own.length);
       }
+    });
+
+    test("[GRANT-5] uploads whose receipts are withheld use up the grant's bound, at whichever server", async () => {
+      const quotaBytes = site.nodes.length * QUOTA_PER_NODE_BYTES;
+      const operator = await connect(site.addr, await issueForTenant(join((site.nodes[0] as TestNode).dataDir, "pki"), "t"));
+      const limit = async (bytes?: number) => (await operator.call("namespaceLimit", { ns: "out", bytes, inodes: undefined })).response;
+      const reserve = async (bytes: number) => (await holder.call("credit", { bytes, needed: bytes })).response.granted;
+      const outcomes = (bytes: number) =>
+        Promise.all(elsewhere.map((other) => outcomeOf(upload(other.holder, { ...newChunk("out"), body: new Uint8Array(bytes) }))));
+      await limit(1);
+      await until(async () => (await outcomes(100)).every((outcome) => outcome === "over_quota"), "all nodes to learn the limit");
+      await limit(quotaBytes);
+      const whole = await reserve(2 * quotaBytes);
+      await reserve(0);
+      await until(async () => (await outcomes(100)).every((outcome) => outcome === "ok"), "the allowances");
+      let storedBytes = 0;
+      for (let accepted = 1; accepted > 0 && storedBytes < 2 * quotaBytes; storedBytes += accepted * MIB)
+        accepted = (await outcomes(MIB)).filter((outcome) => outcome === "ok").length;
+      expect(storedBytes).toBeWithin(elsewhere.length * MIB, quotaBytes);
+      expect(Math.abs(whole - storedBytes - (await reserve(2 * quotaBytes)))).toBeLessThan(2 * MIB);
     });
 
     test("[GRANT-1, GRANT-6] afterwards all other namespaces, all snapshots and their chunks are unchanged", async () => {
