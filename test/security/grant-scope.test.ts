@@ -337,6 +337,12 @@ falseClaimsSuite("a cluster with a shared directory, and a node that is no repli
   return { addr, nodes: [...nodes.values()], harm: harmIn(join(file, "../chunks/t")) };
 });
 
+falseClaimsSuite("a cluster with child processes", async () => {
+  const serve = () => [...FABRIC_ARGS, "--chunk-servers", "2"];
+  const { addr, nodes, file } = await TestCluster.start({ names: ["a", "b"], init: ["--replicas", "1"], serve });
+  return { addr, nodes: [...nodes.values()], chunkServers: 4, harm: harmIn(join(file, "../chunks/t")) };
+});
+
 test("tenant revoke --all from a copy of the pki directory includes a certificate that was renewed since", async () => {
   await using node = await TestNode.start();
   const [pki, work] = [join(node.dataDir, "pki"), tempDirectory("issuer-")];

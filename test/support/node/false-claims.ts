@@ -134,7 +134,8 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
       fabric = new RdmaPath(holder, { candidates, slots: 2 }, findEventLoopFd(), () => undefined, new TransferCounts());
       expect(await fabric.tryOnce()).toBeNull();
       const { members } = (await tenant.call("discover", {})).response;
-      for (const { address } of members.filter(({ role }) => role === "replica")) replicas.push(await connect(address, own, { role: "chunks" }));
+      for (const { address } of members.filter(({ role }) => role === "replica"))
+        replicas.push(await connect(address, own, { role: "chunks" }));
       await untilReplicated(addresses.at(-1) as string);
       const serving = async () => (await tenant.call("chunkServers", {})).response.servers.filter(({ takesUploads }) => takesUploads);
       await until(async () => (await serving()).length >= (site.chunkServers ?? members.length), "all chunk servers to be listed");
