@@ -29,13 +29,12 @@ import type { ChunkServer as ListedChunkServer, RequestOf } from "../protocol/me
 import { FairScheduler } from "../transport/rpc-server/fair-scheduler.ts";
 import type { TlsIdentity, Transport } from "../transport/transport.ts";
 import { AuditLog } from "./audit/audit-log.ts";
-import { type ChildServerOptions, ChildServers } from "./child-servers/child-servers.ts";
+import { type ChildServerOptions, ChildServers, removeServersFiles } from "./child-servers/child-servers.ts";
 import type { ChunkServices } from "./chunk-server/chunk-connection.ts";
 import { ChunkServer } from "./chunk-server/chunk-server.ts";
 import { NodeAuthority } from "./chunk-server/node-authority.ts";
-import type { ChunkStores } from "./chunks/chunk-store.ts";
 import { DiskShare } from "./chunks/local/disk-share.ts";
-import { type ChunkStoreOptions, openChunkStores } from "./chunks/open-stores.ts";
+import { type ChunkStoreOptions, type NodeStores, openChunkStores } from "./chunks/open-stores.ts";
 import { readPlace } from "./chunks/place-file.ts";
 import { Receipts } from "./cluster/chunks/receipts.ts";
 import type { ClusterFile } from "./cluster/cluster-file.ts";
@@ -134,7 +133,7 @@ export class StorageNode implements NodeServices {
   readonly #revoked: RevokedList;
   readonly #records: GrantRecords;
   readonly #engine: SqliteEngine;
-  readonly #chunks: ChunkStores;
+  readonly #chunks: NodeStores;
   readonly limits: LimitsStore;
   readonly reserve: DiskReserve;
   readonly #tenants: TenantRegistry;
@@ -159,7 +158,7 @@ export class StorageNode implements NodeServices {
     member: ClusterMember | null,
     engine: SqliteEngine,
     tenants: Map<string, Tenant>,
-    chunks: ChunkStores,
+    chunks: NodeStores,
     scheduler: FairScheduler,
     limits: LimitsStore,
     safeguards: Safeguards,
@@ -277,7 +276,7 @@ export class StorageNode implements NodeServices {
             hosting,
           );
     let sessions: Sessions | null = null;
-    let chunks: ChunkStores | null = null;
+    let chunks: NodeStores | null = null;
     let children: ChildServers | null = null;
     const scheduler = new FairScheduler();
     const limits = new LimitsStore(directory.limits, (problem) => options.logger.error({ path: directory.limits }, problem));
@@ -308,8 +307,11 @@ export class StorageNode implements NodeServices {
       }
       const { cluster, tls } = await ensureCluster(directory.pki, hostname());
       await member?.requireFreeId(tls);
-      chunks = await openChunkStores(directory, cluster, options.chunks ?? {}, options.descriptors?.chunkFiles, disk);
+      chunks = await openChunkStores(directory, cluster, { ...options.chunks, node: member?.node }, options.descriptors?.chunkFiles, disk);
       await safeguards.admit(chunks, isRestored);
+      for (const tenant of database.shreddedTenants) void chunks.cacheIndex?.forget(tenant);
+      if (chunks.cacheIndex === undefined && options.chunks?.cacheDisks?.length)
+        options.logger.warn({}, "--chunk-cache-dir has no effect: the cache needs an object store, and a --chunk-cache-max above 0");
       const tenants = member === null ? await openTenants(directory, engine, database, chunks, limits) : new Map<string, Tenant>();
       if (isRestored) await skipNumbers(tenants);
       const node = new StorageNode(
@@ -340,6 +342,7 @@ export class StorageNode implements NodeServices {
       hosting.parts = node.#hosting();
       node.grants.trustedCa = tls.ca;
       await node.#listener.listen(options.port, tls);
+      if (member?.file.chunks.startsWith("/") === true) removeServersFiles(member.file.chunks, member.node);
       children = node.#createChildren(tls);
       await children?.start();
       await member?.start(tls, options.cluster?.address ?? node.address, () => node.rdma?.offers.map(({ provider }) => provider) ?? []);
@@ -400,7 +403,18 @@ export class StorageNode implements NodeServices {
       ports = listed.map(({ port }) => port).join();
       if (ports !== before) this.#listener.announceMembers();
     };
-    const parts = { cluster, host, fabrics, descriptors, member, authority, audit, logger, onChange };
+    const parts = {
+      cluster,
+      host,
+      fabrics,
+      descriptors,
+      member,
+      authority,
+      audit,
+      logger,
+      onChange,
+      cache: this.#chunks.cacheIndex ?? null,
+    };
     this.#children = new ChildServers(chunkServers, { ...parts, directory: this.#directory, revoked: this.#revoked }, tls);
     return this.#children;
   }
@@ -541,6 +555,7 @@ export class StorageNode implements NodeServices {
         this.#logger.warn({ tenant: name }, "tenant shredded: its keys are destroyed; its data is deleted when the node starts again");
         this.authority.changed(name);
         this.#children?.closeTenant(name, "the tenant was shredded");
+        void this.#chunks.cacheIndex?.forget(name);
         this.sessions.endAll(name);
         try {
           recordShredded(this.#directory.pki, name);

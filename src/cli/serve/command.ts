@@ -2,6 +2,7 @@
 import { type Command, Option } from "commander";
 import { enterServingEnvironment, NODE_OPTIONS } from "../../process/lifecycle/own-command.ts";
 import { addFabricFlags } from "../shared/options/fabric-flags.ts";
+import { collect } from "../shared/options/long-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
 import type { ServeOptions } from "./options.ts";
 
@@ -24,7 +25,12 @@ export function registerServe(program: Command): void {
       "--chunk-server-port <port>",
       "first of the chunk servers' consecutive TCP ports (default: 10000 + 40 * (the node's port mod 500), which is 14000 for 9100)",
     )
-    .option("--chunk-cache-max <size>", "size limit of the read cache for an object store, kept in the data directory", "10G")
+    .option(
+      "--chunk-cache-dir <dir>",
+      "directory of the read cache for an object store; repeat it for each disk (default: the data directory)",
+      collect,
+    )
+    .option("--chunk-cache-max <size>", "total size limit of that cache, divided equally among its directories", "10G")
     .option("--gc-grace <time>", "grace period before unreferenced chunks are deleted; 1 s on a disk that is 90 % full", "30s")
     .option(
       "--metadata-backup-interval <time>",

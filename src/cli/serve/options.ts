@@ -10,6 +10,7 @@ export interface ServeOptions extends ChunksOptions, FabricFlags {
   readonly advertise?: string;
   readonly chunkServers?: string;
   readonly chunkServerPort?: string;
+  readonly chunkCacheDir?: readonly string[];
   readonly gcGrace: string;
   readonly metadataBackupInterval: string;
   readonly scrubRate?: string;

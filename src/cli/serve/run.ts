@@ -27,6 +27,7 @@ import { tcpTls } from "../../transport/tls/tcp-tls.ts";
 import { VERSION } from "../../version.ts";
 import { chunksOf } from "../shared/options/chunks-options.ts";
 import { counted } from "../shared/output/quantities.ts";
+import { cacheDisksOf } from "./cache-disks.ts";
 import { serverPortsOf } from "./chunk-servers.ts";
 import { fabricsOf } from "./fabrics.ts";
 import { openPage, pageAddress } from "./open-page.ts";
@@ -159,6 +160,7 @@ export async function serve(options: ServeOptions): Promise<void> {
   }
   const cluster = clusterOf(options, host);
   const chunks = chunksOf(cluster === undefined ? options : { ...options, chunks: inObjectStore(cluster.file) }, cluster?.file.access);
+  const cacheDisks = cacheDisksOf(options.chunkCacheDir ?? []);
   const page = pageAddress(options);
   const tcpDirect = fabrics.find(({ name }) => name === TCP_DIRECT);
   const ports = {
@@ -185,7 +187,7 @@ export async function serve(options: ServeOptions): Promise<void> {
     restored,
     cluster,
     fabrics,
-    chunks,
+    chunks: { ...chunks, cacheDisks },
     chunkServers,
     version: VERSION,
     transport: tcpTls,

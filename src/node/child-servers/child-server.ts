@@ -23,6 +23,7 @@ import { waitAtMost } from "../wait-at-most.ts";
 import { Calls, type Channel } from "./channel.ts";
 import { ChildConnection } from "./child-connection.ts";
 import type { NodeCalls, ServerCalls, ServerReport, ServerSettings } from "./messages.ts";
+import { relayedLedger } from "./relayed-ledger.ts";
 import { openServedStore } from "./served-store.ts";
 
 /** The node checks its own connections as often. */
@@ -82,7 +83,7 @@ export class ChildServer {
     const { cluster, host, ports, tls, fabrics, descriptors } = settings;
     const { logger } = this;
     this.#logsDebug = settings.logsDebug;
-    const stores = await openServedStore(settings);
+    const stores = await openServedStore(settings, relayedLedger(this.#node));
     const rdma = fabrics.length === 0 ? null : await RdmaService.start(fabrics, logger);
     const server = new ChunkServer({ authority: this.#authority(), stores, isReadOnly: settings.store.kind === "own disk" });
     const admission = new AdmissionControl((fields, message) => logger.info(fields, message), { total: descriptors?.connections });

@@ -8,11 +8,14 @@
  *
  * A server is no member of the cluster. It gets the node's TLS identity and the store's settings, and neither the CA's key nor etcd's.
  */
+import { existsSync, readdirSync, rmSync } from "node:fs";
+import { join } from "node:path";
 import type { RevokedList } from "../../pki/revoked.ts";
 import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
 import type { TlsIdentity } from "../../transport/transport.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import type { NodeAuthority } from "../chunk-server/node-authority.ts";
+import type { CacheIndex } from "../chunks/disk-cache/cache-index.ts";
 import { readPlace } from "../chunks/place-file.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
@@ -44,6 +47,7 @@ interface NodeParts extends Pick<ServerSettings, "cluster" | "host" | "fabrics" 
   /** null outside a cluster. */
   readonly member: Pick<ClusterMember, "file" | "node" | "leaseMs"> | null;
   readonly authority: Pick<NodeAuthority, "open">;
+  readonly cache: CacheIndex | null;
   readonly revoked: RevokedList;
   readonly audit: AuditLog;
   readonly logger: NodeLogger;
@@ -72,7 +76,7 @@ export class ChildServers {
     this.#options = options;
     this.#parts = parts;
     this.#tls = tls;
-    const { authority, revoked, audit, onChange } = parts;
+    const { authority, cache, revoked, audit, onChange } = parts;
     const stores = options.ports.map((_, index) => storeOf(parts, index));
     this.takesUploads = stores.every(({ kind }) => kind !== "own disk");
     this.#announcedChanges = revoked.changes;
@@ -83,6 +87,7 @@ export class ChildServers {
           start: () => options.start(index),
           settings: (lastPort) => this.#settings(index, store, lastPort),
           authority: () => authority.open(),
+          cache,
           revoked,
           catchUp: () => {
             revoked.refresh();
@@ -160,11 +165,22 @@ export class ChildServers {
   }
 }
 
-function storeOf({ directory, member }: NodeParts, index: number): ServedStore {
+function storeOf({ directory, member, cache }: NodeParts, index: number): ServedStore {
   const place = readPlace(directory.chunksPlace);
-  if (place !== null) return { kind: "objects", place };
-  // No node's name has a plus sign.
-  return member === null ? { kind: "own disk" } : { kind: "shared", path: member.file.chunks, writer: `${member.node}+${index}` };
+  if (place !== null) return { kind: "objects", place, cacheDirectories: cache?.layout.directories ?? [] };
+  return member === null ? { kind: "own disk" } : { kind: "shared", path: member.file.chunks, writer: writerPrefix(member.node) + index };
+}
+
+/** No node's name has a plus sign. */
+function writerPrefix(node: string): string {
+  return `${node}+`;
+}
+
+/** Deletes the partly written chunks that the servers of earlier starts have left in a cluster's shared directory. */
+export function removeServersFiles(sharedChunks: string, node: string): void {
+  const writers = join(sharedChunks, "tmp");
+  for (const writer of existsSync(writers) ? readdirSync(writers) : [])
+    if (writer.startsWith(writerPrefix(node))) rmSync(join(writers, writer), { recursive: true, force: true });
 }
 
 function remedyFor(failure: string): string {

@@ -1,4 +1,5 @@
 /** The calls between a node and a chunk server in a child process (channel.ts). */
+import type { MaybePromise } from "../../maybe-promise.ts";
 import type { OperationSnapshot } from "../../metrics/operation-times.ts";
 import type { TlsIdentity } from "../../transport/transport.ts";
 import type { AuditEvent } from "../audit/audit-log.ts";
@@ -11,7 +12,7 @@ import type { ServerCounts } from "../monitoring/node-counts.ts";
 
 /** The location of the node's chunks. */
 export type ServedStore =
-  | { readonly kind: "objects"; readonly place: StoredPlace }
+  | { readonly kind: "objects"; readonly place: StoredPlace; readonly cacheDirectories: readonly string[] }
   /** `writer` names the server's own directory for partly written chunks. */
   | { readonly kind: "shared"; readonly path: string; readonly writer: string }
   | { readonly kind: "own disk" };
@@ -67,6 +68,11 @@ export interface NodeCalls extends Questions {
   /** Returns whether the certificate is revoked. Its later revocation is announced until `unwatchPeer`. */
   watchPeer(serial: string): boolean;
   unwatchPeer(serial: string): void;
+  /** These four are those of CacheLedger. */
+  cacheReserve(key: string, bytes: number): MaybePromise<boolean>;
+  cacheWritten(key: string, isComplete: boolean): void;
+  cacheUsed(keys: readonly string[]): void;
+  cacheDrop(key: string): void;
   audit(event: AuditEvent): void;
   log(level: keyof NodeLogger, fields: object, message: string): void;
 }

@@ -1,16 +1,24 @@
 /** Opens a node's chunks in one of its child processes. The node has already checked that the store is its own. */
 import type { ChunkStores } from "../chunks/chunk-store.ts";
+import type { CacheLedger } from "../chunks/disk-cache/cache-index.ts";
+import { CacheLayout } from "../chunks/disk-cache/cache-layout.ts";
+import { ChunkCache } from "../chunks/disk-cache/chunk-cache.ts";
 import { LocalChunkStores } from "../chunks/local/local-stores.ts";
+import { OpenFiles } from "../chunks/local/open-files.ts";
 import { openPlace } from "../chunks/open-place.ts";
 import { TenantPlaces } from "../chunks/placement/tenant-places.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import type { ServerSettings } from "./messages.ts";
 
 /** @throws Error, NodeError */
-export async function openServedStore({ dataDir, store, descriptors }: ServerSettings): Promise<ChunkStores> {
-  if (store.kind === "own disk") return new LocalChunkStores(new DataDirectory(dataDir, null, "+"), descriptors?.chunkFiles);
-  if (store.kind === "shared") return new LocalChunkStores(new DataDirectory(dataDir, store.path, store.writer), descriptors?.chunkFiles);
+export async function openServedStore({ dataDir, store, descriptors }: ServerSettings, ledger: CacheLedger): Promise<ChunkStores> {
+  const filesMax = descriptors?.chunkFiles;
+  if (store.kind === "own disk") return new LocalChunkStores(new DataDirectory(dataDir, null, "+"), filesMax, undefined, "server");
+  if (store.kind === "shared")
+    return new LocalChunkStores(new DataDirectory(dataDir, store.path, store.writer), filesMax, undefined, "server");
   const { ObjectChunkStores } = await import("../chunks/objects/object-chunk-stores.ts");
   const place = await openPlace(store.place.chunks, store.place);
-  return new ObjectChunkStores(place, null, new TenantPlaces(place, new DataDirectory(dataDir).stores));
+  const open = new OpenFiles(filesMax, { isShared: true });
+  const cache = store.cacheDirectories.length === 0 ? null : new ChunkCache(new CacheLayout(store.cacheDirectories), ledger, open);
+  return new ObjectChunkStores(place, cache, new TenantPlaces(place, new DataDirectory(dataDir).stores));
 }

@@ -4,6 +4,7 @@ import { mergeOperations } from "../../metrics/operation-times.ts";
 import type { RevokedList } from "../../pki/revoked.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
+import type { CacheIndex, CacheLedger } from "../chunks/disk-cache/cache-index.ts";
 import type { NodeLogger } from "../logger.ts";
 import { addCounts, NO_SERVER_COUNTS } from "../monitoring/node-counts.ts";
 import { waitAtMost } from "../wait-at-most.ts";
@@ -35,6 +36,8 @@ export interface SupervisedParts {
   /** `lastPort`: that of its previous run, or null. */
   readonly settings: (lastPort: number | null) => ServerSettings;
   readonly authority: () => ChunkAuthority;
+  /** null: the node has no chunk cache. */
+  readonly cache: Pick<CacheIndex, "open"> | null;
   readonly revoked: Pick<RevokedList, "has" | "horizonMs">;
   /** Announces new revocations to all servers. */
   readonly catchUp: () => void;
@@ -138,8 +141,9 @@ export class SupervisedServer {
   async #runOnce(): Promise<string> {
     const process = this.#parts.start();
     const authority = this.#parts.authority();
+    const ledger = this.#parts.cache?.open() ?? null;
     const peers = new Map<string, number>();
-    const calls = new Calls<ServerCalls, NodeCalls>(process.channel, this.#responses(authority, peers));
+    const calls = new Calls<ServerCalls, NodeCalls>(process.channel, this.#responses(authority, ledger, peers));
     const run: Run = { process, calls, peers, report: null, missedChecks: 0, isListening: false, failure: null };
     this.#run = run;
     authority.watch(() => calls.tell("factsChanged"));
@@ -150,6 +154,7 @@ export class SupervisedServer {
     this.#run = null;
     calls.close();
     authority.close();
+    ledger?.close();
     if (run.report !== null) this.#earlier = addTotals(this.#earlier, run.report);
     return failure;
   }
@@ -175,7 +180,7 @@ export class SupervisedServer {
     }
   }
 
-  #responses(authority: ChunkAuthority, peers: Map<string, number>): NodeCalls {
+  #responses(authority: ChunkAuthority, ledger: CacheLedger | null, peers: Map<string, number>): NodeCalls {
     const { revoked, catchUp, audit, logger } = this.#parts;
     return {
       ...authority,
@@ -193,6 +198,10 @@ export class SupervisedServer {
         if (left > 0) peers.set(serial, left);
         else peers.delete(serial);
       },
+      cacheReserve: (key, bytes) => ledger?.reserve(key, bytes) ?? false,
+      cacheWritten: (key, isComplete) => ledger?.written(key, isComplete),
+      cacheUsed: (keys) => ledger?.used(keys),
+      cacheDrop: (key) => ledger?.drop(key),
       audit: (event) => audit.write(event),
       log: (level, fields, message) => logger[level](fields, message),
     };

@@ -3,12 +3,14 @@ import { type ChunksPlace, formatChunksPlace } from "../../config/chunks-place.t
 import { NodeError } from "../../protocol/errors.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { ChunkStores } from "./chunk-store.ts";
-import type { ChunkCache } from "./disk-cache/chunk-cache.ts";
+import type { CacheIndex } from "./disk-cache/cache-index.ts";
+import type { NodeCache } from "./disk-cache/chunk-cache.ts";
 import type { DiskShare } from "./local/disk-share.ts";
 import { LocalChunkStores } from "./local/local-stores.ts";
 import type { ObjectPlace } from "./objects/object-place.ts";
 import { objectRecords } from "./objects/object-records.ts";
 import { openPlace } from "./open-place.ts";
+import type { OwnDeletions } from "./own-deletions.ts";
 import { readPlace, type StoredAccess, type StoredPlace, writePlace } from "./place-file.ts";
 import { TenantPlaces } from "./placement/tenant-places.ts";
 
@@ -17,9 +19,19 @@ export interface ChunkStoreOptions extends StoredAccess {
   readonly place?: ChunksPlace | undefined;
   /** Size of the disk cache for an object store's chunks; 0 disables it. */
   readonly cacheMaxBytes?: number | undefined;
+  /** Directories for that cache, one for each disk. Default: the data directory. */
+  readonly cacheDisks?: readonly string[] | undefined;
+  /** The node's name in its cluster. */
+  readonly node?: string | undefined;
 }
 
-type OpenCache = () => Promise<ChunkCache>;
+/** Only an object store has the further parts. */
+export interface NodeStores extends ChunkStores {
+  readonly cacheIndex?: CacheIndex | undefined;
+  readonly deletions?: OwnDeletions;
+}
+
+type OpenCache = () => Promise<NodeCache | null>;
 
 /**
  * Opens the stores of a starting node. The first start fixes the location of its chunks.
@@ -28,10 +40,10 @@ type OpenCache = () => Promise<ChunkCache>;
 export async function openChunkStores(
   directory: DataDirectory,
   cluster: string,
-  { place, cacheMaxBytes = 0, ...access }: ChunkStoreOptions,
+  { place, cacheMaxBytes = 0, cacheDisks = [], node, ...access }: ChunkStoreOptions,
   openFilesMax?: number,
   disk?: DiskShare,
-): Promise<ChunkStores> {
+): Promise<NodeStores> {
   const stored = readPlace(directory.chunksPlace);
   const name = place === undefined ? stored?.chunks : formatChunksPlace(place);
   if (stored === null && name !== undefined && directory.tenantNames().length > 0) {
@@ -48,10 +60,15 @@ export async function openChunkStores(
   const given = Object.fromEntries(Object.entries(access).filter(([, value]) => value !== undefined));
   // The opt-out lasts until the next start: leaving the option out takes it back.
   const now: StoredPlace = { ...stored, ...given, insecure: access.insecure, chunks: name, cluster };
-  const cache =
-    cacheMaxBytes === 0
-      ? null
-      : async () => new (await import("./disk-cache/chunk-cache.ts")).ChunkCache(directory.chunkCache, cacheMaxBytes, openFilesMax);
+  const cache: OpenCache = async () => {
+    const [{ chooseCacheDirectories }, { NodeCache }] = await Promise.all([
+      import("./disk-cache/cache-directories.ts"),
+      import("./disk-cache/chunk-cache.ts"),
+    ]);
+    const settings = { maxBytes: cacheMaxBytes, disks: cacheDisks, node: node === undefined ? cluster : `${cluster}.${node}` };
+    const directories = await chooseCacheDirectories(directory, settings);
+    return directories.length === 0 ? null : new NodeCache(directories, cacheMaxBytes, openFilesMax);
+  };
   const stores = await openObjectStores(directory, now, stored === null, cache);
   await writePlace(directory.chunksPlace, now);
   return stores;
@@ -68,7 +85,7 @@ async function openObjectStores(
   stored: StoredPlace,
   isNew: boolean,
   openCache: OpenCache | null,
-): Promise<ChunkStores> {
+): Promise<NodeStores> {
   try {
     const place = await openPlace(stored.chunks, stored);
     try {
@@ -88,12 +105,13 @@ async function ownStores(
   { chunks, cluster }: StoredPlace,
   isNew: boolean,
   openCache: OpenCache | null,
-): Promise<ChunkStores> {
+): Promise<NodeStores> {
   const { ObjectChunkStores } = await import("./objects/object-chunk-stores.ts");
-  const stores = new ObjectChunkStores(place, (await openCache?.()) ?? null, new TenantPlaces(place, directory.stores));
+  const cache = (await openCache?.()) ?? null;
+  const stores = new ObjectChunkStores(place, cache, new TenantPlaces(place, directory.stores));
   const owner = (await stores.owner()) ?? (isNew ? await stores.claim(cluster) : null);
   if (owner === null) throw new Error(`${chunks}: the chunks are not there (no kiseki.json); check that this is the same store as before`);
   if (owner !== cluster) throw new Error(`${chunks}: belongs to another cluster (${owner}); use another prefix or namespace`);
   stores.records = objectRecords(place, chunks);
-  return stores;
+  return Object.assign(stores, { cacheIndex: cache?.index });
 }

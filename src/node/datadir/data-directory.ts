@@ -11,6 +11,7 @@
  *     DIR/stores.json                            access to the stores of placed tenants; see chunks/placement/
  *     DIR/verify-work/                           a cluster's metadata, while kiseki serve --verify reads it
  *     DIR/chunk-cache/<tenant>/                  cached chunks of the object store; may be deleted while the node is stopped
+ *     DIR/chunk-cache-dirs.json                  the cache's directories on other disks; see chunks/disk-cache/cache-directories.ts
  *     DIR/history.json  DIR/etcd-seen.json       the metadata's position, for a single node and a cluster; see recovery/history.ts
  *     DIR/catalog.json                           facts from etcd that a recovery needs; see cluster/recovery/catalog.ts
  *     DIR/shared-files.json                      the settings as etcd last had them; see cluster/replication/shared-files.ts
@@ -71,6 +72,9 @@ export class DataDirectory {
   }
   get chunkCache(): string {
     return join(this.path, "chunk-cache");
+  }
+  get chunkCacheDirs(): string {
+    return join(this.path, "chunk-cache-dirs.json");
   }
   get history(): string {
     return join(this.path, "history.json");

@@ -11,20 +11,20 @@ import { UNKNOWN_SPACE } from "../objects/object-place.ts";
 import { chunkStoreConformance } from "../testing/conformance.ts";
 import { MemoryObjects } from "../testing/memory-objects.ts";
 import { CachedObjects } from "./cached-objects.ts";
-import { ChunkCache } from "./chunk-cache.ts";
+import { NodeCache } from "./chunk-cache.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-chunk-cache-"));
 afterAll(() => rmSync(directory, { recursive: true, force: true }));
 let directories = 0;
 const newDirectory = () => join(directory, `${directories++}`);
 
-function storeOn(objects: MemoryObjects, cache: ChunkCache): ObjectChunkStore {
+function storeOn(objects: MemoryObjects, cache: NodeCache): ObjectChunkStore {
   return new ObjectChunkStore(new CachedObjects(objects, cache, "acme"), { promised: { bytes: 0 }, space: () => UNKNOWN_SPACE }, objects);
 }
 
 chunkStoreConformance("behind a disk cache", () => {
   const objects = new MemoryObjects();
-  const cache = new ChunkCache(newDirectory(), 100 * MIB);
+  const cache = new NodeCache([newDirectory()], 100 * MIB);
   return { open: () => storeOn(objects, cache), destroy: () => cache.close() };
 });
 
@@ -50,7 +50,7 @@ async function expectWhole(store: ObjectChunkStore, n: number): Promise<void> {
 test("a chunk is fetched once for repeated and concurrent reads, also across a restart", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();
-  const cache = new ChunkCache(path, 100 * MIB);
+  const cache = new NodeCache([path], 100 * MIB);
   const store = storeOn(objects, cache);
   await store.put(chunkId(1), content(1));
   await Promise.all(Array.from({ length: 8 }, () => expectWhole(store, 1)));
@@ -58,7 +58,7 @@ test("a chunk is fetched once for repeated and concurrent reads, also across a r
   await kept(path, [1]);
   cache.close();
 
-  const again = new ChunkCache(path, 100 * MIB);
+  const again = new NodeCache([path], 100 * MIB);
   const restarted = storeOn(objects, again);
   await expectWhole(restarted, 1);
   const { bytes, totalBytes } = await restarted.get(chunkId(1), 70_000, 100_000);
@@ -71,7 +71,7 @@ test("a chunk is fetched once for repeated and concurrent reads, also across a r
 
 test("a burst of chunks is cached, though the disk takes them a few at a time", async () => {
   const path = newDirectory();
-  const cache = new ChunkCache(path, 100 * MIB);
+  const cache = new NodeCache([path], 100 * MIB);
   await Promise.all(Array.from({ length: 64 }, (_, n) => cache.keep(`acme/${n}`, content(n, 1_000))));
   expect(files(path)).toHaveLength(64);
   cache.close();
@@ -90,14 +90,14 @@ test("a modified, truncated or deleted cache file is fetched again", async () =>
     (file) => rmSync(file),
   ];
   for (const harm of harms) {
-    const cache = new ChunkCache(path, 100 * MIB);
+    const cache = new NodeCache([path], 100 * MIB);
     const store = storeOn(objects, cache);
     await store.put(chunkId(1), content(1));
     await expectWhole(store, 1);
     await kept(path, [1]);
     cache.close();
     harm(join(path, "acme", chunkId(1).toHex()));
-    const after = new ChunkCache(path, 100 * MIB);
+    const after = new NodeCache([path], 100 * MIB);
     const before = objects.gets;
     await expectWhole(storeOn(objects, after), 1);
     expect(objects.gets).toBe(before + 1);
@@ -109,7 +109,7 @@ test("a modified, truncated or deleted cache file is fetched again", async () =>
 test("the least recently used chunk is evicted first", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();
-  const cache = new ChunkCache(path, 3.5 * MIB);
+  const cache = new NodeCache([path], 3.5 * MIB);
   const store = storeOn(objects, cache);
   for (const n of [1, 2, 3, 4]) await store.put(chunkId(n), content(n));
   for (const n of [1, 2, 3]) {
@@ -125,7 +125,7 @@ test("the least recently used chunk is evicted first", async () => {
 test("an object that is corrupt in the store is neither cached nor returned whole, and a new put repairs it", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();
-  const cache = new ChunkCache(path, 100 * MIB);
+  const cache = new NodeCache([path], 100 * MIB);
   const store = storeOn(objects, cache);
   await store.put(chunkId(1), content(1));
   objects.objects.get(chunkId(1).toHex())?.bytes.fill(0, 1_000, 2_000);
@@ -139,7 +139,7 @@ test("an object that is corrupt in the store is neither cached nor returned whol
 test("verify reads the store, and leaves the cache unchanged", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();
-  const cache = new ChunkCache(path, 100 * MIB);
+  const cache = new NodeCache([path], 100 * MIB);
   const store = storeOn(objects, cache);
   for (const n of [1, 2]) await store.put(chunkId(n), content(n));
   await expectWhole(store, 1);
@@ -160,7 +160,7 @@ test.skipIf(!isMounted)("a full disk only shrinks the cache", async () => {
   try {
     const objects = new MemoryObjects();
     const path = join(small, "cache");
-    const cache = new ChunkCache(path, 100 * MIB);
+    const cache = new NodeCache([path], 100 * MIB);
     const store = storeOn(objects, cache);
     // Read sequentially: a chunk is not cached while pending disk writes use up the buffer space.
     const keeps = spyOn(cache, "keep");
@@ -187,7 +187,7 @@ test.skipIf(!isMounted)("a full disk only shrinks the cache", async () => {
 test("a chunk read in parts is fetched once, even before it reaches the disk", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();
-  const cache = new ChunkCache(path, 100 * MIB);
+  const cache = new NodeCache([path], 100 * MIB);
   const store = storeOn(objects, cache);
   const whole = content(1, 4 * MIB);
   await store.put(chunkId(1), whole);
@@ -202,7 +202,7 @@ test("a chunk read in parts is fetched once, even before it reaches the disk", a
 });
 
 test.each([0, 1])("a large object is cached intact from memory that is %d bytes off O_DIRECT's alignment", async (off) => {
-  const cache = new ChunkCache(newDirectory(), 100 * MIB);
+  const cache = new NodeCache([newDirectory()], 100 * MIB);
   const object = takeBuffer(2 * MIB + 100).subarray(off);
   object.set(content(1, object.length));
   await cache.keep("acme/large", object);

@@ -37,11 +37,12 @@ export class LocalChunkStores implements ChunkStores {
   readonly #lends: boolean;
   readonly #promised = { bytes: 0 };
 
-  constructor(directory: DataDirectory, openFilesMax?: number, disk = new DiskShare()) {
+  /** `user`: the node itself, or a chunk server in a child process. */
+  constructor(directory: DataDirectory, openFilesMax?: number, disk = new DiskShare(), user: "node" | "server" = "node") {
     this.#disk = disk;
     this.#lends = openFilesMax === undefined || openFilesMax >= LENDING_OPEN_FILES_MIN;
     this.#directory = directory;
-    this.#open = new OpenFiles(openFilesMax);
+    this.#open = new OpenFiles(openFilesMax, { isShared: user !== "node" });
   }
 
   of(tenant: string, names?: ChunkNames): ChunkStore {

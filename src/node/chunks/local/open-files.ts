@@ -3,7 +3,7 @@
  * pool (40 us) instead of four (300 us).
  */
 
-import { closeSync, constants, openSync, read, readv } from "node:fs";
+import { closeSync, constants, fstatSync, openSync, read, readv, statSync } from "node:fs";
 import { duplicate, sizeOf } from "../../../../ffi/libc/libc.ts";
 import { readCached } from "../../../../ffi/libc/preadv2.ts";
 import { readInKernel } from "./kernel-reads.ts";
@@ -14,6 +14,8 @@ const DIRECT_FLAGS = constants.O_RDONLY | constants.O_DIRECT;
 const DISCARDED = Buffer.allocUnsafeSlow(64 * 1024);
 /** Starting a larger read is work enough for another thread. */
 const KERNEL_READ_MAX_BYTES = 1024 * 1024;
+/** A shared file is closed after one to two times this without a read. Until then a deleted one keeps its space. */
+const IDLE_MS = 1_000;
 
 interface OpenFile {
   readonly path: string;
@@ -21,6 +23,9 @@ interface OpenFile {
   /** Descriptors without and with O_DIRECT, each opened on demand. */
   fd: number | null;
   directFd: number | null;
+  /** null unless the files are shared. */
+  readonly inode: bigint | null;
+  isIdle: boolean;
   readers: number;
   /** Evicted from the map. The last reader closes it. */
   dropped: boolean;
@@ -30,17 +35,23 @@ export class OpenFiles {
   readonly #max: number;
   /** Least recently used first. */
   readonly #files = new Map<string, OpenFile>();
+  readonly #isShared: boolean;
+  #idleTimer: ReturnType<typeof setTimeout> | null = null;
 
-  constructor(max = OPEN_DEFAULT) {
+  /** `isShared`: another process deletes and replaces the files, so nobody calls `drop`. */
+  constructor(max = OPEN_DEFAULT, { isShared = false } = {}) {
     this.#max = max;
+    this.#isShared = isShared;
   }
 
   /**
-   * Size of the file when it was opened. Files here never change: they are replaced.
+   * Size of the file when it was opened. Files here never change: they are replaced. Call it before each read of a shared file.
    * @param expectsDirect readDirect will probably follow, and then need not open the file again
    * @throws the system's error
    */
   size(path: string, expectsDirect = false): number {
+    const inode = this.#files.get(path)?.inode;
+    if (inode != null && inode !== statSync(path, { bigint: true, throwIfNoEntry: false })?.ino) this.drop(path);
     return this.#open(path, expectsDirect).bytes;
   }
 
@@ -108,21 +119,36 @@ export class OpenFiles {
     if (known !== undefined) {
       this.#files.delete(path);
       this.#files.set(path, known);
+      known.isIdle = false;
       return known;
     }
     const directFd = expectsDirect ? tryOpenDirect(path) : null;
     const fd = directFd ?? openSync(path, "r");
     let bytes: number;
+    let inode: bigint | null;
     try {
       bytes = sizeOf(fd);
+      inode = this.#isShared ? fstatSync(fd, { bigint: true }).ino : null;
     } catch (error) {
       closeSync(fd);
       throw error;
     }
-    const file = { path, bytes, fd: directFd === null ? fd : null, directFd, readers: 0, dropped: false };
+    const file = { path, bytes, fd: directFd === null ? fd : null, directFd, inode, isIdle: false, readers: 0, dropped: false };
     this.#files.set(path, file);
     if (this.#files.size > this.#max) for (const oldest of this.#files.keys()) if (this.drop(oldest)) break;
+    if (this.#isShared) this.#closeIdleLater();
     return file;
+  }
+
+  #closeIdleLater(): void {
+    this.#idleTimer ??= setTimeout(() => {
+      this.#idleTimer = null;
+      for (const file of this.#files.values()) {
+        if (file.isIdle) this.drop(file.path);
+        else file.isIdle = true;
+      }
+      if (this.#files.size > 0) this.#closeIdleLater();
+    }, IDLE_MS).unref();
   }
 
   /** Call when the file was replaced or deleted. Reads in flight continue on the old one. */

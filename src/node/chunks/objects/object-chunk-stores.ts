@@ -9,6 +9,7 @@ import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
 import { CachedObjects } from "../disk-cache/cached-objects.ts";
 import type { ChunkCache } from "../disk-cache/chunk-cache.ts";
 import { joinPages, pagesOfParts } from "../listing.ts";
+import { OwnDeletions } from "../own-deletions.ts";
 import { PlacedObjects } from "../placement/placed-objects.ts";
 import type { TenantPlaces } from "../placement/tenant-places.ts";
 import { DeletionPace, discardObjects } from "./delete-objects.ts";
@@ -26,6 +27,8 @@ const REMOVED_TOGETHER = 8_000;
 export class ObjectChunkStores implements ChunkStores {
   /** Set once the place is known to be the cluster's. */
   records: StoreRecords | undefined;
+  /** Unused in a cluster, which has names of its own. */
+  readonly deletions = new OwnDeletions();
   readonly #place: ObjectPlace;
   readonly #cache: ChunkCache | null;
   readonly #places: TenantPlaces | null;
@@ -75,14 +78,13 @@ export class ObjectChunkStores implements ChunkStores {
     return { objects: new PlacedObjects(find, objects), space };
   }
 
-  of(tenant: string, names?: ChunkNames): ChunkStore {
+  of(tenant: string, names: ChunkNames = this.deletions.names(tenant)): ChunkStore {
     const { objects, space } = this.#placed(tenant);
     const cached = this.#cache === null ? objects : new CachedObjects(objects, this.#cache, tenant);
     return new ObjectChunkStore(cached, { promised: this.#promised, space }, objects, names);
   }
 
   async remove(tenant: string, stop: AbortSignal): Promise<void> {
-    this.#cache?.forget(tenant);
     const { objects } = this.#placed(tenant);
     const pace = new DeletionPace();
     const pages = pagesOfParts((part) => objectPages(objects, part), { stop });
