@@ -1,5 +1,7 @@
 /** Copies the chunks that a store lacks from another, and verifies each. */
 import { trailerFits } from "../chunks/trailer.ts";
+import { ChunkIdSet } from "../metadata/tables/chunk-id-set.ts";
+import { idOfFile } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 
 /** Up to 4 MiB each: enough to keep a disk and a network busy. */
@@ -26,8 +28,8 @@ export interface ChunkCopyJob {
   readonly from: ReadChunk;
   /** null only verifies the chunks. */
   readonly to: Place | null;
-  /** In hexadecimal, sorted; there may be many millions. */
-  readonly ids: Iterable<string>;
+  /** Sorted; there may be many millions. */
+  readonly ids: Iterable<Uint8Array>;
   readonly stop: AbortSignal;
   /** `bytes` is null if the target already had the chunk. */
   readonly onChunk: (bytes: number | null) => void;
@@ -51,14 +53,18 @@ export async function copyChunks({ from, to, ids, stop, onChunk, onCorruption }:
     await Promise.all(copies).finally(() => Promise.allSettled(copies));
   };
   let part = "";
-  let present: ReadonlyMap<string, number> = new Map();
-  for (const id of ids) {
+  using present = new ChunkIdSet();
+  for (const chunk of ids) {
+    const id = chunk.toHex();
     if (to !== null && id.slice(0, 2) !== part) {
       await copyBatch();
       part = id.slice(0, 2);
-      present = await to.store.files(`${to.directory}/${part}`);
+      for await (const file of to.store.files(`${to.directory}/${part}`)) {
+        const found = idOfFile(file);
+        if (found !== null) present.add(found);
+      }
     }
-    if (present.has(id)) onChunk(null);
+    if (present.delete(chunk) > 0) onChunk(null);
     else batch.push(id);
     if (batch.length === CHUNKS_AT_ONCE) await copyBatch();
   }

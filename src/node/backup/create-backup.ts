@@ -6,30 +6,18 @@
  * metadata-backups.ts writes periodic metadata backups into the chunk store, which restore-metadata.ts reads.
  */
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync } from "node:fs";
-import { copyFile } from "node:fs/promises";
+import { copyFile, writeFile } from "node:fs/promises";
 import { dirname, join, relative } from "node:path";
-import { CHUNK_ID_BYTES } from "../../protocol/limits.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import { isMigratingFormat } from "../datadir/data-format.ts";
 import { NodeDatabase } from "../datadir/node-database.ts";
 import { SqliteShard } from "../metadata/sqlite/shard.ts";
-import { chunkName } from "../metadata/tables/chunk-list.ts";
-import { replacedChunks } from "../migration/replaced-chunks.ts";
+import { type ChunkIdSet, TenantChunkIds } from "../metadata/tables/chunk-id-set.ts";
+import { removeReplacedChunks } from "../migration/replaced-chunks.ts";
 import { formatOfFile } from "../migration/stored-format.ts";
 import { copyChunks, type ReadChunk } from "./copy-chunks.ts";
 import { type HeldSnapshot, holdSnapshot } from "./hold-snapshot.ts";
-import {
-  chunksDirectory,
-  idsIn,
-  idsPath,
-  LAYOUT_FORMAT,
-  type Point,
-  pointName,
-  pointPath,
-  readPoints,
-  sha256,
-  sortedIds,
-} from "./point.ts";
+import { chunksDirectory, idsPath, LAYOUT_FORMAT, type Point, pointName, pointPath, readPoints, sha256 } from "./point.ts";
 import { prune } from "./prune.ts";
 import { removeCopy } from "./snapshot.ts";
 import type { BackupStore } from "./store.ts";
@@ -144,6 +132,13 @@ function filesBelow(directory: string): string[] {
     .map((entry) => relative(directory, join(entry.parentPath, entry.name)));
 }
 
+async function writeIds(path: string, ids: ChunkIdSet): Promise<void> {
+  await writeFile(
+    path,
+    ids.pages().map((page) => Buffer.concat(page)),
+  );
+}
+
 function isShredded(copy: DataDirectory, tenant: string): boolean {
   const database = new NodeDatabase(copy.database);
   try {
@@ -178,10 +173,11 @@ class Backup {
     }
     if (!this.#job.force) this.#requireEarlierTenants(points);
     const dataFormat = formatOfFile(new DataDirectory(workDirectory).database);
-    const needed = await this.#readShards(dataFormat);
-    for (const ids of needed.values()) this.#progress.chunks += ids.length / CHUNK_ID_BYTES;
-    for (const [tenant, ids] of needed) await this.#copyChunks(tenant, idsIn(ids));
-    for (const [tenant, ids] of needed) await Bun.write(join(workDirectory, idsPath(tenant)), ids);
+    using needed = new TenantChunkIds();
+    await this.#readShards(dataFormat, needed);
+    this.#progress.chunks = needed.total;
+    for (const [tenant, ids] of needed) await this.#copyChunks(tenant, ids);
+    for (const [tenant, ids] of needed) await writeIds(join(workDirectory, idsPath(tenant)), ids);
     const files: Point["files"] = [];
     for (const path of filesBelow(workDirectory)) {
       const file = Bun.file(join(workDirectory, path));
@@ -223,28 +219,25 @@ class Backup {
     this.#job.onCorruption(line);
   }
 
-  /** Verifies all records, and reduces each shard to one file. Returns each tenant's referenced chunk ids, as in `chunks.ids`. */
-  async #readShards(dataFormat: number): Promise<Map<string, Buffer>> {
-    const needed = new Map<string, Set<string>>();
+  /** Verifies all records, and reduces each shard to one file. Adds the referenced chunks to `needed`. */
+  async #readShards(dataFormat: number, needed: TenantChunkIds): Promise<void> {
     for (const { file } of this.#held.files) {
       this.#job.stop.throwIfAborted();
       const [tenant = "", , namespace = ""] = file.split("/");
-      const found = needed.get(tenant) ?? new Set();
-      needed.set(tenant, found);
+      const found = needed.of(tenant);
       const path = join(this.#job.workDirectory, "tenants", file);
       const shard = new SqliteShard(path);
-      for await (const line of shard.verify((id) => found.add(chunkName(id)))) {
+      for await (const line of shard.verify((id) => found.add(id))) {
         this.#corruption(`tenant ${tenant}: namespace ${namespace}: ${line}`);
       }
       await shard.close();
       if (existsSync(`${path}-wal`)) throw new Error(`${path}: could not be written`);
       for (const journal of [`${path}-journal-0`, `${path}-journal-1`]) rmSync(journal, { force: true });
     }
-    if (isMigratingFormat(dataFormat)) for (const names of needed.values()) for (const name of replacedChunks(names)) names.delete(name);
-    return new Map([...needed].map(([tenant, names]) => [tenant, sortedIds(names)]));
+    if (isMigratingFormat(dataFormat)) for (const ids of needed.values()) removeReplacedChunks(ids);
   }
 
-  async #copyChunks(tenant: string, ids: Iterable<string>): Promise<void> {
+  async #copyChunks(tenant: string, ids: ChunkIdSet): Promise<void> {
     const { store, stop, onProgress } = this.#job;
     const progress = this.#progress;
     await copyChunks({

@@ -3,6 +3,7 @@ import { closeSync, existsSync, mkdirSync, openSync, rmSync } from "node:fs";
 import { mkdir, open, readdir, readFile, rename, rm, stat, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { tryLock } from "../../../ffi/libc/flock.ts";
+import { readDirectory } from "../../../ffi/libc/read-directory.ts";
 import { syncDirectory } from "../metadata/journal/file-sync.ts";
 import type { BackupStore } from "./store.ts";
 
@@ -20,14 +21,11 @@ export class DirectoryStore implements BackupStore {
     this.#root = root;
   }
 
-  async files(directory: string): Promise<Map<string, number>> {
+  async *files(directory: string): AsyncGenerator<string> {
     const path = join(this.#root, directory);
-    const found = new Map<string, number>();
-    if (!existsSync(path)) return found;
-    for (const entry of await readdir(path, { withFileTypes: true })) {
-      if (entry.isFile()) found.set(entry.name, (await stat(join(path, entry.name))).size);
-    }
-    return found;
+    if (!existsSync(path)) return;
+    for (const { name, type } of readDirectory(path))
+      if (type === "unknown" ? (await stat(join(path, name))).isFile() : type === "file") yield name;
   }
 
   async directories(directory: string): Promise<string[]> {

@@ -9,6 +9,7 @@
  */
 import { z } from "zod";
 import { CHUNK_ID_BYTES, TENANT_NAME_PATTERN } from "../../protocol/limits.ts";
+import type { ChunkIdSet } from "../metadata/tables/chunk-id-set.ts";
 import type { BackupStore } from "./store.ts";
 
 const POINTS = "points";
@@ -83,27 +84,20 @@ export async function removePoint(store: BackupStore, name: string): Promise<voi
   await store.remove(`${POINTS}/${name}`);
 }
 
-/** The chunks that a backup needs of a tenant, as in `chunks.ids`; null: the list is missing. */
-export async function readIds(store: BackupStore, name: string, tenant: string): Promise<Uint8Array | null> {
-  const parts: Uint8Array[] = [];
-  try {
-    for await (const part of store.read(pointPath(name, idsPath(tenant)))) parts.push(part);
-  } catch {
-    return null;
+/** Adds to `ids` the chunks that a backup needs of a tenant. False if the list is missing. */
+export async function readIds(store: BackupStore, name: string, tenant: string, ids: ChunkIdSet): Promise<boolean> {
+  const parts = store.read(pointPath(name, idsPath(tenant)))[Symbol.asyncIterator]();
+  for (let rest = Buffer.alloc(0); ; ) {
+    const part = await Promise.try(() => parts.next()).catch(() => null);
+    if (part === null || part.done === true) return part !== null;
+    rest = Buffer.concat([rest, part.value]);
+    for (; rest.length >= CHUNK_ID_BYTES; rest = rest.subarray(CHUNK_ID_BYTES)) ids.add(rest.subarray(0, CHUNK_ID_BYTES));
   }
-  return Buffer.concat(parts);
 }
 
-/** The sorted, concatenated ids of these chunk names. */
-export function sortedIds(names: ReadonlySet<string>): Buffer {
-  const ids = Buffer.alloc(names.size * CHUNK_ID_BYTES);
-  for (const [i, name] of [...names].sort().entries()) ids.write(name, i * CHUNK_ID_BYTES, "latin1");
-  return ids;
-}
-
-/** Yields the ids of `chunks.ids` in hexadecimal, lazily, because strings take three times the memory. */
-export function* idsIn(bytes: Uint8Array): Generator<string> {
-  for (let at = 0; at < bytes.length; at += CHUNK_ID_BYTES) yield bytes.subarray(at, at + CHUNK_ID_BYTES).toHex();
+/** The id of the chunk in a file of this name; null for any other file. */
+export function idOfFile(name: string): Uint8Array | null {
+  return /^[0-9a-f]{64}$/.test(name) ? Uint8Array.fromHex(name) : null;
 }
 
 /** In hexadecimal. */

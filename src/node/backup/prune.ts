@@ -1,5 +1,7 @@
 /** Deletes old and unfinished backups, and the chunks that only they needed. */
-import { chunksDirectory, idsIn, readIds, readPoints, removePoint } from "./point.ts";
+
+import { ChunkIdSet } from "../metadata/tables/chunk-id-set.ts";
+import { chunksDirectory, idOfFile, readIds, readPoints, removePoint } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 
 /** @returns the number of remaining backups */
@@ -16,17 +18,16 @@ export async function prune(store: BackupStore, keep: number): Promise<number> {
 
 async function sweep(store: BackupStore, points: ReadonlyMap<string, { readonly tenants: readonly string[] }>): Promise<void> {
   for (const tenant of await store.directories("chunks")) {
-    const needed = new Set<string>();
+    using needed = new ChunkIdSet();
     for (const [name, { tenants }] of points) {
       if (!tenants.includes(tenant)) continue;
-      const ids = await readIds(store, name, tenant);
       // Without the list, no chunk is known to be unneeded.
-      if (ids === null) return;
-      for (const id of idsIn(ids)) needed.add(id);
+      if (!(await readIds(store, name, tenant, needed))) return;
     }
     for (const part of await store.directories(chunksDirectory(tenant))) {
-      for (const id of (await store.files(`${chunksDirectory(tenant)}/${part}`)).keys()) {
-        if (!needed.has(id)) await store.remove(`${chunksDirectory(tenant)}/${part}/${id}`);
+      for await (const file of store.files(`${chunksDirectory(tenant)}/${part}`)) {
+        const id = idOfFile(file);
+        if (id === null || !needed.has(id)) await store.remove(`${chunksDirectory(tenant)}/${part}/${file}`);
       }
     }
   }

@@ -1,14 +1,14 @@
 /** Restores a backup into a new data directory, or only verifies it. */
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, relative } from "node:path";
-import { CHUNK_ID_BYTES } from "../../protocol/limits.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import { isReadableFormat, newerFormatError } from "../datadir/data-format.ts";
+import { TenantChunkIds } from "../metadata/tables/chunk-id-set.ts";
 import { copyChunks, type Place, readFrom } from "./copy-chunks.ts";
 import { DirectoryStore } from "./directory-store.ts";
-import { chunksDirectory, idsIn, idsPath, type Point, pointPath, readIds, readPoints, sha256 } from "./point.ts";
+import { chunksDirectory, idsPath, type Point, pointPath, readIds, readPoints, sha256 } from "./point.ts";
 import { laterBackups, mergeRevocations, type RevocationReport, type RevocationSource } from "./revocations.ts";
-import { chunksOfShard, keepOnlyTenant, type Selected, type Selection, select } from "./selection.ts";
+import { keepOnlyTenant, readChunksOfShard, type Selected, type Selection, select } from "./selection.ts";
 import type { BackupStore } from "./store.ts";
 
 export interface RestoreJob {
@@ -91,17 +91,16 @@ async function put(job: RestoreJob, name: string, point: Selected, directory: Da
     corruptions++;
     onCorruption(line);
   };
-  const needed = new Map<string, Uint8Array>();
+  using needed = new TenantChunkIds();
   const { shard } = point;
   // A backup lists the chunks of whole tenants, so a namespace's come from its shard.
   await putFiles(store, name, { ...point, files: point.files.filter(({ path }) => path === shard) }, target);
   for (const tenant of point.tenants) {
-    const ids =
-      shard === undefined || directory === null ? await readIds(store, name, tenant) : await chunksOfShard(directory, shard, corruption);
-    if (ids === null) throw new Error(`${pointPath(name, idsPath(tenant))}: missing from the backup`);
-    needed.set(tenant, ids);
+    if (shard !== undefined && directory !== null) await readChunksOfShard(directory, shard, needed.of(tenant), corruption);
+    else if (!(await readIds(store, name, tenant, needed.of(tenant))))
+      throw new Error(`${pointPath(name, idsPath(tenant))}: missing from the backup`);
   }
-  const chunks = [...needed.values()].reduce((sum, ids) => sum + ids.length / CHUNK_ID_BYTES, 0);
+  const chunks = needed.total;
   const progress = { chunks, chunksDone: 0, bytes: 0 };
   for (const [tenant, ids] of needed) {
     const to: Place | null = target && { store: target, directory: relative("/", new DataDirectory("/").chunks(tenant)) };
@@ -113,7 +112,7 @@ async function put(job: RestoreJob, name: string, point: Selected, directory: Da
     await copyChunks({
       from: readFrom({ store, directory: chunksDirectory(tenant) }),
       to,
-      ids: idsIn(ids),
+      ids,
       stop,
       onChunk,
       onCorruption: (line) => corruption(`tenant ${tenant}: ${line}`),

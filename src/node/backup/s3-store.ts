@@ -22,11 +22,9 @@ export class S3Store implements BackupStore {
     this.#uploads = new S3Uploads(client, this.#prefix);
   }
 
-  async files(directory: string): Promise<Map<string, number>> {
-    const found = new Map<string, number>();
+  async *files(directory: string): AsyncGenerator<string> {
     const prefix = `${this.#prefix}${directory}/`;
-    for await (const { key, bytes } of listObjects(this.#client, prefix)) found.set(key.slice(prefix.length), bytes);
-    return found;
+    for await (const { key } of listObjects(this.#client, prefix)) yield key.slice(prefix.length);
   }
 
   async directories(directory: string): Promise<string[]> {
@@ -76,8 +74,8 @@ export class S3Store implements BackupStore {
 
   async remove(path: string): Promise<void> {
     await this.#client.send({ method: "DELETE", key: this.#prefix + path, expected: [404] });
-    const below = [...(await this.files(path)).keys()];
-    for (const name of below) await this.#client.send({ method: "DELETE", key: `${this.#prefix}${path}/${name}`, expected: [404] });
+    for await (const name of this.files(path))
+      await this.#client.send({ method: "DELETE", key: `${this.#prefix}${path}/${name}`, expected: [404] });
   }
 
   /** An object store has no locks, so the operator must avoid concurrent backups into one place. */

@@ -6,8 +6,8 @@ import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import { parseRenamed } from "../metadata/renamed-text.ts";
 import { SqliteShard } from "../metadata/sqlite/shard.ts";
-import { chunkName } from "../metadata/tables/chunk-list.ts";
-import { idsPath, type Point, pointPath, sortedIds } from "./point.ts";
+import type { ChunkIdSet } from "../metadata/tables/chunk-id-set.ts";
+import { idsPath, type Point, pointPath } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 
 export interface Selection {
@@ -46,22 +46,21 @@ export async function select(store: BackupStore, name: string, point: Point, { t
   return { ...point, tenants: [tenant], namespaces: 1, files: own, shard: `${directory}${ns}/shard.db` };
 }
 
-/** The chunks that a restored shard references, as in `chunks.ids`. */
-export async function chunksOfShard(
+/** Adds to `ids` the chunks that a restored shard references. */
+export async function readChunksOfShard(
   directory: DataDirectory,
   shardPath: string,
+  ids: ChunkIdSet,
   onCorruption: (line: string) => void,
-): Promise<Uint8Array> {
+): Promise<void> {
   const path = join(directory.path, shardPath);
-  const names = new Set<string>();
   const shard = new SqliteShard(path);
   try {
-    for await (const line of shard.verify((id) => names.add(chunkName(id)))) onCorruption(line);
+    for await (const line of shard.verify((id) => ids.add(id))) onCorruption(line);
   } finally {
     await shard.close();
   }
   for (const journal of [`${path}-journal-0`, `${path}-journal-1`]) rmSync(journal, { force: true });
-  return sortedIds(names);
 }
 
 /** Overwrites the other tenants' rows of a restored node.db. A stray copy of their wrapped keys would outlive a shred. */

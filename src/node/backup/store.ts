@@ -1,7 +1,7 @@
 /** The storage for a backup or a restore: files by path, each written atomically. */
 export interface BackupStore {
-  /** The files directly in a directory, with their sizes. Empty if the directory does not exist. */
-  files(directory: string): Promise<Map<string, number>>;
+  /** The names of a directory's files, which may be millions, and may be removed meanwhile. None if the directory does not exist. */
+  files(directory: string): AsyncIterable<string>;
   directories(directory: string): Promise<string[]>;
   /** Creates or replaces a file, durably. */
   put(path: string, content: Uint8Array): Promise<void>;

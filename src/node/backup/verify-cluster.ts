@@ -7,6 +7,7 @@ import { DataDirectory } from "../datadir/data-directory.ts";
 import type { ShardName } from "../maintenance/findings.ts";
 import type { VerifyReport } from "../maintenance/verify.ts";
 import { retiredShard } from "../metadata/sqlite/engine.ts";
+import { ChunkIdSet } from "../metadata/tables/chunk-id-set.ts";
 import { type ClusterChunks, holdCluster, openClusterChunks } from "./cluster-snapshot.ts";
 import { DirectoryStore } from "./directory-store.ts";
 import { problemsOfCopy, verifyReplicas } from "./verify-replicas.ts";
@@ -48,7 +49,8 @@ export async function verifyCluster(
         onCorruption(`tenant ${tenant}: ${line}`);
       };
       const shards = held.files.map((shard) => shard.file).filter((path) => path.startsWith(`${tenant}/`));
-      const { referred, corrupt } = await readRecords(copy, shards, corruption);
+      using referred = new ChunkIdSet();
+      const corrupt = await readRecords(copy, shards, referred, corruption);
       for (const namespace of corrupt) corruptAtOwner.push({ tenant, namespace });
       await verifyChunks(chunks, tenant, referred, report, ended, corruption);
     }
@@ -64,28 +66,28 @@ export async function verifyCluster(
   }
 }
 
-/** @returns the ids, in hexadecimal, of the chunks that they refer to, and the corrupt namespaces */
+/** Adds the chunks of the records to `referred`. @returns the corrupt namespaces */
 async function readRecords(
   copy: DataDirectory,
   shards: readonly string[],
+  referred: ChunkIdSet,
   onCorruption: OnCorruption,
-): Promise<{ referred: Set<string>; corrupt: Set<string> }> {
-  const referred = new Set<string>();
+): Promise<Set<string>> {
   const corrupt = new Set<string>();
   for (const path of shards) {
     const [, , name = ""] = path.split("/");
-    for await (const line of problemsOfCopy(join(copy.tenants, path), (id) => referred.add(id.toHex()))) {
+    for await (const line of problemsOfCopy(join(copy.tenants, path), (id) => referred.add(id))) {
       corrupt.add(retiredShard(name)?.namespace ?? name);
       onCorruption(`namespace ${name}: ${line}`);
     }
   }
-  return { referred, corrupt };
+  return corrupt;
 }
 
 async function verifyChunks(
   chunks: ClusterChunks,
   tenant: string,
-  referred: ReadonlySet<string>,
+  referred: ChunkIdSet,
   report: VerifyReport,
   ended: AbortSignal,
   onCorruption: OnCorruption,
@@ -93,16 +95,15 @@ async function verifyChunks(
   for await (const ids of chunks.list(tenant)) {
     ended.throwIfAborted();
     report.chunks += ids.length;
-    report.unreferenced += ids.filter((id) => !referred.has(id)).length;
+    report.unreferenced += ids.filter((id) => !referred.has(Uint8Array.fromHex(id))).length;
   }
   const read = chunks.of(tenant);
   // A generator, so that the failure of one reader ends the others.
-  const waiting = (function* () {
-    yield* referred;
-  })();
+  const waiting = referred[Symbol.iterator]();
   const reader = async (): Promise<void> => {
-    for (const id of waiting) {
+    for (const chunk of waiting) {
       ended.throwIfAborted();
+      const id = chunk.toHex();
       const stored = await read(id);
       if (stored === null) onCorruption(`chunk ${id} is missing, but a record refers to it`);
       else if (!trailerFits(stored)) onCorruption(`chunk ${id} fails its checksum`);

@@ -6,8 +6,8 @@ import { openStoredChunks } from "../chunks/open-stores.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import { NodeDatabase } from "../datadir/node-database.ts";
 import { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import { chunkName } from "../metadata/tables/chunk-list.ts";
-import { replacedChunks } from "../migration/replaced-chunks.ts";
+import { ChunkIdSet } from "../metadata/tables/chunk-id-set.ts";
+import { removeReplacedChunks } from "../migration/replaced-chunks.ts";
 import { openTenants } from "../tenant/registry.ts";
 import type { Tenant } from "../tenant.ts";
 
@@ -48,19 +48,19 @@ export async function verifyDataDirectory(dataDir: string, onCorruption: (line: 
 }
 
 async function verifyTenant(tenant: Tenant, report: VerifyReport, onCorruption: (line: string) => void): Promise<void> {
-  const referred = new Map<string, Uint8Array>();
+  using referred = new ChunkIdSet();
   for (const { name, shard } of await tenant.shards()) {
     report.namespaces++;
-    for await (const line of shard.verify((id) => referred.set(chunkName(id), id))) onCorruption(`namespace ${name}: ${line}`);
+    for await (const line of shard.verify((id) => referred.add(id))) onCorruption(`namespace ${name}: ${line}`);
   }
-  if (tenant.isUnmigrated) for (const name of replacedChunks(referred)) referred.delete(name);
+  if (tenant.isUnmigrated) removeReplacedChunks(referred);
   for await (const page of pagesOfParts((part) => tenant.chunks.listPart(part))) {
     for (const { id } of page) {
       report.chunks++;
-      if (!referred.delete(chunkName(id))) report.unreferenced++;
+      if (referred.delete(id) === 0) report.unreferenced++;
       const corruption = await tenant.chunks.verify(id);
       if (corruption !== null) onCorruption(corruption);
     }
   }
-  for (const id of referred.values()) onCorruption(`chunk ${id.toHex()} is missing, but a record refers to it`);
+  for (const id of referred) onCorruption(`chunk ${id.toHex()} is missing, but a record refers to it`);
 }

@@ -10,7 +10,7 @@ import { readPlace } from "../../chunks/place-file.ts";
 import { carryPlacements } from "../../chunks/placement/place-tenant.ts";
 import { TRAILER_BYTES, trailerFits } from "../../chunks/trailer.ts";
 import { DataDirectory } from "../../datadir/data-directory.ts";
-import { chunkIdOf } from "../../metadata/tables/chunk-list.ts";
+import type { TenantChunkIds } from "../../metadata/tables/chunk-id-set.ts";
 import type { ClusterFile } from "../cluster-file.ts";
 
 /** Up to 4 MiB each: enough to keep a disk and a network busy. */
@@ -20,8 +20,7 @@ export interface ImportedChunks {
   readonly directory: DataDirectory;
   readonly file: ClusterFile;
   readonly chunks: ChunkStoreOptions;
-  /** Chunk names (chunkName), by tenant. */
-  readonly needed: ReadonlyMap<string, ReadonlySet<string>>;
+  readonly needed: TenantChunkIds;
   readonly stop: AbortSignal;
   readonly onProgress: (done: number, total: number, copiedBytes: number) => void;
   readonly onCorruption: (line: string) => void;
@@ -30,13 +29,13 @@ export interface ImportedChunks {
 /** Copied chunks stay after a failure, and the next run finds them. @throws Error, NodeError, and the reason of `stop` */
 export async function copyFromDirectory(job: ImportedChunks): Promise<{ chunks: number; copiedBytes: number }> {
   const { directory, file, needed, stop, onProgress, onCorruption } = job;
-  const total = [...needed.values()].reduce((sum, names) => sum + names.size, 0);
+  const { total } = needed;
   const isThere = readPlace(directory.chunksPlace)?.chunks === file.chunks;
   using source = await openStored(directory);
   const target = await openTarget(job);
   const progress = { done: 0, copiedBytes: 0 };
   try {
-    for (const [tenant, names] of needed) {
+    for (const [tenant, ids] of needed) {
       const [read, store] = [source.of(tenant), target.stores.of(tenant)];
       const copyChunk = async (id: Uint8Array): Promise<void> => {
         if (!(await store.exists(id))) {
@@ -52,11 +51,11 @@ export async function copyFromDirectory(job: ImportedChunks): Promise<{ chunks: 
         }
         onProgress(++progress.done, total, progress.copiedBytes);
       };
-      const waiting = names.values();
+      const waiting = ids[Symbol.iterator]();
       const work = async (): Promise<void> => {
-        for (const name of waiting) {
+        for (const id of waiting) {
           stop.throwIfAborted();
-          await copyChunk(chunkIdOf(name));
+          await copyChunk(id);
         }
       };
       await Promise.all(Array.from({ length: CHUNKS_AT_ONCE }, work));

@@ -19,7 +19,7 @@ import { formatRenamed } from "../../metadata/renamed-text.ts";
 import { closeDatabase, openShardDatabase, prepareStatements } from "../../metadata/sqlite/database.ts";
 import { SqliteEngine } from "../../metadata/sqlite/engine.ts";
 import { SqliteShard } from "../../metadata/sqlite/shard.ts";
-import { chunkName } from "../../metadata/tables/chunk-list.ts";
+import { TenantChunkIds } from "../../metadata/tables/chunk-id-set.ts";
 import type { ClusterFile } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { Change } from "../etcd/messages.ts";
@@ -208,14 +208,13 @@ class Import {
 
   /** Verifies all records, and copies the chunks that they reference. */
   async run(found: readonly FoundNamespace[]): Promise<{ chunks: number; copiedBytes: number; damages: number }> {
-    const needed = new Map<string, Set<string>>();
+    using needed = new TenantChunkIds();
     for (const { tenant, namespace, path } of found) {
       this.#job.stop.throwIfAborted();
-      const names = needed.get(tenant) ?? new Set();
-      needed.set(tenant, names);
+      const ids = needed.of(tenant);
       const shard = new SqliteShard(path);
       try {
-        for await (const line of shard.verify((id) => names.add(chunkName(id)))) {
+        for await (const line of shard.verify((id) => ids.add(id))) {
           this.#corruption(`tenant ${tenant}: namespace ${namespace}: ${line}`);
         }
         // Skip the numbers that may have been used since the backup.

@@ -12,7 +12,6 @@ import { type ChunkStoreOptions, openStoredChunks } from "../../chunks/open-stor
 import { writePlace } from "../../chunks/place-file.ts";
 import { DataDirectory } from "../../datadir/data-directory.ts";
 import { NodeDatabase } from "../../datadir/node-database.ts";
-import { chunkIdOf } from "../../metadata/tables/chunk-list.ts";
 import { timeOf } from "../../recovery/history.ts";
 import { readClaim } from "../../recovery/store-claim.ts";
 import type { StoreRecords } from "../../recovery/store-records.ts";
@@ -139,10 +138,10 @@ async function findInPlace(wanted: ImportedChunks, etcd: EtcdClient, node: strin
   const stores = file.chunks.startsWith("/")
     ? new LocalChunkStores(new DataDirectory(directory.path, file.chunks, node))
     : await openStoredChunks(directory);
-  const chunks = [...needed.values()].reduce((sum, names) => sum + names.size, 0);
+  const chunks = needed.total;
   let [done, missing] = [0, 0];
   try {
-    for (const [tenant, names] of needed) {
+    for (const [tenant, ids] of needed) {
       const byNumber = Array.from({ length: CHUNK_NUMBER_MAX + 1 }, (_, number) =>
         stores.of(tenant, { ...PLAIN_NAMES, of: (id) => numberedName(id, number) }),
       );
@@ -154,11 +153,11 @@ async function findInPlace(wanted: ImportedChunks, etcd: EtcdClient, node: strin
         }
         return false;
       };
-      const waiting = names.values();
+      const waiting = ids[Symbol.iterator]();
       const work = async (): Promise<void> => {
-        for (const name of waiting) {
+        for (const id of waiting) {
           stop.throwIfAborted();
-          if (!(await find(chunkIdOf(name)))) missing++;
+          if (!(await find(id))) missing++;
           onProgress(++done, chunks, 0);
         }
       };
