@@ -1,9 +1,11 @@
-/** The sweep guard (../recovery/sweep-guard.ts) while a node keeps chunks for sessions of its previous run. */
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+/** Collections and sweeps of many chunks, and the sweep guard (../recovery/sweep-guard.ts) after a restart. */
+import { afterEach, beforeEach, expect, setDefaultTimeout, spyOn, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../../../test/support/deadline.ts";
 import { inodePrefix, regionKey } from "../../protocol/model/record-keys.ts";
+import type { ChunkInfo } from "../chunks/chunk-store.ts";
+import { PAGE_ENTRIES_MAX } from "../chunks/listing.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";
 import type { Tenant } from "../tenant.ts";
 import { randomSessionId, TestNode } from "../testing/node.ts";
@@ -81,4 +83,108 @@ test("[BACKUP-7] chunks of a deleted namespace that wait for a session stop no l
   tenant.holds.end(ABSENT_SESSION, false);
   expect(await collectorOf(tenant).checkComplete(tenant, NO_GRACE_MS)).toBeNull();
   expect(await collectorOf(tenant).collect(NO_GRACE_MS)).toBe(IDS.length);
+});
+
+function numberedId(number: number): Uint8Array {
+  const id = new Uint8Array(32).fill(0xee);
+  new DataView(id.buffer).setUint32(1, number);
+  return id;
+}
+
+function orphanPage(page: number): ChunkInfo[] {
+  return Array.from({ length: PAGE_ENTRIES_MAX }, (_, i) => ({ id: numberedId(page * PAGE_ENTRIES_MAX + i), bytes: 100, touchedMs: 1 }));
+}
+
+async function deleteFile(): Promise<void> {
+  const client = await node.client("acme");
+  await client.call("commit", { ns: "data", delta: makeDelta(1, { deletePrefixes: [inodePrefix(5)] }) });
+  await client.close();
+}
+
+test("a sweep of 650,000 chunks in one part holds a few pages at a time", async () => {
+  const tenant = await restart();
+  await tenant.deleteNamespace("data", true);
+  const PAGES = 650;
+  let [listed, deleted, mostHeld] = [0, 0, 0];
+  // A store of this size would take minutes to fill.
+  Object.assign(tenant.chunks, {
+    deletionsAtOnce: 100_000,
+    async *listPart(part: number) {
+      for (let page = 0; part === 0xee && page < PAGES; page++) {
+        listed += PAGE_ENTRIES_MAX;
+        mostHeld = Math.max(mostHeld, listed - deleted);
+        yield orphanPage(page);
+      }
+    },
+    async deleteBatch({ length }: readonly unknown[]) {
+      deleted += length;
+      return length;
+    },
+  });
+  using _pauses = spyOn(Bun, "sleep").mockResolvedValue();
+  await collectorOf(tenant).sweepAll(tenant, { ...SWEEP, force: true });
+  expect(deleted).toBe(PAGES * PAGE_ENTRIES_MAX);
+  expect(mostHeld).toBeLessThanOrEqual(25_000);
+});
+
+test("[SPACE-5] a sweep that does not end stops neither the collections nor the node", async () => {
+  const tenant = await restart();
+  let pages = 0;
+  tenant.chunks.listPart = async function* () {
+    for (; ; pages++) yield await Bun.sleep(1).then(() => []);
+  };
+  tenant.holds.forget(1);
+  const collector = collectorOf(tenant);
+  collector.start();
+  await until(() => pages > 0, "the sweep");
+  await deleteFile();
+  await until(() => IDS.every((id) => !tenant.chunks.exists(id)), "the collection");
+  await collector.stop();
+});
+
+test("a committed chunk is looked up in no namespace, and a released one is deleted", async () => {
+  const tenant = await restart();
+  const client = await node.client("acme");
+  const [committed, released] = [numberedId(1), numberedId(2)];
+  for (const id of [committed, released]) await client.call("chunkPut", { id }, { body: [new Uint8Array(100)] });
+  const puts = [{ key: regionKey(6, 0), link: 0, chunks: [committed], value: new Uint8Array(1) }];
+  await client.call("commit", { ns: "data", delta: makeDelta(1, { puts }) });
+  await client.call("chunkRelease", { ids: [released] });
+  using lookups = spyOn(tenant, "references");
+  expect(await collectorOf(tenant).collect(NO_GRACE_MS)).toBe(1);
+  expect(lookups.mock.calls.flatMap(([ids]) => ids.map((id) => id.toHex()))).toEqual([released.toHex()]);
+  await client.call("commit", { ns: "data", delta: makeDelta(2, { deletePrefixes: [inodePrefix(6)] }) });
+  expect(await collectorOf(tenant).collect(NO_GRACE_MS)).toBe(1);
+});
+
+test("[SPACE-5] a chunk that is written and deleted again during its collection is left for the next one", async () => {
+  const tenant = await restart();
+  await deleteFile();
+  const client = await node.client("acme");
+  const { chunks } = tenant;
+  const deleteBatch = chunks.deleteBatch.bind(chunks);
+  spyOn(chunks, "deleteBatch").mockImplementationOnce(async (batch, keep) => {
+    const count = await deleteBatch(batch, keep);
+    const { id } = batch[0];
+    await client.call("chunkPut", { id }, { body: [new Uint8Array(100)] });
+    const puts = [{ key: regionKey(6, 0), link: 0, chunks: [id], value: new Uint8Array(1) }];
+    await client.call("commit", { ns: "data", delta: makeDelta(1, { puts }) });
+    await client.call("commit", { ns: "data", delta: makeDelta(2, { deletes: [regionKey(6, 0)] }) });
+    return count;
+  });
+  expect(await collectorOf(tenant).collect(NO_GRACE_MS)).toBe(IDS.length);
+  expect(await collectorOf(tenant).collect(NO_GRACE_MS)).toBe(1);
+});
+
+test("while the queue of candidates is crowded, a shard keeps its list, and no sweep is needed", async () => {
+  const tenant = await restart();
+  await deleteFile();
+  expectSession(tenant);
+  for (let number = 0; !tenant.holds.isCrowded; number++) tenant.holds.postpone(numberedId(number));
+  expect(await collectorOf(tenant).collect(NO_GRACE_MS)).toBe(0);
+  expect(IDS.some((id) => tenant.holds.isQueued(id))).toBeFalse();
+  tenant.holds.end(ABSENT_SESSION, false);
+  tenant.holds.takeLoose();
+  expect(await collectorOf(tenant).collect(NO_GRACE_MS)).toBe(IDS.length);
+  expect(tenant.holds.hasForgotten).toBeFalse();
 });

@@ -47,6 +47,19 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
       expect(Buffer.from((await objects.get(NAME, 0, 7))?.bytes ?? []).toString()).toBe("content");
     });
 
+    test("one request deletes several objects, and a versioned bucket keeps their versions", async () => {
+      const client = await createBucket(server(), "batches");
+      const body = Buffer.from("<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>");
+      await client.send({ method: "PUT", key: "", query: { versioning: "" }, body });
+      const objects = new S3Objects(client, "batches", "t/");
+      const names = [NAME, `${NAME}-1`];
+      for (const name of names) await objects.put(name, Buffer.from("content"), NO_TRAILER);
+      expect(await objects.deleteBatch(names, () => true)).toEqual({ deleted: new Set(names), isOver: true });
+      expect((await objects.list(0xab)).objects).toEqual([]);
+      const versions = Buffer.from((await client.send({ method: "GET", key: "", query: { versions: "" } })).bytes).toString();
+      expect([versions.match(/<Version>/g)?.length, versions.match(/<DeleteMarker>/g)?.length]).toEqual([2, 2]);
+    });
+
     test("a listing that is long enough to be compressed is complete", async () => {
       const client = await createBucket(server(), "listed");
       const keys = Array.from({ length: 30 }, (_, i) => `t/${1_000 + i}`);

@@ -46,3 +46,52 @@ test.each([
   expect(requests).toEqual(["GET 404", "PUT 200"]);
   expect(await store.hasExclusiveCreate()).toBeFalse();
 });
+
+/** A server whose DeleteObjects responds with `respond`. Its deletions are listed by the first byte of each id. */
+function deletingServer(respond: (keys: string[], attempt: number) => Response) {
+  const firstByte = (key: string): number => Number.parseInt(key.slice(-64, -62), 16);
+  const seen = { batches: [] as number[][], singles: [] as number[] };
+  const server = Bun.serve({
+    port: 0,
+    hostname: "127.0.0.1",
+    fetch: async (request) => {
+      if (request.method === "DELETE") seen.singles.push(firstByte(request.url));
+      if (request.method !== "POST") return new Response(null, { status: 204 });
+      const body = await request.text();
+      if (request.headers.get("content-md5") !== Bun.MD5.hash(body, "base64")) return new Response(null, { status: 400 });
+      const keys = [...body.matchAll(/<Key>(.*?)<\/Key>/g)].map(([, key]) => key);
+      return respond(keys, seen.batches.push(keys.map(firstByte)));
+    },
+  });
+  return { seen, store: storeAt(server.port), [Symbol.dispose]: () => void server.stop(true) };
+}
+
+const BATCH = [1, 2, 3].map((byte) => ({ id: new Uint8Array(32).fill(byte), touchedMs: 0 }));
+
+function deleteResult(deleted: readonly string[], rest = ""): Response {
+  return new Response(`<DeleteResult>${deleted.map((key) => `<Deleted><Key>${key}</Key></Deleted>`).join("")}${rest}</DeleteResult>`);
+}
+
+test("an object that DeleteObjects reports an error for, or omits, is deleted singly", async () => {
+  using s3 = deletingServer(([first, second]) => deleteResult([first], `<Error><Key>${second}</Key><Code>InternalError</Code></Error>`));
+  expect(await s3.store.deleteBatch(BATCH, () => false)).toBe(3);
+  expect([s3.seen.batches, s3.seen.singles.sort(), s3.store.deletionsAtOnce]).toEqual([[[1, 2, 3]], [2, 3], 1_000]);
+});
+
+test.each([200, 400, 403, 405, 501])("a store that responds to DeleteObjects with an empty %d gets single requests", async (status) => {
+  using s3 = deletingServer(() => new Response(null, { status }));
+  for (let round = 0; round < 2; round++) expect(await s3.store.deleteBatch(BATCH, () => false)).toBe(3);
+  expect([s3.seen.batches.length, s3.seen.singles.length, s3.store.deletionsAtOnce]).toEqual([1, 6, 32]);
+});
+
+test("a batch that the store has delayed is repeated without a chunk that is needed again", async () => {
+  using s3 = deletingServer((keys, attempt) => (attempt === 1 ? new Response(null, { status: 500 }) : deleteResult(keys)));
+  expect(await s3.store.deleteBatch(BATCH, (id) => id[0] === 2 && s3.seen.batches.length > 0)).toBe(2);
+  expect(s3.seen).toEqual({
+    batches: [
+      [1, 2, 3],
+      [1, 3],
+    ],
+    singles: [],
+  });
+});

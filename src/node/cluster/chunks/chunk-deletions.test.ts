@@ -3,12 +3,13 @@ import { afterAll, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { until } from "../../../../test/support/deadline.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import type { ChunkNames } from "../../chunks/chunk-names.ts";
-import type { ChunkStore } from "../../chunks/chunk-store.ts";
+import { BATCH_CHUNKS_MAX, type ChunkStore } from "../../chunks/chunk-store.ts";
 import { LocalChunkStore } from "../../chunks/local/local.ts";
 import { ObjectChunkStore } from "../../chunks/objects/object-chunk-store.ts";
-import type { IsWanted } from "../../chunks/objects/object-directory.ts";
+import type { BatchDeletion, IsWanted } from "../../chunks/objects/object-directory.ts";
 import { UNKNOWN_SPACE } from "../../chunks/objects/object-place.ts";
 import { MemoryObjects } from "../../chunks/testing/memory-objects.ts";
 import type { Change } from "../etcd/messages.ts";
@@ -67,6 +68,18 @@ class LateObjects extends MemoryObjects {
     if ((await isWanted?.()) === false) throw new Error("not wanted");
     const done = this.late.then(() => super.delete(name));
     return this.reportsDeletions ? await done : false;
+  }
+
+  /** The first half of a batch is deleted at once. */
+  override async deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion> {
+    if (!(await isWanted())) throw new Error("not wanted");
+    const remove = (some: readonly string[]): void => {
+      for (const name of some) this.objects.delete(name);
+    };
+    remove(names.slice(0, names.length / 2));
+    const done = this.late.then(() => remove(names));
+    if (this.reportsDeletions) await done;
+    return { deleted: new Set(names), isOver: this.reportsDeletions };
   }
 }
 
@@ -222,4 +235,74 @@ test("another node's receipt is valid if it is newer than both the owner's epoch
   await names.deleted([id], new Set());
   expect([names.isSince(id, heard), names.isSince(id, cluster.revision), names.isSince("another", heard)]).toEqual([false, true, true]);
   expect(deletions.namesToRead("t").isSince(id, cluster.revision)).toBeFalse();
+});
+
+describe("a batch", () => {
+  const IDS = Array.from({ length: BATCH_CHUNKS_MAX }, (_, i) => new Uint8Array(32).fill(i));
+  const BATCH = IDS.map((id) => ({ id }));
+
+  async function filled(): Promise<{ cluster: Cluster; objects: LateObjects; store: ObjectChunkStore }> {
+    const [cluster, objects] = [new Cluster(), new LateObjects()];
+    const store = storeOf(cluster, objects);
+    await Promise.all(IDS.map((id) => store.put(id, BODY)));
+    return { cluster, objects, store };
+  }
+
+  async function expectIntact(store: ChunkStore): Promise<void> {
+    expect(await Promise.all(IDS.map((id) => store.verify(id)))).toEqual(IDS.map(() => null));
+  }
+
+  test("takes one write to etcd before its request, and one after it", async () => {
+    const { cluster, objects, store } = await filled();
+    expect(await store.deleteBatch(BATCH, () => false)).toBe(IDS.length);
+    expect([cluster.revision, cluster.marks(), objects.objects.size]).toEqual([2, [], 0]);
+  });
+
+  test("[CLUSTER-6] that is half done at a failover deletes no chunk that is uploaded again", async () => {
+    const { cluster, objects, store } = await filled();
+    const late = Promise.withResolvers<void>();
+    objects.late = late.promise;
+    const deleting = store.deleteBatch(BATCH, () => false);
+    await until(() => objects.objects.size < IDS.length, "the request");
+    const deletions = cluster.startOwning();
+    expect(await deletions.startOwning("t", NONE)).toBe(IDS.length);
+    const after = new ObjectChunkStore(objects, { promised: { bytes: 0 }, space: () => UNKNOWN_SPACE }, objects, deletions.names("t"));
+    expect(await Promise.all(IDS.map((id) => after.put(id, BODY)))).toEqual(IDS.map(() => ({ existed: false })));
+    late.resolve();
+    await deleting;
+    await expectIntact(after);
+    expect(cluster.marks()).toEqual([]);
+  });
+
+  test("[CLUSTER-6] that reaches the store late deletes no chunk that is uploaded again to the same owner", async () => {
+    const { objects, store } = await filled();
+    const late = Promise.withResolvers<void>();
+    [objects.late, objects.reportsDeletions] = [late.promise, false];
+    await store.deleteBatch(BATCH, () => false);
+    expect(store.deletionsAtOnce).toBe(16);
+    await Promise.all(IDS.map((id) => store.put(id, BODY)));
+    late.resolve();
+    await Bun.sleep(0);
+    await expectIntact(store);
+  });
+
+  test("spares the chunks that are needed again when the request is about to leave, and a kept one does not wait for it", async () => {
+    const { cluster, objects, store } = await filled();
+    const late = Promise.withResolvers<void>();
+    objects.late = late.promise;
+    const [keptAtOnce, keptLater] = IDS;
+    const deleting = store.deleteBatch(BATCH, (id) => id === keptAtOnce || (id === keptLater && cluster.marks().length > 0));
+    await until(() => objects.objects.size < IDS.length, "the request");
+    expect(await store.put(keptAtOnce, BODY)).toEqual({ existed: true });
+    late.resolve();
+    expect(await deleting).toBe(IDS.length - 2);
+    expect([[...objects.objects.keys()].sort(), cluster.marks()]).toEqual([[keptAtOnce.toHex(), keptLater.toHex()], []]);
+  });
+
+  test("is not sent while etcd has no space for its marks", async () => {
+    const { cluster, store } = await filled();
+    cluster.hasSpace = false;
+    await expect(store.deleteBatch(BATCH, () => false)).rejects.toThrow("no space");
+    await expectIntact(store);
+  });
 });
