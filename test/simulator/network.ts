@@ -162,6 +162,15 @@ interface Listening {
 /** "*" stands for every host. */
 type Route = readonly [from: string, to: string];
 
+/** A name for one process of a host, so that a route can concern it alone. The host's routes also apply to it. */
+export function partOf(host: string, index: number): string {
+  return `${host}+${index}`;
+}
+
+function covers(end: string, host: string): boolean {
+  return end === "*" || end === host || host.startsWith(`${end}+`);
+}
+
 export class Network implements Transport {
   readonly name = "simulated";
   readonly sockets = new Set<Socket>();
@@ -195,7 +204,7 @@ export class Network implements Transport {
   blockedMs(from: string, to: string): number {
     let ms = 0;
     for (const { route, untilMs } of this.#blocks) {
-      if ((route[0] === from || route[0] === "*") && (route[1] === to || route[1] === "*")) ms = Math.max(ms, untilMs - scheduler.nowMs);
+      if (covers(route[0], from) && covers(route[1], to)) ms = Math.max(ms, untilMs - scheduler.nowMs);
     }
     return ms;
   }
@@ -242,17 +251,18 @@ export class Network implements Transport {
     signal?.addEventListener("abort", abort);
     const handshake = (): void => {
       if (isSettled) return;
-      const blockedMs = Math.max(this.blockedMs(client.host, host), this.blockedMs(host, client.host));
+      const listening = this.#listeners.get(address);
+      const target = listening?.process.host ?? host;
+      const blockedMs = Math.max(this.blockedMs(client.host, target), this.blockedMs(target, client.host));
       if (blockedMs > 0) {
         client.post(blockedMs + LATENCY_MS, handshake);
         return;
       }
-      const listening = this.#listeners.get(address);
       if (listening === undefined) {
         refuse();
         return;
       }
-      const near = new Socket(this, client, host, peerFor(listening.options.tls));
+      const near = new Socket(this, client, target, peerFor(listening.options.tls));
       const far = new Socket(this, listening.process, client.host, peerFor(tls));
       [near.other, far.other, near.onClose, socket] = [far, near, refuse, near];
       far.tap = this.#tap(client.host);

@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { StorageNode } from "../../src/node/storage-node.ts";
 import { MIB } from "../../src/protocol/limits.ts";
 import { VERSION } from "../../src/version.ts";
+import { ChunkServers } from "./chunk-servers.ts";
 import type { Fault } from "./faults.ts";
 import { Disk } from "./runtime/disk.ts";
 import { stream } from "./runtime/random.ts";
@@ -20,7 +21,9 @@ const FULL_DISK_BYTES = [0, 32 * MIB, 65 * MIB];
 export class SingleNode implements Topology {
   readonly addresses = [`${HOST}:${PORT}`];
   readonly #world: World;
+  readonly faults: Record<string, Fault>;
   readonly #disk: Disk;
+  readonly #servers: ReturnType<ChunkServers["forNode"]>;
   readonly #gcGraceMs = stream("topology").pick([2_000, 30_000]);
   /** null: it is down, starting or stopping. */
   #running: { readonly process: SimProcess; readonly node: StorageNode } | null = null;
@@ -32,6 +35,9 @@ export class SingleNode implements Topology {
     mkdirSync(this.#disk.directory, { mode: 0o700 });
     mkdirSync(join(this.#disk.directory, "pki"), { mode: 0o700 });
     cpSync(world.site.pkiDirectory, join(this.#disk.directory, "pki"), { recursive: true });
+    const servers = new ChunkServers(world);
+    this.#servers = servers.forNode(HOST, this.#disk);
+    this.faults = { ...this.#ownFaults, ...servers.faults };
   }
 
   async start(): Promise<void> {
@@ -39,7 +45,9 @@ export class SingleNode implements Topology {
     const process = new SimProcess(HOST);
     this.#disk.attach(process);
     const options = { dataDir: this.#disk.directory, host: HOST, port: PORT, version: VERSION, gcGraceMs: this.#gcGraceMs };
-    const node = await process.run(() => StorageNode.start({ ...options, transport: network, logger: history.logger(HOST) }));
+    const node = await process.run(() =>
+      StorageNode.start({ ...options, ...this.#servers, transport: network, logger: history.logger(HOST) }),
+    );
     this.#running = { process, node };
   }
 
@@ -70,7 +78,7 @@ export class SingleNode implements Topology {
     };
   }
 
-  readonly faults: Record<string, Fault> = {
+  readonly #ownFaults: Record<string, Fault> = {
     "node-kill": this.#outage(() => {}),
     "node-restart": this.#outage((process, node) => process.run(() => node.stop())),
     "power-loss": this.#outage((process, _node, ms) => {

@@ -49,6 +49,8 @@ interface CommandOptions {
   readonly timeoutMs?: number;
   /** Of an earlier command. */
   readonly sessionId?: Uint8Array;
+  /** One of `chunkPorts`, instead of a session at the owner. */
+  readonly chunkPort?: string | undefined;
 }
 
 export class World {
@@ -60,6 +62,8 @@ export class World {
   readonly kek = crypto.getRandomValues(new Uint8Array(32));
   readonly mounts: Mount[] = [];
   addresses: readonly string[] = [];
+  /** HOST:PORT of every listener for chunk-only connections. */
+  readonly chunkPorts: string[] = [];
   /** Those in which any workload may run. */
   readonly commonNamespaces = stream("namespaces").pick([["default"], ["default", "second"]]);
   /** With the namespaces that a workload has to itself. */
@@ -149,10 +153,10 @@ export class World {
     try {
       return await process.run(async () => {
         const client = new NodeClient({
-          addrs: this.addresses,
+          addrs: options.chunkPort === undefined ? this.addresses : [options.chunkPort],
           tls: { ca, cert, key },
           sessionId: options.sessionId ?? crypto.getRandomValues(new Uint8Array(16)),
-          role: "meta",
+          role: options.chunkPort === undefined ? "meta" : "chunks",
           clientVersion: VERSION,
           requestTimeoutMs: OPERATOR_TIMEOUT_MS,
           connectTimeoutMs: options.timeoutMs ?? OPERATOR_TIMEOUT_MS,

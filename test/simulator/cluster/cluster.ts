@@ -6,6 +6,7 @@ import { HEAD } from "../../../src/node/cluster/layout/key-layout.ts";
 import { prefixOf } from "../../../src/node/cluster/status/report.ts";
 import { readCluster } from "../../../src/pki/cluster.ts";
 import { INSTANCE_ID_BYTES } from "../../../src/protocol/limits.ts";
+import { ChunkServers } from "../chunk-servers.ts";
 import type { Fault } from "../faults.ts";
 import type { Disk } from "../runtime/disk.ts";
 import { type Random, stream } from "../runtime/random.ts";
@@ -32,6 +33,7 @@ type NodeFault = (node: SimulatedNode, ms: number, random: Random) => Promise<vo
 
 export class Cluster implements Topology {
   readonly addresses: readonly string[];
+  readonly faults: Record<string, Fault>;
   readonly #world: World;
   readonly #file: ClusterFile;
   readonly #etcd: SimulatedEtcd;
@@ -59,8 +61,11 @@ export class Cluster implements Topology {
     mkdirSync(this.#file.chunks);
     world.network.distanceMs.set(ETCD_HOST, random.pick([0, 2, 20]));
     const gcGraceMs = random.pick([2_000, 30_000]);
-    this.#nodes = NAMES.map((name) => new SimulatedNode(world, name, this.#file, gcGraceMs));
+    const servers = new ChunkServers(world);
+    this.faults = { ...this.#ownFaults, ...servers.faults };
+    this.#nodes = NAMES.map((name) => new SimulatedNode(world, name, this.#file, gcGraceMs, servers));
     this.addresses = this.#nodes.map(({ address }) => address);
+    world.chunkPorts.push(...this.addresses);
     this.#etcd.onPut = (host, key) => this.#checkWriter(host, key);
   }
 
@@ -166,7 +171,7 @@ export class Cluster implements Topology {
     }, false);
   }
 
-  readonly faults: Record<string, Fault> = {
+  readonly #ownFaults: Record<string, Fault> = {
     "node-kill": this.#outage(() => {}),
     "node-restart": this.#outage((_, { process, node }) => process.run(() => node.stop())),
     // Unlike a single node's, it excuses no loss (CLUSTER-1).

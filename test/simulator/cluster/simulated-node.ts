@@ -5,6 +5,7 @@ import type { ClusterFile } from "../../../src/node/cluster/cluster-file.ts";
 import { GrpcError } from "../../../src/node/cluster/etcd/grpc.ts";
 import { StorageNode } from "../../../src/node/storage-node.ts";
 import { VERSION } from "../../../src/version.ts";
+import type { ChunkServers } from "../chunk-servers.ts";
 import { Disk } from "../runtime/disk.ts";
 import { stream } from "../runtime/random.ts";
 import { SimProcess } from "../runtime/scheduler.ts";
@@ -31,8 +32,9 @@ export class SimulatedNode {
   readonly #world: World;
   readonly #file: ClusterFile;
   readonly #gcGraceMs: number;
+  readonly #servers: ReturnType<ChunkServers["forNode"]>;
 
-  constructor(world: World, name: string, file: ClusterFile, gcGraceMs: number) {
+  constructor(world: World, name: string, file: ClusterFile, gcGraceMs: number, servers: ChunkServers) {
     this.name = name;
     this.address = `${name}:${PORT}`;
     this.#world = world;
@@ -40,6 +42,7 @@ export class SimulatedNode {
     this.#gcGraceMs = gcGraceMs;
     this.disk = new Disk(join(world.directory, name));
     this.disk.syncMs = stream("topology").pick([1, 10, 200]);
+    this.#servers = servers.forNode(name, this.disk);
     this.replaceDisk();
   }
 
@@ -63,7 +66,9 @@ export class SimulatedNode {
       const process = new SimProcess(this.name);
       this.disk.attach(process);
       try {
-        const node = await process.run(() => StorageNode.start({ ...options, transport: network, logger: history.logger(this.name) }));
+        const node = await process.run(() =>
+          StorageNode.start({ ...options, ...this.#servers, transport: network, logger: history.logger(this.name) }),
+        );
         this.running = { process, node };
       } catch (error) {
         if (!(error instanceof GrpcError)) throw error;

@@ -59,6 +59,11 @@ export class Disk {
     process.atExit(() => this.#abandonDatabases());
   }
 
+  /** The same for a further process, which opens no database. */
+  share(process: SimProcess): void {
+    disks.set(process, this);
+  }
+
   /** Undoes the positioned writes after some point since each file's last fsync. The process must be dead. */
   losePower(random: Random): void {
     const kept = random.chance(0.7) ? 0 : random.integer(0, this.unsynced.length);

@@ -25,6 +25,8 @@ const GRANTS_MAX = 3;
 /** Of a grant that is left to expire. */
 const LIFETIME_MS = 5_000;
 
+type Request = (client: NodeClient) => Promise<unknown>;
+
 export function grants({ world, directory, namespace: ns }: Setting): Workload {
   const model = new Model(
     world,
@@ -53,9 +55,9 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
     holder = { grant: given, app: new Application(world, mount, `${mount.name}-reader`) };
   }
 
-  async function requireRefusal(credentials: Credentials, rule: string, request: (client: NodeClient) => Promise<unknown>): Promise<void> {
+  async function requireRefusal(credentials: Credentials, rule: string, request: Request, chunkPort?: string): Promise<void> {
     try {
-      await world.asOperator(request, { tls: credentials, host: "holder" });
+      await world.asOperator(request, { tls: credentials, host: "holder", chunkPort });
       world.history.find(rule, "the request has succeeded");
     } catch (error) {
       if (!(error instanceof NodeError || error instanceof TransportError)) throw error;
@@ -67,7 +69,7 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
     const keys = [inodeKey(ROOT_INO)];
     const foreign = [...world.wiretap.namespacesOf].filter(([, namespaces]) => !namespaces.has(ns));
     const id = Uint8Array.fromHex(app.random.pick(foreign)[0]);
-    const requests: Record<string, (client: NodeClient) => Promise<unknown>> = {
+    const requests: Record<string, Request> = {
       "commits to a read-only namespace": (client) => client.call("commit", { ns, delta: makeDelta(1) }),
       "reads another namespace": (client) => client.call("get", { ns: "default", keys }),
       "reads another namespace's chunk": async (client) => {
@@ -78,6 +80,8 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
     };
     const [what, request] = app.random.pick(Object.entries(requests));
     await requireRefusal(given, `a grant ${what}`, request);
+    if (world.chunkPorts.length > 0)
+      await requireRefusal(given, `a grant ${what} at a chunk server`, request, app.random.pick(world.chunkPorts));
   }
 
   async function end({ grant: given, app }: NonNullable<typeof holder>): Promise<void> {
@@ -90,8 +94,13 @@ export function grants({ world, directory, namespace: ns }: Setting): Workload {
     await useEnded(given);
   }
 
-  const useEnded = (given: Credentials) =>
-    requireRefusal(given, "an ended grant is served", (client) => client.call("get", { ns, keys: [inodeKey(ROOT_INO)] }));
+  async function useEnded(given: Credentials): Promise<void> {
+    await requireRefusal(given, "an ended grant is served", (client) => client.call("get", { ns, keys: [inodeKey(ROOT_INO)] }));
+    const newest = [...world.wiretap.namespacesOf].findLast(([, namespaces]) => namespaces.has(ns));
+    if (newest === undefined) return;
+    const read: Request = (client) => client.call("chunkGet", { id: Uint8Array.fromHex(newest[0]), offset: 0, length: 1 });
+    await Promise.all(world.chunkPorts.map((port) => requireRefusal(given, "a chunk server serves an ended grant", read, port)));
+  }
 
   async function hold(app: Application): Promise<void> {
     const now = holder;
