@@ -3,7 +3,7 @@
  * an exception halfway through a write could lose acknowledged data. The caller continues in the way that keeps data.
  */
 
-export type Invariant = "cell pins" | "dirty cells" | "credit" | "chunk holds" | "chunk pins" | "reference counts";
+export type Invariant = "cell pins" | "dirty cells" | "credit" | "chunk holds" | "chunk pins" | "reference counts" | "chunk sums";
 
 export const VIOLATION_MESSAGE = "internal invariant violated; this is a bug in kiseki, please report this line";
 

@@ -13,12 +13,13 @@ import { NODE_SESSION_ID } from "../protocol/model/record-keys.ts";
 import type { ChunkStore, StoredElsewhere, UploadRestriction } from "./chunks/chunk-store.ts";
 import { ChunkHolds } from "./chunks/references/chunk-holds.ts";
 import { TenantLocks } from "./locks/tenant-locks.ts";
-import type { MetadataEngine } from "./metadata/engine.ts";
+import type { MetadataEngine, Shard } from "./metadata/engine.ts";
 import { Mounts } from "./open-files/mounts.ts";
+import { ChunkUsage } from "./quota/chunk-usage.ts";
 import type { TenantLimits } from "./quota/limits.ts";
 import { NamespaceQuotas } from "./quota/namespace-quotas.ts";
 import { SnapshotUsage } from "./quota/snapshot-usage.ts";
-import { SpaceAccount } from "./quota/space-account.ts";
+import { SpaceAccount, type Usage } from "./quota/space-account.ts";
 import { ChunkReferences, type UploadBound } from "./tenant/chunk-references.ts";
 import { CommitPath, type Committer } from "./tenant/commit-path.ts";
 import { type Namespace, NamespaceSet } from "./tenant/namespace-set.ts";
@@ -27,6 +28,7 @@ export class Tenant {
   readonly name: string;
   readonly chunks: ChunkStore;
   readonly holds = new ChunkHolds();
+  readonly chunkUsage: ChunkUsage;
   readonly space: SpaceAccount;
   readonly quotas: NamespaceQuotas;
   readonly snapshotUsage: SnapshotUsage;
@@ -49,42 +51,65 @@ export class Tenant {
       () => `tenant ${name}`,
       chunks,
       limits,
-      () => this.usage(),
+      () => this.knownUsage(),
       {
         count: () => this.namespaces().reduce((sum, { leases }) => sum + leases.exclusive.holderCount, 0),
         recall: () => this.recallBuffered(),
       },
     );
-    this.quotas = new NamespaceQuotas({
-      chunks,
-      limits,
-      namespaces: () => this.namespaces(),
-      currentName: (ns) => this.currentName(ns),
-      recallBuffered: () => this.recallBuffered(),
-    });
     this.#namespaces = new NamespaceSet(name, engine, {
       mounts: this.mounts,
       holds: this.holds,
       limits,
       commit: (namespace, delta) => this.commit(namespace, { id: NODE_SESSION_ID, session: null }, delta),
+      onDeleted: (countedBytes) => this.chunkUsage.shardDeleted(countedBytes),
     });
-    this.snapshotUsage = new SnapshotUsage(this.#namespaces, chunks);
-    this.#references = new ChunkReferences(chunks, this.holds, this.space, this.#namespaces);
+    this.chunkUsage = new ChunkUsage(this.#namespaces, this.holds, chunks);
+    const { recount } = this.chunkUsage;
+    this.quotas = new NamespaceQuotas({
+      recount,
+      limits,
+      namespaces: () => this.namespaces(),
+      currentName: (ns) => this.currentName(ns),
+      recallBuffered: () => this.recallBuffered(),
+    });
+    this.snapshotUsage = new SnapshotUsage(this.#namespaces, recount);
+    this.#references = new ChunkReferences(chunks, this.holds, this.space, this.#namespaces, this.chunkUsage);
     this.#commits = new CommitPath(this.#namespaces, this.#references, this.space, this.quotas, this.locks, limits);
   }
 
-  /** Inodes of all namespaces, and bytes of records and deduplicated chunks. Synchronous once everything has been counted. */
-  usage(): MaybePromise<{ inodes: number; bytes: number }> {
-    const counts = this.#namespaces.allShards().map((shard) => shard.usage());
-    const chunkBytes = this.chunks.usedBytes();
-    const sum = { inodes: 0, bytes: 0 };
-    for (const count of counts) {
-      if (count instanceof Promise) return Promise.all([chunkBytes, ...counts]).then(() => this.usage());
-      sum.inodes += count.inodes;
-      sum.bytes += count.bytes;
+  /** Inodes of all namespaces, and bytes of records and deduplicated chunks. Synchronous once all shards were open and have their sizes. */
+  usage(): MaybePromise<Usage> {
+    return this.#usage((shard) => this.chunkUsage.recount.sized(shard));
+  }
+
+  /** For writes: like usage, but it may lack the chunks that have no size yet. */
+  knownUsage(): MaybePromise<Usage> {
+    return this.#usage(() => this.chunkUsage.recount.sizeForWrites());
+  }
+
+  #usage(awaitSizes: (shard: Shard) => Promise<void> | null): MaybePromise<Usage> {
+    const sum = { inodes: 0, bytes: this.chunkUsage.outsideBytes };
+    const waits: Promise<unknown>[] = [];
+    for (const shard of this.#namespaces.allShards()) {
+      const records = shard.usage();
+      const chunks = records instanceof Promise ? records : shard.chunkSums();
+      if (records instanceof Promise || chunks instanceof Promise) {
+        waits.push(Promise.resolve(chunks));
+        continue;
+      }
+      const sizing = chunks.isSized ? null : awaitSizes(shard);
+      if (sizing !== null) waits.push(sizing);
+      sum.inodes += records.inodes;
+      sum.bytes += records.bytes + chunks.countedBytes;
     }
-    if (chunkBytes instanceof Promise) return chunkBytes.then(() => this.usage());
-    return { inodes: sum.inodes, bytes: sum.bytes + chunkBytes };
+    return waits.length === 0 ? sum : Promise.all(waits).then(() => this.#usage(awaitSizes));
+  }
+
+  /** Ends its background work, and closes its store. */
+  close(): void {
+    this.chunkUsage.close();
+    this.chunks.close();
   }
 
   /** Ends a session's credits, of the tenant and of its namespaces. */
@@ -180,7 +205,7 @@ export class Tenant {
 
   // Chunks
 
-  async putChunk(
+  putChunk(
     session: Uint8Array,
     id: Uint8Array,
     body: Uint8Array,
@@ -188,15 +213,11 @@ export class Tenant {
     crc?: number,
     restriction?: UploadRestriction,
   ): Promise<{ existed: boolean }> {
-    const put = await this.#references.put(session, id, body, bound, crc, restriction);
-    this.quotas.uploaded(id, put.existed ? null : body.length);
-    return put;
+    return this.#references.put(session, id, body, bound, crc, restriction);
   }
 
-  async takeChunk(session: Uint8Array, id: Uint8Array, stored: StoredElsewhere, bound?: UploadBound, isReported = false): Promise<boolean> {
-    const isStored = await this.#references.take(session, id, stored, bound, isReported);
-    if (isStored) this.quotas.uploaded(id, stored.existed ? null : stored.bytes);
-    return isStored;
+  takeChunk(session: Uint8Array, id: Uint8Array, stored: StoredElsewhere, bound?: UploadBound, isReported = false): Promise<boolean> {
+    return this.#references.take(session, id, stored, bound, isReported);
   }
 
   isPinned(id: Uint8Array): boolean {

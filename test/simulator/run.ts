@@ -225,6 +225,19 @@ class Run {
     await app.mount.unmount();
   }
 
+  /** NODE-7: usage settles between its bounds. After a fault, a shared chunk can stay uncounted until a sweep. */
+  async #checkUsage(hadFaults: boolean): Promise<void> {
+    await this.#world.asOperator(async (client) => {
+      for (let waitedMs = 0; ; waitedMs += POLL_MS) {
+        const { bytes } = (await client.call("tenantLimit", {})).response.used;
+        const bounds = this.#stored.usageBounds();
+        if (bounds === null || (bytes <= bounds.most && (hadFaults || bytes >= bounds.least))) return;
+        if (waitedMs >= COLLECTION_MS) return this.#world.history.find("usage is wrong", JSON.stringify({ bytes, ...bounds }));
+        await sleep(POLL_MS);
+      }
+    });
+  }
+
   /** Once all mounts have ended, only stored data uses space. */
   async #checkSpace(): Promise<void> {
     await this.#world.asOperator(async (client) => {
@@ -253,6 +266,7 @@ class Run {
     for (const mount of world.mounts) mount.checkIdle();
     await this.#within("unmount", Promise.all(world.mounts.map((mount) => mount.unmount())));
     await this.#checkSpace();
+    await this.#checkUsage(hadFaults);
     if (this.#stored.chunks().length === 0 || !this.#random.chance(0.3)) return;
     await world.endOperatorSessions();
     await sleep(COLLECTION_AFTER_CRASH_MS);
@@ -272,6 +286,7 @@ class Run {
     const hadFaults = await this.#work();
     await sleep(RECONNECT_MS);
     await this.#within("flush", Promise.all(this.#world.mounts.map((mount) => this.#flush(mount))));
+    await this.#checkUsage(hadFaults);
     await this.#within("verification", this.#verify());
     const mountSnapshot = async ({ ns, name }: Snapshot) =>
       this.#app(await this.#mount(`of-${name}`, { namespace: ns, snapshot: name }), "verify");

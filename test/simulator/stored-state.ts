@@ -11,6 +11,8 @@ import { EVERY_MOUNT, type World } from "./world.ts";
 /** In a cluster, a number may follow the id. */
 const CHUNK_FILE = /^[0-9a-f]{64}(-\d+)?$/;
 const ID_DIGITS = 64;
+/** NODE-8. */
+const CHARGE_MIN_BYTES = 4_096;
 
 interface Row {
   readonly key: string;
@@ -21,12 +23,23 @@ interface Row {
   readonly chunks: string;
 }
 
+interface SizeRow {
+  readonly id: string;
+  readonly refs: number;
+  /** null: a power loss has torn it from the journal. */
+  readonly bytes: number | null;
+  readonly counted: number;
+}
+
 interface Shard {
   readonly ns: string;
   /** Records and history that have chunks. */
   readonly rows: readonly (Row & { readonly isVisible: boolean })[];
   /** The node's reference counts. null while a deferred delete or a purge is changing them. */
   readonly counts: ReadonlyMap<string, number> | null;
+  readonly recordBytes: number;
+  readonly sizes: readonly SizeRow[];
+  readonly sums: { readonly charged: number; readonly counted: number };
 }
 
 function readShard(ns: string, db: Database): Shard {
@@ -47,8 +60,13 @@ function readShard(ns: string, db: Database): Shard {
     return { ...row, died, isVisible: died === null || snapshots.some(({ seq }) => row.version <= seq && seq < died) };
   });
   const isSettled = drops.length + ofHistory("SELECT 1 FROM purges").length === 0;
-  const counts = all<{ id: string; refs: number }>("SELECT lower(hex(id)) AS id, refs FROM chunk_refs");
-  return { ns, rows, counts: isSettled ? new Map(counts.map(({ id, refs }) => [id, refs])) : null };
+  const counts = all<SizeRow>("SELECT lower(hex(id)) AS id, refs, bytes, counted FROM chunk_refs");
+  const [sums] = all<Shard["sums"]>("SELECT total(charged) AS charged, total(counted) AS counted FROM chunk_sums");
+  const bytesOf = (table: string): string =>
+    `SELECT total(iif(typeof(key) = 'integer', length(value), max(length(value), length(key) + ifnull(length(chunks), 0)))) AS bytes FROM ${table}`;
+  const tables = [...all<{ bytes: number }>(bytesOf("records")), ...ofHistory<{ bytes: number }>(bytesOf("history"))];
+  const recordBytes = tables.reduce((sum, { bytes }) => sum + bytes, 0);
+  return { ns, rows, recordBytes, sizes: counts, sums, counts: isSettled ? new Map(counts.map(({ id, refs }) => [id, refs])) : null };
 }
 
 function idsOf({ chunks }: Row): string[] {
@@ -102,11 +120,53 @@ export class StoredState {
     if (holder !== undefined && !mayBeEvicted) world.history.find("an uncommitted upload is deleted", `${chunk}, of ${holder}`);
   }
 
+  /** The size of each chunk file, by its id in hexadecimal. */
+  #sizes(): Map<string, number> {
+    const directory = this.#topology.chunkDirectory;
+    const paths = existsSync(directory) ? readdirSync(directory, { recursive: true, encoding: "utf8" }) : [];
+    const chunks = paths.filter((path) => CHUNK_FILE.test(basename(path)));
+    return new Map(chunks.map((path) => [basename(path).slice(0, ID_DIGITS), statSync(join(directory, path)).size]));
+  }
+
+  /** NODE-7, NODE-8: each referenced chunk has its file's size, and the sums are those of the rows. */
+  #checkSizes(): void {
+    const { history } = this.#world;
+    const disk = this.#topology.ownerDisk;
+    const stored = this.#sizes();
+    for (const { ns, sizes, sums } of disk === null ? [] : this.#shards(disk)) {
+      const found = { charged: 0, counted: 0 };
+      for (const { id, refs, bytes, counted } of sizes) {
+        if (bytes === null && this.#world.powerLostMs > 0) continue;
+        if (refs > 0 && stored.has(id) && bytes !== stored.get(id))
+          history.find("a chunk's size is wrong", `${id} in ${ns}: ${bytes} in its row, ${stored.get(id)} in the store`);
+        if (refs > 0) found.charged += Math.max(bytes ?? 0, CHARGE_MIN_BYTES);
+        found.counted += counted * (bytes ?? 0);
+      }
+      if (!Bun.deepEquals(found, sums)) history.find("a sum of sizes is wrong", `${ns}: ${JSON.stringify({ sums, found })}`);
+    }
+  }
+
+  /** NODE-7: a tenant uses at least its records and their chunks, and at most its records and all chunks. null: a shard cannot be read. */
+  usageBounds(): { least: number; most: number } | null {
+    const disk = this.#topology.ownerDisk;
+    const shards = disk === null ? [] : this.#shards(disk);
+    if (shards.length < this.#world.namespaces.length) return null;
+    const referenced = new Set(shards.flatMap(({ rows }) => rows.flatMap(idsOf)));
+    let least = shards.reduce((sum, { recordBytes }) => sum + recordBytes, 0);
+    let most = least;
+    for (const [id, bytes] of this.#sizes()) {
+      most += bytes;
+      if (referenced.has(id)) least += bytes;
+    }
+    return { least, most };
+  }
+
   /** Call it while no commit is in flight. */
   checkReferences(): void {
     const { history } = this.#world;
     const disk = this.#topology.ownerDisk;
     const stored = new Set(this.chunks());
+    this.#checkSizes();
     for (const { ns, rows, counts } of disk === null ? [] : this.#shards(disk)) {
       const recounted = new Map<string, number>();
       for (const row of rows) {

@@ -94,6 +94,8 @@ export interface ChunkStore {
   /** Like get, for sendfile(2). null or absent: use get. */
   openPart?(id: Uint8Array, offset: number, length: number): Promise<OpenPart | null>;
   exists(id: Uint8Array): MaybePromise<boolean>;
+  /** The chunk's size with `extraBytes`; null unless it exists. The store is not asked for a chunk that was recently put or taken. */
+  storedBytes(id: Uint8Array): MaybePromise<number | null>;
   /**
    * Deletes the chunk unless `keep`, which gets the time of the last put, returns true. It is called before each attempt. Throughout the
    * call, puts of this id wait and `exists` returns false.
@@ -117,12 +119,10 @@ export interface ChunkStore {
   readonly isOwnDisk: boolean;
   /** The chunks whose deletions should be in flight now, in all batches together. */
   readonly deletionsAtOnce: number;
-  /** A chunk's storage overhead, as usedBytes counts it. */
+  /** A chunk's storage overhead, which quotas count. */
   readonly extraBytes: number;
   /** Reserved space, shared by all stores on the disk. */
   readonly promised: PromisedBytes;
-  /** Stored size of all chunks. The first call counts them, which is slow; the total is maintained from then on. */
-  usedBytes(): MaybePromise<number>;
   close(): void;
 }
 

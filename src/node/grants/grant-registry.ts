@@ -106,12 +106,14 @@ export class GrantRegistry {
   async revoke(tenant: string, { serials, force, all }: RequestOf<"certificateRevoke">): Promise<void> {
     const { records, revoked, shared } = this.#parts;
     // Another node may have recorded the grant a moment ago.
-    if (shared !== null && serials.some((serial) => records.get(tenant, serial) === null)) await shared.catchUp().catch(() => undefined);
+    const isUnknown = serials.some((serial) => records.get(tenant, serial) === null);
+    // An outage of etcd must not keep this node from honouring the revocation of a certificate that it knows.
+    const outage = isUnknown ? await shared?.catchUp().catch((error: unknown) => error) : undefined;
     let failure: string | null;
     try {
       failure = revoked.add(revocationsOf(records, tenant, all ? [...serials, ...serialsOfTenant(records.pki, tenant)] : serials, force));
     } catch (error) {
-      throw error instanceof PkiError ? new NodeError("not_found", error.message) : error;
+      throw error instanceof PkiError ? (outage ?? new NodeError("not_found", error.message)) : error;
     }
     if (shared !== null) await shared.shareRevocations();
     else if (failure !== null)

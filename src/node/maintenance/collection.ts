@@ -1,7 +1,8 @@
 /** One collection of a tenant's known candidates: the chunks that sessions have released, and those that its shards list as loose. */
 import { batchesOf } from "../../batches.ts";
+import { NodeError } from "../../protocol/errors.ts";
+import type { Shard } from "../metadata/engine.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
-import type { Namespace } from "../tenant/namespace-set.ts";
 import type { Tenant } from "../tenant.ts";
 import type { Disposal } from "./disposal.ts";
 
@@ -11,8 +12,16 @@ const ROUND_CHUNKS = 5_000;
 const QUEUED_LISTED_MAX = 1_024;
 
 interface Listed {
-  readonly namespace: Namespace;
+  readonly shard: Shard;
   readonly ids: readonly Uint8Array[];
+}
+
+/** null: the namespace has been deleted, retired or revived meanwhile. */
+function unlessDeleted<T>(work: () => Promise<T>): Promise<T | null> {
+  return work().catch((error: unknown) => {
+    if (error instanceof NodeError && error.code === "not_found") return null;
+    throw error;
+  });
 }
 
 export class Collection {
@@ -34,10 +43,11 @@ export class Collection {
   async run(turnMs: number): Promise<boolean> {
     await this.#collectQueue();
     const endMs = performance.now() + turnMs;
-    let namespaces = this.#tenant.namespaces();
-    do namespaces = await this.#collectShards(namespaces);
-    while (namespaces.length > 0 && performance.now() < endMs);
-    return namespaces.length > 0;
+    // Also retired ones, because a shard's garbage counts for the tenant until it is collected.
+    let shards = (await this.#tenant.shards()).map(({ shard }) => shard);
+    do shards = await this.#collectShards(shards);
+    while (shards.length > 0 && performance.now() < endMs);
+    return shards.length > 0;
   }
 
   async #collectQueue(): Promise<void> {
@@ -55,19 +65,18 @@ export class Collection {
     }
   }
 
-  /** @returns the namespaces that list more */
-  async #collectShards(namespaces: readonly Namespace[]): Promise<Namespace[]> {
-    const unfinished: Namespace[] = [];
+  /** @returns the shards that list more */
+  async #collectShards(shards: readonly Shard[]): Promise<Shard[]> {
+    const unfinished: Shard[] = [];
     let round: Listed[] = [];
     let count = 0;
-    for (const namespace of namespaces) {
+    for (const shard of shards) {
       // The shards keep their lists until the queue has space. An overflow of the queue would take a sweep to repair.
       if (this.#stop.aborted || this.#tenant.holds.isCrowded) return [];
-      const ids = this.#exists(namespace) ? await namespace.shard.looseChunks(this.#graceMs, ROUND_CHUNKS) : [];
-      if (ids.length === 0) continue;
-      if (ids.length === ROUND_CHUNKS) unfinished.push(namespace);
-      await this.#tenant.quotas.collected(namespace, ids);
-      round.push({ namespace, ids });
+      const ids = await unlessDeleted(() => this.#loose(shard));
+      if (ids === null || ids.length === 0) continue;
+      if (ids.length === ROUND_CHUNKS) unfinished.push(shard);
+      round.push({ shard, ids });
       count += ids.length;
       if (count < ROUND_CHUNKS) continue;
       await this.#collectListed(round);
@@ -77,8 +86,10 @@ export class Collection {
     return unfinished;
   }
 
-  #exists(namespace: Namespace): boolean {
-    return this.#tenant.find(namespace.name) === namespace;
+  async #loose(shard: Shard): Promise<Uint8Array[]> {
+    const ids = await shard.looseChunks(this.#graceMs, ROUND_CHUNKS);
+    await this.#tenant.chunkUsage.collecting(shard, ids);
+    return ids;
   }
 
   async #collectListed(round: readonly Listed[]): Promise<void> {
@@ -88,21 +99,23 @@ export class Collection {
     await this.#dispose([...new Map(unqueued.map((id) => [chunkName(id), id])).values()]);
     // The queue is lost with the process.
     if (this.#stop.aborted) return;
-    for (const { namespace, ids } of round) {
+    for (const { shard, ids } of round) {
       // For the same reason queued chunks stay listed, which explains them to the sweep guard.
       const queued = new Set(ids.filter((id) => tenant.holds.isQueued(id)).slice(0, QUEUED_LISTED_MAX));
       // A commit since the judgement may have listed the chunk again. Any other that was kept is queued when its session releases it.
       const ended = ids.filter((id) => !queued.has(id) && !added.has(chunkName(id)) && !tenant.isPinned(id));
-      if (this.#exists(namespace)) await namespace.shard.forgetChunks(ended);
+      await unlessDeleted(() => shard.forgetChunks(ended));
     }
   }
 
   async #dispose(ids: readonly Uint8Array[]): Promise<void> {
-    const { holds } = this.#tenant;
+    const { holds, chunkUsage } = this.#tenant;
     const candidates = ids.map((id) => ({ id }));
     const outcomes = await this.#disposal.dispose(this.#tenant, candidates, { graceMs: this.#graceMs, dryRun: false });
     ids.forEach((id, i) => {
+      if (outcomes[i] === "gone" || outcomes[i] === "missing") chunkUsage.deleted(id, 0);
       if (outcomes[i] === "gone") this.deleted++;
+      else if (outcomes[i] === "referenced") chunkUsage.referenced(id);
       else if (outcomes[i] === "recent") holds.putBack(id);
       else if (outcomes[i] === "expected") holds.postpone(id);
     });

@@ -11,6 +11,7 @@
  */
 
 import { NodeError } from "../../protocol/errors.ts";
+import { CHUNK_PARTS } from "../../protocol/limits.ts";
 import type { GcReport } from "../../protocol/messages.ts";
 import type { ChunkInfo } from "../chunks/chunk-store.ts";
 import { joinPages, pagesOfParts } from "../chunks/listing.ts";
@@ -19,7 +20,7 @@ import { nodeCounts } from "../monitoring/node-counts.ts";
 import { judgeSweep, type SweepVerdict } from "../recovery/sweep-guard.ts";
 import type { Tenant } from "../tenant.ts";
 import { Collection } from "./collection.ts";
-import { type DeletionPermit, Disposal, type DisposalOptions, type Returning } from "./disposal.ts";
+import { type DeletionPermit, Disposal, type DisposalOptions, type Outcome, type Returning } from "./disposal.ts";
 import { NO_CHUNKS, sumReports } from "./gc-report.ts";
 
 export const GC_GRACE_DEFAULT_MS = 30_000;
@@ -69,6 +70,13 @@ export interface GarbageCollectorLogger {
 export function returningAtStart(): Returning {
   const now = Date.now();
   return { putFromMs: now - RETURN_PUT_MS, putToMs: now, untilMs: now + RETURN_MS };
+}
+
+/** Tells the tenant's usage what a sweep has done with a chunk. */
+function account({ chunkUsage }: Tenant, id: Uint8Array, storedBytes: number, outcome: Outcome | undefined): void {
+  if (outcome === "gone" || outcome === "missing") chunkUsage.deleted(id, storedBytes);
+  else if (outcome === "referenced") chunkUsage.referenced(id);
+  else chunkUsage.kept(id, storedBytes);
 }
 
 export class GarbageCollector {
@@ -269,12 +277,11 @@ export class GarbageCollector {
   }
 
   async #sweep(tenant: Tenant): Promise<void> {
-    const { holds, chunks } = tenant;
+    const { holds } = tenant;
     holds.hasForgotten = false;
     const expected = holds.releasedUnnamed;
     if ((await this.checkComplete(tenant)) !== null) return;
-    const pages = pagesOfParts((part) => chunks.listPart(part));
-    const { freedChunks: deleted } = await this.#sweepPages(tenant, pages, { graceMs: this.#graceMs, dryRun: false });
+    const { freedChunks: deleted } = await this.#sweepWhole(tenant, { graceMs: this.#graceMs, dryRun: false });
     // Chunks released during this sweep count for the next one.
     if (!holds.hasForgotten) holds.releasedUnnamed = 0;
     else if (Number.isFinite(expected)) holds.releasedUnnamed -= expected;
@@ -285,15 +292,24 @@ export class GarbageCollector {
   /** Sweeps the chunks whose ids begin with the byte `part`. @throws NodeError "bad_request" if the sweep must wait for the operator */
   async sweepPart(tenant: Tenant, part: number, how: SweepOptions): Promise<GcReport> {
     await this.#requireVerdict(tenant, how, part > 0);
-    return await this.#sweepPages(tenant, tenant.chunks.listPart(part), how);
+    const report = await this.#sweepPages(tenant, tenant.chunks.listPart(part), how);
+    if (part === CHUNK_PARTS - 1 && !how.dryRun) tenant.chunkUsage.recount.start();
+    return report;
   }
 
   /** As sweepPart, for all parts. */
   async sweepAll(tenant: Tenant, how: SweepOptions): Promise<GcReport> {
     await this.#requireVerdict(tenant, how, false);
+    const report = await this.#sweepWhole(tenant, how);
+    if (!how.dryRun) this.#verdicts.delete(tenant);
+    return report;
+  }
+
+  async #sweepWhole(tenant: Tenant, how: SweepOptions): Promise<GcReport> {
+    const swept = tenant.chunkUsage.sweeping();
     const pages = pagesOfParts((part) => tenant.chunks.listPart(part));
     const report = await this.#sweepPages(tenant, pages, how);
-    if (!how.dryRun) this.#verdicts.delete(tenant);
+    if (!how.dryRun) swept();
     return report;
   }
 
@@ -332,6 +348,7 @@ export class GarbageCollector {
       const outcome = outcomes[i];
       report.chunks++;
       report.bytes += bytes;
+      if (!how.dryRun) account(tenant, id, bytes + tenant.chunks.extraBytes, outcome);
       if (outcome === "referenced" || outcome === "missing") return;
       report[outcome === "gone" ? "freedChunks" : "keptChunks"]++;
       report[outcome === "gone" ? "freedBytes" : "keptBytes"] += bytes;

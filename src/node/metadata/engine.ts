@@ -5,7 +5,7 @@
  *   sqlite/        the implementation: engine.ts manages the files, shard.ts reads, writer.ts commits, transaction.ts recovers
  *   journal/       makes a delta durable before SQLite commits it
  *   checkpoint/    paces SQLite's commits and checkpoints
- *   tables/        applied delta ids, sequence numbers, chunk lists and deferred deletes
+ *   tables/        applied delta ids, sequence numbers, chunk lists and sizes, and deferred deletes
  *   history/       snapshots, and the replaced records that they still see
  *   lazy-shard.ts  opens shards on demand, and closes idle ones
  *
@@ -53,12 +53,47 @@ export interface MetadataEngine {
 /** A delta's result, or the indexes of the failed checks, in which case nothing was applied. */
 export type CommitOutcome = { ok: true; seq: number; counters: Counters[]; replayed: boolean } | { ok: false; failed: number[] };
 
-export interface CommitRequest {
+/** A chunk's size in the store. 0: the store has lost it. */
+export interface ChunkSize {
+  readonly id: Uint8Array;
+  readonly bytes: number;
+  /** This shard counts it for the tenant, and no other does. */
+  readonly isCounted: boolean;
+}
+
+/** A chunk that the shard references, or did until recently. */
+export interface ChunkRow extends Omit<ChunkSize, "bytes"> {
+  /** null: an earlier release has committed it. */
+  readonly bytes: number | null;
+  readonly isReferenced: boolean;
+}
+
+export interface ChunkSums {
+  /** Of the referenced chunks, for the namespace's quota. See quota/chunk-charges.ts. */
+  readonly chargedBytes: number;
+  /** Of the counted chunks, referenced or not, for the tenant's quota. */
+  readonly countedBytes: number;
+  /** False while referenced chunks may lack a size. */
+  readonly isSized: boolean;
+}
+
+/** What the node adds to a delta. */
+export interface SizeChanges {
+  /** Of NewChunks.unreferenced. A chunk that the shard counts stays counted. */
+  readonly sizes?: readonly ChunkSize[] | undefined;
+  /** Only with an empty delta: see Shard.correctChunks. */
+  readonly corrections?: readonly ChunkSize[] | undefined;
+}
+
+export interface CommitRequest extends SizeChanges {
   /** 16 bytes. With the delta's id, it identifies a retry. */
   session: Uint8Array;
   delta: Delta;
-  /** Called when the checks hold, just before the delta is applied, and perhaps more than once. An error refuses the delta. */
-  admit?: ((growth: Growth) => NodeError | null) | undefined;
+  /**
+   * Called when the checks hold, just before the delta is applied, and perhaps more than once. An error refuses the delta.
+   * `charge` measures what it adds to ChunkSums.chargedBytes.
+   */
+  admit?: ((growth: Growth, charge: () => number) => NodeError | null) | undefined;
   /**
    * Called in the same turn in which the delta became visible to reads, before it is durable. Not called when a check failed.
    * `isReplay`: a delta with this id was applied earlier, and this one changed nothing.
@@ -123,8 +158,8 @@ export interface ShardUsage {
 export interface HistoryUsage {
   /** As ShardUsage counts them. */
   recordBytes: number;
-  /** By chunkName. No live record of the shard references them. */
-  chunks: Set<string>;
+  /** Stored sizes by chunkName. No live record of the shard references these chunks. */
+  chunks: Map<string, number>;
 }
 
 /** A shard's identity and position, as sequence numbers of deltas. */
@@ -140,10 +175,27 @@ export interface ShardState {
 }
 
 /** The last row that a scrub has checked. */
-export interface ScrubPosition {
+export interface RowPosition {
   readonly table: "records" | "history" | "counters" | "chunk_refs";
   readonly after: number | Uint8Array;
 }
+
+/** The sums of the chunks whose ids begin with one byte, and how often they have changed. */
+export interface PartSums {
+  readonly charged: number;
+  readonly counted: number;
+  readonly changes: number;
+}
+
+/** A scrub ends by adding up the chunks' sizes. `found`: of the part's rows up to `after`. */
+export interface SumsPosition {
+  readonly table: "chunk_sums";
+  readonly part: number;
+  readonly after: Uint8Array;
+  readonly found: PartSums | null;
+}
+
+export type ScrubPosition = RowPosition | SumsPosition;
 
 export interface ScrubStep {
   /** The corrupt records, each as its key in hexadecimal and its inode. */
@@ -198,13 +250,22 @@ export interface Shard extends ShardReader {
   looseChunks(graceMs: number, limit: number): MaybePromise<Uint8Array[]>;
   /** Removes from looseChunks those of `ids` that are still unreferenced. */
   forgetChunks(ids: readonly Uint8Array[]): Promise<void>;
+  chunkSums(): MaybePromise<ChunkSums>;
+  /** The rows of those of `ids` that have one. */
+  chunkRows(ids: readonly Uint8Array[]): MaybePromise<ChunkRow[]>;
+  /** The first `limit` rows with after < id <= until (null: no end). */
+  chunkRange(after: Uint8Array, until: Uint8Array | null, limit: number): MaybePromise<ChunkRow[]>;
+  /** One step of the search for referenced chunks without a size. It stays at the first that it returns. At its end, the shard `isSized`. */
+  searchUnsized(): MaybePromise<Uint8Array[]>;
+  /** Sets `isCounted` of these rows, and `bytes` if the old or the new size is missing or 0. It is logged like a delta, for the replicas. */
+  correctChunks(corrections: readonly ChunkSize[]): Promise<void>;
   /** The number of referenced and loose chunks; Infinity if counting would take too long. */
   chunkCount(): MaybePromise<number>;
   /** Copies the database into a new file. @returns the sequence number of its last delta */
   copyTo(path: string): Promise<number>;
   /** Forgets the applied delta ids of a session that has ended. */
   forgetSession(session: Uint8Array): Promise<void>;
-  /** Checks the next few records, live or in a snapshot. `from` is null for the first step. */
+  /** Checks the next few records, live or in a snapshot, and corrects wrong sums. `from` is null for the first step. */
   scrub(from: ScrubPosition | null): MaybePromise<ScrubStep>;
   /** Verifies all checksums and reference counts, and yields one line for each problem. `onChunk` gets each referenced chunk. */
   verify(onChunk: (id: Uint8Array) => void): AsyncIterable<string>;

@@ -8,6 +8,8 @@ import { NodeError } from "../../protocol/errors.ts";
 import type { Delta } from "../../protocol/messages.ts";
 import type { TenantQueue } from "../../transport/rpc-server/fair-scheduler.ts";
 import type {
+  ChunkSize,
+  ChunkSums,
   CommitOutcome,
   CommitRequest,
   NewChunks,
@@ -116,9 +118,17 @@ function hasLoose(shard: ClosableShard): boolean {
   }
 }
 
-function usageOf(shard: ClosableShard): ShardUsage | null {
+/** What a closed shard returns without being reopened. */
+interface Totals {
+  readonly usage: ShardUsage;
+  readonly sums: ChunkSums;
+}
+
+const EMPTY: Totals = { usage: { inodes: 0, bytes: 0 }, sums: { chargedBytes: 0, countedBytes: 0, isSized: true } };
+
+function totalsOf(shard: ClosableShard): Totals | null {
   try {
-    return shard.usage() as ShardUsage;
+    return { usage: shard.usage() as ShardUsage, sums: shard.chunkSums() as ChunkSums };
   } catch {
     return null;
   }
@@ -138,7 +148,7 @@ export class LazyShard implements Shard {
   /** performance.now() of its last use. */
   usedMs = 0;
   #hasLoose = false;
-  #usage: ShardUsage | null = null;
+  #totals: Totals | null = null;
   /** The sequence number at the first open. Later deltas belong to this run. */
   #recoveredSeq: number | null = null;
   /** Set while a backup copies the file through a hard link. Gives the shard its own file before it is opened. */
@@ -152,7 +162,7 @@ export class LazyShard implements Shard {
     tenantQueue: TenantQueue | null = null,
     isNew = false,
   ) {
-    if (isNew) this.#usage = { inodes: 0, bytes: 0 };
+    if (isNew) this.#totals = EMPTY;
     this.#tenantQueue = tenantQueue;
     this.#shards = shards;
     this.#make = make;
@@ -199,7 +209,7 @@ export class LazyShard implements Shard {
     if (shard === null) return this.#closing ?? Promise.resolve();
     this.#shard = null;
     this.#hasLoose = hasLoose(shard);
-    this.#usage = usageOf(shard);
+    this.#totals = totalsOf(shard);
     this.#closing = shard
       .close()
       .catch(() => undefined)
@@ -309,9 +319,8 @@ export class LazyShard implements Shard {
   async grantInos(count: number): Promise<{ first: number; count: number }> {
     return await this.#use((shard) => shard.grantInos(count));
   }
-  /** A closed shard returns its cached usage without being reopened. */
   usage(): MaybePromise<ShardUsage> {
-    if (this.#shard === null && this.#usage !== null) return this.#usage;
+    if (this.#shard === null && this.#totals !== null) return this.#totals.usage;
     return this.#use((shard) => shard.usage());
   }
   growth(delta: Delta): ReturnType<Shard["growth"]> {
@@ -328,6 +337,22 @@ export class LazyShard implements Shard {
   }
   referencedChunks(part: number, after?: Uint8Array): MaybePromise<Uint8Array[]> {
     return this.#use((shard) => shard.referencedChunks(part, after));
+  }
+  chunkSums(): MaybePromise<ChunkSums> {
+    if (this.#shard === null && this.#totals !== null) return this.#totals.sums;
+    return this.#use((shard) => shard.chunkSums());
+  }
+  chunkRows(ids: readonly Uint8Array[]): ReturnType<Shard["chunkRows"]> {
+    return this.#use((shard) => shard.chunkRows(ids));
+  }
+  chunkRange(after: Uint8Array, until: Uint8Array | null, limit: number): ReturnType<Shard["chunkRange"]> {
+    return this.#use((shard) => shard.chunkRange(after, until, limit));
+  }
+  searchUnsized(): MaybePromise<Uint8Array[]> {
+    return this.#use((shard) => shard.searchUnsized());
+  }
+  async correctChunks(corrections: readonly ChunkSize[]): Promise<void> {
+    await this.#use((shard) => shard.correctChunks(corrections));
   }
   chunkCount(): MaybePromise<number> {
     return this.#use((shard) => shard.chunkCount());

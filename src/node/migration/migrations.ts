@@ -82,11 +82,13 @@ export class Migrations {
   async #release(tenant: Tenant, ids: readonly Uint8Array[]): Promise<boolean> {
     const { referenced } = await tenant.references(ids.map(migratedChunkId), 0);
     await syncAll(tenant);
+    const deleted: Uint8Array[] = [];
     for (const id of ids) {
       const copy = migratedChunkId(id);
-      if (referenced.has(chunkName(copy)) && (await tenant.chunks.exists(copy)))
-        await tenant.chunks.delete(id, () => this.#collector.isHeld);
+      if (!referenced.has(chunkName(copy)) || !(await tenant.chunks.exists(copy))) continue;
+      if (await tenant.chunks.delete(id, () => this.#collector.isHeld)) deleted.push(id);
     }
+    await tenant.chunkUsage.replaced(deleted);
     return !this.#collector.isHeld;
   }
 

@@ -45,14 +45,14 @@ export interface TenantNumbers {
   readonly sessions: number;
   readonly leases: number;
   readonly namespaces: number;
-  /** null: not counted yet since the node's start. */
+  /** null: its shards are being opened, or its chunks from an earlier release have no sizes yet. */
   readonly usage: { readonly bytes: number; readonly inodes: number } | null;
   readonly limitBytes: number | null;
 }
 
 function numbersOf(node: ViewedNode, tenant: Tenant): TenantNumbers {
   const usage = tenant.usage();
-  // The first call starts counting on the disk. A later call gets the result.
+  // The work goes on, and a later call gets the result.
   if (usage instanceof Promise) usage.catch(() => undefined);
   const sessions = node.sessions.all.filter((session) => session.tenant === tenant.name);
   return {
@@ -84,7 +84,9 @@ function together(others: readonly TenantNumbers[]): TenantNumbers {
     sessions: sum(({ sessions }) => sessions),
     leases: sum(({ leases }) => leases),
     namespaces: sum(({ namespaces }) => namespaces),
-    usage: { bytes: sum(({ usage }) => usage?.bytes ?? 0), inodes: sum(({ usage }) => usage?.inodes ?? 0) },
+    usage: others.some(({ usage }) => usage === null)
+      ? null
+      : { bytes: sum(({ usage }) => usage?.bytes ?? 0), inodes: sum(({ usage }) => usage?.inodes ?? 0) },
     limitBytes: null,
   };
 }
@@ -130,8 +132,8 @@ export function problemsOf(node: ViewedNode, cluster: ClusterView | null, isForT
 export async function statusOf(node: ViewedNode, tenant: string | null): Promise<ResponseOf<"nodeStatus">> {
   const { totalBytes, freeBytes } = diskOf(node) ?? { totalBytes: 0, freeBytes: 0 };
   const own = tenant === null ? undefined : node.tenants.get(tenant);
-  // Count only the caller's tenant: counting all could take too long. Report the rest even if its store is unreachable.
-  await Promise.resolve(own?.usage()).catch(() => undefined);
+  // Wait only for the caller's tenant: opening all shards could take too long. Report the rest even if one of them fails.
+  await Promise.resolve(own?.knownUsage()).catch(() => undefined);
   const numbers = tenant === null ? tenantNumbers(node) : own === undefined ? [] : [numbersOf(node, own)];
   const named = new Set(numbers.map((one) => one.tenant));
   const clients = lastingClients(node)

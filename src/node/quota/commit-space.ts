@@ -8,7 +8,6 @@ import type { CommitResult, Delta } from "../../protocol/messages.ts";
 import type { CommitRequest, Growth } from "../metadata/engine.ts";
 import type { Session } from "../sessions/session.ts";
 import type { Namespace } from "../tenant/namespace-set.ts";
-import type { NamespaceQuotas, NamespaceReservation } from "./namespace-quotas.ts";
 import type { Reservation, SpaceAccount } from "./space-account.ts";
 
 /** How the shard reports back. */
@@ -16,8 +15,10 @@ export type CommitHooks = Pick<CommitRequest, "admit" | "onApplied">;
 
 /** null: there is no such quota. */
 interface Accounts {
-  readonly ofNamespace: NamespaceQuotas | null;
+  readonly ofNamespace: SpaceAccount | null;
   readonly ofTenant: SpaceAccount | null;
+  /** What the delta's chunks will cost the namespace; null without a limit on its bytes. */
+  readonly chunkCharge: number | null;
 }
 
 const NO_GROWTH: Growth = { inodes: 0, contentBytes: 0, nameBytes: 0, upkeepBytes: 0, isRemoval: true, hasStrayCounters: false };
@@ -25,7 +26,7 @@ const OUTDATED = new NodeError("over_quota", "the delta has outgrown its reserva
 
 /** @throws NodeError "over_quota", and the errors of `commit` */
 export async function commitWithinQuotas(
-  { ofNamespace, ofTenant }: Accounts,
+  { ofNamespace, ofTenant, chunkCharge }: Accounts,
   namespace: Namespace,
   session: Session,
   delta: Delta,
@@ -33,14 +34,16 @@ export async function commitWithinQuotas(
 ): Promise<CommitResult> {
   // The node rewrites an unlink (open-files/unlinked-files.ts), and only the result shows that it needs no space.
   let growth = delta.deletes.length > 0 && !delta.isBuffered ? NO_GROWTH : await namespace.shard.growth(delta);
+  let uploadedBytes = chunkCharge ?? 0;
   for (;;) {
-    let inNamespace: NamespaceReservation | undefined;
+    let inNamespace: Reservation | undefined;
     let inTenant: Reservation | undefined;
-    const admit = (measured: Growth): NodeError | null => {
+    const admit = (measured: Growth, measureCharge: () => number): NodeError | null => {
       if (measured.hasStrayCounters && session.grant !== null)
         return new NodeError("bad_request", "expected counters only for directories that exist");
-      if (covers(growth, measured) && inNamespace?.coversChunks() !== false) return null;
-      growth = measured;
+      const charge = chunkCharge === null ? 0 : measureCharge();
+      if (covers(growth, measured) && charge <= uploadedBytes) return null;
+      [growth, uploadedBytes] = [measured, charge];
       return OUTDATED;
     };
     const onApplied = (isReplay: boolean): void => {
@@ -49,7 +52,7 @@ export async function commitWithinQuotas(
       inTenant?.stored();
     };
     try {
-      inNamespace = await ofNamespace?.reserve(namespace, session.id, delta, growth);
+      inNamespace = await ofNamespace?.reserve(session.id, { ...growth, uploadedBytes, isBuffered: delta.isBuffered });
       inTenant = await ofTenant?.reserve(session.id, { ...growth, isBuffered: delta.isBuffered });
       return await commit({ admit, onApplied });
     } catch (error) {

@@ -3,18 +3,16 @@
  * The count reads every such record, so a tenant has one at a time, and it can outlast its request.
  */
 import type { ResponseOf } from "../../protocol/messages.ts";
-import type { ChunkStore } from "../chunks/chunk-store.ts";
 import type { Shard } from "../metadata/engine.ts";
-import { chunkIdOf, chunkName } from "../metadata/tables/chunk-list.ts";
+import { chunkIdOf } from "../metadata/tables/chunk-list.ts";
 import type { NamespaceSet } from "../tenant/namespace-set.ts";
-import { chargedBytes, storedBytes } from "./chunk-charges.ts";
+import { chargedBytes } from "./chunk-charges.ts";
+import type { ChunkRecount } from "./chunk-recount.ts";
 
 /** A request waits this long for the count: half of the time that `kiseki quota` gives a mount. */
 const WAIT_MS = 5_000;
 /** A count that has outlasted its request serves the next one within this time. */
 const LATE_VALID_MS = 600_000;
-/** For more chunks than this in one part of the store, a listing is cheaper than a read of each. */
-const READS_PER_PART_MAX = 64;
 /** Chunks that are looked up in a shard between two turns of the event loop: about a millisecond. */
 const STEP_CHUNKS = 256;
 
@@ -22,14 +20,14 @@ type Usage = ResponseOf<"snapshotUsage">;
 
 export class SnapshotUsage {
   readonly #namespaces: Pick<NamespaceSet, "shards">;
-  readonly #chunks: ChunkStore;
+  readonly #recount: Pick<ChunkRecount, "sized">;
   /** Running, or finished and not yet returned. */
   #count: Promise<Usage> | null = null;
   #validUntilMs = 0;
 
-  constructor(namespaces: Pick<NamespaceSet, "shards">, chunks: ChunkStore) {
+  constructor(namespaces: Pick<NamespaceSet, "shards">, recount: Pick<ChunkRecount, "sized">) {
     this.#namespaces = namespaces;
-    this.#chunks = chunks;
+    this.#recount = recount;
   }
 
   /** @throws NodeError */
@@ -54,42 +52,27 @@ export class SnapshotUsage {
   async #countAll(): Promise<Usage> {
     const shards = [];
     for (const { name, untilSec, shard } of await this.#namespaces.shards()) {
+      if (untilSec === null && (await shard.snapshots()).length > 0) await this.#recount.sized(shard);
       // The snapshots of a deleted namespace cannot be deleted.
-      const usage = untilSec === null ? await shard.historyUsage() : { recordBytes: 0, chunks: new Set<string>() };
+      const usage = untilSec === null ? await shard.historyUsage() : { recordBytes: 0, chunks: new Map<string, number>() };
       shards.push({ ns: name, shard, ...usage });
     }
-    const freed = new Set(shards.flatMap(({ chunks }) => [...chunks]));
-    const sizes = await this.#sizesOf(freed);
-    const sizesOf = (names: ReadonlySet<string>): number[] => [...names].flatMap((name) => sizes.get(name) ?? []);
-    const stored = (sum: number, bytes: number): number => sum + bytes + this.#chunks.extraBytes;
-    const charged = (sum: number, bytes: number): number => sum + chargedBytes(this.#chunks, bytes);
+    const freed = new Map(shards.flatMap(({ chunks }) => [...chunks]));
     for (const { shard, chunks } of shards) await removeReferenced(freed, shard, chunks);
+    const stored = (sum: number, bytes: number): number => sum + bytes;
+    const charged = (sum: number, bytes: number): number => sum + chargedBytes(bytes);
     const keeping = shards.filter(({ recordBytes }) => recordBytes > 0);
     return {
-      bytes: keeping.reduce((sum, { recordBytes }) => sum + recordBytes, sizesOf(freed).reduce(stored, 0)),
-      namespaces: keeping.map(({ ns, recordBytes, chunks }) => ({ ns, bytes: sizesOf(chunks).reduce(charged, recordBytes) })),
+      bytes: keeping.reduce((sum, { recordBytes }) => sum + recordBytes, freed.values().reduce(stored, 0)),
+      namespaces: keeping.map(({ ns, recordBytes, chunks }) => ({ ns, bytes: chunks.values().reduce(charged, recordBytes) })),
     };
-  }
-
-  /** Encrypted sizes by chunkName. A lost chunk has none. */
-  async #sizesOf(names: ReadonlySet<string>): Promise<Map<string, number>> {
-    const chunks = this.#chunks;
-    const sizes = new Map<string, number>();
-    for (const [part, own] of Map.groupBy(names, (name) => name.charCodeAt(0))) {
-      const found =
-        own.length > READS_PER_PART_MAX
-          ? (await Array.fromAsync(chunks.listPart(part))).flat()
-          : await Promise.all(own.map(chunkIdOf).map(async (id) => ({ id, bytes: await storedBytes(chunks, id) })));
-      for (const { id, bytes } of found) if (bytes !== null && names.has(chunkName(id))) sizes.set(chunkName(id), bytes);
-    }
-    return sizes;
   }
 }
 
 /** Removes from `names` the chunks that the shard references, other than those in `except`. */
-async function removeReferenced(names: Set<string>, shard: Shard, except: ReadonlySet<string>): Promise<void> {
+async function removeReferenced(names: Map<string, number>, shard: Shard, except: ReadonlyMap<string, number>): Promise<void> {
   let looked = 0;
-  for (const name of names) {
+  for (const name of names.keys()) {
     if (!except.has(name) && (await shard.holdsChunk(chunkIdOf(name), 0))) names.delete(name);
     if (++looked % STEP_CHUNKS === 0) await new Promise((resolve) => setImmediate(resolve));
   }

@@ -506,7 +506,7 @@ async function isShortOfSpace(tenant: Tenant): Promise<boolean> {
   const { totalBytes, freeBytes } = await tenant.space.left(NODE_SESSION_ID);
   if (freeBytes < Math.min(totalBytes * SHORT_PART, SHORT_MAX_BYTES)) return true;
   const freeInodes = await tenant.space.freeInodes();
-  return freeInodes !== null && freeInodes <= (freeInodes + (await tenant.usage()).inodes) * SHORT_PART;
+  return freeInodes !== null && freeInodes <= (freeInodes + (await tenant.knownUsage()).inodes) * SHORT_PART;
 }
 
 /** Sessions that have deleted-but-open inodes in the shard. */

@@ -11,8 +11,10 @@ import type { ChunkStore, StoredElsewhere, UploadRestriction } from "../chunks/c
 import type { ChunkHolds } from "../chunks/references/chunk-holds.ts";
 import { ChunkPins } from "../chunks/references/chunk-pins.ts";
 import { requireChunks } from "../chunks/references/require-chunks.ts";
-import type { Shard } from "../metadata/engine.ts";
+import type { ChunkSize, Shard } from "../metadata/engine.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
+import { chargedBytes } from "../quota/chunk-charges.ts";
+import type { ChunkUsage } from "../quota/chunk-usage.ts";
 import type { Reservation, SpaceAccount } from "../quota/space-account.ts";
 import type { NamespaceSet } from "./namespace-set.ts";
 
@@ -28,28 +30,46 @@ export interface UploadBound {
   admit(id: Uint8Array, bytes: number, isNew: boolean, isAllowed: boolean): Promise<void> | null;
 }
 
+/** The chunks of a delta in flight. */
+export interface PinnedChunks {
+  /** Those that the puts add to their records. */
+  readonly added: readonly Uint8Array[];
+  /** Of those that are new to the shard. */
+  readonly sizes: readonly ChunkSize[];
+  readonly unpin: () => void;
+}
+
 export class ChunkReferences {
   readonly #chunks: ChunkStore;
   readonly #holds: ChunkHolds;
   readonly #space: SpaceAccount;
   readonly #namespaces: NamespaceSet;
+  readonly #usage: ChunkUsage;
   readonly #pins = new ChunkPins();
   readonly #watches = new Set<Set<string>>();
 
-  constructor(chunks: ChunkStore, holds: ChunkHolds, space: SpaceAccount, namespaces: NamespaceSet) {
+  constructor(chunks: ChunkStore, holds: ChunkHolds, space: SpaceAccount, namespaces: NamespaceSet, usage: ChunkUsage) {
     this.#chunks = chunks;
     this.#holds = holds;
     this.#space = space;
     this.#namespaces = namespaces;
+    this.#usage = usage;
   }
 
-  /** @returns the chunks that the puts add to their records, and a function that unpins all @throws NodeError "missing_chunk" */
-  async pin(shard: Shard, delta: Delta): Promise<{ added: readonly Uint8Array[]; unpin: () => void }> {
+  /** What the delta's chunks would cost the shard's namespace now. @throws NodeError "missing_chunk" */
+  async chargeOf(shard: Shard, { puts }: Delta): Promise<number> {
+    if (puts.every(({ chunks }) => chunks.length === 0)) return 0;
+    const found = await requireChunks(this.#chunks, (await shard.newChunks(puts)).unreferenced);
+    return found.reduce((sum, { bytes }) => sum + chargedBytes(bytes), 0);
+  }
+
+  /** @throws NodeError "missing_chunk" */
+  async pin(shard: Shard, delta: Delta): Promise<PinnedChunks> {
     const unpin = this.#pins.pin(delta.puts);
     try {
       const { added, unreferenced } = await shard.newChunks(delta.puts);
-      await requireChunks(this.#chunks, unreferenced);
-      return { added, unpin };
+      const found = await requireChunks(this.#chunks, unreferenced);
+      return { added, sizes: found.map(({ id, bytes }) => this.#usage.sizeOf(id, bytes)), unpin };
     } catch (error) {
       unpin();
       throw error;
@@ -57,7 +77,8 @@ export class ChunkReferences {
   }
 
   /** Call as soon as the usage of a namespace includes these chunks. */
-  applied(session: Uint8Array, added: readonly Uint8Array[]): void {
+  applied(session: Uint8Array, { added, sizes }: PinnedChunks): void {
+    this.#usage.committed(added, sizes);
     this.#holds.discharge(session, added);
   }
 
@@ -130,6 +151,7 @@ export class ChunkReferences {
       try {
         const put = await this.#chunks.put(id, body, reserved?.isPromised ?? false, crc, restriction);
         this.#holds.stored(session, id);
+        this.#usage.uploaded(id, chunkBytes, put.existed);
         if (!put.existed) reserved?.stored();
         return put;
       } finally {
@@ -151,6 +173,9 @@ export class ChunkReferences {
         if (isStored) {
           // The session's name is only the client's claim, so a report gives it no access to the chunk.
           if (!isReported) this.#holds.stored(session, id);
+          this.#usage.uploaded(id, chunkBytes, stored.existed);
+          // A report can come after the chunk's commit.
+          if (isReported) this.#usage.referenced(id);
           reserved?.stored();
         } else this.#release(session, id, isReported);
         return isStored;

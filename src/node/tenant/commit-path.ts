@@ -3,7 +3,7 @@
  *
  *   1. wait for the grace period after a restart, and reserve space if the tenant or the namespace has limits (quota/commit-space.ts)
  *   2. wait in the write queues of contended inodes, recall other sessions' exclusive leases, and take the turn on its directories
- *   3. pin its chunks, and check that they exist
+ *   3. pin its chunks, and get the sizes of the new ones, which must exist
  *   4. apply it, and recall other sessions' leases on the changed inodes
  *   5. respond when those recalls are acknowledged
  *
@@ -119,16 +119,13 @@ export class CommitPath {
     if (this.#grace !== null) await this.#grace;
     const { session } = by;
     const delta = session?.grant ? withDistinctChunks(sent) : sent;
-    const ofNamespace = this.#quotas.isLimited(namespace) || this.#quotas.hasCharges(namespace) ? this.#quotas : null;
+    const ofNamespace = this.#quotas.isLimited(namespace) ? this.#quotas.account(namespace) : null;
     const ofTenant = this.#isLimited ? this.#space : null;
-    const isFree =
-      session === null || (ofNamespace ?? ofTenant) === null || (delta.isBuffered && this.#admitEarlierBatch(namespace, session));
-    const result = await (isFree
-      ? this.#commit(namespace, by, delta)
-      : commitWithinQuotas({ ofNamespace, ofTenant }, namespace, session, delta, (hooks) => this.#commit(namespace, by, delta, hooks)));
-    // The namespace may have got its quota since the client buffered or sent this delta.
-    if (result.ok && !result.replayed && this.#quotas.hasCharges(namespace)) await this.#quotas.charge(namespace, delta);
-    return result;
+    if (session === null || (ofNamespace ?? ofTenant) === null || (delta.isBuffered && this.#admitEarlierBatch(namespace, session)))
+      return await this.#commit(namespace, by, delta);
+    const chunkCharge = this.#quotas.limits(namespace).bytes === undefined ? null : await this.#chunks.chargeOf(namespace.shard, delta);
+    const commit = (hooks: CommitHooks): Promise<CommitResult> => this.#commit(namespace, by, delta, hooks);
+    return await commitWithinQuotas({ ofNamespace, ofTenant, chunkCharge }, namespace, session, delta, commit);
   }
 
   async #commit(namespace: Namespace, by: Committer, delta: Delta, hooks?: CommitHooks): Promise<CommitResult> {
@@ -215,11 +212,12 @@ export class CommitPath {
       const outcome = await namespace.unlinked.commit(by.session, {
         session: by.id,
         delta,
+        sizes: pinned?.sizes,
         admit: hooks?.admit,
         onApplied: (isReplay) => {
           // From here on the engine's usage includes the delta.
           hooks?.onApplied?.(isReplay);
-          if (pinned !== null && !isReplay) this.#chunks.applied(by.id, pinned.added);
+          if (pinned !== null && !isReplay) this.#chunks.applied(by.id, pinned);
           wait = namespace.leases.touch(by.session, inosOfDelta(delta));
           if (wait !== null) by.session?.invalidations.add(wait);
           onRecalled?.(wait);

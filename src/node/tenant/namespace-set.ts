@@ -33,6 +33,8 @@ interface NamespaceSetParts {
   readonly limits: () => TenantLimits;
   /** Commits a delta of the node itself, which deletes unlinked files. */
   readonly commit: (namespace: Namespace, delta: Delta) => Promise<CommitResult>;
+  /** A shard is deleted for good. Its chunks are still in the store. */
+  readonly onDeleted: (countedBytes: number) => void;
 }
 
 export class NamespaceSet {
@@ -176,14 +178,16 @@ export class NamespaceSet {
       if (entries.length > 0) throw new NodeError("not_empty", `namespace ${name} is not empty`);
       if ((await shard.snapshots()).length > 0) throw new NodeError("not_empty", `namespace ${name} has snapshots`);
     }
-    this.#live.delete(ns);
-    await this.#deleteShard(ns, shard);
+    await this.#deleteShard(ns, shard, () => this.#live.delete(ns));
     await leases.touch(null, leases.inos());
   }
 
   /** Nothing lists the chunks that only this shard referenced, so a sweep has to find them. */
-  async #deleteShard(id: string, shard: Shard): Promise<void> {
+  async #deleteShard(id: string, shard: Shard, unlist: () => void): Promise<void> {
     // A corrupt database can be deleted, too.
+    const sums = await Promise.try(() => shard.chunkSums()).catch(() => null);
+    unlist();
+    this.#parts.onDeleted(sums?.countedBytes ?? 0);
     const count = await Promise.try(() => shard.chunkCount()).catch(() => 0);
     await this.#engine.delete(this.#tenant, id);
     this.#parts.holds.forget(count);
@@ -234,7 +238,7 @@ export class NamespaceSet {
     for (const { id, untilSec, shard } of [...this.#retired.values()]) {
       if (untilSec > now) continue;
       await this.#serialize(async () => {
-        if (this.#retired.delete(id)) await this.#deleteShard(id, shard);
+        if (this.#retired.has(id)) await this.#deleteShard(id, shard, () => this.#retired.delete(id));
       });
     }
   }
@@ -249,6 +253,10 @@ export class NamespaceSet {
   /** Pending while a namespace is in neither map. Await it until it is null before you rely on `allShards`. */
   get moving(): Promise<unknown> | null {
     return this.#moving;
+  }
+
+  get shardCount(): number {
+    return this.#live.size + this.#retired.size;
   }
 
   allShards(): Shard[] {

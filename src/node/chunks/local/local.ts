@@ -34,13 +34,12 @@ import type { TenantSlots } from "../disk-slots.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
 import { type ChunkSlot, probeExclusiveCreate, storeOnce } from "../write-once.ts";
 import { CacheAdmission, PART_BYTES } from "./cache-admission.ts";
-import { ChunkUsage } from "./chunk-usage.ts";
 import { ChunkWriter } from "./chunk-writer.ts";
 import { DiskShare, PIECE_BYTES, type TenantDisk } from "./disk-share.ts";
 import { listFiles } from "./list-files.ts";
 import { OpenFiles } from "./open-files.ts";
 
-/** Cache of existing ids, which spares a commit the disk: about 8 MiB. */
+/** Cache of existing chunks' stored sizes, which spares a commit the disk: about 8 MiB. */
 const KNOWN_MAX = 65_536;
 /**
  * New chunks are refused below this much free space, or this fraction of the disk if that is less. Records can still be written, so users
@@ -95,11 +94,10 @@ export class LocalChunkStore implements ChunkStore {
   readonly #admission = new CacheAdmission();
   /** False once the filesystem has refused direct reads. */
   #canReadDirect = true;
-  readonly #known = new Set<string>();
+  readonly #known = new Map<string, number>();
   /** Ids whose write failed late, so that the file may not be durable. The next put of the same bytes writes it again. */
   readonly #unsynced = new Set<string>();
   readonly #locks: ChunkLocks;
-  readonly #usage = new ChunkUsage();
   readonly extraBytes = TRAILER_BYTES;
   readonly deletionsAtOnce: number;
   readonly promised: PromisedBytes;
@@ -141,10 +139,10 @@ export class LocalChunkStore implements ChunkStore {
     return join(this.#root, name.slice(0, 2), name);
   }
 
-  #remember(name: string): void {
-    // Oldest first: a Set keeps the order of insertion.
-    if (this.#known.size >= KNOWN_MAX) for (const oldest of this.#known) if (this.#known.delete(oldest)) break;
-    this.#known.add(name);
+  #remember(name: string, storedBytes: number): void {
+    // Oldest first: a Map keeps the order of insertion.
+    if (this.#known.size >= KNOWN_MAX) for (const oldest of this.#known.keys()) if (this.#known.delete(oldest)) break;
+    this.#known.set(name, storedBytes);
   }
 
   async put(
@@ -169,7 +167,7 @@ export class LocalChunkStore implements ChunkStore {
       };
       try {
         const result = await storeOnce(slot, id, body, restriction);
-        this.#remember(chunkName(id));
+        this.#remember(chunkName(id), body.length + TRAILER_BYTES);
         return result;
       } catch (error) {
         throw toNodeError(error);
@@ -193,23 +191,16 @@ export class LocalChunkStore implements ChunkStore {
     // Only in a cluster can another process create the file.
     const isShared = this.#names !== PLAIN_NAMES;
     const write = (): Promise<boolean> => this.#writer.write(this.#temporaryPath(), path, body, trailer, isNew && isShared);
-    let isWritten: boolean | null = null;
+    let isWritten: boolean;
     try {
-      await this.#usage.change(
-        id[0] ?? 0,
-        // The other node's receipt accounts for its file.
-        () => (isWritten === false ? 0 : this.#sizeOf(path)),
-        async () => {
-          isWritten = await this.#onDisk(body.length, write, body.length > PIECE_BYTES ? this.#largeSlots : this.#slots);
-        },
-      );
+      isWritten = await this.#onDisk(body.length, write, body.length > PIECE_BYTES ? this.#largeSlots : this.#slots);
     } catch (error) {
       if (existsSync(path)) this.#unsynced.add(chunkName(id));
       throw error;
     } finally {
       this.#open.drop(path);
     }
-    if (isWritten !== true) return false;
+    if (!isWritten) return false;
     this.#unsynced.delete(chunkName(id));
     // A file server uses its own clock for the mtime, but garbage collection compares it with the nodes'.
     if (isShared) await touch(path);
@@ -228,20 +219,24 @@ export class LocalChunkStore implements ChunkStore {
     ).catch((error: unknown) => Promise.reject(toNodeError(error)));
   }
 
-  async take(id: Uint8Array, { bytes, existed, revision }: StoredElsewhere): Promise<boolean> {
+  async take(id: Uint8Array, { bytes, revision }: StoredElsewhere): Promise<boolean> {
     return await this.#locks.alone(id.toHex(), async () => {
       const storedBytes = bytes + TRAILER_BYTES;
       if (this.#unsynced.has(chunkName(id))) return false;
       if (!this.#names.isSince(id.toHex(), revision) && this.#sizeOf(this.#path(id)) !== storedBytes) return false;
-      if (!existed) this.#usage.came(id[0] ?? 0, storedBytes);
       this.#open.drop(this.#path(id));
-      this.#remember(chunkName(id));
+      this.#remember(chunkName(id), storedBytes);
       return true;
     });
   }
 
-  #sizeOf(path: string): number {
-    return statSync(path, { throwIfNoEntry: false })?.size ?? 0;
+  /** null if the file is missing. @throws NodeError */
+  #sizeOf(path: string): number | null {
+    try {
+      return statSync(path, { throwIfNoEntry: false })?.size ?? null;
+    } catch (error) {
+      throw toNodeError(error);
+    }
   }
 
   /** Runs disk I/O of `bytes` in one of the tenant's slots. */
@@ -355,12 +350,18 @@ export class LocalChunkStore implements ChunkStore {
   }
 
   exists(id: Uint8Array): boolean {
+    return this.storedBytes(id) !== null;
+  }
+
+  storedBytes(id: Uint8Array): number | null {
     const name = chunkName(id);
-    if (this.#known.has(name)) return true;
+    const known = this.#known.get(name);
+    if (known !== undefined) return known;
     const hex = id.toHex();
-    if (this.#locks.isDeleting(hex) || this.#names.renaming(hex) !== null || !existsSync(this.#path(id))) return false;
-    this.#remember(name);
-    return true;
+    if (this.#locks.isDeleting(hex) || this.#names.renaming(hex) !== null) return null;
+    const bytes = this.#sizeOf(this.#path(id));
+    if (bytes !== null) this.#remember(name, bytes);
+    return bytes;
   }
 
   async delete(id: Uint8Array, keep: (touchedMs: number) => MaybePromise<boolean>): Promise<boolean> {
@@ -391,7 +392,7 @@ export class LocalChunkStore implements ChunkStore {
         if (await isKept(hex)) return;
         // A network filesystem's server may still execute a failed unlink later.
         result.unsettled.add(hex);
-        await this.#unlink(id[0] ?? 0, path);
+        await unlink(path);
         this.#open.drop(path);
         result.deleted.add(hex);
       } catch (error) {
@@ -404,14 +405,6 @@ export class LocalChunkStore implements ChunkStore {
     return result;
   }
 
-  async #unlink(part: number, path: string): Promise<void> {
-    await this.#usage.change(
-      part,
-      () => this.#sizeOf(path),
-      () => unlink(path),
-    );
-  }
-
   async *listPart(part: number): AsyncGenerator<ChunkInfo[]> {
     const directory = join(this.#root, partName(part));
     try {
@@ -422,7 +415,7 @@ export class LocalChunkStore implements ChunkStore {
           if (chunk === null) continue;
           const stats = statSync(join(directory, name), { throwIfNoEntry: false });
           if (stats === undefined) continue;
-          if (isOutdated(name, this.#names)) await this.#unlink(part, join(directory, name));
+          if (isOutdated(name, this.#names)) await unlink(join(directory, name));
           else found.push({ id: Uint8Array.fromHex(chunk.id), bytes: Math.max(0, stats.size - TRAILER_BYTES), touchedMs: stats.mtimeMs });
         }
         yield found;
@@ -441,19 +434,6 @@ export class LocalChunkStore implements ChunkStore {
       if (error instanceof NodeError && error.code === "damaged") return error.message;
       return `cannot read chunk ${id.toHex()}: ${messageOf(error)}`;
     }
-  }
-
-  usedBytes(): MaybePromise<number> {
-    if (this.#usage.isCounted) return this.#usage.bytes;
-    return this.#usage.count((part) => this.#partBytes(part));
-  }
-
-  /** Synchronous, so that no put or delete is accounted in between. */
-  #partBytes(part: number): number {
-    const directory = join(this.#root, partName(part));
-    let bytes = 0;
-    for (const name of readdirSync(directory)) bytes += statSync(join(directory, name), { throwIfNoEntry: false })?.size ?? 0;
-    return bytes;
   }
 
   close(): void {

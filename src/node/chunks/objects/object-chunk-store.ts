@@ -23,9 +23,8 @@ import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
 import { type ChunkSlot, storeOnce } from "../write-once.ts";
 import { DeletionPace, deleteObjects, discardObjects } from "./delete-objects.ts";
 import { type ObjectDirectory, type ObjectInfo, objectPages } from "./object-directory.ts";
-import { ObjectUsage } from "./object-usage.ts";
 
-/** Cache of existing chunks and their put times, which spares a commit the store: about 8 MiB. */
+/** Cache of existing chunks with their sizes and put times, which spares a commit the store: about 8 MiB. */
 const KNOWN_MAX = 65_536;
 /** An object modified within this time counts as just put, which saves the request for a touch. */
 const FRESH_MS = 60_000;
@@ -46,12 +45,11 @@ export class ObjectChunkStore implements ChunkStore {
   readonly #stored: ObjectDirectory;
   readonly #shared: SharedObjects;
   readonly #names: ChunkNames;
-  /** By id, when it was last put (ms since the epoch); the oldest first. */
-  readonly #known = new Map<string, number>();
+  /** By id, the oldest first. The time is that of the last put. */
+  readonly #known = new Map<string, ObjectInfo>();
   readonly #locks: ChunkLocks;
   readonly #pace = new DeletionPace();
   readonly #lookups = new Serial();
-  readonly #usage = new ObjectUsage();
   readonly extraBytes = TRAILER_BYTES;
   readonly promised: PromisedBytes;
 
@@ -65,15 +63,15 @@ export class ObjectChunkStore implements ChunkStore {
     this.promised = shared.promised;
   }
 
-  #remember(id: string, putMs: number): void {
+  #remember(id: string, object: ObjectInfo): void {
     this.#known.delete(id);
     if (this.#known.size >= KNOWN_MAX) for (const oldest of this.#known.keys()) if (this.#known.delete(oldest)) break;
-    this.#known.set(id, putMs);
+    this.#known.set(id, object);
   }
 
   /** The store's clock may have whole seconds only. */
   #touchedMs(id: string, { modifiedMs }: ObjectInfo): number {
-    return Math.max(modifiedMs, this.#known.get(id) ?? 0);
+    return Math.max(modifiedMs, this.#known.get(id)?.modifiedMs ?? 0);
   }
 
   async put(
@@ -94,12 +92,12 @@ export class ObjectChunkStore implements ChunkStore {
           return there === null ? null : await this.#read(this.#stored, id, 0, SEALED_CHUNK_MAX_BYTES);
         },
         touch: async () => Date.now() - (there?.modifiedMs ?? 0) < FRESH_MS || (await this.#objects.touch(name)),
-        create: () => this.#usage.put(name, body.length + TRAILER_BYTES, () => this.#objects.create(name, body, trailerOf(body, crc))),
+        create: () => this.#objects.create(name, body, trailerOf(body, crc)),
         repair: () => this.#objects.put(name, body, trailerOf(body, crc)),
         mayCreateFirst: async () => body.length <= CREATE_FIRST_MAX_BYTES && !this.#known.has(id) && (await this.hasExclusiveCreate()),
       };
       const result = await storeOnce(slot, chunk, body, restriction);
-      this.#remember(id, Date.now());
+      this.#remember(id, { bytes: body.length + TRAILER_BYTES, modifiedMs: Date.now() });
       return result;
     });
   }
@@ -108,14 +106,13 @@ export class ObjectChunkStore implements ChunkStore {
     return this.#objects.hasExclusiveCreate();
   }
 
-  async take(chunk: Uint8Array, { bytes, existed, revision }: StoredElsewhere): Promise<boolean> {
+  async take(chunk: Uint8Array, { bytes, revision }: StoredElsewhere): Promise<boolean> {
     const id = hexOf(chunk);
     return await this.#locks.alone(id, async () => {
       const storedBytes = bytes + TRAILER_BYTES;
       const name = this.#names.of(id);
       if (!this.#names.isSince(id, revision) && (await this.#objects.stat(name))?.bytes !== storedBytes) return false;
-      if (!existed) await this.#usage.put(name, storedBytes, async () => true);
-      this.#remember(id, Date.now());
+      this.#remember(id, { bytes: storedBytes, modifiedMs: Date.now() });
       return true;
     });
   }
@@ -155,16 +152,21 @@ export class ObjectChunkStore implements ChunkStore {
   }
 
   exists(chunk: Uint8Array): MaybePromise<boolean> {
+    const bytes = this.storedBytes(chunk);
+    return bytes instanceof Promise ? bytes.then((found) => found !== null) : bytes !== null;
+  }
+
+  storedBytes(chunk: Uint8Array): MaybePromise<number | null> {
     const id = hexOf(chunk);
-    if (this.#locks.isDeleting(id)) return false;
-    return this.#known.has(id) || this.#locks.alone(id, () => this.#isThere(id));
+    if (this.#locks.isDeleting(id)) return null;
+    return this.#known.get(id)?.bytes ?? this.#locks.alone(id, () => this.#lookUp(id));
   }
 
   /** Must not run concurrently with a deletion, or a late response could report a deleted chunk. */
-  async #isThere(id: string): Promise<boolean> {
+  async #lookUp(id: string): Promise<number | null> {
     const there = await this.#objects.stat(this.#names.of(id));
-    if (there !== null) this.#remember(id, there.modifiedMs);
-    return there !== null;
+    if (there !== null) this.#remember(id, there);
+    return there?.bytes ?? null;
   }
 
   get deletionsAtOnce(): number {
@@ -179,7 +181,7 @@ export class ObjectChunkStore implements ChunkStore {
     const found = await this.#withTimes(chunks);
     const isKept = (id: string): MaybePromise<boolean> => {
       const chunk = found.get(id);
-      return chunk === undefined || keep(chunk.id, Math.max(chunk.touchedMs, this.#known.get(id) ?? 0));
+      return chunk === undefined || keep(chunk.id, Math.max(chunk.touchedMs, this.#known.get(id)?.modifiedMs ?? 0));
     };
     return (await this.#locks.delete([...found.keys()], isKept, (ids) => this.#deleteObjects(ids, isKept))).size;
   }
@@ -190,7 +192,7 @@ export class ObjectChunkStore implements ChunkStore {
     const unknown: Uint8Array[] = [];
     for (const chunk of chunks) {
       const id = hexOf(chunk.id);
-      const touchedMs = this.#known.get(id) ?? chunk.touchedMs;
+      const touchedMs = this.#known.get(id)?.modifiedMs ?? chunk.touchedMs;
       if (touchedMs === undefined || this.#pace.hasFailed) unknown.push(chunk.id);
       else found.set(id, { id: chunk.id, touchedMs: Math.max(touchedMs, chunk.touchedMs ?? 0) });
     }
@@ -211,7 +213,6 @@ export class ObjectChunkStore implements ChunkStore {
     const result = await deleteObjects(this.#objects, [...idsByName.keys()], async (name) => !(await isKept(idOf(name))), this.#pace);
     const [deleted, unsettled] = [new Set([...result.deleted].map(idOf)), new Set([...result.unsettled].map(idOf))];
     for (const id of deleted.union(unsettled)) this.#known.delete(id);
-    this.#usage.isCounted = false;
     return { deleted, unsettled, failures: result.failures };
   }
 
@@ -228,7 +229,6 @@ export class ObjectChunkStore implements ChunkStore {
         }
       }
       await discardObjects(this.#objects, outdated, this.#pace);
-      if (outdated.length > 0) this.#usage.isCounted = false;
       yield chunks;
     }
   }
@@ -243,10 +243,6 @@ export class ObjectChunkStore implements ChunkStore {
       if (error instanceof NodeError && error.code === "damaged") return error.message;
       throw error;
     }
-  }
-
-  usedBytes(): MaybePromise<number> {
-    return this.#usage.isCounted ? this.#usage.bytes : this.#usage.count((part) => objectPages(this.#objects, part));
   }
 
   space(): { totalBytes: number; freeBytes: number } {

@@ -12,14 +12,14 @@ test("checking thousands of chunks does not block other requests", async () => {
     if (!isOver) setImmediate(other);
   };
   other();
-  await requireChunks({ exists: () => ++looked > 0 }, ids);
+  await requireChunks({ storedBytes: () => ++looked }, ids);
   isOver = true;
   expect(looked).toBe(ids.length);
   expect(seen.size).toBeGreaterThan(10);
 });
 
 test("the error names the missing chunk", async () => {
-  await expect(requireChunks({ exists: (id) => id !== ids[9_999] }, ids)).rejects.toMatchObject({
+  await expect(requireChunks({ storedBytes: (id) => (id === ids[9_999] ? null : 100) }, ids)).rejects.toMatchObject({
     code: "missing_chunk",
     message: expect.stringContaining(ids[9_999]?.toHex() ?? "-"),
   });

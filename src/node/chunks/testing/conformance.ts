@@ -159,15 +159,14 @@ export function chunkStoreConformance(name: string, makeFixture: () => ChunkStor
       expect(await store.exists(chunkId(1))).toBeTrue();
     });
 
-    test("used bytes are counted once, and track puts and deletes", async () => {
+    test("a chunk's stored size follows its puts and deletes", async () => {
+      expect(await store.storedBytes(chunkId(1))).toBeNull();
       await store.put(chunkId(1), content(100));
-      const counting = store.usedBytes();
-      const [, counted] = await Promise.all([store.put(chunkId(2), content(200)), counting]);
-      expect([100 + store.extraBytes, 300 + 2 * store.extraBytes]).toContain(counted);
-      expect(await store.usedBytes()).toBe(300 + 2 * store.extraBytes);
-      await store.put(chunkId(2), content(200));
+      expect(await store.storedBytes(chunkId(1))).toBe(100 + store.extraBytes);
       await store.delete(chunkId(1), never);
-      expect(await store.usedBytes()).toBe(200 + store.extraBytes);
+      expect(await store.storedBytes(chunkId(1))).toBeNull();
+      await store.put(chunkId(1), content(200));
+      expect(await store.storedBytes(chunkId(1))).toBe(200 + store.extraBytes);
     });
 
     test("verify accepts an intact chunk, and free space is reported", async () => {

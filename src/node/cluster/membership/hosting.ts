@@ -59,8 +59,8 @@ export class Hosting implements ClusterHost {
     sessions.drop(name);
     const tenant = tenants.get(name);
     tenants.delete(name);
+    tenant?.close();
     await engine.evictTenant(name);
-    tenant?.chunks.close();
   }
 
   async follow(tenant: string, namespace: string): Promise<void> {

@@ -2,13 +2,14 @@
 import type { HistoryUsage } from "../engine.ts";
 import type { Statements } from "../sqlite/database.ts";
 import { chunkIdOf, chunkName, readableIds } from "../tables/chunk-list.ts";
+import type { ChunkSizes } from "../tables/chunk-sizes.ts";
 import type { History } from "./history.ts";
 
 /** Rows, or chunk references, in one step: about a millisecond. */
 const STEP_ITEMS = 256;
 
 /** Reads a step at a time, so the result may lack the changes that are made meanwhile. */
-export function* historyUsageOf(history: History, live: Pick<Statements, "refs">): Generator<void, HistoryUsage> {
+export function* historyUsageOf(history: History, live: Pick<Statements, "refs">, sizes: ChunkSizes): Generator<void, HistoryUsage> {
   const references = new Map<string, number>();
   let recordBytes = 0;
   for (let after = 0, items = 0; history.snapshots.length > 0; ) {
@@ -26,10 +27,11 @@ export function* historyUsageOf(history: History, live: Pick<Statements, "refs">
     items = 0;
     yield;
   }
-  const chunks = new Set<string>();
+  const chunks = new Map<string, number>();
   let items = 0;
   for (const [name, count] of references) {
-    if (live.refs.get(chunkIdOf(name))?.refs === count) chunks.add(name);
+    const id = chunkIdOf(name);
+    if (live.refs.get(id)?.refs === count) chunks.set(name, sizes.row(id)?.bytes ?? 0);
     if (++items % STEP_ITEMS === 0) yield;
   }
   return { recordBytes, chunks };

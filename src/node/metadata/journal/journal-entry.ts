@@ -9,10 +9,12 @@
  *
  * The mark locates entries among old or torn data. It is random so that a client cannot forge an entry inside a value.
  *
- * An entry records effects only: it omits the checks, and includes the clock reading.
+ * An entry records effects only: it omits the checks, and includes the clock reading. The sizes of chunks may follow it: entry-sizes.ts.
  */
 import { CHUNK_ID_BYTES, SESSION_ID_BYTES } from "../../../protocol/limits.ts";
 import type { Delta, Put } from "../../../protocol/messages.ts";
+import type { SizeChanges } from "../engine.ts";
+import { readSizes, sizesBytes, writeSizes } from "./entry-sizes.ts";
 
 export const MARK_BYTES = 8;
 const HEADER_BYTES = MARK_BYTES + 8;
@@ -29,7 +31,7 @@ const BUFFER_MIN_BYTES = 64 * 1024;
 /** The parts of a delta that change the shard. */
 export type DeltaEffects = Pick<Delta, "id" | "resolvedBelow" | "puts" | "deletes" | "deletePrefixes" | "bumps">;
 
-export interface JournalEntry {
+export interface JournalEntry extends SizeChanges {
   /** 16 bytes. */
   readonly session: Uint8Array;
   readonly delta: DeltaEffects;
@@ -75,7 +77,8 @@ export class EntryWriter {
     const { delta } = entry;
     const length = entryBytes(delta);
     const start = this.#at;
-    this.#reserve(start + length);
+    const end = start + length + sizesBytes(entry);
+    this.#reserve(end);
     const buffer = this.#buffer;
     this.#at = start + HEADER_BYTES;
     for (const value of [entry.seq, entry.previousSeq, entry.syncedSeq, entry.timeMs, delta.id, delta.resolvedBelow]) this.#number(value);
@@ -104,7 +107,10 @@ export class EntryWriter {
     if (this.#at !== start + length) throw new Error(`journal entry of ${this.#at - start} bytes, expected ${length}`);
     buffer.set(this.#mark, start);
     buffer.writeUInt32LE(length - HEADER_BYTES, start + MARK_BYTES);
-    buffer.writeUInt32LE(checksum(buffer.subarray(start + HEADER_BYTES, this.#at)), start + MARK_BYTES + 4);
+    const crc = checksum(buffer.subarray(start + HEADER_BYTES, this.#at));
+    buffer.writeUInt32LE(crc, start + MARK_BYTES + 4);
+    writeSizes(buffer, this.#at, this.#mark, crc, entry);
+    this.#at = end;
   }
 
   #reserve(length: number): void {
@@ -147,7 +153,14 @@ function entryEnd(file: Buffer, at: number, mark: Uint8Array): number | null {
 /** The entry at `at` and its end; null if it is invalid. Byte strings share the memory of `file`. */
 export function readEntry(file: Buffer, at: number, mark: Uint8Array): { entry: JournalEntry; end: number } | null {
   const end = entryEnd(file, at, mark);
-  return end === null ? null : { entry: new EntryReader(file, at + HEADER_BYTES, end).read(), end };
+  if (end === null) return null;
+  const entry = decode(file, at + HEADER_BYTES, end, mark);
+  return { entry, end: end + sizesBytes(entry) };
+}
+
+/** The payload is [start, end), and its checksum precedes it. */
+function decode(file: Buffer, start: number, end: number, mark: Uint8Array): JournalEntry {
+  return Object.assign(new EntryReader(file, start, end).read(), readSizes(file, end, mark, file.readUInt32LE(start - 4)));
 }
 
 /** An entry with only its sequence numbers decoded, because most entries in a journal are obsolete. */
@@ -166,7 +179,7 @@ export function* findEntries(file: Buffer, mark: Uint8Array): Generator<FoundEnt
         seq: file.readDoubleLE(start),
         previousSeq: file.readDoubleLE(start + NUMBER_BYTES),
         syncedSeq: file.readDoubleLE(start + 2 * NUMBER_BYTES),
-        read: () => new EntryReader(file, start, end).read(),
+        read: () => decode(file, start, end, mark),
       };
     }
     at = file.indexOf(mark, end ?? at + 1);

@@ -14,13 +14,14 @@ import {
   prefixEnd,
   regionPrefix,
 } from "../../../protocol/model/record-keys.ts";
-import type { CommitOutcome, NewChunks } from "../engine.ts";
+import type { ChunkSize, CommitOutcome, NewChunks } from "../engine.ts";
 import { commandOf, isCommand } from "../history/commands.ts";
 import type { History } from "../history/history.ts";
 import type { JournalEntry } from "../journal/journal-entry.ts";
 import type { AppliedDeltas } from "../tables/applied-deltas.ts";
 import { chunkIdOf, chunkListBytes, chunkName, encodeChunkList, readableChunks, readableIds } from "../tables/chunk-list.ts";
 import { dropReference } from "../tables/chunk-refs.ts";
+import { type ChunkSizes, sizesByName } from "../tables/chunk-sizes.ts";
 import { DROP_AT_ONCE_MAX, type Drops } from "../tables/drops.ts";
 import { type ReplacedRow, recordBytes, recordCrc, type Statements } from "./database.ts";
 import { NO_COUNTERS } from "./reads.ts";
@@ -36,7 +37,7 @@ const NAMES_STEP_ITEMS = 2_048;
 const joined = new Uint8Array(APPENDED_RECORD_MAX_BYTES);
 
 /** A delta to write: a JournalEntry is one. */
-export type WriteRequest = Pick<JournalEntry, "session" | "delta" | "seq" | "timeMs">;
+export type WriteRequest = Pick<JournalEntry, "session" | "delta" | "seq" | "timeMs" | "sizes" | "corrections">;
 
 type Moment = Pick<WriteRequest, "seq" | "timeMs">;
 
@@ -45,6 +46,7 @@ export class DeltaApplier {
   readonly #applied: AppliedDeltas;
   readonly #drops: Drops;
   readonly #history: History;
+  readonly #sizes: ChunkSizes;
   /** References that the current delta may still decrement inline. */
   #dropsLeft = 0;
   /** Attribute records in the shard, including the open transaction. */
@@ -54,8 +56,9 @@ export class DeltaApplier {
   /** Deferred work of the last delta; see writeLater. */
   #pending: Iterator<void> | null = null;
 
-  constructor(sql: Statements, applied: AppliedDeltas, drops: Drops, history: History) {
+  constructor(sql: Statements, applied: AppliedDeltas, drops: Drops, history: History, sizes: ChunkSizes) {
     this.#history = history;
+    this.#sizes = sizes;
     history.onResized = (bytes) => {
       this.bytes += bytes;
     };
@@ -140,6 +143,10 @@ export class DeltaApplier {
    */
   write(request: WriteRequest): Counters[] {
     this.settle();
+    if (request.corrections !== undefined) {
+      this.#sizes.correct(request.corrections);
+      return [];
+    }
     if (isCommand(request.session, request.delta)) {
       this.#history.apply(commandOf(request.delta), { seq: request.seq, timeMs: request.timeMs, inodes: this.inodes });
       return [];
@@ -185,12 +192,14 @@ export class DeltaApplier {
     this.#pending = null;
   }
 
-  #mayWait({ session, delta }: WriteRequest): boolean {
+  #mayWait({ session, delta, corrections }: WriteRequest): boolean {
+    if (corrections !== undefined) return false;
     return delta.deletePrefixes.length === 0 && !delta.deletes.some(isRegionKey) && !isCommand(session, delta);
   }
 
   /** Writes the records, a step at a time. */
-  *#records({ session, delta, seq, timeMs }: WriteRequest): Generator<void, void> {
+  *#records({ session, delta, seq, timeMs, sizes }: WriteRequest): Generator<void, void> {
+    const sized = sizes === undefined ? null : sizesByName(sizes);
     let items = 0;
     let bytes = 0;
     for (const key of delta.deletes) this.#delete(key, { seq, timeMs });
@@ -202,7 +211,8 @@ export class DeltaApplier {
       if (this.#drops.has(put.key)) this.#drops.finish(put.key);
       const old = this.#sql.chunks.get(put.key);
       const lost = old === null || this.#history.keep(put.key, old.version, seq) ? null : old;
-      if (put.chunks.length > 0 || (lost !== null && lost.chunks !== null)) yield* this.#moveRefs(lost?.chunks ?? null, put.chunks, timeMs);
+      if (put.chunks.length > 0 || (lost !== null && lost.chunks !== null))
+        yield* this.#moveRefs(lost?.chunks ?? null, put.chunks, timeMs, sized);
       if (old === null && isAttrKey(put.key)) this.inodes++;
       this.bytes += recordBytes(put.key, put.value.length, chunkListBytes(put.chunks.length)) - (lost?.bytes ?? 0);
       this.#sql.put.run(put.key, seq, put.link, recordCrc(put.key, seq, put.link, put.value), encodeChunkList(put.chunks), put.value);
@@ -307,7 +317,7 @@ export class DeltaApplier {
   #release(key: Uint8Array, { version, chunks, bytes }: ReplacedRow, { seq, timeMs }: Moment): void {
     if (isAttrKey(key)) this.inodes--;
     if (this.#history.keep(key, version, seq)) return;
-    if (chunks !== null) finish(this.#moveRefs(chunks, [], timeMs));
+    if (chunks !== null) finish(this.#moveRefs(chunks, [], timeMs, null));
     this.bytes -= bytes;
   }
 
@@ -319,12 +329,21 @@ export class DeltaApplier {
     return false;
   }
 
-  /** Adjusts reference counts, in steps. */
-  *#moveRefs(oldList: Uint8Array | null, newChunks: readonly Uint8Array[], timeMs: number): Generator<void, void> {
+  /** Adjusts reference counts, in steps. `sized` is null in the entries of earlier releases. */
+  *#moveRefs(
+    oldList: Uint8Array | null,
+    newChunks: readonly Uint8Array[],
+    timeMs: number,
+    sized: ReadonlyMap<string, ChunkSize> | null,
+  ): Generator<void, void> {
     const gone = readableChunks(oldList);
     let items = 0;
     for (const id of newChunks) {
-      if (!gone.delete(chunkName(id))) this.#sql.addRef.run(id);
+      const name = chunkName(id);
+      if (!gone.delete(name)) {
+        if (sized === null) this.#sql.addRef.run(id);
+        else this.#sizes.addReference(id, sized.get(name));
+      }
       if (++items % STEP_ITEMS === 0) yield;
     }
     for (const name of gone) {

@@ -10,6 +10,7 @@
  */
 import { constants, Database, type Statement } from "bun:sqlite";
 import { pathToFileURL } from "node:url";
+import { addChunkSizes } from "../tables/chunk-sizes.ts";
 
 /** Page cache of one shard, KiB. */
 const CACHE_KIB = 32_768;
@@ -128,6 +129,7 @@ export interface Statements {
 function makeTables(db: Database): void {
   db.transaction(() => {
     db.run(SCHEMA);
+    addChunkSizes(db);
     db.run(`PRAGMA application_id=${APPLICATION_ID}`);
     db.run(`PRAGMA user_version=${SCHEMA_VERSION}`);
   })();

@@ -2,7 +2,7 @@
 import type { Database } from "bun:sqlite";
 import { NodeError } from "../../../protocol/errors.ts";
 import { inodeOfKey } from "../../../protocol/model/record-keys.ts";
-import type { ScrubPosition, ScrubStep } from "../engine.ts";
+import type { RowPosition, ScrubStep } from "../engine.ts";
 import { hasHistoryTables } from "../history/tables.ts";
 import { decodeChunkList } from "../tables/chunk-list.ts";
 import { connectToShard, type RecordRow, recordCrc } from "./database.ts";
@@ -13,12 +13,12 @@ const STEP_ROWS = 64;
 const STEP_BYTES = 256 * 1024;
 const STEP_PLAIN_ROWS = 2_048;
 /** The approximate size of a row without a checksum. */
-const PLAIN_ROW_BYTES = 40;
+export const PLAIN_ROW_BYTES = 40;
 
-const TABLES: readonly ScrubPosition["table"][] = ["records", "history", "counters", "chunk_refs"];
+const TABLES: readonly RowPosition["table"][] = ["records", "history", "counters", "chunk_refs"];
 const PLAIN_KEY = { counters: "ino", chunk_refs: "id" };
 
-type Key = ScrubPosition["after"];
+type Key = RowPosition["after"];
 
 interface TableStep extends Omit<ScrubStep, "next"> {
   /** null: the table has ended. */
@@ -56,8 +56,8 @@ function nameOf({ key }: ScrubbedRow): string {
 }
 
 /** `from` is null for the first step. @throws SQLite errors; NodeError "damaged" */
-export function scrubStep(db: Database, from: ScrubPosition | null): ScrubStep {
-  const { table, after } = from ?? ({ table: "records", after: 0 } satisfies ScrubPosition);
+export function scrubStep(db: Database, from: RowPosition | null): ScrubStep & { readonly next: RowPosition | null } {
+  const { table, after } = from ?? ({ table: "records", after: 0 } satisfies RowPosition);
   const { last, ...found } = table === "records" || table === "history" ? checkRows(db, table, after) : readPages(db, table, after);
   if (last !== null) {
     // The scrub would never end.

@@ -7,13 +7,17 @@
  */
 
 import type { MaybePromise } from "../../../maybe-promise.ts";
+import { violated } from "../../../metrics/invariants.ts";
 import { NodeError } from "../../../protocol/errors.ts";
-import { CHUNK_ID_BYTES, INO_MAX, ROOT_INO } from "../../../protocol/limits.ts";
+import { CHUNK_ID_BYTES, INO_MAX, ROOT_INO, SESSION_ID_BYTES } from "../../../protocol/limits.ts";
 import type { Delta, InodeBundle, StoredRecord } from "../../../protocol/messages.ts";
 import { inosOfDelta } from "../../../protocol/model/touched-inos.ts";
 import type { TenantQueue } from "../../../transport/rpc-server/fair-scheduler.ts";
 import { PIECE_BYTES, type TenantDisk } from "../../chunks/local/disk-share.ts";
 import type {
+  ChunkRow,
+  ChunkSize,
+  ChunkSums,
   CommitOutcome,
   CommitRequest,
   Growth,
@@ -29,15 +33,18 @@ import type {
   ShardState,
   ShardUsage,
   StoredSnapshot,
+  SumsPosition,
 } from "../engine.ts";
 import { type SnapshotParts, SnapshotReader } from "../history/reader.ts";
 import { historyUsageOf } from "../history/usage.ts";
+import { sizesBytes } from "../journal/entry-sizes.ts";
 import { entryBytes } from "../journal/journal-entry.ts";
 import { type Records, recordsOf, StepReads } from "../read-steps.ts";
 import { newChunksOf } from "./apply.ts";
 import { isDiskFailure, toNodeError } from "./errors.ts";
 import { liveRows, ShardReads } from "./reads.ts";
-import { scrubStep } from "./scrub.ts";
+import { PLAIN_ROW_BYTES, scrubStep } from "./scrub.ts";
+import { FIRST_SUMS, repairSums, sumsStep } from "./scrub-sums.ts";
 import { verifyShard } from "./verify.ts";
 import { ShardWriter, type SharedLog } from "./writer.ts";
 
@@ -77,7 +84,7 @@ function batchLength(queue: readonly Waiting[]): number {
   let bytes = 0;
   for (const [i, { request }] of queue.entries()) {
     const { puts, deletes, checks } = request.delta;
-    rows += puts.length + deletes.length + checks.length + 1;
+    rows += puts.length + deletes.length + checks.length + (request.corrections?.length ?? 0) + 1;
     for (const put of puts) bytes += put.value.length;
     if (i > 0 && (rows > BATCH_ROWS || bytes > BATCH_BYTES || i >= BATCH_MAX)) return i;
   }
@@ -112,6 +119,8 @@ export class SqliteShard implements Shard {
   /** Separate from #gets, so that a commit's lookups do not queue behind long reads. */
   readonly #lookups = this.#makeSteps();
   #grant: Promise<unknown> = Promise.resolve();
+  /** An earlier release applies a correction as an empty delta, which needs a session and an id that it has not seen. */
+  #corrector: { readonly session: Uint8Array; lastId: number } | null = null;
   #closed = false;
 
   /** `tenantQueue` schedules the shard's deltas. @throws NodeError */
@@ -261,6 +270,25 @@ export class SqliteShard implements Shard {
     const last = new Uint8Array(CHUNK_ID_BYTES).fill(0xff).fill(part, 0, 1);
     return this.#read(() => this.#writer.sql.liveRefs.all(after, last, REFERENCED_PAGE_CHUNKS)).map(({ id }) => id);
   }
+  chunkSums(): ChunkSums {
+    return this.#read(() => this.#writer.sizes.sums);
+  }
+  chunkRows(ids: readonly Uint8Array[]): MaybePromise<ChunkRow[]> {
+    return this.#makeSteps().read(() => this.#writer.sizes.rows(ids));
+  }
+  chunkRange(after: Uint8Array, until: Uint8Array | null, limit: number): MaybePromise<ChunkRow[]> {
+    return this.#makeSteps().read(() => this.#writer.sizes.range(after, until, limit));
+  }
+  searchUnsized(): MaybePromise<Uint8Array[]> {
+    return this.#readSettled(() => this.#writer.run(() => this.#writer.sizes.searchUnsized()));
+  }
+  async correctChunks(corrections: readonly ChunkSize[]): Promise<void> {
+    this.#corrector ??= { session: crypto.getRandomValues(new Uint8Array(SESSION_ID_BYTES)), lastId: 0 };
+    const id = ++this.#corrector.lastId;
+    const nothing = { checks: [], puts: [], deletes: [], deletePrefixes: [], bumps: [], leases: [] };
+    const delta = { ...nothing, id, resolvedBelow: id, durable: false, wantsExclusive: false, isBuffered: false };
+    await this.commit({ session: this.#corrector.session, delta, corrections });
+  }
   chunkCount(): number {
     const count = this.#read(() => this.#writer.sql.countRefs.get(COUNTED_CHUNKS_MAX))?.count ?? 0;
     return count < COUNTED_CHUNKS_MAX ? count : Number.POSITIVE_INFINITY;
@@ -273,7 +301,7 @@ export class SqliteShard implements Shard {
   }
   historyUsage(): MaybePromise<HistoryUsage> {
     // Steps of its own, so that no other read queues behind it.
-    return this.#makeSteps().read(() => historyUsageOf(this.#writer.history, this.#writer.sql));
+    return this.#makeSteps().read(() => historyUsageOf(this.#writer.history, this.#writer.sql, this.#writer.sizes));
   }
 
   #read<T>(read: () => T): T {
@@ -312,7 +340,7 @@ export class SqliteShard implements Shard {
   #flush(): void {
     this.#scheduled = false;
     const batch = this.#queue.splice(0, batchLength(this.#queue));
-    const bytes = batch.reduce((sum, { request }) => sum + entryBytes(request.delta), 0);
+    const bytes = batch.reduce((sum, { request }) => sum + entryBytes(request.delta) + sizesBytes(request), 0);
     const isLarge = bytes > PIECE_BYTES;
     const busy = isLarge && !this.#hasWaited ? (this.#disk?.busy ?? null) : null;
     if (busy !== null && !this.#closed) {
@@ -454,7 +482,21 @@ export class SqliteShard implements Shard {
   }
 
   scrub(from: ScrubPosition | null): MaybePromise<ScrubStep> {
-    return this.#readSettled(() => scrubStep(this.#writer.db, from));
+    return this.#readSettled(() => {
+      if (from?.table === "chunk_sums") return this.#scrubSums(from);
+      const step = scrubStep(this.#writer.db, from);
+      return { ...step, next: step.next ?? FIRST_SUMS };
+    });
+  }
+
+  /** The sums follow from the rows, so a wrong one is no loss. */
+  #scrubSums(from: SumsPosition): ScrubStep {
+    const { wrong, rows, next } = sumsStep(this.#writer.db, from);
+    for (const sums of wrong) {
+      violated("chunk sums", sums);
+      this.#writer.run(() => repairSums(this.#writer.db, sums));
+    }
+    return { corrupt: [], bytes: rows * PLAIN_ROW_BYTES, next };
   }
 
   verify(onChunk: (id: Uint8Array) => void): AsyncIterable<string> {

@@ -12,6 +12,7 @@ import type { History } from "../history/history.ts";
 import type { DeltaLog } from "../journal/delta-log.ts";
 import type { JournalEntry } from "../journal/journal-entry.ts";
 import { AppliedDeltas } from "../tables/applied-deltas.ts";
+import { addChunkSizes, type ChunkSizes, hasChunkSizes } from "../tables/chunk-sizes.ts";
 import { Drops } from "../tables/drops.ts";
 import { SequenceNumbers } from "../tables/sequence-numbers.ts";
 import { DeltaApplier } from "./apply.ts";
@@ -26,6 +27,7 @@ export class ShardTransaction {
   readonly numbers: SequenceNumbers;
   readonly #db: Database;
   readonly #history: History;
+  readonly #sizes: ChunkSizes;
   readonly #journal: DeltaLog;
   readonly #wal: ShardWal;
   readonly #pace: CommitPace;
@@ -42,16 +44,17 @@ export class ShardTransaction {
   #isCommitSynced = true;
 
   /** Replays the deltas that an earlier process left in the journal. @throws NodeError, SQLite and system errors */
-  constructor(db: Database, sql: Statements, history: History, journal: DeltaLog, wal: ShardWal, pace: CommitPace) {
+  constructor(db: Database, sql: Statements, history: History, sizes: ChunkSizes, journal: DeltaLog, wal: ShardWal, pace: CommitPace) {
     this.#db = db;
     this.sql = sql;
     this.#history = history;
+    this.#sizes = sizes;
     this.#journal = journal;
     this.#wal = wal;
     this.#pace = pace;
     this.applied = new AppliedDeltas(sql);
     this.drops = new Drops(sql, history);
-    this.applier = new DeltaApplier(sql, this.applied, this.drops, history);
+    this.applier = new DeltaApplier(sql, this.applied, this.drops, history, sizes);
     this.#committedSeq = this.meta("lastSeq");
     this.#committedInodes = this.meta("inodes");
     this.#committedBytes = this.meta("bytes");
@@ -86,8 +89,9 @@ export class ShardTransaction {
     return this.sql.getMeta.get(name)?.value ?? 0;
   }
 
-  /** Does nothing if a transaction is open. */
+  /** Call before each change. It continues an open transaction. */
   begin(): void {
+    this.#sizes.invalidate();
     if (this.#isOpen) return;
     this.#wasBegun = true;
     this.sql.begin.run();
@@ -96,9 +100,9 @@ export class ShardTransaction {
   }
 
   /** Makes an applied entry the last one, and counts it towards the next commit and checkpoint. */
-  advance({ seq, delta }: JournalEntry): void {
+  advance({ seq, delta, corrections }: JournalEntry): void {
     this.#lastSeq = seq;
-    const rows = 1 + delta.puts.length + delta.deletes.length + delta.bumps.length;
+    const rows = 1 + delta.puts.length + delta.deletes.length + delta.bumps.length + (corrections?.length ?? 0);
     let bytes = 0;
     for (const put of delta.puts) bytes += put.isAppend ? this.#pace.countAppend(put.key) : put.value.length + put.chunks.length;
     this.#pace.count(rows);
@@ -150,6 +154,12 @@ export class ShardTransaction {
     this.applier.inodes = this.#committedInodes;
     this.applier.bytes = this.#committedBytes;
     this.#lastSeq = this.#committedSeq;
+    this.#sizes.invalidate();
+    // In the transaction, which stays in memory: a shard must open on a full disk.
+    if (!hasChunkSizes(this.#db)) {
+      this.begin();
+      addChunkSizes(this.#db);
+    }
     this.#history.reload();
     this.drops.reload();
     const entries = this.#journal.entriesAfter(this.#committedSeq);

@@ -1,9 +1,11 @@
 /** Checks a whole shard for corruption: `kiseki serve --verify`. */
 import type { Database } from "bun:sqlite";
 import { inodeOfKey } from "../../../protocol/model/record-keys.ts";
+import type { SumsPosition } from "../engine.ts";
 import { hasHistoryTables } from "../history/tables.ts";
 import { chunkIdOf, chunkName, decodeChunkList } from "../tables/chunk-list.ts";
 import { type KeyedRecordRow, recordCrc } from "./database.ts";
+import { FIRST_SUMS, sumsStep } from "./scrub-sums.ts";
 
 /** Rows between two turns of the event loop. */
 const STEP = 1_000;
@@ -25,6 +27,14 @@ export async function* verifyShard(db: Database, onChunk: (id: Uint8Array) => vo
     if (refs !== expected) yield `chunk ${id.toHex()}: counted ${refs} references, records declare ${expected}`;
   }
   for (const [name, expected] of declared) yield `chunk ${chunkIdOf(name).toHex()}: counted 0 references, records declare ${expected}`;
+  for (let at: SumsPosition | null = FIRST_SUMS; at !== null; ) {
+    const { wrong, next } = sumsStep(db, at);
+    for (const { part, stored, found } of wrong) {
+      const sums = `are ${stored.charged} and ${stored.counted} bytes, their rows give ${found.charged} and ${found.counted}`;
+      yield `the sums of chunks ${Uint8Array.of(part).toHex()}* ${sums}; the node's next scrub corrects them`;
+    }
+    at = next;
+  }
 }
 
 /** Checks each record of a table, and adds its chunk references to `declared`. `what` names such a record. */

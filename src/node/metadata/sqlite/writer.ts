@@ -26,6 +26,7 @@ import { syncDirectory } from "../journal/file-sync.ts";
 import { Journal } from "../journal/journal.ts";
 import { EntryWriter } from "../journal/journal-entry.ts";
 import { journalMark } from "../journal/journal-mark.ts";
+import { ChunkSizes } from "../tables/chunk-sizes.ts";
 import type { Drops } from "../tables/drops.ts";
 import { ShardCopies } from "./copies.ts";
 import { closeDatabase, openShardDatabase, prepareStatements, type Statements } from "./database.ts";
@@ -63,6 +64,7 @@ export class ShardWriter {
   readonly sql: Statements;
   readonly drops: Drops;
   readonly history: History;
+  readonly sizes: ChunkSizes;
   readonly meter: GrowthMeter;
   /** Random bytes chosen when the shard was created. */
   readonly mark: Uint8Array;
@@ -119,6 +121,7 @@ export class ShardWriter {
       lock?.release();
       throw toNodeError(error);
     }
+    this.sizes = new ChunkSizes(this.db);
     try {
       this.#wal = new ShardWal(this.db, path);
       statements = prepareStatements(this.db);
@@ -129,7 +132,7 @@ export class ShardWriter {
       this.#entries = new EntryWriter(this.mark);
       journal = log ?? new Journal(`${path}-journal`, this.mark);
       this.#journal = journal;
-      this.#transaction = new ShardTransaction(this.db, this.sql, history, journal, this.#wal, this.#pace);
+      this.#transaction = new ShardTransaction(this.db, this.sql, history, this.sizes, journal, this.#wal, this.#pace);
       this.drops = this.#transaction.drops;
       this.meter = new GrowthMeter(this.sql, this.drops, history);
       this.copies = new ShardCopies(this.#transaction, this.#wal, () => this.#commitBlocker());
@@ -151,6 +154,7 @@ export class ShardWriter {
     } catch (error) {
       journal?.close();
       history?.close();
+      this.sizes.close();
       closeDatabase(this.db, statements === null ? [] : Object.values(statements));
       lock.release();
       throw toNodeError(error);
@@ -278,19 +282,20 @@ export class ShardWriter {
     }
   }
 
-  #applyOne({ session, delta, admit }: CommitRequest, timeMs: number): CommitOutcome | NodeError {
+  #applyOne({ session, delta, admit, sizes, corrections }: CommitRequest, timeMs: number): CommitOutcome | NodeError {
     try {
-      const outcome = this.#transaction.applier.check(session, delta);
+      const outcome = corrections === undefined ? this.#transaction.applier.check(session, delta) : null;
       if (outcome !== null) return outcome;
     } catch (error) {
       // These errors precede any write, so only this delta is refused. Any other error invalidates the transaction.
       if (error instanceof NodeError && (error.code === "bad_request" || error.code === "not_empty")) return error;
       throw error;
     }
-    const refusal = admit?.(this.meter.measure(delta)) ?? null;
+    const refusal = admit?.(this.meter.measure(delta), () => this.sizes.chargeOf(delta.puts, sizes ?? [])) ?? null;
     if (refusal !== null) return refusal;
     const seq = this.#transaction.numbers.next();
-    const entry = { session, delta, seq, previousSeq: this.#transaction.lastSeq, syncedSeq: this.#journal.syncedSeq, timeMs };
+    const previousSeq = this.#transaction.lastSeq;
+    const entry = { session, delta, seq, previousSeq, syncedSeq: this.#journal.syncedSeq, timeMs, sizes, corrections };
     const counters = this.#transaction.applier.writeLater(entry);
     this.#entries.add(entry);
     this.#transaction.advance(entry);
@@ -310,12 +315,13 @@ export class ShardWriter {
   }
 
   /** Runs `work` in the transaction without journaling it, so a crash may lose its effects. @throws NodeError */
-  run(work: () => void): void {
+  run<T>(work: () => T): T {
     try {
       this.checkReadable();
       this.#transaction.begin();
-      work();
+      const result = work();
       this.#afterWrite();
+      return result;
     } catch (error) {
       this.#transaction.tryRebuild();
       throw toNodeError(error);
@@ -498,6 +504,7 @@ export class ShardWriter {
     this.#wal.close();
     this.#journal.close();
     this.history.close();
+    this.sizes.close();
     closeDatabase(this.db, Object.values(this.sql));
     this.#lock.release();
   }

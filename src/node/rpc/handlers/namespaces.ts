@@ -55,6 +55,8 @@ export function namespaceHandlers(connection: ConnectionState): Pick<HandlerTabl
 async function statfs(connection: ConnectionState, ns: string): Promise<Reply<"statfs">> {
   const tenant = connection.tenant;
   const { inodes } = await tenant.namespace(ns).shard.usage();
+  // The account would take chunks without a size for free space.
+  if (connection.services.limits.of(tenant.name).bytes !== undefined) await tenant.usage();
   const ofTenant = { ...(await tenant.space.left(connection.sessionId)), inodes, freeInodes: await tenant.space.freeInodes() };
   const live = tenant.find(ns);
   return { response: live === undefined ? ofTenant : await tenant.quotas.statfs(live, connection.sessionId, ofTenant) };

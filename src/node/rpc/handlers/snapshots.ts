@@ -76,9 +76,11 @@ async function requireWithinQuota({ tenant, services }: ConnectionState, ns: str
   const refusal = (what: string): NodeError =>
     new NodeError("over_quota", `${what} exceeds its quota of bytes; delete snapshots or files first`);
   const { bytes: limit } = services.limits.of(tenant.name);
-  if (limit !== undefined && (await tenant.usage()).bytes > limit) throw refusal(`tenant ${tenant.name}`);
-  const { limits, used } = await tenant.quotas.report(tenant.namespace(ns));
-  if (limits.bytes !== null && (used.bytes ?? 0) > limits.bytes) throw refusal(`namespace ${tenant.currentName(ns)}`);
+  if (limit !== undefined && (await tenant.knownUsage()).bytes > limit) throw refusal(`tenant ${tenant.name}`);
+  const namespace = tenant.namespace(ns);
+  const { bytes: ownLimit } = tenant.quotas.limits(namespace);
+  if (ownLimit !== undefined && (await tenant.quotas.knownUsage(namespace)).bytes > ownLimit)
+    throw refusal(`namespace ${tenant.currentName(ns)}`);
 }
 
 /** @throws NodeError "not_found" */
