@@ -110,7 +110,7 @@ const NOT_QUICK = [
   "ffi/*/layout.test.ts",
   "scripts/architectures.test.ts",
   "src/node/cluster/**",
-  "src/transfer/rdma-path.test.ts",
+  "src/transfer/{rdma-path,thread-fabric}.test.ts",
   "src/**/*crash.test.ts",
   "src/cache/pool/{pool-races,space,zeroize}.test.ts",
 ];

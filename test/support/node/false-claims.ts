@@ -5,14 +5,13 @@ import { join } from "node:path";
 import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
 import { issueGrant } from "../../../src/pki/certificates.ts";
 import { issueForTenant, readCluster } from "../../../src/pki/cluster.ts";
-import { findEventLoopFd } from "../../../src/process/system/event-loop-fd.ts";
 import { CHUNK_ID_BYTES, MIB, SEALED_CHUNK_MAX_BYTES } from "../../../src/protocol/limits.ts";
 import type { Delta, Put } from "../../../src/protocol/messages.ts";
 import { markedChunkId } from "../../../src/protocol/model/chunk-ids.ts";
 import { inodeKey, inodePrefix, regionKey, regionPrefix } from "../../../src/protocol/model/record-keys.ts";
 import { snapshotAddress } from "../../../src/protocol/model/snapshots.ts";
 import { RdmaPath } from "../../../src/transfer/rdma-path.ts";
-import { TransferCounts } from "../../../src/transfer/transfer-counts.ts";
+import { Kept, testThread, untilOpen } from "../../../src/transfer/testing/fabric.ts";
 import type { NodeClient } from "../../../src/transport/rpc-client/node-client.ts";
 import type { TlsIdentity } from "../../../src/transport/transport.ts";
 import { until } from "../deadline.ts";
@@ -69,13 +68,19 @@ const putOf = (key: Uint8Array, ...chunks: Uint8Array[]): Put => ({ key, link: 0
 const upload = (client: NodeClient, { id, body }: Chunk) => client.call("chunkPut", { id }, { body: [body] });
 const fetchChunk = (client: NodeClient, { id }: Chunk) => client.call("chunkGet", { id, offset: 0, length: SEALED_CHUNK_MAX_BYTES });
 
+async function uploadOver(path: RdmaPath, { id, body }: Chunk): Promise<void> {
+  expect(await path.put(id, body, TIMEOUT_MS)).not.toBeNull();
+}
+
 export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>): void {
   describe(`false claims at ${name}`, () => {
     let site: LiedToSite;
     let grant: TlsIdentity;
     let tenant: NodeClient;
     let holder: NodeClient;
-    let fabric: RdmaPath;
+    const { fabric } = testThread(["tcp-direct"]);
+    /** The holder's fabric: to the owner, and then to each server of `elsewhere`. */
+    const paths: RdmaPath[] = [];
     /** Chunk connections to the replicas, which show when those have a change. */
     const replicas: NodeClient[] = [];
     /** Chunk connections to all chunk servers and all nodes of a cluster. */
@@ -130,9 +135,7 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
       const { cluster, ca } = readCluster(join(first.dataDir, "pki"));
       grant = { ca: ca.cert, ...(await issueGrant(ca, { cluster, tenant: "t", label: "job", namespaces }, 3_600_000)) };
       holder = await connect(site.addr, grant);
-      const candidates = [{ provider: "tcp-direct", source: "127.0.0.1", domain: "", rank: 0 }];
-      fabric = new RdmaPath(holder, { candidates, slots: 2 }, findEventLoopFd(), () => undefined, new TransferCounts());
-      expect(await fabric.tryOnce()).toBeNull();
+      paths.push(new RdmaPath(holder, fabric));
       const { members } = (await tenant.call("discover", {})).response;
       for (const { address } of members.filter(({ role }) => role === "replica"))
         replicas.push(await connect(address, own, { role: "chunks" }));
@@ -146,15 +149,18 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
         };
         await until(async () => (await outcomeOf(upload(other.holder, newChunk()))) === "ok", "the node to know all namespaces");
         elsewhere.push(other);
+        paths.push(new RdmaPath(other.holder, fabric, address));
       }
+      await Promise.all(paths.map(untilOpen));
       routes = [
         (chunk) => outcomeOf(upload(holder, chunk)),
-        ({ id, body }) => outcomeOf(fabric.put(id, body, TIMEOUT_MS).then((isSent) => expect(isSent).toBeTrue())),
+        ...paths.map((path) => (chunk: Chunk) => outcomeOf(uploadOver(path, chunk))),
         ...elsewhere.map((other) => (chunk: Chunk) => outcomeOf(upload(other.holder, chunk))),
       ];
     }, 180_000);
 
     afterAll(async () => {
+      for (const path of paths) path.close();
       await fabric.close();
       await Promise.all(site.nodes.map((node) => node.kill()));
     });
@@ -202,6 +208,16 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
         for (const attempt of [chunk, ...forgeriesOf(chunk)]) expect(await everywhere(attempt)).toEqual(refused());
         expect((await upload(tenant, chunk)).response.existed).toBeFalse();
         stored.push(chunk);
+      }
+    });
+
+    test("[GRANT-1] a fabric delivers the chunks of the grant's namespaces, and no others", async () => {
+      const [readable, secret] = [stored[0], stored[2 * NAMESPACES.indexOf("secret")]] as [Chunk, Chunk];
+      for (const path of paths) {
+        const sink = new Kept(BODY_BYTES);
+        expect(await outcomeOf(path.get(secret.id, 0, sink, TIMEOUT_MS))).toBe("not_found");
+        expect(await path.get(readable.id, 0, sink, TIMEOUT_MS)).toBe(BODY_BYTES);
+        expect(Buffer.compare(sink.bytes, readable.body)).toBe(0);
       }
     });
 
@@ -276,6 +292,7 @@ export function falseClaimsSuite(name: string, start: () => Promise<LiedToSite>)
         Promise.all(elsewhere.map((other) => outcomeOf(upload(other.holder, { ...newChunk("out"), body: new Uint8Array(bytes) }))));
       await limit(1);
       await until(async () => (await outcomes(100)).every((outcome) => outcome === "over_quota"), "all nodes to learn the limit");
+      for (const path of paths.slice(1)) expect(await outcomeOf(uploadOver(path, newChunk("out")))).toBe("over_quota");
       await limit(quotaBytes);
       const whole = await reserve(2 * quotaBytes);
       await reserve(0);
