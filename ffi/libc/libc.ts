@@ -17,6 +17,7 @@ import {
   F_SETSIG,
   F_WRLCK,
   FALLOC_PUNCH_HOLE,
+  MADV_DONTNEED,
   MADV_HUGEPAGE,
   MAP_ANONYMOUS,
   MAP_PRIVATE,
@@ -50,6 +51,7 @@ const library = dlopen(LIBC, {
   socketpair: { args: ["int", "int", "int", "ptr"], returns: "int" },
   mmap: { args: ["ptr", "u64", "int", "int", "int", "i64"], returns: FFIType.i64_fast },
   madvise: { args: ["ptr", "u64", "int"], returns: "int" },
+  getpagesize: { args: [], returns: "int" },
   munmap: { args: ["ptr", "u64"], returns: "int" },
   umount2: { args: ["ptr", "int"], returns: "int" },
   mount: { args: ["ptr", "ptr", "ptr", "u64", "ptr"], returns: "int" },
@@ -192,6 +194,16 @@ export function unmap(address: Pointer, length: number): void {
 /** madvise(2) with MADV_HUGEPAGE. Failures are ignored. */
 export function adviseHugePages(address: Pointer, length: number): void {
   libc.madvise(address, length, MADV_HUGEPAGE);
+}
+
+/** madvise(2) with MADV_DONTNEED. False if it fails, as for locked memory. */
+export function adviseUnneeded(address: Pointer, length: number): boolean {
+  return libc.madvise(address, length, MADV_DONTNEED) === 0;
+}
+
+/** getpagesize(2). */
+export function pageBytes(): number {
+  return libc.getpagesize();
 }
 
 /** umount2(2). Never call it on this process's own live mount: it may wait for a request that only this thread can serve. */

@@ -1,5 +1,5 @@
 import { type Pointer, ptr, toArrayBuffer } from "bun:ffi";
-import { addresses, adviseHugePages, asPointer, mapAnonymous, unmap } from "./libc.ts";
+import { addresses, adviseHugePages, adviseUnneeded, asPointer, mapAnonymous, pageBytes, unmap } from "./libc.ts";
 
 /** A huge page of x86_64, and of aarch64 with pages of 4 KiB. */
 export const HUGE_PAGE_BYTES = 2 * 1024 * 1024;
@@ -15,6 +15,16 @@ export function preferHugePages(memory: SharedArrayBuffer | ArrayBuffer): void {
   const first = Math.ceil(address / HUGE_PAGE_BYTES) * HUGE_PAGE_BYTES;
   const end = Math.floor((address + memory.byteLength) / HUGE_PAGE_BYTES) * HUGE_PAGE_BYTES;
   if (first < end) adviseHugePages(asPointer(first), end - first);
+}
+
+/** Zeroes part of a large buffer of the runtime's, and returns its whole pages to the system until they are written again. */
+export function dropPages(bytes: Uint8Array): void {
+  const address = Number(ptr(bytes));
+  const page = pageBytes();
+  const first = Math.ceil(address / page) * page - address;
+  const end = Math.floor((address + bytes.length) / page) * page - address;
+  if (first < end && adviseUnneeded(asPointer(address + first), end - first)) bytes.fill(0, 0, first).fill(0, end);
+  else bytes.fill(0);
 }
 
 /** bun:ffi's types lack this documented form. The garbage collector calls `free(address, context)`. */

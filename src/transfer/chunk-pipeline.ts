@@ -125,6 +125,11 @@ export class ChunkPipeline {
     opener.finish();
   }
 
+  /** Frees the idle buffers for whole chunks beyond this number. */
+  keepBuffers(count: number): void {
+    this.#large?.keep(count);
+  }
+
   /** Makes cells resident, as far as the arena reaches. Their content stays, also while another thread writes to them. */
   populate(firstCell: number, endCell: number): void {
     const bytes = new Uint8Array(this.#arena).subarray(firstCell * BLOCK_BYTES, endCell * BLOCK_BYTES);

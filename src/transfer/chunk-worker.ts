@@ -78,6 +78,8 @@ self.onmessage = ({ data }: MessageEvent<ToWorker>): void => {
     running?.writeReplies();
   } else if (data.kind === "populate") {
     running?.pipeline.populate(data.firstCell, data.endCell);
+  } else if (data.kind === "keepBuffers") {
+    running?.pipeline.keepBuffers(data.count);
   } else if (data.kind === "start") {
     running = start(data);
     post({ kind: "ready" });

@@ -20,6 +20,7 @@ import type { TlsIdentity } from "../transport/transport.ts";
 import { ChunkPipeline, type PipelineBuffers, SMALL_BLOCKS_MAX, type Upload } from "./chunk-pipeline.ts";
 import { attemptMs, ChunkRouter, type ListedServer, type Route } from "./chunk-router.ts";
 import type { FabricChoice } from "./fabric-candidates.ts";
+import { type Lender, PutBuffers } from "./put-buffers.ts";
 import { type NodeSettings, probeServer } from "./server-connection.ts";
 import { slotsFor } from "./slot-memory.ts";
 import { type SettingsChange, ThreadConnections } from "./thread-connections.ts";
@@ -28,15 +29,13 @@ import type { Job, JobKind, JobLimits } from "./worker-messages.ts";
 import { spawnChunkWorker, type WorkerLike, WorkerThread } from "./worker-thread.ts";
 
 /**
- * For each Worker: 4 whole-chunk puts (17 MiB) keep a connection busy during encryption, plus 16 small transfers (2 MiB). Gets need no
- * memory but their cells, and 32 MiB of them in flight hide the latency of the node's disk or object store.
+ * For each Worker: the whole chunks that a node takes, and sends, on one connection at a time. A put also needs a buffer (put-buffers.ts),
+ * and a get its cells, so cache_l1_max decides how many there really are.
  */
-const WORKER_LIMITS: JobLimits = { put: 4, get: 32, small: 16 };
-/**
- * For all Workers together. A node writes four of a tenant's chunks at a time, and they tend to complete together, so its disk idles unless
- * the next four have arrived.
- */
-const PUTS_MIN = 8;
+const WORKER_LIMITS = { put: 64, get: 32 };
+/** Small transfers of all Workers together, with up to 8 MiB of buffers, and of each at least: their servers are not evenly busy. */
+const SMALL_IN_FLIGHT_MAX = 64;
+const WORKER_SMALL_MIN = 16;
 /** Concurrent small transfers on the calling thread. It covers a data loader's eight readers and their prefetches. */
 const INLINE_IN_FLIGHT_MAX = 16;
 const INLINE_BUFFERS: PipelineBuffers = { large: 0, small: INLINE_IN_FLIGHT_MAX };
@@ -67,6 +66,8 @@ export interface Owner extends Pick<NodeSettings, "addrs" | "knownStore"> {
 export interface TransferPoolOptions {
   /** Divided in cells of BLOCK_BYTES. */
   readonly arena: SharedArrayBuffer;
+  /** Memory for more puts in flight. Absent: there is none. */
+  readonly lend?: Lender;
   /** See defaultWorkerCount(). */
   readonly workers: number;
   readonly node: Omit<NodeSettings, "rdma"> & { readonly rdma: FabricChoice | null };
@@ -97,6 +98,7 @@ export class TransferPool implements ReplyWorkers {
   readonly replySlots = new ReplySlots();
   #options: TransferPoolOptions;
   readonly #limits: JobLimits;
+  readonly #putBuffers: PutBuffers;
   readonly #keys: KeyRing;
   readonly #router: ChunkRouter;
   readonly #threads = new Set<WorkerThread>();
@@ -117,7 +119,8 @@ export class TransferPool implements ReplyWorkers {
     const { workers } = options;
     if (!Number.isInteger(workers) || workers < 1) throw new RangeError(`workers: expected at least 1, got ${workers}`);
     this.#options = options;
-    this.#limits = { ...WORKER_LIMITS, put: Math.max(WORKER_LIMITS.put, Math.ceil(PUTS_MIN / workers)) };
+    this.#limits = { ...WORKER_LIMITS, small: Math.max(WORKER_SMALL_MIN, Math.ceil(SMALL_IN_FLIGHT_MAX / workers)) };
+    this.#putBuffers = new PutBuffers(workers, options.lend ?? (() => null));
     this.#keys = KeyRing.fromMaterial(options.keys);
     this.#router = new ChunkRouter({
       workers,
@@ -243,6 +246,7 @@ export class TransferPool implements ReplyWorkers {
     this.#router.close();
     this.#rejectWaiting(new TransportError("closed", "the transfer pool was closed"));
     await Promise.all([...[...this.#threads].map((thread) => thread.close()), this.#inline?.connections.close()]);
+    for (const thread of this.#threads) this.#putBuffers.forget(thread);
     this.#threads.clear();
     this.#keys.wipe();
   }
@@ -371,7 +375,7 @@ export class TransferPool implements ReplyWorkers {
     // A job whose Workers are busy must not hold up those of other servers.
     for (let at = 0; at < queue.length && this.#freest(kind, this.#router.toOwner) !== null; ) {
       const thread = this.#freest(kind, (queue[at] as Waiting).route);
-      if (thread === null) at++;
+      if (thread === null || (kind === "put" && !this.#putBuffers.take(thread))) at++;
       else this.#give(queue.splice(at, 1)[0] as Waiting, thread);
     }
   }
@@ -391,17 +395,23 @@ export class TransferPool implements ReplyWorkers {
 
   #give(waiting: Waiting, thread: WorkerThread): void {
     const leftMs = waiting.deadlineMs - performance.now();
+    const releaseBuffer = (): void => {
+      if (waiting.kind === "put") this.#putBuffers.release(thread);
+    };
     if (leftMs <= 0) {
+      releaseBuffer();
       waiting.reject(new TransportError("timeout", `no chunk worker was free within ${waiting.timeoutMs} ms`));
       return;
     }
     waiting.attempts++;
     thread.run(waiting.job, waiting.kind, waiting.route.server, attemptMs(waiting.route, leftMs), {
       done: (upload) => {
+        releaseBuffer();
         waiting.resolve(upload);
         this.#dispatch();
       },
       failed: (error) => {
+        releaseBuffer();
         waiting.reject(error);
         this.#dispatch();
       },
@@ -415,6 +425,7 @@ export class TransferPool implements ReplyWorkers {
 
   #lost(thread: WorkerThread, number: number, reason: string): void {
     this.#threads.delete(thread);
+    this.#putBuffers.forget(thread);
     this.#numbered[number] = null;
     if (this.#state !== "running") return;
     const nowMs = performance.now();

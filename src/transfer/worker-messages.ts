@@ -66,6 +66,8 @@ export type ToWorker =
   /** The chunk server is skipped, or no longer listed. */
   | { readonly kind: "drop"; readonly server: string }
   | { readonly kind: "jobs"; readonly jobs: readonly NumberedJob[] }
+  /** Frees the idle buffers for whole chunks beyond this number. */
+  | { readonly kind: "keepBuffers"; readonly count: number }
   /** A reply is queued. */
   | { readonly kind: "reply" }
   /** These cells will be written soon. */

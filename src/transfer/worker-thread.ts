@@ -101,6 +101,10 @@ export class WorkerThread {
     if (Atomics.exchange(this.#isWoken, 0, 1) === 0) this.#post({ kind: "reply" });
   }
 
+  keepBuffers(count: number): void {
+    if (this.#state === "ready") this.#post({ kind: "keepBuffers", count });
+  }
+
   populate(firstCell: number, endCell: number): void {
     this.#post({ kind: "populate", firstCell, endCell });
   }

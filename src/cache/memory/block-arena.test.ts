@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { BLOCK_BYTES } from "../../protocol/limits.ts";
 import { ARENA_MIN_BYTES, BlockArena } from "./block-arena.ts";
 
 test("pinned cells are never evicted, and the least recently used cell is evicted first", () => {
@@ -114,4 +115,19 @@ test("a spent cell is zeroed once it has been free for a whole period, and not w
   arena.unpin(cells[2]);
   period();
   expect(period()).toEqual([false, 0, 0, 0]);
+});
+
+test("lent cells lose their blocks and their pages, and no other cell changes", () => {
+  const arena = new BlockArena(ARENA_MIN_BYTES);
+  const cells = arena.tryTake(arena.cellCount) as number[];
+  for (const cell of cells) arena.bytes(cell).fill(1);
+  const lent = [3, 4, 5, 9, arena.cellCount - 1];
+  for (const cell of lent) arena.publish(cell, `chunk ${cell}`, 0, 1);
+  arena.unpinAll(lent);
+  const repay = arena.lend(lent.length * BLOCK_BYTES);
+  expect([arena.availableCount, arena.cachedCount, arena.lend(1)]).toEqual([0, 0, null]);
+  repay?.();
+  expect(arena.availableCount).toBe(lent.length);
+  expect(cells.filter((cell) => arena.bytes(cell).includes(0))).toEqual(lent);
+  expect(lent.filter((cell) => arena.bytes(cell).includes(1))).toEqual([]);
 });

@@ -6,12 +6,14 @@
  * A cell is free, pinned (in use), cached (evictable, in LRU order), or both pinned and cached. A freed cell is zeroed. An evicted cell is
  * overwritten by its next block, or zeroed when that is freed. A stream's cells are reused without zeroing: see spend().
  */
-import { preferHugePages } from "../../../ffi/libc/memory.ts";
+import { dropPages, preferHugePages } from "../../../ffi/libc/memory.ts";
 import { violated } from "../../metrics/invariants.ts";
 import { BLOCK_BYTES } from "../../protocol/limits.ts";
 
 /** The minimum for one writer, one reader and their transfers. */
 export const ARENA_MIN_BYTES = 16 * 1024 * 1024;
+/** At most this part is lent. With the half that may be dirty, reads keep a sixth. */
+const LENT_PART = 1 / 3;
 const NONE = -1;
 const NO_CELLS = new Int32Array(0);
 
@@ -55,6 +57,7 @@ export class BlockArena {
   #evictable = 0;
   #untouched = 0;
   #cached = 0;
+  #lentCount = 0;
   /** Total evicted blocks. */
   evictions = 0;
 
@@ -115,6 +118,29 @@ export class BlockArena {
     const cells = this.tryTake(count);
     if (cells !== null) return Promise.resolve(cells);
     return new Promise((resolve) => this.#waiters.push({ count, resolve }));
+  }
+
+  /**
+   * Returns `bytes` of the arena's memory to the system, so that the caller can use as much elsewhere until it calls the returned
+   * function. null: the arena cannot spare them.
+   */
+  lend(bytes: number): (() => void) | null {
+    const count = Math.ceil(bytes / BLOCK_BYTES);
+    const cells = this.#lentCount + count <= this.cellCount * LENT_PART ? this.tryTake(count) : null;
+    if (cells === null) return null;
+    this.#lentCount += count;
+    cells.sort((a, b) => a - b);
+    for (let from = 0, to = 1; from < count; to++) {
+      const first = cells[from] as number;
+      if (cells[to] === first + to - from) continue;
+      dropPages(new Uint8Array(this.memory, first * BLOCK_BYTES, (to - from) * BLOCK_BYTES));
+      from = to;
+    }
+    for (const cell of cells) this.#wasClear[cell] = 1;
+    return () => {
+      this.#lentCount -= count;
+      this.unpinUnused(cells);
+    };
   }
 
   /** The cell that caches a block, or -1; the block becomes the most recently used. The caller pins it before it awaits anything. */

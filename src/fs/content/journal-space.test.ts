@@ -23,15 +23,13 @@ function fill(journalMib: number, writeBytes: number, isSequential = true): { wr
   return { writtenOutAt, blockedAt: written };
 }
 
-test.each([MIB, MIB / 8])(
-  "a stream of %d-byte writes is written out at a quarter of the journal, and waits between two chunks",
-  (bytes) => {
-    expect(fill(64, bytes)).toEqual({ writtenOutAt: 16 * MIB, blockedAt: 52 * MIB });
-  },
-);
+test.each([MIB, MIB / 8])("a stream of %d-byte writes is written out before half of the journal, and waits between two chunks", (bytes) => {
+  expect(fill(64, bytes)).toEqual({ writtenOutAt: 28 * MIB, blockedAt: 60 * MIB });
+  expect(fill(256, bytes)).toEqual({ writtenOutAt: 112 * MIB, blockedAt: 252 * MIB });
+});
 
 test("overwrites are written out at half of the journal, and use all of it", () => {
-  expect(fill(64, MIB, false)).toEqual({ writtenOutAt: 32 * MIB, blockedAt: 55 * MIB });
+  expect(fill(64, MIB, false)).toEqual({ writtenOutAt: 32 * MIB, blockedAt: 61 * MIB });
 });
 
 test("the smallest journal, which holds no whole chunk, admits a stream", () => {

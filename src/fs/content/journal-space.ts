@@ -12,12 +12,13 @@ const REST_MS = 1;
 /** Above this fill level, the holder of the head is written out, so that later writers need not wait. */
 const FULL_PART = 1 / 2;
 /**
- * The same for a stream. A write-out waits for its newest chunk, so the next one must start before the writer adds more. Otherwise uploaded
- * chunks occupy half of the journal, and writer, network and disk take turns.
+ * The same for a stream, which commits once in this many bytes. Two such parts fit, so the writer fills the second while the write-out of
+ * the first waits for its newest chunk. With larger ones, writer, network and disk would take turns.
  */
-const STREAM_FULL_PART = 1 / 4;
-/** A chunk, and the entries' headers. */
+const STREAM_FULL_PART = 7 / 16;
+/** A stream begins a chunk when this much is free: the chunk and the entries' headers, or this part of a small journal. */
 const STREAM_STEP_BYTES = CHUNK_MAX_BYTES + BLOCK_BYTES;
+const STREAM_STEP_PART = 1 / 4;
 /** Two write-outs and their batches. A stream then stops waiting for a whole chunk's space, which smaller writers may keep taking. */
 const STREAM_WAITS_MAX = 4;
 
@@ -39,8 +40,10 @@ export class JournalSpace {
     const isStream = bytes >= BLOCK_BYTES && typeof offset === "number" && offset >= STREAM_AFTER_BYTES && offset === inode.size;
     if (isStream && (offset + bytes - 1) % CHUNK_MAX_BYTES >= bytes) return journal.hasSpaceFor(bytes);
     const fullBytes = journal.capacityBytes * (isStream ? STREAM_FULL_PART : FULL_PART);
-    const hasSpace = journal.hasSpaceFor(isStream ? Math.max(bytes, Math.min(STREAM_STEP_BYTES, fullBytes)) : bytes);
-    if (journal.usedBytes > fullBytes) this.#relieve().catch(() => undefined);
+    const hasSpace = journal.hasSpaceFor(
+      isStream ? Math.max(bytes, Math.min(STREAM_STEP_BYTES, journal.capacityBytes * STREAM_STEP_PART)) : bytes,
+    );
+    if (this.#relief === null && journal.exceeds(fullBytes)) this.#relieve().catch(() => undefined);
     return hasSpace;
   }
 

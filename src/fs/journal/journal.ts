@@ -39,7 +39,8 @@ import { HEADER_BYTES, Ring } from "./ring.ts";
 /** The journal's share of the client's memory budget. */
 const PART = 1 / 4;
 const MIN_BYTES = 4 * 1024 * 1024;
-const MAX_BYTES = 64 * 1024 * 1024;
+/** A stream's chunks in flight are all in the journal. 63 of them hide 60 ms of latency at 4 GiB/s, which is more than a mount can write. */
+const MAX_BYTES = 256 * 1024 * 1024;
 /** The head is advanced each time this fraction of the ring has been filled. */
 const LOOK_PART = 1 / 16;
 /**
@@ -47,6 +48,7 @@ const LOOK_PART = 1 / 16;
  * twice.
  */
 const SPARE_PART = 1 / 8;
+const SPARE_MAX_BYTES = 2 * 1024 * 1024;
 /** Each process of a mount gets its own range of delta ids and provisional versions. */
 const COUNTS_PER_PROCESS = 2 ** 32;
 
@@ -65,6 +67,10 @@ const DONE_BYTES = 8 + 8 * DONE_COUNT;
 /** The size of the journal for a client's memory budget. */
 export function journalBytes(budgetBytes: number): number {
   return HEADER_BYTES + Math.min(MAX_BYTES, Math.max(MIN_BYTES, Math.floor((budgetBytes * PART) / HEADER_BYTES) * HEADER_BYTES));
+}
+
+function spareBytes({ capacity }: Ring): number {
+  return Math.min(SPARE_MAX_BYTES, capacity * SPARE_PART);
 }
 
 export class CrashJournal {
@@ -214,7 +220,7 @@ export class CrashJournal {
   hasSpaceFor(bytes: number): boolean {
     if (this.#isWiped) return true;
     const { capacity, tail } = this.#ring;
-    const spare = capacity * SPARE_PART;
+    const spare = spareBytes(this.#ring);
     if (tail - this.#lookedAt > capacity * LOOK_PART || !this.#ring.hasSpaceFor(WRITE_HEAD_BYTES + bytes, spare)) void this.oldest;
     return this.#ring.hasSpaceFor(WRITE_HEAD_BYTES + bytes, spare);
   }
@@ -225,6 +231,12 @@ export class CrashJournal {
 
   get usedBytes(): number {
     return this.#ring.usedBytes;
+  }
+
+  /** Whether the entries that are still needed exceed this size. */
+  exceeds(bytes: number): boolean {
+    if (this.usedBytes > bytes) void this.oldest;
+    return this.usedBytes > bytes;
   }
 
   get isWiped(): boolean {
@@ -322,7 +334,7 @@ export class NamespaceJournal {
     const position = this.#append(
       EntryKind.BUFFERED,
       [version, packChange(change, real), packUnsent(change), packOrigins(origins)],
-      (this.#ring.capacity * SPARE_PART) / 2,
+      spareBytes(this.#ring) / 2,
     );
     if (position === null) return false;
     this.#journal.holdFrom(owner, position);
