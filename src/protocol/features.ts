@@ -34,6 +34,7 @@ export const FEATURES: FeatureTable = {
     since: "0.4.0",
     description: "checking grants and quotas for other nodes",
   },
+  "receipt-batches": { ops: ["chunkReceipts"], since: "0.4.0", description: "taking many receipts in one request" },
   "grant-pages": { ops: ["grantPage"], since: "0.4.0", description: "listing grants in large pages" },
   renewal: { ops: ["nodeTime", "sessionRenew"], since: "0.4.0", description: "renewing the grant of a running mount" },
   "lock-handover": { ops: ["lockInherit"], since: "0.2.0", description: "handing over locks in a live upgrade" },

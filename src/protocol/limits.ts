@@ -127,6 +127,8 @@ export const DISCOVER_TTL_MS = 60_000;
 
 /** A node's proof that a chunk is stored: see node/cluster/chunks/receipts.ts. */
 export const RECEIPT_BYTES = 33;
+/** Receipts in one request: a GiB of whole chunks, which the node checks in a few milliseconds. */
+export const RECEIPTS_MAX = 256;
 /** Cluster nodes in one response. */
 export const MEMBERS_MAX = 1_024;
 /** Chunk servers in one response: 16 for each node. With the longest addresses they fill half a frame's header. */

@@ -31,6 +31,12 @@ export interface Terms {
   readonly features: readonly string[];
 }
 
+/** A chunk server's proof that it has stored the chunk `id`. */
+export interface ChunkReceipt {
+  readonly id: Uint8Array;
+  readonly receipt: Uint8Array;
+}
+
 /** Operation codes, one byte in the frame header. A response carries the code of its request. */
 export const Op = {
   hello: 1,
@@ -73,6 +79,7 @@ export const Op = {
   chunkGet: 51,
   chunkRelease: 52,
   chunkStored: 53,
+  chunkReceipts: 195,
   namespaceRetire: 54,
   namespaceRevive: 55,
   namespaceRetired: 56,
@@ -533,7 +540,11 @@ export interface Messages extends SnapshotMessages, ChunkPeerMessages {
     request: { ns: string; from: Uint8Array; to: Uint8Array; limit: number };
     response: { records: { key: Uint8Array; record: StoredRecord }[]; more: boolean };
   };
-  commit: { request: { ns: string; delta: Delta }; response: CommitResult };
+  /**
+   * `receipts` need the feature "receipt-batches". They count as in chunkReceipts if the delta is applied, and otherwise hold nothing. If
+   * one is refused, the commit fails with "missing_chunk".
+   */
+  commit: { request: { ns: string; delta: Delta; receipts?: readonly ChunkReceipt[] }; response: CommitResult };
   /** Responds when every delta acknowledged before is durable. */
   sync: { request: { ns: string }; response: { seq: number } };
   /** Waits for the session's turn to change the inode (node/leases/write-queues.ts). `isWaiting`: not yet; the session keeps its place and asks again. */
@@ -570,7 +581,9 @@ export interface Messages extends SnapshotMessages, ChunkPeerMessages {
    */
   chunkPut: { request: { id: Uint8Array }; response: { existed: boolean; receipt: Uint8Array } };
   /** Holds the chunk for the session, as chunkPut does. If `isStored` is false, the receipt is invalid: upload the chunk here. */
-  chunkStored: { request: { id: Uint8Array; receipt: Uint8Array }; response: { isStored: boolean } };
+  chunkStored: { request: ChunkReceipt; response: { isStored: boolean } };
+  /** chunkStored for each. A receipt for which that would fail is refused. */
+  chunkReceipts: { request: { receipts: readonly ChunkReceipt[] }; response: { areStored: boolean[] } };
   /** Releases uploads that the session will not commit. Each occurrence of an id releases one put. */
   chunkRelease: { request: { ids: Uint8Array[] }; response: Record<string, never> };
   /** The response's body is `length` bytes of the encrypted chunk from `offset`, or fewer at its end. */

@@ -27,6 +27,8 @@ const CHECKS: Checks = {
     return null;
   },
   rdmaGet: ({ length }, { placed }) => (placed <= length ? null : `asked for ${length} bytes, placed ${placed}`),
+  chunkReceipts: ({ receipts }, { areStored }) =>
+    areStored.length === receipts.length ? null : `presented ${receipts.length} receipts, got ${areStored.length} results`,
   namespaceList: (_request, { names, renamed }) => {
     if (new Set(names).size !== names.length) return "a duplicate namespace";
     if (new Set(names.map((ns) => calledNow(renamed, ns))).size !== names.length) return "two namespaces with the same name";

@@ -123,7 +123,11 @@ describe.each([
     const client = await connect(site.addr, tls);
     expect((await client.call("namespaceList", {})).response).toEqual({ names: ["data", "out"], renamed: null });
     const { ok, fabric, not_found = [], not_authorized = [], ...others } = await tryEverything(client, target("secret", CHUNKS.secret));
-    expect({ ok, fabric, others }).toEqual({ ok: [...HARMLESS, "chunkStored"].sort(), fabric: [...FABRIC_SETUP, "rdmaPut"], others: {} });
+    expect({ ok, fabric, others }).toEqual({
+      ok: [...HARMLESS, "chunkStored", "chunkReceipts"].sort(),
+      fabric: [...FABRIC_SETUP, "rdmaPut"],
+      others: {},
+    });
     expect(not_found).toEqual(expect.arrayContaining([...READS, "chunkGet", "rdmaGet", "commit", "lock", "snapshotList"]));
     expect(await recordsOf(owner, "secret")).toEqual(before);
     expect((await fetchChunk(owner, CHUNKS.secret)).body).toEqual(CHUNKS.secret.body);

@@ -1,6 +1,7 @@
 /** Reads the traffic between clients and nodes, and so knows each session's uncommitted uploads without asking the node. */
 import { decodeRequest, decodeResponse } from "../../src/protocol/codec/codec.ts";
 import { type Frame, FrameDecoder } from "../../src/protocol/frame.ts";
+import type { RequestOf } from "../../src/protocol/messages.ts";
 import type { Tap } from "./network.ts";
 import { scheduler } from "./runtime/scheduler.ts";
 
@@ -74,32 +75,64 @@ export class Wiretap {
       uploads.clear();
       return ({ error }) => error || this.#sessions.delete(session.id.toHex());
     }
-    if (op === "chunkPut" || op === "chunkStored") {
-      const upload = { startedMs: scheduler.nowMs, isAcknowledged: false };
-      const chunk = decodeRequest(op, header).id.toHex();
-      uploads.set(chunk, upload);
-      return ({ error, header }) => {
-        // A receipt is from a node that is not the owner, and holds nothing yet.
-        if (!error)
-          upload.isAcknowledged = op === "chunkPut" ? decodeResponse(op, header).receipt.length === 0 : decodeResponse(op, header).isStored;
-        if (upload.isAcknowledged) this.#puts.set(chunk, (this.#puts.get(chunk) ?? 0) + 1);
-      };
+    if (op === "chunkPut") {
+      const acknowledge = this.#uploaded(session, [decodeRequest(op, header).id]);
+      // A receipt is from a node that is not the owner, and holds nothing yet.
+      return ({ error, header }) => error || acknowledge([decodeResponse(op, header).receipt.length === 0]);
     }
-    if (op !== "commit" && op !== "chunkRelease") return null;
-    const named = op === "commit" ? this.#committed(header) : decodeRequest(op, header).ids.map((id) => id.toHex());
-    // The node ends these holds at some moment between the request and its response.
-    const forget = (): void => {
-      for (const chunk of named) uploads.delete(chunk);
-    };
-    forget();
-    return forget;
+    if (op === "chunkStored") {
+      const acknowledge = this.#uploaded(session, [decodeRequest(op, header).id]);
+      return ({ error, header }) => error || acknowledge([decodeResponse(op, header).isStored]);
+    }
+    if (op === "chunkReceipts") {
+      const acknowledge = this.#uploaded(
+        session,
+        decodeRequest(op, header).receipts.map(({ id }) => id),
+      );
+      return ({ error, header }) => error || acknowledge(decodeResponse(op, header).areStored);
+    }
+    if (op === "chunkRelease") return endHolds(session, decodeRequest(op, header).ids);
+    return op === "commit" ? this.#commit(session, decodeRequest(op, header)) : null;
   }
 
-  #committed(header: Uint8Array): string[] {
-    const { ns, delta } = decodeRequest("commit", header);
-    const chunks = delta.puts.flatMap((put) => put.chunks.map((id) => id.toHex()));
-    for (const chunk of chunks) this.namespacesOf.set(chunk, (this.namespacesOf.get(chunk) ?? new Set()).add(ns));
-    for (const chunk of delta.isBuffered ? chunks : []) this.#batched.add(chunk);
-    return chunks;
+  /** @returns a function to call with the node's word on whether it holds each chunk */
+  #uploaded({ uploads }: Session, ids: readonly Uint8Array[]): (areHeld: readonly boolean[]) => void {
+    const begun = ids.map((id) => ({ chunk: id.toHex(), startedMs: scheduler.nowMs, isAcknowledged: false }));
+    for (const upload of begun) uploads.set(upload.chunk, upload);
+    return (areHeld) => {
+      for (const upload of begun.filter((_, i) => areHeld[i])) {
+        upload.isAcknowledged = true;
+        this.#puts.set(upload.chunk, (this.#puts.get(upload.chunk) ?? 0) + 1);
+      }
+    };
   }
+
+  #commit(session: Session, { ns, delta, receipts = [] }: RequestOf<"commit">): (response: Frame) => void {
+    const ids = delta.puts.flatMap(({ chunks }) => chunks);
+    for (const chunk of ids.map((id) => id.toHex())) {
+      this.namespacesOf.set(chunk, (this.namespacesOf.get(chunk) ?? new Set()).add(ns));
+      if (delta.isBuffered) this.#batched.add(chunk);
+    }
+    const acknowledge = this.#uploaded(
+      session,
+      receipts.map(({ id }) => id),
+    );
+    const forget = endHolds(session, ids);
+    return ({ error, header }) => {
+      const result = error || receipts.length === 0 ? null : decodeResponse("commit", header);
+      // The chunks of its receipts that it does not name stay held.
+      if (result?.ok === true && !result.replayed) acknowledge(receipts.map(() => true));
+      forget();
+    };
+  }
+}
+
+/** The node ends these holds at some moment between a request and its response. @returns the action for that response */
+function endHolds({ uploads }: Session, ids: readonly Uint8Array[]): () => void {
+  const named = ids.map((id) => id.toHex());
+  const forget = (): void => {
+    for (const chunk of named) uploads.delete(chunk);
+  };
+  forget();
+  return forget;
 }

@@ -18,7 +18,7 @@ import type { ClientConfig } from "../../config/mount-config.ts";
 import type { Credentials } from "../../crypto/credentials.ts";
 import { KeyRing, wipeMaterial } from "../../crypto/key-ring.ts";
 import { ContentStore } from "../../fs/content/content-store.ts";
-import { guardedTransfer } from "../../fs/shard/guarded-calls.ts";
+import { guardedContent, guardedGet } from "../../fs/shard/guarded-calls.ts";
 import { formatAddress } from "../../protocol/address.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { HELLO_NAMESPACES_MAX, SESSION_ID_BYTES } from "../../protocol/limits.ts";
@@ -29,6 +29,7 @@ import { namespaceOf } from "../../protocol/model/snapshots.ts";
 import type { AnyCalls } from "../../staging/any-calls.ts";
 import { StagingArea } from "../../staging/staging-area.ts";
 import type { StagingHooks } from "../../staging/staging-options.ts";
+import { ReceiptBatches } from "../../transfer/receipt-batches.ts";
 import { ServerList } from "../../transfer/server-list.ts";
 import { defaultWorkerCount, TransferPool } from "../../transfer/transfer-pool.ts";
 import { NodeClient } from "../../transport/rpc-client/node-client.ts";
@@ -244,12 +245,14 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     const workers = config.transferWorkers ?? defaultWorkerCount();
     const rdma = await chooseFabric(hello === null ? null : node, config, log);
     const exported = keys.export();
+    const receipts = new ReceiptBatches(node);
     const transfer = new TransferPool({
       arena: arena.memory,
+      lend: (bytes) => arena.lend(bytes),
       workers,
       node: { ...link, knownStore: node.knownStore, rdma },
       keys: exported,
-      present: async (id, receipt, timeoutMs) => (await node.call("chunkStored", { id, receipt }, { timeoutMs })).response.isStored,
+      present: (id, receipt, timeoutMs) => receipts.present({ id, receipt }, timeoutMs),
       onWarning: (message) => log.warn(message),
     });
     wipeMaterial(exported);
@@ -301,15 +304,10 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
       if (pool !== null) destroyWrappedKeys(pool.path);
       await transfer.close();
     });
-    const timed = keyedTransfer(transfer, node, keys, late);
-    const guarded = guardedTransfer(lifecycle, timed);
-    const store = new ContentStore(
-      arena,
-      { ...guarded, refOf: (blocks, namespace) => transfer.refOf(blocks, namespace) },
-      { caches: cacheMode !== "bypass", disk },
-    );
+    const timed = keyedTransfer(transfer, receipts, node, keys, late);
+    const store = new ContentStore(arena, guardedContent(lifecycle, timed), { caches: cacheMode !== "bypass", disk });
     // A wipe waits for the transfers of staging, so these must end even on a hard mount.
-    const { get } = guardedTransfer(lifecycle, timed, 1);
+    const get = guardedGet(lifecycle, timed.get, 1);
     const areImagesVerified = pool?.isOwn === false && incomingHandover?.alive?.areImagesVerified === true;
     const staging =
       pool === null || disk === null || !opened.policy.staging_enabled

@@ -19,7 +19,7 @@ import { openRoot } from "../../fs/inodes/open-namespace.ts";
 import { CrashJournal, journalBytes } from "../../fs/journal/journal.ts";
 import { MountLocks } from "../../fs/locks/mount-locks.ts";
 import { Tree } from "../../fs/names/tree.ts";
-import { GuardedCalls, guardedTransfer } from "../../fs/shard/guarded-calls.ts";
+import { GuardedCalls, guardedContent } from "../../fs/shard/guarded-calls.ts";
 import { ShardClient } from "../../fs/shard/shard-client.ts";
 import { Volume } from "../../fs/volume.ts";
 import { RequestWatch } from "../../mount/loop/request-watch.ts";
@@ -102,13 +102,12 @@ export async function openScratchMount(opened: DisposableStack, images: StagedIm
 function storeOn(node: MemoryNode, keys: KeyRing, lifecycle: Lifecycle): ContentStore {
   const arena = new BlockArena(ARENA_MIN_BYTES);
   const pipeline = new ChunkPipeline({ arena: arena.memory, keys, node, buffers: { large: 0, small: 1 } });
-  const transfer = guardedTransfer(lifecycle, {
-    put: async (cells, bytes, under, timeoutMs) => (await pipeline.put(cells, bytes, timeoutMs, under)).ref,
+  const transfer = guardedContent(lifecycle, {
+    upload: (cells, bytes, under, _target, timeoutMs) => pipeline.put(cells, bytes, timeoutMs, under),
+    present: () => Promise.resolve(false),
+    commitsReceipts: () => false,
     get: (ref, first, cells, timeoutMs) => pipeline.get(ref, first, cells, timeoutMs),
+    refOf: (blocks, namespace) => chunkRefOf(keys.forChunk({ namespace }), blocks),
   });
-  return new ContentStore(
-    arena,
-    { ...transfer, refOf: (blocks, namespace) => chunkRefOf(keys.forChunk({ namespace }), blocks) },
-    { caches: true },
-  );
+  return new ContentStore(arena, transfer, { caches: true });
 }

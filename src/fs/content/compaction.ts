@@ -2,6 +2,7 @@
  * Keeps a region's extents few enough for one record, by rewriting its fragmented parts as contiguous runs. It runs within a write-out,
  * before the delta is built, so readers always see the same bytes.
  */
+import { pushAll } from "../../arrays.ts";
 import { TransportError } from "../../protocol/errors.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
 import type { DirtyLayer } from "../inodes/file-content.ts";
@@ -115,7 +116,7 @@ async function rewrite(
   for (let from = 0; from < pieces.length; ) {
     const wants: BlockWant[] = [];
     let to = from;
-    for (; to < pieces.length && wants.length < BLOCKS_AT_ONCE; to++) wants.push(...blocksOf(pieces[to] as Extent<Source>));
+    for (; to < pieces.length && wants.length < BLOCKS_AT_ONCE; to++) pushAll(wants, blocksOf(pieces[to] as Extent<Source>));
     const pinned = await pinAll(store, wants);
     for (const piece of pieces.slice(from, to)) {
       const at = segment.length;
@@ -127,7 +128,7 @@ async function rewrite(
     from = to;
   }
   // Upload now: all windows of a region together may exceed L1.
-  await store.upload(segment);
+  await store.uploads.hold(segment);
 }
 
 /** A copy of an extent's bytes. */

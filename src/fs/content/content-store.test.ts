@@ -12,7 +12,14 @@ function storeOf(get: (first: number) => Promise<void>): { arena: BlockArena; st
   const put = () => {
     throw new Error("nothing is written here");
   };
-  return { arena, store: new ContentStore(arena, { put, refOf: put, get: (_ref, first) => get(first) }, { caches: true }) };
+  return {
+    arena,
+    store: new ContentStore(
+      arena,
+      { upload: put, present: put, commitsReceipts: put, refOf: put, get: (_ref, first) => get(first) },
+      { caches: true },
+    ),
+  };
 }
 
 test("a partly failed fetch releases every cell, including those that arrive later", async () => {

@@ -4,12 +4,13 @@
  *   file-reader.ts                       maps a read to extents, fetches missing blocks here, and reads ahead
  *   file-writer.ts                       copies a write into segments, bounds dirty data, and schedules write-outs
  *   write-out.ts                         uploads segments as chunks and commits their extents through the shard
+ *   segment-uploads.ts                   the states of an upload, until the tenant's owner holds its chunk
  *   compaction.ts, page-merge.ts         before a commit: defragment regions, and merge mapped pages
  *   space-credit.ts, reservations.ts     reserve space at the node for accepted writes and for fallocate
  *   file-shape.ts                        truncate, fallocate, SEEK_HOLE and copy_file_range
  *
  * A block comes from L1, else from L2, else from a node. A write stays in its segment until close, fsync, a timeout or memory pressure
- * starts a write-out. Once a segment is uploaded, its cells become cached blocks.
+ * starts a write-out. Once the owner holds a segment's chunk, its cells become cached blocks.
  */
 
 import { ReadStats } from "../../cache/control/read-stats.ts";
@@ -22,11 +23,12 @@ import { BLOCK_BYTES, CHUNK_MAX_BYTES, DEMAND_BLOCKS_MAX, MIB } from "../../prot
 import { digestOf } from "../../protocol/model/chunk-ids.ts";
 import { Segment } from "../inodes/segment.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
-import type { NamingTransfer } from "../shard/chunk-transfer.ts";
+import type { ContentTransfer } from "../shard/chunk-transfer.ts";
 import { toFsError } from "../shard/node-calls.ts";
 import { BlockFetches } from "./block-fetches.ts";
 import { PinnedBlocks } from "./pinned-blocks.ts";
 import { SegmentPacker } from "./segment-packer.ts";
+import { SegmentUploads } from "./segment-uploads.ts";
 
 /** A block that a read needs. */
 export interface BlockWant {
@@ -50,6 +52,8 @@ const AHEAD_BLOCKS_MAX = CHUNK_MAX_BYTES / BLOCK_BYTES;
 const UNSENT_MAX_BYTES = MIB;
 /** The same with more than this in flight: a recall waits for all uploads, and must finish before the lease expires. */
 const UNSENT_BEHIND_MAX_BYTES = 4 * MIB;
+/** Chunks of buffered records whose receipts wait for their batch. After a failover, a recall may wait for all to be uploaded again. */
+const UNPRESENTED_MAX_BYTES = 8 * MIB;
 
 /** In bypass mode and for O_DIRECT, unused read-ahead is kept for one to two times this long. */
 const UNREAD_MS = 1_000;
@@ -58,7 +62,7 @@ const DIRECT_PREFIX = "O_DIRECT ";
 
 export class ContentStore {
   readonly arena: BlockArena;
-  readonly #transfer: NamingTransfer;
+  readonly #transfer: ContentTransfer;
   /** L1 caches reads and writes (cache_mode other than bypass). */
   readonly caches: boolean;
   readonly #tiers: TieredReads;
@@ -68,9 +72,8 @@ export class ContentStore {
   readonly #fetching = new BlockFetches();
   #wipes = 0;
   #forgetTimer: ReturnType<typeof setTimeout> | null = null;
-  readonly #uploads = new Set<Promise<ChunkSource>>();
-  #uploadingBytes = 0;
-  /** Segments that buffered records reference and that are not uploaded yet, with their chunks (unsent-segment.ts). */
+  readonly uploads: SegmentUploads;
+  /** Segments that buffered records reference and that the owner does not hold yet, with their chunks (unsent-segment.ts). */
   readonly unsent = new Map<Segment, ChunkSource>();
   /** By digestOf: chunks that were stored under another id than a record had named beforehand. A rebase corrects such records. */
   readonly substitutes = new Map<string, ChunkSource>();
@@ -83,13 +86,17 @@ export class ContentStore {
   readonly dirtyCellsMax: number;
   readonly packer: SegmentPacker;
 
-  constructor(arena: BlockArena, transfer: NamingTransfer, options: { caches: boolean; disk?: DiskCache | null }) {
+  constructor(arena: BlockArena, transfer: ContentTransfer, options: { caches: boolean; disk?: DiskCache | null }) {
     this.arena = arena;
     this.#transfer = transfer;
     this.caches = options.caches;
     this.#tiers = new TieredReads(options.disk ?? null, (ref, first, cells) => transfer.get(ref, first, cells), this.reads);
     this.#ahead = new Uint8Array(arena.cellCount);
     this.packer = new SegmentPacker(arena, () => this.dirtyCells--);
+    this.uploads = new SegmentUploads(transfer, {
+      unpack: (segment) => this.#unpack(segment),
+      release: (segment) => this.release(segment),
+    });
     this.dirtyCellsMax = Math.floor(arena.cellCount / 2);
   }
 
@@ -100,8 +107,13 @@ export class ContentStore {
 
   /** Whether a record may reference this segment before its upload. False while another such upload awaits a retry. */
   maySendLater({ length }: Segment): boolean {
-    if (length > UNSENT_MAX_BYTES || this.#uploadingBytes + length > UNSENT_BEHIND_MAX_BYTES) return false;
-    return this.unsent.keys().every(({ upload }) => upload !== null);
+    if (length > UNSENT_MAX_BYTES || this.uploads.bytes + length > UNSENT_BEHIND_MAX_BYTES) return false;
+    return this.unsent.keys().every(({ upload, receipt }) => upload !== null || receipt !== null);
+  }
+
+  /** Whether a record may reference this receipted segment before the owner holds its chunk. */
+  mayPresentLater({ length }: Segment): boolean {
+    return length <= UNSENT_MAX_BYTES && this.unsent.keys().reduce((sum, other) => sum + other.length, length) <= UNPRESENTED_MAX_BYTES;
   }
 
   /** The reference that the segment gets if it is uploaded under the newest epoch. */
@@ -116,7 +128,7 @@ export class ContentStore {
     this.dirtyCells += blocks.length;
     try {
       for (const block of blocks) segment.append(block);
-      return (await this.upload(segment, epoch)).ref;
+      return (await this.uploads.hold(segment, epoch)).ref;
     } finally {
       this.release(segment);
     }
@@ -129,49 +141,9 @@ export class ContentStore {
     return false;
   }
 
-  /** Uploads a segment once. Its cells then belong to the cache. `epoch` defaults to the newest. */
-  upload(segment: Segment, epoch?: number): Promise<ChunkSource> {
-    if (segment.stored !== null) return Promise.resolve(segment.stored);
-    if (segment.upload === null) {
-      const upload = this.#upload(segment, epoch).finally(() => {
-        segment.upload = null;
-        this.#uploads.delete(upload);
-      });
-      segment.upload = upload;
-      this.#uploads.add(upload);
-    }
-    return segment.upload;
-  }
-
-  /** Segments that are being sent. */
-  get uploadCount(): number {
-    return this.#uploads.size;
-  }
-
-  /** Waits for the first running upload to finish, and throws if it fails. False if none is running. */
-  async uploadDone(): Promise<boolean> {
-    if (this.#uploads.size === 0) return false;
-    // A failure has already taken a full timeout, so a writer that waits for space must not wait for another upload.
-    await Promise.race(this.#uploads);
-    return true;
-  }
-
-  async #upload(segment: Segment, epoch?: number): Promise<ChunkSource> {
-    this.#uploadingBytes += segment.length;
-    try {
-      if (segment.isPacked) {
-        segment.addCells(await this.arena.take(1));
-        this.dirtyCells++;
-      }
-      const ref = await this.#transfer.put(segment.cells, segment.length, { namespace: segment.namespace, epoch });
-      segment.stored = chunkSource(ref);
-      this.release(segment);
-      return segment.stored;
-    } catch (error) {
-      throw toFsError(error, "sending a chunk");
-    } finally {
-      this.#uploadingBytes -= segment.length;
-    }
+  async #unpack(segment: Segment): Promise<void> {
+    segment.addCells(await this.arena.take(1));
+    this.dirtyCells++;
   }
 
   /** Counts a segment into which a write-out copies stored data. Returns whether the node has space for it and all other dirty data. */
@@ -290,7 +262,7 @@ export class ContentStore {
   /** Uploads the unsent chunks that a direct read needs. @throws FsError */
   async #sendUnsent(wants: readonly BlockWant[]): Promise<void> {
     for (const [segment, { key, ref }] of this.unsent)
-      if (wants.some(({ source }) => source.key === key)) await this.upload(segment, ref.epoch);
+      if (wants.some(({ source }) => source.key === key)) await this.uploads.hold(segment, ref.epoch);
   }
 
   /** Fetches blocks into pinned cells, and adds them to the cache if `publish` is set. The caller keeps its pins. */

@@ -360,7 +360,7 @@ export class FileWriter implements Owed {
       this.#wasWritten(inode, namespace, data.length);
       this.#store.packer.written(content.active.open);
       // The write-out retries a failed upload, and reports the error.
-      for (const segment of complete) this.#store.upload(segment).catch(() => undefined);
+      for (const segment of complete) this.#store.uploads.send(segment).catch(() => undefined);
       // Flush now: a stream fills the journal long before the batch times out, and would then stall in the middle of a chunk.
       if (complete.length > 0) namespace.shard.flush().catch(() => undefined);
     } finally {
@@ -432,10 +432,10 @@ export class FileWriter implements Owed {
 
   /** Uploads the oldest full segment, unless enough uploads are running. */
   #uploadEarly(content: FileContent): void {
-    if (this.#store.uploadCount >= EARLY_UPLOADS_MAX) return;
+    if (this.#store.uploads.count >= EARLY_UPLOADS_MAX) return;
     for (const segment of content.active.segments) {
       if (segment.spareBytes > 0 || !segment.isMutable) continue;
-      this.#store.upload(segment).catch(() => undefined);
+      this.#store.uploads.hold(segment).catch(() => undefined);
       return;
     }
   }
@@ -450,7 +450,7 @@ export class FileWriter implements Owed {
     const quotaBytes = this.#dirty.get(inode)?.quotaBytes ?? 0;
     this.#runningWriteOuts++;
     try {
-      await writeOutLocked(namespace, this.#store, inode, durable, this.#credit.isGuaranteed);
+      await writeOutLocked(namespace, this.#store, inode, durable, this.#credit);
     } catch (error) {
       // The writes can never be stored, and would hold journal and buffer space that other files need.
       if (inode.isWriteLost) this.discard(inode);
@@ -504,14 +504,8 @@ export class FileWriter implements Owed {
     shard?.journal?.discarded(inode.number);
     const sent: ChunkRef[] = [];
     for (const segment of inode.content.discardDirty()) {
-      // A running upload releases its own cells when it succeeds.
-      if (segment.upload !== null) {
-        segment.upload.then(
-          ({ ref }) => shard?.releaseChunks([ref]),
-          () => this.#store.release(segment),
-        );
-      } else if (segment.stored !== null) sent.push(segment.stored.ref);
-      else this.#store.release(segment);
+      if (segment.stored !== null) sent.push(segment.stored.ref);
+      else void this.#store.uploads.abandon(segment).then((ref) => ref === null || shard?.releaseChunks([ref]));
     }
     shard?.releaseChunks(sent);
     inode.pending = null;
@@ -550,7 +544,7 @@ export class FileWriter implements Owed {
   }
 
   async #writeOutLargest(): Promise<void> {
-    if (this.#store.packer.pack() || (await this.#store.uploadDone())) return;
+    if (this.#store.packer.pack() || (await this.#store.uploads.oneDone())) return;
     if (this.#dirty.size === 0) return await Bun.sleep(1);
     const files = [...this.#dirty].sort(([a], [b]) => b.content.dirtyBytes - a.content.dirtyBytes);
     const largest = files.slice(0, Math.ceil(files.length * RELIEF_PART));
@@ -559,8 +553,8 @@ export class FileWriter implements Owed {
 
   /** Every dirty cell is pinned, and none is left once all is stored. A leak would shrink the buffer until writers wait for ever. */
   #checkCounts(): void {
-    const { dirtyCells, arena, uploadCount, unsent } = this.#store;
-    const isIdle = this.#dirty.size + this.#runningWriteOuts + uploadCount + unsent.size === 0;
+    const { dirtyCells, arena, uploads, unsent } = this.#store;
+    const isIdle = this.#dirty.size + this.#runningWriteOuts + uploads.count + unsent.size === 0;
     if (dirtyCells < 0 || dirtyCells > arena.pinnedCount || (isIdle && (dirtyCells > 0 || this.#writes !== 0)))
       violated("dirty cells", { dirtyCells, pinnedCells: arena.pinnedCount, dirtyFiles: this.#dirty.size, writes: this.#writes });
   }

@@ -44,7 +44,7 @@ export async function mergePages(store: ContentStore, inode: Inode, frozen: Dirt
     const merged = await merge(store, overlap);
     if (merged === null) continue;
     // Uploaded at once: the dirty and the merged pages together may not fit into L1.
-    if (batchBytes + merged.bytes.length > CHUNK_MAX_BYTES) await store.upload(await addBatch());
+    if (batchBytes + merged.bytes.length > CHUNK_MAX_BYTES) await store.uploads.hold(await addBatch());
     batch.push(merged);
     batchBytes += merged.bytes.length;
   }

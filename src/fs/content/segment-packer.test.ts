@@ -9,11 +9,11 @@ const FILES = 20;
 function setUp() {
   const arena = new BlockArena(ARENA_MIN_BYTES);
   const sent: Buffer[] = [];
-  const put = async (cells: readonly number[], bytes: number) => {
+  const upload = async (cells: readonly number[], bytes: number) => {
     sent.push(Buffer.concat(cells.map((cell) => arena.bytes(cell))).subarray(0, bytes));
-    return { id: new Uint8Array(32), epoch: 1, bytes };
+    return { ref: { id: new Uint8Array(32), epoch: 1, bytes }, receipt: null };
   };
-  const store = new ContentStore(arena, { put } as never, { caches: false });
+  const store = new ContentStore(arena, { upload } as never, { caches: false });
   const write = (content: FileContent, offset: number, data: Uint8Array): void => {
     const cells = arena.tryTake(3) as number[];
     content.write(offset, data, cells, arena);
@@ -57,7 +57,7 @@ test("packed segments are read, overwritten, extended and sent like others, and 
       for (const read of [pieces, segment.blocks, [segment.copy(0, segment.length)]]) expect(Buffer.concat(read).equals(bytes)).toBe(true);
       arena.unpinAll(pinned);
       if (i % 2 === 0) store.release(segment);
-      else expect((await store.upload(segment)) && sent.at(-1)?.equals(bytes)).toBe(true);
+      else expect((await store.uploads.hold(segment)) && sent.at(-1)?.equals(bytes)).toBe(true);
     }
     expect([store.dirtyCells, arena.availableCount]).toEqual([0, arena.cellCount]);
     expect(Buffer.from(arena.memory).equals(Buffer.alloc(ARENA_MIN_BYTES))).toBe(true);

@@ -43,7 +43,7 @@ export function releaseSurplusPuts(
     if (segment.stored !== null) surplus.push(ref);
     // A release must not overtake its put.
     else
-      segment.upload?.then(
+      unsent?.send().then(
         () => release([ref]),
         () => undefined,
       );

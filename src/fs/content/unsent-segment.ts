@@ -1,4 +1,7 @@
-/** A segment that a record references before its upload, so that close() need not wait for the node's disk (../shard/write-behind.ts). */
+/**
+ * A segment that a record references before the owner holds its chunk (../shard/write-behind.ts). So close() need not wait for the node's
+ * disk, or for the owner's response to a receipt.
+ */
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { Segment } from "../inodes/segment.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
@@ -15,7 +18,7 @@ export class UnsentSegment implements UnsentChunk {
   constructor(store: ContentStore, segment: Segment) {
     this.#store = store;
     this.segment = segment;
-    this.ref = store.refOf(segment);
+    this.ref = segment.receipt?.source.ref ?? store.refOf(segment);
     this.source = chunkSource(this.ref);
   }
 
@@ -25,12 +28,14 @@ export class UnsentSegment implements UnsentChunk {
 
   buffered(): void {
     this.#store.unsent.set(this.segment, this.source);
+    // The receipts of a batch share one request.
+    if (this.segment.receipt !== null) return;
     // Its batch retries, and reports the error to its waiters.
     this.send().catch(() => undefined);
   }
 
   async send(): Promise<boolean> {
-    const { ref } = await this.#store.upload(this.segment, this.ref.epoch);
+    const { ref } = await this.#store.uploads.hold(this.segment, this.ref.epoch);
     return this.#store.isStoredAs(ref, [this.ref.id]);
   }
 

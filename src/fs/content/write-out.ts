@@ -13,7 +13,14 @@ import { Segment, type Source } from "../inodes/segment.ts";
 import { now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import { maxOffset, REGION_BYTES } from "../posix/offsets.ts";
-import { encodeRegion, type InlineSource, inlineBytes, type StoredMap, type StoredSource } from "../records/composition.ts";
+import {
+  type ChunkSource,
+  encodeRegion,
+  type InlineSource,
+  inlineBytes,
+  type StoredMap,
+  type StoredSource,
+} from "../records/composition.ts";
 import { type Extent, ExtentMap } from "../records/extent-map.ts";
 import { type InodeAttributes, nextGeneration, withGenerations } from "../records/inode-record.ts";
 import { isOnlyAppended } from "../recovery/only-appended.ts";
@@ -29,7 +36,8 @@ import { syncFile } from "./durability.ts";
 import { loadRegionList } from "./file-reader.ts";
 import { mergePages } from "./page-merge.ts";
 import { releaseSurplusPuts, type WrittenRegion } from "./surplus-puts.ts";
-import { UnsentSegment } from "./unsent-segment.ts";
+import type { UnsentSegment } from "./unsent-segment.ts";
+import { begunSegments, sendChunks, type UnheldChunks, type WriteOutCredit } from "./write-out-chunks.ts";
 
 /** A region holds at most this many bytes inline: an append of a few hundred bytes is then one small commit, and a small file one record. */
 export const INLINE_MAX_BYTES = 32 * 1024;
@@ -38,14 +46,14 @@ const REGIONS_PER_DELTA = 512;
 
 /**
  * Commits an inode's dirty bytes and pending attributes. With `durable`, resolves once they survive power loss. After a failure everything
- * stays dirty. The caller holds the inode's lock. `hasSpace`: the node has reserved space for the chunks.
+ * stays dirty. The caller holds the inode's lock.
  */
 export async function writeOutLocked(
   namespace: NamespaceCache,
   store: ContentStore,
   inode: Inode,
   durable: boolean,
-  hasSpace: boolean,
+  credit: WriteOutCredit,
 ): Promise<void> {
   if (inode.pending === null && (!inode.hasContent || inode.content.active.isEmpty)) {
     if (durable) await syncFile(namespace, inode);
@@ -59,7 +67,7 @@ export async function writeOutLocked(
   try {
     using retry = namespace.shard.queue.retrier();
     const committed = new Set<number>();
-    for (;;) {
+    for (let isRetry = false; ; isRetry = true) {
       // The attempt builds on this version, and is invalid if another mount's change arrives meanwhile.
       const basis = inode.version;
       requireBase(inode);
@@ -69,14 +77,13 @@ export async function writeOutLocked(
       const { changes } = content;
       layer = await prepare(namespace, store, inode, frozen, basis);
       if (layer !== null) {
-        const large = await largeSegments(store, inode, layer);
-        const maySendLater = hasSpace && !durable && regions.length === 1 && namespace.shard.buffers(inode.number);
-        const unsent = maySendLater ? toSendLater(store, large) : undefined;
-        if (unsent === undefined && large.length > 0) await Promise.all(large.map((segment) => store.upload(segment)));
+        const segments = await segmentsToSend(store, inode, layer);
+        const circumstances = { isBuffered: !durable && namespace.shard.buffers(inode.number), isRetry, credit };
+        const unheld = segments.length === 0 ? {} : await sendChunks(store, layer, segments, circumstances);
         // The extents can be dropped meanwhile without a new version, as by the wipe after a long outage.
         const isOnKnownExtents = content.changes === changes;
-        if (isOnKnownExtents && (await commitFrozen(namespace, inode, layer, { below, preparedOn: basis, durable, unsent, committed })))
-          break;
+        const attempt = { below, preparedOn: basis, durable, committed, ...unheld };
+        if (isOnKnownExtents && (await commitFrozen(namespace, store, inode, layer, attempt))) break;
       }
       await retry.afterConflict([inode]);
       await namespace.fetch(inode.number);
@@ -157,13 +164,8 @@ async function settle({ shard }: NamespaceCache, inode: Inode, durable: boolean)
   if (durable && (inode.committedSeq > shard.durableSeq || shard.hasBuffered)) await shard.sync();
 }
 
-/** Returns the only large segment, if its record may be buffered before its upload. */
-function toSendLater(store: ContentStore, [segment, ...others]: readonly Segment[]): UnsentSegment | undefined {
-  return segment?.isMutable === true && others.length === 0 && store.maySendLater(segment) ? new UnsentSegment(store, segment) : undefined;
-}
-
 /** The segments that must be uploaded. Apart from these, each region has at most INLINE_MAX_BYTES of unsent data. */
-async function largeSegments(store: ContentStore, inode: Inode, frozen: DirtyLayer): Promise<Segment[]> {
+async function segmentsToSend(store: ContentStore, inode: Inode, frozen: DirtyLayer): Promise<Segment[]> {
   const large = new Set<Segment>();
   for (const [region, map] of frozen.regions) {
     let pending = 0;
@@ -174,6 +176,7 @@ async function largeSegments(store: ContentStore, inode: Inode, frozen: DirtyLay
     if (pending <= INLINE_MAX_BYTES) await packInline(store, inode, frozen, region);
     for (const { source } of map.extents) if (source.kind === "segment" && source.stored === null) large.add(source);
   }
+  for (const segment of begunSegments(frozen)) large.add(segment);
   return [...large];
 }
 
@@ -198,13 +201,12 @@ async function packInline(store: ContentStore, inode: Inode, frozen: DirtyLayer,
   }
 }
 
-interface Attempt {
+interface Attempt extends UnheldChunks {
   /** The journal has the layer's writes below this position. */
   readonly below: number;
   /** The version of the inode that the layer was prepared on. */
   readonly preparedOn: number;
   readonly durable: boolean;
-  readonly unsent: UnsentSegment | undefined;
   /** Regions that earlier deltas have committed. A write-out of several deltas would never end under contention if it started over. */
   readonly committed: Set<number>;
 }
@@ -212,9 +214,10 @@ interface Attempt {
 /** Commits the frozen layer. Returns false on a conflict. */
 async function commitFrozen(
   namespace: NamespaceCache,
+  store: ContentStore,
   inode: Inode,
   frozen: DirtyLayer,
-  { below, preparedOn, durable, unsent, committed }: Attempt,
+  { below, preparedOn, durable, unsent, receipted = [], committed }: Attempt,
 ): Promise<boolean> {
   const { shard } = namespace;
   const { content } = inode;
@@ -248,6 +251,8 @@ async function commitFrozen(
       attributes.generation = generation;
       attributes.regionGenerations = withGenerations(attributes.regionGenerations, some.keys(), generation);
     }
+    // Only the first delta has any.
+    const receipts = receipted.flatMap(({ receipt }) => (receipt === null ? [] : { id: receipt.source.ref.id, receipt: receipt.receipt }));
     const result = await shard.commit({
       checks: [unchanged(inode)],
       puts: [...puts, inodePut(inode.number, attributes)],
@@ -260,9 +265,11 @@ async function commitFrozen(
       holdsChunks: true,
       isAppend: isOnlyAppended(frozen),
       unsent,
+      receipts: receipts.length > 0 ? receipts : undefined,
       written: { number: inode.number, hasAppends: frozen.appendFrom !== null, origin: () => ({ ...originOf(inode), attributes: stored }) },
     });
     if (!result.ok) return false;
+    for (const segment of receipted) store.uploads.accepted(segment);
     releaseSurplusPuts(regions, unsent, (refs) => shard.releaseChunks(refs));
     const followsKernel = inode.kernelGeneration === inode.stored.generation;
     basis = result.seq;
@@ -296,10 +303,15 @@ function patchOf(inode: Inode, { regions }: DirtyLayer, [put]: readonly PlainPut
   // A patch leaves the node's chunk references unchanged, so it must neither add nor drop a chunk.
   const isPatch =
     !stored.isEmpty &&
-    dirty.extents.every((extent) => chunkOf(extent) === null) &&
+    dirty.extents.every((extent) => uploadOf(extent) === null) &&
     ((dirty.extents[0]?.start ?? 0) >= stored.end || chunkCount(stored) === put.chunks.length);
   const plaintext = isPatch ? mergedPut(inode, region, new ExtentMap(), dirty, undefined, generation).put.plaintext : null;
   return { baseGeneration: inode.stored.generation, generation, plaintext };
+}
+
+/** The chunk that holds a piece, whether or not the owner has seen its receipt. */
+function uploadOf(extent: Extent<Source>): ChunkSource | null {
+  return chunkOf(extent) ?? (extent.source.kind === "segment" ? (extent.source.receipt?.source ?? null) : null);
 }
 
 function chunkCount(map: StoredMap): number {
@@ -359,7 +371,7 @@ function mergeRegion(
   dirty: DirtyMap,
   unsent: UnsentSegment | undefined,
 ): { after: StoredMap; inline: { data: Uint8Array }; used: number } {
-  const chunkFor = (extent: Extent<Source>) => (extent.source === unsent?.segment ? unsent.source : chunkOf(extent));
+  const chunkFor = (extent: Extent<Source>) => (extent.source === unsent?.segment ? unsent.source : uploadOf(extent));
   const after: StoredMap = new ExtentMap();
   let bytes = inlineBytes(before);
   for (const extent of dirty.extents) if (chunkFor(extent) === null) bytes += extent.end - extent.start;

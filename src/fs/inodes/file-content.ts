@@ -177,7 +177,8 @@ export class FileContent {
 
   /** Some dirty bytes are already uploaded, in chunks that no record references yet. */
   get hasSent(): boolean {
-    for (const layer of [this.#active, this.#frozen]) for (const { stored } of layer?.segments ?? []) if (stored !== null) return true;
+    for (const layer of [this.#active, this.#frozen])
+      for (const { stored, receipt } of layer?.segments ?? []) if (stored !== null || receipt !== null) return true;
     return false;
   }
 

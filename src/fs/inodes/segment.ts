@@ -2,6 +2,7 @@
  * A write buffer: a log of at most one chunk, filled in arrival order. A sequential writer fills it with one run, and a random writer's
  * small ranges are packed together. It is uploaded whole, as one chunk.
  */
+import { pushAll } from "../../arrays.ts";
 import type { BlockArena } from "../../cache/memory/block-arena.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
 import type { ChunkSource, StoredSource } from "../records/composition.ts";
@@ -14,6 +15,12 @@ interface PackedPlace {
   readonly cell: number;
   readonly bytes: Uint8Array;
   leave(): void;
+}
+
+/** A chunk server's receipt for a segment's chunk. */
+export interface SegmentReceipt {
+  readonly source: ChunkSource;
+  readonly receipt: Uint8Array;
 }
 
 export class Segment {
@@ -29,10 +36,12 @@ export class Segment {
   isOneRun = true;
   /** It is part of a long sequential write, which L1 does not keep. */
   isOfStream = false;
-  /** Set once it is uploaded. The cells then belong to the cache. */
+  /** Set from its upload to a chunk server until the owner holds the chunk: see content/segment-uploads.ts. */
+  receipt: SegmentReceipt | null = null;
+  /** Set once the owner holds its chunk. The cells then belong to the cache. */
   stored: ChunkSource | null = null;
   /** Set while it is being sent: its bytes must not change. */
-  upload: Promise<ChunkSource> | null = null;
+  upload: Promise<unknown> | null = null;
 
   constructor(arena: BlockArena, namespace: string) {
     this.namespace = namespace;
@@ -79,7 +88,7 @@ export class Segment {
 
   /** Its bytes may still be changed in place. */
   get isMutable(): boolean {
-    return this.stored === null && this.upload === null;
+    return this.stored === null && this.receipt === null && this.upload === null;
   }
 
   /** Cells that must be added before `bytes` more can be appended. */
@@ -89,7 +98,7 @@ export class Segment {
 
   /** Adds cells that the caller has allocated. */
   addCells(cells: readonly number[]): void {
-    this.#cells.push(...cells);
+    pushAll(this.#cells, cells);
     if (this.#packed === null) return;
     this.#arena.bytes(cells[0] as number).set(this.#packed.bytes);
     this.#leavePack();
@@ -153,6 +162,7 @@ export class Segment {
   /** Releases the cells: to the cache if `stored` and `cache` are set, otherwise to the free list. Returns their count. */
   releaseCells(cache: boolean): number {
     this.#leavePack();
+    this.receipt = null;
     const cells = this.#cells;
     this.#cells = [];
     cells.forEach((cell, block) => {

@@ -1,7 +1,7 @@
 /** The changes that the filesystem passes to a shard, and their results. */
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { FileId } from "../../crypto/file-id.ts";
-import type { Bump, Check, Counters } from "../../protocol/messages.ts";
+import type { Bump, Check, ChunkReceipt, Counters } from "../../protocol/messages.ts";
 import type { Offset } from "../posix/vfs.ts";
 import type { Origin } from "./origin.ts";
 
@@ -32,10 +32,10 @@ export interface BufferedEffect {
   readonly cutAt: Offset | null;
 }
 
-/** A chunk that must be uploaded before the change that references it. */
+/** A chunk that the owner must hold before it gets the change that references it. */
 export interface UnsentChunk {
   readonly ref: ChunkRef;
-  /** Its plaintext. Empty once it is uploaded, or its file's dirty bytes were discarded. */
+  /** Its plaintext. Empty once the owner holds it, or its file's dirty bytes were discarded. */
   readonly blocks: readonly Uint8Array[];
   /** The change was buffered: starts the upload. Readers find the chunk in memory until that completes. */
   buffered(): void;
@@ -76,6 +76,8 @@ export interface Change {
    */
   holdsChunks?: boolean;
   unsent?: UnsentChunk | undefined;
+  /** For chunks that the owner does not hold yet. Such a change is never buffered, and fails like a conflict if a receipt is refused. */
+  receipts?: readonly ChunkReceipt[] | undefined;
   /** It only adds O_APPEND writes at the end of a file, so a rebase may move them to a new end. */
   isAppend?: boolean;
   written?: WrittenFile;

@@ -5,7 +5,7 @@
  *   the node refuses before it looks at the id   as when the first copy has used up the quota. A probe asks for the id alone.
  *   the node has forgotten the session           the delta's checks fail because of its own first copy. Its ciphertext in a record proves that.
  */
-import { NodeError, TransportError } from "../../protocol/errors.ts";
+import { NodeError, TransportError, UnsupportedError } from "../../protocol/errors.ts";
 import { INO_MAX } from "../../protocol/limits.ts";
 import type { CommitResult, Delta, RequestOf } from "../../protocol/messages.ts";
 import { inodeKey, isRegionKey } from "../../protocol/model/record-keys.ts";
@@ -35,8 +35,10 @@ export async function commitWithOutcome(calls: Calls, watch: CommitWatch, reques
     response = await calls.call("commit", request);
     if (response.response.ok) return response;
   } catch (error) {
-    if (!(error instanceof NodeError)) throw error;
-    response = error;
+    // After a failover to an older node, the receipts must be presented on their own.
+    if (error instanceof UnsupportedError) response = new NodeError("missing_chunk", error.message);
+    else if (error instanceof NodeError) response = error;
+    else throw error;
   }
   // A batch is sent again by its caller, so earlier attempts are not seen here.
   const isResent = delta.isBuffered || watch.node.connections !== connections;

@@ -1,10 +1,10 @@
 /** Wraps a mount's requests to the node, and fails them at once after key destruction or a long outage. */
 import type { ChunkKeyName, ChunkRef } from "../../crypto/chunk-seal.ts";
 import { NodeError, TransportError } from "../../protocol/errors.ts";
-import type { OpName, RequestOf, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
+import type { ChunkReceipt, OpName, RequestOf, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
 import type { ClientRequestOp } from "../../transport/rpc-client/node-client-options.ts";
 import { FsError } from "../posix/errno.ts";
-import type { ChunkTransfer } from "./chunk-transfer.ts";
+import type { ChunkTransfer, ContentTransfer, UploadedChunk, UploadTarget } from "./chunk-transfer.ts";
 import { type CommitWatch, commitWithOutcome } from "./commit-outcome.ts";
 import type { NodeCalls, Outage } from "./node-calls.ts";
 
@@ -26,6 +26,7 @@ export const EXPIRED = new FsError("EIO", "the storage node has been unreachable
 const WAITS_FOR_NODE: ReadonlySet<OpName> = new Set<OpName>([
   "commit",
   "chunkPut",
+  "chunkReceipts",
   "sync",
   "inoGrant",
   "leaseRelease",
@@ -111,30 +112,57 @@ export interface TimedTransfer {
   get(ref: ChunkRef, first: number, cells: ArrayLike<number>, timeoutMs: number): ReturnType<ChunkTransfer["get"]>;
 }
 
-/** Guards chunk transfers likewise. One that times out is retried while the mount waits, for at most `attemptsMax` attempts. */
-export function guardedTransfer(state: ClientState, transfer: TimedTransfer, attemptsMax = Number.POSITIVE_INFINITY): ChunkTransfer {
-  const guarded = async <T>(op: OpName, ask: (timeoutMs: number) => Promise<T>): Promise<T> => {
-    let failure: unknown;
-    // Sum the timeouts instead of reading a clock, so that time spent frozen does not count.
-    for (let attempts = 0, waitedMs = 0; ; attempts++) {
-      const refusal = refusalOf(state, op);
-      if (refusal !== null) throw refusal;
-      const timeoutMs = state.wait.attemptMs(attempts, waitedMs);
-      if (timeoutMs === null || attempts >= attemptsMax) throw failure;
-      try {
-        return await ask(timeoutMs);
-      } catch (error) {
-        // Chunks use their own connections, which may learn of the revocation first.
-        if (error instanceof NodeError && error.code === "key_revoked") state.revoke();
-        if (state.isRevoked) throw REVOKED;
-        if (!(error instanceof TransportError && error.kind === "timeout")) throw error;
-        failure = error;
-        waitedMs += timeoutMs;
-      }
-    }
-  };
+/** Guards chunk transfers likewise. */
+export function guardedTransfer(state: ClientState, transfer: TimedTransfer): ChunkTransfer {
   return {
-    put: (cells, bytes, under) => guarded("chunkPut", (timeoutMs) => transfer.put(cells, bytes, under, timeoutMs)),
-    get: (ref, first, cells) => guarded("chunkGet", (timeoutMs) => transfer.get(ref, first, cells, timeoutMs)),
+    put: (cells, bytes, under) => guarded(state, "chunkPut", (timeoutMs) => transfer.put(cells, bytes, under, timeoutMs)),
+    get: guardedGet(state, transfer.get),
   };
+}
+
+/** ContentTransfer with a timeout for each request. */
+export interface TimedContentTransfer extends Pick<TimedTransfer, "get">, Pick<ContentTransfer, "commitsReceipts" | "refOf"> {
+  upload(cells: readonly number[], bytes: number, under: ChunkKeyName, target: UploadTarget, timeoutMs: number): Promise<UploadedChunk>;
+  present(receipt: ChunkReceipt, timeoutMs: number): Promise<boolean>;
+}
+
+export function guardedContent(state: ClientState, transfer: TimedContentTransfer): ContentTransfer {
+  return {
+    ...transfer,
+    upload: (cells, bytes, under, target) =>
+      guarded(state, "chunkPut", (timeoutMs) => transfer.upload(cells, bytes, under, target, timeoutMs)),
+    present: (receipt) => guarded(state, "chunkReceipts", (timeoutMs) => transfer.present(receipt, timeoutMs)),
+    get: guardedGet(state, transfer.get),
+  };
+}
+
+export function guardedGet(state: ClientState, get: TimedTransfer["get"], attemptsMax?: number): ChunkTransfer["get"] {
+  return (ref, first, cells) => guarded(state, "chunkGet", (timeoutMs) => get(ref, first, cells, timeoutMs), attemptsMax);
+}
+
+/** A request that times out is retried while the mount waits, for at most `attemptsMax` attempts. */
+async function guarded<T>(
+  state: ClientState,
+  op: OpName,
+  ask: (timeoutMs: number) => Promise<T>,
+  attemptsMax = Number.POSITIVE_INFINITY,
+): Promise<T> {
+  let failure: unknown;
+  // Sum the timeouts instead of reading a clock, so that time spent frozen does not count.
+  for (let attempts = 0, waitedMs = 0; ; attempts++) {
+    const refusal = refusalOf(state, op);
+    if (refusal !== null) throw refusal;
+    const timeoutMs = state.wait.attemptMs(attempts, waitedMs);
+    if (timeoutMs === null || attempts >= attemptsMax) throw failure;
+    try {
+      return await ask(timeoutMs);
+    } catch (error) {
+      // Chunks use their own connections, which may learn of the revocation first.
+      if (error instanceof NodeError && error.code === "key_revoked") state.revoke();
+      if (state.isRevoked) throw REVOKED;
+      if (!(error instanceof TransportError && error.kind === "timeout")) throw error;
+      failure = error;
+      waitedMs += timeoutMs;
+    }
+  }
 }

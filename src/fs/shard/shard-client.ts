@@ -99,7 +99,7 @@ export class ShardClient {
   bufferFor(host: WriteBehindHost, isEnabled: boolean): void {
     const sender: BatchSender = {
       toDelta: (change, id) => ({ ...this.#toDelta(change, id), isBuffered: true }),
-      send: (delta) => this.#send(delta, delta.checks, true),
+      send: (delta) => this.#send(delta, delta, true),
       forget: ({ id }) => void this.#inFlight.delete(id),
       watchSession: () => this.#calls.watchSession?.(),
     };
@@ -416,7 +416,7 @@ export class ShardClient {
     let isApplied = false;
     this.journal?.sent(change, delta.id);
     try {
-      const result = await this.#send(delta, change.checks);
+      const result = await this.#send(delta, change);
       isApplied = result.ok;
       if (result.ok) chained?.applied(result.seq);
       return result;
@@ -464,10 +464,17 @@ export class ShardClient {
   }
 
   /** `checks`: the originals of the delta's leading checks, for the result. */
-  async #send(delta: Delta, checks: readonly Check[], isBuffered = false): Promise<ChangeResult> {
+  async #send(
+    delta: Delta,
+    { checks, receipts }: { checks: readonly Check[]; receipts?: Change["receipts"] },
+    isBuffered = false,
+  ): Promise<ChangeResult> {
     const askedAt = this.#recalls.now;
     try {
-      const { response, durable } = await this.#commit(delta, isBuffered);
+      const { response, durable } = await this.#commit(
+        { ns: this.name, delta, ...(receipts === undefined ? {} : { receipts }) },
+        isBuffered,
+      );
       if (!response.ok) return refusal(response.failed, checks, delta);
       this.lastSeq = Math.max(this.lastSeq, response.seq);
       if (durable) this.durableSeq = Math.max(this.durableSeq, response.seq);
@@ -476,6 +483,8 @@ export class ShardClient {
       // The batch is too late: its chunks were garbage-collected, or another mount has filled a directory that it removes.
       if (isBuffered && (isRefusal(error, "missing_chunk") || isRefusal(error, "not_empty"))) return { ok: false, failed: [] };
       if (!isRefusal(error, "missing_chunk")) throw error;
+      // The caller presents the receipts on their own, and uploads the chunks of the refused ones again.
+      if (receipts !== undefined) return { ok: false, failed: [] };
       // The node verifies chunks before checks, so a conflict can appear as a missing chunk of the older state.
       const failed = await this.#outdated(delta.checks);
       if (failed.length === 0) throw error;
@@ -491,27 +500,28 @@ export class ShardClient {
     return named.filter(({ version }, i) => response.records[i]?.version !== version).map(({ index }) => index);
   }
 
-  async #commit(delta: Delta, isBuffered: boolean): Promise<{ response: ResponseOf<"commit">; durable: boolean }> {
+  async #commit(request: RequestOf<"commit">, isBuffered: boolean): Promise<{ response: ResponseOf<"commit">; durable: boolean }> {
     for (let tries = 0; ; tries++) {
       try {
-        return await this.#commitOnce(delta);
+        return await this.#commitOnce(request);
       } catch (error) {
         // It may have overtaken the declaration of the locks after a reconnect, which can lift the refusal.
         if (tries === 0 && isRefusal(error, "lock_lost")) continue;
         if (!isRefusal(error, "recalled")) throw error;
       }
-      await this.onRecalled(serializedInos(delta), isBuffered);
+      await this.onRecalled(serializedInos(request.delta), isBuffered);
     }
   }
 
   /** After a disk error on the node, a durable delta may or may not be applied. Resending it as non-durable settles that. */
-  async #commitOnce(delta: Delta): Promise<{ response: ResponseOf<"commit">; durable: boolean }> {
+  async #commitOnce(request: RequestOf<"commit">): Promise<{ response: ResponseOf<"commit">; durable: boolean }> {
+    const { delta } = request;
     const { durable } = delta;
     try {
-      return { ...(await this.#call("commit", { ns: this.name, delta })), durable };
+      return { ...(await this.#call("commit", request)), durable };
     } catch (error) {
       if (!durable || !isRefusal(error, "io")) throw error;
-      return { ...(await this.#call("commit", { ns: this.name, delta: { ...delta, durable: false } })), durable: false };
+      return { ...(await this.#call("commit", { ...request, delta: { ...delta, durable: false } })), durable: false };
     }
   }
 

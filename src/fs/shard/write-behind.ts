@@ -13,6 +13,7 @@
  * provisional, so the checks of a later batch that builds on it fail, and that batch is rebased too.
  */
 
+import { pushAll } from "../../arrays.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { COMMIT_TARGET_CHUNKS } from "../../protocol/limits.ts";
 import type { Check, Counters, Delta, NodeErrorCode } from "../../protocol/messages.ts";
@@ -251,7 +252,7 @@ export class WriteBehind {
     if (change.durable === true && this.isEmpty) return null;
     const { bytes, chunks } = weightOf(change);
     if (bytes > CHANGE_MAX_BYTES || chunks > (change.holdsChunks === true ? COMMIT_TARGET_CHUNKS : 0)) return null;
-    if (change.unsent?.blocks.length === 0) return null;
+    if (change.unsent?.blocks.length === 0 || change.receipts !== undefined) return null;
     const created = createdBy(change);
     const numbers = numbersOf(change);
     for (const number of numbers) if (!this.#exclusive.has(number) && !created.includes(number)) return null;
@@ -383,7 +384,7 @@ export class WriteBehind {
   adopt(batches: readonly Batch[], versions: ReadonlyMap<number, number>, merged: Iterable<readonly [number, number]>): void {
     for (const [provisional, seq] of versions) this.#versions.set(provisional, seq);
     for (const [from, to] of merged) this.#merged.set(from, to);
-    this.#adopted.push(...batches);
+    pushAll(this.#adopted, batches);
     void this.#run();
   }
 

@@ -105,9 +105,11 @@ const commit: Rule<"commit"> = (request, context) => {
   return requireOwnChunks(access, request).then(() => access.whenReady(() => writes(request, context)));
 };
 
-async function requireOwnChunks(access: GrantAccess, { ns, delta }: RequestOf<"commit">): Promise<void> {
+async function requireOwnChunks(access: GrantAccess, { ns, delta, receipts = [] }: RequestOf<"commit">): Promise<void> {
+  // The handler fails the commit unless it accepts every receipt, and the session then holds those chunks.
+  const presented = new Set(receipts.map(({ id }) => id.toHex()));
   for (const id of (await access.tenant.namespace(ns).shard.newChunks(delta.puts)).unreferenced) {
-    if (!(await access.reachesChunk(id)))
+    if (!presented.has(id.toHex()) && !(await access.reachesChunk(id)))
       throw new ScopeError("missing_chunk", `no chunk ${id.toHex()}; upload it before the delta that refers to it`);
   }
 }
@@ -185,6 +187,7 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   chunkPut: uploads,
   rdmaPut: uploads,
   chunkStored: uploads,
+  chunkReceipts: uploads,
   chunkRelease: always,
   rdmaOpen: always,
   rdmaProbe: always,

@@ -229,7 +229,7 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     response: fc.record({ records: few(fc.record({ key, record })), more: fc.boolean() }),
   },
   commit: {
-    request: fc.record({ ns, delta }),
+    request: fc.oneof(fc.record({ ns, delta }), fc.record({ ns, delta, receipts: few(fc.record({ id, receipt: bytes(33, 33) })) })),
     response: fc.oneof(
       fc.record({
         ok: fc.constant(true as const),
@@ -303,6 +303,10 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     response: fc.record({ granted: count, overQuota: fc.boolean(), isOwnDisk: fc.boolean() }),
   },
   chunkPut: { request: fc.record({ id }), response: fc.record({ existed: fc.boolean(), receipt: bytes(0, 33) }) },
+  chunkReceipts: {
+    request: fc.record({ receipts: few(fc.record({ id, receipt: bytes(33, 33) })) }),
+    response: fc.record({ areStored: few(fc.boolean()) }),
+  },
   chunkStored: { request: fc.record({ id, receipt: bytes(33, 33) }), response: fc.record({ isStored: fc.boolean() }) },
   chunkVerify: { request: fc.record({ id }), response: nothing },
   chunkRelease: { request: fc.record({ ids: few(id) }), response: nothing },

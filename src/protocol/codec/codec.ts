@@ -45,7 +45,16 @@ import {
   tuple,
 } from "./fields.ts";
 import { chunkPeerCodecs } from "./messages/chunk-peers.ts";
-import { chunkGetCodec, chunkPutCodec, chunkReleaseCodec, chunkStoredCodec, chunkVerifyCodec } from "./messages/chunks.ts";
+import {
+  chunkGetCodec,
+  chunkPutCodec,
+  chunkReceiptsCodec,
+  chunkReleaseCodec,
+  chunkStoredCodec,
+  chunkVerifyCodec,
+  decodeReceipts,
+  encodeReceipts,
+} from "./messages/chunks.ts";
 import { clientListCodec, introduceCodec } from "./messages/clients.ts";
 import { replicaCopyCodec, replicaKeysCodec } from "./messages/cluster.ts";
 import { decodeCommitResult, decodeDelta, encodeCommitResult, encodeDelta } from "./messages/commit.ts";
@@ -306,8 +315,11 @@ const codecs: { readonly [O in OpName]: OpCodec<RequestOf<O>, ResponseOf<O>> } =
     }),
   },
   commit: {
-    encodeRequest: (r) => [namespace(r.ns), encodeDelta(r.delta)],
-    decodeRequest: (f) => ({ ns: namespace(tuple(f, 2, "commit")[0]), delta: decodeDelta(f[1]) }),
+    encodeRequest: (r) => [namespace(r.ns), encodeDelta(r.delta), ...(r.receipts === undefined ? [] : [encodeReceipts(r.receipts)])],
+    decodeRequest: (f) =>
+      f.length === 3
+        ? { ns: namespace(f[0]), delta: decodeDelta(f[1]), receipts: decodeReceipts(f[2]) }
+        : { ns: namespace(tuple(f, 2, "commit")[0]), delta: decodeDelta(f[1]) },
     encodeResponse: encodeCommitResult,
     decodeResponse: decodeCommitResult,
   },
@@ -356,6 +368,7 @@ const codecs: { readonly [O in OpName]: OpCodec<RequestOf<O>, ResponseOf<O>> } =
   lockRecall: lockRecallCodec,
   chunkPut: chunkPutCodec,
   chunkStored: chunkStoredCodec,
+  chunkReceipts: chunkReceiptsCodec,
   chunkVerify: { ...chunkVerifyCodec, encodeResponse: noFields.encode, decodeResponse: noFields.decode },
   chunkRelease: { ...chunkReleaseCodec, encodeResponse: noFields.encode, decodeResponse: noFields.decode },
   chunkGet: chunkGetCodec,

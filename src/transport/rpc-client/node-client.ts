@@ -283,7 +283,8 @@ export class NodeClient {
 
   #send(pending: Pending): void {
     const link = this.#connector.link as NodeLink;
-    const missingFeature = this.#capabilities.missingFeature(pending.op, link.hello.terms);
+    const hasReceipts = pending.op === "commit" && (pending.request as RequestOf<"commit">).receipts !== undefined;
+    const missingFeature = this.#capabilities.missingFeature(hasReceipts ? "chunkReceipts" : pending.op, link.hello.terms);
     // Checked on each send: a request that is repeated after a reconnect may meet an older node.
     if (missingFeature !== null) {
       // Registered first, so that settling it also removes its abort listener.

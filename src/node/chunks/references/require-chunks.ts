@@ -20,6 +20,6 @@ export async function requireChunks(
   return found;
 }
 
-function missingChunk(id: Uint8Array): NodeError {
+export function missingChunk(id: Uint8Array): NodeError {
   return new NodeError("missing_chunk", `no chunk ${id.toHex()}; upload it before the delta that refers to it`);
 }

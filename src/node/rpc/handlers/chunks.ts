@@ -4,9 +4,20 @@ import { NodeError } from "../../../protocol/errors.ts";
 import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { chunkReply } from "./chunk-reply.ts";
+import { takeReceipt, takeReceipts } from "./receipts.ts";
 import { DONE, then } from "./replies.ts";
 
-type ChunkOp = "chunkPut" | "chunkStored" | "chunkRelease" | "chunkGet" | "chunkVerify" | "rdmaOpen" | "rdmaProbe" | "rdmaPut" | "rdmaGet";
+type ChunkOp =
+  | "chunkPut"
+  | "chunkStored"
+  | "chunkReceipts"
+  | "chunkRelease"
+  | "chunkGet"
+  | "chunkVerify"
+  | "rdmaOpen"
+  | "rdmaProbe"
+  | "rdmaPut"
+  | "rdmaGet";
 
 export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, ChunkOp> {
   const { services } = connection;
@@ -15,13 +26,8 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
       const { existed } = await putChunk(connection, id, body);
       return { response: { existed, receipt: new Uint8Array(0) } };
     },
-    chunkStored: async ({ id, receipt }) => {
-      const stored = services.receipts.check(connection.tenant.name, id, receipt);
-      if (stored === null) return { response: { isStored: false } };
-      const access = connection.greeted?.access ?? null;
-      const bound = access === null ? undefined : await access.space();
-      return { response: { isStored: await connection.tenant.takeChunk(connection.sessionId, id, stored, bound) } };
-    },
+    chunkStored: async (receipt) => ({ response: { isStored: await takeReceipt(connection, receipt) } }),
+    chunkReceipts: async ({ receipts }) => ({ response: { areStored: await takeReceipts(connection, receipts) } }),
     chunkRelease: ({ ids }) => {
       connection.tenant.holds.settle(connection.sessionId, ids);
       return DONE;

@@ -6,6 +6,7 @@ import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts
 import { isNoSpace } from "../../datadir/disk-reserve.ts";
 import type { Shard } from "../../metadata/engine.ts";
 import type { ConnectionState } from "../connection-state.ts";
+import { withReceipts } from "./receipts.ts";
 import { DONE } from "./replies.ts";
 
 type WriteOp = "inoGrant" | "credit" | "namespaceCredit" | "commit" | "sync" | "queueJoin" | "queueLeave" | "leaseRelease";
@@ -26,7 +27,7 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
       await tenant.space.credits.before(session.id);
       return { response: await tenant.quotas.credit(tenant.namespace(ns), session, bytes, needed) };
     },
-    commit: async ({ ns, delta }) => {
+    commit: async ({ ns, delta, receipts }) => {
       const session = connection.session;
       const tenant = connection.tenant;
       const hasNamespaceCredit = connection.features.includes("namespace-quota");
@@ -34,7 +35,8 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
       const namespace = tenant.namespace(ns);
       const commit = async (): Promise<CommitResult> => {
         services.sessions.uses(session, ns, delta.wantsExclusive);
-        return await tenant.commit(namespace, by, delta);
+        if (receipts === undefined) return await tenant.commit(namespace, by, delta);
+        return await withReceipts(connection, receipts, () => tenant.commit(namespace, by, delta));
       };
       try {
         if (!services.reserve.isInUse) return { response: await commit() };

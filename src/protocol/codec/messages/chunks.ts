@@ -1,7 +1,7 @@
 /** Codecs for chunk transfers over TLS. The chunk itself is the frame's body. */
 
-import { CHUNK_RELEASE_MAX, RECEIPT_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../limits.ts";
-import type { RequestOf, ResponseOf } from "../../messages.ts";
+import { CHUNK_RELEASE_MAX, RECEIPT_BYTES, RECEIPTS_MAX, SEALED_CHUNK_MAX_BYTES } from "../../limits.ts";
+import type { ChunkReceipt, RequestOf, ResponseOf } from "../../messages.ts";
 import { bytes, chunkId, each, flag, integer, items, tuple } from "../fields.ts";
 
 export const chunkPutCodec = {
@@ -27,6 +27,25 @@ export const chunkStoredCodec = {
   }),
   encodeResponse: (a: ResponseOf<"chunkStored">): unknown[] => [flag(a.isStored, "isStored")],
   decodeResponse: (f: unknown[]): ResponseOf<"chunkStored"> => ({ isStored: flag(tuple(f, 1, "chunkStored response")[0], "isStored") }),
+};
+
+export function encodeReceipts(receipts: readonly ChunkReceipt[]): unknown[] {
+  return each(items(receipts, RECEIPTS_MAX, "receipts"), chunkStoredCodec.encodeRequest);
+}
+
+export function decodeReceipts(input: unknown): ChunkReceipt[] {
+  return each(items(input, RECEIPTS_MAX, "receipts"), (one) => chunkStoredCodec.decodeRequest(tuple(one, 2, "receipt")));
+}
+
+function storedFlags(input: unknown): boolean[] {
+  return each(items(input, RECEIPTS_MAX, "areStored"), (isStored) => flag(isStored, "isStored"));
+}
+
+export const chunkReceiptsCodec = {
+  encodeRequest: (r: RequestOf<"chunkReceipts">): unknown[] => [encodeReceipts(r.receipts)],
+  decodeRequest: (f: unknown[]): RequestOf<"chunkReceipts"> => ({ receipts: decodeReceipts(tuple(f, 1, "chunkReceipts")[0]) }),
+  encodeResponse: (a: ResponseOf<"chunkReceipts">): unknown[] => [storedFlags(a.areStored)],
+  decodeResponse: (f: unknown[]): ResponseOf<"chunkReceipts"> => ({ areStored: storedFlags(tuple(f, 1, "chunkReceipts response")[0]) }),
 };
 
 export const chunkReleaseCodec = {

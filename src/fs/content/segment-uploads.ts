@@ -1,0 +1,134 @@
+/**
+ * Uploads segments as chunks. A segment goes through these states:
+ *
+ *   dirty      only in its cells
+ *   receipted  a chunk server has stored it, and has returned a receipt. A sweep may still delete the chunk, so the segment keeps its cells
+ *   stored     the tenant's owner holds the chunk for the session, or a record references it. The cells belong to the cache
+ *
+ * An upload to the owner skips the second state. A receipt reaches the owner in a commit (write-out-chunks.ts), or through hold().
+ */
+import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { Segment, SegmentReceipt } from "../inodes/segment.ts";
+import { type ChunkSource, chunkSource } from "../records/composition.ts";
+import type { ContentTransfer, UploadTarget } from "../shard/chunk-transfer.ts";
+import { toFsError } from "../shard/node-calls.ts";
+
+/** The memory of segments (content-store.ts). */
+export interface SegmentCells {
+  /** Gives a packed segment a cell of its own. */
+  unpack(segment: Segment): Promise<void>;
+  release(segment: Segment): void;
+}
+
+export class SegmentUploads {
+  readonly #transfer: ContentTransfer;
+  readonly #cells: SegmentCells;
+  readonly #running = new Set<Promise<unknown>>();
+  #bytes = 0;
+
+  constructor(transfer: ContentTransfer, cells: SegmentCells) {
+    this.#transfer = transfer;
+    this.#cells = cells;
+  }
+
+  /** Running calls of send() and hold(). */
+  get count(): number {
+    return this.#running.size;
+  }
+
+  /** The bytes that are being sent. */
+  get bytes(): number {
+    return this.#bytes;
+  }
+
+  /** The owner takes receipts in a commit. */
+  get commitsReceipts(): boolean {
+    return this.#transfer.commitsReceipts();
+  }
+
+  /** Uploads a segment once. It is then receipted or stored. @throws FsError */
+  send(segment: Segment): Promise<unknown> {
+    if (segment.upload !== null) return segment.upload;
+    return segment.isMutable ? this.#run(segment, this.#put(segment, undefined, "any")) : Promise.resolve();
+  }
+
+  /** Resolves when the segment is stored. The receipts of calls in one tick share a request. `epoch` defaults to the newest. @throws FsError */
+  hold(segment: Segment, epoch?: number): Promise<ChunkSource> {
+    return segment.stored === null ? this.#run(segment, this.#hold(segment, epoch)) : Promise.resolve(segment.stored);
+  }
+
+  /** The owner has accepted the segment's receipt. */
+  accepted(segment: Segment): void {
+    // It is null if the file's writes were discarded meanwhile.
+    if (segment.receipt === null) return;
+    segment.stored = segment.receipt.source;
+    this.#cells.release(segment);
+  }
+
+  /**
+   * Releases a segment that no record will reference, once no transfer uses its cells. A receipt is still presented: only a sweep would find
+   * a chunk of which the owner has never heard.
+   * @returns its chunk, if the session holds that
+   */
+  async abandon(segment: Segment): Promise<ChunkRef | null> {
+    while (segment.upload !== null) await segment.upload.catch(() => undefined);
+    const { stored, receipt } = segment;
+    this.#cells.release(segment);
+    if (receipt === null) return stored?.ref ?? null;
+    return (await this.#present(receipt).catch(() => false)) ? receipt.source.ref : null;
+  }
+
+  /** Waits for the first running upload to finish, and throws if it fails. False if none is running. */
+  async oneDone(): Promise<boolean> {
+    if (this.#running.size === 0) return false;
+    // A failure has already taken a full timeout, so a writer that waits for space must not wait for another upload.
+    await Promise.race(this.#running);
+    return true;
+  }
+
+  #run<T>(segment: Segment, work: Promise<T>): Promise<T> {
+    const upload: Promise<T> = work.finally(() => {
+      if (segment.upload === upload) segment.upload = null;
+      this.#running.delete(upload);
+    });
+    segment.upload = upload;
+    this.#running.add(upload);
+    return upload;
+  }
+
+  async #hold(segment: Segment, epoch: number | undefined): Promise<ChunkSource> {
+    if (segment.upload !== null) await segment.upload;
+    else if (segment.receipt === null) await this.#put(segment, epoch, "any");
+    if (segment.receipt !== null) {
+      if (await this.#present(segment.receipt)) this.accepted(segment);
+      else await this.#put(segment, epoch, "owner");
+    }
+    if (segment.stored === null) throw new Error("an upload to the owner has returned a receipt");
+    return segment.stored;
+  }
+
+  async #present({ source, receipt }: SegmentReceipt): Promise<boolean> {
+    try {
+      return await this.#transfer.present({ id: source.ref.id, receipt });
+    } catch (error) {
+      throw toFsError(error, "sending a chunk");
+    }
+  }
+
+  async #put(segment: Segment, epoch: number | undefined, target: UploadTarget): Promise<void> {
+    this.#bytes += segment.length;
+    segment.receipt = null;
+    try {
+      if (segment.isPacked) await this.#cells.unpack(segment);
+      const { ref, receipt } = await this.#transfer.upload(segment.cells, segment.length, { namespace: segment.namespace, epoch }, target);
+      if (receipt === null) {
+        segment.stored = chunkSource(ref);
+        this.#cells.release(segment);
+      } else segment.receipt = { source: chunkSource(ref), receipt };
+    } catch (error) {
+      throw toFsError(error, "sending a chunk");
+    } finally {
+      this.#bytes -= segment.length;
+    }
+  }
+}
