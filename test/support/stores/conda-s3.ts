@@ -6,7 +6,7 @@ import { until } from "../deadline.ts";
 import { freePort, freePorts } from "../free-port.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
 import { runOk } from "../run.ts";
-import { createBucket, type S3Server } from "./s3-buckets.ts";
+import { bucketClient, createBucket, type S3Server } from "./s3-buckets.ts";
 
 const INSTALL_TIMEOUT_MS = 900_000;
 /** Each server starts with this bucket. */
@@ -33,6 +33,8 @@ async function serving(child: Bun.Subprocess, port: number): Promise<S3Server> {
   });
   const server = { endpoint: `http://127.0.0.1:${port}`, environment };
   await until(async () => (await codeOf(createBucket(server, BUCKET))) === "done", "the S3 server to start");
+  // SeaweedFS takes seconds for its first object, and a request that times out may be executed twice.
+  await bucketClient(server, BUCKET).send({ method: "PUT", key: "ready", body: new Uint8Array(1) });
   return server;
 }
 

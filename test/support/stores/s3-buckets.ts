@@ -1,9 +1,14 @@
 /** Tests of bucket features that every S3 server must pass: a missing bucket, versioning, long listings. */
 import { describe, expect, test } from "bun:test";
+import { randomBytes } from "node:crypto";
+import { ObjectChunkStores } from "../../../src/node/chunks/objects/object-chunk-stores.ts";
 import { S3Client } from "../../../src/node/chunks/s3/s3-client.ts";
 import { S3Credentials } from "../../../src/node/chunks/s3/s3-credentials.ts";
 import { listObjects } from "../../../src/node/chunks/s3/s3-list.ts";
 import { S3Objects } from "../../../src/node/chunks/s3/s3-objects.ts";
+import { S3Place } from "../../../src/node/chunks/s3/s3-place.ts";
+import { codeOf } from "../../../src/node/chunks/testing/conformance.ts";
+import { MIB } from "../../../src/protocol/limits.ts";
 
 export interface S3Server {
   readonly endpoint: string;
@@ -11,6 +16,7 @@ export interface S3Server {
 }
 
 const NAME = "ab".repeat(32);
+const VERSIONING = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
 const NO_TRAILER = new Uint8Array(0);
 
 export function bucketClient({ endpoint, environment }: S3Server, bucket: string): S3Client {
@@ -33,7 +39,7 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
 
     test("touching a chunk in a versioned bucket leaves one version", async () => {
       const client = await createBucket(server(), "versioned.with.dots");
-      const body = Buffer.from("<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>");
+      const body = Buffer.from(VERSIONING);
       await client.send({ method: "PUT", key: "", query: { versioning: "" }, body });
       const objects = new S3Objects(client, "versioned.with.dots", "t/");
       await objects.put(NAME, Buffer.from("content"), NO_TRAILER);
@@ -49,7 +55,7 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
 
     test("one request deletes several objects, and a versioned bucket keeps their versions", async () => {
       const client = await createBucket(server(), "batches");
-      const body = Buffer.from("<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>");
+      const body = Buffer.from(VERSIONING);
       await client.send({ method: "PUT", key: "", query: { versioning: "" }, body });
       const objects = new S3Objects(client, "batches", "t/");
       const names = [NAME, `${NAME}-1`];
@@ -58,6 +64,43 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
       expect((await objects.list(0xab)).objects).toEqual([]);
       const versions = Buffer.from((await client.send({ method: "GET", key: "", query: { versions: "" } })).bytes).toString();
       expect([versions.match(/<Version>/g)?.length, versions.match(/<DeleteMarker>/g)?.length]).toEqual([2, 2]);
+    });
+
+    test("[GRANT-6] in a bucket with Object Lock, a chunk is stored once, touched, deleted and stored again", async () => {
+      const client = bucketClient(server(), "locked");
+      await client.send({ method: "PUT", key: "", headers: { "x-amz-bucket-object-lock-enabled": "true" } });
+      const retention = "<Rule><DefaultRetention><Mode>GOVERNANCE</Mode><Days>1</Days></DefaultRetention></Rule>";
+      const body = Buffer.from(
+        `<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>${retention}</ObjectLockConfiguration>`,
+      );
+      const headers = { "content-md5": Bun.MD5.hash(body, "base64") };
+      await client.send({ method: "PUT", key: "", query: { "object-lock": "" }, headers, body });
+      const place = new S3Place(client, "locked", "");
+      const [id, content] = [Uint8Array.fromHex(NAME), randomBytes(MIB)];
+      // Each by a node that has not seen the chunk. A store may refuse these uploads before it has read them.
+      const put = (bytes: Uint8Array) => new ObjectChunkStores(place, null).of("t").put(id, bytes);
+      for (let round = 0; round < 2; round++) {
+        expect([await put(content), await put(content)]).toEqual([{ existed: false }, { existed: true }]);
+        expect(await codeOf(put(randomBytes(MIB)))).toBe("exists");
+        const objects = place.objects("t");
+        expect([(await objects.stat(NAME)) !== null, await objects.touch(NAME)]).toEqual([true, true]);
+        expect(content.equals((await objects.get(NAME, 0, MIB))?.bytes ?? NO_TRAILER)).toBeTrue();
+        await objects.delete(NAME);
+        expect(await objects.stat(NAME)).toBeNull();
+      }
+    });
+
+    test("[GRANT-6] once a bucket has versions, a node no longer relies on an earlier proof of conditional writes", async () => {
+      const client = await createBucket(server(), "versioned-later");
+      const store = () => new ObjectChunkStores(place, null).of("t");
+      const place = new S3Place(client, "versioned-later", "");
+      expect(await store().hasExclusiveCreate()).toBeTrue();
+      await client.send({ method: "PUT", key: "", query: { versioning: "" }, body: Buffer.from(VERSIONING) });
+      const id = Uint8Array.fromHex(NAME);
+      expect([await codeOf(store().put(id, randomBytes(100))), await codeOf(store().put(id, randomBytes(100)))]).toEqual([
+        "done",
+        "exists",
+      ]);
     });
 
     test("a listing that is long enough to be compressed is complete", async () => {

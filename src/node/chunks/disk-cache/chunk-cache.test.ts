@@ -4,7 +4,7 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFile
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { DeadlineError } from "../../../../test/support/deadline.ts";
-import { MIB, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_HEADER_BYTES, MIB, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
 import { takeBuffer } from "../../../transport/buffer-pool.ts";
 import { ObjectChunkStore } from "../objects/object-chunk-store.ts";
 import { UNKNOWN_SPACE } from "../objects/object-place.ts";
@@ -67,6 +67,41 @@ test("a chunk is fetched once for repeated and concurrent reads, also across a r
   await restarted.delete(chunkId(1), () => false);
   expect(files(path)).toEqual([]);
   again.close();
+});
+
+const BLOCK = [CHUNK_HEADER_BYTES, BLOCK_BYTES];
+const LATER_BLOCK = [70_000, 30_000];
+const eightOf = (read: number[]) => new Array<number[]>(8).fill(read);
+
+test.each([
+  ["a small chunk is cached at its first read", 110_000, [[BLOCK]], [110_008], true],
+  ["a small chunk is cached at its first read, also from its middle", 110_000, [[LATER_BLOCK]], [30_000, 110_008], true],
+  ["readers of a small chunk share one fetch", 110_000, [[BLOCK, LATER_BLOCK, [0, MIB]]], [110_008], true],
+  ["readers of one range of a large chunk share one fetch", MIB, [eightOf(LATER_BLOCK)], [30_000], false],
+  ["sequential readers fetch each byte once", MIB, [eightOf(BLOCK), eightOf([500_000, BLOCK_BYTES])], [262_248, 786_336], true],
+])("%s", async (_, bytes, rounds, fetchedBytes, isCached) => {
+  const [path, objects, body] = [newDirectory(), new MemoryObjects(), content(1, bytes)];
+  const cache = new NodeCache([path], 100 * MIB);
+  const store = storeOn(objects, cache);
+  await store.put(chunkId(1), body);
+  const gets = spyOn(objects, "get");
+  const read = async ([offset, length]: number[]) =>
+    expect(Buffer.compare((await store.get(chunkId(1), offset, length)).bytes, body.subarray(offset, offset + length))).toBe(0);
+  for (const reads of rounds) await Promise.all(reads.map(read));
+  await kept(path, isCached ? [1] : []);
+  if (isCached) await read([0, bytes]);
+  expect(await Promise.all(gets.mock.results.map(async ({ value }) => (await value).bytes.length))).toEqual(fetchedBytes);
+  cache.close();
+});
+
+test("a start of a chunk that was corrupted in transit is not cached, and the next read fetches it again", async () => {
+  const [objects, cache] = [new MemoryObjects(), new NodeCache([newDirectory()], 100 * MIB)];
+  const store = storeOn(objects, cache);
+  await store.put(chunkId(1), content(1));
+  spyOn(objects, "get").mockResolvedValueOnce({ bytes: new Uint8Array(262_248), totalBytes: MIB + 8 });
+  await store.get(chunkId(1), 0, BLOCK_BYTES);
+  await expectWhole(store, 1);
+  cache.close();
 });
 
 test("a burst of chunks is cached, though the disk takes them a few at a time", async () => {

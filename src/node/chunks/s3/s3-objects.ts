@@ -17,7 +17,7 @@ import { storedCrc } from "../trailer.ts";
 import type { S3Client, S3Request, S3Response } from "./s3-client.ts";
 import { deletedKeys, deleteRequest } from "./s3-delete.ts";
 import { listPage } from "./s3-list.ts";
-import { ALREADY_THERE, IF_ABSENT, type S3Put, S3Uploads } from "./s3-uploads.ts";
+import { ALREADY_THERE, IF_ABSENT, type S3Put, S3Uploads, versionOf } from "./s3-uploads.ts";
 import { parseXml } from "./s3-xml.ts";
 
 /** An abandoned request may wait in a proxy or the store's queue for this long, and still execute. */
@@ -209,10 +209,4 @@ export class S3Objects implements ObjectDirectory {
     });
     return { objects, cursor: page.token };
   }
-}
-
-/** null: the object has no version of its own. "null" is the id that such objects share, so a deletion of it could hit a later one. */
-function versionOf(headers: Headers): string | null {
-  const id = headers.get("x-amz-version-id");
-  return id === "null" || id === "" ? null : id;
 }

@@ -14,8 +14,7 @@ import { CHECKSUM_MISMATCH_CODES, isTransient, mayLackChecksum, S3RefusedError }
 
 /** Below the prefix. No tenant's name begins with an underscore. */
 const CHECKSUM_PROBE = "_probe-checksum";
-/** It stays, so that a later probe is one request and adds no version. */
-const CONDITION_PROBE = "_probe-condition";
+const CONDITION_PROBE = "_probe-condition-";
 const PROBE_BODY = new TextEncoder().encode("kiseki");
 /** A finding that can change, with the bucket's settings or the credentials, is checked again after this time. */
 const FINDING_MS = 600_000;
@@ -56,6 +55,10 @@ class Finding {
     );
     return this.#support;
   }
+
+  forget(): void {
+    this.#support = null;
+  }
 }
 
 export class S3Uploads {
@@ -64,6 +67,8 @@ export class S3Uploads {
   readonly #checksums = new Finding(() => this.#probeChecksums(), "rejected");
   readonly #conditions = new Finding(() => this.#probeConditions(), "checked");
   #needsMd5 = false;
+  /** As the last probe of conditions found the bucket. */
+  #isVersioned: boolean | null = null;
 
   /** `prefix` ends with a slash, unless it is empty. */
   constructor(client: S3Client, prefix: string) {
@@ -78,6 +83,16 @@ export class S3Uploads {
 
   /** Uploads `body`, or without one copies an object. `crc`: the CRC32 of the body, if known. @throws NodeError */
   async put(request: S3Put, crc?: number): Promise<S3Response> {
+    const response = await this.#send(request, crc);
+    // radosgw ignores If-None-Match once a bucket has versions.
+    if (this.#isVersioned === false && versionOf(response.headers) !== null) {
+      this.#isVersioned = true;
+      this.#conditions.forget();
+    }
+    return response;
+  }
+
+  async #send(request: S3Put, crc?: number): Promise<S3Response> {
     const { body } = request;
     if (body !== undefined) {
       const support = await this.#checksums.get();
@@ -98,14 +113,15 @@ export class S3Uploads {
     const key = this.#prefix + CHECKSUM_PROBE;
     const isStored = async (crc: number): Promise<boolean> => {
       const request = withCrc({ key, body: PROBE_BODY }, crc, true);
-      return (await this.#client.send({ ...request, expectedCodes: CHECKSUM_MISMATCH_CODES })).status < 300;
+      const response = await this.#client.send({ ...request, expectedCodes: CHECKSUM_MISMATCH_CODES });
+      if (response.status >= 300) return false;
+      await this.#remove(key, [response]);
+      return true;
     };
     const crc = Bun.hash.crc32(PROBE_BODY);
     try {
-      const support = (await isStored(~crc >>> 0)) ? "ignored" : (await isStored(crc)) ? "checked" : "rejected";
-      // Nothing depends on it, and a backup's credentials need not allow it.
-      await this.#client.send({ method: "DELETE", key, expected: [404] }).catch(() => undefined);
-      return support;
+      if (await isStored(~crc >>> 0)) return "ignored";
+      return (await isStored(crc)) ? "checked" : "rejected";
     } catch (error) {
       // If the cause is not the header, the upload reports it.
       if (error instanceof S3RefusedError && !isTransient(error.refusal)) return "rejected";
@@ -113,16 +129,36 @@ export class S3Uploads {
     }
   }
 
+  /** With a new object, because an older one may date from before the bucket had versions. */
   async #probeConditions(): Promise<Support> {
-    const request = { key: this.#prefix + CONDITION_PROBE, body: PROBE_BODY, headers: IF_ABSENT };
-    // The first may create the object.
-    for (let i = 0; i < 2; i++) {
-      const { status } = await this.put({ ...request, expected: [...ALREADY_THERE, NOT_IMPLEMENTED] });
-      if (status === NOT_IMPLEMENTED) return "rejected";
-      if (ALREADY_THERE.includes(status)) return "checked";
-    }
-    return "ignored";
+    const key = `${this.#prefix}${CONDITION_PROBE}${crypto.randomUUID()}`;
+    const create = () => this.#send({ key, body: PROBE_BODY, headers: IF_ABSENT, expected: [...ALREADY_THERE, NOT_IMPLEMENTED] });
+    const first = await create();
+    if (first.status === NOT_IMPLEMENTED) return "rejected";
+    this.#isVersioned = versionOf(first.headers) !== null;
+    const second = await create();
+    const isChecked = ALREADY_THERE.includes(second.status);
+    await this.#remove(key, isChecked ? [first] : [first, second]);
+    return isChecked ? "checked" : "ignored";
   }
+
+  /** Deletes the versions that these uploads of a probe have created. Nothing depends on it. */
+  async #remove(key: string, uploads: readonly S3Response[]): Promise<void> {
+    const remove = (versionId: string | null) =>
+      this.#client.send({ method: "DELETE", key, query: versionId === null ? {} : { versionId }, expected: [404] });
+    for (const versionId of new Set(uploads.map(({ headers }) => versionOf(headers)))) {
+      // Object Lock keeps the version. A delete marker lets a lifecycle rule expire it later.
+      await remove(versionId)
+        .catch(() => (versionId === null ? null : remove(null)))
+        .catch(() => undefined);
+    }
+  }
+}
+
+/** null: the object has no version of its own. "null" is the id that such objects share, so a deletion of it could hit a later one. */
+export function versionOf(headers: Headers): string | null {
+  const id = headers.get("x-amz-version-id");
+  return id === "null" || id === "" ? null : id;
 }
 
 /** Some releases of Ceph check the sum only if the algorithm is named too. */
