@@ -1,6 +1,5 @@
 /** Judges candidates for deletion, and deletes the unneeded ones in batches. gc.ts has the rules. */
-import { batchesOf } from "../../batches.ts";
-import { BATCH_CHUNKS_MAX, type DeletionCandidate } from "../chunks/chunk-store.ts";
+import { BATCH_CHUNKS_MAX, type ChunkStore, type DeletionCandidate, type KeepChunk } from "../chunks/chunk-store.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
 import type { Tenant } from "../tenant.ts";
@@ -57,7 +56,8 @@ export class Disposal {
   /** Deletes the unneeded ones of these distinct chunks, except in a dry run. Each namespace is queried once for all of them. */
   async dispose(tenant: Tenant, chunks: readonly DeletionCandidate[], { graceMs, dryRun }: DisposalOptions): Promise<Outcome[]> {
     if (chunks.length === 0) return [];
-    if (!dryRun) await this.#parts.permit.confirm();
+    const confirm = async (): Promise<void> => (dryRun ? undefined : await this.#parts.permit.confirm());
+    await confirm();
     using added = tenant.watchAdded();
     const ids = chunks.map(({ id }) => id);
     const { referenced, recent } = await tenant.references(ids, graceMs);
@@ -84,7 +84,7 @@ export class Disposal {
         else yield { id, touchedMs: touchedMs ?? (needsAge ? undefined : 0) };
       }
     };
-    await deleteAll(tenant, unused(), keep);
+    await deleteAll(tenant.chunks, unused(), keep, confirm);
     return ids.map((id) => outcomes.get(id) ?? "missing");
   }
 
@@ -109,22 +109,46 @@ export class Disposal {
   }
 }
 
-/** @throws the first failure, after the batches in flight have ended */
+/** Keeps as many deletions in flight as the store asks for. @throws the first failure, after the batches in flight have ended */
 async function deleteAll(
-  { chunks: store }: Tenant,
+  store: ChunkStore,
   candidates: Iterator<DeletionCandidate>,
-  keep: (id: Uint8Array, touchedMs: number) => boolean,
+  keep: KeepChunk,
+  confirm: () => Promise<void>,
 ): Promise<void> {
-  for (let unpaused = 0; ; ) {
-    const wave: DeletionCandidate[] = [];
-    for (let next = candidates.next(); next.done !== true; next = candidates.next())
-      if (wave.push(next.value) >= store.deletionsAtOnce) break;
-    if (wave.length === 0) return;
-    const batches = [...batchesOf(wave, BATCH_CHUNKS_MAX)].map((batch) => store.deleteBatch(batch, keep));
-    await Promise.all(batches).finally(() => Promise.allSettled(batches));
-    unpaused += wave.length;
+  const batches = new Set<Promise<unknown>>();
+  const failures: unknown[] = [];
+  const batchChunks = (): number => Math.min(BATCH_CHUNKS_MAX, store.deletionsAtOnce);
+  let [inFlight, unpaused] = [0, 0];
+  while (true) {
+    while (inFlight + batchChunks() > store.deletionsAtOnce) await Promise.race(batches);
+    await confirm().catch((error: unknown) => failures.push(error));
+    const batch = failures.length > 0 ? [] : take(candidates, batchChunks());
+    if (batch.length === 0) break;
+    inFlight += batch.length;
+    const deleting = store
+      .deleteBatch(batch, keep)
+      .catch((error: unknown) => failures.push(error))
+      .finally(() => {
+        inFlight -= batch.length;
+        batches.delete(deleting);
+      });
+    batches.add(deleting);
+    unpaused += batch.length;
     if (unpaused < UNPAUSED_CHUNKS) continue;
     unpaused = 0;
     await Bun.sleep(PAUSE_MS);
   }
+  await Promise.all(batches);
+  if (failures.length > 0) throw failures[0];
+}
+
+function take<T>(items: Iterator<T>, count: number): T[] {
+  const taken: T[] = [];
+  while (taken.length < count) {
+    const next = items.next();
+    if (next.done === true) break;
+    taken.push(next.value);
+  }
+  return taken;
 }

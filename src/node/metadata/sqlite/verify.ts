@@ -3,7 +3,8 @@ import type { Database } from "bun:sqlite";
 import { inodeOfKey } from "../../../protocol/model/record-keys.ts";
 import type { SumsPosition } from "../engine.ts";
 import { hasHistoryTables } from "../history/tables.ts";
-import { chunkIdOf, chunkName, decodeChunkList } from "../tables/chunk-list.ts";
+import { ChunkIdSet } from "../tables/chunk-id-set.ts";
+import { chunkIdOf, decodeChunkList } from "../tables/chunk-list.ts";
 import { type KeyedRecordRow, recordCrc } from "./database.ts";
 import { FIRST_SUMS, sumsStep } from "./scrub-sums.ts";
 
@@ -16,17 +17,7 @@ export async function* verifyShard(db: Database, onChunk: (id: Uint8Array) => vo
   for (const row of integrity.all()) {
     if (row.integrity_check !== "ok") yield `database: ${row.integrity_check}`;
   }
-  const declared = new Map<string, number>();
-  yield* verifyRows(db, "records", "record", declared);
-  if (hasHistoryTables(db)) yield* verifyRows(db, "history", "snapshot's record", declared);
-  for (const name of declared.keys()) onChunk(chunkIdOf(name));
-  using counted = db.prepare<{ id: Uint8Array; refs: number }, []>("SELECT id, refs FROM chunk_refs");
-  for (const { id, refs } of counted.all()) {
-    const expected = declared.get(chunkName(id)) ?? 0;
-    declared.delete(chunkName(id));
-    if (refs !== expected) yield `chunk ${id.toHex()}: counted ${refs} references, records declare ${expected}`;
-  }
-  for (const [name, expected] of declared) yield `chunk ${chunkIdOf(name).toHex()}: counted 0 references, records declare ${expected}`;
+  yield* verifyReferences(db, onChunk);
   for (let at: SumsPosition | null = FIRST_SUMS; at !== null; ) {
     const { wrong, next } = sumsStep(db, at);
     for (const { part, stored, found } of wrong) {
@@ -37,8 +28,22 @@ export async function* verifyShard(db: Database, onChunk: (id: Uint8Array) => vo
   }
 }
 
+/** Checks all records, and compares their chunk references with the counts. */
+async function* verifyReferences(db: Database, onChunk: (id: Uint8Array) => void): AsyncGenerator<string> {
+  using declared = new ChunkIdSet();
+  yield* verifyRows(db, "records", "record", declared);
+  if (hasHistoryTables(db)) yield* verifyRows(db, "history", "snapshot's record", declared);
+  for (const id of declared) onChunk(id);
+  using counted = db.prepare<{ id: Uint8Array; refs: number }, []>("SELECT id, refs FROM chunk_refs");
+  for (const { id, refs } of counted.iterate()) {
+    const expected = declared.delete(id);
+    if (refs !== expected) yield `chunk ${id.toHex()}: counted ${refs} references, records declare ${expected}`;
+  }
+  for (const id of declared) yield `chunk ${id.toHex()}: counted 0 references, records declare ${declared.delete(id)}`;
+}
+
 /** Checks each record of a table, and adds its chunk references to `declared`. `what` names such a record. */
-async function* verifyRows(db: Database, table: string, what: string, declared: Map<string, number>): AsyncGenerator<string> {
+async function* verifyRows(db: Database, table: string, what: string, declared: ChunkIdSet): AsyncGenerator<string> {
   using page = db.prepare<KeyedRecordRow & { row: number; chunks: Uint8Array | null }, [number, number]>(
     `SELECT rowid AS row, key, version, link, crc, chunks, value FROM ${table} WHERE rowid > ? AND typeof(key) != 'integer' ORDER BY rowid LIMIT ?`,
   );
@@ -48,11 +53,13 @@ async function* verifyRows(db: Database, table: string, what: string, declared: 
       if (recordCrc(row.key, row.version, row.link, row.value) !== row.crc) {
         yield `${what} ${row.key.toHex()} (inode ${inodeOfKey(row.key)}): checksum mismatch`;
       }
+      let names: Iterable<string> = [];
       try {
-        for (const name of decodeChunkList(row.chunks)) declared.set(name, (declared.get(name) ?? 0) + 1);
+        names = decodeChunkList(row.chunks);
       } catch {
         yield `${what} ${row.key.toHex()} (inode ${inodeOfKey(row.key)}): checksum mismatch in its chunk list`;
       }
+      for (const name of names) declared.add(chunkIdOf(name));
     }
     const last = rows.at(-1);
     if (last === undefined) break;
