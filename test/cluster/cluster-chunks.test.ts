@@ -157,7 +157,7 @@ async function connect(tenant: string, role: ClientRole, addr: string): Promise<
 }
 
 test(
-  "a node that does not own the tenant issues a receipt that is valid for one chunk and tenant; it refuses tenants with a limit",
+  "a node that does not own the tenant issues a receipt that is valid for one chunk and tenant; it refuses tenants near their limit",
   async () => {
     const id = new Uint8Array(32).fill(9);
     const body = [new Uint8Array(1_000).fill(1)];
@@ -185,7 +185,7 @@ test(
       await strange.close();
       return true;
     });
-    await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", "1G", "--data-dir", cluster.node(owner).dataDir]);
+    await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", "1M", "--data-dir", cluster.node(owner).dataDir]);
     await until("the limit to be known there", async () => {
       const refused = await proxy.call("chunkPut", { id }, { body }).catch((error: unknown) => error);
       return refused instanceof Error && "code" in refused && refused.code === "over_quota";

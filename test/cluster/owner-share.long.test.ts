@@ -1,0 +1,65 @@
+/** The cases that owner-share.test.ts has no time for: streams, and chunk servers that are child processes. */
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { MIB } from "../../src/protocol/limits.ts";
+import { type Files, OWNER_SHARE_MAX, SixNodes } from "../support/cluster/owner-share.ts";
+import { cleanUp, runOk } from "../support/harness.ts";
+import { cacheStats } from "../support/mount/l2.ts";
+import { releaseBinary } from "../support/releases.ts";
+
+setDefaultTimeout(1_200_000);
+afterAll(cleanUp);
+
+const OLD_BINARY = await releaseBinary("9cc5e22");
+/** 256 chunks, so that their random ids spread evenly enough. */
+const STREAM: Files = { count: 1, bytes: 1_024 * MIB };
+const SMALL: Files = { count: 600, bytes: 110_000 };
+const REQUESTS_PER_GIB_MAX = 80;
+/** Each host has its own ports. */
+const METRICS = "127.0.0.1:9200";
+/** The owner's own share of the chunks. */
+const TRANSFERS = /op="(chunkPut|rdmaPut|ping)"/;
+
+describe.each([
+  ["its own process", "0"],
+  ["two child processes", "2"],
+])("each node serves chunks in %s", (_, children) => {
+  let nodes: SixNodes;
+
+  beforeAll(async () => {
+    nodes = await SixNodes.start(["--chunk-servers", children, "--http", METRICS]);
+  });
+  afterAll(() => nodes.cluster.kill());
+
+  /** With those of other nodes. */
+  async function ownerRequests(): Promise<number> {
+    const [enter = "", ...args] = nodes.network.host(nodes.owner).via;
+    const lines = (await runOk(enter, [...args, "curl", "--silent", "--noproxy", "*", `http://${METRICS}/metrics`])).split("\n");
+    const counts = lines.filter((line) => line.startsWith("kiseki_node_request_duration_seconds_count") && !TRANSFERS.test(line));
+    return counts.reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
+  }
+
+  test.each([
+    ["a stream", "tcp", STREAM],
+    ["a stream", "tcp-direct", STREAM],
+    ["small files", "tcp", SMALL],
+    ["small files", "tcp-direct", SMALL],
+  ])("[GRANT-8] the owner carries at most 30 %% of the bytes of %s over %s", async (what, transport, files) => {
+    const requests = [await ownerRequests()];
+    const args = ["-o", `transport=${transport}`];
+    const { write, read } = await nodes.shares(files, { args }, async (mount) => {
+      requests.push(await ownerRequests());
+      const { fabricBytes } = (await cacheStats(mount)).transport;
+      if (files === STREAM) expect(fabricBytes > STREAM.bytes / 2).toBe(transport === "tcp-direct");
+    });
+    const [before = 0, written = 0] = requests;
+    console.log({ what, transport, write, read, requests: written - before });
+    expect(Math.max(write, read)).toBeWithin(0.05, OWNER_SHARE_MAX);
+    if (files === STREAM) expect(written - before).toBeWithin(16, REQUESTS_PER_GIB_MAX + 1);
+  });
+
+  test("[GRANT-8] a mount of 0.3.0 spreads a stream too", async () => {
+    const { write, read } = await nodes.shares(STREAM, { binary: OLD_BINARY });
+    console.log({ write, read });
+    expect(Math.max(write, read)).toBeWithin(0.05, OWNER_SHARE_MAX);
+  });
+});
