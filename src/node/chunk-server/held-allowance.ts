@@ -19,6 +19,8 @@ export interface AllowanceOwner {
   renew(request: Omit<AllowanceRenewal, "tenant" | "grant" | "holder">): Promise<ResponseOf<"allowanceRenew">>;
   /** False after a failover. The next owner gets no report, because it does not know which receipts were presented. */
   isCurrent(): boolean;
+  /** The id of this node's lease in etcd. The owner takes back the allowances of a node that has lost it. */
+  leaseId(): bigint;
   /** Called once nothing is held, in flight or unreported. */
   forget(): void;
 }
@@ -28,6 +30,8 @@ export class HeldAllowance {
   /** 0: the owner keeps nothing for this node. */
   #id = 0;
   #leftBytes = 0;
+  /** When it was asked for. */
+  #leaseId = 0n;
   /** These are values of performance.now(). */
   #validUntilMs = 0;
   #usedAtMs = 0;
@@ -48,7 +52,8 @@ export class HeldAllowance {
   async admit(bytes: number): Promise<Referral | null> {
     for (;;) {
       const nowMs = performance.now();
-      if (nowMs < this.#validUntilMs && bytes <= this.#leftBytes && this.#unreported.length < REPORT_AT_UPLOADS) {
+      const isValid = nowMs < this.#validUntilMs && this.#leaseId === this.#owner.leaseId();
+      if (isValid && bytes <= this.#leftBytes && this.#unreported.length < REPORT_AT_UPLOADS) {
         this.#leftBytes -= bytes;
         this.#inFlightBytes += bytes;
         this.#usedAtMs = nowMs;
@@ -95,6 +100,7 @@ export class HeldAllowance {
   async #ask(wantsMore: boolean): Promise<boolean> {
     clearTimeout(this.#timer);
     this.#leftBytes = 0;
+    this.#leaseId = this.#owner.leaseId();
     const askedMs = performance.now();
     const uploads = this.#unreported.slice(0, REPORTED_UPLOADS_MAX).map(({ upload }) => upload);
     const keptBytes = this.#unreported.slice(uploads.length).reduce((sum, { bytes }) => sum + bytes, this.#inFlightBytes);

@@ -11,7 +11,7 @@ import { type RenewalParts, renewAllowance } from "./renew-allowance.ts";
 
 interface AllowanceParts extends RenewalParts {
   /** null outside a cluster. */
-  readonly member: Pick<ClusterMember, "address" | "addresses" | "leaseMs" | "peers" | "routeOf"> | null;
+  readonly member: Pick<ClusterMember, "address" | "addresses" | "leaseId" | "leaseMs" | "peers" | "routeOf"> | null;
   /** undefined: this node is not its owner. */
   owned(tenant: string): Tenant | undefined;
 }
@@ -46,6 +46,7 @@ export class NodeAllowances {
     const isCurrent = (): boolean => !this.#isStopped && this.#keyOf(tenant, serial) === key;
     const held = new HeldAllowance({
       isCurrent,
+      leaseId: () => member?.leaseId ?? 0n,
       forget: () => void this.#held.delete(key),
       renew: async (request) => {
         if (!isCurrent()) throw new NodeError("not_found", `tenant ${tenant} has another owner`);

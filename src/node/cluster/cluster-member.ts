@@ -338,6 +338,10 @@ export class ClusterMember {
     return this.#lease.remainingMs;
   }
 
+  get leaseId(): bigint {
+    return this.#lease.id;
+  }
+
   /** The name numbers of the tenant's renamed chunks, by hexadecimal id. */
   renamedChunks(tenant: string): [id: string, number: number][] {
     return [...this.#state.below(`renamed/${tenant}/`)].map(([id, number]) => [id, Number(number)]);
