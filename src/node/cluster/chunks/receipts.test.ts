@@ -16,6 +16,15 @@ test("a replayed receipt does not report a new chunk again, for as long as it is
   expect(existed).toEqual([false, true, true]);
 });
 
+test("once it has forgotten spent receipts to bound its memory, all that are as old count as spent", () => {
+  const [receipts, nowMs] = [new Receipts(CLUSTER, 10), Date.now()];
+  const give = (afterMs: number, bytes = 100) => receipts.give("acme", ID, { ...RECEIPT, bytes, existed: false }, nowMs + afterMs);
+  const existed = (given: Uint8Array) => receipts.check("acme", ID, given)?.existed;
+  const all = Array.from({ length: 100 }, (_, i) => give(i));
+  expect([new Set(all.map(existed)), new Set(all.map(existed))]).toEqual([new Set([false]), new Set([true])]);
+  expect([existed(give(19, 200)), existed(give(20, 200))]).toEqual([true, false]);
+});
+
 test("a receipt is rejected if it is forged, expired, or for another tenant, chunk or cluster", () => {
   const receipts = new Receipts(CLUSTER);
   const given = receipts.give("acme", ID, RECEIPT);

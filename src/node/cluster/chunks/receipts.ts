@@ -33,13 +33,15 @@ interface Generation {
 
 export class Receipts {
   readonly #key: Uint8Array;
+  readonly #generationReceipts: number;
   /** The accepted receipts for new chunks, the oldest first. */
   readonly #spent: Generation[] = [];
   /** Receipts that were issued until this time count as spent, because their generation is gone. */
   #forgottenMs = 0;
 
   /** `cluster`: null on a single node, whose receipts are valid until it stops. */
-  constructor(cluster: Pick<ClusterFile, "ca" | "instance"> | null) {
+  constructor(cluster: Pick<ClusterFile, "ca" | "instance"> | null, generationReceipts = GENERATION_RECEIPTS) {
+    this.#generationReceipts = generationReceipts;
     this.#key =
       cluster === null
         ? crypto.getRandomValues(new Uint8Array(KEY_BYTES))
@@ -83,7 +85,7 @@ export class Receipts {
     const spent = this.#spent;
     while (spent[0] !== undefined && spent[0].newestMs < nowMs - RECEIPT_LIFE_MS) spent.shift();
     let newest = spent.at(-1);
-    if (newest === undefined || newest.keys.size >= GENERATION_RECEIPTS) {
+    if (newest === undefined || newest.keys.size >= this.#generationReceipts) {
       newest = { keys: new Set(), newestMs: 0 };
       if (spent.push(newest) > GENERATIONS_MAX) this.#forgottenMs = Math.max(this.#forgottenMs, spent.shift()?.newestMs ?? 0);
     }
