@@ -26,14 +26,12 @@ test.each([
   const { write, read } = await nodes.shares({ count: COUNT, bytes }, { args: ["-o", `transport=${transport}`] }, async (mount) => {
     expect((await cacheStats(mount)).transport.fabricBytes > 0).toBe(transport === "tcp-direct");
   });
-  console.log({ transport, write, read });
   expect(Math.max(write, read)).toBeWithin(0.05, OWNER_SHARE_MAX);
 });
 
 test("[GRANT-8] a mount of 0.3.0 spreads its chunks too", async () => {
   // It sends smaller files to the owner, and the first chunks for each other node.
   const { write, read } = await nodes.shares({ count: 1.5 * COUNT, bytes: 260 * KIB }, { binary: OLD_BINARY });
-  console.log({ write, read });
   expect(Math.max(write, read)).toBeWithin(0.05, OWNER_SHARE_MAX);
 });
 
