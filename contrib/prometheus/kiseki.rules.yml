@@ -68,6 +68,11 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.instance }}: requests to the object store fail with {{ $labels.error }}" }
+      - alert: KisekiChunkServerDown
+        expr: kiseki_node_chunk_server_up == 0 or increase(kiseki_node_chunk_server_restarts_total[10m]) > 2
+        for: 2m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.instance }}: chunk server {{ $labels.server }} is down or keeps restarting" }
   # All nodes report what concerns the whole cluster: give each cluster a job of its own.
   - name: kiseki-clusters
     rules:

@@ -23,7 +23,6 @@ import type { MaybePromise } from "../maybe-promise.ts";
 import { adoptCluster, ensureCluster, recordShredded } from "../pki/cluster.ts";
 import { GrantRecords } from "../pki/grant-records.ts";
 import { RevokedList } from "../pki/revoked.ts";
-import { formatAddress, requireAddress } from "../protocol/address.ts";
 import { SESSION_TIMEOUT_MS } from "../protocol/limits.ts";
 import type { ChunkServer as ListedChunkServer, RequestOf } from "../protocol/messages.ts";
 import { FairScheduler } from "../transport/rpc-server/fair-scheduler.ts";
@@ -60,6 +59,7 @@ import { Scrubber } from "./maintenance/scrubber.ts";
 import { SqliteEngine } from "./metadata/sqlite/engine.ts";
 import { Migrations } from "./migration/migrations.ts";
 import { membershipOf, statusOf, type ViewedNode } from "./monitoring/node-view.ts";
+import { NO_SERVERS, serverStatus } from "./monitoring/server-view.ts";
 import { probeFor, type StoreProbe } from "./monitoring/store-probe.ts";
 import { renamePolicyLevels } from "./policy/policy-file.ts";
 import { PolicyStore } from "./policy/policy-store.ts";
@@ -230,7 +230,8 @@ export class StorageNode implements NodeServices {
     this.grantRegistry = new GrantRegistry({ records, revoked, shared, time: new ProvenTime(directory.provenTime), logger });
     const { version, keys, receipts } = this;
     const parts = { engine, tenants, scheduler, sessions, grants: this.grants };
-    this.authority = new NodeAuthority({ ...parts, cluster, version, keys, limits, receipts, member });
+    const deletions = member ?? chunks.deletions ?? { revision: 0 };
+    this.authority = new NodeAuthority({ ...parts, deletions, cluster, version, keys, limits, receipts, member });
     const replicaReads = member && new ReplicaReads(engine, member);
     this.chunkServices = replicaReads && {
       server: new ChunkServer({ authority: this.authority.open(), stores: chunks }),
@@ -362,12 +363,16 @@ export class StorageNode implements NodeServices {
         gc: (request) => node.protection.gc(request),
         recallBuffered: () => node.#tenants.recallBuffered(),
         logger: options.logger,
-        status: async () => ({
-          address: node.address,
-          version: node.version,
-          cluster: membershipOf(node.view),
-          ...(await statusOf(node.view, null)),
-        }),
+        status: async () => {
+          await node.view.servers.refresh();
+          return {
+            address: node.address,
+            version: node.version,
+            cluster: membershipOf(node.view),
+            chunkServers: node.view.servers.all.map(serverStatus),
+            ...(await statusOf(node.view, null)),
+          };
+        },
       });
       node.collector.start();
       node.protection.start();
@@ -390,39 +395,21 @@ export class StorageNode implements NodeServices {
   #createChildren(tls: TlsIdentity): ChildServers | null {
     const { chunkServers, host, fabrics = [], descriptors, logger } = this.#options;
     if (chunkServers === undefined || chunkServers.ports.length === 0) return null;
-    const { cluster, member, authority, audit } = this;
-    let ports = "";
-    const onChange = (): void => {
-      const listed = this.#children?.listed ?? [];
-      if (member !== null) {
-        const advertised = requireAddress(this.#options.cluster?.address ?? this.address);
-        member.setServers(listed.map(({ port, isUp }) => ({ address: formatAddress({ ...advertised, port }), isUp })));
-        return;
-      }
-      const before = ports;
-      ports = listed.map(({ port }) => port).join();
-      if (ports !== before) this.#listener.announceMembers();
-    };
-    const parts = {
-      cluster,
-      host,
-      fabrics,
-      descriptors,
-      member,
-      authority,
-      audit,
-      logger,
-      onChange,
+    const { cluster, member, authority, sessions, audit } = this;
+    const parts = { cluster, host, fabrics, descriptors, member, authority, sessions, audit, logger };
+    this.#children = new ChildServers(chunkServers, tls, {
+      ...parts,
+      directory: this.#directory,
+      revoked: this.#revoked,
       cache: this.#chunks.cacheIndex ?? null,
-    };
-    this.#children = new ChildServers(chunkServers, { ...parts, directory: this.#directory, revoked: this.#revoked }, tls);
+      advertised: this.#options.cluster?.address ?? this.address,
+      announce: () => this.#listener.announceMembers(),
+    });
     return this.#children;
   }
 
   chunkServers(): ListedChunkServer[] {
-    if (this.member !== null) return this.member.chunkServers.map((address) => ({ address, takesUploads: true }));
-    // Without a host: only the client knows by which it reaches this node.
-    return this.#children?.listed.map(({ port }) => ({ address: `:${port}`, takesUploads: this.#children?.takesUploads === true })) ?? [];
+    return this.member?.chunkServers.map((address) => ({ address, takesUploads: true })) ?? this.#children?.listed ?? [];
   }
 
   /** After a renewal of the node's certificate. */
@@ -480,6 +467,7 @@ export class StorageNode implements NodeServices {
       cluster: this.cluster,
       tenants: this.#tenants.byName,
       sessions: this.sessions,
+      servers: this.#children ?? NO_SERVERS,
       connections: () => this.#listener.connectionCount,
       inFlight: () => this.#listener.inFlight,
       limits: (tenant) => this.limits.of(tenant),

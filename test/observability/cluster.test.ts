@@ -39,7 +39,7 @@ async function checkedMetrics(name: string): Promise<string> {
 
 beforeAll(async () => {
   for (const name of ["a", "b", "c", "mount"]) ports.set(name, await freePort());
-  cluster = await TestCluster.start({ serve: (name) => ["--http", String(ports.get(name))] });
+  cluster = await TestCluster.start({ serve: (name) => ["--http", String(ports.get(name)), "--chunk-servers", "1"] });
   mount = await TestMount.mount(cluster, { args: ["-o", `http=${ports.get("mount")}`] });
   await write();
   await cluster.untilHealthy();
@@ -117,7 +117,7 @@ test("the dashboard lists nodes and owners; it and the metrics show a failover a
   const page = await BrowserPage.open(`http://127.0.0.1:${ports.get(owner)}/`, { width: 1180, height: 1580 });
   await page.until(`document.getElementById('health')?.textContent.includes('node ${killed} does not run')`);
   const text = String(await page.value("document.body.innerText")).replace(/\s+/g, " ");
-  expect(text).toContain(`${killed} ${cluster.node(killed).addr} down unknown 0`);
+  expect(text).toContain(`${killed} ${cluster.node(killed).addr} down unknown - 0`);
   expect(text).toContain(`${owner} (this one) ${cluster.node(owner).addr} up reachable 1`);
   expect(text).toMatch(new RegExp(`replicas t ${owner} \\d+ [abc]`, "i"));
   if (PICTURES !== undefined) {

@@ -57,6 +57,21 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
   },
   { name: "with tcp-direct", variables: { KISEKI_TEST_TRANSPORT: "tcp-direct" }, suites: ["rdma/fabric"], isLong: true },
   {
+    name: "with chunk servers",
+    variables: { KISEKI_TEST_SERVE_ARGS: "--chunk-servers 2" },
+    suites: [...OVER_FABRICS, "crash/power-failure", "crash/restart-node"],
+    isLong: true,
+  },
+  {
+    name: "on a cluster with chunk servers",
+    variables: {
+      KISEKI_TEST_CLUSTER: "1",
+      KISEKI_TEST_SERVE_ARGS: "--chunk-servers 2",
+    },
+    suites: ["crash/crash", "consistency/model-two-mounts"],
+    isLong: true,
+  },
+  {
     name: "with wsync",
     variables: { KISEKI_TEST_MOUNT_OPTIONS: "wsync" },
     suites: ["consistency/model", "consistency/two-mounts", "consistency/two-mounts-names"],
@@ -110,6 +125,7 @@ const NOT_QUICK = [
   "ffi/*/layout.test.ts",
   "scripts/architectures.test.ts",
   "src/node/cluster/**",
+  "src/node/chunk-server/{chunk-server,grants-and-quotas}.test.ts",
   "src/transfer/{rdma-path,thread-fabric}.test.ts",
   "src/**/*crash.test.ts",
   "src/cache/pool/{pool-races,space,zeroize}.test.ts",

@@ -2,7 +2,7 @@
 
 import type { EtcdClient } from "../../node/cluster/etcd/client.ts";
 import { endOfPrefix } from "../../node/cluster/etcd/messages.ts";
-import { etcdState, nodeState, reportCluster, storeState } from "../../node/cluster/status/report.ts";
+import { etcdState, nodeState, reportCluster, serversState, storeState } from "../../node/cluster/status/report.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { columns } from "../shared/output/columns.ts";
@@ -19,8 +19,8 @@ export async function clusterStatus(options: ClusterStatusOptions): Promise<void
   else {
     const say = (rows: string[][]): void => void process.stdout.write(`${columns(rows, () => true).join("\n")}\n`);
     say([
-      ["NODE", "ADDRESS", "STATE", "CHUNK STORE", "VERSION"],
-      ...report.nodes.map((node) => [node.name, node.address, nodeState(node), storeState(node), node.version]),
+      ["NODE", "ADDRESS", "STATE", "CHUNK STORE", "VERSION", "CHUNK SERVERS"],
+      ...report.nodes.map((node) => [node.name, node.address, nodeState(node), storeState(node), node.version, serversState(node)]),
     ]);
     say([
       ["TENANT", "OWNER", "EPOCH", "REPLICAS", "LAG"],

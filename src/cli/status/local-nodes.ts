@@ -5,6 +5,7 @@ import { join, resolve } from "node:path";
 import { expandHome } from "../../config/syntax/accounts.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import type { Membership } from "../../node/monitoring/node-view.ts";
+import type { ServerStatus } from "../../node/monitoring/server-view.ts";
 import { withSocketPath } from "../../process/socket-path.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
 
@@ -16,7 +17,12 @@ export interface LocalNode {
   readonly dataDir: string;
   /** "silent": the node does not respond. "older": its release cannot report a status. */
   readonly told:
-    | (ResponseOf<"nodeStatus"> & { readonly address: string; readonly version: string; readonly cluster?: Membership | null })
+    | (ResponseOf<"nodeStatus"> & {
+        readonly address: string;
+        readonly version: string;
+        readonly cluster?: Membership | null;
+        readonly chunkServers?: readonly ServerStatus[];
+      })
     | "silent"
     | "older";
 }

@@ -1,12 +1,13 @@
 /** Implements `kiseki status --data-addr`: the health of one storage node. */
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { printable } from "../../process/printable.ts";
+import { UnsupportedError } from "../../protocol/errors.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
 import { asOperator } from "../shared/connect/as-operator.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
-import { humanBytes, humanCount, humanSeconds } from "../shared/output/quantities.ts";
+import { counted, humanBytes, humanCount, humanSeconds } from "../shared/output/quantities.ts";
 import type { StatusOptions } from "./options.ts";
 
 type NodeStatus = ResponseOf<"nodeStatus"> & NonNullable<NodeClient["peer"]>;
@@ -26,18 +27,40 @@ export function ownerAndNodes(owner: string | null, nodes: readonly string[]): s
 export async function nodeStatus(dataAddr: string, options: StatusOptions): Promise<void> {
   const status = await ask(dataAddr, options);
   const lines = linesOf(status);
+  if (status.chunkServers.length > 0) lines.splice(1, 0, `  chunks   ${counted(status.chunkServers.length, "chunk server")}`);
   if (status.cluster !== null) lines.splice(1, 0, `  cluster  ${ownerAndNodes(status.cluster.owner, status.cluster.nodes)}`);
   process.stdout.write(`${options.json === true ? JSON.stringify(status) : lines.join("\n")}\n`);
   if (status.problems.length > 0) process.exitCode = ExitStatus.failure;
 }
 
-async function ask(dataAddr: string, { ca, ...options }: StatusOptions): Promise<NodeStatus & { cluster: SeenCluster | null }> {
+async function ask(
+  dataAddr: string,
+  { ca, ...options }: StatusOptions,
+): Promise<NodeStatus & { cluster: SeenCluster | null; chunkServers: { address: string }[] }> {
   const question = (all: boolean) => async (node: NodeClient) => {
     const { response } = await node.call("nodeStatus", { all });
+    const chunkServers = await chunkServersOf(node);
     if (node.peer === null) throw new CommandError(ExitStatus.unreachable, `${dataAddr}: the connection was lost`);
-    return { ...node.peer, ...response, cluster: node.members.length === 0 ? null : { owner: node.peer.address, nodes: node.members } };
+    return {
+      ...node.peer,
+      ...response,
+      chunkServers,
+      cluster: node.members.length === 0 ? null : { owner: node.peer.address, nodes: node.members },
+    };
   };
   return ca === undefined ? await withNode({ ...options, dataAddr }, question(false)) : await asOperator(ca, dataAddr, question(true));
+}
+
+/** Those of the whole cluster. A release before 0.4.0 lists none. */
+async function chunkServersOf(node: NodeClient): Promise<{ address: string }[]> {
+  try {
+    const { servers } = (await node.call("chunkServers", {})).response;
+    const host = node.peer?.address.replace(/:\d+$/, "") ?? "";
+    return servers.map(({ address }) => ({ address: address.startsWith(":") ? host + address : address }));
+  } catch (error) {
+    if (error instanceof UnsupportedError) return [];
+    throw error;
+  }
 }
 
 const HEADER: Row = ["TENANT", "STORED", "LIMIT", "FILES AND DIRECTORIES", "NAMESPACES", "CLIENTS"];

@@ -10,6 +10,7 @@ import { healthOf } from "../../client/status/mount-health.ts";
 import { optionLayers } from "../../config/config-file.ts";
 import { GivenOptions } from "../../config/mount-config.ts";
 import type { Membership } from "../../node/monitoring/node-view.ts";
+import type { ServerStatus } from "../../node/monitoring/server-view.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import type { RuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
 import { findRuntimeFile } from "../../process/lifecycle/runtime-file.ts";
@@ -20,6 +21,7 @@ import { filedMount, ownMountpoints, respondingMount } from "../shared/mounts/fi
 import { mountpointOf } from "../shared/mounts/mounted-path.ts";
 import { isKisekiMount, MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
 import { askMount, chosenMount } from "../shared/mounts/running-mounts.ts";
+import { columns } from "../shared/output/columns.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import { livePools, poolPlaces } from "../stage/pools.ts";
 import { type LocalNode, localNodes } from "./local-nodes.ts";
@@ -90,7 +92,24 @@ function localNodeLines({ pid, dataDir, told }: LocalNode): string[] {
   if (told === "older")
     return [`${where}  ok`, `  warning  process ${pid} runs an older version that does not report its health; restart it`];
   const [first = "", ...rest] = nodeLines(told);
-  return [`storage node ${first}`, `  data     ${printable(dataDir)}, process ${pid}`, ...membershipLines(told.cluster ?? null), ...rest];
+  const data = `  data     ${printable(dataDir)}, process ${pid}`;
+  return [`storage node ${first}`, data, ...membershipLines(told.cluster ?? null), ...rest, ...serverLines(told.chunkServers ?? [])];
+}
+
+function serverLines(servers: readonly ServerStatus[]): string[] {
+  if (servers.length === 0) return [];
+  return columns([
+    ["CHUNK SERVER", "PORT", "STATE", "PROCESS", "RESTARTS", "CONNECTIONS", "TRANSFERRED"],
+    ...servers.map(({ port, state, pid, restarts, connections, carriedBytes }, index) => [
+      String(index),
+      String(port ?? "-"),
+      state,
+      String(pid ?? "-"),
+      humanCount(restarts),
+      humanCount(connections),
+      humanBytes(carriedBytes),
+    ]),
+  ]);
 }
 
 function membershipLines(cluster: Membership | null): string[] {

@@ -10,42 +10,55 @@ import { ChunkConnection, type ChunkServices } from "../chunk-server/chunk-conne
 import type { PeerRole } from "../rpc/authorization.ts";
 import type { Calls } from "./channel.ts";
 import type { NodeCalls, ServerCalls } from "./messages.ts";
+import type { ServerTraffic, TrafficSource } from "./server-traffic.ts";
+
+export interface ChildServices extends ChunkServices {
+  readonly node: Calls<NodeCalls, ServerCalls>;
+  readonly traffic: ServerTraffic;
+  readonly isInCluster: boolean;
+}
 
 export class ChildConnection extends ChunkConnection {
   /** null: the certificate names no tenant. */
   readonly role: PeerRole | null;
-  readonly #node: Calls<NodeCalls, ServerCalls>;
+  readonly #services: ChildServices;
   readonly #connection: Connection;
   readonly #who: AuditedPeer;
   #isRevoked: Promise<boolean> | null = null;
+  #source: TrafficSource | null = null;
 
-  constructor(
-    services: ChunkServices,
-    node: Calls<NodeCalls, ServerCalls>,
-    connection: Connection,
-    role: PeerRole | NodeError,
-    who: AuditedPeer,
-  ) {
+  constructor(services: ChildServices, connection: Connection, role: PeerRole | NodeError, who: AuditedPeer) {
     super(services, role, who);
     this.role = role instanceof NodeError ? null : role;
-    this.#node = node;
+    this.#services = services;
     this.#connection = connection;
     this.#who = who;
   }
 
   override handle<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array): MaybePromise<Reply<O>> {
     if (op !== "hello") return super.handle(op, request, body);
-    this.#isRevoked ??= this.#node.call("watchPeer", this.#connection.peer.serial);
+    const { node, audit, isInCluster } = this.#services;
+    const session = { id: (request as RequestOf<"hello">).sessionId.slice(), grantSerial: this.role?.grant?.serial ?? null };
+    this.#source ??= this.role && { tenant: this.role.tenant, session: isInCluster ? null : session };
+    this.#isRevoked ??= node.call("watchPeer", this.#connection.peer.serial);
     return this.#isRevoked.then((isRevoked) => {
       if (!isRevoked) return super.handle(op, request, body);
       const refusal = new NodeError("not_authorized", "the certificate was revoked");
-      this.#node.tell("audit", { who: this.#who, from: this.#connection.remoteAddress, ...describeRequest(op, request, refusal) });
+      audit.write({ who: this.#who, from: this.#connection.remoteAddress, ...describeRequest(op, request, refusal) });
       throw refusal;
     });
   }
 
+  override onResponded(op: ClientOpName, ms: number, error: string | null, receivedBytes: number, sentBytes: number): void {
+    super.onResponded(op, ms, error, receivedBytes, sentBytes);
+    if (this.#source === null || !this.hasGreeted) return;
+    const { traffic } = this.#services;
+    traffic.times.of(op).ended(ms, error, receivedBytes + sentBytes);
+    if (error === null && receivedBytes + sentBytes > 0) traffic.count(this.#source, receivedBytes, sentBytes);
+  }
+
   override onClose(): void {
     super.onClose();
-    if (this.#isRevoked !== null) this.#node.tell("unwatchPeer", this.#connection.peer.serial);
+    if (this.#isRevoked !== null) this.#services.node.tell("unwatchPeer", this.#connection.peer.serial);
   }
 }

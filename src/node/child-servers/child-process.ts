@@ -1,6 +1,5 @@
 /** Runs a chunk server as a process of this binary: both ends. */
 import { dieWithParent } from "../../../ffi/libc/protect.ts";
-import { logViolationsTo } from "../../metrics/invariants.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { sameProgram } from "../../process/lifecycle/own-command.ts";
 import { tcpTls } from "../../transport/tls/tcp-tls.ts";
@@ -39,7 +38,6 @@ export async function runServer(): Promise<void> {
   const ended = Promise.withResolvers<void>();
   const channel: Channel = { send: (message) => void (process.connected && process.send?.(message)), onMessage: () => undefined };
   const server = new ChildServer(tcpTls, channel);
-  logViolationsTo(server.logger);
   // A terminal or systemd signals all processes of the node. The node reacts to these, and then tells its servers.
   for (const signal of ["SIGHUP", "SIGUSR1", "SIGUSR2"]) process.on(signal, () => undefined);
   for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => void server.stop().then(ended.resolve, ended.reject));

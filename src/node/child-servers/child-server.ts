@@ -9,7 +9,6 @@ import { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
 import type { Connection, TlsIdentity, Transport } from "../../transport/transport.ts";
 import type { AuditEvent } from "../audit/audit-log.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
-import type { ChunkServices } from "../chunk-server/chunk-connection.ts";
 import { ChunkServer } from "../chunk-server/chunk-server.ts";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
 import { RdmaService } from "../fabric/rdma-service.ts";
@@ -21,10 +20,11 @@ import { AdmissionControl } from "../rpc/admission.ts";
 import { ClientListener } from "../rpc/client-listener.ts";
 import { waitAtMost } from "../wait-at-most.ts";
 import { Calls, type Channel } from "./channel.ts";
-import { ChildConnection } from "./child-connection.ts";
+import { ChildConnection, type ChildServices } from "./child-connection.ts";
 import type { NodeCalls, ServerCalls, ServerReport, ServerSettings } from "./messages.ts";
 import { relayedLedger } from "./relayed-ledger.ts";
 import { openServedStore } from "./served-store.ts";
+import { ServerTraffic } from "./server-traffic.ts";
 
 /** The node checks its own connections as often. */
 const EXPIRY_CHECK_MS = 1_000;
@@ -43,10 +43,11 @@ interface Running {
 
 export class ChildServer {
   /** Writes to the node's log. */
-  readonly logger: NodeLogger;
+  readonly #logger: NodeLogger;
   readonly #transport: Transport;
   readonly #node: Calls<NodeCalls, ServerCalls>;
   readonly #stopping = new AbortController();
+  readonly #traffic = new ServerTraffic();
   #running: Running | null = null;
   #stopped: Promise<void> | null = null;
   #logsDebug = false;
@@ -58,7 +59,7 @@ export class ChildServer {
     this.#transport = transport;
     this.#node = new Calls<NodeCalls, ServerCalls>(channel, {
       start: (settings) => this.#start(settings),
-      report: () => this.#report(),
+      report: () => ({ report: this.#report(), traffic: this.#traffic.take() }),
       factsChanged: () => this.#onFactsChange(),
       revoked: (serials, horizonMs) => {
         this.#horizonMs = horizonMs;
@@ -76,19 +77,22 @@ export class ChildServer {
       (fields: object, message: string): void => {
         if (level !== "debug" || this.#logsDebug) this.#node.tell("log", level, cloneable(fields), message);
       };
-    this.logger = { debug: log("debug"), info: log("info"), warn: log("warn"), error: log("error") };
+    this.#logger = { debug: log("debug"), info: log("info"), warn: log("warn"), error: log("error") };
   }
 
   async #start(settings: ServerSettings): Promise<number | null> {
     const { cluster, host, ports, tls, fabrics, descriptors } = settings;
-    const { logger } = this;
+    const logger = this.#logger;
     this.#logsDebug = settings.logsDebug;
     const stores = await openServedStore(settings, relayedLedger(this.#node));
     const rdma = fabrics.length === 0 ? null : await RdmaService.start(fabrics, logger);
     const server = new ChunkServer({ authority: this.#authority(), stores, isReadOnly: settings.store.kind === "own disk" });
     const admission = new AdmissionControl((fields, message) => logger.info(fields, message), { total: descriptors?.connections });
     const audit = { write: (event: AuditEvent): void => this.#node.tell("audit", event) };
-    const services: ChunkServices = {
+    const services: ChildServices = {
+      node: this.#node,
+      traffic: this.#traffic,
+      isInCluster: settings.isInCluster,
       server,
       scheduler: new FairScheduler(),
       admission,
@@ -99,7 +103,7 @@ export class ChildServer {
     };
     const accept = (connection: Connection): void => {
       const { role, who } = listener.identify(connection, cluster, { of: (scope, validity) => new Grant(scope, validity) });
-      listener.serve(connection, new ChildConnection(services, this.#node, connection, role, who));
+      listener.serve(connection, new ChildConnection(services, connection, role, who));
     };
     const parts = { transport: this.#transport, host, logger, admission, audit, stopping: this.#stopping.signal };
     const listener = new ClientListener<ChildConnection>(parts, accept);
@@ -136,6 +140,7 @@ export class ChildServer {
     const { cpuSeconds, residentBytes } = processNumbers();
     return {
       counts: serverCounts(),
+      requests: this.#traffic.times.snapshot(),
       objectRequests: nodeCounts.objectRequests.snapshot(),
       cpuSeconds,
       residentBytes,

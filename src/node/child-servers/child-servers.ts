@@ -4,6 +4,7 @@
  *   supervised-server.ts  the node's side of one server
  *   child-server.ts       the server's side; child-connection.ts is one of its connections, and served-store.ts opens its store
  *   messages.ts           the calls between the two, which channel.ts carries
+ *   relayed-ledger.ts     its use of the node's chunk cache; server-traffic.ts counts its requests
  *   child-process.ts      starts a server as a process of this binary. The simulator starts them in its own process instead
  *
  * A server is no member of the cluster. It gets the node's TLS identity and the store's settings, and neither the CA's key nor etcd's.
@@ -11,7 +12,9 @@
 import { existsSync, readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import type { RevokedList } from "../../pki/revoked.ts";
+import { formatAddress, requireAddress } from "../../protocol/address.ts";
 import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
+import type { ChunkServer } from "../../protocol/messages.ts";
 import type { TlsIdentity } from "../../transport/transport.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import type { NodeAuthority } from "../chunk-server/node-authority.ts";
@@ -20,12 +23,17 @@ import { readPlace } from "../chunks/place-file.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { NodeLogger } from "../logger.ts";
+import type { ViewedServer, ViewedServers } from "../monitoring/server-view.ts";
+import type { Sessions } from "../sessions/sessions.ts";
 import { waitAtMost } from "../wait-at-most.ts";
 import { SERVER_DRAIN_MS } from "./child-server.ts";
 import type { ServedStore, ServerSettings } from "./messages.ts";
+import type { Traffic } from "./server-traffic.ts";
 import { type StartedServer, SupervisedServer } from "./supervised-server.ts";
 
 const CHECK_MS = 1_000;
+/** A frozen server must not hold up a scrape or kiseki status. */
+const REFRESH_WAIT_MS = 1_000;
 /** Unless the servers are required, the node starts without those that take longer. */
 const START_WAIT_MS = 5_000;
 /** A server has this long, after its drain, to close its store and its fabrics. */
@@ -45,25 +53,25 @@ export interface ChildServerOptions {
 interface NodeParts extends Pick<ServerSettings, "cluster" | "host" | "fabrics" | "descriptors"> {
   readonly directory: DataDirectory;
   /** null outside a cluster. */
-  readonly member: Pick<ClusterMember, "file" | "node" | "leaseMs"> | null;
+  readonly member: Pick<ClusterMember, "file" | "node" | "leaseMs" | "setServers"> | null;
   readonly authority: Pick<NodeAuthority, "open">;
   readonly cache: CacheIndex | null;
   readonly revoked: RevokedList;
+  readonly sessions: Pick<Sessions, "find">;
   readonly audit: AuditLog;
   readonly logger: NodeLogger;
-  /** Called when `listed` has changed. */
-  readonly onChange: () => void;
+  /** The node's HOST:PORT for clients. */
+  readonly advertised: string;
+  /** Tells the clients of a single node that `listed` has changed. */
+  readonly announce: () => void;
 }
 
-/** A server that has a port. It stays listed while it restarts, so that it keeps its share of the chunks. */
-export interface ListedServer {
-  readonly port: number;
-  readonly isUp: boolean;
-}
-
-export class ChildServers {
+export class ChildServers implements ViewedServers {
+  readonly tenantBytes = new Map<string, number>();
+  /** On a single node. They have no host, because only a client knows by which it reaches the node. */
+  listed: ChunkServer[] = [];
   /** False if the chunks are on the node's own disk, which only the node writes. */
-  readonly takesUploads: boolean;
+  readonly #takesUploads: boolean;
   readonly #options: ChildServerOptions;
   readonly #parts: NodeParts;
   readonly #servers: SupervisedServer[];
@@ -72,13 +80,13 @@ export class ChildServers {
   #hadLease = false;
   #timer: ReturnType<typeof setInterval> | undefined;
 
-  constructor(options: ChildServerOptions, parts: NodeParts, tls: TlsIdentity) {
+  constructor(options: ChildServerOptions, tls: TlsIdentity, parts: NodeParts) {
     this.#options = options;
     this.#parts = parts;
     this.#tls = tls;
-    const { authority, cache, revoked, audit, onChange } = parts;
+    const { authority, cache, revoked, audit } = parts;
     const stores = options.ports.map((_, index) => storeOf(parts, index));
-    this.takesUploads = stores.every(({ kind }) => kind !== "own disk");
+    this.#takesUploads = stores.every(({ kind }) => kind !== "own disk");
     this.#announcedChanges = revoked.changes;
     revoked.onChange = () => queueMicrotask(() => this.#announceRevocations());
     this.#servers = stores.map(
@@ -95,14 +103,15 @@ export class ChildServers {
           },
           audit,
           logger: withFields(parts.logger, { chunkServer: index }),
-          onChange,
+          onTraffic: (traffic) => this.#count(traffic),
+          onChange: () => this.#changed(),
         }),
     );
   }
 
   #settings(index: number, store: ServedStore, lastPort: number | null): ServerSettings {
     const { ports, tcpDirectPorts, isRequired, logsDebug = false } = this.#options;
-    const { cluster, directory, host, fabrics, descriptors } = this.#parts;
+    const { cluster, member, directory, host, fabrics, descriptors } = this.#parts;
     const wanted = ports[index] ?? 0;
     const others = isRequired && wanted !== 0 ? [] : [lastPort ?? 0, 0];
     return {
@@ -114,6 +123,7 @@ export class ChildServers {
       tls: this.#tls,
       fabrics: fabrics.map((fabric) => (fabric.name === TCP_DIRECT ? { ...fabric, port: tcpDirectPorts?.[index] ?? 0 } : fabric)),
       descriptors,
+      isInCluster: member !== null,
       logsDebug,
     };
   }
@@ -128,8 +138,34 @@ export class ChildServers {
     await (this.#options.isRequired ? Promise.all(started) : waitAtMost(Promise.all(started), START_WAIT_MS));
   }
 
-  get listed(): ListedServer[] {
-    return this.#servers.flatMap(({ port, pid }) => (port === null ? [] : [{ port, isUp: pid !== null }]));
+  #changed(): void {
+    const { member, advertised, announce } = this.#parts;
+    // A server stays listed while it restarts, so that it keeps its share of the chunks.
+    const servers = this.#servers.flatMap(({ port, pid }) => (port === null ? [] : [{ port, isUp: pid !== null }]));
+    if (member !== null) {
+      member.setServers(servers.map(({ port, isUp }) => ({ address: formatAddress({ ...requireAddress(advertised), port }), isUp })));
+      return;
+    }
+    const before = this.listed;
+    this.listed = servers.map(({ port }) => ({ address: `:${port}`, takesUploads: this.#takesUploads }));
+    if (!Bun.deepEquals(before, this.listed)) announce();
+  }
+
+  get all(): readonly ViewedServer[] {
+    return this.#servers;
+  }
+
+  refresh(): Promise<void> {
+    return waitAtMost(Promise.all(this.#servers.map((server) => server.refresh())), REFRESH_WAIT_MS);
+  }
+
+  #count({ tenant, session: claimed, requests, receivedBytes, sentBytes }: Traffic): void {
+    this.tenantBytes.set(tenant, (this.tenantBytes.get(tenant) ?? 0) + receivedBytes + sentBytes);
+    const session = claimed && this.#parts.sessions.find(claimed.id);
+    if (session?.tenant !== tenant || (session.grant?.serial ?? null) !== claimed?.grantSerial) return;
+    session.requests += requests;
+    session.receivedBytes += receivedBytes;
+    session.sentBytes += sentBytes;
   }
 
   #check(): void {

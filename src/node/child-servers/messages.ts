@@ -9,6 +9,7 @@ import type { DescriptorBudget } from "../datadir/descriptors.ts";
 import type { ProviderStart } from "../fabric/messages.ts";
 import type { NodeLogger } from "../logger.ts";
 import type { ServerCounts } from "../monitoring/node-counts.ts";
+import type { Traffic } from "./server-traffic.ts";
 
 /** The location of the node's chunks. */
 export type ServedStore =
@@ -28,12 +29,15 @@ export interface ServerSettings {
   readonly tls: TlsIdentity;
   readonly fabrics: readonly ProviderStart[];
   readonly descriptors: DescriptorBudget | undefined;
+  readonly isInCluster: boolean;
   readonly logsDebug: boolean;
 }
 
 /** The totals since the server's start. */
 export interface ServerTotals {
   readonly counts: ServerCounts;
+  /** Those of clients. */
+  readonly requests: Readonly<Record<string, OperationSnapshot>>;
   readonly objectRequests: Readonly<Record<string, OperationSnapshot>>;
   readonly cpuSeconds: number;
 }
@@ -48,7 +52,7 @@ export interface ServerReport extends ServerTotals {
 export interface ServerCalls {
   /** @returns its port, or null if all of them are taken */
   start(settings: ServerSettings): Promise<number | null>;
-  report(): ServerReport;
+  report(): { readonly report: ServerReport; readonly traffic: readonly Traffic[] };
   /** See ChunkAuthority.watch. */
   factsChanged(): void;
   /** `horizonMs`: see RevokedList. */

@@ -13,7 +13,7 @@ import type { ServerSettings } from "./messages.ts";
 /** @throws Error, NodeError */
 export async function openServedStore({ dataDir, store, descriptors }: ServerSettings, ledger: CacheLedger): Promise<ChunkStores> {
   const filesMax = descriptors?.chunkFiles;
-  if (store.kind === "own disk") return new LocalChunkStores(new DataDirectory(dataDir, null, "+"), filesMax, undefined, "server");
+  if (store.kind === "own disk") return new LocalChunkStores(new DataDirectory(dataDir), filesMax, undefined, "reader");
   if (store.kind === "shared")
     return new LocalChunkStores(new DataDirectory(dataDir, store.path, store.writer), filesMax, undefined, "server");
   const { ObjectChunkStores } = await import("../chunks/objects/object-chunk-stores.ts");

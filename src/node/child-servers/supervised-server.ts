@@ -7,9 +7,11 @@ import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
 import type { CacheIndex, CacheLedger } from "../chunks/disk-cache/cache-index.ts";
 import type { NodeLogger } from "../logger.ts";
 import { addCounts, NO_SERVER_COUNTS } from "../monitoring/node-counts.ts";
+import type { ViewedServer } from "../monitoring/server-view.ts";
 import { waitAtMost } from "../wait-at-most.ts";
 import { Calls, type Channel } from "./channel.ts";
 import type { NodeCalls, ServerCalls, ServerReport, ServerSettings, ServerTotals } from "./messages.ts";
+import type { Traffic } from "./server-traffic.ts";
 
 /** A server that has missed this many checks in a row is replaced. They are counted, not timed, so that a frozen node blames no server. */
 const MISSED_CHECKS_MAX = 10;
@@ -43,6 +45,7 @@ export interface SupervisedParts {
   readonly catchUp: () => void;
   readonly audit: Pick<AuditLog, "write">;
   readonly logger: NodeLogger;
+  readonly onTraffic: (traffic: Traffic) => void;
   /** It has started listening, or has ended. */
   readonly onChange: () => void;
 }
@@ -60,11 +63,9 @@ interface Run {
   failure: string | null;
 }
 
-export class SupervisedServer {
-  /** null until it has listened once. */
+export class SupervisedServer implements ViewedServer {
   port: number | null = null;
   restarts = 0;
-  /** Why its last run has ended. */
   failure: string | null = null;
   readonly #parts: SupervisedParts;
   readonly #firstStart = Promise.withResolvers<string | null>();
@@ -72,7 +73,7 @@ export class SupervisedServer {
   #isStopping = false;
   #run: Run | null = null;
   /** The totals of its earlier runs. */
-  #earlier: ServerTotals = { counts: NO_SERVER_COUNTS, objectRequests: {}, cpuSeconds: 0 };
+  #earlier: ServerTotals = { counts: NO_SERVER_COUNTS, requests: {}, objectRequests: {}, cpuSeconds: 0 };
 
   constructor(parts: SupervisedParts) {
     this.#parts = parts;
@@ -84,7 +85,6 @@ export class SupervisedServer {
     return this.#firstStart.promise;
   }
 
-  /** null unless it is listening. */
   get pid(): number | null {
     return this.#run?.isListening === true ? this.#run.process.pid : null;
   }
@@ -116,8 +116,10 @@ export class SupervisedServer {
   /** Resolves when `report` is current, or the process has ended. */
   async refresh(): Promise<void> {
     const run = this.#run;
-    const report = await run?.calls.call("report").catch(() => null);
-    if (run !== null && report != null) [run.report, run.missedChecks] = [report, 0];
+    const told = await run?.calls.call("report").catch(() => null);
+    if (run === null || told == null) return;
+    [run.report, run.missedChecks] = [told.report, 0];
+    for (const traffic of told.traffic) this.#parts.onTraffic(traffic);
   }
 
   async #supervise(): Promise<void> {
@@ -231,6 +233,7 @@ function kill(run: Run, failure: string): void {
 function addTotals(a: ServerTotals, b: ServerTotals): ServerTotals {
   return {
     counts: addCounts(a.counts, b.counts),
+    requests: mergeOperations([a.requests, b.requests]),
     objectRequests: mergeOperations([a.objectRequests, b.objectRequests]),
     cpuSeconds: a.cpuSeconds + b.cpuSeconds,
   };

@@ -32,6 +32,8 @@ export interface NodeAuthorityParts extends RenewalParts {
   readonly keys: NodeServices["keys"];
   readonly limits: Pick<LimitsStore, "of">;
   readonly scheduler: FairScheduler;
+  /** The fence of receipts: etcd's revision in a cluster, otherwise that of own-deletions.ts. */
+  readonly deletions: { readonly revision: number };
   readonly engine: Pick<MetadataEngine, "open">;
   /** The tenants that this node owns. */
   readonly tenants: ReadonlyMap<string, Tenant>;
@@ -190,7 +192,7 @@ export class NodeAuthority {
   }
 
   async #admit(client: ChunkClient, uploads: readonly Upload[], open: OpenUploads): Promise<(Admission | Referral)[]> {
-    const { member, keys } = this.#parts;
+    const { keys } = this.#parts;
     const { tenant, grant } = client;
     const writable = grant && (await this.#writableEntries(grant));
     const referenced = writable && (await this.#referenced(tenant, writable, uploads));
@@ -206,7 +208,7 @@ export class NodeAuthority {
       const referral = (await allowance?.admit(chargeOf(upload))) ?? null;
       if (referral !== null) return referral;
       const ticket = ++this.#lastTicket;
-      open.byTicket.set(ticket, { ...upload, tenant, revision: member?.revision ?? 0, allowance });
+      open.byTicket.set(ticket, { ...upload, tenant, revision: this.#parts.deletions.revision, allowance });
       if (open.isClosed) this.#finish({ ticket, outcome: "failed" }, open);
       return { ticket, nameNumber: this.#renamedOf(tenant).get(upload.id.toHex()) ?? 0, isReferenced, needsExclusiveCreate };
     };

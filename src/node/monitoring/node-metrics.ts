@@ -4,9 +4,16 @@ import { by, PrometheusPage, processNumbers, type Sample } from "../../metrics/p
 import { addClusterMetrics } from "../cluster/status/metrics.ts";
 import { nodeCounts } from "./node-counts.ts";
 import { diskOf, type TenantNumbers, tenantNumbers, type ViewedNode } from "./node-view.ts";
+import { serverStatus, type ViewedServer, type ViewedServers, withServers } from "./server-view.ts";
+
+/** The busiest tenants have a time series of their traffic through chunk servers. */
+const SERVED_TENANTS_MAX = 100;
 
 /** The body of GET /metrics. */
-export function nodeMetrics(node: ViewedNode): Promise<string> {
+export async function nodeMetrics(node: ViewedNode): Promise<string> {
+  await node.servers.refresh();
+  const { counts } = withServers(node.servers);
+  const ofServers = (of: (server: ViewedServer) => number): number => node.servers.all.reduce((sum, server) => sum + of(server), 0);
   const page = new PrometheusPage();
   const { version, cluster } = node;
   page.gauge("kiseki_node_info", "Version and cluster of the node. Always 1.", [[{ version, cluster }, 1]]);
@@ -22,8 +29,12 @@ export function nodeMetrics(node: ViewedNode): Promise<string> {
     "Client requests",
     tenants.map(({ tenant, operations }) => [{ tenant }, operations]),
   );
-  page.gauge("kiseki_node_connections", "Open client connections. Each client has several.", [[{}, node.connections()]]);
-  page.gauge("kiseki_node_requests_in_flight", "Requests that have no response yet.", [[{}, node.inFlight()]]);
+  page.gauge("kiseki_node_connections", "Open client connections. Each client has several.", [
+    [{}, node.connections() + ofServers(({ report }) => report.connections)],
+  ]);
+  page.gauge("kiseki_node_requests_in_flight", "Requests that have no response yet.", [
+    [{}, node.inFlight() + ofServers(({ report }) => report.inFlight)],
+  ]);
   page.gauge(
     "kiseki_node_sessions",
     "Sessions of mounts, staging daemons and commands, connected or not.",
@@ -63,11 +74,13 @@ export function nodeMetrics(node: ViewedNode): Promise<string> {
   page.counter("kiseki_node_sync_failures_total", "Failed syncs of a journal or database.", [[{}, nodeCounts.syncFailures]]);
   page.counter("kiseki_node_commit_batches_total", "Committed batches of deltas.", [[{}, nodeCounts.batches]]);
   page.counter("kiseki_node_committed_deltas_total", "Committed deltas.", [[{}, nodeCounts.batchedDeltas]]);
-  page.counter("kiseki_node_carried_chunks_total", "Chunk reads and writes that this node served as a proxy, for tenants of any owner.", [
-    [{}, nodeCounts.carriedChunks],
-  ]);
+  page.counter(
+    "kiseki_node_carried_chunks_total",
+    "Chunk reads and writes that this node and its chunk servers served as a proxy, for tenants of any owner.",
+    [[{}, counts.carriedChunks]],
+  );
   page.counter("kiseki_node_carried_bytes_total", "Encrypted bytes of proxied chunk reads and writes.", [
-    [{}, nodeCounts.carriedInBytes + nodeCounts.carriedOutBytes],
+    [{}, counts.carriedInBytes + counts.carriedOutBytes],
   ]);
   page.counter("kiseki_node_replica_reads_total", "Metadata reads of snapshots that this node served as a replica.", [
     [{}, nodeCounts.replicaReads],
@@ -106,20 +119,66 @@ export function nodeMetrics(node: ViewedNode): Promise<string> {
   for (const { about, connections } of node.sessions.all) if (connections.size > 0) kinds[about.kind] = (kinds[about.kind] ?? 0) + 1;
   page.gauge("kiseki_node_clients", "Connected clients.", by("kind", kinds));
   addStoreMetrics(page, node);
+  addServerMetrics(page, node.servers);
   if (node.monitor !== null) addClusterMetrics(page, node.monitor.view(), new Set(tenants.map(({ tenant }) => tenant)));
-  return page.text();
+  return await page.text();
 }
 
 /** Adds nothing if the chunks are on the node's own disk. */
-function addStoreMetrics(page: PrometheusPage, { probe }: ViewedNode): void {
+function addStoreMetrics(page: PrometheusPage, { probe, servers }: ViewedNode): void {
   if (probe === null) return;
+  const { counts, objectRequests } = withServers(servers);
   page.gauge("kiseki_node_store_up", "1 if the object store or shared directory responded to the last probe.", [
     [{}, Number(probe.failure === null)],
   ]);
-  page.operations("kiseki_node_store_request", "Requests to the object store", [[{}, nodeCounts.objectRequests.snapshot()]]);
+  page.operations("kiseki_node_store_request", "Requests to the object store", [[{}, objectRequests]]);
   page.counter(
     "kiseki_node_chunk_cache_reads_total",
     "Reads of object store chunks, by hit or miss in the node's disk cache.",
-    by("result", { hit: nodeCounts.chunkCacheHits, miss: nodeCounts.chunkCacheMisses }),
+    by("result", { hit: counts.chunkCacheHits, miss: counts.chunkCacheMisses }),
+  );
+}
+
+/** Adds nothing if the node has no child processes. */
+function addServerMetrics(page: PrometheusPage, servers: ViewedServers): void {
+  if (servers.all.length === 0) return;
+  const each = (of: (server: ViewedServer) => number): Sample[] =>
+    servers.all.map((server, index) => [{ server: String(index) }, of(server)]);
+  page.gauge(
+    "kiseki_node_chunk_server_up",
+    "1 if the chunk server is running.",
+    each(({ pid }) => Number(pid !== null)),
+  );
+  page.counter(
+    "kiseki_node_chunk_server_restarts_total",
+    "Restarts of a chunk server that died or hung.",
+    each(({ restarts }) => restarts),
+  );
+  page.gauge(
+    "kiseki_node_chunk_server_connections",
+    "Open client connections of a chunk server.",
+    each(({ report }) => report.connections),
+  );
+  page.counter(
+    "kiseki_node_chunk_server_carried_bytes_total",
+    "A chunk server's part of kiseki_node_carried_bytes_total.",
+    each((server) => serverStatus(server).carriedBytes),
+  );
+  page.counter(
+    "kiseki_node_chunk_server_cpu_seconds_total",
+    "User and system CPU time of a chunk server.",
+    each(({ report }) => report.cpuSeconds),
+  );
+  page.gauge(
+    "kiseki_node_chunk_server_resident_memory_bytes",
+    "Resident memory of a chunk server.",
+    each(({ report }) => report.residentBytes),
+  );
+  page.operations("kiseki_node_chunk_server_request", "Client requests to the chunk servers", [[{}, withServers(servers).requests]]);
+  const busiest = [...servers.tenantBytes].sort(([, a], [, b]) => b - a).slice(0, SERVED_TENANTS_MAX);
+  page.counter(
+    "kiseki_node_chunk_server_tenant_bytes_total",
+    "Encrypted bytes that the chunk servers transferred for a tenant.",
+    by("tenant", Object.fromEntries(busiest)),
   );
 }

@@ -3,8 +3,8 @@
 import { mergeOperations } from "../../metrics/operation-times.ts";
 import type { PageData } from "../../page/page-data.ts";
 import { clusterTables } from "../cluster/status/tables.ts";
-import { nodeCounts } from "./node-counts.ts";
 import { diskOf, lastingClients, problemsOf, tenantNumbers, type ViewedNode } from "./node-view.ts";
+import { serverTables, withServers } from "./server-view.ts";
 
 /** Clients are listed up to here; kiseki clients has them all. */
 const CLIENTS_MAX = 50;
@@ -16,6 +16,7 @@ export function nodePage(node: ViewedNode): PageData {
   const tenants = tenantNumbers(node);
   const operations = mergeOperations(tenants.map((tenant) => tenant.operations));
   const bytes = (names: readonly string[]): number => names.reduce((sum, name) => sum + (operations[name]?.bytes ?? 0), 0);
+  const { counts, requests } = withServers(node.servers);
   const disk = diskOf(node);
   const clients = lastingClients(node);
   const cluster = node.monitor?.view() ?? null;
@@ -25,13 +26,14 @@ export function nodePage(node: ViewedNode): PageData {
     version: node.version,
     startedAt: Math.round(Date.now() - process.uptime() * 1_000),
     problems: problemsOf(node, cluster),
-    readBytes: bytes(GETS) + nodeCounts.carriedOutBytes,
-    writtenBytes: bytes(PUTS) + nodeCounts.carriedInBytes,
-    latency: latencyOf(Object.values(operations)),
+    readBytes: bytes(GETS) + counts.carriedOutBytes,
+    writtenBytes: bytes(PUTS) + counts.carriedInBytes,
+    latency: latencyOf([...Object.values(operations), ...Object.values(requests)]),
     cache: null,
     space: disk === null ? [] : [{ name: "disk", usedBytes: disk.totalBytes - disk.freeBytes, totalBytes: disk.totalBytes }],
     tables: [
       ...(cluster === null ? [] : clusterTables(cluster)),
+      ...serverTables(node.servers),
       {
         title: cluster === null ? "Tenants" : "Tenants served here",
         empty: cluster === null ? "No tenant has connected yet." : "This node serves no tenant now.",

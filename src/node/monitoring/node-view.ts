@@ -13,6 +13,7 @@ import type { Protection } from "../recovery/protection.ts";
 import { DORMANT_AFTER_MS, type Sessions } from "../sessions/sessions.ts";
 import type { Tenant } from "../tenant.ts";
 import { nodeCounts } from "./node-counts.ts";
+import { serverProblems, type ViewedServers } from "./server-view.ts";
 import type { StoreProbe } from "./store-probe.ts";
 
 /** The busiest tenants have their own time series. The rest are summed as "(others)", which is not a valid tenant name. */
@@ -26,6 +27,8 @@ export interface ViewedNode {
   readonly cluster: string;
   readonly tenants: ReadonlyMap<string, Tenant>;
   readonly sessions: Pick<Sessions, "all" | "describe">;
+  /** Its chunk servers in child processes. The next two are of its own process. */
+  readonly servers: ViewedServers;
   readonly connections: () => number;
   readonly inFlight: () => number;
   readonly limits: (tenant: string) => TenantLimits;
@@ -117,7 +120,10 @@ export function problemsOf(node: ViewedNode, cluster: ClusterView | null, isForT
   const isReported = cluster?.hasLease === true && cluster.report.chunks.reachable === false;
   if (storeFailure !== null && !isReported) problems.push(`the chunk store can't be reached: ${storeFailure}`);
   // In a cluster's report they come with each node's name.
-  const own = [...node.fileProblems(), ...(cluster?.hasLease === true ? [] : node.protection.problems)];
+  const own = [
+    ...node.fileProblems(),
+    ...(cluster?.hasLease === true ? [] : [...node.protection.problems, ...serverProblems(node.servers)]),
+  ];
   // The reason can name a tenant.
   pushAll(
     problems,

@@ -71,7 +71,7 @@ export class ClusterPeers {
     const dataDir = join(this.#directory, name);
     const listen = join(dataDir, "listen");
     rmSync(listen, { force: true });
-    const args = ["serve", "--cluster", this.file, "--node-id", name, "--data-dir", dataDir, "--listen", addr];
+    const args = ["serve", "--cluster", this.file, "--node-id", name, "--data-dir", dataDir, "--listen", addr, "--chunk-servers", "0"];
     this.#nodes.push(Bun.spawn([KISEKI, ...args], { env: cleanEnvironment(env), stdio: ["ignore", "ignore", "ignore"] }));
     await waitFor(`node ${name}`, async () => existsSync(listen) && readFileSync(listen, "utf8") !== "");
   }

@@ -35,11 +35,13 @@ export class LocalChunkStores implements ChunkStores {
   readonly #largeSlots = new DiskSlots(SLOTS, SLOTS_PER_TENANT, BYTE_LIMITS);
   readonly #disk: DiskShare;
   readonly #lends: boolean;
+  readonly #isReadOnly: boolean;
   readonly #promised = { bytes: 0 };
 
-  /** `user`: the node itself, or a chunk server in a child process. */
-  constructor(directory: DataDirectory, openFilesMax?: number, disk = new DiskShare(), user: "node" | "server" = "node") {
+  /** `user`: the node itself, or a chunk server in a child process, which may be a mere reader. */
+  constructor(directory: DataDirectory, openFilesMax?: number, disk = new DiskShare(), user: "node" | "server" | "reader" = "node") {
     this.#disk = disk;
+    this.#isReadOnly = user === "reader";
     this.#lends = openFilesMax === undefined || openFilesMax >= LENDING_OPEN_FILES_MIN;
     this.#directory = directory;
     this.#open = new OpenFiles(openFilesMax, { isShared: user !== "node" });
@@ -55,6 +57,7 @@ export class LocalChunkStores implements ChunkStores {
       disk,
       promised: this.#promised,
       names,
+      isReadOnly: this.#isReadOnly,
     });
   }
 

@@ -79,6 +79,8 @@ export interface SharedDisk {
   readonly disk?: TenantDisk;
   readonly promised?: PromisedBytes;
   readonly names?: ChunkNames | undefined;
+  /** Another process has created the store, and only it writes there. */
+  readonly isReadOnly?: boolean;
 }
 
 export class LocalChunkStore implements ChunkStore {
@@ -103,7 +105,7 @@ export class LocalChunkStore implements ChunkStore {
   readonly promised: PromisedBytes;
 
   /** Creates both directories (mode 0700), and deletes an earlier process's files from the temporary one, which is not shared. @throws NodeError */
-  constructor(root: string, temporaryDirectory: string, { open, slots, largeSlots, disk, promised, names }: SharedDisk = {}) {
+  constructor(root: string, temporaryDirectory: string, { open, slots, largeSlots, disk, promised, names, isReadOnly }: SharedDisk = {}) {
     this.#names = names ?? PLAIN_NAMES;
     this.#locks = new ChunkLocks(this.#names);
     this.deletionsAtOnce = names === undefined ? OWN_DELETIONS_AT_ONCE : SHARED_DELETIONS_AT_ONCE;
@@ -115,6 +117,7 @@ export class LocalChunkStore implements ChunkStore {
     this.#writer = new ChunkWriter(this.#disk);
     this.#root = root;
     this.#temporaryDirectory = temporaryDirectory;
+    if (isReadOnly === true) return;
     try {
       mkdirSync(root, { recursive: true, mode: 0o700 });
       mkdirSync(temporaryDirectory, { recursive: true, mode: 0o700 });

@@ -10,7 +10,7 @@ export function serversKey(node: string): string {
   return `servers/${node}`;
 }
 
-function serversOf(state: Pick<ClusterState, "text" | "modRevision">, node: string): PublishedServer[] {
+export function serversOf(state: Pick<ClusterState, "text" | "modRevision">, node: string): PublishedServer[] {
   const key = serversKey(node);
   // A node writes both keys when it joins. One that was rolled back to 0.3.0 leaves a stale list until the former lease ends.
   if (state.text(`node/${node}`) === null || state.modRevision(key) < state.modRevision(`node/${node}`)) return [];

@@ -7,6 +7,7 @@ import { LOG, parseHas, parseLogKey, STORE_OK } from "../layout/key-layout.ts";
 import type { ClusterState } from "../membership/cluster-state.ts";
 import { commonFormat, type NodeRelease, releaseOf } from "../membership/node-release.ts";
 import { ranked } from "../membership/placement.ts";
+import { type PublishedServer, serversOf } from "../membership/published-servers.ts";
 
 /** Warning threshold, as a fraction of a member's quota (--quota-backend-bytes). */
 const ETCD_FULL_PART = 0.8;
@@ -22,6 +23,8 @@ interface ReportedNode extends NodeRelease {
   draining: boolean;
   /** The result of its last probe of the chunk store: STORE_OK, or the failure. null if not reported. */
   store: string | null;
+  /** Its child processes. Without any, a live node serves chunks itself. */
+  chunkServers: PublishedServer[];
 }
 
 /** A field is null when the member does not tell it. */
@@ -78,6 +81,11 @@ export function storeState({ store }: ReportedNode): string {
   return store === null ? "unknown" : store === STORE_OK ? "reachable" : "unreachable";
 }
 
+/** How many of the node's chunk servers run, such as "3 of 4"; "-" if it has none. */
+export function serversState({ chunkServers }: ReportedNode): string {
+  return chunkServers.length === 0 ? "-" : `${chunkServers.filter(({ isUp }) => isUp).length} of ${chunkServers.length}`;
+}
+
 export function etcdState({ alive, leader }: ClusterReport["etcd"][number]): string {
   return !alive ? "down" : leader ? "leader" : "up";
 }
@@ -91,7 +99,7 @@ async function read(file: ClusterFile, etcd: EtcdClient) {
     const { tenant, namespace, seq } = parseLogKey(key.slice(prefix.length));
     newest.set(`${tenant}/${namespace}`, seq);
   }
-  const kinds = ["base", "drain", "has", "keys", "member", "node", "ns", "owner", "problem", "release", "store", "tenant"];
+  const kinds = ["base", "drain", "has", "keys", "member", "node", "ns", "owner", "problem", "release", "servers", "store", "tenant"];
   const { state } = await readKeys(etcd, prefix, [...kinds.map((kind) => `${kind}/`), FORMAT_KEY]);
   return { state, newest };
 }
@@ -165,6 +173,7 @@ export function describeCluster(
     draining: state.text(`drain/${name}`) !== null,
     store: state.text(`store/${name}`),
     ...releaseOf(state, name),
+    chunkServers: serversOf(state, name),
   }));
   const current = Number(state.text(FORMAT_KEY) ?? 0);
   const format = nodes.length === 0 ? null : { current, available: Math.max(current, commonFormat(nodes)) };
@@ -202,6 +211,11 @@ export function describeCluster(
   const problems = [
     ...[...state.below("problem/")].map(([name, problem]) => `node ${name}: ${problem}`),
     ...nodes.filter(({ alive }) => !alive).map(({ name }) => `node ${name} does not run`),
+    ...nodes.flatMap(({ name, chunkServers }) =>
+      chunkServers
+        .filter(({ isUp }) => !isUp)
+        .map(({ address }) => `node ${name}: its chunk server at ${address} is down; see the node's log`),
+    ),
     ...nodes
       .filter(({ clusterFormats }) => clusterFormats.newest < current)
       .map(({ name, version }) => `node ${name} has kiseki ${version}, which lacks cluster format ${current}: stop it and upgrade it`),

@@ -1,7 +1,7 @@
 /** A cluster node's dashboard tables, in addition to those of ../../monitoring/node-page.ts. */
 import type { PageColumn, PageTable } from "../../../page/page-data.ts";
 import type { ClusterView } from "./monitor.ts";
-import { etcdState, nodeState, storeState } from "./report.ts";
+import { etcdState, nodeState, serversState, storeState } from "./report.ts";
 
 /** Tenants are listed up to here; kiseki cluster status has them all. */
 const OWNERS_MAX = 100;
@@ -16,12 +16,13 @@ export function clusterTables({ node, report: { nodes, tenants, etcd }, hasLease
     {
       title: `Nodes${stale}`,
       empty: "No node has joined yet.",
-      columns: [...texts("node", "address", "state", "chunk store"), { name: "tenants served", unit: "count" }],
+      columns: [...texts("node", "address", "state", "chunk store", "chunk servers"), { name: "tenants served", unit: "count" }],
       rows: nodes.map((one) => [
         one.name === node ? `${node} (this one)` : one.name,
         one.address,
         nodeState(one),
         storeState(one),
+        serversState(one),
         tenants.filter(({ owner }) => owner === one.name).length,
       ]),
     },

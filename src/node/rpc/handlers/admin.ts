@@ -31,9 +31,10 @@ type AdminOp =
 export function adminHandlers(connection: ConnectionState): Pick<HandlerTable, AdminOp> {
   const { services } = connection;
   return {
-    clientList: ({ all }) => {
+    clientList: async ({ all }) => {
       if (all && !connection.isOperator)
         throw new NodeError("not_authorized", "only the holder of the CA can list the clients of all tenants");
+      await services.view.servers.refresh();
       const clients = services.sessions.describe(all ? null : connection.tenant.name);
       return { response: { clients: clients.slice(0, CLIENTS_LISTED_MAX), total: clients.length } };
     },

@@ -1,0 +1,89 @@
+/** One cache for several processes and disks. */
+import { afterAll, expect, test } from "bun:test";
+import { existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { DataDirectory } from "../../datadir/data-directory.ts";
+import { OpenFiles } from "../local/open-files.ts";
+import { chooseCacheDirectories } from "./cache-directories.ts";
+import { ChunkCache, NodeCache } from "./chunk-cache.ts";
+
+const top = mkdtempSync(join(tmpdir(), "kiseki-cache-index-"));
+afterAll(() => rmSync(top, { recursive: true }));
+
+/** With its checksum, a file of 1,000 bytes. */
+const object = (n: number) => new Uint8Array(996).fill(n);
+const newDirectory = () => mkdtempSync(join(top, "disk-"));
+const filesIn = (directory: string) => (existsSync(join(directory, "acme")) ? readdirSync(join(directory, "acme")).sort() : []);
+const firstByte = async (cache: ChunkCache, name: string) => (await cache.get(`acme/${name}`, 0, 1))?.bytes[0];
+
+/** As in a chunk server, which has no index. */
+function serverOf({ index }: NodeCache): ChunkCache {
+  return new ChunkCache(index.layout, { ...index.open(), mayHave: () => true }, new OpenFiles(8, { isShared: true }));
+}
+
+test("[SERVER-5] the node and its servers share the files, one limit and one LRU order", async () => {
+  const directory = newDirectory();
+  const node = new NodeCache([directory], 3_000);
+  const [first, second] = [serverOf(node), serverOf(node)];
+  await node.keep("acme/1", object(1));
+  await first.keep("acme/2", object(2));
+  await Promise.all([first, second].map((server) => server.keep("acme/3", object(3))));
+  expect([await firstByte(node, "2"), await firstByte(node, "3"), await firstByte(second, "1")]).toEqual([2, 3, 1]);
+  await second.keep("acme/4", object(4));
+  expect(filesIn(directory)).toEqual(["1", "3", "4"]);
+  node.drop("acme/1");
+  expect(await firstByte(second, "1")).toBeUndefined();
+  node.close();
+});
+
+test("a write that is overtaken by a drop, a shred or the death of its server leaves no file", async () => {
+  const directory = newDirectory();
+  const node = new NodeCache([directory], 1_000);
+  const dying = node.index.open();
+  expect(dying.reserve("acme/1", 1_000)).toBe(true);
+  mkdirSync(join(directory, "acme"));
+  writeFileSync(join(directory, "acme/1.new"), "part");
+  dying.close();
+  expect(filesIn(directory)).toEqual([]);
+  for (const overtake of [() => node.drop("acme/1"), () => node.index.forget("acme")]) {
+    const ledger = node.index.open();
+    expect(ledger.reserve("acme/1", 1_000)).toBe(true);
+    await overtake();
+    mkdirSync(join(directory, "acme"), { recursive: true });
+    writeFileSync(join(directory, "acme/1"), "whole");
+    ledger.written("acme/1", true);
+    expect(filesIn(directory)).toEqual([]);
+  }
+  expect(node.index.open().reserve("acme/2", 1)).toBe(false);
+  node.close();
+});
+
+test("[SERVER-5] each disk gets an equal share, and a new disk leaves no stale file on the others", async () => {
+  const disks = [newDirectory(), newDirectory(), newDirectory()];
+  const two = new NodeCache(disks.slice(0, 2), 100_000);
+  for (let n = 0; n < 200; n++) await two.keep(`acme/${n}`, object(n));
+  two.close();
+  expect(disks.map((disk) => filesIn(disk).length)).toEqual([50, 50, 0]);
+  const three = new NodeCache(disks, 150_000);
+  const kept = disks.flatMap(filesIn);
+  expect(await Promise.all(kept.map((name) => firstByte(three, name)))).toEqual(kept.map(Number));
+  expect([kept.length > 33, kept.length < 100]).toEqual([true, true]);
+  three.close();
+});
+
+test("[SERVER-5] a directory that is no longer used is deleted, and nothing else on its disk", async () => {
+  const [data, first, second] = [new DataDirectory(newDirectory()), newDirectory(), newDirectory()];
+  writeFileSync(join(first, "foreign"), "");
+  const start = async (disks: string[], maxBytes = 1) => {
+    for (const path of await chooseCacheDirectories(data, { maxBytes, disks, node: "n" }))
+      mkdirSync(join(path, "acme"), { recursive: true });
+    return [data.path, first, second].map((path) => readdirSync(path).sort().join(" "));
+  };
+  expect(await start([])).toEqual(["chunk-cache", "foreign", ""]);
+  expect(await start([first, second])).toEqual(["chunk-cache-dirs.json", "chunk-cache.n foreign", "chunk-cache.n"]);
+  expect(await start([second])).toEqual(["chunk-cache-dirs.json", "foreign", "chunk-cache.n"]);
+  expect(await start([second], 0)).toEqual(["", "foreign", ""]);
+  symlinkSync(first, join(second, "chunk-cache.n"));
+  await expect(start([second])).rejects.toThrow("chunk-cache.n is not a directory of this user");
+});
