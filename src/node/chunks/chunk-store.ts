@@ -94,6 +94,8 @@ export interface ChunkStore {
   /** Like get, for sendfile(2). null or absent: use get. */
   openPart?(id: Uint8Array, offset: number, length: number): Promise<OpenPart | null>;
   exists(id: Uint8Array): MaybePromise<boolean>;
+  /** Whether the chunk is known to exist, without a request to the store. Absent where `exists` needs none. */
+  isKnown?(id: Uint8Array): boolean;
   /** The chunk's size with `extraBytes`; null unless it exists. The store is not asked for a chunk that was recently put or taken. */
   storedBytes(id: Uint8Array): MaybePromise<number | null>;
   /**

@@ -39,6 +39,15 @@ export interface PinnedChunks {
   readonly unpin: () => void;
 }
 
+interface Upload {
+  readonly chunkBytes: number;
+  readonly isNew: boolean;
+  /** See UploadBound. */
+  readonly isAllowed: boolean;
+  /** `isNew` is an assumption, which is checked if there is no space. */
+  readonly mayExist?: boolean;
+}
+
 export class ChunkReferences {
   readonly #chunks: ChunkStore;
   readonly #holds: ChunkHolds;
@@ -146,13 +155,15 @@ export class ChunkReferences {
   ): Promise<{ existed: boolean }> {
     const chunkBytes = body.length + this.#chunks.extraBytes;
     return await this.#holdChunk(session, id, false, async () => {
-      const exists = await this.#chunks.exists(id);
-      const reserved = await this.#admit(session, id, { chunkBytes, isNew: !exists, isAllowed: false }, bound);
+      // An object store is not asked: a chunk counts as new until the put finds it.
+      const exists = this.#chunks.isKnown?.(id) ?? (await this.#chunks.exists(id));
+      const reserved = await this.#admit(session, id, { chunkBytes, isNew: !exists, isAllowed: false, mayExist: true }, bound);
       try {
         const put = await this.#chunks.put(id, body, reserved?.isPromised ?? false, crc, restriction);
         this.#holds.stored(session, id);
         this.#usage.uploaded(id, chunkBytes, put.existed);
-        if (!put.existed) reserved?.stored();
+        // Under a bound, the hold of an existing chunk uses credit too.
+        if (!put.existed || bound !== undefined) reserved?.stored();
         return put;
       } finally {
         reserved?.failed();
@@ -189,13 +200,20 @@ export class ChunkReferences {
   async #admit(
     session: Uint8Array,
     id: Uint8Array,
-    { chunkBytes, isNew, isAllowed }: { chunkBytes: number; isNew: boolean; isAllowed: boolean },
+    { chunkBytes, isNew, isAllowed, mayExist }: Upload,
     bound: UploadBound | undefined,
   ): Promise<Reservation | null> {
     for (;;) {
       const waiting = bound?.admit(id, chunkBytes, isNew, isAllowed) ?? null;
-      if (waiting === null) return isNew ? await this.#space.reserve(session, { chunkBytes, isAllowed }) : null;
+      if (waiting === null) break;
       await waiting;
+    }
+    if (!isNew) return null;
+    try {
+      return await this.#space.reserve(session, { chunkBytes, isAllowed });
+    } catch (error) {
+      if (mayExist === true && (await this.#chunks.exists(id))) return null;
+      throw error;
     }
   }
 

@@ -156,6 +156,11 @@ export class ObjectChunkStore implements ChunkStore {
     return bytes instanceof Promise ? bytes.then((found) => found !== null) : bytes !== null;
   }
 
+  isKnown(chunk: Uint8Array): boolean {
+    const id = hexOf(chunk);
+    return this.#known.has(id) && !this.#locks.isDeleting(id);
+  }
+
   storedBytes(chunk: Uint8Array): MaybePromise<number | null> {
     const id = hexOf(chunk);
     if (this.#locks.isDeleting(id)) return null;
