@@ -47,9 +47,9 @@ export class SegmentUploads {
   }
 
   /** Uploads a segment once. It is then receipted or stored. @throws FsError */
-  send(segment: Segment): Promise<unknown> {
+  send(segment: Segment, epoch?: number): Promise<unknown> {
     if (segment.upload !== null) return segment.upload;
-    return segment.isMutable ? this.#run(segment, this.#put(segment, undefined, "any")) : Promise.resolve();
+    return segment.isMutable ? this.#run(segment, this.#put(segment, epoch, "any")) : Promise.resolve();
   }
 
   /** Resolves when the segment is stored. The receipts of calls in one tick share a request. `epoch` defaults to the newest. @throws FsError */

@@ -28,10 +28,12 @@ export class UnsentSegment implements UnsentChunk {
 
   buffered(): void {
     this.#store.unsent.set(this.segment, this.source);
-    // The receipts of a batch share one request.
-    if (this.segment.receipt !== null) return;
     // Its batch retries, and reports the error to its waiters.
-    this.send().catch(() => undefined);
+    this.upload().catch(() => undefined);
+  }
+
+  upload(): Promise<unknown> {
+    return this.#store.uploads.send(this.segment, this.ref.epoch);
   }
 
   async send(): Promise<boolean> {
@@ -42,6 +44,6 @@ export class UnsentSegment implements UnsentChunk {
   discard(): void {
     const release = (): void => this.#store.release(this.segment);
     if (this.segment.upload === null) release();
-    else this.segment.upload.catch(release);
+    else this.segment.upload.then(release, release);
   }
 }

@@ -26,7 +26,7 @@ export class Batch {
   readonly origins = new Map<number, Origin>();
   readonly timer: Timer;
   /** Chunks that must be uploaded before it. */
-  readonly unsent: Pick<UnsentChunk, "send" | "discard">[] = [];
+  readonly unsent: Pick<UnsentChunk, "upload" | "send" | "discard">[] = [];
   isWanted = false;
   isDurable = false;
   /** It comes from the journal of a process that has died, so the inodes in memory do not reflect it. */
@@ -71,6 +71,12 @@ export class Batch {
     if (change.unsent === undefined) return;
     this.unsent.push(change.unsent);
     change.unsent.buffered();
+  }
+
+  /** False: a chunk has got another id. The uploads end first, so that their receipts share one request. @throws FsError */
+  async sendChunks(): Promise<boolean> {
+    await Promise.all(this.unsent.map((chunk) => chunk.upload?.()));
+    return !(await Promise.all(this.unsent.map((chunk) => chunk.send()))).includes(false);
   }
 
   /** Sends it as soon as the previous batch is committed. */

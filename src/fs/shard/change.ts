@@ -39,7 +39,9 @@ export interface UnsentChunk {
   readonly blocks: readonly Uint8Array[];
   /** The change was buffered: starts the upload. Readers find the chunk in memory until that completes. */
   buffered(): void;
-  /** Resolves when the node has it; may be called again. False: it has got another id, so the change is wrong. @throws FsError */
+  /** The part of send() that needs no request to the owner for a receipt. @throws FsError */
+  upload?(): Promise<unknown>;
+  /** Resolves when the owner holds it; may be called again. False: it has got another id, so the change is wrong. @throws FsError */
   send(): Promise<boolean>;
   /** The buffered change is lost. */
   discard(): void;

@@ -433,10 +433,7 @@ export class WriteBehind {
     const askedAt = this.now;
     const change = batch.change.toChange();
     const asked = new Set([...(change.leases ?? []), ...(change.bumps ?? []).map(({ ino }) => ino)]);
-    if (batch.unsent.length > 0) {
-      const sent = await this.#persist(() => Promise.all(batch.unsent.map((chunk) => chunk.send())));
-      if (sent.includes(false)) return false;
-    }
+    if (batch.unsent.length > 0 && !(await this.#persist(() => batch.sendChunks()))) return false;
     const delta = this.#sender.toDelta({ ...change, durable: batch.isDurable });
     this.#journal?.batch(batch.version, delta.id, batch.isDurable);
     batch.isInDoubt ??= this.#sender.watchSession?.() ?? null;

@@ -167,7 +167,7 @@ export class StagedCalls implements AnyCalls {
       if (manifest === undefined || to.length === 0) return null;
       return Promise.resolve(manifest.range(from, to, limit, RESPONSE_TARGET_BYTES));
     },
-    commit: ({ ns, delta }) => this.#commit(ns, delta),
+    commit: (request) => this.#commit(request),
     leaseRelease: (request) => {
       const view = this.#of(request.ns);
       if (view === null) return null;
@@ -270,14 +270,15 @@ export class StagedCalls implements AnyCalls {
     return this.#ask("get", { ns, keys: rest }).then(({ records }) => merge(records));
   }
 
-  #commit(ns: string, delta: Delta): Promise<ResponseOf<"commit">> | null {
+  #commit(request: RequestOf<"commit">): Promise<ResponseOf<"commit">> | null {
+    const { ns, delta } = request;
     const view = this.#of(ns);
     const inos = [...touchedBy(delta)];
     for (const watcher of this.#watchers) watcher(ns, inos);
     if (view !== null) this.#leave(ns, view, inos);
     const commit = { ns, inos };
     this.#commits.add(commit);
-    return this.#ask("commit", { ns, delta }).finally(() => this.#commits.delete(commit));
+    return this.#ask("commit", request).finally(() => this.#commits.delete(commit));
   }
 
   #leave(ns: string, view: StagedView, inos: readonly number[]): void {
