@@ -26,10 +26,11 @@ class Worker:
 
     def __init__(self, root, who, journal, seed):
         self.who = who
+        # First, because the mount may be killed before it responds at all.
+        self.journal = os.open(journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
         # By the current folder: a path would lead under the mount once that is gone.
         os.chdir(root)
         self.root = who
-        self.journal = os.open(journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
         self.chance = random.Random(seed)
         self.appended = 0
 
