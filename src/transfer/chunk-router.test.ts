@@ -125,6 +125,18 @@ test("[CLUSTER-11] if a firewall blocks all of 2,000 servers, only the first chu
   expect(await all(IDS)).not.toContain(OWNER);
 });
 
+test("behind a slow link, a transfer gets more than half its time at a server", async () => {
+  start(6);
+  const timeouts: number[] = [];
+  for (const ms of [10_000, 18_000, 0]) {
+    await router.run(null, TIMEOUT_MS, (route, leftMs) => {
+      timeouts.push(Math.round(attemptMs(route, leftMs)));
+      return pass(ms);
+    });
+  }
+  expect(timeouts).toEqual([15_000, 20_000, TIMEOUT_MS]);
+});
+
 test("many servers that fail together are not all logged", async () => {
   const servers = start(100);
   for (const server of servers.slice(0, 30)) kill(server);

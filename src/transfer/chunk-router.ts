@@ -27,12 +27,14 @@ export interface ListedServer extends ChunkServer {
 /** Where one attempt at a transfer goes. */
 export interface Route extends Share {
   readonly server: ServerAddress;
+  /** See ServerHealth. */
+  readonly expectedMs: number;
   readonly limitMs: number;
 }
 
-/** The timeout of an attempt that starts with `leftMs` to go. A chunk server leaves half the time for the others. */
-export function attemptMs({ server, limitMs }: Route, leftMs: number): number {
-  return server === null ? leftMs : Math.min(limitMs, leftMs / 2);
+/** The timeout of an attempt that starts with `leftMs` to go. A chunk server leaves half the time for the others, unless all are slow. */
+export function attemptMs({ server, expectedMs, limitMs }: Route, leftMs: number): number {
+  return server === null ? leftMs : Math.min(leftMs, limitMs, Math.max(leftMs / 2, expectedMs));
 }
 
 export interface ChunkRouterOptions extends ServerHealthOptions {
@@ -62,7 +64,7 @@ export class ChunkRouter {
   constructor(options: ChunkRouterOptions) {
     this.#options = options;
     this.#health = new ServerHealth(options);
-    this.toOwner = { ...shareOf(0, 1, options.workers), server: null, limitMs: Number.POSITIVE_INFINITY };
+    this.toOwner = { ...shareOf(0, 1, options.workers), server: null, expectedMs: 0, limitMs: Number.POSITIVE_INFINITY };
   }
 
   /** false: the owner serves every chunk. */
@@ -148,7 +150,8 @@ export class ChunkRouter {
     if (server === null) return this.toOwner;
     const { address, state, share } = server;
     const { firstWorker, lastWorker, isInline } = share;
-    return { firstWorker, lastWorker, isInline, server: address === this.owner ? null : address, limitMs: this.#health.limitMs(state) };
+    const [expectedMs, limitMs] = [this.#health.expectedMs, this.#health.limitMs(state)];
+    return { firstWorker, lastWorker, isInline, server: address === this.owner ? null : address, expectedMs, limitMs };
   }
 
   close(): void {

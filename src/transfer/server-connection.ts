@@ -45,6 +45,7 @@ interface Link {
   readonly client: NodeClient;
   readonly rdma: RdmaPath | null;
   readonly idleTimer: ReturnType<typeof setInterval>;
+  readonly ended: AbortController;
   inFlight: number;
   /** Checks of the idle timer since the last transfer. */
   idleChecks: number;
@@ -129,9 +130,11 @@ export class ServerConnection {
 
   #open(): Link {
     const { settings, fabric, log } = this.#thread;
-    const isOwner = this.#address === null;
+    const address = this.#address;
+    const isOwner = address === null;
     const client = new NodeClient({
-      ...clientOptions(settings, this.#address),
+      ...clientOptions(settings, address),
+      isAlive: address === null ? undefined : () => probeServer(settings, address, link.ended.signal),
       onState: (state, { reason = "" }) => {
         if (state === "connected") {
           link.rdma?.connected();
@@ -143,7 +146,7 @@ export class ServerConnection {
     const rdma = fabric === null ? null : new RdmaPath(client, fabric, this.#address);
     const idleMs = settings.idleMs ?? (isOwner ? OWNER_IDLE_MS : SERVER_IDLE_MS);
     const idleTimer = setInterval(() => this.#closeIfIdle(link), idleMs / IDLE_CHECKS);
-    const link: Link = { client, rdma, idleTimer, inFlight: 0, idleChecks: 0, endedBy: null };
+    const link: Link = { client, rdma, idleTimer, ended: new AbortController(), inFlight: 0, idleChecks: 0, endedBy: null };
     this.#link = link;
     client.connect().catch((error: unknown) => {
       if (link.endedBy !== null) return;
@@ -164,6 +167,7 @@ export class ServerConnection {
   #end(link: Link, reason: TransportError): void {
     if (link.endedBy !== null) return;
     link.endedBy = reason;
+    link.ended.abort();
     this.#link = null;
     clearInterval(link.idleTimer);
     // close() fails the transfers in flight before its first await.

@@ -58,9 +58,14 @@ export class ServerHealth {
     this.#options = options;
   }
 
+  /** A transfer that takes this long is not slow, compared with the latest ones. The mount's own link may be the cause. */
+  get expectedMs(): number {
+    return 2 * this.#usualMs;
+  }
+
   /** The longest that a transfer may take at this server. */
   limitMs(server: ServerState): number {
-    return server.failures === 0 ? Number.POSITIVE_INFINITY : TRIAL_MS + 2 * this.#usualMs;
+    return server.failures === 0 ? Number.POSITIVE_INFINITY : TRIAL_MS + this.expectedMs;
   }
 
   /** Whether a chunk may wait for this server. If not, the server is skipped until a probe reaches it. */

@@ -117,14 +117,16 @@ test("[NODE-10] a single node has one connection from an idle mount", async () =
   expect(await read(refs)).toEqual([CHUNKS]);
 });
 
-test("[CLUSTER-11] the chunks of a frozen and of a dead server go to the others, and return to the frozen one", async () => {
+test("[CLUSTER-11] the chunks of a frozen and of a dead server go to the others, and return; a busy server keeps its own", async () => {
   await startServers(5);
   const { write, read } = await mount(2);
   const refs = await write();
   const shares = await read(refs);
-  const [frozen, dead] = servers;
-  frozen.isFrozen = true;
+  const [frozen, dead, busy] = servers;
+  frozen.beforeRequest = () => new Promise(() => undefined);
   dead.stop();
+  // It accepts connections, and is silent until the mount has given up the frozen one.
+  busy.beforeRequest = (op) => (op === "hello" ? undefined : until(() => warnings.length > 1));
   const during = await read(refs);
   expect([during[0], during[1], during.at(-1), sum(during)]).toEqual([0, 0, 0, CHUNKS]);
   expect(await read(refs)).toEqual(during);
@@ -132,7 +134,7 @@ test("[CLUSTER-11] the chunks of a frozen and of a dead server go to the others,
   expect(owner.puts).toBe(0);
   const skipped = (server: TestChunkNode) => expect.stringContaining(`chunk server ${addressOf(server)} is skipped`);
   expect(warnings).toEqual([skipped(dead), skipped(frozen)]);
-  frozen.isFrozen = false;
+  frozen.beforeRequest = () => {};
   await until(async () => (await read(refs))[0] >= shares[0]);
 });
 

@@ -31,8 +31,8 @@ export interface TestChunkNode {
   readonly sessions: ReadonlySet<object>;
   /** chunkPut requests that succeeded. */
   puts: number;
-  /** It responds to nothing, like a stopped process. */
-  isFrozen: boolean;
+  /** Called before any request, even hello and ping. It may wait. */
+  beforeRequest: (op: string) => Promise<void> | void;
   /** Its responses to hello and to chunkServers. */
   members: string[];
   servers: ChunkServer[];
@@ -59,7 +59,7 @@ export async function startTestChunkNode(tls: TlsIdentity, keep = true, chunks =
     connections: 0,
     sessions,
     puts: 0,
-    isFrozen: false,
+    beforeRequest: () => {},
     members: [],
     servers: [],
     announce: () => {
@@ -79,7 +79,7 @@ export async function startTestChunkNode(tls: TlsIdentity, keep = true, chunks =
         // The handler's type ties request and response to op, which a switch cannot narrow.
         const { id, offset = 0, length = 0 } = request as { id: Uint8Array; offset?: number; length?: number };
         const reply = (response: object, parts: Uint8Array[] = []) => ({ response: response as never, body: parts });
-        if (node.isFrozen) await new Promise(() => undefined);
+        await node.beforeRequest(op);
         const { members } = node;
         switch (op as string) {
           case "hello":

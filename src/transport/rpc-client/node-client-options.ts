@@ -50,6 +50,8 @@ export interface NodeClientOptions {
   readonly awaitsRenewal?: boolean;
   /** Whether the credentials have expired by the node's clock. A node then closes new connections without a reason. */
   readonly hasExpired?: () => boolean;
+  /** Asked before a silent connection is closed. A node at its limit of bytes in flight reads no pings either. Never rejects. */
+  readonly isAlive?: (() => Promise<boolean>) | undefined;
   readonly logger?: NodeClientLogger;
   readonly transport?: Transport;
   /** Default: those of this build. */

@@ -278,7 +278,8 @@ export class NodeConnector {
     this.#leaseValidUntilMs = link.helloSentAtMs + link.hello.leaseMs;
     this.#heartbeat = new Heartbeat({
       link,
-      role: this.#options.role,
+      whenIdle: this.#options.role === "meta",
+      isAlive: this.#options.isAlive,
       inFlight: this.#user.inFlight,
       ping: this.#user.ping,
     });
