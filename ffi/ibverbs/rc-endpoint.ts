@@ -37,7 +37,8 @@ const REQUESTS = 2;
 /** Bytes read back after a write. */
 const FLUSH_BYTES = 8;
 const ENOMEM = 12;
-const PEERS_MAX = 4_096;
+/** One for each connection, which the node's admission control limits first. Adapters have several times as many queue pairs. */
+const PEERS_MAX = 65_536;
 
 const REQUESTS_BYTES = REQUESTS * layout.ibv_send_wr.SIZE;
 /** Layout of two chained work requests, their scatter/gather entries, and ibv_post_send's bad_wr pointer. */

@@ -6,10 +6,15 @@ import { alignedBytes, FreeRanges, type MemoryRange } from "../transport/rdma/fr
 /** The slot of a whole chunk. */
 export const SLOT_BYTES = alignedBytes(SEALED_CHUNK_MAX_BYTES);
 
-/** A Worker's memory, in whole chunks: enough for its jobs of either kind, within its share of what a mount may pin. */
-export function slotsFor(jobs: { readonly put: number; readonly get: number }, workers: number): number {
+/** A stream, written or read, has at most this part of the arena in flight. */
+const STREAM_PART = 1 / 3;
+/** For other transfers meanwhile. */
+const SPARE_SLOTS = 4;
+
+/** A Worker's memory, in whole chunks: enough for a stream, within its share of what a mount may pin. */
+export function slotsFor(arenaBytes: number, workers: number): number {
   const share = Math.floor(RDMA_MEMORY_MAX_BYTES / workers / SLOT_BYTES);
-  return Math.max(1, Math.min(share, Math.max(jobs.put, jobs.get)));
+  return Math.max(1, Math.min(share, Math.ceil((STREAM_PART * arenaBytes) / SLOT_BYTES) + SPARE_SLOTS));
 }
 
 interface Waiter {

@@ -117,8 +117,7 @@ describe.each(TEST_PROVIDERS)("%s", (provider) => {
   });
 });
 
-test("[FABRIC-6] slots follow a Worker's jobs, within 256 MiB for the mount", () => {
-  expect([slotsFor({ put: 15, get: 32 }, 1), slotsFor({ put: 63, get: 32 }, 1)]).toEqual([32, 63]);
-  for (const workers of [1, 2, 8, 32])
-    expect(workers * slotsFor({ put: 64, get: 32 }, workers) * SLOT_BYTES).toBeWithin(128 * MIB, 256 * MIB);
+test("[FABRIC-6] slots follow the size of L1, within 256 MiB for the mount", () => {
+  expect([slotsFor(192 * MIB, 1), slotsFor(768 * MIB, 1)]).toEqual([20, 63]);
+  for (const workers of [1, 2, 8, 32]) expect(workers * slotsFor(768 * MIB, workers) * SLOT_BYTES).toBeWithin(128 * MIB, 256 * MIB);
 });

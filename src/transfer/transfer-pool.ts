@@ -298,7 +298,7 @@ export class TransferPool implements ReplyWorkers {
   #startThread(number: number): WorkerThread {
     const { arena, onWarning, spawn = spawnChunkWorker } = this.#options;
     const { rdma } = this.#options.node;
-    const slots = slotsFor(this.#limits, this.#options.workers);
+    const slots = slotsFor(arena.byteLength, this.#options.workers);
     const node = { ...this.#options.node, rdma: rdma === null ? null : { ...rdma, slots, worker: number } };
     const keys = this.#keys.export();
     const counts = this.#newCounts();

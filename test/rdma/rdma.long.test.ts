@@ -27,6 +27,7 @@ test("a mount's content goes over RDMA verbs, and falls back to TLS when the fab
     "PASS a mount's content goes by RDMA, and is the same",
     "PASS what several wrote at a time by RDMA is read by TLS, and by libfabric",
     "PASS with little memory to pin there are fewer slots",
+    "PASS two chunk servers send content by RDMA into the same pinned memory",
     "PASS a node with two adapters offers both, and the one that is reached is used",
     "PASS the fabric's network is down: TLS takes over",
     "PASS node and mount end in order",

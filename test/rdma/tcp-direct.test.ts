@@ -101,6 +101,22 @@ test("[CRASH-1] a stream continues through a kill and a replacement of the mount
   await runOk(KISEKI, ["umount", path]);
 });
 
+test("[CRASH-1, FABRIC-3] a mount process that restarts while the node lacks the fabric uses TLS, and the fabric when it returns", async () => {
+  await using own = await TestNode.start();
+  const restart = (transport: string) => own.restart("SIGTERM", ["--transports", transport]);
+  await restart("tcp-direct");
+  const path = mountpoint();
+  await runOk(KISEKI, ["mount", path, ...(await where(own)), ...OVER_IT, "--log-file", join(tempDirectory("log-"), "mount.log")]);
+  const stats = async () => JSON.parse(await runOk(KISEKI, ["cache", "stats", path, "--json"]));
+  const write = () => runOk("dd", ["if=/dev/urandom", `of=${path}/file`, "bs=1M", "count=1", "conv=fsync"]);
+  await restart("tcp");
+  process.kill((await stats()).pid, "SIGKILL");
+  await write();
+  await restart("tcp-direct");
+  await until(async () => (await write().then(stats)).transport.fabricBytes > 0);
+  await runOk(KISEKI, ["umount", path]);
+});
+
 test("[FABRIC-4] the node closes a connection that has no valid token, and sends it nothing", async () => {
   let received = 0;
   const socket = connect(port, "127.0.0.1", () => socket.write(randomBytes(32)));

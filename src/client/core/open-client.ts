@@ -243,7 +243,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     if (node.connected) introduce();
     const arena = new BlockArena(Math.max(ARENA_MIN_BYTES, config.cacheL1MaxBytes - (job.usedBytes ?? 0)));
     const workers = config.transferWorkers ?? defaultWorkerCount();
-    const rdma = await chooseFabric(hello === null ? null : node, config, log);
+    const rdma = await chooseFabric(hello === null ? null : node, config, log, hasCrashed);
     const exported = keys.export();
     const receipts = new ReceiptBatches(node);
     const transfer = new TransferPool({

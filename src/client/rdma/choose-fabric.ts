@@ -30,23 +30,30 @@ interface Findings {
 /**
  * null: only TLS, because that was asked for or this machine has no device.
  * @param client null: no node is reachable, so nothing is probed
+ * @param isRestart applications are using the mount, so it continues over TLS whatever was named
  * @throws NodeError "fabric" if fabrics were named and none works
  */
-export async function chooseFabric(client: NodeClient | null, wish: FabricWish, log: Logger): Promise<FabricChoice | null> {
+export async function chooseFabric(
+  client: NodeClient | null,
+  wish: FabricWish,
+  log: Logger,
+  isRestart: boolean,
+): Promise<FabricChoice | null> {
   const { transport, fabricInterface: source, fabricOptions: options } = wish;
   const found: Findings = { providers: providersOf(transport, hasDevices), probed: null, failed: [], reasons: [] };
   if (found.providers.length === 0) return null;
   const isNamed = transport !== "auto";
+  const isRequired = isNamed && !isRestart;
   const libraries = new FabricLibraries("target", options);
   try {
     if (client !== null) await probeAll(client, wish, libraries, found);
   } catch (error) {
-    if (isNamed) throw error;
+    if (isRequired) throw error;
     log.warn({ err: error }, "cannot probe the fabrics: file data uses TLS");
   }
   const { providers, probed, failed, reasons } = found;
   if (probed === null && reasons.length > 0) {
-    if (isNamed) throw new NodeError("fabric", `no fabric can be used: ${reasons.join("; ")}`);
+    if (isRequired) throw new NodeError("fabric", `no fabric can be used: ${reasons.join("; ")}`);
     log.info({ reasons }, "no fabric can be used: file data uses TLS");
   }
   for (const provider of providers) libraries.preload(provider);

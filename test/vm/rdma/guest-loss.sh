@@ -26,11 +26,13 @@ rdma link add rxe0 type rxe netdev eth0 || fail "an RDMA device"
 cd /tmp || exit 1
 
 if [ "$WHO" = a ]; then
-  ./kiseki serve --data-dir node --listen $NODE > serve.log 2>&1 &
-  wait_for node/listen 120
+  ./kiseki serve --data-dir node --listen $NODE --transports verbs > serve.log 2>&1 &
+  wait_for node/listen 300
+  # Emulated on a busy machine, the fabric opens long after the node has begun to serve.
+  for _ in $(seq 300); do grep -q '"provider":"verbs",.*a fabric is ready' serve.log && break; sleep 1; done
   ./kiseki tenant create t --ca node/pki --out t.json || fail "a tenant"
   cp t.json /exchange/t.part && mv /exchange/t.part /exchange/t.json
-  wait_for /exchange/done 200
+  wait_for /exchange/done 600
   tc -s qdisc show dev eth0
   tc -s qdisc show dev eth0 | grep -q 'dropped [1-9]' || fail "packets were lost"
   kill %1
@@ -39,9 +41,13 @@ if [ "$WHO" = a ]; then
   exit 0
 fi
 
-wait_for /exchange/t.json 180
+wait_for /exchange/t.json 700
 cp /exchange/t.json t.json && chmod 600 t.json && mkdir mnt
-./kiseki mount mnt --data-addr $NODE --credentials t.json --cache-mode bypass -o transport=verbs --log-file mount.log || fail "a mount"
+# Where the machine below is busy, the three seconds for the probe can be too short here.
+for attempt in 1 2 3; do
+  ./kiseki mount mnt --data-addr $NODE --credentials t.json --cache-mode bypass -o transport=verbs --log-file mount.log && break
+  [ $attempt = 3 ] && fail "a mount"
+done
 for _ in $(seq 60); do grep -q 'bodies go over the fabric' mount.log && break; sleep 1; done
 dd if=/dev/urandom of=bytes bs=1M count=12 2> /dev/null
 cp bytes mnt/file && sync mnt && echo 3 > /proc/sys/vm/drop_caches && cmp bytes mnt/file || fail "the same bytes"

@@ -9,8 +9,16 @@ ADDRESS=10.0.0.1
 NODE=127.0.0.1:9100
 fail() {
   echo "FAIL $1"
-  cat /tmp/serve.log /tmp/mount.log /tmp/low.log /tmp/two.log /tmp/second.log 2> /dev/null
+  cat /tmp/serve.log /tmp/mount.log /tmp/low.log /tmp/two.log /tmp/second.log /tmp/many.log /tmp/spread.log 2> /dev/null
   exit 1
+}
+# A node serves before a slow fabric has opened.
+wait_for_node() { # data directory, log, number of endpoints
+  for _ in $(seq 180); do
+    [ -f "$1/listen" ] && [ "$(grep -c 'a fabric is ready' "$2")" -ge "$3" ] && return
+    sleep 1
+  done
+  fail "$3 endpoints of the node in $1"
 }
 ip link add d0 type dummy && ip addr add $ADDRESS/24 dev d0 && ip link set d0 up || fail "a network device"
 rdma link add rxe0 type rxe netdev d0 || fail "an RDMA device"
@@ -22,7 +30,7 @@ chmod 666 /dev/infiniband/uverbs0
 
 ./kiseki serve --data-dir node --listen $NODE --fabric-interface $ADDRESS > serve.log 2>&1 &
 NODE_PID=$!
-for _ in $(seq 120); do [ -f node/listen ] && break; sleep 1; done
+wait_for_node node serve.log 2
 grep -q '"provider":"verbs","domain":"rxe0"' serve.log && grep -q '"provider":"verbs;ofi_rxm","domain":"rxe0"' serve.log || fail "the node finds the device by itself"
 echo "PASS the node finds the device by itself"
 ./kiseki tenant create t --ca node/pki --out t.json || fail "a tenant"
@@ -68,16 +76,47 @@ mkdir low && (ulimit -l 40960 && /repo/node_modules/.bin/bun /repo/test/vm/rdma/
   -o transport=verbs --log-file low.log) || fail "a mount with little memory to pin"
 for _ in $(seq 60); do grep -q 'bodies go over the fabric' low.log && break; sleep 1; done
 cmp others low/others || fail "what it reads"
-grep -o '[0-9]* of 20 slots for the fabric can be pinned' low.log && ./kiseki cache stats low | grep '^transport' | grep 'fabric verbs: [1-9]' || fail "it has fewer slots"
+grep -o '[0-9]* of [0-9]* slots for the fabric can be pinned' low.log && ./kiseki cache stats low | grep '^transport' | grep 'fabric verbs: [1-9]' || fail "it has fewer slots"
 ./kiseki umount low
 echo "PASS with little memory to pin there are fewer slots"
+
+# A node with two chunk servers: a queue pair to each, and no more pinned memory than for the node alone.
+MANY=127.0.0.1:9110
+./kiseki serve --data-dir many --listen $MANY --transports verbs --chunk-servers 2 > many.log 2>&1 &
+MANY_PID=$!
+wait_for_node many many.log 3
+./kiseki tenant create v --ca many/pki --out v.json || fail "a tenant"
+queue_pairs() { rdma resource show qp | grep -c 'type RC'; }
+transport() { ./kiseki cache stats spread --json | grep -o "\"$1\": *[0-9]*" | head -1 | grep -o '[0-9]*$'; }
+QUEUE_PAIRS=$(queue_pairs)
+mkdir spread && ./kiseki mount spread --data-addr $MANY --credentials v.json --cache-mode bypass -o transport=verbs,transfer_workers=1 --log-file spread.log ||
+  fail "a mount of two chunk servers"
+for _ in $(seq 60); do grep -q 'bodies go over the fabric' spread.log && break; sleep 1; done
+SPREAD_STATUS=/proc/$(transport pid)/status
+PINNED=$(grep VmPin "$SPREAD_STATUS")
+# A chunk's id selects its server. Each of the three paths has a queue pair at either end.
+for i in $(seq 20); do
+  head -c 1M /dev/urandom > piece && cp piece "spread/$i" && sync spread && dd if="spread/$i" bs=1M iflag=direct status=none | cmp - piece || fail "piece $i"
+  [ "$(queue_pairs)" -ge $((QUEUE_PAIRS + 6)) ] && break
+done
+[ "$(queue_pairs)" = $((QUEUE_PAIRS + 6)) ] || fail "a queue pair to each server: $(rdma resource show qp)"
+cp bytes spread/file && sync spread && echo 3 > /proc/sys/vm/drop_caches || fail "a file for the servers"
+BY_TLS=$(transport tlsBytes) BY_OTHERS=$(transport otherNodes)
+cmp bytes spread/file || fail "the same bytes from two servers"
+./kiseki cache stats spread | grep '^transport'
+[ "$(transport otherNodes)" -gt "$BY_OTHERS" ] && [ "$(transport tlsBytes)" -lt $((BY_TLS + 1048576)) ] || fail "the servers sent them by RDMA"
+[ "$(grep VmPin "$SPREAD_STATUS")" = "$PINNED" ] || fail "no more memory is pinned"
+./kiseki umount spread
+kill $MANY_PID
+wait $MANY_PID || fail "the node with two chunk servers ends with status 0"
+echo "PASS two chunk servers send content by RDMA into the same pinned memory"
 
 # A node with two adapters, each on a network of its own: both are offered, and a client finds the one that it reaches.
 ip link add d1 type dummy && ip addr add 10.0.1.1/24 dev d1 && ip link set d1 up && rdma link add rxe1 type rxe netdev d1 || fail "a second RDMA device"
 TWO=127.0.0.1:9101
 ./kiseki serve --data-dir two --listen $TWO --transports verbs > two.log 2>&1 &
 TWO_PID=$!
-for _ in $(seq 60); do [ -f two/listen ] && break; sleep 1; done
+wait_for_node two two.log 2
 grep -q '"domain":"rxe0"' two.log && grep -q '"domain":"rxe1"' two.log || fail "two devices are offered"
 ./kiseki tenant create u --ca two/pki --out u.json || fail "a tenant"
 ./kiseki transports --data-addr $TWO --credentials u.json > transports || fail "kiseki transports with two devices"
