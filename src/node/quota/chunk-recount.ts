@@ -86,12 +86,17 @@ export class ChunkRecount {
 
   async #sizeAll(): Promise<void> {
     const { chunks, check, stop } = this.#parts;
+    let asked: KnownSizes = new Map();
     for (let isListed = false; ; ) {
       const { ids, firstPart } = await this.#unsized();
       if (ids.length === 0) return;
+      const stuck = ids.find((id) => asked.has(chunkName(id)));
+      if (stuck !== undefined)
+        throw new NodeError("damaged", `the size of chunk ${stuck.toHex()} cannot be recorded; run kiseki serve --verify`);
       // After the listing, only lost chunks are left.
       if (isListed || ids.length <= ASKED_MAX) {
-        await check(await this.#ask(ids));
+        asked = await this.#ask(ids);
+        await check(asked);
         continue;
       }
       const pages = pagesOfParts((part) => chunks.listPart(part), { first: firstPart, stop });
