@@ -578,7 +578,7 @@ export class StorageNode implements NodeServices {
     await this.rdma?.stop();
     this.sessions.close();
     this.#endLimitsWatch();
-    for (const { chunks } of this.#tenants.byName.values()) chunks.close();
+    for (const tenant of this.#tenants.byName.values()) tenant.close();
     this.chunkServices?.server.close();
     this.authority.stop();
     await this.#chunks.close();
