@@ -176,7 +176,7 @@ test("a node whose clock is an hour off uses the store's clock, from its first r
   setSystemTime(Date.now() - 3_600_000);
   try {
     expect(await s3("skew").put(chunkId(1), body)).toEqual({ existed: false });
-    const [listed] = await s3("skew").listPart(1);
+    const [listed] = (await Array.fromAsync(s3("skew").listPart(1))).flat();
     expect(Math.abs((listed?.touchedMs ?? 0) - Date.now())).toBeLessThan(TIMEOUT_MS);
   } finally {
     setSystemTime();
@@ -194,7 +194,8 @@ test("expiring S3 credentials are reloaded from their file, without a restart", 
   const store = s3("credentials", new S3Credentials(file, {}));
   await untilDone(() => store.put(chunkId(1), body), ["io"]);
   await admin("rm", "--access-key=short-lived");
-  for (const deadline = performance.now() + TIMEOUT_MS; (await codeOf(store.listPart(0))) !== "io"; await Bun.sleep(200)) {
+  const list = () => Array.fromAsync(store.listPart(0));
+  for (const deadline = performance.now() + TIMEOUT_MS; (await codeOf(list())) !== "io"; await Bun.sleep(200)) {
     if (performance.now() > deadline) throw new DeadlineError("a key that was removed is still good");
   }
   write(ceph.s3Environment.AWS_ACCESS_KEY_ID, ceph.s3Environment.AWS_SECRET_ACCESS_KEY);
