@@ -5,12 +5,13 @@ import { VERSION } from "../../src/version.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { cleanUp, KISEKI, run, TestNode } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
-import { OLD_VERSION, Site } from "./site.ts";
+import { Site } from "./site.ts";
 
 setDefaultTimeout(900_000);
 afterEach(cleanUp);
 
 const OLD = await releaseBinary("49f8500");
+const OLD_VERSION = "0.1.0";
 
 async function restart(node: TestNode, binary: string): Promise<void> {
   node.binary = binary;
@@ -24,7 +25,7 @@ test("a single node is upgraded, rolled back and upgraded again, then the mounts
     await restart(node, binary);
     await site.expectWorking(`the node's ${step}`);
   }
-  await site.replaceMounts();
+  await site.replaceMounts(OLD_VERSION);
   await site.expectNothingLost(node);
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
 });
@@ -85,6 +86,6 @@ test("a cluster is upgraded node by node, then its format is raised and the moun
   await restart(cluster.node("c"), KISEKI);
   await expectState("raising the format", upgraded, { current: 4, available: 4 });
 
-  await site.replaceMounts();
+  await site.replaceMounts(OLD_VERSION);
   await site.expectNothingLost(cluster);
 });

@@ -7,7 +7,6 @@ import { KISEKI, run, runOk, TestMount } from "../support/harness.ts";
 import { Locker } from "../support/posix/locker.ts";
 import { Writer } from "./writer.ts";
 
-export const OLD_VERSION = "0.1.0";
 const REPLACE_TIMEOUT_MS = 120_000;
 const DATASET = "/dataset";
 
@@ -50,9 +49,9 @@ export class Site {
     this.#writers = [new Writer(old, "from-old"), new Writer(current, "from-current")];
   }
 
-  static async start(store: Store, oldBinary: string): Promise<Site> {
-    const old = await TestMount.mount(store, { binary: oldBinary, path: mountpoint() });
-    const current = await TestMount.mount(store, { path: mountpoint() });
+  static async start(store: Store, oldBinary: string, args: string[] = []): Promise<Site> {
+    const old = await TestMount.mount(store, { binary: oldBinary, path: mountpoint(), args });
+    const current = await TestMount.mount(store, { path: mountpoint(), args });
     await runOk("sh", ["-c", 'mkdir "$1" && echo staged > "$1/file" && sync "$1/file"', "sh", join(old.path, DATASET)]);
     for (const { cacheDir } of [old, current]) await runOk(KISEKI, ["stage", "--dataset", DATASET, "--cache-dir", cacheDir]);
     const site = new Site(old, current);
@@ -60,6 +59,10 @@ export class Site {
     site.#locks.push(await holdLock("locked-by-current", current, old));
     await site.expectWorking("mounting");
     return site;
+  }
+
+  get mounts(): readonly [old: TestMount, current: TestMount] {
+    return [this.#old, this.#current];
   }
 
   /** The writers continue, the locks hold, and each mount sees what the other one has just closed. */
@@ -77,9 +80,9 @@ export class Site {
   }
 
   /** Call it once the nodes are upgraded. */
-  async replaceMounts(): Promise<void> {
-    expect(await statsOf(this.#old)).toMatchObject({ version: OLD_VERSION });
-    // Both mounts first connected to an old node, which could not hand over locks.
+  async replaceMounts(oldVersion: string): Promise<void> {
+    expect(await statsOf(this.#old)).toMatchObject({ version: oldVersion });
+    // Both mounts first connected to an old node, which may have been unable to hand over locks.
     for (const mount of [this.#old, this.#current]) {
       const { pid } = mount;
       const replaced = await run(KISEKI, ["mount", "--replace", mount.path], { timeoutMs: REPLACE_TIMEOUT_MS });
