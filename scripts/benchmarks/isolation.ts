@@ -45,6 +45,8 @@ while time.monotonic() < end:
     os.unlink(f"{directory}/{os.getpid()}-{i}")
 `;
 
+import { median } from "./median.ts";
+
 /** An attack that needs preparation calls `ready` to start B's measurement. For the others it starts at once. */
 type Attack = (signal: AbortSignal, connectAs: () => Promise<NodeClient>, addr: string, ready: () => void) => Promise<void>;
 
@@ -324,8 +326,4 @@ async function probe(directory: string, seconds: number): Promise<Times> {
 
 function quantile(sorted: number[] | undefined, part: number): number {
   return sorted?.[Math.floor(part * (sorted.length - 1))] ?? Number.NaN;
-}
-
-function median(figures: number[]): number {
-  return figures.toSorted((a, b) => a - b)[Math.floor(figures.length / 2)] ?? Number.NaN;
 }

@@ -10,6 +10,7 @@ import { spawnSync } from "node:child_process";
 import { closeSync, copyFileSync, fsyncSync, mkdirSync, openSync, readdirSync, readSync, rmSync, writeFileSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
+import { median } from "./median.ts";
 
 const MIB = 2 ** 20;
 const KISEKI = join(import.meta.dir, "../../dist/kiseki");
@@ -87,10 +88,6 @@ function timed(body: () => void): number {
   const from = performance.now();
   body();
   return (performance.now() - from) / 1_000;
-}
-
-function median(figures: readonly number[]): number {
-  return figures.toSorted((a, b) => a - b)[Math.floor(figures.length / 2)] as number;
 }
 
 /** One side of a comparison: the setup before each run, and the run, which returns its measurement. */

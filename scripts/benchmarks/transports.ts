@@ -9,6 +9,7 @@ import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { findRuntimeEntry } from "../../src/process/lifecycle/runtime-file.ts";
+import { median } from "./median.ts";
 
 const KISEKI = join(import.meta.dir, "../../dist/kiseki");
 const DEFAULT_TRANSPORTS = ["tcp", "libfabric:tcp;ofi_rxm", "libfabric:net"];
@@ -75,10 +76,6 @@ async function measure(transport: string, command: string[]): Promise<Cost> {
   run([KISEKI, "umount", mountpoint]);
   await client.exited;
   return cost;
-}
-
-function median(values: number[]): number {
-  return values.sort((a, b) => a - b)[Math.floor(values.length / 2)] ?? Number.NaN;
 }
 
 try {

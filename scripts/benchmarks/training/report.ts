@@ -1,4 +1,6 @@
 /** Prints the results of the training benchmark as Markdown tables. A ratio is the median of the ratios within each round. */
+
+import { median } from "../median.ts";
 import { CLIENT_MAIN_THREAD, type Sample } from "./measure.ts";
 import { MIB, type Row, type Target } from "./rows.ts";
 
@@ -10,11 +12,6 @@ export interface Result {
   /** One sample for each round, by subject. The first subject is compared with the others. */
   readonly samples: ReadonlyMap<string, readonly Sample[]>;
   readonly stagingSeconds: ReadonlyMap<string, number>;
-}
-
-function median(values: readonly number[]): number {
-  const sorted = values.toSorted((a, b) => a - b);
-  return ((sorted[(sorted.length - 1) >> 1] ?? Number.NaN) + (sorted[sorted.length >> 1] ?? Number.NaN)) / 2;
 }
 
 function format(value: number): string {

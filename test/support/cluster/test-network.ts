@@ -73,6 +73,13 @@ export class TestNetwork {
     await runOk("ip", ["netns", "exec", `${this.#id}-switch`, "nft", "-f", "-"], { stdin: table });
   }
 
+  /** Limits the host's link, in each direction. */
+  async limitRate(name: string, mbitPerSecond: number): Promise<void> {
+    const bucket = ["root", "tbf", "rate", `${mbitPerSecond}mbit`, "burst", "256kb", "latency", "50ms"];
+    await runOk("tc", ["-n", `${this.#id}-${name}`, "qdisc", "replace", "dev", "eth0", ...bucket]);
+    await runOk("tc", ["-n", `${this.#id}-switch`, "qdisc", "replace", "dev", name, ...bucket]);
+  }
+
   async heal(): Promise<void> {
     await this.disturb([]);
   }
