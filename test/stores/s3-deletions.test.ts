@@ -45,7 +45,9 @@ test(
     await client.call("commit", { ns: "data", delta: makeDelta(2, { deletes: [key] }) });
     expect(await together).toBe(10);
     await until(async () => (await pageSizes()).join() === "0", "the deletions");
-    expect((["deleteMany", "delete", "stat"] as const).map((kind) => s3.meter.count(kind))).toEqual([11, 0, 0]);
+    // The node's probe of the store looks up a random id.
+    const single = s3.meter.requests.filter(({ path }) => IDS.some((id) => path.includes(id.toHex())));
+    expect([s3.meter.count("deleteMany"), single]).toEqual([11, []]);
   },
   S3_START_MS,
 );
