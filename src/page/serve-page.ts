@@ -6,6 +6,7 @@
  */
 import { readFileSync } from "node:fs";
 import { isLoopback } from "../config/loopback.ts";
+import type { MaybePromise } from "../maybe-promise.ts";
 import { type AccessRules, type Refusal, readToken, refusalOf } from "./access.ts";
 import type { PageData } from "./page-data.ts";
 import { readPageIdentity, serveSecurely } from "./secure-page.ts";
@@ -38,7 +39,7 @@ export interface PageOptions {
 
 export interface PageSource {
   metrics(): Promise<string>;
-  data(): PageData;
+  data(): MaybePromise<PageData>;
   /** A request failed. */
   onError(error: Error): void;
   /** Whether an operator's certificate is revoked. */
@@ -60,7 +61,7 @@ export function servePage({ host, port, tokenFile, certificateFile }: PageOption
     ["/", ["text/html; charset=utf-8", () => asset("html")]],
     ["/page.js", ["text/javascript; charset=utf-8", () => asset("js")]],
     ["/page.css", ["text/css; charset=utf-8", () => asset("css")]],
-    ["/data", ["application/json", () => JSON.stringify(source.data())]],
+    ["/data", ["application/json", async () => JSON.stringify(await source.data())]],
     ["/metrics", [METRICS_CONTENT_TYPE, () => source.metrics()]],
   ]);
   const response = async (request: Request, isOperator: boolean): Promise<Response> => {

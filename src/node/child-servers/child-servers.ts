@@ -9,7 +9,7 @@
  *
  * A server is no member of the cluster. It gets the node's TLS identity and the store's settings, and neither the CA's key nor etcd's.
  */
-import { existsSync, readdirSync, rmSync } from "node:fs";
+import { readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import type { RevokedList } from "../../pki/revoked.ts";
 import { formatAddress, requireAddress } from "../../protocol/address.ts";
@@ -215,8 +215,12 @@ function writerPrefix(node: string): string {
 /** Deletes the partly written chunks that the servers of earlier starts have left in a cluster's shared directory. */
 export function removeServersFiles(sharedChunks: string, node: string): void {
   const writers = join(sharedChunks, "tmp");
-  for (const writer of existsSync(writers) ? readdirSync(writers) : [])
-    if (writer.startsWith(writerPrefix(node))) rmSync(join(writers, writer), { recursive: true, force: true });
+  try {
+    for (const writer of readdirSync(writers))
+      if (writer.startsWith(writerPrefix(node))) rmSync(join(writers, writer), { recursive: true, force: true });
+  } catch {
+    // Nobody has written there yet, or the file server refuses. The next start tries again.
+  }
 }
 
 function remedyFor(failure: string): string {

@@ -109,7 +109,7 @@ export class SupervisedServer implements ViewedServer {
   check(): void {
     const run = this.#run;
     if (run === null) return;
-    if (++run.missedChecks > (run.report === null ? MISSED_AT_START_MAX : MISSED_CHECKS_MAX)) kill(run, "has stopped responding");
+    if (++run.missedChecks > (run.report === null ? MISSED_AT_START_MAX : MISSED_CHECKS_MAX)) this.#kill(run, "has stopped responding");
     else if (run.missedChecks === 1) void this.refresh();
   }
 
@@ -167,7 +167,7 @@ export class SupervisedServer implements ViewedServer {
     const [wanted] = settings.ports;
     try {
       const port = await run.calls.call("start", settings);
-      if (port === null) return kill(run, `cannot listen: port ${wanted} is in use`);
+      if (port === null) return this.#kill(run, `cannot listen: port ${wanted} is in use`);
       if (wanted !== 0 && port !== wanted) logger.warn({ wanted, port }, "the port of a chunk server is in use, so it has taken another");
       logger.info({ port, serverPid: run.process.pid }, "a chunk server is listening");
       // A renewal during its start has found no listener.
@@ -178,8 +178,16 @@ export class SupervisedServer implements ViewedServer {
       onChange();
       await this.refresh();
     } catch (error) {
-      kill(run, `cannot start: ${messageOf(error)}`);
+      this.#kill(run, `cannot start: ${messageOf(error)}`);
     }
+  }
+
+  #kill(run: Run, failure: string): void {
+    if (run !== this.#run || run.failure !== null) return;
+    // It is down from now on, though a hung disk may keep the process from ending.
+    [run.failure, this.failure, run.isListening] = [failure, failure, false];
+    run.process.kill();
+    this.#parts.onChange();
   }
 
   #responses(authority: ChunkAuthority, ledger: CacheLedger | null, peers: Map<string, number>): NodeCalls {
@@ -223,11 +231,6 @@ export class SupervisedServer implements ViewedServer {
     run.process.kill();
     await waitAtMost(run.process.exited, KILL_WAIT_MS);
   }
-}
-
-function kill(run: Run, failure: string): void {
-  run.failure ??= failure;
-  run.process.kill();
 }
 
 function addTotals(a: ServerTotals, b: ServerTotals): ServerTotals {

@@ -12,7 +12,8 @@ const CLIENTS_MAX = 50;
 const PUTS = ["chunkPut", "rdmaPut"];
 const GETS = ["chunkGet", "rdmaGet"];
 
-export function nodePage(node: ViewedNode): PageData {
+export async function nodePage(node: ViewedNode): Promise<PageData> {
+  await node.servers.refresh();
   const tenants = tenantNumbers(node);
   const operations = mergeOperations(tenants.map((tenant) => tenant.operations));
   const bytes = (names: readonly string[]): number => names.reduce((sum, name) => sum + (operations[name]?.bytes ?? 0), 0);
