@@ -14,10 +14,13 @@ const OLD_BINARY = await releaseBinary("9cc5e22");
 const STREAM: Files = { count: 1, bytes: 1_024 * MIB };
 const SMALL: Files = { count: 600, bytes: 110_000 };
 const REQUESTS_PER_GIB_MAX = 80;
+/** On a machine that needs longer for the stream, timers add requests: a commit each 5 s, and an allowance for each node each 20 s. */
+const STREAM_SECONDS = 30;
+const TIMED_REQUESTS_PER_SECOND = 1 / 5 + 6 / 20;
 /** Each host has its own ports. */
 const METRICS = "127.0.0.1:9200";
-/** The owner's own share of the chunks. */
-const TRANSFERS = /op="(chunkPut|rdmaPut|ping)"/;
+/** The owner's own share of the chunks, and heartbeats, which depend on the time. */
+const TRANSFERS = /operation="(chunkPut|rdmaPut|ping)"/;
 
 describe.each([
   ["its own process", "0"],
@@ -44,17 +47,20 @@ describe.each([
     ["small files", "tcp", SMALL],
     ["small files", "tcp-direct", SMALL],
   ])("[GRANT-8] the owner carries at most 30 %% of the bytes of %s over %s", async (what, transport, files) => {
-    const requests = [await ownerRequests()];
+    const steps: { requests: number; seconds: number }[] = [];
     const args = ["-o", `transport=${transport}`];
-    const { write, read } = await nodes.shares(files, { args }, async (mount) => {
-      requests.push(await ownerRequests());
+    const { write, read } = await nodes.shares(files, { args }, async (work, mount) => {
+      const [before, startMs] = [await ownerRequests(), performance.now()];
+      await work();
+      steps.push({ requests: (await ownerRequests()) - before, seconds: (performance.now() - startMs) / 1_000 });
       const { fabricBytes } = (await cacheStats(mount)).transport;
       if (files === STREAM) expect(fabricBytes > STREAM.bytes / 2).toBe(transport === "tcp-direct");
     });
-    const [before = 0, written = 0] = requests;
-    console.log({ what, transport, write, read, requests: written - before });
+    const [{ requests, seconds } = { requests: 0, seconds: 0 }] = steps;
+    console.log({ what, transport, write, read, requests, seconds });
     expect(Math.max(write, read)).toBeWithin(0.05, OWNER_SHARE_MAX);
-    if (files === STREAM) expect(written - before).toBeWithin(16, REQUESTS_PER_GIB_MAX + 1);
+    const timed = Math.max(0, seconds - STREAM_SECONDS) * TIMED_REQUESTS_PER_SECOND;
+    if (files === STREAM) expect(requests).toBeWithin(16, REQUESTS_PER_GIB_MAX + timed + 1);
   });
 
   test("[GRANT-8] a mount of 0.3.0 spreads a stream too", async () => {

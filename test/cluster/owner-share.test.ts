@@ -23,7 +23,8 @@ test.each([
   ["tcp", 110_000],
   ["tcp-direct", 140_000],
 ])("[GRANT-8] the owner carries at most 30 %% of the bytes of small files over %s", async (transport, bytes) => {
-  const { write, read } = await nodes.shares({ count: COUNT, bytes }, { args: ["-o", `transport=${transport}`] }, async (mount) => {
+  const { write, read } = await nodes.shares({ count: COUNT, bytes }, { args: ["-o", `transport=${transport}`] }, async (work, mount) => {
+    await work();
     expect((await cacheStats(mount)).transport.fabricBytes > 0).toBe(transport === "tcp-direct");
   });
   expect(Math.max(write, read)).toBeWithin(0.05, OWNER_SHARE_MAX);

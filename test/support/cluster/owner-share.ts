@@ -15,6 +15,8 @@ export interface Files {
   readonly bytes: number;
 }
 
+type Around = (work: () => Promise<void>, mount: TestMount) => Promise<void>;
+
 /** Arguments: write or read, the directory, the count and the size. Each file's content follows from its path. */
 const WORK = `
 import os, random, sys
@@ -75,18 +77,22 @@ export class SixNodes {
     return TestMount.mount({ addr: this.cluster.addr, credentials: async () => this.#grant }, options);
   }
 
-  /** Runs `work` in a new directory of one mount, and checks the files in another. Returns the owner's share of the bytes for both. */
-  async shares(files: Files, options: TestMountOptions, inspect = async (_: TestMount) => {}): Promise<{ write: number; read: number }> {
+  /**
+   * Writes the files through one mount, and checks them through another. `around` wraps each of the two steps.
+   * @returns the owner's share of the bytes
+   */
+  async shares(files: Files, options: TestMountOptions, around: Around = (work) => work()): Promise<{ write: number; read: number }> {
     const directory = `run${++this.#runs}`;
     const shares = { write: 0, read: 0 };
     for (const mode of ["write", "read"] as const) {
       await using mount = await this.mount(options);
       const before = this.#ownerBytes(mode);
       const args = ["-c", WORK, mode, directory, `${files.count}`, `${files.bytes}`];
-      await runOk("python3", args, { cwd: mount.path, timeoutMs: WORK_TIMEOUT_MS });
-      await runOk("sync", [mount.path], { timeoutMs: WORK_TIMEOUT_MS });
+      await around(async () => {
+        await runOk("python3", args, { cwd: mount.path, timeoutMs: WORK_TIMEOUT_MS });
+        await runOk("sync", [mount.path], { timeoutMs: WORK_TIMEOUT_MS });
+      }, mount);
       shares[mode] = (this.#ownerBytes(mode) - before) / (files.count * files.bytes);
-      await inspect(mount);
       // A killed mount would keep its reservations for a while.
       await mount.unmount();
     }
