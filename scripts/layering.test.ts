@@ -11,7 +11,7 @@ afterAll(() => rmSync(directory, { recursive: true, force: true }));
 /** Biome's diagnostics for these files, in a separate tree. */
 function lint(files: Readonly<Record<string, string>>): { passes: boolean; output: string } {
   const tree = mkdtempSync(join(directory, "tree-"));
-  cpSync(join(REPO, "biome.jsonc"), join(tree, "biome.jsonc"));
+  for (const path of ["biome.jsonc", "test/runner/no-unbounded-spread.grit"]) cpSync(join(REPO, path), join(tree, path));
   mkdirSync(join(tree, "node_modules"));
   Bun.spawnSync(["git", "init", "-q"], { cwd: tree });
   for (const [path, text] of Object.entries(files)) {
