@@ -87,8 +87,8 @@ test("a flush keeps the file's stored bytes when the caches are wiped during its
   const file = await a.open("wiped");
   await a.write(file, added, "stored".length);
   const { store } = a.opened.client;
-  const upload = store.upload.bind(store);
-  spyOn(store, "upload").mockImplementationOnce(async (segment) => {
+  const upload = store.uploads.send.bind(store.uploads);
+  spyOn(store.uploads, "send").mockImplementationOnce(async (segment) => {
     await a.volume.namespace.leases.wipe();
     return await upload(segment);
   });
