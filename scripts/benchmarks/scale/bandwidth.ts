@@ -7,30 +7,13 @@ import { TestNetwork } from "../../../test/support/cluster/test-network.ts";
 import { KISEKI, runOk, TestMount } from "../../../test/support/harness.ts";
 import { issueGrantFile } from "../../../test/support/node/grants.ts";
 import { median } from "../median.ts";
+import { moveFiles, SMALL_FILE_BYTES, SMALL_FILE_THREADS } from "./move-files.ts";
 
 const LINK_MBIT = 100;
 const NODES = 4;
 const ROUNDS = 3;
-/** For each node, so that every measurement takes about 10 s. */
-const MIB_PER_NODE = 112;
-const SMALL_FILE_BYTES = 110_000;
-const SMALL_FILE_READERS = 64;
-const TIMEOUT_MS = 600_000;
-
-/** Arguments: r or w, a directory, the number and size of its files, and the number of threads. */
-const PROGRAM = `
-import concurrent.futures, os, random, sys
-mode, directory = sys.argv[1:3]
-count, size, threads = map(int, sys.argv[3:])
-def move(number):
-    with open(f"{directory}/{number}", mode + "b", buffering=0) as file:
-        for at in range(0, size, 1 << 20):
-            part = min(1 << 20, size - at)
-            assert (len(file.read(part)) if mode == "r" else file.write(os.urandom(part))) == part
-if mode == "w": os.mkdir(directory)
-list(concurrent.futures.ThreadPoolExecutor(threads).map(move, random.sample(range(count), count)))
-if mode == "w": os.fsync(os.open(directory, os.O_RDONLY))
-`;
+/** For each node, so that every measurement takes about 7 s. */
+const MIB_PER_NODE = 80;
 
 interface Workload {
   readonly name: string;
@@ -42,7 +25,7 @@ interface Workload {
 const WORKLOADS: readonly Workload[] = [
   { name: "4 mounts, a stream each", mounts: 4, fileBytes: null },
   { name: "1 mount, one stream", mounts: 1, fileBytes: null },
-  { name: `1 mount, 110 KB files, ${SMALL_FILE_READERS} threads`, mounts: 1, fileBytes: SMALL_FILE_BYTES },
+  { name: `1 mount, 110 KB files, ${SMALL_FILE_THREADS} threads`, mounts: 1, fileBytes: SMALL_FILE_BYTES },
 ];
 
 interface Site {
@@ -75,13 +58,12 @@ async function startSite(nodes: number): Promise<Site> {
 async function rate({ nodes, store }: Site, { mounts: count, fileBytes }: Workload, mode: "r" | "w", directory: string): Promise<number> {
   const mounts = await Promise.all(Array.from({ length: count }, () => TestMount.mount(store, { args: ["-o", "cache_l2_max=0"] })));
   const bytesEach = (nodes * MIB_PER_NODE * 2 ** 20) / count;
-  const shape = fileBytes === null ? [1, bytesEach, 1] : [Math.round(bytesEach / fileBytes), fileBytes, SMALL_FILE_READERS];
+  const files =
+    fileBytes === null
+      ? { count: 1, bytes: bytesEach, threads: 1 }
+      : { count: Math.round(bytesEach / fileBytes), bytes: fileBytes, threads: SMALL_FILE_THREADS };
   const startMs = performance.now();
-  await Promise.all(
-    mounts.map(({ path }, i) =>
-      runOk("python3", ["-Ic", PROGRAM, mode, `${path}/${directory}-${i}`, ...shape.map(String)], { timeoutMs: TIMEOUT_MS }),
-    ),
-  );
+  await Promise.all(mounts.map(({ path }, i) => moveFiles(mode, `${path}/${directory}-${i}`, files)));
   const seconds = (performance.now() - startMs) / 1_000;
   await Promise.all(mounts.map((mount) => mount.unmount()));
   return (nodes * MIB_PER_NODE) / seconds;
