@@ -26,6 +26,8 @@ const LARGE_READ_BYTES = 256 * KIB;
 const PASS_START_BYTES = 1024 * KIB;
 /** From this window on, read-ahead ends at a multiple of the chunk size, where a sequential writer has cut its chunks. */
 const WHOLE_CHUNKS_WINDOW_BYTES = 4 * CHUNK_MAX_BYTES;
+/** A full-grown window is refilled in such steps. Its chunks hash unevenly, so with fewer of them in flight some chunk servers would idle. */
+const FULL_STEP_BYTES = 2 * CHUNK_MAX_BYTES;
 const ZEROS = new Uint8Array(BLOCK_BYTES);
 
 /** The read-ahead state of one handle. */
@@ -266,7 +268,8 @@ export class FileReader {
     pattern.windowBytes = Math.min(pattern.windowBytes, windowMaxBytes);
     const ahead = distance(end, pattern.aheadEnd, windowMaxBytes);
     // Rare, large steps: each finds the CPU's caches empty, and costs little more than a small one.
-    if (ahead > pattern.windowBytes / 2) return;
+    const stepBytes = Math.min(pattern.windowBytes / 2, pattern.windowBytes < windowMaxBytes ? Number.POSITIVE_INFINITY : FULL_STEP_BYTES);
+    if (ahead > pattern.windowBytes - stepBytes) return;
     pattern.windowBytes = Math.min(Math.max(pattern.windowBytes * 2, fresh ? CHUNK_MAX_BYTES : WINDOW_MIN_BYTES), windowMaxBytes);
     const lacking = pattern.windowBytes - ahead;
     const beyondChunk = pattern.windowBytes < WHOLE_CHUNKS_WINDOW_BYTES ? 0 : inChunk(pattern.aheadEnd, lacking);

@@ -1,11 +1,11 @@
 /** Shares memory among sequential readers. With a full window each, a data loader's workers would evict each other's read-ahead. */
 import { KIB, MIB } from "../../protocol/limits.ts";
 
-/** The initial and maximum window. Half of the maximum keeps 16 whole chunks in flight: 3 GiB/s from a store with 20 ms of latency. */
+/** The initial and maximum window. The maximum keeps 30 whole chunks in flight: 6 GiB/s from a store with 20 ms of latency. */
 export const WINDOW_MIN_BYTES = 256 * KIB;
 const WINDOW_MAX_BYTES = 128 * MIB;
 /** The fraction of L1 for all readers. It stays below half, because a block remains cached as long again after it is read. */
-const ALL_PART = 1 / 4;
+const ALL_PART = 1 / 3;
 
 export class ReadAheadBudget {
   readonly #memoryBytes: number;
