@@ -172,6 +172,14 @@ test("puts go to the servers that take uploads, in turn; the owner's process is 
   expect(counts.get("detours")).toBe(0);
 });
 
+test("among six servers, the owner's process still serves its share of the gets, but no put", async () => {
+  const [owner, ...others] = start(6);
+  router.owner = owner;
+  expect((await puts(10)).sort()).toEqual([...others, ...others].sort());
+  expect(await all(IDS)).toContain(OWNER);
+  expect(counts.get("detours")).toBe(0);
+});
+
 test("over_quota pauses uploads to a server only if the owner disagrees, and at first only briefly", async () => {
   const [server] = start(2);
   const full = new NodeError("over_quota", "full");

@@ -16,6 +16,8 @@ import type { TransferCounts } from "./transfer-counts.ts";
 
 /** Servers that one transfer tries before the owner. */
 const TRIES_MAX = 3;
+/** With this many servers, the owner's own process gets no uploads: they would be half of its requests, and add at most a fifth of the bandwidth. */
+const OWNER_SPARED_FROM = 6;
 /** These concern the chunk or the tenant, so another server would respond alike. */
 const FOR_THE_OWNER: readonly NodeErrorCode[] = ["over_quota", "exists", "damaged", "not_authorized", "key_revoked"];
 
@@ -139,7 +141,10 @@ export class ChunkRouter {
   }
 
   #nextForUpload(): Server | null {
-    return this.#uploadServers[this.#uploadTurn++ % this.#uploadServers.length] ?? null;
+    const servers = this.#uploadServers;
+    const next = (): Server | null => servers[this.#uploadTurn++ % servers.length] ?? null;
+    const server = next();
+    return server?.address === this.owner && servers.length >= OWNER_SPARED_FROM ? next() : server;
   }
 
   #isUsable({ address, state }: Server, id: Uint8Array | null): boolean {

@@ -19,8 +19,8 @@ const STREAM_SECONDS = 30;
 const TIMED_REQUESTS_PER_SECOND = 1 / 5 + 6 / 20;
 /** Each host has its own ports. */
 const METRICS = "127.0.0.1:9200";
-/** The owner's own share of the chunks, and heartbeats, which depend on the time. */
-const TRANSFERS = /operation="(chunkPut|rdmaPut|ping)"/;
+/** They depend on the time. */
+const HEARTBEATS = /operation="ping"/;
 
 describe.each([
   ["its own process", "0"],
@@ -37,7 +37,7 @@ describe.each([
   async function ownerRequests(): Promise<number> {
     const [enter = "", ...args] = nodes.network.host(nodes.owner).via;
     const lines = (await runOk(enter, [...args, "curl", "--silent", "--noproxy", "*", `http://${METRICS}/metrics`])).split("\n");
-    const counts = lines.filter((line) => line.startsWith("kiseki_node_request_duration_seconds_count") && !TRANSFERS.test(line));
+    const counts = lines.filter((line) => line.startsWith("kiseki_node_request_duration_seconds_count") && !HEARTBEATS.test(line));
     return counts.reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
   }
 

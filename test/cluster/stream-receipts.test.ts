@@ -11,15 +11,18 @@ import type { Check, ChunkReceipt } from "../../src/protocol/messages.ts";
 import { markedChunkId } from "../../src/protocol/model/chunk-ids.ts";
 import { regionKey } from "../../src/protocol/model/record-keys.ts";
 import { TestCluster, until } from "../support/cluster/test-cluster.ts";
+import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, runOk, TestMount, tempDirectory } from "../support/harness.ts";
+import { scrape } from "../support/monitoring/metrics.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import { connect, identityIn, newSessionId, outcomeOf } from "../support/node/modified-client.ts";
 import { Dialog } from "../support/run.ts";
 
 setDefaultTimeout(180_000);
 
-/** Of the 80 for each GiB that the owner may get. The rest is for the chunk servers' own requests. */
-const REQUESTS_PER_GIB_MAX = 55;
+const REQUESTS_PER_GIB_MAX = 80;
+/** Heartbeats depend on time, and the owner of three nodes is also a chunk server. */
+const UNCOUNTED = /operation="(ping|chunkPut)"/;
 /** Copies a file, and calls fsync when it reads a line. */
 const WRITER = `
 import os, sys
@@ -32,13 +35,15 @@ print("synced", flush=True)`;
 
 let cluster: TestCluster;
 let grant: string;
+const metricsPorts = new Map<string, number>();
 
 const asTenant = async (tenant: string, ...args: string[]): Promise<string> =>
   await runOk(KISEKI, [...args, "--data-addr", cluster.addr, "--credentials", await cluster.credentials(tenant)]);
 const mountGrant = (): Promise<TestMount> => TestMount.mount({ addr: cluster.addr, credentials: async () => grant });
 
 beforeAll(async () => {
-  cluster = await TestCluster.start();
+  for (const name of ["a", "b", "c"]) metricsPorts.set(name, await freePort());
+  cluster = await TestCluster.start({ serve: (name) => ["--http", `127.0.0.1:${metricsPorts.get(name)}`] });
   await (await TestMount.mount(cluster)).unmount();
   const pki = join(cluster.node("a").dataDir, "pki");
   await asTenant("t", "tenant", "limit", "t", "--namespace", "default", "--bytes", "1T", "--ca", pki);
@@ -55,13 +60,22 @@ async function ownerRequests({ path }: TestMount, work: () => Promise<unknown>):
   return Object.fromEntries(counts.filter(([op, count]) => count > 0 && op !== "ping"));
 }
 
-test("a stream with a grant and under a quota costs the owner at most 55 requests for each GiB", async () => {
+/** Of mounts and of other nodes, as the owner counts them. */
+async function allRequests(owner: string): Promise<number> {
+  const lines = (await scrape(metricsPorts.get(owner) ?? 0)).split("\n");
+  const counts = lines.filter((line) => line.startsWith("kiseki_node_request_duration_seconds_count") && !UNCOUNTED.test(line));
+  return counts.reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
+}
+
+test("a stream with a grant and under a quota costs the owner at most 80 requests for each GiB", async () => {
   await using mount = await mountGrant();
   await runOk("sh", ["-c", "echo first > stream && sync stream"], { cwd: mount.path });
   const write = ["if=/dev/urandom", `of=${mount.path}/stream`, "bs=1M", "count=512", "conv=fsync,notrunc"];
+  const owner = await cluster.owner();
+  const before = await allRequests(owner);
   const requests = await ownerRequests(mount, () => runOk("dd", write, { timeoutMs: 180_000 }));
   expect(requests).not.toHaveProperty("chunkStored");
-  expect(2 * Object.values(requests).reduce((sum, count) => sum + count)).toBeLessThanOrEqual(REQUESTS_PER_GIB_MAX);
+  expect(2 * ((await allRequests(owner)) - before)).toBeWithin(16, REQUESTS_PER_GIB_MAX + 1);
   expect(JSON.parse(await runOk(KISEKI, ["cache", "stats", mount.path, "--json"])).transport.otherNodes).toBeGreaterThan(0);
   const { clients } = (await (await connect(cluster.addr, identityIn(await cluster.credentials("t")))).call("clientList", { all: false }))
     .response;
