@@ -86,7 +86,8 @@ MANY=127.0.0.1:9110
 MANY_PID=$!
 wait_for_node many many.log 3
 ./kiseki tenant create v --ca many/pki --out v.json || fail "a tenant"
-queue_pairs() { rdma resource show qp | grep -c 'type RC'; }
+# Those of mounts, which only receive.
+queue_pairs() { rdma resource show qp | grep -c 'type RC state RTR'; }
 transport() { ./kiseki cache stats spread --json | grep -o "\"$1\": *[0-9]*" | head -1 | grep -o '[0-9]*$'; }
 QUEUE_PAIRS=$(queue_pairs)
 mkdir spread && ./kiseki mount spread --data-addr $MANY --credentials v.json --cache-mode bypass -o transport=verbs,transfer_workers=1 --log-file spread.log ||
@@ -94,12 +95,12 @@ mkdir spread && ./kiseki mount spread --data-addr $MANY --credentials v.json --c
 for _ in $(seq 60); do grep -q 'bodies go over the fabric' spread.log && break; sleep 1; done
 SPREAD_STATUS=/proc/$(transport pid)/status
 PINNED=$(grep VmPin "$SPREAD_STATUS")
-# A chunk's id selects its server. Each of the three paths has a queue pair at either end.
+# A chunk's id selects its server. The third path is the one to the node.
 for i in $(seq 20); do
   head -c 1M /dev/urandom > piece && cp piece "spread/$i" && sync spread && dd if="spread/$i" bs=1M iflag=direct status=none | cmp - piece || fail "piece $i"
-  [ "$(queue_pairs)" -ge $((QUEUE_PAIRS + 6)) ] && break
+  [ "$(queue_pairs)" -ge $((QUEUE_PAIRS + 3)) ] && break
 done
-[ "$(queue_pairs)" = $((QUEUE_PAIRS + 6)) ] || fail "a queue pair to each server: $(rdma resource show qp)"
+[ "$(queue_pairs)" = $((QUEUE_PAIRS + 3)) ] || fail "a queue pair to each server: $(rdma resource show qp)"
 cp bytes spread/file && sync spread && echo 3 > /proc/sys/vm/drop_caches || fail "a file for the servers"
 BY_TLS=$(transport tlsBytes) BY_OTHERS=$(transport otherNodes)
 cmp bytes spread/file || fail "the same bytes from two servers"
