@@ -77,7 +77,7 @@ test("a cluster is upgraded node by node, then its format is raised and the moun
   await expectState("upgrading c", upgraded, { current: 3, available: 4 });
 
   const table = await cluster.command("status");
-  expect(table).toMatch(new RegExp(`^NODE .* VERSION\\na .* ${VERSION}\\n`));
+  expect(table).toMatch(new RegExp(`^NODE .* VERSION .*\\na .* ${VERSION} .*\\n`));
   expect(table).toContain("cluster format 3; all nodes support 4: run kiseki cluster upgrade\n");
   expect(await upgrade("--dry-run")).toMatchObject({ status: 0, stdout: expect.stringContaining("would be raised from 3 to 4") });
   expect(await upgrade()).toMatchObject({ status: 0, stdout: expect.stringContaining("was raised from 3 to 4") });
