@@ -54,6 +54,9 @@ async function fill(site: Site): Promise<{ files: Files; paths: Set<string> }> {
   const paths = new Set(s3.meter.requests.flatMap(({ kind, path }) => (kind === "put" ? [path] : [])));
   // Also a sync of the node's log.
   await runOk("sh", ["-c", "for ns in *; do echo > $ns/last && sync $ns/last; done"], { cwd: files.mount.path });
+  // A mount keeps its credit for seconds after a write, and a later limit does not take that away.
+  await files.mount.unmount();
+  files.mount = await mountBoth(site);
   s3.meter.reset();
   return { files, paths };
 }
