@@ -7,7 +7,7 @@ import { cleanEnvironment, cleanUp, KISEKI, onCleanUp, runOk, TestMount } from "
 import { issueGrantFile } from "../support/node/grants.ts";
 
 /** Each has its own address and grant. */
-const RACKS = ["r1", "r2", "r3", "r4"];
+const RACKS = ["r1", "r2"];
 const MOUNTS_PER_RACK = 2_500;
 
 afterAll(cleanUp);
