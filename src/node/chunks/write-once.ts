@@ -76,7 +76,7 @@ async function createFirst(slot: ChunkSlot, id: Uint8Array, restriction: UploadR
   }
 }
 
-/** A duplicate needs no answer to this, so a failure counts only once the chunk is found missing. */
+/** A duplicate does not depend on this, so a failure counts only once the chunk is found missing. */
 async function mayBeReferenced(id: Uint8Array, restriction: UploadRestriction | undefined): Promise<boolean> {
   try {
     return (await restriction?.isReferenced(id)) === true;
