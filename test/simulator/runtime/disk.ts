@@ -201,15 +201,18 @@ function bunFile(path: string): object {
 
 function trackDatabases(): void {
   const { prepare, close } = Database.prototype;
+  // The checks query one node's database from within the process of another, which must not close it when it dies.
+  const owners = new WeakMap<Database, Disk | undefined>();
   Object.assign(Database.prototype, {
     prepare(this: Database, ...values: Parameters<Database["prepare"]>) {
       const statement = prepare.apply(this, values);
-      const databases = this.filename === ":memory:" ? undefined : currentDisk()?.databases;
+      if (!owners.has(this)) owners.set(this, this.filename === ":memory:" ? undefined : currentDisk());
+      const databases = owners.get(this)?.databases;
       databases?.set(this, (databases.get(this) ?? new Set()).add(statement));
       return statement;
     },
     close(this: Database, throws?: boolean) {
-      currentDisk()?.databases.delete(this);
+      owners.get(this)?.databases.delete(this);
       close.call(this, throws);
     },
     [Symbol.dispose](this: Database) {
