@@ -43,6 +43,9 @@ afterAll(cleanUp);
 const smallFiles = (mode: "r" | "w", mount: TestMount, seed: string) =>
   runOk("python3", ["-c", SMALL_FILES, mode, join(mount.path, seed), seed]);
 
+/** A limit that is set through the node holds at once. With --data-dir, the node notices it up to 0.5 s later. */
+const asOperator = ({ addr }: TestNode | TestCluster, { dataDir }: TestNode) => ["--data-addr", addr, "--ca", join(dataDir, "pki")];
+
 /** Requests about the chunks that were uploaded since the last reset. The node's health checks look up others. */
 function requestsOfUploads(): string[] {
   const uploaded = new Set(s3.meter.requests.filter(({ kind }) => kind === "put").map(({ path }) => path));
@@ -119,7 +122,7 @@ describe("one node, over https", () => {
     const body = randomBytes(FILE_BYTES);
     const objects = new S3Place(bucketClient(s3.direct, s3.bucket), s3.bucket, "single").objects("full");
     await objects.put("01".repeat(32), body, trailerOf(body));
-    await runOk(KISEKI, ["tenant", "limit", "full", "--bytes", "1K", "--data-dir", node.dataDir]);
+    await runOk(KISEKI, ["tenant", "limit", "full", "--bytes", "1K", ...asOperator(node, node)]);
     expect([await upload(2), await upload(1), await objects.stat("02".repeat(32))]).toEqual(["over_quota", "done", null]);
   });
 });
@@ -133,7 +136,7 @@ test("a new small file is one request in a cluster, with a grant and under a quo
 });
 
 async function expectOneRequestEach(site: TestNode | TestCluster, owner: TestNode): Promise<void> {
-  await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", "10G", "--data-dir", owner.dataDir]);
+  await runOk(KISEKI, ["tenant", "limit", "t", "--bytes", "10G", ...asOperator(site, owner)]);
   const { file } = await issueGrantFile(owner, await site.credentials("t"));
   await using mount = await TestMount.mount({ addr: site.addr, credentials: async () => file });
   s3.meter.reset();
