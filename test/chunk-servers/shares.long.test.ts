@@ -1,6 +1,6 @@
 /** The node's own share of the CPU time, and the bytes that many servers fetch from the store. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { readFileSync } from "node:fs";
+import { cpuMicroseconds } from "../../scripts/benchmarks/cpu-time.ts";
 import { MIB } from "../../src/protocol/limits.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
@@ -24,12 +24,6 @@ async function write(site: Site, mib: number): Promise<void> {
 
 const read = ({ path }: TestMount) => runOk("dd", [`if=${path}/file`, "of=/dev/null", "bs=1M"], { timeoutMs: TIMEOUT_MS });
 
-/** User and system time of all threads: proc(5). */
-function cpuTicks(pid: number): number {
-  const fields = readFileSync(`/proc/${pid}/stat`, "utf8").split(") ")[1]?.split(" ") ?? [];
-  return Number(fields[11]) + Number(fields[12]);
-}
-
 test.each(["its own disk", "S3"])(
   "[SERVER-1] with %s and two servers, the node's process has at most 15 %% of the CPU time of a read",
   async (kind) => {
@@ -40,11 +34,11 @@ test.each(["its own disk", "S3"])(
     for (const credentials of [grant.file, own]) {
       await using mount = await TestMount.mount({ addr: node.addr, credentials: async () => credentials }, NO_DISK_CACHE);
       const pids = [node.pid, ...node.serverPids];
-      const before = pids.map(cpuTicks);
+      const before = pids.map(cpuMicroseconds);
       await read(mount);
-      const ticks = pids.map((pid, at) => cpuTicks(pid) - (before[at] ?? 0));
-      const share = (ticks[0] ?? 0) / ticks.reduce((sum, one) => sum + one);
-      console.log(`${kind}, ${credentials === own ? "tenant" : "grant"}: ticks ${ticks.join(" ")}, the node's share ${share.toFixed(3)}`);
+      const used = pids.map((pid, at) => cpuMicroseconds(pid) - (before[at] ?? 0));
+      const share = (used[0] ?? 0) / used.reduce((sum, one) => sum + one);
+      console.log(`${kind}, ${credentials === own ? "tenant" : "grant"}: ${used.join(" ")} us, the node's share ${share.toFixed(3)}`);
       expect(share).toBeLessThan(0.15);
     }
   },
