@@ -12,6 +12,8 @@ const COMMITS = {
   "49f8500": "49f85008528099e29e34f09a9e238a1af24c67e1",
   /** Release 0.3.0: data format 4, cluster format 5. */
   "9cc5e22": "9cc5e2221a7b70cbf09fad9ac6d4b71a191431e6",
+  /** Release 0.4.0: data format 5, cluster format 6. */
+  "01afa83": "01afa831c0d44f2d751b639aa8c742323670bc1a",
 } as const;
 export type Release = keyof typeof COMMITS;
 export const isRelease = (name: string): name is Release => Object.hasOwn(COMMITS, name);
