@@ -12,7 +12,11 @@ afterAll(cleanUp);
 const kiseki = (...args: string[]): Promise<string> => runOk(KISEKI, args);
 const json = async (...args: string[]) => JSON.parse(await kiseki(...args, "--json"));
 
-describe.each(["c722b16", "49f8500"] as const)("release %s", (release) => {
+describe.each([
+  ["c722b16", "0.1.0"],
+  ["49f8500", "0.1.0"],
+  ["01afa83", "0.4.0"],
+] as const)("release %s", (release, version) => {
   const isFirst = release === "c722b16";
   let binary: string;
   let node: TestNode;
@@ -26,9 +30,11 @@ describe.each(["c722b16", "49f8500"] as const)("release %s", (release) => {
   });
 
   test("status and cache stats show its mount", async () => {
-    const warning = expect.stringContaining(isFirst ? "older release that cannot report its connection" : "the mount runs version 0.1.0");
+    const warning = expect.stringContaining(
+      isFirst ? "older release that cannot report its connection" : `the mount runs version ${version}`,
+    );
     expect(await json("status", mount.path)).toMatchObject({ state: "warning", pid: mount.pid, tenant: "t", warnings: [warning] });
-    expect(await kiseki("status", mount.path)).toContain(`process      ${mount.pid}, version 0.1.0`);
+    expect(await kiseki("status", mount.path)).toContain(`process      ${mount.pid}, version ${version}`);
     expect(await json("cache", "stats", mount.path)).toMatchObject({ pid: mount.pid, mountpoint: mount.path, mode: "organic" });
     expect(await kiseki("cache", "stats", mount.path)).toContain(isFirst ? "does not report its connection" : "transport tcp");
   });
@@ -36,7 +42,7 @@ describe.each(["c722b16", "49f8500"] as const)("release %s", (release) => {
   test("status shows its node", async () => {
     const lines = (await run(KISEKI, ["status", "--json"])).stdout.trim().split("\n");
     const told = lines.map((line) => JSON.parse(line)).find(({ pid }) => pid === node.pid);
-    expect(told).toMatchObject({ dataDir: node.dataDir, ...(isFirst ? { state: "older" } : { version: "0.1.0", problems: [] }) });
+    expect(told).toMatchObject({ dataDir: node.dataDir, ...(isFirst ? { state: "older" } : { version, problems: [] }) });
   });
 
   test("each tool works on its mount, or says in one line what the mount cannot do", async () => {
@@ -82,6 +88,7 @@ test("the tools of earlier releases read this release's mount", async () => {
     ["c722b16", "cache", "stats"],
     ["49f8500", "cache", "stats"],
     ["49f8500", "status"],
+    ["01afa83", "status"],
   ] as const) {
     expect(JSON.parse(await runOk(await releaseBinary(release), [...command, mount.path, "--json"])).pid).toBe(mount.pid);
   }

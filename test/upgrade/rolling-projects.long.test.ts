@@ -1,4 +1,4 @@
-/** A cluster of 0.3.0 is upgraded node by node and gets chunk servers, while a job with a grant writes under quotas. */
+/** A cluster of 0.3.0 or 0.4.0 is upgraded node by node and gets chunk servers, while a job with a grant writes under quotas. */
 
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
@@ -14,26 +14,30 @@ import { Site } from "./site.ts";
 setDefaultTimeout(1_200_000);
 afterEach(cleanUp);
 
-const OLD = await releaseBinary("9cc5e22");
 /** One more than a tenant has replicas. */
 const NAMES = ["a", "b", "c", "d"];
 const STREAM_BYTES = 64 << 20;
 
-for (const transport of ["tcp", "tcp-direct"]) {
-  test(`a job continues through a rolling upgrade from 0.3.0 and a rollback, and its bytes then spread (${transport})`, async () => {
+for (const [version, release, transport] of [
+  ["0.3.0", "9cc5e22", "tcp"],
+  ["0.3.0", "9cc5e22", "tcp-direct"],
+  ["0.4.0", "01afa83", "tcp"],
+] as const) {
+  test(`a job continues through a rolling upgrade from ${version} and a rollback, and its bytes then spread (${transport})`, async () => {
+    const old = await releaseBinary(release);
     const ports = new Map<string, number>();
     for (const name of NAMES) ports.set(name, await freePort());
     const serve = (name: string) => ["--transports", transport, "--http", `127.0.0.1:${ports.get(name)}`];
     // A lease that a loaded machine does not miss: this test is about planned restarts.
-    const cluster = await TestCluster.start({ binary: OLD, names: NAMES, serve, init: ["--lease", "10s"] });
+    const cluster = await TestCluster.start({ binary: old, names: NAMES, serve, init: ["--lease", "10s"] });
     const credentials = await cluster.credentials("t");
-    await (await TestMount.mount(cluster, { binary: OLD })).unmount();
+    await (await TestMount.mount(cluster, { binary: old })).unmount();
     const limit = ["tenant", "limit", "t", "--data-addr", cluster.addr, "--ca", join(cluster.node("a").dataDir, "pki")];
-    await runOk(OLD, [...limit, "--bytes", "40G"]);
-    await runOk(OLD, [...limit, "--namespace", "default", "--bytes", "20G"]);
+    await runOk(old, [...limit, "--bytes", "40G"]);
+    await runOk(old, [...limit, "--namespace", "default", "--bytes", "20G"]);
     const grant = await issueGrantFile(cluster.node("a"), credentials);
     const job = { addr: cluster.addr, credentials: async () => grant.file };
-    const site = await Site.start(job, OLD, ["-o", `transport=${transport}`]);
+    const site = await Site.start(job, old, ["-o", `transport=${transport}`]);
 
     let streams = 0;
     const expectStreams = async (): Promise<void> => {
@@ -48,7 +52,7 @@ for (const transport of ["tcp", "tcp-direct"]) {
       await cluster.command("drain", name);
       const node = cluster.node(name);
       node.binary = binary;
-      await node.restart("SIGTERM", binary === OLD ? [] : ["--chunk-servers", "2"]);
+      await node.restart("SIGTERM", binary === old ? [] : ["--chunk-servers", "2"]);
       await cluster.untilHealthy();
       await site.expectWorking(`restarting ${name}`);
       await expectStreams();
@@ -58,10 +62,10 @@ for (const transport of ["tcp", "tcp-direct"]) {
     await roll(first, KISEKI);
     for (const name of NAMES) if (name !== first) await roll(name, KISEKI);
     const last = await cluster.owner();
-    await roll(last, OLD);
+    await roll(last, old);
     await roll(last, KISEKI);
 
-    await site.replaceMounts("0.3.0");
+    await site.replaceMounts(version);
     const carried = (): Promise<number[]> =>
       Promise.all([...ports.values()].map(async (port) => sampleOf(await scrape(port), "kiseki_node_carried_bytes_total") ?? 0));
     const before = await carried();

@@ -1,4 +1,4 @@
-/** The procedures of docs/UPGRADES.md, from the real 49f8500 binary to this one, while applications write. */
+/** The procedures of docs/UPGRADES.md, from the real binaries of earlier releases to this one, while applications write. */
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { VERSION } from "../../src/version.ts";
@@ -18,14 +18,18 @@ async function restart(node: TestNode, binary: string): Promise<void> {
   await node.restart();
 }
 
-test("a single node is upgraded, rolled back and upgraded again, then the mounts are replaced", async () => {
-  const node = await TestNode.start({ binary: OLD });
-  const site = await Site.start(node, OLD);
-  for (const [step, binary] of Object.entries({ upgrade: KISEKI, rollback: OLD, "second upgrade": KISEKI })) {
+test.each([
+  [OLD_VERSION, "49f8500"],
+  ["0.4.0", "01afa83"],
+] as const)("a single node of %s is upgraded, rolled back and upgraded again, then the mounts are replaced", async (version, release) => {
+  const old = await releaseBinary(release);
+  const node = await TestNode.start({ binary: old });
+  const site = await Site.start(node, old);
+  for (const [step, binary] of Object.entries({ upgrade: KISEKI, rollback: old, "second upgrade": KISEKI })) {
     await restart(node, binary);
     await site.expectWorking(`the node's ${step}`);
   }
-  await site.replaceMounts(OLD_VERSION);
+  await site.replaceMounts(version);
   await site.expectNothingLost(node);
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
 });

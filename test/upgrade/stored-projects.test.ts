@@ -1,4 +1,4 @@
-/** The snapshots, grants, revocations, quota and trash that 0.3.0 stored, and the many grants of later formats, on a single node and in a cluster. */
+/** The snapshots, grants, revocations, quota and trash that 0.3.0 and 0.4.0 stored, and the many grants of later formats, on a single node and in a cluster. */
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { describeMounted, Fixture, isFile } from "../fixtures/fixture.ts";
 import { mountpoint } from "../support/cli.ts";
@@ -8,12 +8,15 @@ import { connect, identityIn } from "../support/node/modified-client.ts";
 setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
-const SITES = [
-  ["9cc5e22", "data/pki", async (fixture) => (await TestNode.start({ dataDir: fixture.path("data") })).addr],
-  ["9cc5e22-cluster", "a/pki", (fixture) => fixture.startCluster()],
-] as const;
+const startNode = async (fixture: Fixture): Promise<string> => (await TestNode.start({ dataDir: fixture.path("data") })).addr;
+const startCluster = (fixture: Fixture): Promise<string> => fixture.startCluster();
 
-test.each(SITES)("the projects of %s open, and its revocation holds", async (archive, pki, start) => {
+test.each([
+  ["9cc5e22", "data/pki", startNode],
+  ["9cc5e22-cluster", "a/pki", startCluster],
+  ["01afa83", "data/pki", startNode],
+  ["01afa83-cluster", "a/pki", startCluster],
+] as const)("the projects of %s open, and its revocation holds", async (archive, pki, start) => {
   const fixture = await Fixture.unpack(archive);
   const addr = await start(fixture);
   const point = mountpoint();
@@ -63,8 +66,8 @@ test.each(SITES)("the projects of %s open, and its revocation holds", async (arc
 });
 
 test.each([
-  ["format-5", "data/pki", SITES[0][2]],
-  ["format-6-cluster", "b/pki", SITES[1][2]],
+  ["format-5", "data/pki", startNode],
+  ["format-6-cluster", "b/pki", startCluster],
 ] as const)("the grants, revocations and holds of %s are in force", async (archive, pki, start) => {
   const fixture = await Fixture.unpack(archive);
   const addr = await start(fixture);
