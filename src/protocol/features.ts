@@ -18,6 +18,7 @@ export type FeatureTable = Readonly<Record<string, FeatureSpec>>;
 export const FEATURES: FeatureTable = {
   migrate: { ops: ["migrate"], since: "0.2.0", description: "migrating format 1 data" },
   "write-queue": { ops: ["queueJoin", "queueLeave"], since: "0.3.0", description: "queueing the writers of a file" },
+  "flush-turns": { ops: ["queueFetch", "queueKeep"], since: "0.5.0", description: "one turn for a whole flush" },
   "open-files": { ops: ["fileHold", "fileRelease", "fileDeclare"], since: "0.3.0", description: "keeping deleted files that are open" },
   "namespace-quota": { ops: ["namespaceLimit", "namespaceCredit"], since: "0.3.0", description: "quotas of namespaces" },
   snapshots: { ops: ["snapshotCreate", "snapshotList", "snapshotDelete"], since: "0.3.0", description: "snapshots" },

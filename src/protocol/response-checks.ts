@@ -50,6 +50,10 @@ const CHECKS: Checks = {
   credit: ({ bytes }, { granted }) => (granted <= bytes ? null : `asked for a credit of ${bytes} bytes, granted ${granted}`),
   get: ({ keys }, { records }) => (records.length === keys.length ? null : `asked for ${keys.length} records, got ${records.length}`),
   inode: ({ ino }, { inode }) => bundleProblem(inode, ino),
+  queueFetch: ({ ino, regions }, { inode, records }) => {
+    if (records.length > regions.length) return `asked for ${regions.length} records at most, got ${records.length}`;
+    return inode === null ? null : bundleProblem(inode, ino);
+  },
   lookup: ({ want, leaseParent }, { dentry, inode, parentLeased }) => {
     if (parentLeased && !leaseParent) return "a lease that was not requested";
     if (dentry === null) return inode === null ? null : "an inode without its entry";
@@ -105,5 +109,5 @@ export function responseProblem<O extends OpName>(op: O, request: RequestOf<O>, 
 /** The inode that a request is about, for the log; null: none, or many. */
 export function requestedInode<O extends OpName>(op: O, request: RequestOf<O>): number | null {
   const asked = request as { ino?: number; dir?: number };
-  return op === "inode" ? (asked.ino ?? null) : op === "list" ? (asked.dir ?? null) : null;
+  return op === "inode" || op === "queueFetch" ? (asked.ino ?? null) : op === "list" ? (asked.dir ?? null) : null;
 }

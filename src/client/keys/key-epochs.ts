@@ -47,6 +47,10 @@ export class KeyEpochs {
       }
       case "inode":
         return this.#knowsAllOf((response as ResponseOf<"inode">).inode) ? null : this.#ask();
+      case "queueFetch": {
+        const { inode, records } = response as ResponseOf<"queueFetch">;
+        return this.#knowsAllOf(inode) && records.every((record) => this.#knows(record)) ? null : this.#ask();
+      }
       case "list": {
         const { entries } = response as ResponseOf<"list">;
         return entries.every(({ dentry, inode }) => this.#knows(dentry) && this.#knowsAllOf(inode)) ? null : this.#ask();

@@ -8,7 +8,7 @@ import type { OpName } from "../../protocol/messages.ts";
 /** The session's requests by their purpose; chunks have connections of their own. The metrics have each request by name. */
 const PURPOSES: Readonly<Record<string, readonly OpName[]>> = {
   read: ["get", "inode", "lookup", "list", "range", "statfs"],
-  change: ["commit", "sync", "queueJoin", "queueLeave"],
+  change: ["commit", "sync", "queueJoin", "queueFetch", "queueKeep", "queueLeave"],
   lock: ["lock", "lockDeclare", "lockReturn", "lockInherit"],
 };
 const UPKEEP = "housekeeping";

@@ -6,7 +6,7 @@ import type { Offset } from "../posix/vfs.ts";
 import { regionFits } from "../records/inode-record.ts";
 
 /** Region records per request. Each may be 1 MiB. */
-const REGIONS_PER_RESPONSE = 4;
+export const REGIONS_PER_RESPONSE = 4;
 
 /** Caches the regions of a byte range. */
 export async function loadRegions(namespace: NamespaceCache, inode: Inode, offset: Offset, length: number): Promise<void> {

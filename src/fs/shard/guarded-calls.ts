@@ -26,6 +26,7 @@ export const EXPIRED = new FsError("EIO", "the storage node has been unreachable
 /** Modifications always wait for the node for the full request timeout, because no cache could satisfy them. */
 const WAITS_FOR_NODE: ReadonlySet<OpName> = new Set<OpName>([
   "commit",
+  "queueFetch",
   "chunkPut",
   "chunkReceipts",
   "sync",

@@ -18,7 +18,7 @@ import { nameHash, xattrNameHash } from "../../crypto/name-hash.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import { openRecord, sealRecord } from "../../crypto/record-seal.ts";
 import type { Logger } from "../../log.ts";
-import { NodeError, type NodeErrorCode } from "../../protocol/errors.ts";
+import { NodeError, type NodeErrorCode, UnsupportedError } from "../../protocol/errors.ts";
 import { CHUNK_RELEASE_MAX } from "../../protocol/limits.ts";
 import type { Check, Counters, Delta, InodeWant, RequestOf, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
 import { dentryKey, prefixEnd, regionKey, regionOfKey, regionPrefix, xattrKey, xattrPrefix } from "../../protocol/model/record-keys.ts";
@@ -210,19 +210,48 @@ export class ShardClient {
     return this.#open.inode(response.inode, askedAt, known);
   }
 
+  /**
+   * Waits for the mount's turn to change a file. Returns its inode, and some leading ones of these regions.
+   * null: the node is too old for that, or does not have the inode.
+   */
+  async fetchInTurn(file: FileRef & KnownOfInode, regions: number[]): Promise<{ loaded: LoadedInode; stored: StoredRegion[] } | null> {
+    await this.#flushOf(file.number);
+    try {
+      for (;;) {
+        const askedAt = this.#recalls.now;
+        const { inode, records } = (await this.#calls.call("queueFetch", { ns: this.name, ino: file.number, regions })).response;
+        if (inode === null) continue;
+        const loaded = this.#open.inode(inode, askedAt, file);
+        if (loaded === null) return null;
+        return {
+          loaded,
+          stored: records.map((record, i) => this.#open.region(file, regionKey(file.number, regions[i] as number), record)),
+        };
+      }
+    } catch (error) {
+      if (error instanceof UnsupportedError) return null;
+      throw toFsError(error, "waiting for other mounts");
+    }
+  }
+
   /** Fetches an entry and its inode in one round trip. */
-  async lookup(dir: FileRef, name: Name, want: InodeWant): Promise<{ entry: LoadedEntry | null; parentLeased: boolean }> {
+  async lookup(
+    dir: FileRef,
+    name: Name,
+    want: InodeWant,
+    leaseParent = want.lease,
+  ): Promise<{ entry: LoadedEntry | null; parentLeased: boolean }> {
     const parent = dir.number;
     const hash = this.nameHash(parent, name);
     const key = dentryKey(parent, hash);
     if (this.#behind?.hasRecord(key) === true) await this.#behind.flush();
     this.#behind?.requireUnmerged([parent]);
     const askedAt = this.#recalls.now;
-    const { response } = await this.#call("lookup", { ns: this.name, key, want, leaseParent: want.lease });
+    const { response } = await this.#call("lookup", { ns: this.name, key, want, leaseParent });
     const { dentry, inode } = response;
     if (dentry !== null && this.#behind?.isOutdatedOnNode(dentry.link) === true) {
       await this.#behind.flush();
-      return await this.lookup(dir, name, want);
+      return await this.lookup(dir, name, want, leaseParent);
     }
     // With a lease, the next lookup would list the directory, which needs the stalled batch.
     const isStalled = this.#behind?.isStalledDirectory(parent) === true;

@@ -7,6 +7,8 @@
  *     await retry.afterConflict([inode]);
  *     await namespace.fetch(inode.number);
  *   }
+ *
+ * A flush gets its turn and the file's state in one request (../write/flush-turn.ts).
  */
 
 import { jitteredBackoffMs } from "../../backoff.ts";
@@ -30,8 +32,8 @@ export interface ContendedInode {
 export class WriteQueue {
   readonly #calls: Pick<NodeCalls, "call">;
   readonly #namespace: string;
-  /** By inode: operations that use the place. */
-  readonly #users = new Map<number, number>();
+  /** By inode: operations that use the place, and whether there have been several. */
+  readonly #places = new Map<number, { users: number; wasShared: boolean }>();
 
   constructor(calls: Pick<NodeCalls, "call">, namespace: string) {
     this.#calls = calls;
@@ -44,18 +46,24 @@ export class WriteQueue {
   }
 
   retain(number: number): void {
-    this.#users.set(number, (this.#users.get(number) ?? 0) + 1);
+    const others = this.#places.get(number)?.users ?? 0;
+    this.#places.set(number, { users: others + 1, wasShared: others > 0 });
   }
 
-  release(number: number): void {
-    const users = (this.#users.get(number) ?? 1) - 1;
-    if (users > 0) {
-      this.#users.set(number, users);
-      return;
-    }
-    this.#users.delete(number);
+  /** `isCommitted`: the operation's commit has ended its turn. */
+  release(number: number, isCommitted = false): void {
+    const place = this.#places.get(number);
+    if (place === undefined || --place.users > 0) return;
+    this.#places.delete(number);
+    // Another operation may have joined again after the commit.
+    if (isCommitted && !place.wasShared) return;
     // If the request is lost, the turn expires.
     this.#calls.call("queueLeave", { ns: this.#namespace, inos: [number] }).catch(() => undefined);
+  }
+
+  /** The turn outlasts the next commit. If the request fails, as on an older node, the commit after that may conflict. */
+  keep(number: number): void {
+    this.#calls.call("queueKeep", { ns: this.#namespace, ino: number }).catch(() => undefined);
   }
 
   /** Resolves when it is this mount's turn, or at once if the node has no queues. */
@@ -84,6 +92,12 @@ export class ConflictRetry implements Disposable {
 
   /** Resolves when other mounts are held off these inodes until this mount's next commit of them. The caller then refetches them. */
   async afterConflict(inodes: readonly ContendedInode[]): Promise<void> {
+    await this.beforeJoin(inodes);
+    for (const number of this.#numbers) await this.#queue.join(number, this.#locksDirectory);
+  }
+
+  /** afterConflict for a caller that joins the queues with a request of its own. */
+  async beforeJoin(inodes: readonly ContendedInode[]): Promise<void> {
     this.#requireProgress(inodes);
     // In ascending order, so that two operations on the same inodes cannot deadlock.
     const numbers = [...new Set(inodes.map(({ number }) => number))].sort((a, b) => a - b);
@@ -92,7 +106,17 @@ export class ConflictRetry implements Disposable {
     this.#numbers = numbers;
     const backoffs = ++this.#conflicts - IMMEDIATE_RETRIES;
     if (backoffs > 0) await Bun.sleep(jitteredBackoffMs(BACKOFF, backoffs));
-    for (const number of numbers) await this.#queue.join(number, this.#locksDirectory);
+  }
+
+  /** Call it just before a commit that is not the operation's last. */
+  keepTurn(): void {
+    for (const number of this.#numbers) this.#queue.keep(number);
+  }
+
+  /** The operation's last commit has ended its turn, which a buffered one does not. */
+  turnEnded(): void {
+    for (const number of this.#numbers) this.#queue.release(number, true);
+    this.#numbers = [];
   }
 
   #requireProgress(inodes: readonly ContendedInode[]): void {

@@ -29,9 +29,11 @@ import { CorruptionError } from "../shard/corruption.ts";
 import type { FileRef } from "../shard/loaded.ts";
 import { isGoneFromNode } from "../shard/node-calls.ts";
 import { originOf } from "../shard/origin.ts";
+import type { ConflictRetry } from "../shard/write-queue.ts";
 import { placeAppended } from "./appends.ts";
 import { chunkOf, compactFragments } from "./compaction.ts";
 import { syncFile } from "./durability.ts";
+import { needsTurnFirst, takeTurn } from "./flush-turn.ts";
 import { isOnlyAppended } from "./only-appended.ts";
 import { mergePages } from "./page-merge.ts";
 import { releaseSurplusPuts, type WrittenRegion } from "./surplus-puts.ts";
@@ -67,13 +69,18 @@ export async function writeOutLocked(
   try {
     using retry = namespace.shard.queue.retrier();
     const committed = new Set<number>();
+    requireBase(inode);
+    if (needsTurnFirst(namespace, inode, regionsToLoad(frozen, committed))) {
+      // Other mounts must not wait for the uploads.
+      await Promise.all(neverInline(frozen).map((segment) => buffer.uploads.send(segment)));
+      await takeTurn(namespace, inode, regionsToLoad(frozen, committed), retry);
+    }
     for (let isRetry = false; ; isRetry = true) {
       // The attempt builds on this version, and is invalid if another mount's change arrives meanwhile.
       const basis = inode.version;
       requireBase(inode);
       placeAppended(namespace, inode);
-      const regions = [...frozen.regions.keys()];
-      await loadRegionList(namespace, inode, regions);
+      await loadRegionList(namespace, inode, regionsToLoad(frozen, committed));
       const { changes } = content;
       layer = await prepare(namespace, buffer, inode, frozen, basis);
       if (layer !== null) {
@@ -82,11 +89,10 @@ export async function writeOutLocked(
         const unheld = segments.length === 0 ? {} : await sendChunks(buffer, layer, segments, circumstances);
         // The extents can be dropped meanwhile without a new version, as by the wipe after a long outage.
         const isOnKnownExtents = content.changes === changes;
-        const attempt = { below, preparedOn: basis, durable, committed, ...unheld };
+        const attempt = { below, preparedOn: basis, durable, committed, retry, ...unheld };
         if (isOnKnownExtents && (await commitFrozen(namespace, buffer, inode, layer, attempt))) break;
       }
-      await retry.afterConflict([inode]);
-      await namespace.fetch(inode.number);
+      await takeTurn(namespace, inode, regionsToLoad(frozen, committed), retry);
     }
   } catch (error) {
     content.thaw();
@@ -102,6 +108,11 @@ export async function writeOutLocked(
   evictStream(namespace, buffer, sent);
   // Unless the node's disk failed, the last delta was durable.
   await settle(namespace, inode, durable);
+}
+
+/** Each attempt merges all mapped pages again, so it also needs their committed regions. */
+function regionsToLoad(frozen: DirtyLayer, committed: ReadonlySet<number>): number[] {
+  return [...frozen.regions.keys()].filter((region) => !committed.has(region) || frozen.bases.has(region));
 }
 
 /**
@@ -164,17 +175,33 @@ async function settle({ shard }: NamespaceCache, inode: Inode, durable: boolean)
   if (durable && (inode.committedSeq > shard.durableSeq || shard.hasBuffered)) await shard.sync();
 }
 
+function unsentBytes({ extents }: DirtyMap): number {
+  let bytes = 0;
+  for (const { start, end, source } of extents) if (source.kind === "segment" && source.stored === null) bytes += end - start;
+  return bytes;
+}
+
+function addUnsent(segments: Set<Segment>, { extents }: DirtyMap): void {
+  for (const { source } of extents) if (source.kind === "segment" && source.stored === null) segments.add(source);
+}
+
+/** The segments that must be uploaded whatever the stored regions hold. */
+function neverInline(frozen: DirtyLayer): Segment[] {
+  const large = new Set(begunSegments(frozen));
+  for (const map of frozen.regions.values()) if (unsentBytes(map) > INLINE_MAX_BYTES) addUnsent(large, map);
+  return [...large];
+}
+
 /** The segments that must be uploaded. Apart from these, each region has at most INLINE_MAX_BYTES of unsent data. */
 async function segmentsToSend(buffer: WriteBuffer, inode: Inode, frozen: DirtyLayer): Promise<Segment[]> {
   const large = new Set<Segment>();
   for (const [region, map] of frozen.regions) {
-    let pending = 0;
-    for (const { start, end, source } of map.extents) if (source.kind === "segment" && source.stored === null) pending += end - start;
+    const pending = unsentBytes(map);
     if (pending === 0) continue;
     const inline = inlineBytes(inode.content.storedRegion(region));
     if (pending + inline <= INLINE_MAX_BYTES) continue;
     if (pending <= INLINE_MAX_BYTES) await inlineToSegment(buffer, inode, frozen, region);
-    for (const { source } of map.extents) if (source.kind === "segment" && source.stored === null) large.add(source);
+    addUnsent(large, map);
   }
   for (const segment of begunSegments(frozen)) large.add(segment);
   return [...large];
@@ -209,6 +236,7 @@ interface Attempt extends UnheldChunks {
   readonly durable: boolean;
   /** Regions that earlier deltas have committed. A write-out of several deltas would never end under contention if it started over. */
   readonly committed: Set<number>;
+  readonly retry: ConflictRetry;
 }
 
 /** Commits the frozen layer. Returns false on a conflict. */
@@ -217,7 +245,7 @@ async function commitFrozen(
   buffer: WriteBuffer,
   inode: Inode,
   frozen: DirtyLayer,
-  { below, preparedOn, durable, unsent, receipted = [], committed }: Attempt,
+  { below, preparedOn, durable, unsent, receipted = [], committed, retry }: Attempt,
 ): Promise<boolean> {
   const { shard } = namespace;
   const { content } = inode;
@@ -253,6 +281,8 @@ async function commitFrozen(
     }
     // Only the first delta has any.
     const receipts = receipted.flatMap(({ receipt }) => (receipt === null ? [] : { id: receipt.source.ref.id, receipt: receipt.receipt }));
+    if (left.length > 0) retry.keepTurn();
+    const endsTurn = left.length === 0 && !shard.buffers(inode.number);
     const result = await shard.commit({
       checks: [unchanged(inode)],
       puts: [...puts, inodePut(inode.number, attributes)],
@@ -269,6 +299,7 @@ async function commitFrozen(
       written: { number: inode.number, hasAppends: frozen.appendFrom !== null, origin: () => ({ ...originOf(inode), attributes: stored }) },
     });
     if (!result.ok) return false;
+    if (endsTurn) retry.turnEnded();
     for (const segment of receipted) buffer.uploads.accepted(segment);
     releaseSurplusPuts(regions, unsent, (refs) => shard.releaseChunks(refs));
     const followsKernel = inode.arePagesCurrent;

@@ -170,6 +170,8 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   inoGrant: writes,
   namespaceCredit: writes,
   queueJoin: writes,
+  queueFetch: writes,
+  queueKeep: writes,
   queueLeave: writes,
   credit: (request, { access, serve }) => serve(access.isWriter ? request : { bytes: 0, needed: 0 }),
 

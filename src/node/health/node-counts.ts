@@ -10,6 +10,8 @@ export const nodeCounts = {
   /** Deltas are applied in batches, each one append to a journal. */
   batches: 0,
   batchedDeltas: 0,
+  /** Deltas that were built on an outdated version of a record. */
+  conflicts: 0,
   /** Chunks transferred on chunk-only connections, and the bytes in each direction. */
   carriedChunks: 0,
   carriedInBytes: 0,

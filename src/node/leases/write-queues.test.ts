@@ -95,6 +95,29 @@ test.each([
   expect(served).toEqual(expected);
 });
 
+test("a kept turn outlasts one commit, and only its holder can keep it", async () => {
+  const { queues, sessions, served } = await queueOf(3);
+  for (const session of sessions) queues.keep(session, INO);
+  const counts: number[] = [];
+  for (const index of [0, 0, 1]) {
+    queues.committed(sessions[index], [INO], Promise.resolve());
+    await advance(0);
+    await advance(1_500);
+    counts.push(served.length);
+  }
+  expect(counts).toEqual([1, 2, 3]);
+});
+
+test("a kept turn ends when its commit has waited 1 s for a recall", async () => {
+  const { queues, sessions, served } = await queueOf(2);
+  queues.keep(sessions[0], INO);
+  queues.committed(sessions[0], [INO], Promise.withResolvers().promise);
+  await advance(900);
+  expect(served).toEqual([0]);
+  await advance(200);
+  expect(served).toEqual([0, 1]);
+});
+
 test("one session cannot occupy more than 256 queues", async () => {
   const queues = new WriteQueues<FakeSession>();
   const greedy = new FakeSession();

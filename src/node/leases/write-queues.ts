@@ -1,6 +1,7 @@
 /**
  * Sessions that contend for an inode take turns in order of arrival. A session joins the queue after a conflict. While it has the turn, other
- * sessions' commits of the inode wait, so the state that it fetches is still current when its own commit arrives.
+ * sessions' commits of the inode wait, so the state that it fetches is still current when its own commit arrives. That commit ends
+ * the turn, unless the session keeps it for the next delta of a flush.
  *
  * A turn only schedules: the checks of a delta keep it correct. So a turn can be revoked at any time, and the queues need not survive a restart.
  */
@@ -13,6 +14,8 @@ const SILENCE_MAX_MS = 2_500;
 const TURN_MAX_MS = 10_000;
 /** Limit for a session that only sent a commit. Older clients never leave a queue, and may not retry. */
 const UNCLAIMED_TURN_MAX_MS = 1_000;
+/** A kept turn ends if its commit waits this long for recalls: an acknowledgement may depend on a call that waits in this queue. */
+const KEPT_RECALL_MAX_MS = 1_000;
 /** A request waits this long at most, far below a client's timeout. The session keeps its place. */
 const WAIT_MAX_MS = 5_000;
 /** Places of one session in one namespace. Bounds the node's memory; beyond it a session retries without a turn. */
@@ -30,6 +33,8 @@ interface Place<Who> {
   isClaimed: boolean;
   /** The session's kernel may hold a directory's lock while it waits. */
   locksDirectory: boolean;
+  /** The turn outlasts the next commit. */
+  isKept: boolean;
   readonly waiters: Set<() => void>;
 }
 
@@ -62,6 +67,27 @@ export class WriteQueues<Who extends Contender> {
   /** Delays a commit until it is the session's turn. If the commit then conflicts, the session has the turn for its retry. */
   async admit(who: Who, inos: readonly number[], locksDirectory: boolean): Promise<void> {
     for (const ino of inos) if (await this.#wait(who, ino, { isClaimed: false, locksDirectory })) return;
+  }
+
+  /** Has no effect unless the session has the turn, and does not extend its time limit. */
+  keep(who: Who, ino: number): void {
+    const holder = this.#queues.get(ino)?.places[0];
+    if (holder?.who === who) holder.isKept = true;
+  }
+
+  /** The session's commit is applied, and its response waits for `recalls`. */
+  committed(who: Who, inos: readonly number[], recalls: Promise<unknown> | null): void {
+    for (const ino of inos) {
+      const holder = this.#queues.get(ino)?.places[0];
+      if (holder?.who !== who || !holder.isKept) {
+        this.leave(who, [ino]);
+        continue;
+      }
+      holder.isKept = false;
+      if (recalls === null) continue;
+      const timer = setTimeout(() => this.leave(who, [ino]), KEPT_RECALL_MAX_MS).unref();
+      void recalls.then(() => clearTimeout(timer));
+    }
   }
 
   leave(who: Who, inos: readonly number[]): void {
@@ -110,7 +136,7 @@ export class WriteQueues<Who extends Contender> {
     const count = this.#placeCounts.get(who) ?? 0;
     if (count >= SESSION_PLACES_MAX) return null;
     this.#placeCounts.set(who, count + 1);
-    const place: Place<Who> = { who, isClaimed: false, locksDirectory: false, waiters: new Set() };
+    const place: Place<Who> = { who, isClaimed: false, locksDirectory: false, isKept: false, waiters: new Set() };
     queue.places.push(place);
     return place;
   }

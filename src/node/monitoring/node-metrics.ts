@@ -92,6 +92,9 @@ export async function nodeMetrics(node: ViewedNode): Promise<string> {
   page.counter("kiseki_node_sync_failures_total", "Failed syncs of a journal or database.", [[{}, nodeCounts.syncFailures]]);
   page.counter("kiseki_node_commit_batches_total", "Committed batches of deltas.", [[{}, nodeCounts.batches]]);
   page.counter("kiseki_node_committed_deltas_total", "Committed deltas.", [[{}, nodeCounts.batchedDeltas]]);
+  page.counter("kiseki_node_commit_conflicts_total", "Deltas refused because another client had changed one of their records first.", [
+    [{}, nodeCounts.conflicts],
+  ]);
   page.counter(
     "kiseki_node_carried_chunks_total",
     "Chunk reads and writes that this node and its chunk servers served as a proxy, for tenants of any owner.",

@@ -13,6 +13,7 @@ import { NodeError } from "../../protocol/errors.ts";
 import type { CommitResult, Delta } from "../../protocol/messages.ts";
 import { inodeOfKey, isInodePrefix } from "../../protocol/model/record-keys.ts";
 import { inosOfDelta, inosSeen, serializedInos } from "../../protocol/model/touched-inos.ts";
+import { nodeCounts } from "../health/node-counts.ts";
 import type { TenantLocks } from "../locks/tenant-locks.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
 import type { Namespace, NamespaceSet } from "../namespaces/namespace-set.ts";
@@ -142,7 +143,7 @@ export class CommitPath {
       isMine = false;
     };
     const onRecalled = (wait: Promise<unknown> | null): void => {
-      namespace.queues.leave(session, queued);
+      namespace.queues.committed(session, queued, wait);
       namespace.turns.recalled(inos);
       // The next change need not wait until this one is durable.
       if (wait === null) leave();
@@ -150,6 +151,7 @@ export class CommitPath {
     };
     try {
       const result = await this.#apply(namespace, by, delta, hooks, onRecalled);
+      if (!result.ok && result.failed.some((index) => delta.checks[index]?.kind === "version")) nodeCounts.conflicts++;
       if (result.ok && delta.wantsExclusive && this.#mayBuffer(namespace, by))
         result.exclusive = this.#grantExclusive(namespace, by.session, delta);
       return result;

@@ -61,6 +61,8 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
       }),
     },
     sync: { ns },
+    queueFetch: { ns, ino: 5, regions: [0] },
+    queueKeep: { ns, ino: 5 },
     queueJoin: { ns, ino: 5, locksDirectory: false },
     queueLeave: { ns, inos: [5] },
     leaseRelease: { ns, inos: [1, 5, 6] },

@@ -271,6 +271,11 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     response: fc.record({ grants: few(fc.record({ ...grantFields, isRevoked: fc.boolean() })), more: fc.boolean() }),
   },
   certificateRevoke: { request: fc.record({ serials: few(serial), force: fc.boolean(), all: fc.boolean() }), response: nothing },
+  queueFetch: {
+    request: fc.record({ ns, ino, regions: few(fc.nat()) }),
+    response: fc.record({ inode: fc.option(inode), records: few(maybeRecord) }),
+  },
+  queueKeep: { request: fc.record({ ns, ino }), response: fc.constant({}) },
   queueJoin: { request: fc.record({ ns, ino, locksDirectory: fc.boolean() }), response: fc.record({ isWaiting: fc.boolean() }) },
   queueLeave: { request: fc.record({ ns, inos: few(ino) }), response: nothing },
   leaseRelease: { request: fc.record({ ns, inos: few(ino) }), response: nothing },

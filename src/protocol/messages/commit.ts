@@ -8,6 +8,7 @@ import {
   integer,
   list,
   mapped,
+  nullable,
   operation,
   optional,
   signed,
@@ -17,10 +18,17 @@ import {
   tuple,
 } from "../codec/fields.ts";
 import { ProtocolError } from "../errors.ts";
-import { COMMIT_CHUNKS_MAX, COMMIT_ITEMS_MAX, COMMIT_VALUES_MAX_BYTES, LEASE_INOS_MAX, RECORD_CHUNKS_MAX } from "../limits.ts";
+import {
+  COMMIT_CHUNKS_MAX,
+  COMMIT_ITEMS_MAX,
+  COMMIT_VALUES_MAX_BYTES,
+  GET_KEYS_MAX,
+  LEASE_INOS_MAX,
+  RECORD_CHUNKS_MAX,
+} from "../limits.ts";
 import { receipts } from "./chunks.ts";
 import { chunkId, inode, namespace, someInodes } from "./common.ts";
-import { counters, key, link, nsec, recordValue } from "./records.ts";
+import { bundle, counters, key, link, nsec, recordOrNull, recordValue } from "./records.ts";
 
 export type Check =
   | { kind: "version"; key: Uint8Array; version: number }
@@ -172,6 +180,9 @@ const result: Tuple<CommitResult> = {
   decode: (input, what) => (Array.isArray(input) && input[0] === true ? applied : rejected).decode(input, what),
 };
 
+/** A file has at most 2^63 bytes, in regions of 2^26. */
+const region = integer(0, 2 ** 37 - 1);
+
 export const COMMIT_OPS = {
   /**
    * `receipts` need the feature "receipt-batches". They count as in chunkReceipts if the delta is applied, and otherwise hold nothing. If
@@ -182,6 +193,17 @@ export const COMMIT_OPS = {
   sync: operation(37, { ns: namespace }, { seq: count }),
   /** Waits for the session's turn to change the inode (node/leases/write-queues.ts). `isWaiting`: not yet; the session keeps its place and asks again. */
   queueJoin: operation(105, { ns: namespace, ino: inode, locksDirectory: flag }, { isWaiting: flag }),
+  /**
+   * queueJoin for a flush. The turn comes with the file's current state: its inode under a lease, and the records of as many leading
+   * `regions` as fit into a response. `inode` null: the session is still waiting, and asks again.
+   */
+  queueFetch: operation(
+    107,
+    { ns: namespace, ino: inode, regions: list(region, GET_KEYS_MAX) },
+    { inode: nullable(bundle), records: list(recordOrNull, GET_KEYS_MAX) },
+  ),
+  /** The session's next commit of the inode does not end its turn, because more deltas of the same flush follow. */
+  queueKeep: operation(108, { ns: namespace, ino: inode }, {}),
   /** Gives up the session's turns or places. A commit of the inode does so too. */
   queueLeave: operation(106, someInodes, {}),
 };

@@ -73,7 +73,7 @@ function decodeRecord(input: unknown): StoredRecord {
   return { version: count(t[0], "version"), link: link(t[1], "link"), value: recordValue(t[2], "value") };
 }
 
-const recordOrNull = nullable({ encode: encodeRecord, decode: decodeRecord });
+export const recordOrNull = nullable({ encode: encodeRecord, decode: decodeRecord });
 
 export const counters = struct({
   /** Sum of bumps: subdirectories. A directory's nlink is 2 + links. */
@@ -120,7 +120,7 @@ function decodeBundle(input: unknown): InodeBundle {
   };
 }
 
-const bundle = { encode: encodeBundle, decode: decodeBundle };
+export const bundle = { encode: encodeBundle, decode: decodeBundle };
 
 const want = struct({
   lease: flag,

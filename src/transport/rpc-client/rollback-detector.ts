@@ -157,7 +157,8 @@ function newestDelta<O extends OpName>(op: O, response: ResponseOf<O>): number {
     case "sync":
       return (response as ResponseOf<"sync">).seq;
     case "inode":
-      return newestOf((response as ResponseOf<"inode">).inode);
+    case "queueFetch":
+      return newestOf((response as ResponseOf<"inode" | "queueFetch">).inode);
     case "lookup": {
       const { dentry, inode } = response as ResponseOf<"lookup">;
       return Math.max(dentry?.version ?? 0, newestOf(inode));

@@ -3,7 +3,7 @@
 import type { MaybePromise } from "../../../maybe-promise.ts";
 import { RESPONSE_TARGET_BYTES } from "../../../protocol/limits.ts";
 import type { InodeBundle, InodeWant, StoredRecord } from "../../../protocol/messages.ts";
-import { inodeOfKey } from "../../../protocol/model/record-keys.ts";
+import { inodeOfKey, regionKey } from "../../../protocol/model/record-keys.ts";
 import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
 import type { RangeResponse } from "../../metadata/engine.ts";
 import type { Namespace } from "../../namespaces/namespace-set.ts";
@@ -13,7 +13,7 @@ import { GET_MAX_BYTES, recordsReply } from "./records-reply.ts";
 
 const NONE = (): number[] => [];
 
-type ReadOp = "get" | "inode" | "lookup" | "list" | "range";
+type ReadOp = "get" | "inode" | "queueFetch" | "lookup" | "list" | "range";
 
 export function readHandlers(connection: ConnectionState): Pick<HandlerTable, ReadOp> {
   return {
@@ -31,6 +31,18 @@ export function readHandlers(connection: ConnectionState): Pick<HandlerTable, Re
           return { response: { inode } };
         },
       );
+    },
+    queueFetch: async ({ ns, ino, regions }) => {
+      const { session } = connection;
+      const isWaiting = await connection.tenant.namespace(ns).queues.join(session, ino, false);
+      if (isWaiting || session.ended) return { response: { inode: null, records: [] } };
+      const namespace = connection.tenant.namespace(ns);
+      const inode = await then(
+        readBuffered(connection, namespace, [ino], () => namespace.shard.inode(ino, 0), NONE),
+        (found) => ({ ...found, leased: grant(connection, namespace, ino) }),
+      );
+      // After the attributes: a client detects any record that is newer than they are, but not every older one.
+      return { response: { inode, records: await leadingRegions(namespace, ino, regions) } };
     },
     lookup: ({ ns, key, want, leaseParent }) => {
       const namespace = connection.tenant.namespace(ns);
@@ -59,6 +71,16 @@ export function readHandlers(connection: ConnectionState): Pick<HandlerTable, Re
       return then(readBuffered(connection, namespace, [inodeOfKey(from)], read, inosOf), (response) => ({ response }));
     },
   };
+}
+
+/** The records of the first regions, as many as one response holds. */
+async function leadingRegions({ shard }: Namespace, ino: number, regions: readonly number[]): Promise<(StoredRecord | null)[]> {
+  const keys = regions.map((region) => regionKey(ino, region));
+  for (let count = keys.length; count > 0; count >>= 1) {
+    const records = await shard.get(keys.slice(0, count), RESPONSE_TARGET_BYTES);
+    if (records !== null) return records;
+  }
+  return [];
 }
 
 function grant(connection: ConnectionState, namespace: Namespace, ino: number): boolean {

@@ -9,7 +9,7 @@ import { DONE } from "../../replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { withReceipts } from "./receipts.ts";
 
-type WriteOp = "inoGrant" | "credit" | "namespaceCredit" | "commit" | "sync" | "queueJoin" | "queueLeave" | "leaseRelease";
+type WriteOp = "inoGrant" | "credit" | "namespaceCredit" | "commit" | "sync" | "queueJoin" | "queueKeep" | "queueLeave" | "leaseRelease";
 
 export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, WriteOp> {
   const { services } = connection;
@@ -50,6 +50,10 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
     queueJoin: async ({ ns, ino, locksDirectory }) => ({
       response: { isWaiting: await connection.tenant.namespace(ns).queues.join(connection.session, ino, locksDirectory) },
     }),
+    queueKeep: ({ ns, ino }) => {
+      connection.tenant.namespace(ns).queues.keep(connection.session, ino);
+      return DONE;
+    },
     queueLeave: ({ ns, inos }) => {
       connection.tenant.namespace(ns).queues.leave(connection.session, inos);
       return DONE;
