@@ -256,7 +256,7 @@ export class Filesystem implements Vfs {
     const retry = this.#retries.of(pid);
     if (retry !== undefined) return this.#lookupAgain(retry, parent, name);
     const { namespace, reserved } = this.#volumes.of(parent);
-    const dir = namespace.getDirectory(numberOf(parent));
+    const dir = namespace.getForLookup(numberOf(parent));
     if (dir instanceof Inode) return reserved.lookup(dir, name);
     return dir.then((directory) => reserved.lookup(directory, name));
   }

@@ -180,7 +180,7 @@ export class DirectoryCache {
   /** Looks a name up at the node. */
   async lookupNow(dir: Inode, name: Name): Promise<Found | null> {
     const askedAt = dir.directory.changes;
-    const { entry, parentLeased } = await this.#cache.shard.lookup(dir, name, this.#cache.wants);
+    const { entry, parentLeased } = await this.#cache.shard.lookup(dir, name, this.#cache.wants, dir.directory.contention?.wantsLease());
     return this.#learn(dir, name, entry, parentLeased, askedAt);
   }
 

@@ -1,7 +1,9 @@
 /** The cached entries of a directory: some names, negative entries, or the complete listing. */
+
 import type { FileId } from "../../crypto/file-id.ts";
 import type { Counters } from "../../protocol/messages.ts";
 import type { Name } from "../posix/vfs.ts";
+import { DirectoryContention } from "./directory-contention.ts";
 
 /** An entry; `number` 0: the name is known to be absent. */
 export interface DirectoryEntry {
@@ -52,9 +54,17 @@ export class Directory {
   #baseBumps = 0;
   #ownBumps = 0;
   #seenBumps = 0;
+  /** null: no change of this mount has ever had to wait for that of another. */
+  contention: DirectoryContention | null = null;
 
   constructor(memory: DirectoryMemory) {
     this.#memory = memory;
+  }
+
+  /** The node has refused a change, because that of another mount comes first. */
+  contended(): void {
+    this.contention ??= new DirectoryContention();
+    this.contention.renew();
   }
 
   /** Every entry is known: a name that isn't here does not exist. */

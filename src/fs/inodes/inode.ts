@@ -131,6 +131,10 @@ export class Inode extends DirtyState implements Attr {
     return this.#validity === "leased" || this.#validity === "leased-stale";
   }
 
+  get isVolatile(): boolean {
+    return this.#directory?.contention != null && !this.isLeased;
+  }
+
   get isStale(): boolean {
     return this.#validity === "stale" || this.#validity === "leased-stale";
   }

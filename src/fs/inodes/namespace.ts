@@ -10,6 +10,7 @@
  *   file-holds.ts, removed-inodes.ts        keep inodes usable after another mount deletes them
  *   directory-cache.ts                      lookup and listing
  *   directory.ts, listing-credit.ts         a directory's cached entries, and the limit on listings for lookups
+ *   directory-contention.ts                 does without leases while several mounts change a directory
  *   lease-recall.ts                         invalidation when leases end: recall, eviction, reconnect and rollback
  *   write-behind-hooks.ts, lease-ahead.ts   the cache's side of write-behind
  *   file-content.ts, segment.ts             a file's stored extents and dirty bytes
@@ -124,7 +125,10 @@ export class NamespaceCache {
       rebaser: writes.rebaserOf(this),
       journal: writes.journal,
       buffersChanges: writes.buffersChanges,
-      awaitRecalls: (numbers, isBuffered) => this.leases.awaitRecalls(numbers, !isBuffered),
+      awaitRecalls: (numbers, isBuffered) => {
+        for (const number of numbers) this.#inodes.get(number)?.cachedDirectory?.contended();
+        return this.leases.awaitRecalls(numbers, !isBuffered);
+      },
     };
     const shard = new ShardClient(calls, keys, options.log, options.name, cache);
     this.shard = shard;
@@ -249,6 +253,12 @@ export class NamespaceCache {
     return inode instanceof Inode ? requireDirectory(inode) : inode.then(requireDirectory);
   }
 
+  /** A directory for a lookup. That goes to the node if the directory is contended, and needs only its identity. */
+  getForLookup(number: number): MaybePromise<Inode> {
+    const dir = this.#inodes.get(number);
+    return dir?.cachedDirectory?.contention?.isOn === true ? dir : this.getDirectory(number);
+  }
+
   /** Serves a stale root while the node is unreachable, so that umount(8) can stat the mountpoint. */
   async #rootOrStale(root: Inode): Promise<Inode> {
     if (!this.#calls.connected) return root;
@@ -266,6 +276,8 @@ export class NamespaceCache {
 
   /** Fetches an inode from the node. Concurrent callers share one request. */
   fetch(number: number): Promise<Inode> {
+    // Without a lease, another mount can complete a change before the response to a running request arrives.
+    if (this.#inodes.get(number)?.cachedDirectory?.contention != null) return this.#fetch(number);
     const running = this.#fetching.get(number);
     if (running !== undefined) return running;
     const fetching = this.#fetch(number).finally(() => this.#fetching.delete(number));
@@ -277,7 +289,8 @@ export class NamespaceCache {
     if (isPlaceholderNumber(number)) throw new CorruptionError(`inode ${number}`);
     const known = this.#inodes.get(number);
     const isRoot = number === ROOT_INO;
-    const loaded = await this.shard.inode(number, this.wants, {
+    const want = { ...this.wants, lease: known?.cachedDirectory?.contention?.wantsLease() ?? true };
+    const loaded = await this.shard.inode(number, want, {
       type: isRoot ? FileType.DIRECTORY : (known?.type ?? FileType.REGULAR),
       parent: known?.stored.parent ?? 0,
       fileId: isRoot ? this.shard.rootFileId : (known?.fileId ?? ""),

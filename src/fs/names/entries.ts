@@ -99,6 +99,7 @@ export class Entries {
       if (after === undefined) return;
       dir.absorbCounters(after);
       dir.directory.ownChange(after);
+      dir.directory.contention?.ownChange(after.bumps);
     });
   }
 

@@ -95,6 +95,8 @@ export interface Attr {
   readonly isCorrupt?: boolean;
   /** False: no recall precedes another mount's change, so the kernel may cache them only briefly. */
   readonly isLeased?: boolean;
+  /** The mount does without a lease because other mounts keep changing them, so the kernel must not cache them. */
+  readonly isVolatile?: boolean;
 }
 
 /** The changes of a setattr. Absent fields are unchanged, and "now" uses the client's clock. */

@@ -235,8 +235,8 @@ export class ReservedDirectories {
 }
 
 function attrOf(inode: Inode): Attr {
-  const { ino, mode, nlink, uid, gid, rdev, size, blocks, birthUs, aclSummary, handleTag, isCorrupt, isLeased } = inode;
+  const { ino, mode, nlink, uid, gid, rdev, size, blocks, birthUs, aclSummary, handleTag, isCorrupt, isLeased, isVolatile } = inode;
   const { atimeSec, atimeNsec, mtimeSec, mtimeNsec, ctimeSec, ctimeNsec } = inode;
   const times = { atimeSec, atimeNsec, mtimeSec, mtimeNsec, ctimeSec, ctimeNsec };
-  return { ino, mode, nlink, uid, gid, rdev, size, blocks, ...times, birthUs, aclSummary, handleTag, isCorrupt, isLeased };
+  return { ino, mode, nlink, uid, gid, rdev, size, blocks, ...times, birthUs, aclSummary, handleTag, isCorrupt, isLeased, isVolatile };
 }

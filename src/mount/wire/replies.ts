@@ -51,7 +51,8 @@ export function needsLease({ sec }: Timeout): boolean {
   return sec > UNLEASED_TIME.sec;
 }
 
-function attrTimeoutOf({ isLeased }: Attr, { attrTimeout }: ReplySettings): Timeout {
+function attrTimeoutOf({ isLeased, isVolatile }: Attr, { attrTimeout }: ReplySettings): Timeout {
+  if (isVolatile === true) return NO_TIME;
   return needsLease(attrTimeout) && isLeased === false ? UNLEASED_TIME : attrTimeout;
 }
 

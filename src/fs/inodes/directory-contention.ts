@@ -1,0 +1,40 @@
+/**
+ * Decides when a mount requests no lease on a directory. While several mounts change one, each change would recall the leases of the
+ * others, and the node would refuse their changes until they have acknowledged (node/leases/change-turns.ts). Without leases, changes of
+ * different names do not wait for each other. Mounts that only read the directory keep their leases.
+ */
+
+/** Contention ends this long after its last sign. It is far above the time between two changes of a busy mount. */
+const QUIET_MS = 2_000;
+/** Or after this many requests that a lease would have saved, because the mount then mostly reads. A change takes fewer than ten. */
+const UNLEASED_REQUESTS_MAX = 64;
+
+export class DirectoryContention {
+  #untilMs = 0;
+  #requestsLeft = 0;
+  /** The directory's bump count after this mount's last change. */
+  #ownBumps = 0;
+
+  /** Another mount's change has come before one of this mount. */
+  renew(): void {
+    this.#untilMs = performance.now() + QUIET_MS;
+    this.#requestsLeft = UNLEASED_REQUESTS_MAX;
+  }
+
+  /** A change of this mount has brought the directory's bump count to this value. */
+  ownChange(bumps: number): void {
+    if (this.isOn && bumps > this.#ownBumps + 1) this.renew();
+    this.#ownBumps = bumps;
+  }
+
+  get isOn(): boolean {
+    return this.#requestsLeft > 0 && performance.now() < this.#untilMs;
+  }
+
+  /** Counts a request about the directory, and tells whether it asks for a lease. */
+  wantsLease(): boolean {
+    if (!this.isOn) return true;
+    this.#requestsLeft--;
+    return false;
+  }
+}
