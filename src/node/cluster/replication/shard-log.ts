@@ -3,7 +3,7 @@
  * node discards its unconfirmed entries, and reads back any that did reach etcd.
  */
 import { NodeError } from "../../../protocol/errors.ts";
-import { type EntryWriter, findEntries, type JournalEntry } from "../../metadata/journal/journal-entry.ts";
+import { consecutiveEntries, type EntryWriter, type JournalEntry } from "../../metadata/journal/journal-entry.ts";
 import type { SharedLog } from "../../metadata/sqlite/writer.ts";
 import { Key, type LogKey, logKey } from "../layout/key-layout.ts";
 import { BATCH_MAX_BYTES, type Refusal, type TenantLog } from "./tenant-log.ts";
@@ -176,13 +176,14 @@ export class ShardLog implements SharedLog {
     for (const piece of this.#pieces) {
       if (piece.seq <= seq) continue;
       if (entries.length >= limit) break;
-      for (const entry of findEntries(piece.bytes, this.mark)) {
+      for (const entry of consecutiveEntries(piece.bytes, this.mark)) {
         if (entry.seq <= last) continue;
         if (entry.previousSeq !== last)
           throw new NodeError("damaged", `the log jumps from delta ${last} to ${entry.seq}: this node was offline for too long`);
         entries.push(entry.read());
         last = entry.seq;
       }
+      if (last < piece.seq) throw new NodeError("damaged", `the log's entry after delta ${last} is corrupt`);
     }
     return entries;
   }

@@ -39,14 +39,18 @@ export function writeSizes(file: Buffer, at: number, mark: Uint8Array, seed: num
   file.writeUInt32LE(Bun.hash.crc32(file.subarray(start, start + length), seed), at + CHECKSUM_AT);
 }
 
-/** Empty if the entry that ends at `at` has none, or a power loss has torn them. Its new chunks then have no size. */
-export function readSizes(file: Buffer, at: number, mark: Uint8Array, seed: number): SizeChanges {
+/** The end of the sizes at `at`. It is `at` if the entry has none, or a power loss has torn them. Its new chunks then have no size. */
+export function sizesEnd(file: Buffer, at: number, mark: Uint8Array, seed: number): number {
   const start = at + HEADER_BYTES;
-  if (start > file.length || mark.some((byte, i) => file[at + i] !== (byte ^ 0xff))) return {};
+  if (start > file.length || mark.some((byte, i) => file[at + i] !== (byte ^ 0xff))) return at;
   const end = start + file.readUInt32LE(at + LENGTH_AT);
-  const text = file.subarray(start, end);
-  if (end > file.length || Bun.hash.crc32(text, seed) !== file.readUInt32LE(at + CHECKSUM_AT)) return {};
-  const plain = Buffer.from(text.toString("latin1"), "base64");
+  return end <= file.length && Bun.hash.crc32(file.subarray(start, end), seed) === file.readUInt32LE(at + CHECKSUM_AT) ? end : at;
+}
+
+/** `end`: from sizesEnd. */
+export function readSizes(file: Buffer, at: number, end: number): SizeChanges {
+  if (end === at) return {};
+  const plain = Buffer.from(file.toString("latin1", at + HEADER_BYTES, end), "base64");
   const items: ChunkSize[] = [];
   for (let offset = 1; offset + ITEM_BYTES <= plain.length; offset += ITEM_BYTES) {
     const id = new Uint8Array(plain.buffer, plain.byteOffset + offset, CHUNK_ID_BYTES);

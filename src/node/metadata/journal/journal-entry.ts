@@ -1,20 +1,21 @@
 /**
  * The encoding of one applied delta. It is little-endian, and numbers of up to 53 bits are doubles:
  *
- *     0        mark:8, random, one for each journal
+ *     0        mark:8, the namespace's id
  *     8   u32  length of the payload
  *     12  u32  CRC32 of the payload, seeded with its length
  *     16       payload: seq, previous seq, synced seq, time, delta id, resolvedBelow (f64 each), session:16,
  *              then prefixes, deletes, puts and bumps, each list preceded by its length (u32)
  *
- * The mark locates entries among old or torn data. It is random so that a client cannot forge an entry inside a value.
+ * Clients know the mark, so a value can look like an entry. Never search for entries: read them from the start of an append.
  *
  * An entry records effects only: it omits the checks, and includes the clock reading. The sizes of chunks may follow it: entry-sizes.ts.
  */
 import { CHUNK_ID_BYTES, SESSION_ID_BYTES } from "../../../protocol/limits.ts";
 import type { Delta, Put } from "../../../protocol/messages.ts";
 import type { SizeChanges } from "../engine.ts";
-import { readSizes, sizesBytes, writeSizes } from "./entry-sizes.ts";
+import { readSizes, sizesBytes, sizesEnd, writeSizes } from "./entry-sizes.ts";
+import { FRAME_HEADER_BYTES, writeFrameHeader } from "./journal-frame.ts";
 
 export const MARK_BYTES = 8;
 const HEADER_BYTES = MARK_BYTES + 8;
@@ -57,7 +58,7 @@ export function entryBytes(delta: DeltaEffects): number {
 export class EntryWriter {
   readonly #mark: Uint8Array;
   #buffer = Buffer.allocUnsafeSlow(BUFFER_MIN_BYTES);
-  #at = 0;
+  #at = FRAME_HEADER_BYTES;
 
   /** `mark`: MARK_BYTES. */
   constructor(mark: Uint8Array) {
@@ -66,11 +67,18 @@ export class EntryWriter {
 
   /** The entries added since clear(). Valid until the next add(). */
   get bytes(): Buffer {
-    return this.#buffer.subarray(0, this.#at);
+    return this.#buffer.subarray(FRAME_HEADER_BYTES, this.#at);
+  }
+
+  /** Like `bytes`, in the frame of a journal file. */
+  framed(key: number): Buffer {
+    const frame = this.#buffer.subarray(0, this.#at);
+    writeFrameHeader(frame, key);
+    return frame;
   }
 
   clear(): void {
-    this.#at = 0;
+    this.#at = FRAME_HEADER_BYTES;
   }
 
   add(entry: JournalEntry): void {
@@ -150,39 +158,37 @@ function entryEnd(file: Buffer, at: number, mark: Uint8Array): number | null {
   return checksum(file.subarray(at + HEADER_BYTES, end)) === file.readUInt32LE(at + MARK_BYTES + 4) ? end : null;
 }
 
-/** The entry at `at` and its end; null if it is invalid. Byte strings share the memory of `file`. */
-export function readEntry(file: Buffer, at: number, mark: Uint8Array): { entry: JournalEntry; end: number } | null {
-  const end = entryEnd(file, at, mark);
-  if (end === null) return null;
-  const entry = decode(file, at + HEADER_BYTES, end, mark);
-  return { entry, end: end + sizesBytes(entry) };
-}
+export type EntryNumbers = Pick<JournalEntry, "seq" | "previousSeq" | "syncedSeq">;
 
-/** The payload is [start, end), and its checksum precedes it. */
-function decode(file: Buffer, start: number, end: number, mark: Uint8Array): JournalEntry {
-  return Object.assign(new EntryReader(file, start, end).read(), readSizes(file, end, mark, file.readUInt32LE(start - 4)));
+/** Those of an entry at `at`, unverified; null if the file is too short for one. */
+export function numbersAt(file: Buffer, at: number): EntryNumbers | null {
+  if (at + FIXED_BYTES > file.length) return null;
+  const start = at + HEADER_BYTES;
+  return {
+    seq: file.readDoubleLE(start),
+    previousSeq: file.readDoubleLE(start + NUMBER_BYTES),
+    syncedSeq: file.readDoubleLE(start + 2 * NUMBER_BYTES),
+  };
 }
 
 /** An entry with only its sequence numbers decoded, because most entries in a journal are obsolete. */
-export interface FoundEntry extends Pick<JournalEntry, "seq" | "previousSeq" | "syncedSeq"> {
+export interface FoundEntry extends EntryNumbers {
+  /** The offset behind it and its sizes. */
+  readonly end: number;
   /** Byte strings share the memory of the file. */
   readonly read: () => JournalEntry;
 }
 
-/** Yields every valid entry in the file, at any offset. */
-export function* findEntries(file: Buffer, mark: Uint8Array): Generator<FoundEntry> {
-  for (let at = file.indexOf(mark); at >= 0; ) {
-    const end = entryEnd(file, at, mark);
-    if (end !== null) {
-      const start = at + HEADER_BYTES;
-      yield {
-        seq: file.readDoubleLE(start),
-        previousSeq: file.readDoubleLE(start + NUMBER_BYTES),
-        syncedSeq: file.readDoubleLE(start + 2 * NUMBER_BYTES),
-        read: () => decode(file, start, end, mark),
-      };
-    }
-    at = file.indexOf(mark, end ?? at + 1);
+/** Yields the entries that follow each other from the first byte on, up to the first invalid one. */
+export function* consecutiveEntries(file: Buffer, mark: Uint8Array): Generator<FoundEntry> {
+  for (let at = 0; ; ) {
+    const [numbers, payloadEnd] = [numbersAt(file, at), entryEnd(file, at, mark)];
+    if (numbers === null || payloadEnd === null) return;
+    const start = at + HEADER_BYTES;
+    const end = sizesEnd(file, payloadEnd, mark, file.readUInt32LE(at + MARK_BYTES + 4));
+    const read = (): JournalEntry => Object.assign(new EntryReader(file, start, payloadEnd).read(), readSizes(file, payloadEnd, end));
+    yield { ...numbers, end, read };
+    at = end;
   }
 }
 

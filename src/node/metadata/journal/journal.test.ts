@@ -4,9 +4,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
 import { Journal } from "./journal.ts";
-import { type DeltaEffects, EntryWriter, entryBytes, type JournalEntry, readEntry } from "./journal-entry.ts";
+import { consecutiveEntries, type DeltaEffects, EntryWriter, entryBytes, type JournalEntry } from "./journal-entry.ts";
+import { FRAME_HEADER_BYTES } from "./journal-frame.ts";
 
 const MARK = Buffer.from("kj!mark!");
+const KEY = 0xf234_f678_9abc;
 const SESSION = new Uint8Array(16).fill(9);
 let directory: string;
 let path: string;
@@ -30,13 +32,13 @@ function append(journal: Journal, ...entries: JournalEntry[]): void {
   journal.append(writer, entries.at(-1)?.seq ?? 0);
 }
 function started(): Journal {
-  const journal = new Journal(path, MARK);
+  const journal = new Journal(path, MARK, { key: KEY, unframedUpTo: null });
   journal.clear();
   return journal;
 }
 /** The entries that the next process recovers. */
-function found(after: number): number[] {
-  const journal = new Journal(path, MARK);
+function found(after: number, unframedUpTo: number | null = null): number[] {
+  const journal = new Journal(path, MARK, { key: KEY, unframedUpTo });
   try {
     return journal.entriesAfter(after).map(({ seq }) => seq);
   } finally {
@@ -64,14 +66,9 @@ test("every delta is decoded unchanged", () => {
       const entries = deltas.map((each, i) => ({ session: SESSION, delta: each, seq: i + 2, previousSeq: i + 1, syncedSeq: i, timeMs: 3 }));
       for (const each of entries) writer.add(each);
       expect(writer.bytes.length).toBe(deltas.reduce((sum, each) => sum + entryBytes(each), 0));
-      const file = Buffer.from(writer.bytes);
-      let at = 0;
-      for (const each of entries) {
-        const read = readEntry(file, at, MARK);
-        expect(read?.entry).toEqual(each);
-        at = read?.end ?? 0;
-      }
-      expect(at).toBe(file.length);
+      const read = [...consecutiveEntries(writer.bytes, MARK)];
+      expect(read.map((each) => each.read())).toEqual(entries);
+      expect(read.at(-1)?.end).toBe(writer.bytes.length);
     }),
   );
 });
@@ -81,10 +78,10 @@ test("a modified or truncated entry is rejected", () => {
   writer.add(entry(7));
   const whole = Buffer.from(writer.bytes);
   for (let i = 0; i < whole.length; i++) {
-    expect(readEntry(whole.subarray(0, i), 0, MARK)).toBeNull();
+    expect([...consecutiveEntries(whole.subarray(0, i), MARK)]).toEqual([]);
     const changed = Buffer.from(whole);
     changed[i] = (changed[i] ?? 0) ^ 1;
-    expect(readEntry(changed, 0, MARK)).toBeNull();
+    expect([...consecutiveEntries(changed, MARK)]).toEqual([]);
   }
 });
 
@@ -114,7 +111,7 @@ test("a torn last entry is ignored, wherever it was torn", () => {
   append(journal, entry(3));
   journal.close();
   const file = readFileSync(`${path}-0`);
-  const length = entryBytes(effects(3));
+  const length = FRAME_HEADER_BYTES + entryBytes(effects(3));
   for (let kept = 0; kept < length; kept++) {
     const torn = Buffer.from(file);
     torn.fill(0, end + kept, end + length);
@@ -127,13 +124,13 @@ test("a torn last entry is ignored, wherever it was torn", () => {
 
 test("entries after a gap are ignored, and a gap in synced entries is corruption", async () => {
   const journal = started();
-  append(journal, entry(1), entry(2));
+  for (const seq of [1, 2]) append(journal, entry(seq));
   await journal.sync();
   expect(journal.syncedSeq).toBe(2);
-  append(journal, entry(3, journal.syncedSeq), entry(4, journal.syncedSeq));
+  for (const seq of [3, 4]) append(journal, entry(seq, journal.syncedSeq));
   journal.close();
   const file = readFileSync(`${path}-0`);
-  const length = entryBytes(effects(1));
+  const length = FRAME_HEADER_BYTES + entryBytes(effects(1));
   const without = (n: number) => {
     const changed = Buffer.from(file);
     changed.fill(0xff, (n - 1) * length + 20, n * length);
@@ -158,7 +155,7 @@ test("a refused delta's entry is not mistaken for the entry that replaced it", (
   journal.close();
   const file = readFileSync(`${path}-0`);
   const old = Buffer.from(failed.bytes).subarray(entryBytes(effects(2)));
-  old.copy(file, end + entryBytes(effects(4)));
+  old.copy(file, end + FRAME_HEADER_BYTES + entryBytes(effects(4)));
   writeFileSync(`${path}-0`, file);
   expect(found(0)).toEqual([1, 4]);
 });
@@ -178,10 +175,65 @@ test("a refused delta's leftover entry is not mistaken for a later entry at anot
     append(journal, entry(5, 4, 4));
     journal.close();
     const file = readFileSync(`${path}-0`);
-    refused.bytes.copy(file, rotated ? end : 3 * end);
+    refused.framed(KEY).copy(file, rotated ? end : 3 * end);
     writeFileSync(`${path}-0`, file);
     expect(found(2)).toEqual([4, 5]);
     rmSync(`${path}-0`);
     rmSync(`${path}-1`);
   }
+});
+
+function written(...entries: JournalEntry[]): EntryWriter {
+  const writer = new EntryWriter(MARK);
+  for (const each of entries) writer.add(each);
+  return writer;
+}
+function withValue(seq: number, value: Uint8Array): JournalEntry {
+  return { ...entry(seq), delta: { ...effects(seq), puts: [{ key: Uint8Array.of(1), link: 0, chunks: [], value }] } };
+}
+
+test("[GRANT-9] no value passes for an entry, a frame or sizes, wherever a later append or a power loss cuts it", () => {
+  const corrections = [{ id: new Uint8Array(32), bytes: 1, isCounted: true }];
+  const sizes = written({ ...entry(2), corrections }).bytes.subarray(entryBytes(effects(2)));
+  for (const forged of [written(entry(3)).bytes, written(entry(9, 8)).bytes, written(entry(3)).framed(KEY + 1), sizes]) {
+    for (let padding = 90; padding < 140; padding++) {
+      const journal = started();
+      append(journal, withValue(1, Buffer.concat([Buffer.alloc(padding), forged])));
+      journal.clear();
+      append(journal, entry(2));
+      journal.close();
+      const next = new Journal(path, MARK, { key: KEY, unframedUpTo: null });
+      expect(next.entriesAfter(1)).toEqual([entry(2)]);
+      next.close();
+      writeFileSync(`${path}-0`, Buffer.alloc(64), { flag: "r+" });
+      expect(found(2)).toEqual([]);
+    }
+  }
+});
+
+test("[GRANT-9] a file without frames replays its chain, and none of the values behind it", () => {
+  const chain = written(entry(1), withValue(2, written(entry(9, 8)).bytes)).bytes;
+  const behind = (gap: number, forged: JournalEntry): number[] => {
+    writeFileSync(`${path}-0`, Buffer.concat([chain, Buffer.alloc(gap), written(forged).bytes]));
+    return found(0, 100);
+  };
+  for (const gap of [0, 1]) {
+    for (const forged of [entry(0, 2 ** 50), entry(3, 50), entry(101, 0, 2), entry(200, 199), entry(7, 0, 1)])
+      expect(behind(gap, forged)).toEqual([1, 2]);
+  }
+  expect(behind(1, entry(3))).toEqual([1, 2]);
+});
+
+test("corruption of synced entries is also found in a file without frames", () => {
+  for (const corrupt of [0, 1]) {
+    const { bytes } = written(entry(1), entry(2), entry(3, 2));
+    bytes[corrupt * entryBytes(effects(1)) + 150] ^= 1;
+    writeFileSync(`${path}-0`, bytes);
+    expect(() => found(0, 100)).toThrow(expect.objectContaining({ code: "damaged" }));
+  }
+});
+
+test("frames are replayed although the database has lost their key", () => {
+  writeFileSync(`${path}-0`, written(entry(1)).framed(KEY + 1));
+  expect(found(0, 0)).toEqual([1]);
 });

@@ -8,7 +8,7 @@
  *
  * The files are overwritten in place, and truncated only when oversized. An fdatasync of allocated blocks costs half as much as one after
  * an append, and needs no free space. Stale entries therefore follow the last one. They cannot be mistaken for new ones, because each entry
- * names the previous one and sequence numbers are never reused.
+ * names the previous one and sequence numbers are never reused. Frames (journal-frame.ts) tell entries from the remains of clients' values.
  *
  * Entries outside the chain were never promised to be durable: they are torn, or follow one that a power failure lost. To verify this, each
  * entry records how far the journal was synced. If a synced entry is missing, the disk has lost data: "damaged".
@@ -17,7 +17,9 @@ import { fdatasyncSync, fstatSync, ftruncateSync, openSync, readSync, writeSync 
 import { NodeError } from "../../../protocol/errors.ts";
 import { FileSync } from "../../disk/file-sync.ts";
 import type { DeltaLog } from "./delta-log.ts";
-import { type EntryWriter, type FoundEntry, findEntries, type JournalEntry, MARK_BYTES } from "./journal-entry.ts";
+import { consecutiveEntries, type EntryWriter, type FoundEntry, type JournalEntry, MARK_BYTES } from "./journal-entry.ts";
+import { FRAME_HEADER_BYTES, findFrames, firstKey } from "./journal-frame.ts";
+import { readUnframed } from "./unframed-file.ts";
 
 /** Files grow by zeros in steps of this many bytes. */
 const GROW_BYTES = 256 * 1024;
@@ -25,8 +27,15 @@ const GROW_BYTES = 256 * 1024;
 const KEEP_BYTES = 8 * 1024 * 1024;
 /** Syncing this much takes a disk more than half a millisecond. */
 const LONG_SYNC_BYTES = 64 * 1024;
-/** Erasing the mark invalidates an entry. */
-const ERASED_BYTES = MARK_BYTES;
+/** Erasing the header invalidates an append. After a rollback of the release, only its first entry's mark counts. */
+const ERASED_BYTES = FRAME_HEADER_BYTES + MARK_BYTES;
+
+export interface JournalFraming {
+  /** A secret of the node. */
+  readonly key: number;
+  /** If an earlier release may have written the files last: the highest sequence number that it has reserved. */
+  readonly unframedUpTo: number | null;
+}
 
 class JournalFile {
   readonly path: string;
@@ -77,13 +86,15 @@ export class Journal implements DeltaLog {
   readonly inosReserved = 0;
   readonly #files: readonly [JournalFile, JournalFile];
   readonly #mark: Uint8Array;
+  readonly #framing: JournalFraming;
   #current: JournalFile;
   #syncedSeq = 0;
   /** Until the first clear(), the files hold an earlier process's entries. */
   #inherited = true;
 
   /** Opens or creates the journal's files, whose entries begin with `mark`. @throws system errors */
-  constructor(path: string, mark: Uint8Array) {
+  constructor(path: string, mark: Uint8Array, framing: JournalFraming) {
+    this.#framing = framing;
     this.#mark = mark;
     const paths = journalPaths(path);
     const first = new JournalFile(paths[0]);
@@ -116,14 +127,14 @@ export class Journal implements DeltaLog {
   /** Allocates space for an append of `bytes`. @throws ENOSPC */
   reserve(bytes: number): void {
     const file = this.#current;
-    const end = file.length + bytes;
+    const end = file.length + FRAME_HEADER_BYTES + bytes;
     while (file.size < end) file.size += writeSync(file.file.fd, zeros, 0, zeros.length, file.size);
   }
 
   /** `lastSeq` belongs to the last of `entries`. @throws system errors; a partial write is then ignored */
   append(entries: EntryWriter, lastSeq: number): void {
     const file = this.#current;
-    const { bytes } = entries;
+    const bytes = entries.framed(this.#framing.key);
     try {
       for (let done = 0; done < bytes.length; ) done += writeSync(file.file.fd, bytes, done, bytes.length - done, file.length + done);
     } catch (error) {
@@ -220,7 +231,9 @@ export class Journal implements DeltaLog {
     const next = new Map<number, FoundEntry>();
     let syncedSeq = 0;
     for (const content of contents) {
-      for (const entry of findEntries(content, this.#mark)) {
+      const file = this.#parse(content);
+      syncedSeq = Math.max(syncedSeq, file.syncedSeq);
+      for (const entry of file.entries) {
         // Among entries with the same previous entry, all but the newest were refused. They may not have been overwritten.
         if ((next.get(entry.previousSeq)?.seq ?? 0) < entry.seq) next.set(entry.previousSeq, entry);
         syncedSeq = Math.max(syncedSeq, entry.syncedSeq);
@@ -234,6 +247,17 @@ export class Journal implements DeltaLog {
     }
     if (syncedSeq > last) throw new NodeError("damaged", `the journal ends at delta ${last}, but was synced up to delta ${syncedSeq}`);
     return found;
+  }
+
+  #parse(content: Buffer): { entries: Iterable<FoundEntry>; syncedSeq: number } {
+    let { key, unframedUpTo } = this.#framing;
+    if (this.#inherited && unframedUpTo !== null) {
+      // The database may have lost the commit that stored the key.
+      const used = firstKey(content);
+      if (used === null) return readUnframed(content, this.#mark, unframedUpTo);
+      key = used;
+    }
+    return { entries: findFrames(content, key).flatMap((frame) => consecutiveEntries(frame, this.#mark)), syncedSeq: 0 };
   }
 
   /** Syncs the entries that an earlier process left. @throws system errors */

@@ -16,6 +16,7 @@ import { addChunkSizes, type ChunkSizes, hasChunkSizes } from "../tables/chunk-s
 import type { RecordTotal, Statements } from "../tables/database.ts";
 import { Drops } from "../tables/drops.ts";
 import { toNodeError } from "../tables/errors.ts";
+import { storeJournalKey } from "../tables/journal-key.ts";
 import { SequenceNumbers } from "../tables/sequence-numbers.ts";
 import { DeltaApplier } from "./apply.ts";
 
@@ -26,6 +27,8 @@ interface TransactionParts {
   readonly sizes: ChunkSizes;
   readonly total: RecordTotal;
   readonly journal: DeltaLog;
+  /** null: the log is shared, and has no frames. */
+  readonly journalKey: number | null;
   readonly wal: ShardWal;
   readonly pace: CommitPace;
 }
@@ -40,6 +43,7 @@ export class ShardTransaction {
   readonly #history: History;
   readonly #sizes: ChunkSizes;
   readonly #journal: DeltaLog;
+  readonly #journalKey: number | null;
   readonly #wal: ShardWal;
   readonly #pace: CommitPace;
 
@@ -55,12 +59,13 @@ export class ShardTransaction {
   #isCommitSynced = true;
 
   /** Replays the deltas that an earlier process left in the journal. @throws NodeError, SQLite and system errors */
-  constructor({ db, sql, history, sizes, total, journal, wal, pace }: TransactionParts) {
+  constructor({ db, sql, history, sizes, total, journal, journalKey, wal, pace }: TransactionParts) {
     this.#db = db;
     this.sql = sql;
     this.#history = history;
     this.#sizes = sizes;
     this.#journal = journal;
+    this.#journalKey = journalKey;
     this.#wal = wal;
     this.#pace = pace;
     this.applied = new AppliedDeltas(sql);
@@ -187,7 +192,7 @@ export class ShardTransaction {
     try {
       this.begin();
       this.applier.settle();
-      this.numbers.reserve();
+      if (this.numbers.reserve() && this.#journalKey !== null) storeJournalKey(this.sql, this.#journalKey);
       this.sql.setMeta.run("lastSeq", this.#lastSeq);
       this.sql.setMeta.run("inodes", this.applier.inodes);
       this.sql.setMeta.run("bytes", this.applier.total.bytes);

@@ -29,6 +29,7 @@ import { ChunkSizes } from "../tables/chunk-sizes.ts";
 import { closeDatabase, openShardDatabase, prepareStatements, type Statements } from "../tables/database.ts";
 import type { Drops } from "../tables/drops.ts";
 import { toNodeError } from "../tables/errors.ts";
+import { journalFraming } from "../tables/journal-key.ts";
 import { journalMark } from "../tables/journal-mark.ts";
 import { ShardCopies } from "./copies.ts";
 import { FOLLOW_MAX, followLog } from "./follow.ts";
@@ -131,7 +132,8 @@ export class ShardWriter {
       this.history = history;
       this.mark = journalMark(this.sql, log?.mark);
       this.#entries = new EntryWriter(this.mark);
-      journal = log ?? new Journal(`${path}-journal`, this.mark);
+      const framing = journalFraming(this.sql);
+      journal = log ?? new Journal(`${path}-journal`, this.mark, framing);
       this.#journal = journal;
       this.#transaction = new ShardTransaction({
         db: this.db,
@@ -140,6 +142,7 @@ export class ShardWriter {
         sizes: this.sizes,
         total,
         journal,
+        journalKey: log === null ? framing.key : null,
         wal: this.#wal,
         pace: this.#pace,
       });

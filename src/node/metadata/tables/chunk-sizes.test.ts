@@ -8,7 +8,7 @@ import { logViolationsTo, violationCount } from "../../../metrics/invariants.ts"
 import { inodePrefix, regionKey } from "../../../protocol/model/record-keys.ts";
 import type { ChunkSize, ScrubPosition } from "../engine.ts";
 import { commandRequest } from "../history/commands.ts";
-import { EntryWriter, findEntries } from "../journal/journal-entry.ts";
+import { consecutiveEntries, EntryWriter } from "../journal/journal-entry.ts";
 import { SqliteShard } from "../sqlite/shard.ts";
 import { makeDelta } from "../testing/deltas.ts";
 
@@ -97,7 +97,7 @@ test("torn sizes cost an entry nothing else, and the ids of chunks cannot pose a
   writer.clear();
   writer.add({ ...entry, corrections });
   const whole = Buffer.from(writer.bytes);
-  const read = (file: Buffer) => [...findEntries(file, mark)].map((found) => found.read().corrections);
+  const read = (file: Buffer) => [...consecutiveEntries(file, mark)].map((found) => found.read().corrections);
   expect([read(whole), whole.indexOf(mark, 1)]).toEqual([[corrections], -1]);
   for (let at = entryBytes; at < whole.length; at++) {
     expect(read(whole.subarray(0, at))).toEqual([undefined]);

@@ -19,7 +19,7 @@ export function markNumber(mark: Uint8Array): number {
 }
 
 /**
- * The prefix of a shard's journal entries, created with the shard and stored in its database. A shared log supplies `given`.
+ * The namespace's id and the prefix of its journal entries, created with the shard and stored in its database. A shared log supplies `given`.
  * @throws NodeError "damaged" if the database belongs to another shard
  */
 export function journalMark(sql: Pick<Statements, "getMeta" | "setMeta">, given?: Uint8Array): Uint8Array {

@@ -8,6 +8,11 @@ import type { Statements } from "./database.ts";
 /** Numbers in a run. */
 const SEQ_RUN = 2 ** 24;
 
+/** No higher number has been used. */
+export function reservedSeqOf(sql: Pick<Statements, "getMeta">): number {
+  return sql.getMeta.get("seqReserved")?.value ?? 0;
+}
+
 export class SequenceNumbers {
   readonly #sql: Pick<Statements, "getMeta" | "setMeta">;
   /** The last number given. */
@@ -18,7 +23,7 @@ export class SequenceNumbers {
   /** Continues after the stored reservation and after `lastSeq`. Numbers are available after the first commit. */
   constructor(sql: Pick<Statements, "getMeta" | "setMeta">, lastSeq: number) {
     this.#sql = sql;
-    this.#last = Math.max(sql.getMeta.get("seqReserved")?.value ?? 0, lastSeq);
+    this.#last = Math.max(reservedSeqOf(sql), lastSeq);
   }
 
   /** @throws NodeError */
@@ -34,13 +39,14 @@ export class SequenceNumbers {
     this.#last += count;
   }
 
-  /** To be called in the transaction before its commit. @throws SQLite's errors */
-  reserve(): void {
+  /** To be called in the transaction before its commit. @returns whether it has reserved more @throws SQLite's errors */
+  reserve(): boolean {
     this.#reserving = this.#reserved;
     // Reserve half a run early, so that the reservation is durable long before its first number is used.
-    if (this.#last <= this.#reserved - SEQ_RUN / 2) return;
+    if (this.#last <= this.#reserved - SEQ_RUN / 2) return false;
     this.#reserving = this.#last + SEQ_RUN;
     this.#sql.setMeta.run("seqReserved", this.#reserving);
+    return true;
   }
 
   /** The transaction of the last reserve() is committed. */
