@@ -11,6 +11,7 @@ import type { ChildServerOptions } from "./child-servers/child-servers.ts";
 import { type ChunkStoreOptions, type NodeStores, openChunkStores } from "./chunks/open-stores.ts";
 import type { ClusterFile } from "./cluster/cluster-file.ts";
 import { ClusterMember } from "./cluster/cluster-member.ts";
+import { waitForEtcd } from "./cluster/etcd/wait-for-etcd.ts";
 import { Hosting, type HostingParts } from "./cluster/hosting.ts";
 import type { PartialLimits } from "./connections/admission.ts";
 import { DataDirectory } from "./datadir/data-directory.ts";
@@ -34,6 +35,8 @@ export interface StorageNodeOptions {
   readonly version: string;
   readonly transport: Transport;
   readonly logger: Logger;
+  /** Ends a start that waits for etcd. The start then throws its reason. */
+  readonly stop?: AbortSignal;
   /** The data directory was restored from a backup. It gets a new instance id, and skips all numbers that may have been used. */
   readonly restored?: boolean;
   readonly admission?: PartialLimits;
@@ -128,16 +131,18 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
         });
     },
   });
+  const withEtcd = (step: () => Promise<void> | undefined): Promise<void> => waitForEtcd(step, options.logger, options.stop);
   try {
     if (options.cluster !== undefined) {
-      if (!existsSync(directory.member) && directory.tenantNames().length > 0) await member?.requireOwnDirectory();
+      if (!existsSync(directory.member) && directory.tenantNames().length > 0) await withEtcd(() => member?.requireOwnDirectory());
       adoptCluster(directory.pki, options.cluster.file);
       writeFileSync(directory.member, options.cluster.node);
     }
     const { cluster, tls } = await ensureCluster(directory.pki, hostname());
-    await member?.requireFreeId(tls);
+    await withEtcd(() => member?.requireFreeId(tls));
     chunks = await openChunkStores(directory, cluster, { ...options.chunks, node: member?.node }, options.descriptors?.chunkFiles, disk);
-    await safeguards.admit(chunks, isRestored);
+    const stores = chunks;
+    await withEtcd(() => safeguards.admit(stores, isRestored));
     for (const tenant of database.shreddedTenants) void chunks.cacheIndex?.forget(tenant);
     if (chunks.cacheIndex === undefined && options.chunks?.cacheDisks?.length)
       options.logger.warn({}, "--chunk-cache-dir has no effect: the cache needs an object store, and a --chunk-cache-max above 0");

@@ -248,7 +248,12 @@ export class StorageNode implements NodeServices {
     if (member?.file.chunks.startsWith("/") === true) removeServersFiles(member.file.chunks, member.node);
     this.#children = this.#createChildren(tls);
     await this.#children?.start();
-    await member?.start(tls, cluster?.address ?? this.address, () => this.#rdma?.offers.map(({ provider }) => provider) ?? []);
+    await member?.start(
+      tls,
+      cluster?.address ?? this.address,
+      () => this.#rdma?.offers.map(({ provider }) => provider) ?? [],
+      this.#options.stop,
+    );
     this.#watch();
     this.#control = this.#serveControl();
     this.collector.start();

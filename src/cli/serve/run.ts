@@ -195,9 +195,12 @@ export async function serve(options: ServeOptions): Promise<void> {
     version: VERSION,
     transport: tcpTls,
     logger,
+    stop: stopped,
   }).catch((error: unknown) => {
+    if (stopped.aborted && error === stopped.reason) return null;
     throw startFailure(error, options.listen);
   });
+  if (node === null) return;
   if (createsCa) logger.info({ pki }, "created a certificate authority; give this directory to kiseki tenant create as --ca");
   const pageServer = page === null ? null : await openPage(page, options, node, logger);
   process.stdout.write(`kiseki: serving on ${node.address}, data in ${dataDir}\n`);

@@ -29,6 +29,7 @@ import { type ClusterFile, etcdOf, prefixOf } from "./cluster-file.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 import { GrpcError, isAccessDenied, isOutOfSpace } from "./etcd/grpc.ts";
 import { type Change, type Compare, endOfPrefix, type KeyEvent } from "./etcd/messages.ts";
+import { waitForEtcd } from "./etcd/wait-for-etcd.ts";
 import { MIRROR_PREFIX } from "./grants/file-mirror.ts";
 import { SharedGrants } from "./grants/shared-grants.ts";
 import { readClusterFormat, requireEtcdFormat } from "./layout/cluster-format.ts";
@@ -435,38 +436,32 @@ export class ClusterMember {
 
   /**
    * Loads the cluster's state and joins. `address` is the advertised HOST:PORT, and `fabrics` returns the providers that it offers now.
+   * It waits for etcd until `stop` aborts.
    * @throws GrpcError; Error if etcd holds the format of another kiseki version
    */
-  async start(tls: TlsIdentity, address: string, fabrics: () => readonly string[]): Promise<void> {
+  async start(tls: TlsIdentity, address: string, fabrics: () => readonly string[], stop?: AbortSignal): Promise<void> {
     this.#fabrics = fabrics;
     this.#tls = tls;
     this.#address = address;
-    await this.#whenSpace(() => requireEtcdFormat(this.#etcd, this.#prefix).catch((error: unknown) => this.#failed(error)));
-    await this.#whenSpace(() => this.#ownDirectory());
+    const step = (work: () => Promise<void>): Promise<void> => waitForEtcd(work, this.#options.logger, stop);
+    await step(() => requireEtcdFormat(this.#etcd, this.#prefix).catch((error: unknown) => this.#failed(error)));
+    await step(() => this.#ownDirectory());
     // Before the state, without which this node serves no client.
-    await this.grants.load();
-    await this.#state.start();
+    await step(() => this.grants.load());
+    await step(() => this.#state.start());
     await this.#files.start();
-    await this.#whenSpace(() => this.#join());
+    // The lease of a failed attempt may expire, which must not start a second loop of joins.
+    this.#isRejoining = true;
+    do {
+      await step(() => this.grants.loadNewRevocations().then(() => this.#join()));
+    } while (!this.#lease.isValid && !this.#stopped);
+    this.#isRejoining = false;
     void this.#etcd.findLeader().catch(() => undefined);
     this.#started = true;
     this.grants.start();
     this.#timer = setInterval(() => void this.#keepHouse(), HOUSEKEEPING_MS);
     this.#timer.unref();
     this.#considerAll();
-  }
-
-  /** Retries `work` while etcd is at its quota. @throws GrpcError */
-  async #whenSpace(work: () => Promise<void>): Promise<void> {
-    for (;;) {
-      try {
-        await work();
-        return;
-      } catch (error) {
-        if (!isOutOfSpace(error) || this.#stopped) throw error;
-        await Bun.sleep(REJOIN_MS);
-      }
-    }
   }
 
   /** @throws Error if the directory's data is not the cluster's, which would recreate its tenants empty; GrpcError */

@@ -105,8 +105,10 @@ export class Safeguards implements DeletionPermit {
       this.failed.throwIfAborted();
       if (stores.records === undefined && this.#isHolder) await this.#requireMounted(records);
     } catch (error) {
+      // It is no verdict on the store, and the start repeats this call.
+      if (error instanceof GrpcError) throw error;
       if (this.#isNewDirectory) rmSync(directory.chunksPlace, { force: true });
-      if (error instanceof Error && !(error instanceof GrpcError)) await this.#reportRefusal(error);
+      if (error instanceof Error) await this.#reportRefusal(error);
       throw error;
     }
     await this.#recordNow();

@@ -133,6 +133,11 @@ export class EtcdRecords {
     this.#loaded.resolve();
   }
 
+  /** @throws like load */
+  async loadIfChanged(): Promise<void> {
+    if ((await this.#head()).changed > this.#revision) await this.load();
+  }
+
   /** Loads the records unless that is done, and follows them until `stop`. */
   start(): void {
     this.#running = this.#follow();

@@ -85,6 +85,11 @@ export class SharedGrants {
     });
   }
 
+  /** Between `load` and `start`, nothing follows the revocations. @throws GrpcError */
+  loadNewRevocations(): Promise<void> {
+    return this.#revocations.loadIfChanged();
+  }
+
   /** Call once the node has joined. */
   start(): void {
     for (const part of [this.#revocations, this.#grants, this.#revocationPublisher, this.#grantPublisher]) part.start();
