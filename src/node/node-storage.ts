@@ -23,6 +23,7 @@ import type { ProviderStart } from "./fabric/messages.ts";
 import { Findings } from "./health/findings.ts";
 import { Safeguards } from "./maintenance/safeguards.ts";
 import { SqliteEngine } from "./metadata/sqlite/engine.ts";
+import { unlessCorrupt } from "./metadata/tables/errors.ts";
 import { LimitsStore } from "./policy/limits.ts";
 import { openTenants } from "./tenant/open-tenants.ts";
 import type { Tenant, TenantSettings } from "./tenant/tenant.ts";
@@ -180,5 +181,5 @@ export async function closeMetadata({ engine, records, database }: Pick<NodeStor
 }
 
 async function skipNumbers(tenants: ReadonlyMap<string, Tenant>): Promise<void> {
-  for (const tenant of tenants.values()) for (const { shard } of tenant.namespaces()) await shard.skipNumbers();
+  for (const tenant of tenants.values()) for (const { shard } of tenant.namespaces()) await unlessCorrupt(() => shard.skipNumbers());
 }

@@ -58,6 +58,7 @@ import { localShards } from "./maintenance/local-shards.ts";
 import { Migrations } from "./maintenance/migrations.ts";
 import { removeShredded } from "./maintenance/remove-shredded.ts";
 import { Scrubber } from "./maintenance/scrubber.ts";
+import { unlessCorrupt } from "./metadata/tables/errors.ts";
 import { GrantCounts } from "./monitoring/grant-counts.ts";
 import { membershipOf, statusOf, type ViewedNode } from "./monitoring/node-view.ts";
 import { probeFor, type StoreProbe } from "./monitoring/store-probe.ts";
@@ -326,7 +327,7 @@ export class StorageNode implements NodeServices {
   /** A restored backup has deleted open files of sessions that no longer exist. */
   async #adoptAll(): Promise<void> {
     for (const tenant of this.#tenants.byName.values()) {
-      for (const { name, shard } of tenant.namespaces()) await this.sessions.adopt(tenant.name, name, shard);
+      for (const { name, shard } of tenant.namespaces()) await unlessCorrupt(() => this.sessions.adopt(tenant.name, name, shard));
     }
   }
 

@@ -1,5 +1,6 @@
 /** Fetches the usage and limits of a tenant and its namespaces from the node. */
 import type { Quota } from "../../control/mount-view.ts";
+import { NodeError } from "../../protocol/errors.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
 import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
@@ -28,7 +29,13 @@ async function namespaceQuotas(
   const { names, renamed } = (await node.call("namespaceList", {})).response;
   const quotas: NonNullable<Quota["perNamespace"]> = [];
   for (const ns of names) {
-    const { limits, used } = (await node.call("namespaceLimit", { ns, bytes: undefined, inodes: undefined })).response;
+    const reply = await node.call("namespaceLimit", { ns, bytes: undefined, inodes: undefined }).catch((error: unknown) => {
+      // A corrupt namespace has no figures, and must not hide those of the others.
+      if (error instanceof NodeError && error.code === "damaged") return null;
+      throw error;
+    });
+    if (reply === null) continue;
+    const { limits, used } = reply.response;
     if (limits.bytes === null && limits.inodes === null) continue;
     const bytes = used.bytes === null ? null : { used: used.bytes, limit: limits.bytes };
     const inodes = { used: used.inodes, limit: limits.inodes };

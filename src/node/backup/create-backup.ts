@@ -16,6 +16,7 @@ import { removeCopy } from "../datadir/snapshot.ts";
 import { formatOfFile } from "../datadir/stored-format.ts";
 import { SqliteShard } from "../metadata/sqlite/shard.ts";
 import { type ChunkIdSet, TenantChunkIds } from "../metadata/tables/chunk-id-set.ts";
+import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import { copyChunks, type ReadChunk } from "./copy-chunks.ts";
 import { type HeldSnapshot, holdSnapshot } from "./hold-snapshot.ts";
 import { chunksDirectory, idsPath, LAYOUT_FORMAT, type Point, pointName, pointPath, readPoints, sha256 } from "./point.ts";
@@ -226,7 +227,11 @@ class Backup {
       const [tenant = "", , namespace = ""] = file.split("/");
       const found = needed.of(tenant);
       const path = join(this.#job.workDirectory, "tenants", file);
-      const shard = new SqliteShard(path);
+      const shard = await unlessCorrupt(() => new SqliteShard(path));
+      if (shard === null) {
+        this.#corruption(`tenant ${tenant}: namespace ${namespace}: its database does not open, so its chunks are not backed up`);
+        continue;
+      }
       for await (const line of shard.verify((id) => found.add(id))) {
         this.#corruption(`tenant ${tenant}: namespace ${namespace}: ${line}`);
       }

@@ -1,5 +1,5 @@
-/** A shred removes the tenant's keys from the metadata backup, whatever the store does meanwhile. */
-import { afterEach, expect, test } from "bun:test";
+/** The metadata backup during a shred, an outage of the store, and the corruption of a namespace. */
+import { afterEach, expect, spyOn, test } from "bun:test";
 import { mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -7,6 +7,7 @@ import { until } from "../../../test/support/deadline.ts";
 import { readCluster } from "../../pki/cluster.ts";
 import { GrantRecords } from "../../pki/grant-records.ts";
 import { RevokedList } from "../../pki/revoked.ts";
+import { NodeError } from "../../protocol/errors.ts";
 import { directoryRecords, RECORDS, type StoreRecords } from "../chunks/store-records.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import { TestNode } from "../testing/node.ts";
@@ -56,7 +57,13 @@ async function setUp(beforePut: (name: string) => Promise<void>) {
   );
   backups.start();
   await until(async () => (await objects.tenant("t"))?.keys.length === 1, "the first backup");
-  return { backups, objects, database, names: () => readdirSync(join(root, RECORDS)).filter((name) => !name.startsWith(".")) };
+  return {
+    tenant: tenants.get("t"),
+    backups,
+    objects,
+    database,
+    names: () => readdirSync(join(root, RECORDS)).filter((name) => !name.startsWith(".")),
+  };
 }
 
 test("[BACKUP-10] a shred waits for a backup that is writing the keys, and leaves a tombstone", async () => {
@@ -89,4 +96,14 @@ test("[BACKUP-10] a shred fails while the store is unreachable, and the node fin
   isAway = false;
   await until(() => backups.problems.length === 0);
   expect(await objects.tenant("t")).toMatchObject({ isShredded: true, keys: [] });
+});
+
+test("[TRUST-9] a corrupt namespace keeps its last copy, and the others get new ones", async () => {
+  const { tenant, objects, names } = await setUp(async () => undefined);
+  const [intact] = (await objects.tenant("t")).namespaces;
+  spyOn(tenant.namespace("default").shard, "state").mockRejectedValue(new NodeError("damaged"));
+  await tenant.createNamespace("other");
+  await until(async () => (await objects.tenant("t")).namespaces.length === 2);
+  expect(await objects.tenant("t")).toMatchObject({ namespaces: [intact, { name: "other" }], garbage: [] });
+  expect(names()).toContain(`copy-${intact.copy}-0`);
 });

@@ -11,6 +11,7 @@ import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
 import type { DeletionPermit } from "../maintenance/disposal.ts";
 import { formatRenamed } from "../metadata/renamed-text.ts";
+import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import { repeat } from "../repeat.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import { type BackedUpNamespace, type BackedUpTenant, type MetadataObjects, UnreadableObject } from "./metadata-objects.ts";
@@ -176,23 +177,39 @@ export class MetadataBackups {
     const { objects, directory, database, requireComplete, logger } = this.#options;
     const madeAtMs = Date.now();
     const copies = new Map(before.namespaces.map((namespace) => [namespace.version, namespace]));
+    const shards = await tenant.shards();
+    const namespaces: BackedUpNamespace[] = [];
+    // The earlier copy of a corrupt namespace may be its last intact one. The node reports the corruption itself.
+    const keepEarlier = (name: string, untilSec: number | null): void => {
+      const named = before.namespaces.filter((one) => one.name === name);
+      // It may have been deleted or revived since.
+      const moved = named.find((one) => !shards.some((now) => now.name === name && now.untilSec === one.untilSec));
+      const earlier = named.find((one) => one.untilSec === untilSec) ?? moved;
+      if (earlier !== undefined) namespaces.push({ ...earlier, untilSec });
+    };
     const planned = [];
-    for (const { name, untilSec, shard } of await tenant.shards()) {
-      const { id, seq } = await shard.state();
-      const version = `${id.toHex()} ${seq}`;
+    for (const { name, untilSec, shard } of shards) {
+      const state = await unlessCorrupt(() => shard.state());
+      if (state === null) {
+        keepEarlier(name, untilSec);
+        continue;
+      }
+      const version = `${state.id.toHex()} ${state.seq}`;
       const { copy = crypto.randomUUID(), bytes = null } = copies.get(version) ?? {};
       planned.push({ name, untilSec, version, copy, bytes, shard });
     }
-    const ids = new Set(planned.map(({ version }) => version.split(" ")[0]));
+    const ids = new Set([...namespaces, ...planned].map(({ version }) => version.split(" ")[0]));
     // The backup may be the last copy of a namespace that has vanished.
     if (before.namespaces.some(({ version }) => !ids.has(version.split(" ")[0]))) await requireComplete(tenant);
     const unwritten = planned.filter(({ bytes }) => bytes === null).map(({ copy }) => copy);
     for (const copy of before.garbage) await objects.deleteCopy(copy);
     if (unwritten.length > 0) await this.#write(tenant, { ...before, garbage: unwritten });
-    const namespaces: BackedUpNamespace[] = [];
     for (const { shard, bytes, ...namespace } of planned) {
       using _copy = { [Symbol.dispose]: () => rmSync(directory.metadataCopy, { force: true }) };
-      if (bytes === null) await shard.copyTo(directory.metadataCopy);
+      if (bytes === null && (await unlessCorrupt(() => shard.copyTo(directory.metadataCopy))) === null) {
+        keepEarlier(namespace.name, namespace.untilSec);
+        continue;
+      }
       namespaces.push({
         ...namespace,
         bytes: bytes ?? (await objects.putCopy(namespace.copy, directory.metadataCopy, this.#stopping.signal)),

@@ -3,8 +3,9 @@ import type { MaybePromise } from "../../maybe-promise.ts";
 import type { GrantedNamespace } from "../../pki/grant-scope.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { isMarked, isMarkedFor } from "../../protocol/model/chunk-ids.ts";
-import { parseSnapshotAddress } from "../../protocol/model/snapshots.ts";
+import { namespaceOf, parseSnapshotAddress } from "../../protocol/model/snapshots.ts";
 import type { UploadRestriction } from "../chunks/chunk-store.ts";
+import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import type { Grant } from "../sessions/grant.ts";
 import type { Tenant } from "../tenant/tenant.ts";
@@ -34,6 +35,8 @@ export class GrantAccess {
   readonly grant: Grant;
   readonly tenant: Tenant;
   readonly #sessionId: Uint8Array;
+  /** The grant's namespaces whose database does not open. They are listed, or a mount would take them for deleted. */
+  #corrupt: readonly string[] = [];
 
   constructor(grant: Grant, tenant: Tenant, sessionId: Uint8Array) {
     this.grant = grant;
@@ -42,15 +45,16 @@ export class GrantAccess {
   }
 
   /** Runs `next` in a turn of the event loop in which the ids of the grant's namespaces are known. The other methods need that. */
-  whenReady<T>(next: () => MaybePromise<T>): MaybePromise<T> {
+  whenReady<T>(next: () => MaybePromise<T>, corrupt: readonly string[] = []): MaybePromise<T> {
     for (const { ns } of this.grant.scope.namespaces) {
       const namespace = this.tenant.find(ns);
-      if (namespace === undefined || ids.has(namespace)) continue;
-      return Promise.try(() => namespace.shard.state()).then(({ id }) => {
-        ids.set(namespace, id.toHex());
-        return this.whenReady(next);
+      if (namespace === undefined || ids.has(namespace) || corrupt.includes(ns)) continue;
+      return unlessCorrupt(() => namespace.shard.state()).then((state) => {
+        if (state !== null) ids.set(namespace, state.id.toHex());
+        return this.whenReady(next, state === null ? [...corrupt, ns] : corrupt);
       });
     }
+    this.#corrupt = corrupt;
     return next();
   }
 
@@ -66,7 +70,7 @@ export class GrantAccess {
 
   /** The original names of the namespaces of which the grant reaches something. */
   get names(): string[] {
-    return [...new Set(this.#entries.map(({ ns }) => ns))].sort();
+    return [...new Set(this.#entries.map(({ ns }) => ns)), ...this.#corrupt].sort();
   }
 
   /** `address` is a namespace or a snapshot. */
@@ -79,9 +83,11 @@ export class GrantAccess {
     return this.grant.entriesOf(ns).some((entry) => entry.isWritable && this.#exists(entry));
   }
 
-  /** @throws ScopeError */
+  /** @throws ScopeError; NodeError "damaged" */
   requireRead(address: string): void {
-    if (!this.mayRead(address)) throw new ScopeError("not_found", `no namespace ${address}`);
+    if (this.mayRead(address)) return;
+    if (this.#corrupt.includes(namespaceOf(address))) throw new NodeError("damaged", `the database of namespace ${address} is corrupt`);
+    throw new ScopeError("not_found", `no namespace ${address}`);
   }
 
   /** @throws ScopeError */
@@ -105,7 +111,16 @@ export class GrantAccess {
   async reachesChunk(id: Uint8Array): Promise<boolean> {
     const { tenant } = this;
     if (tenant.holds.isHeldBy(this.#sessionId, id)) return true;
-    for (const { ns } of this.#entries) if (await tenant.find(ns)?.shard.holdsChunk(id, UNTIL_COLLECTED)) return true;
+    let failure: unknown = null;
+    for (const { ns } of this.#entries) {
+      try {
+        if (await tenant.find(ns)?.shard.holdsChunk(id, UNTIL_COLLECTED)) return true;
+      } catch (error) {
+        // Another namespace may have the chunk.
+        failure = error;
+      }
+    }
+    if (failure !== null) throw failure;
     // A restart or failover has lost the list of the session's uploads. No other namespace or session claims those.
     if (!this.isWriter || !tenant.holds.isReturning(this.#sessionId) || tenant.holds.isHeld(id)) return false;
     return (await tenant.references([id], UNTIL_COLLECTED)).recent.size === 0;

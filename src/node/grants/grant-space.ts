@@ -7,6 +7,7 @@
 import { NodeError } from "../../protocol/errors.ts";
 import { MIB } from "../../protocol/limits.ts";
 import { CHUNK_CHARGE_MIN_BYTES } from "../metadata/tables/chunk-charges.ts";
+import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import type { Grant } from "../sessions/grant.ts";
 import type { Tenant } from "../tenant/tenant.ts";
@@ -46,7 +47,7 @@ export class GrantSpace {
     const { quotas } = this.#tenant;
     let leftBytes = 0;
     if (this.#writable.some((namespace) => quotas.limits(namespace).bytes === undefined)) leftBytes = Number.POSITIVE_INFINITY;
-    else for (const namespace of this.#writable) leftBytes += await quotas.committableBytes(namespace);
+    else for (const namespace of this.#writable) leftBytes += (await unlessCorrupt(() => quotas.committableBytes(namespace))) ?? 0;
     this.#boundBytes = leftBytes * (1 + OVERHEAD_PART) + CREDIT_SLACK_BYTES;
   }
 

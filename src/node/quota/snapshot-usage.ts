@@ -3,9 +3,10 @@
  * The count reads every such record, so a tenant has one at a time, and it can outlast its request.
  */
 import type { ResponseOf } from "../../protocol/messages.ts";
-import type { Shard } from "../metadata/engine.ts";
+import type { HistoryUsage, Shard } from "../metadata/engine.ts";
 import { chargedBytes } from "../metadata/tables/chunk-charges.ts";
 import { chunkIdOf } from "../metadata/tables/chunk-list.ts";
+import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import type { NamespaceSet } from "../namespaces/namespace-set.ts";
 import type { ChunkRecount } from "./chunk-recount.ts";
 
@@ -49,16 +50,21 @@ export class SnapshotUsage {
     }
   }
 
+  async #countShard(shard: Shard): Promise<HistoryUsage> {
+    if ((await shard.snapshots()).length > 0) await this.#recount.sized(shard);
+    return await shard.historyUsage();
+  }
+
   async #countAll(): Promise<Usage> {
     const shards = [];
     for (const { name, untilSec, shard } of await this.#namespaces.shards()) {
-      if (untilSec === null && (await shard.snapshots()).length > 0) await this.#recount.sized(shard);
       // The snapshots of a deleted namespace cannot be deleted.
-      const usage = untilSec === null ? await shard.historyUsage() : { recordBytes: 0, chunks: new Map<string, number>() };
-      shards.push({ ns: name, shard, ...usage });
+      const usage =
+        untilSec === null ? await unlessCorrupt(() => this.#countShard(shard)) : { recordBytes: 0, chunks: new Map<string, number>() };
+      if (usage !== null) shards.push({ ns: name, shard, ...usage });
     }
     const freed = new Map(shards.flatMap(({ chunks }) => [...chunks]));
-    for (const { shard, chunks } of shards) await removeReferenced(freed, shard, chunks);
+    for (const { shard, chunks } of shards) await unlessCorrupt(() => removeReferenced(freed, shard, chunks));
     const stored = (sum: number, bytes: number): number => sum + bytes;
     const charged = (sum: number, bytes: number): number => sum + chargedBytes(bytes);
     const keeping = shards.filter(({ recordBytes }) => recordBytes > 0);

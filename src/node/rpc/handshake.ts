@@ -5,6 +5,7 @@ import { LEASE_MS } from "../../protocol/limits.ts";
 import type { NamespaceState, RequestOf, StoreState } from "../../protocol/messages.ts";
 import type { Reply } from "../../transport/rpc-server/frame-server.ts";
 import { GrantAccess } from "../grants/grant-access.ts";
+import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import type { ConnectionState } from "./connection-state.ts";
@@ -53,14 +54,14 @@ export async function hello(connection: ConnectionState, request: RequestOf<"hel
 /** A client compares this with its last contact, to detect a rollback of the store. */
 async function storeState(services: NodeServices, tenant: Tenant, { lastStart, namespaces }: RequestOf<"hello">): Promise<StoreState> {
   const { instance, start } = services.keys;
+  const known = namespaces.flatMap((name) => tenant.find(name) ?? []);
+  const states = await Promise.all(known.map((namespace) => unlessCorrupt(() => namespaceState(services, tenant, namespace, lastStart))));
   return {
     instance,
     start: start.number,
     startId: start.id,
     knowsLastStart: lastStart.length === 0 || services.keys.knowsStart(lastStart),
-    namespaces: await Promise.all(
-      namespaces.flatMap((name) => tenant.find(name) ?? []).map((namespace) => namespaceState(services, tenant, namespace, lastStart)),
-    ),
+    namespaces: states.filter((state) => state !== null),
   };
 }
 

@@ -13,7 +13,7 @@ import type { CommitResult, Delta, OpName, RenamedNamespaces, RetiredNamespace }
 import { NODE_SESSION_ID } from "../../protocol/model/record-keys.ts";
 import type { ChunkStore, StoredElsewhere, UploadRestriction } from "../chunks/chunk-store.ts";
 import { TenantLocks } from "../locks/tenant-locks.ts";
-import type { MetadataEngine, Shard } from "../metadata/engine.ts";
+import type { MetadataEngine } from "../metadata/engine.ts";
 import { type Namespace, NamespaceSet } from "../namespaces/namespace-set.ts";
 import { Mounts } from "../open-files/mounts.ts";
 import type { TenantLimits } from "../policy/limits.ts";
@@ -21,6 +21,7 @@ import { ChunkUsage } from "../quota/chunk-usage.ts";
 import { NamespaceQuotas } from "../quota/namespace-quotas.ts";
 import { SnapshotUsage } from "../quota/snapshot-usage.ts";
 import { SpaceAccount, type Usage } from "../quota/space-account.ts";
+import { TenantUsage } from "../quota/tenant-usage.ts";
 import { ChunkHolds } from "../references/chunk-holds.ts";
 import { ChunkReferences, type UploadBound } from "./chunk-references.ts";
 import { CommitPath, type Committer } from "./commit-path.ts";
@@ -49,6 +50,7 @@ export class Tenant {
   isUnmigrated = false;
   readonly #namespaces: NamespaceSet;
   readonly #references: ChunkReferences;
+  readonly #usage: TenantUsage;
   readonly #commits: CommitPath;
 
   constructor(name: string, engine: MetadataEngine, chunks: ChunkStore, { limits = () => ({}), logger }: TenantSettings = {}) {
@@ -74,6 +76,14 @@ export class Tenant {
     this.chunkUsage = new ChunkUsage(this.#namespaces, this.holds, chunks, (err) =>
       logger?.warn({ tenant: name, err }, "recounting the stored bytes failed: the usage may be wrong until a later recount succeeds"),
     );
+    this.#usage = new TenantUsage({
+      shards: () => this.#namespaces.allShards(),
+      outsideBytes: () => this.chunkUsage.outsideBytes,
+      onUnreadable: (shard, err) => {
+        const namespace = this.namespaces().find((one) => one.shard === shard)?.name;
+        logger?.warn({ tenant: name, namespace, err }, "a namespace cannot be read: the tenant's usage may be too low");
+      },
+    });
     const { recount } = this.chunkUsage;
     this.quotas = new NamespaceQuotas({
       recount,
@@ -89,30 +99,12 @@ export class Tenant {
 
   /** Inodes of all namespaces, and bytes of records and deduplicated chunks. Synchronous once all shards were open and have their sizes. */
   usage(): MaybePromise<Usage> {
-    return this.#usage((shard) => this.chunkUsage.recount.sized(shard));
+    return this.#usage.sum((shard) => this.chunkUsage.recount.sized(shard));
   }
 
   /** For writes: like usage, but it may lack the chunks that have no size yet. */
   knownUsage(): MaybePromise<Usage> {
-    return this.#usage(() => this.chunkUsage.recount.sizeForWrites());
-  }
-
-  #usage(awaitSizes: (shard: Shard) => Promise<void> | null): MaybePromise<Usage> {
-    const sum = { inodes: 0, bytes: this.chunkUsage.outsideBytes };
-    const waits: Promise<unknown>[] = [];
-    for (const shard of this.#namespaces.allShards()) {
-      const records = shard.usage();
-      const chunks = records instanceof Promise ? records : shard.chunkSums();
-      if (records instanceof Promise || chunks instanceof Promise) {
-        waits.push(Promise.resolve(chunks));
-        continue;
-      }
-      const sizing = chunks.isSized ? null : awaitSizes(shard);
-      if (sizing !== null) waits.push(sizing);
-      sum.inodes += records.inodes;
-      sum.bytes += records.bytes + chunks.countedBytes;
-    }
-    return waits.length === 0 ? sum : Promise.all(waits).then(() => this.#usage(awaitSizes));
+    return this.#usage.sum(() => this.chunkUsage.recount.sizeForWrites());
   }
 
   /** Ends its background work, and closes its store. */

@@ -12,7 +12,7 @@ import { hasWal } from "../checkpoint/wal.ts";
 import type { MetadataEngine, RetiredShard, Shard } from "../engine.ts";
 import { LazyShard, OpenShards } from "../lazy-shard.ts";
 import { formatRenamed, parseRenamed } from "../renamed-text.ts";
-import { toNodeError } from "../tables/errors.ts";
+import { isCorruption, toNodeError } from "../tables/errors.ts";
 import { newMark } from "../tables/journal-mark.ts";
 import { makeDirectory, makeShard } from "./create-shard.ts";
 import { SqliteShard } from "./shard.ts";
@@ -167,16 +167,25 @@ export class SqliteEngine implements MetadataEngine {
         throw toNodeError(error);
       }
     }
+    const onCorrupt = (found: string | NodeError): void => this.#options.onCorrupt?.(tenant, namespace, found);
+    let corruption: NodeError | null = null;
+    const open = (): SqliteShard => {
+      // It stays closed until a restart: clients that have connected meanwhile could not check a replaced file for lost changes.
+      if (corruption !== null) throw corruption;
+      try {
+        return new SqliteShard(file, this.#options.tenantQueue?.(tenant), onCorrupt, log, this.#options.disk?.(tenant));
+      } catch (error) {
+        // A cluster fetches a new copy.
+        if (log === undefined && isCorruption(error)) {
+          corruption = error;
+          onCorrupt(error);
+        }
+        throw error;
+      }
+    };
     const shard = new LazyShard(
       this.#openShards,
-      () =>
-        new SqliteShard(
-          file,
-          this.#options.tenantQueue?.(tenant),
-          (found) => this.#options.onCorrupt?.(tenant, namespace, found),
-          log,
-          this.#options.disk?.(tenant),
-        ),
+      open,
       (opened, recoveredSeq) => {
         if (retiredShard(namespace) === null) this.#options.onFirstOpen?.(tenant, namespace, opened, isNew ? null : recoveredSeq);
       },

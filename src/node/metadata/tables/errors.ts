@@ -1,5 +1,6 @@
 /** Translates SQLite and system errors. */
 
+import type { MaybePromise } from "../../../maybe-promise.ts";
 import { messageOf } from "../../../message-of.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 
@@ -19,4 +20,18 @@ export function toNodeError(error: unknown): NodeError {
 export function isDiskFailure(error: unknown): boolean {
   const code = typeof error === "object" && error !== null && "code" in error ? String(error.code) : "";
   return code === "SQLITE_FULL" || code.startsWith("SQLITE_IOERR") || code.startsWith("SQLITE_CORRUPT") || code === "SQLITE_READONLY";
+}
+
+export function isCorruption(error: unknown): error is NodeError {
+  return error instanceof NodeError && error.code === "damaged";
+}
+
+/** For work on several shards, which one corrupt shard must not stop. null: this one is corrupt. */
+export async function unlessCorrupt<T>(work: () => MaybePromise<T>): Promise<T | null> {
+  try {
+    return await work();
+  } catch (error) {
+    if (isCorruption(error)) return null;
+    throw error;
+  }
 }
