@@ -66,13 +66,19 @@ export interface Connection {
   readonly writtenBytes: number;
 }
 
+export interface RejectedCertificate {
+  readonly serial: string;
+  /** The cluster's CA has signed it. Otherwise the peer may have chosen the serial number. */
+  readonly isSigned: boolean;
+}
+
 export interface ListenOptions {
   readonly host: string;
   /** 0 takes any free port; see Listener.port. */
   readonly port: number;
   readonly tls: TlsIdentity;
-  /** Called for peers that are rejected before they become a connection (no certificate, another CA, expired). `serial` is unverified. */
-  readonly onRejected?: (remoteAddress: string, reason: string, serial?: string) => void;
+  /** Called for peers that are rejected before they become a connection (no certificate, another CA, expired). */
+  readonly onRejected?: (remoteAddress: string, reason: string, certificate?: RejectedCertificate) => void;
   /** Admission control before the handshake, which costs a millisecond. Returns the reason to refuse the peer, or null. */
   readonly refusal?: (remoteAddress: string) => string | null;
   /** Called when an admitted peer disconnects, with or without a handshake. */

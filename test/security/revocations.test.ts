@@ -1,7 +1,9 @@
 /** A revocation holds on every node: whatever their number, the clocks, the releases of the nodes, and the state of etcd. */
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
+import { once } from "node:events";
 import { appendFileSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { createConnection } from "node:net";
 import { join } from "node:path";
 import { issueGrant } from "../../src/pki/certificates.ts";
 import { newCluster } from "../../src/pki/cluster.ts";
@@ -124,6 +126,22 @@ test("[AUDIT-1] a certificate that TLS refuses is logged with its serial number"
   await until(() => auditLogOf(node).some(({ action }) => action === "connect"), "the refusal to be logged");
   expect(auditLogOf(node).find(({ action }) => action === "connect")?.who).toEqual({ role: "unknown", serial });
   expect(node.log()).toContain(serial);
+});
+
+test("[AUDIT-1] an expired grant is logged after a flood of port probes", async () => {
+  await using node = await TestNode.start();
+  const [cert, key] = ["ca.crt", "ca.key"].map((name) => readFileSync(join(pkiOf(node), name), "utf8"));
+  const namespaces = [{ ns: "default", id: "00", isWritable: false, snapshot: null }];
+  const expired = await issueGrant({ cert, key }, { cluster: "any", tenant: "t", label: "", namespaces }, -5_000);
+  const [host, port] = node.addr.split(":");
+  for (let probe = 0; probe < 150; probe++)
+    await once(createConnection(Number(port), host).end("probe\r\n").resume(), "close").catch(() => undefined);
+  await expect(connect(node.addr, { ...expired, ca: cert })).rejects.toThrow("expired");
+  const serial = new X509Certificate(expired.cert).serialNumber.toLowerCase();
+  await until(() => auditLogOf(node).some(({ who }) => who.serial === serial), "the refusal to be logged");
+  const lines = auditLogOf(node).filter(({ action, suppressed }) => action === "connect" && suppressed === undefined);
+  expect(lines.length).toBeGreaterThan(100);
+  expect(lines.at(-1)?.who).toEqual({ role: "unknown", serial, signed: true });
 });
 
 test("[REVOKE-3, REVOKE-1] during a rolling upgrade every node gets each revocation, or the command fails", async () => {

@@ -79,3 +79,27 @@ test("[AUDIT-1] the line of a refusal has at most 1 KiB, whichever field is long
   for (const line of readFileSync(path, "utf8").split("\n")) expect(Buffer.byteLength(line)).toBeLessThanOrEqual(1_024);
   expect(linesOf(path)).toMatchObject([...changes.map(() => ({ action: "keyShred", truncated: true })), { details: { name: "short" } }]);
 });
+
+test("[AUDIT-1] no kind of peer uses up another's lines, and invented serial numbers share one limit", () => {
+  const path = newPath();
+  const log = new AuditLog(path, rethrow);
+  const peers: ((attempt: number) => AuditEvent["who"])[] = [
+    () => ({ role: "unknown" }),
+    (attempt) => ({ role: "unknown", serial: String(attempt) }),
+    ...["aa", "bb"].flatMap((name) => [
+      () => ({ role: "unknown", serial: name, signed: true }),
+      () => ({ role: "issuer", tenant: "t", serial: name }),
+      (attempt) => ({ role: "operator", tenant: name, serial: String(attempt) }),
+    ]),
+  ];
+  for (const peer of peers) for (let attempt = 0; attempt < 150; attempt++) log.write({ ...event(""), who: peer(attempt) });
+  expect(linesOf(path)).toHaveLength(100 * peers.length);
+});
+
+test("[AUDIT-1] no text of a peer starts a new line", () => {
+  const path = newPath();
+  const details = { name: '"}\n\r\v\f\u001e\u0085\u2028\u2029{"' };
+  new AuditLog(path, rethrow).write({ ...event("aa"), details });
+  expect(readFileSync(path, "utf8")).toMatch(/^[ -~]+\n$/);
+  expect(linesOf(path)).toMatchObject([{ details }]);
+});

@@ -29,8 +29,8 @@ export type AuditedPeer =
       readonly serial: string;
       readonly label?: string | undefined;
     }
-  /** No valid certificate of a tenant. */
-  | { readonly role: "unknown"; readonly serial?: string }
+  /** No valid certificate of a tenant. `signed`: it is one of the cluster's CA, such as an expired grant. */
+  | { readonly role: "unknown"; readonly serial?: string; readonly signed?: true }
   /** A command on the node's host. */
   | { readonly role: "local"; readonly uid: number; readonly sudoUser?: string | undefined };
 
@@ -54,16 +54,21 @@ function clipped(value: unknown, length: number): unknown {
   return Object.fromEntries(fields.map(([field, item]) => [field.slice(0, CLIPPED_LENGTH), clipped(item, length)]));
 }
 
+/** JSON leaves three line breaks of Unicode unescaped, at which some readers of the log would split a peer's text. */
+function jsonLine(value: object): string {
+  return JSON.stringify(value).replace(/[\u0085\u2028\u2029]/g, (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`);
+}
+
 /** Shortens the texts and lists that a peer has chosen until the line fits. Such a line has the field `truncated`. */
 function lineOf(event: AuditEvent): string {
   const { who, details, reason, outcome } = event;
   const maxBytes = outcome === "ok" && who.role !== "grant" ? LINE_MAX_BYTES.administration : LINE_MAX_BYTES.other;
   const whole = { time: new Date().toISOString(), ...event };
   const peer = who.role === "unknown" ? clipped(who, SERIAL_MAX_LENGTH) : who;
-  let line = JSON.stringify(whole);
+  let line = jsonLine(whole);
   for (let length = 2 * CLIPPED_LENGTH; length > 0 && Buffer.byteLength(line) > maxBytes; ) {
     length >>= 1;
-    line = JSON.stringify({ ...whole, who: peer, details: clipped(details, length), reason: clipped(reason, length), truncated: true });
+    line = jsonLine({ ...whole, who: peer, details: clipped(details, length), reason: clipped(reason, length), truncated: true });
   }
   return line;
 }
@@ -77,6 +82,15 @@ export function appendAuditLine(path: string, event: AuditEvent & { readonly sup
   } finally {
     closeSync(fd);
   }
+}
+
+/** Peers of different kinds never share a rate limit. `identity` is null if a peer could have any number of them, or of addresses. */
+function classify(who: AuditedPeer): { kind: string; identity: string | null } {
+  if (who.role === "local") return { kind: who.role, identity: null };
+  // An operator has a new certificate for each command.
+  if (who.role !== "unknown") return { kind: who.role, identity: who.role === "operator" ? who.tenant : who.serial };
+  if (who.serial === undefined) return { kind: "no certificate", identity: null };
+  return who.signed ? { kind: "invalid certificate", identity: who.serial } : { kind: "foreign certificate", identity: null };
 }
 
 interface Bucket {
@@ -123,9 +137,9 @@ export class AuditLog {
 
   #bucketOf(event: AuditEvent): Bucket {
     const { who, from, action, outcome } = event;
-    const shared = outcome === "ok" ? `${who.role} ${action}` : who.role;
-    // An operator has a new certificate for each command, and a peer without a certificate may have any number of addresses.
-    const own = who.role === "tenant" || who.role === "grant" ? `${shared} ${who.serial} ${from.slice(0, from.lastIndexOf(":"))}` : shared;
+    const { kind, identity } = classify(who);
+    const shared = outcome === "ok" ? `${kind} ${action}` : kind;
+    const own = identity === null ? shared : `${shared} ${identity} ${from.slice(0, from.lastIndexOf(":"))}`;
     const key = this.#buckets.has(own) || this.#buckets.size < BUCKETS_MAX ? own : shared;
     const rate = outcome === "ok" ? RATES.ok : RATES.refused;
     const bucket = this.#buckets.get(key) ?? { rate, tokens: rate.burst, refilledAtMs: performance.now(), suppressed: 0, last: event };

@@ -74,9 +74,13 @@ export class ClientListener<Handler extends ClientHandler> {
         host,
         port,
         tls,
-        onRejected: (remoteAddress, reason, serial) => {
-          admission.logRejection(remoteAddress, serial === undefined ? reason : `${reason} (serial ${serial})`);
-          const who = serial === undefined ? ({ role: "unknown" } as const) : ({ role: "unknown", serial } as const);
+        onRejected: (remoteAddress, reason, certificate) => {
+          admission.logRejection(remoteAddress, certificate === undefined ? reason : `${reason} (serial ${certificate.serial})`);
+          const who: AuditedPeer = {
+            role: "unknown",
+            ...(certificate && { serial: certificate.serial }),
+            ...(certificate?.isSigned && { signed: true }),
+          };
           audit.write({ who, from: remoteAddress, action: "connect", outcome: "refused", reason });
         },
         refusal: (remoteAddress) => admission.refusal(remoteAddress),
@@ -114,7 +118,7 @@ export class ClientListener<Handler extends ClientHandler> {
     } catch (error) {
       this.#parts.admission.logRejection(remoteAddress, `its certificate ${peer.serial} names no tenant`);
       const role = error instanceof NodeError ? error : new NodeError("not_authorized");
-      return { role, who: { role: "unknown", serial: peer.serial.toLowerCase() } };
+      return { role, who: { role: "unknown", serial: peer.serial.toLowerCase(), signed: true } };
     }
   }
 

@@ -8,7 +8,7 @@
  * - A client requires a node URI. Host names are not compared, because sites' addresses change and only the CA's word matters. Bun's
  *   host name error is therefore ignored. That check comes last, so the error implies a valid chain.
  */
-import type { X509Certificate } from "node:crypto";
+import { X509Certificate } from "node:crypto";
 import type { Socket, TCPSocketListener } from "bun";
 import { messageOf } from "../../message-of.ts";
 import { TransportError } from "../../protocol/errors.ts";
@@ -71,9 +71,13 @@ interface ServerSocketState extends SocketState {
 }
 
 async function listen(options: ListenOptions, onConnection: (connection: Connection) => void): Promise<Listener> {
+  const caKey = new X509Certificate(options.tls.ca).publicKey;
   const reject = (socket: Socket<ServerSocketState>, reason: string, certificate?: X509Certificate): void => {
-    const serial = certificate?.serialNumber.slice(0, SERIAL_MAX_DIGITS).toLowerCase();
-    options.onRejected?.(`${socket.remoteAddress}:${socket.remotePort}`, reason, serial);
+    const rejected = certificate && {
+      serial: certificate.serialNumber.slice(0, SERIAL_MAX_DIGITS).toLowerCase(),
+      isSigned: certificate.verify(caKey),
+    };
+    options.onRejected?.(`${socket.remoteAddress}:${socket.remotePort}`, reason, rejected);
     socket.terminate();
   };
   const listener: TCPSocketListener<ServerSocketState> = Bun.listen<ServerSocketState>({
