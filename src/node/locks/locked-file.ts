@@ -2,6 +2,7 @@
 import { LOCKS_PER_FILE_MAX } from "../../protocol/limits.ts";
 import type { LockTables } from "../../protocol/messages.ts";
 import { conflictsWith, type RangeLock, withLock, withoutRange } from "../../protocol/model/lock-ranges.ts";
+import { LockWaiters } from "./lock-waiters.ts";
 import type { Member as AnyMember } from "./member.ts";
 import type { Revocation } from "./revocation.ts";
 
@@ -22,8 +23,7 @@ export class LockedFile {
   delegate: Member | null = null;
   flocks: SessionLock[] = [];
   ranges: SessionLock[] = [];
-  /** Sessions to notify when locks may be free, keyed by the lock that they wait for. */
-  readonly waiting = new Map<string, { readonly member: Member; end(): void }>();
+  readonly waiting = new LockWaiters<Member>();
   /** For silent sessions that may return. The node must see every grant meanwhile, so the file is not delegated. */
   readonly revocations = new Map<Member, Revocation>();
   #lastUser: Member | null = null;
@@ -49,7 +49,7 @@ export class LockedFile {
 
   isOnlyOf(member: Member): boolean {
     const isOther = (other: { member: Member }): boolean => other.member !== member;
-    return !this.flocks.some(isOther) && !this.ranges.some(isOther) && ![...this.waiting.values()].some(isOther);
+    return !this.flocks.some(isOther) && !this.ranges.some(isOther) && !this.waiting.hasOthers(member);
   }
 
   get isIdle(): boolean {
@@ -62,11 +62,6 @@ export class LockedFile {
 
   get mayWait(): boolean {
     return this.waiting.size < LOCKS_PER_FILE_MAX;
-  }
-
-  endWait(name: string): void {
-    this.waiting.get(name)?.end();
-    this.waiting.delete(name);
   }
 
   conflicts(isFlock: boolean, member: Member, lock: RangeLock): SessionLock[] {
@@ -99,7 +94,7 @@ export class LockedFile {
     this.#replace(true, member, this.flocks.filter(isOther));
     this.#replace(false, member, this.ranges.filter(isOther));
     if (this.delegate === member) this.delegate = null;
-    for (const [name, { member: waiter }] of this.waiting) if (waiter === member) this.endWait(name);
+    this.waiting.removeAllOf(member);
     member.files.delete(this);
   }
 

@@ -1,5 +1,5 @@
 /** Locks between sessions, on a running node. */
-import { afterEach, beforeEach, expect, test } from "bun:test";
+import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { NodeError } from "../../protocol/errors.ts";
 import type { DeclaredLocks, LockAction, LockOutcome, LockTables } from "../../protocol/messages.ts";
 import { END_OF_FILE, type RangeLock } from "../../protocol/model/lock-ranges.ts";
@@ -87,6 +87,57 @@ test("a session that requests a lock while its delegation is being recalled gets
   expect(outcomeMeanwhile as LockOutcome | null).toBe("undeclared");
   expect(await a.ask(7, "try", range("q", 20, 30))).toBe("done");
   expect(await b.ask(7, "try", range("p", 8, 10))).toBe("done");
+});
+
+/** A holder of bytes 0 to 100 of inode 7, and a waiting session for each of these locks. `woken` lists the indexes of the notified ones. */
+async function queueFor(wanted: RangeLock[]) {
+  const [holder, ...waiters] = await lockers(wanted.length + 1);
+  await holder.ask(7, "try", range("p", 0, 100));
+  holder.granted = { flocks: [], ranges: [range("p", 0, 100)] };
+  for (const [i, waiter] of waiters.entries()) expect(await waiter.ask(7, "wait", wanted[i])).toBe("waiting");
+  const woken = async (): Promise<number[]> => {
+    // A notification precedes the response to a later request.
+    await Promise.all(waiters.map(({ client }) => client?.call("ping", {})));
+    return waiters.flatMap(({ notified }, i) => notified.splice(0).map(() => i));
+  };
+  return { holder, waiters, woken };
+}
+
+/** Stops the node's clock, so that no woken waiter counts as stalled on a busy machine. */
+const stopClock = () => spyOn(performance, "now").mockReturnValue(performance.now());
+
+test("[SHARE-5] an unlock wakes one of 11 waiters, in order of arrival, and one that is overtaken keeps its place", async () => {
+  const lock = range("p", 0, 100);
+  const { holder, waiters, woken } = await queueFor(new Array(11).fill(lock));
+  using _ = stopClock();
+  await holder.ask(7, "unlock", lock);
+  expect(await woken()).toEqual([0]);
+  expect(await holder.ask(7, "try", lock)).toBe("done");
+  expect(await waiters[0].ask(7, "wait", lock)).toBe("waiting");
+  await holder.ask(7, "unlock", lock);
+  for (const [i, waiter] of waiters.entries()) {
+    expect(await woken()).toEqual([i]);
+    expect(await waiter.ask(7, "wait", lock)).toBe("done");
+    await waiter.ask(7, "unlock", lock);
+  }
+});
+
+test("[SHARE-5] an unlock wakes all waiters that can proceed together, and a cancelled wait passes its chance on", async () => {
+  const [shared, apart] = [range("p", 0, 10, false), range("p", 10, 20)];
+  const { holder, waiters, woken } = await queueFor([shared, range("p", 0, 10), shared, apart, apart, range("p", 40, 60)]);
+  using _ = stopClock();
+  await holder.ask(7, "unlock", range("p", 0, 50));
+  expect(await woken()).toEqual([0, 2, 3]);
+  await waiters[3].ask(7, "cancel", apart);
+  expect(await woken()).toEqual([4]);
+});
+
+test("[SHARE-5] woken waiters that never ask again do not strand the others", async () => {
+  const lock = range("p", 0, 100);
+  const { holder, waiters } = await queueFor([lock, lock, lock]);
+  await holder.ask(7, "unlock", lock);
+  await waiters[2].until(1);
+  expect(await waiters[2].ask(7, "wait", lock)).toBe("done");
 });
 
 test("a wait that would cause a deadlock is refused", async () => {

@@ -21,7 +21,7 @@ import { Revocation } from "./revocation.ts";
 const HAND_OVER_MS = 20_000;
 /** Poll interval while the session that must hand over is disconnected. */
 const RETRY_MS = 50;
-/** Interval for waking waiters on silent sessions' locks, and for evicting unused files. */
+/** Interval for waking waiters behind silent sessions' locks or waits, and for evicting unused files. */
 const SWEEP_MS = 1_000;
 /** A sweep that is this late shows that the node was stalled, as by SIGSTOP or a paused VM. */
 const STALL_MS = 3_000;
@@ -193,8 +193,7 @@ export class TenantLocks {
         });
         return response("done");
       }
-      if (action !== "unlock") file.endWait(waitName(isFlock, member, lock));
-      if (action === "cancel") return response("done");
+      if (action === "cancel") return this.#settleWait(file, member, request, () => response("done"));
       if (file.delegate !== null) {
         await this.#recall(file, file.delegate);
         continue;
@@ -214,10 +213,26 @@ export class TenantLocks {
         return first === undefined ? response("done") : { outcome: "busy", conflict: { ...lock, ...rangeOf(first) } };
       }
       file.usedBy(member);
-      if (conflicts.length === 0) return this.#grant(file, member, isFlock, lock);
-      if (action === "try") return response("busy");
-      return this.#wait(file, member, isFlock, lock);
+      if (conflicts.length > 0 && action === "try") return response("busy");
+      return this.#settleWait(file, member, request, () =>
+        conflicts.length === 0 ? this.#grant(file, member, isFlock, lock) : this.#wait(file, member, isFlock, lock),
+      );
     }
+  }
+
+  /** Responds to a request that may repeat a wait. If that was woken and takes no lock, the waiters behind it get their chance. */
+  #settleWait(
+    file: LockedFile,
+    member: Member,
+    { isFlock, lock }: RequestOf<"lock">,
+    respond: () => ResponseOf<"lock">,
+  ): ResponseOf<"lock"> {
+    const name = waitName(isFlock, member, lock);
+    const wasWoken = file.waiting.isWoken(name);
+    const result = respond();
+    if (result.outcome !== "waiting") file.waiting.remove(name);
+    if (wasWoken) this.#wake(file);
+    return result;
   }
 
   #unlock(file: LockedFile, member: Member, isFlock: boolean, lock: RequestOf<"lock">["lock"]): void {
@@ -256,7 +271,12 @@ export class TenantLocks {
     if (!file.mayWait || member.isFull) return response("full");
     // flock(2) has no EDEADLK.
     if (!isFlock && this.#waits.wouldClose(file, wanted)) return response("deadlock");
-    file.waiting.set(waitName(isFlock, member, lock), { member, end: isFlock ? () => {} : this.#waits.begin(file, wanted) });
+    file.waiting.add(waitName(isFlock, member, lock), {
+      who: member,
+      isFlock,
+      wanted,
+      end: isFlock ? () => {} : this.#waits.begin(file, wanted),
+    });
     member.files.add(file);
     return response("waiting");
   }
@@ -336,6 +356,7 @@ export class TenantLocks {
   /** The session's lease has expired, so its client already knows that its locks may be lost. */
   #revoke(file: LockedFile, member: Member): void {
     file.drop(member);
+    this.#wake(file);
     if (member.session.ended) return;
     file.revocations.set(member, new Revocation());
     member.revoked.add(file);
@@ -344,15 +365,9 @@ export class TenantLocks {
     member.session.meta?.close("the session was unreachable, and another session requested its locks");
   }
 
-  /** Tells the waiters to retry. */
-  #wake(file: LockedFile): void {
-    const waiting = new Set<Member>();
-    for (const { member, end } of file.waiting.values()) {
-      end();
-      waiting.add(member);
-    }
-    file.waiting.clear();
-    for (const { session } of waiting) {
+  /** Tells waiters to retry. */
+  #wake(file: LockedFile, woken = file.waiting.wakeUnblocked(file)): void {
+    for (const { session } of woken) {
       // A disconnected waiter retries when it reconnects.
       session.meta?.call("lockRecall", { ns: file.ns, ino: file.ino }, HAND_OVER_MS).catch(() => NO_LOCKS);
     }
@@ -363,7 +378,8 @@ export class TenantLocks {
     this.#sweptAtMs = performance.now();
     const isSilent = (lock: { member: Member }): boolean => this.#leaseLeftMs(lock.member) <= 0;
     for (const file of this.#files.values()) {
-      if (file.waiting.size > 0 && (file.flocks.some(isSilent) || file.ranges.some(isSilent))) this.#wake(file);
+      const { waiting, flocks, ranges } = file;
+      if (waiting.size > 0 && (waiting.isStalled || flocks.some(isSilent) || ranges.some(isSilent))) this.#wake(file, waiting.wakeAll());
       if (file.isIdle && !this.#recalls.has(file)) this.#files.delete(file.key);
     }
     if (this.#files.size > 0 || this.#sweeper === null) return;
@@ -372,9 +388,9 @@ export class TenantLocks {
   }
 }
 
-/** Threads of one process may wait for several ranges. */
+/** Threads of one process may wait for several ranges, and for one in both modes. */
 function waitName(isFlock: boolean, member: Member, lock: RequestOf<"lock">["lock"]): string {
-  return `${isFlock ? "flock" : "range"} ${owned(member, lock).owner} ${lock.start} ${lock.end}`;
+  return `${isFlock ? "flock" : "range"} ${owned(member, lock).owner} ${lock.start} ${lock.end} ${lock.isExclusive}`;
 }
 
 function rangeOf({ isExclusive, start, end }: RequestOf<"lock">["lock"]): Omit<RequestOf<"lock">["lock"], "owner"> {

@@ -24,9 +24,13 @@ function overlap(a: Range, b: Range): boolean {
   return a.start < b.end && b.start < a.end;
 }
 
+export function blocks(lock: RangeLock, wanted: RangeLock): boolean {
+  return lock.owner !== wanted.owner && (lock.isExclusive || wanted.isExclusive) && overlap(lock, wanted);
+}
+
 /** The locks that block `wanted`, ordered by start. */
 export function conflictsWith<L extends RangeLock>(locks: readonly L[], wanted: RangeLock): L[] {
-  const found = locks.filter((lock) => lock.owner !== wanted.owner && (lock.isExclusive || wanted.isExclusive) && overlap(lock, wanted));
+  const found = locks.filter((lock) => blocks(lock, wanted));
   return found.sort((a, b) => (a.start < b.start ? -1 : a.start > b.start ? 1 : 0));
 }
 
