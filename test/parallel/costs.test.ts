@@ -3,6 +3,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
+import { storeFile } from "../support/mount/l2.ts";
 import { py } from "../support/posix/posix.ts";
 
 setDefaultTimeout(120_000);
@@ -33,9 +34,9 @@ const PRELUDE = py`
 `;
 
 /** Runs a snippet. Returns a function that gives the growth of one of the node's request counters meanwhile. */
-async function job(snippet: string, on = mounts): Promise<(counter: string, labels: string) => number> {
+async function job(snippet: string): Promise<(counter: string, labels: string) => number> {
   const before = await scrape(metricsPort);
-  await runOk("python3", ["-c", `${PRELUDE}\n${snippet}`, ...on.map(({ path }) => path)]);
+  await runOk("python3", ["-c", `${PRELUDE}\n${snippet}`, ...mounts.map(({ path }) => path)]);
   const after = await scrape(metricsPort);
   return (counter, labels) => {
     const sample = `kiseki_node_request_${counter}{tenant="t",${labels}}`;
@@ -79,4 +80,32 @@ test("a mount caches a contended directory again once it only reads", async () =
   `);
   const reads = grown("duration_seconds_count", 'operation="inode"') + grown("duration_seconds_count", 'operation="lookup"');
   expect(reads / (RANKS * stats)).toBeWithin(0.001, 0.15);
+});
+
+test.each(["lockf", "flock"])("[SHARE-7] a %s that all mounts want costs at most 4 requests with its unlock", async (call) => {
+  const each = 15;
+  const grown = await job(py`
+    def work(rank, mount):
+        counter = os.open(f"{mount}/${call}", os.O_RDWR | os.O_CREAT)
+        barrier.wait()
+        for _ in range(${each}):
+            fcntl.${call}(counter, fcntl.LOCK_EX)
+            os.pwrite(counter, b"%4d" % (int(os.pread(counter, 4, 0) or 0) + 1), 0)
+            fcntl.${call}(counter, fcntl.LOCK_UN)
+    on_each(work)
+    assert int(open(f"{MOUNTS[0]}/${call}").read()) == ${RANKS * each}
+  `);
+  expect(grown("duration_seconds_count", 'operation="lock"') / (RANKS * each)).toBeWithin(1, 4);
+});
+
+test("one of 32 ranks fetches little more than the blocks of its own records", async () => {
+  const [recordBytes, records] = [47_008, 44];
+  const copy = await storeFile(node, "strided", 64);
+  const grown = await job(py`
+    mounted, local = os.open(f"{MOUNTS[0]}/strided", os.O_RDONLY), os.open("${copy}", os.O_RDONLY)
+    for i in range(${records}):
+        at = (32 * i + 5) * ${recordBytes}
+        assert os.pread(mounted, ${recordBytes}, at) == os.pread(local, ${recordBytes}, at)
+  `);
+  expect(grown("content_bytes_total", 'operation="chunkGet"') / (records * recordBytes)).toBeWithin(1, 3);
 });

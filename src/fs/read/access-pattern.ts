@@ -1,10 +1,11 @@
 /** Classifies each read once. Prefetching and L1's eviction act on the result, and make no guess of their own. */
-import { CHUNK_MAX_BYTES, KIB, MIB } from "../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB, MIB } from "../../protocol/limits.ts";
 import { addOffset, distance } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
+import { ReadDensity } from "./read-density.ts";
 
 export type Access =
-  /** Nothing is prefetched. */
+  /** Nothing is prefetched. This includes a stride, such as one rank's records in a shared file. */
   | "random"
   /** It continues the handle's earlier reads. The next bytes are prefetched, and L1 does not keep a file that exceeds it. */
   | "stream"
@@ -18,13 +19,28 @@ const REORDER_BYTES = 2 * MIB;
 /** Smaller O_DIRECT reads are those of databases, and start no stream. */
 const DIRECT_STREAM_READ_BYTES = 256 * KIB;
 
+/** A handle's density is taken over this many bytes, so that reads which are out of order barely lower it. */
+const HANDLE_REACH_BYTES = 4 * REORDER_BYTES;
+/** Threads or ranks with handles of their own drift apart. Up to the default read-ahead window, they still use each other's blocks. */
+const FILE_REACH_BYTES = 64 * MIB;
+
+/** Its identity tells files apart. */
+interface ReadFile {
+  readonly size: Offset;
+}
+
+/** The strides of all handles of a file. Together they can be a stream. */
+const strides = new WeakMap<ReadFile, ReadDensity>();
+
 /** The reads of one file handle. */
 export class AccessPattern {
   /** O_DIRECT: the reads bypass the caches. */
   readonly isDirect: boolean;
   /** Where the next sequential read would begin. */
   #expected: Offset = 0;
-  #isStream = false;
+  /** Each read is near the one before: a stream, or a stride. */
+  #isRun = false;
+  readonly #density = new ReadDensity(HANDLE_REACH_BYTES);
   /** With O_DIRECT: the bytes of the latest large, adjacent reads. They form a stream once they exceed a chunk. */
   #directRunBytes = 0;
 
@@ -33,14 +49,27 @@ export class AccessPattern {
   }
 
   /** Records a read of `size` bytes at `offset`. */
-  classify(offset: Offset, size: number, fileSize: Offset): Access {
+  classify(offset: Offset, size: number, file: ReadFile): Access {
     const expected = this.#expected;
     const end = addOffset(offset, size);
     if (this.isDirect) this.#directRunBytes = size < DIRECT_STREAM_READ_BYTES ? 0 : size + (offset === expected ? this.#directRunBytes : 0);
     const isNear = distance(expected, offset, REORDER_BYTES) + distance(offset, expected, REORDER_BYTES) < REORDER_BYTES;
-    this.#isStream = isNear && (this.#isStream || !this.isDirect || this.#directRunBytes > CHUNK_MAX_BYTES);
-    if (!this.#isStream || end > expected) this.#expected = end;
-    if (offset === 0 && fileSize <= SMALL_FILE_MAX_BYTES && !this.isDirect) return "directoryPass";
-    return this.#isStream ? "stream" : "random";
+    this.#isRun = isNear && (this.#isRun || !this.isDirect || this.#directRunBytes > CHUNK_MAX_BYTES);
+    if (!this.#isRun || end > expected) this.#expected = end;
+    // The bytes that a seek skips must not delay the stream that follows it.
+    if (!isNear && offset > expected) this.#density.reset();
+    // A gap of less than a block is fetched anyway, so it counts as read.
+    const gap = distance(expected, offset, BLOCK_BYTES);
+    const isDense = this.#addRead(file, Number(offset) - (gap < BLOCK_BYTES ? gap : 0), Number(end));
+    if (offset === 0 && file.size <= SMALL_FILE_MAX_BYTES && !this.isDirect) return "directoryPass";
+    return this.#isRun && isDense ? "stream" : "random";
+  }
+
+  /** Returns whether the reads around it are dense. */
+  #addRead(file: ReadFile, start: number, end: number): boolean {
+    if (this.#density.add(start, end)) return true;
+    const together = strides.get(file) ?? new ReadDensity(FILE_REACH_BYTES);
+    strides.set(file, together);
+    return together.add(start, end);
   }
 }

@@ -50,7 +50,7 @@ export class FileReader {
 
   /** Reads [offset, offset + size), up to the end of the file. `pattern`: that of the handle. */
   read(namespace: NamespaceCache, inode: Inode, pattern: AccessPattern, offset: Offset, size: number): MaybePromise<ReadResult> {
-    const access = pattern.classify(offset, size, inode.size);
+    const access = pattern.classify(offset, size, inode);
     const result = this.#read(namespace, inode, offset, size, pattern.isDirect, access);
     this.#listener.onRead(namespace, inode, pattern, access, offset, size);
     return result;
