@@ -12,6 +12,8 @@ export interface Filesystem {
   readonly path: string;
   /** Flushes, and starts a new client with empty caches. */
   remount(options?: MountOptions): Promise<void>;
+  /** Mounts the same files with a further client, as another machine would. */
+  another?(): Promise<Filesystem>;
   /** Copies a directory to the local disk. Returns the client's pid. Absent: the filesystem cannot stage. */
   stage?(name: string): Promise<number>;
   /** Copies a local tree to a name in its root without the mount, and returns the seconds. Absent: cp must do it. */

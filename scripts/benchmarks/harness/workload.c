@@ -3,6 +3,8 @@
  *   workload create|read|epoch|stat|list|rename|unlink DIRECTORY SEED BYTES FILES FILES_PER_DIRECTORY PROCESSES
  *   workload write|stream|direct|mmap FILE SEED BYTES
  *   workload random-read|random-write|append|synced-append FILE SEED BYTES CALLS
+ *   workload shared-file-write|shared-file-read FILE SEED BYTES RECORDS RANK RANKS
+ *   workload shared-create|shared-stat|shared-read|shared-unlink DIRECTORY SEED BYTES FILES RANK RANKS
  *   workload touch - 0 BYTES
  *
  * Content follows from the seed, the file's number and the offset. No two pages are equal and none is compressible,
@@ -27,7 +29,7 @@ enum { PAGE = 4096, WORD = 8, PAGE_WORDS = PAGE / WORD, BUFFER = 1 << 20, NOISE_
 static uint64_t noise[NOISE_PAGES][PAGE_WORDS];
 static _Alignas(PAGE) uint64_t buffer[BUFFER / WORD];
 static const char *operation, *target;
-static long seed, bytes, count, files_per_directory, processes;
+static long seed, bytes, count, files_per_directory, processes, rank, ranks;
 
 static int is(const char *name) { return strcmp(operation, name) == 0; }
 static long smaller(long a, long b) { return a < b ? a : b; }
@@ -192,6 +194,38 @@ static void visit_dataset(void) {
   if (failed) exit(1);
 }
 
+/* A record has any length up to half of the buffer, and its own content. */
+static void transfer_record(int fd, long record, long offset, int writes) {
+  uint64_t *found = buffer + BUFFER / WORD / 2;
+  fill(buffer, record, 0, (bytes + WORD - 1) / WORD * WORD);
+  if ((writes ? pwrite(fd, buffer, bytes, offset) : pread(fd, found, bytes, offset)) != bytes) err(1, "%s: record %ld", target, record);
+  if (!writes && memcmp(found, buffer, bytes) != 0) errx(1, "%s: wrong data in record %ld", target, record);
+}
+
+/* The records of all ranks interleave. */
+static void share_file(int writes) {
+  int fd = open_or_fail(target, writes ? O_RDWR | O_CREAT : O_RDONLY);
+  for (long record = rank; record < count * ranks; record += ranks) transfer_record(fd, record, record * bytes, writes);
+  finish(fd, writes);
+}
+
+static void share_directory(void) {
+  int creates = is("shared-create"), unlinks = is("shared-unlink");
+  for (long file = rank; file < count * ranks; file += ranks) {
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, "%s/f%ld", target, file);
+    if (is("shared-stat")) stat_file(AT_FDCWD, path);
+    else if (unlinks) {
+      if (unlink(path) != 0) err(1, "%s: unlink", path);
+    } else {
+      int fd = open_or_fail(path, creates ? O_WRONLY | O_CREAT : O_RDONLY);
+      transfer_record(fd, file, 0, creates);
+      finish(fd, 0);
+    }
+  }
+  if (creates || unlinks) finish(open_or_fail(target, O_RDONLY), 1);
+}
+
 static void touch_memory(void) {
   volatile char *memory = mmap(NULL, bytes, PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
   if (memory == MAP_FAILED) err(1, "mmap");
@@ -199,10 +233,11 @@ static void touch_memory(void) {
 }
 
 int main(int argc, char **argv) {
-  long *numbers[] = {&seed, &bytes, &count, &files_per_directory, &processes};
   if (argc < 5 || argc > 8) errx(2, "usage: see the top of workload.c");
   operation = argv[1];
   target = argv[2];
+  int is_shared = strstr(operation, "shared-") == operation;
+  long *numbers[] = {&seed, &bytes, &count, is_shared ? &rank : &files_per_directory, is_shared ? &ranks : &processes};
   for (int i = 3; i < argc; i++) *numbers[i - 3] = atol(argv[i]);
   for (long i = 0; i < NOISE_PAGES * PAGE_WORDS; i++) noise[i / PAGE_WORDS][i % PAGE_WORDS] = mix(i + 1);
   memset(buffer, 0, BUFFER);
@@ -210,6 +245,8 @@ int main(int argc, char **argv) {
 
   double start = now();
   if (processes > 0) visit_dataset();
+  else if (is("shared-file-write") || is("shared-file-read")) share_file(is("shared-file-write"));
+  else if (is_shared) share_directory();
   else if (is("write")) write_file(target, 0, 1);
   else if (is("stream") || is("direct")) read_file(target, 0, is("direct") ? O_DIRECT : 0);
   else if (is("mmap")) map_file();

@@ -20,14 +20,29 @@ export interface LargeFile {
   readonly bytes: number;
 }
 
+/** A file of records, or a directory of files, that several ranks use at once. */
+export interface Shared {
+  /** By rank: its path on that rank's mount. */
+  readonly paths: readonly string[];
+  readonly seed: number;
+  readonly itemBytes: number;
+  readonly itemsPerRank: number;
+}
+
+export type SharedOperation = `shared-${"file-write" | "file-read" | "create" | "stat" | "read" | "unlink"}`;
+
 let program = "";
 
-async function workload(...words: (string | number)[]): Promise<number> {
+async function compile(): Promise<void> {
   // Each scenario ends with cleanUp(), which removes the program.
   if (!existsSync(program)) {
     program = join(tempDirectory("workload-"), "workload");
     await runOk("gcc", ["-O3", "-march=native", "-o", program, join(import.meta.dir, "workload.c")]);
   }
+}
+
+async function workload(...words: (string | number)[]): Promise<number> {
+  await compile();
   return Number(await runOk(program, words.map(String), { timeoutMs: STEP_TIMEOUT_MS }));
 }
 
@@ -46,6 +61,14 @@ export function onFile(
   calls = 0,
 ): Promise<number> {
   return workload(operation, path, seed, bytes, calls);
+}
+
+/** From the start of the first rank to the end of the last. */
+export async function onShared(operation: SharedOperation, { paths, seed, itemBytes, itemsPerRank }: Shared): Promise<number> {
+  await compile();
+  const startMs = performance.now();
+  await Promise.all(paths.map((path, rank) => workload(operation, path, seed, itemBytes, itemsPerRank, rank, paths.length)));
+  return (performance.now() - startMs) / 1_000;
 }
 
 /** A hypervisor may have taken back free memory, and its first use would be timed as the filesystem's. */

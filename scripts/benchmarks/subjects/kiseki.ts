@@ -21,16 +21,21 @@ interface Setup {
 
 async function startKiseki(binary: string, setup: Setup): Promise<Filesystem> {
   const home = tempDirectory("kiseki-");
+  const [data, credentials] = [join(home, "node"), join(home, "t.json")];
+  const node = startDaemon([binary, "serve", "--data-dir", data, "--listen", "127.0.0.1:0", ...(setup.serve ?? [])], setup.env);
+  await until(() => node.isRunning() && existsSync(join(data, "listen")), "the node to listen");
+  await runOk(binary, ["tenant", "create", "t", "--ca", join(data, "pki"), "--out", credentials]);
+  const connection = ["--data-addr", readFileSync(join(data, "listen"), "utf8").trim(), "--credentials", credentials];
+  return await mountKiseki(binary, connection, setup);
+}
+
+async function mountKiseki(binary: string, connection: readonly string[], setup: Setup): Promise<Filesystem> {
+  const home = tempDirectory("client-");
   const memory = mkdtempSync("/dev/shm/kiseki-bench-");
   const removeMemory = (): void => rmSync(memory, { recursive: true, force: true });
   onCleanUp({ end: removeMemory, endNow: removeMemory });
-  const [path, data, credentials] = [join(home, "mnt"), join(home, "node"), join(home, "t.json")];
+  const path = join(home, "mnt");
   const kiseki = (...words: string[]): Promise<string> => runOk(binary, words, { timeoutMs: STEP_TIMEOUT_MS });
-
-  const node = startDaemon([binary, "serve", "--data-dir", data, "--listen", "127.0.0.1:0", ...(setup.serve ?? [])], setup.env);
-  await until(() => node.isRunning() && existsSync(join(data, "listen")), "the node to listen");
-  await kiseki("tenant", "create", "t", "--ca", join(data, "pki"), "--out", credentials);
-  const connection = ["--data-addr", readFileSync(join(data, "listen"), "utf8").trim(), "--credentials", credentials];
   mkdirSync(path);
   detachAtEnd(path, () => kiseki("umount", path));
 
@@ -51,7 +56,8 @@ async function startKiseki(binary: string, setup: Setup): Promise<Filesystem> {
   const importTree = (source: string, name: string): Promise<number> =>
     shell('"$@"', binary, "sync", source, `kiseki://default/${name}`, ...connection);
   await remount();
-  return { path, remount, stage, ...(setup.syncs === true ? { importTree } : {}) };
+  const another = (): Promise<Filesystem> => mountKiseki(binary, connection, setup);
+  return { path, remount, another, stage, ...(setup.syncs === true ? { importTree } : {}) };
 }
 
 export function kisekiSubject(name: string, setup: Setup = {}): Subject {

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { until } from "../../../test/support/deadline.ts";
 import { isMounted, runOk, tempDirectory } from "../../../test/support/harness.ts";
 import { TestCeph } from "../../../test/support/stores/ceph.ts";
-import type { Subject } from "../harness/scenario.ts";
+import type { Filesystem, Subject } from "../harness/scenario.ts";
 import { STEP_TIMEOUT_MS } from "../harness/workload.ts";
 import { type Daemon, detachAtEnd, startDaemon } from "./daemon.ts";
 
@@ -15,8 +15,7 @@ const CEPH_SUBSYSTEMS = ["ms", "osd", "bluestore", "bluefs", "bdev", "rocksdb", 
 
 /** `prepare` returns the command that serves a mount in the foreground, without the mountpoint. */
 function fuseSubject(name: string, prepare: (backing: string) => Promise<string[]>): Subject {
-  const start: Subject["start"] = async () => {
-    const command = await prepare(tempDirectory("backing-"));
+  const mount = async (command: readonly string[]): Promise<Filesystem> => {
     const path = join(tempDirectory("peer-"), "mnt");
     mkdirSync(path);
     let client: Daemon | null = null;
@@ -31,9 +30,9 @@ function fuseSubject(name: string, prepare: (backing: string) => Promise<string[
       await runOk("stat", [path]);
     };
     await remount();
-    return { path, remount };
+    return { path, remount, another: () => mount(command) };
   };
-  return { name, isKiseki: false, start };
+  return { name, isKiseki: false, start: async () => await mount(await prepare(tempDirectory("backing-"))) };
 }
 
 export const LOCAL_DISK: Subject = {
