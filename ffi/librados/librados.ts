@@ -30,8 +30,6 @@ const SYMBOLS = {
   rados_release_write_op: { args: ["ptr"], returns: "void" },
   rados_write_op_create: { args: ["ptr", "int", "ptr"], returns: "void" },
   rados_write_op_write_full: { args: ["ptr", "ptr", "u64"], returns: "void" },
-  rados_write_op_assert_exists: { args: ["ptr"], returns: "void" },
-  rados_write_op_setxattr: { args: ["ptr", "ptr", "ptr", "u64"], returns: "void" },
   rados_write_op_remove: { args: ["ptr"], returns: "void" },
   rados_aio_write_op_operate: { args: ["ptr", "ptr", "ptr", "ptr", "ptr", "int"], returns: "int" },
   rados_create_read_op: { args: [], returns: "ptr" },

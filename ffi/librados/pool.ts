@@ -84,14 +84,6 @@ export class RadosPool implements Disposable {
     });
   }
 
-  /** Sets an extended attribute of an existing object, which also updates its mtime. */
-  setXattr(name: string, attribute: string, value: Uint8Array): RadosOperation {
-    return this.#write(name, (op) => {
-      this.#symbols.rados_write_op_assert_exists(op);
-      this.#symbols.rados_write_op_setxattr(op, cString(attribute), value, value.length);
-    });
-  }
-
   remove(name: string): RadosOperation {
     return this.#write(name, (op) => this.#symbols.rados_write_op_remove(op));
   }

@@ -56,7 +56,7 @@ test("in a versioned bucket, a record that is rewritten leaves no earlier versio
   const client = await createBucket({ endpoint: ceph.settings.S3_ENDPOINT, environment: ceph.s3Environment }, "versioned");
   const body = Buffer.from("<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>");
   await client.send({ method: "PUT", key: "", query: { versioning: "" }, body });
-  const records = objectRecords(new S3Place(client, "versioned", ""), "s3://versioned");
+  const records = objectRecords(new S3Place(client, ""), "s3://versioned");
   for (const text of ["keys", "more keys", "tombstone"]) await records.put("tenant-t", Buffer.from(text));
   const { bytes } = await client.send({ method: "GET", key: "", query: { versions: "" } });
   expect(new TextDecoder().decode(bytes).match(/<Version>/g)).toHaveLength(1);

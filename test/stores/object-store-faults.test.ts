@@ -43,7 +43,7 @@ afterAll(async () => {
 
 function s3Place(credentials = new S3Credentials(null, ceph.s3Environment)): S3Place {
   const bucket = ceph.settings.S3_BUCKET;
-  return new S3Place(new S3Client({ bucket, endpoint: proxy.url, region: "us-east-1" }, credentials), bucket, "faults");
+  return new S3Place(new S3Client({ bucket, endpoint: proxy.url, region: "us-east-1" }, credentials), "faults");
 }
 
 function s3(tenant: string, credentials?: S3Credentials): ChunkStore {
@@ -164,7 +164,6 @@ test("a Ceph pool that was deleted and recreated fails every request: no write c
   const requests = [
     objects.put(name, body, new Uint8Array(0)),
     objects.get(name, 0, 1),
-    objects.touch(name),
     objects.list(1),
     place.objects("new").put(name, body, new Uint8Array(0)),
   ];

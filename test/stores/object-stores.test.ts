@@ -42,7 +42,7 @@ afterAll(async () => {
 
 function s3Place(prefix: string): ObjectPlace {
   const { S3_BUCKET: bucket, S3_ENDPOINT: endpoint } = ceph.settings;
-  return new S3Place(new S3Client({ bucket, endpoint, region: "us-east-1" }, new S3Credentials(null, ceph.s3Environment)), bucket, prefix);
+  return new S3Place(new S3Client({ bucket, endpoint, region: "us-east-1" }, new S3Credentials(null, ceph.s3Environment)), prefix);
 }
 
 let stores = 0;

@@ -35,7 +35,7 @@ test(
       await Promise.all(ids.map((id) => client.call("chunkPut", { id }, { body: [new Uint8Array(100)] })));
     const key = regionKey(5, 0);
     await client.call("commit", { ns: "data", delta: makeDelta(1, { puts: [{ key, link: 0, chunks: IDS, value: new Uint8Array(1) }] }) });
-    const objects = new S3Objects(bucketClient(s3.direct, s3.bucket), s3.bucket, "site/t/");
+    const objects = new S3Objects(bucketClient(s3.direct, s3.bucket), "site/t/");
     const pageSizes = async (): Promise<number[]> => (await Array.fromAsync(objectPages(objects, PART))).map(({ length }) => length);
     expect(await pageSizes()).toEqual([1_000, FIRST_BATCH]);
 

@@ -133,7 +133,7 @@ describe("one node, over https", () => {
       return code;
     };
     const body = randomBytes(FILE_BYTES);
-    const objects = new S3Place(bucketClient(s3.direct, s3.bucket), s3.bucket, "single").objects("full");
+    const objects = new S3Place(bucketClient(s3.direct, s3.bucket), "single").objects("full");
     await objects.put("01".repeat(32), body, trailerOf(body));
     await runOk(KISEKI, ["tenant", "limit", "full", "--bytes", "1K", ...asOperator(node, node)]);
     expect([await upload(2), await upload(1), await objects.stat("02".repeat(32))]).toEqual(["over_quota", "done", null]);

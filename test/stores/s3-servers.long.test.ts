@@ -28,7 +28,7 @@ describe.each([
 
   let stores = 0;
   chunkStoreConformance(name, () => {
-    const place = new S3Place(bucketClient(server, BUCKET), BUCKET, `conformance/${stores++}`);
+    const place = new S3Place(bucketClient(server, BUCKET), `conformance/${stores++}`);
     return { open: () => new ObjectChunkStores(place, null).of("acme"), destroy: () => {} };
   });
   s3BucketSuite(name, () => server);

@@ -31,7 +31,7 @@ export interface ChunkInfo {
   id: Uint8Array;
   /** Encrypted size. */
   bytes: number;
-  /** Time of the last put, even a deduplicated one, in milliseconds since the epoch. */
+  /** Time of the last put, in milliseconds since the epoch. An object store forgets deduplicated puts when its node stops. */
   touchedMs: number;
 }
 
@@ -76,7 +76,7 @@ export type TakeMemory = (bytes: number) => Uint8Array;
 
 export interface ChunkStore {
   /**
-   * Resolves when the chunk is durable. An existing chunk is compared and touched: see write-once.ts. `body` must not change meanwhile.
+   * Resolves when the chunk is durable. An existing chunk is compared: see write-once.ts. `body` must not change meanwhile.
    * `isPromised`: space was reserved for it, so it may also use the reserve for records. `crc`: the CRC32 of `body`, if known.
    */
   put(id: Uint8Array, body: Uint8Array, isPromised?: boolean, crc?: number, restriction?: UploadRestriction): Promise<{ existed: boolean }>;

@@ -16,7 +16,7 @@ export async function openPlace(chunks: string, access: StoredAccess): Promise<O
 
 async function openS3({ store, path }: ChunksPlace, access: StoredAccess): Promise<ObjectPlace> {
   const [{ openBucket }, { S3Place }] = await Promise.all([import("./s3/open-bucket.ts"), import("./s3/s3-place.ts")]);
-  return new S3Place(openBucket(store, access), store, path);
+  return new S3Place(openBucket(store, access), path);
 }
 
 async function openRados(

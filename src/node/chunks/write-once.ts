@@ -22,8 +22,8 @@ const ATTEMPTS_MAX = 4;
 export interface ChunkSlot {
   /** The whole chunk, past all caches; null if it is missing. @throws NodeError "damaged" */
   read(): Promise<ChunkPart | null>;
-  /** Marks the chunk as just put. False if it is gone. */
-  touch(): Promise<boolean>;
+  /** Marks the chunk as just put. False if it is gone. Absent where that would rewrite it. */
+  touch?(): Promise<boolean>;
   /** Writes the upload. False, and no change, if another node was first. */
   create(): Promise<boolean>;
   /** Writes the upload over a corrupt chunk. */
@@ -46,7 +46,7 @@ export async function storeOnce(
   for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
     switch (await compare(slot, body)) {
       case "same":
-        if (await slot.touch()) return { existed: true };
+        if ((await slot.touch?.()) !== false) return { existed: true };
         break;
       case "different":
         throw refusal("exists with other content");

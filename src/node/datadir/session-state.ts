@@ -50,8 +50,14 @@ const UNCOMMITTED_MS = 3_600_000;
 /** An upload that began with the session's last request is stored by then. */
 const UPLOAD_MS = 60_000;
 
+/**
+ * The mark of a session with an uncommitted upload that an object store had already. The object keeps its old time, so the node's next
+ * run must keep chunks of any age for the session.
+ */
+export const HOLDS_DUPLICATES = "holds-duplicates";
+
 /** For a session of the node's previous run: the times (ms since the epoch) between which it may have put chunks that it has not committed. */
-export function uncommittedTimes({ heardAtMs, putAtMs }: SessionState): [fromMs: number, toMs: number] {
+export function uncommittedTimes({ heardAtMs, putAtMs, marks }: SessionState): [fromMs: number, toMs: number] {
   const toMs = heardAtMs === null ? Date.now() : heardAtMs + UPLOAD_MS;
-  return [Math.min(putAtMs ?? toMs, toMs) - UNCOMMITTED_MS, toMs];
+  return [marks.has(HOLDS_DUPLICATES) ? 0 : Math.min(putAtMs ?? toMs, toMs) - UNCOMMITTED_MS, toMs];
 }

@@ -1,4 +1,5 @@
 /** `kiseki gc --data-dir`: sweeps the tenants of a data directory. */
+
 import { existsSync } from "node:fs";
 import { z } from "zod";
 import { withSocketPath } from "../../process/socket-path.ts";
@@ -6,11 +7,13 @@ import type { ChunkStores } from "../chunks/chunk-store.ts";
 import { openStoredChunks } from "../chunks/open-stores.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import { NodeDatabase } from "../datadir/node-database.ts";
+import { parseSessionState, uncommittedTimes } from "../datadir/session-state.ts";
 import { SqliteEngine } from "../metadata/sqlite/engine.ts";
 import { openTenants } from "../tenant/open-tenants.ts";
 import { DirectoryTimeline } from "../timeline/directory-timeline.ts";
 import { guestProblem, StoreClaim } from "../timeline/store-claim.ts";
-import { GarbageCollector, RETURN_PUT_MS } from "./gc.ts";
+import type { Returning } from "./disposal.ts";
+import { GarbageCollector } from "./gc.ts";
 import { type OperatorGc, sweepForOperator, type TenantSwept } from "./operator-gc.ts";
 
 const SILENT = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
@@ -34,7 +37,14 @@ async function gcRunningNode(directory: DataDirectory, request: OperatorGc): Pro
   throw new Error(`${directory.path}: ${z.object({ error: z.string() }).parse(await response.json()).error}`);
 }
 
-/** The last hour's uploads are kept if a client may return to commit them. */
+/** The uploads that a client may return to commit. */
+function uncommittedUploads(database: NodeDatabase): Returning | null {
+  const states = database.sessions().map(({ session }) => parseSessionState(database.sessionState(session)));
+  const starts = states.filter(({ phase }) => phase !== "expired").map((state) => uncommittedTimes(state)[0]);
+  if (starts.length === 0) return null;
+  return { putFromMs: starts.reduce((a, b) => Math.min(a, b)), putToMs: Number.POSITIVE_INFINITY, untilMs: Number.POSITIVE_INFINITY };
+}
+
 async function gcStoppedNode(directory: DataDirectory, request: OperatorGc): Promise<TenantSwept[]> {
   directory.requireAlone("run for each tenant, while the cluster is up: kiseki gc --data-addr HOST:PORT --tenant NAME");
   const database = new NodeDatabase(directory.database);
@@ -49,11 +59,7 @@ async function gcStoppedNode(directory: DataDirectory, request: OperatorGc): Pro
       if (kind !== "holder") throw new Error(guestProblem(chunks.records.name));
     }
     const tenants = await openTenants(directory, engine, database, chunks);
-    const now = Date.now();
-    const returning = database.hasSessions
-      ? { putFromMs: now - RETURN_PUT_MS, putToMs: Number.POSITIVE_INFINITY, untilMs: Number.POSITIVE_INFINITY }
-      : null;
-    return await sweepForOperator(new GarbageCollector(tenants, 0, returning, SILENT), tenants, request, 0);
+    return await sweepForOperator(new GarbageCollector(tenants, 0, uncommittedUploads(database), SILENT), tenants, request, 0);
   } finally {
     await chunks?.close();
     await engine.close();

@@ -42,7 +42,7 @@ const SWEEP_PAUSE_MS = 60_000;
  * after it.
  */
 const RETURN_MS = 600_000;
-export const RETURN_PUT_MS = 3_600_000;
+const RETURN_PUT_MS = 3_600_000;
 /** With more candidates than this time deletes, a tenant's collection continues after the other tenants'. */
 const TURN_MS = 10_000;
 /** Tenants that are swept concurrently, so that a large one does not delay the others for hours. */

@@ -29,6 +29,8 @@ interface Hold {
   isOnlyReported: boolean;
   /** One of the puts has succeeded. Until then the session has only named the id. */
   isStored: boolean;
+  /** The store had the chunk before one of the puts. */
+  isDuplicate: boolean;
   /** See `charge`. */
   chargedBytes: number;
 }
@@ -92,6 +94,7 @@ export class ChunkHolds {
       isPartlySettled: false,
       isOnlyReported: isReported,
       isStored: false,
+      isDuplicate: false,
       chargedBytes: 0,
     });
     this.#holders.set(name, (this.#holders.get(name) ?? 0) + 1);
@@ -103,9 +106,17 @@ export class ChunkHolds {
   }
 
   /** A put of the held chunk has succeeded. */
-  stored(session: Uint8Array, id: Uint8Array): void {
+  stored(session: Uint8Array, id: Uint8Array, existed: boolean): void {
     const hold = this.#sessions.get(session.toHex())?.holds.get(chunkName(id));
-    if (hold !== undefined) hold.isStored = true;
+    if (hold === undefined) return;
+    hold.isStored = true;
+    hold.isDuplicate ||= existed;
+  }
+
+  /** Whether the session may still commit a chunk that the store had before its upload. */
+  mayHoldDuplicates(session: Uint8Array): boolean {
+    const holds = this.#sessions.get(session.toHex())?.holds;
+    return this.isReturning(session) || holds?.values().some(({ isDuplicate }) => isDuplicate) === true;
   }
 
   /** Counts a held chunk's size in chargedBytes until the hold ends. Only the uploads of grants are counted. */

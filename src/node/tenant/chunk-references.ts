@@ -160,7 +160,7 @@ export class ChunkReferences {
       const reserved = await this.#admit(session, id, { chunkBytes, isNew: !exists, isAllowed: false, mayExist: true }, bound);
       try {
         const put = await this.#chunks.put(id, body, reserved?.isPromised ?? false, crc, restriction);
-        this.#holds.stored(session, id);
+        this.#holds.stored(session, id, put.existed);
         this.#usage.uploaded(id, chunkBytes, put.existed);
         // Under a bound, the hold of an existing chunk uses credit too.
         if (!put.existed || bound !== undefined) reserved?.stored();
@@ -183,7 +183,7 @@ export class ChunkReferences {
         const isStored = await this.#chunks.take(id, stored);
         if (isStored) {
           // The session's name is only the client's claim, so a report gives it no access to the chunk.
-          if (!isReported) this.#holds.stored(session, id);
+          if (!isReported) this.#holds.stored(session, id, stored.existed);
           this.#usage.uploaded(id, chunkBytes, stored.existed);
           // A report can come after the chunk's commit.
           if (isReported) this.#usage.referenced(id);

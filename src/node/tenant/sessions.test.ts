@@ -1,9 +1,11 @@
 /** Silent sessions on fake timers, with a real tenant and the node's real database. */
+
 import { afterEach, beforeEach, expect, jest, setDefaultTimeout, test } from "bun:test";
 import { MIB, SESSION_TIMEOUT_MS } from "../../protocol/limits.ts";
 import type { Delta } from "../../protocol/messages.ts";
 import { inodeKey, orphanKey } from "../../protocol/model/record-keys.ts";
 import type { FrameSession } from "../../transport/rpc-server/frame-server.ts";
+import { HOLDS_DUPLICATES } from "../datadir/session-state.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";
 import { ChunkHolds } from "../references/chunk-holds.ts";
 import type { Session } from "../sessions/session.ts";
@@ -200,4 +202,24 @@ test("[SPACE-4] a tenant that moves to another node leaves no space reserved on 
   expect(tenant.chunks.promised.bytes).toBe(MIB);
   sessions.drop(tenant.name);
   expect(tenant.chunks.promised.bytes).toBe(0);
+});
+
+test("[SPACE-2] after a restart, chunks of any age are kept only for a session with an uncommitted duplicate", async () => {
+  const longAgoMs = Date.now() - 100 * HOUR_MS;
+  const uploadDuplicate = (): Session => {
+    const { session } = visit();
+    tenant.holds.hold(session.id, CHUNK);
+    tenant.holds.stored(session.id, CHUNK, true);
+    session.mark(HOLDS_DUPLICATES, true);
+    return session;
+  };
+  const isKeptAfterRestart = async (): Promise<boolean> => {
+    await pass(MINUTE_MS / 2);
+    restart();
+    return tenant.holds.isExpected(longAgoMs);
+  };
+  tenant.holds.settle(uploadDuplicate().id, [CHUNK], true);
+  expect(await isKeptAfterRestart()).toBeFalse();
+  uploadDuplicate();
+  expect([await isKeptAfterRestart(), await isKeptAfterRestart()]).toEqual([true, true]);
 });

@@ -19,7 +19,7 @@ import type { ClientInfo, ClientRole } from "../../protocol/messages.ts";
 import { KEY_KIND_ORPHAN, NODE_SESSION_ID, orphanPrefix, prefixEnd } from "../../protocol/model/record-keys.ts";
 import type { FrameSession } from "../../transport/rpc-server/frame-server.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
-import { formatSessionState, NEW_SESSION, parseSessionState, uncommittedTimes } from "../datadir/session-state.ts";
+import { formatSessionState, HOLDS_DUPLICATES, NEW_SESSION, parseSessionState, uncommittedTimes } from "../datadir/session-state.ts";
 import type { Shard } from "../metadata/engine.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import type { GrantValidity } from "../sessions/grant.ts";
@@ -342,7 +342,8 @@ export class Sessions {
     }
     const silentMs = nowMs - session.lastHeardMs;
     if (silentMs > SILENT_CONNECTION_MS) for (const connection of session.connections) connection.close("silent for too long");
-    if (session.connections.size > 0 || silentMs <= this.#dormantAfterMs) return this.#recordUploads(session);
+    if (session.connections.size > 0 || silentMs <= this.#dormantAfterMs)
+      return this.#recordUploads(session) || this.#endDuplicates(session);
     if (this.#adopted.has(session)) {
       this.#endOrLog(session, true);
       return true;
@@ -359,6 +360,13 @@ export class Sessions {
     if (Date.now() - (session.state.putAtMs ?? 0) < PUT_PRECISION_MS) return false;
     this.#recordedBytes.set(session, session.receivedBytes);
     session.update({ putAtMs: Date.now() });
+    return true;
+  }
+
+  #endDuplicates(session: Session): boolean {
+    if (!session.marks.has(HOLDS_DUPLICATES) || this.#tenants.get(session.tenant)?.holds.mayHoldDuplicates(session.id) !== false)
+      return false;
+    session.mark(HOLDS_DUPLICATES, false);
     return true;
   }
 

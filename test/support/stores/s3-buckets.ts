@@ -32,18 +32,18 @@ export async function createBucket(server: S3Server, bucket: string): Promise<S3
 export function s3BucketSuite(name: string, server: () => S3Server): void {
   describe(`buckets of ${name}`, () => {
     test("a missing bucket is an error of the store, not a missing chunk", async () => {
-      const objects = new S3Objects(bucketClient(server(), "absent"), "absent", "t/");
+      const objects = new S3Objects(bucketClient(server(), "absent"), "t/");
       for (const request of [() => objects.stat(NAME), () => objects.get(NAME, 0, 1), () => objects.list(0)])
         expect(await request().then(() => "done", String)).toContain("there is no such bucket");
     });
 
-    test("touching a chunk in a versioned bucket leaves one version", async () => {
+    test("replacing an object in a versioned bucket leaves one version", async () => {
       const client = await createBucket(server(), "versioned.with.dots");
       const body = Buffer.from(VERSIONING);
       await client.send({ method: "PUT", key: "", query: { versioning: "" }, body });
-      const objects = new S3Objects(client, "versioned.with.dots", "t/");
-      await objects.put(NAME, Buffer.from("content"), NO_TRAILER);
-      for (let i = 0; i < 3; i++) expect([(await objects.stat(NAME))?.bytes, await objects.touch(NAME)]).toEqual([7, true]);
+      const objects = new S3Objects(client, "t/");
+      await objects.put(NAME, Buffer.from("earlier"), NO_TRAILER);
+      for (let i = 0; i < 3; i++) await objects.replace(NAME, Buffer.from("content"));
       const { bytes } = await client.send({ method: "GET", key: "", query: { versions: "" } });
       expect(
         Buffer.from(bytes)
@@ -57,7 +57,7 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
       const client = await createBucket(server(), "batches");
       const body = Buffer.from(VERSIONING);
       await client.send({ method: "PUT", key: "", query: { versioning: "" }, body });
-      const objects = new S3Objects(client, "batches", "t/");
+      const objects = new S3Objects(client, "t/");
       const names = [NAME, `${NAME}-1`];
       for (const name of names) await objects.put(name, Buffer.from("content"), NO_TRAILER);
       expect(await objects.deleteBatch(names, () => true)).toEqual({ deleted: new Set(names), isOver: true });
@@ -66,7 +66,7 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
       expect([versions.match(/<Version>/g)?.length, versions.match(/<DeleteMarker>/g)?.length]).toEqual([2, 2]);
     });
 
-    test("[GRANT-6] in a bucket with Object Lock, a chunk is stored once, touched, deleted and stored again", async () => {
+    test("[GRANT-6] in a bucket with Object Lock, a chunk is stored once, deleted and stored again", async () => {
       const client = bucketClient(server(), "locked");
       await client.send({ method: "PUT", key: "", headers: { "x-amz-bucket-object-lock-enabled": "true" } });
       const retention = "<Rule><DefaultRetention><Mode>GOVERNANCE</Mode><Days>1</Days></DefaultRetention></Rule>";
@@ -75,7 +75,7 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
       );
       const headers = { "content-md5": Bun.MD5.hash(body, "base64") };
       await client.send({ method: "PUT", key: "", query: { "object-lock": "" }, headers, body });
-      const place = new S3Place(client, "locked", "");
+      const place = new S3Place(client, "");
       const [id, content] = [Uint8Array.fromHex(NAME), randomBytes(MIB)];
       // Each by a node that has not seen the chunk. A store may refuse these uploads before it has read them.
       const put = (bytes: Uint8Array) => new ObjectChunkStores(place, null).of("t").put(id, bytes);
@@ -83,7 +83,6 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
         expect([await put(content), await put(content)]).toEqual([{ existed: false }, { existed: true }]);
         expect(await codeOf(put(randomBytes(MIB)))).toBe("exists");
         const objects = place.objects("t");
-        expect([(await objects.stat(NAME)) !== null, await objects.touch(NAME)]).toEqual([true, true]);
         expect(content.equals((await objects.get(NAME, 0, MIB))?.bytes ?? NO_TRAILER)).toBeTrue();
         await objects.delete(NAME);
         expect(await objects.stat(NAME)).toBeNull();
@@ -93,7 +92,7 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
     test("[GRANT-6] once a bucket has versions, a node no longer relies on an earlier proof of conditional writes", async () => {
       const client = await createBucket(server(), "versioned-later");
       const store = () => new ObjectChunkStores(place, null).of("t");
-      const place = new S3Place(client, "versioned-later", "");
+      const place = new S3Place(client, "");
       expect(await store().hasExclusiveCreate()).toBeTrue();
       await client.send({ method: "PUT", key: "", query: { versioning: "" }, body: Buffer.from(VERSIONING) });
       const id = Uint8Array.fromHex(NAME);

@@ -193,10 +193,6 @@ export class CachedObjects implements ObjectDirectory {
     return this.#objects.hasExclusiveCreate();
   }
 
-  touch(name: string): Promise<boolean> {
-    return this.#objects.touch(name);
-  }
-
   stat(name: string): Promise<ObjectInfo | null> {
     return this.#objects.stat(name);
   }

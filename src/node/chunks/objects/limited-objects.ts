@@ -29,10 +29,6 @@ export class LimitedObjects implements ObjectDirectory {
     return this.#objects.hasExclusiveCreate();
   }
 
-  touch(name: string): Promise<boolean> {
-    return this.#slots.transfers.use(() => this.#objects.touch(name));
-  }
-
   stat(name: string): Promise<ObjectInfo | null> {
     return this.#slots.lookups.use(() => this.#objects.stat(name));
   }

@@ -1,4 +1,9 @@
-/** One tenant's chunks in an object store: one object for each chunk, with its trailer (../trailer.ts). */
+/**
+ * One tenant's chunks in an object store: one object for each chunk, with its trailer (../trailer.ts).
+ *
+ * An intact object is never written again, not even to update its time: S3 can do that only by a copy onto itself, after which radosgw
+ * 19.2.1 discards the bytes beyond 4 MiB. So only this process knows the time of a duplicate's upload: see HOLDS_DUPLICATES.
+ */
 
 import { batchesOf } from "../../../batches.ts";
 import type { MaybePromise } from "../../../maybe-promise.ts";
@@ -26,8 +31,6 @@ import { type ObjectDirectory, type ObjectInfo, objectPages } from "./object-dir
 
 /** Cache of existing chunks with their sizes and put times, which spares a commit the store: about 8 MiB. */
 const KNOWN_MAX = 65_536;
-/** An object modified within this time counts as just put, which saves the request for a touch. */
-const RECENT_MS = 60_000;
 /** Up to this size, uploading a duplicate in vain takes no longer than a lookup before each upload would. */
 const CREATE_FIRST_MAX_BYTES = MIB + BLOCK_BYTES;
 /** Lookups before deletions. They share their slots with those of uploads (store-slots.ts). */
@@ -85,13 +88,9 @@ export class ObjectChunkStore implements ChunkStore {
     const id = hexOf(chunk);
     return await this.#locks.alone(id, async () => {
       const name = this.#names.of(id);
-      let there: ObjectInfo | null = null;
       const slot: ChunkSlot = {
-        read: async () => {
-          there = await this.#objects.stat(name);
-          return there === null ? null : await this.#read(this.#stored, id, 0, SEALED_CHUNK_MAX_BYTES);
-        },
-        touch: async () => Date.now() - (there?.modifiedMs ?? 0) < RECENT_MS || (await this.#objects.touch(name)),
+        read: async () =>
+          (await this.#objects.stat(name)) === null ? null : await this.#read(this.#stored, id, 0, SEALED_CHUNK_MAX_BYTES),
         create: () => this.#objects.create(name, body, trailerOf(body, crc)),
         repair: () => this.#objects.put(name, body, trailerOf(body, crc)),
         mayCreateFirst: async () => body.length <= CREATE_FIRST_MAX_BYTES && !this.#known.has(id) && (await this.hasExclusiveCreate()),

@@ -57,8 +57,6 @@ export interface ObjectDirectory {
   hasExclusiveCreate(): Promise<boolean>;
   /** As put, and deletes the version that it replaces. Absent where a store has no versions. */
   replace?(name: string, body: Uint8Array): Promise<void>;
-  /** Sets an object's modification time to now. False if it is missing. */
-  touch(name: string): Promise<boolean>;
   /** `length` bytes from `offset`, fewer at the end; null where there is no such object. */
   get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null>;
   stat(name: string): Promise<ObjectInfo | null>;

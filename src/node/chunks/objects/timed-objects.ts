@@ -52,7 +52,6 @@ export function timedObjects(objects: ObjectDirectory): ObjectDirectory {
         (part) => part?.bytes.length ?? 0,
       ),
     hasExclusiveCreate: () => objects.hasExclusiveCreate(),
-    touch: (name) => timed("touch", () => objects.touch(name)),
     stat: (name) => timed("stat", () => objects.stat(name)),
     delete: (name, isWanted) => timed("delete", () => objects.delete(name, isWanted)),
     deleteBatch: (names, isWanted) => timedBatch(() => objects.deleteBatch(names, isWanted)),

@@ -34,10 +34,6 @@ export class PlacedObjects implements ObjectDirectory {
     return await (await this.#find()).hasExclusiveCreate();
   }
 
-  async touch(name: string): Promise<boolean> {
-    return await (await this.#existing()).touch(name);
-  }
-
   async get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null> {
     return await (await this.#existing()).get(name, offset, length, take);
   }

@@ -18,7 +18,7 @@ export interface AddressedMemory {
 export type RadosJob =
   | { readonly what: "put"; readonly name: string; readonly isNew: boolean; readonly memory: AddressedMemory }
   | { readonly what: "get"; readonly name: string; readonly offset: number; readonly memory: AddressedMemory }
-  | { readonly what: "touch" | "stat" | "delete"; readonly name: string }
+  | { readonly what: "stat" | "delete"; readonly name: string }
   | { readonly what: "list"; readonly part: number; readonly parts: number; readonly max: number }
   | { readonly what: "free" };
 

@@ -56,10 +56,6 @@ export class RadosObjects implements ObjectDirectory {
     return true;
   }
 
-  async touch(name: string): Promise<boolean> {
-    return (await this.#transfers.do(this.#namespace, { what: "touch", name })) !== null;
-  }
-
   async get(name: string, offset: number, length: number, take: TakeMemory = takeBuffer): Promise<ObjectPart | null> {
     const memory = take(Math.max(MEMORY_MIN_BYTES, length));
     const result = await this.#transfers.do(this.#namespace, { what: "get", name, offset, memory: addressed(memory, length) }, memory);

@@ -21,7 +21,6 @@ const READS_MAX = 256;
 const STATS_AT_ONCE = 64;
 const PAUSE_MAX_MS = 0.5;
 const PAUSE_PART = 0.1;
-const TOUCHED = "kiseki.touched";
 const NOTHING: RadosResult = { bytesRead: 0, objects: [], space: null };
 
 interface Pending {
@@ -149,8 +148,6 @@ async function perform(namespace: string, work: RadosJob): Promise<RadosResult |
         if (work.isNew && error instanceof RadosError && error.errno === constants.errno.EEXIST) return null;
         throw error;
       }
-    case "touch":
-      return done(await resultOf("setxattr", pool.setXattr(work.name, TOUCHED, Buffer.from("1"))));
     case "delete":
       return done(await resultOf("remove", pool.remove(work.name)));
     case "get": {

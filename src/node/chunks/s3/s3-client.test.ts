@@ -78,7 +78,7 @@ test("a bucket whose name is not a DNS label is addressed by path on Amazon S3",
 
 test("a proxy's 404 page does not mean that a chunk is missing", async () => {
   using s3 = store(() => new Response("404 page not found", { status: 404 }));
-  expect(await new S3Objects(s3.client, "b", "").stat("ab").catch(String)).toContain("refused: 404");
+  expect(await new S3Objects(s3.client, "").stat("ab").catch(String)).toContain("refused: 404");
 });
 
 test("MinIO's quota error means that the store is full", async () => {
@@ -93,6 +93,6 @@ test("a store that rejects conditional writes still gets its mark", async () => 
     stored = await request.text();
     return new Response();
   });
-  await new S3Place(s3.client, "b", "").setMark("mark");
+  await new S3Place(s3.client, "").setMark("mark");
   expect(stored).toBe("mark");
 });

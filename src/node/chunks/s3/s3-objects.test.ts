@@ -8,7 +8,7 @@ import { S3Objects } from "./s3-objects.ts";
 function storeAt(port: number | undefined): ObjectChunkStore {
   const credentials = new S3Credentials(null, { AWS_ACCESS_KEY_ID: "key", AWS_SECRET_ACCESS_KEY: "secret" });
   const client = new S3Client({ bucket: "b", endpoint: `http://127.0.0.1:${port}`, region: "us-east-1" }, credentials);
-  return new ObjectChunkStore(new S3Objects(client, "b", "t/"), { promised: { bytes: 0 }, space: () => ({ totalBytes: 0, freeBytes: 0 }) });
+  return new ObjectChunkStore(new S3Objects(client, "t/"), { promised: { bytes: 0 }, space: () => ({ totalBytes: 0, freeBytes: 0 }) });
 }
 
 test("a deletion that the store has delayed is cancelled if the chunk is needed again", async () => {

@@ -1,5 +1,3 @@
-/** A tenant's chunks in a bucket: PREFIX/<tenant>/<first 2 hex digits>/<name>, as in a node's data directory. */
-import { z } from "zod";
 import { NodeError } from "../../../protocol/errors.ts";
 import { giveBuffer, takeBuffer } from "../../../transport/buffer-pool.ts";
 import { parseChunkName } from "../chunk-names.ts";
@@ -18,7 +16,6 @@ import type { S3Client, S3Request, S3Response } from "./s3-client.ts";
 import { deletedKeys, deleteRequest } from "./s3-delete.ts";
 import { listPage } from "./s3-list.ts";
 import { ALREADY_THERE, IF_ABSENT, type S3Put, S3Uploads, versionOf } from "./s3-uploads.ts";
-import { parseXml } from "./s3-xml.ts";
 
 /** An abandoned request may wait in a proxy or the store's queue for this long, and still execute. */
 const ECHO_MS = 15_000;
@@ -27,25 +24,19 @@ const BATCH_RETRY_MS = 60_000;
 /** The store reports whole seconds, and the correction of its clock is as coarse. */
 const STORE_CLOCK_ERROR_MS = 4_000;
 
-const copiedSchema = z.object({ CopyObjectResult: z.union([z.object({}), z.literal("")]) });
-
 export class S3Objects implements ObjectDirectory {
   readonly #client: S3Client;
-  readonly #bucket: string;
   /** Ends with a slash. */
   readonly #prefix: string;
   readonly #uploads: S3Uploads;
   /** Objects that an earlier deletion may still remove, even after a new put. */
   readonly #echoes = new Map<string, Promise<void>>();
-  /** As the last `stat` found it; one precedes every `touch`. */
-  #isVersioned = false;
   #batchRefusedMs = Number.NEGATIVE_INFINITY;
 
   /** `uploads`: shared by the tenants of a store, so that it is probed once. */
-  constructor(client: S3Client, bucket: string, prefix: string, uploads = new S3Uploads(client, prefix)) {
+  constructor(client: S3Client, prefix: string, uploads = new S3Uploads(client, prefix)) {
     this.#uploads = uploads;
     this.#client = client;
-    this.#bucket = bucket;
     this.#prefix = prefix;
   }
 
@@ -76,7 +67,13 @@ export class S3Objects implements ObjectDirectory {
   }
 
   /** Waits for earlier deletions. */
-  async #write(name: string, body: Uint8Array, trailer: Uint8Array, options: Omit<S3Put, "key">, crc?: number): Promise<S3Response> {
+  async #write(
+    name: string,
+    body: Uint8Array,
+    trailer: Uint8Array,
+    options: Omit<S3Put, "key" | "body">,
+    crc?: number,
+  ): Promise<S3Response> {
     await this.#echoes.get(name);
     const whole = takeBuffer(body.length + trailer.length) as Uint8Array<ArrayBuffer>;
     whole.set(body);
@@ -87,21 +84,6 @@ export class S3Objects implements ObjectDirectory {
     return response;
   }
 
-  /** Copies the object onto itself, the only way to update its modification time. False if that failed. */
-  async touch(name: string): Promise<boolean> {
-    const key = this.#key(name);
-    const before = this.#isVersioned ? versionOf((await this.#firstByte(name)).headers) : null;
-    const { status, bytes } = await this.#uploads.put({
-      key,
-      headers: { "x-amz-copy-source": `/${this.#bucket}/${key}`, "x-amz-metadata-directive": "REPLACE" },
-      expected: [404],
-    });
-    // A copy that fails after its first response byte also has status 200.
-    if (status === 404 || parseXml(bytes, copiedSchema) === null) return false;
-    if (before !== null) await this.#deleteIfReplaced(name, before);
-    return true;
-  }
-
   async replace(name: string, body: Uint8Array): Promise<void> {
     const { status, headers } = await this.#firstByte(name);
     const before = status < 300 ? versionOf(headers) : null;
@@ -109,9 +91,8 @@ export class S3Objects implements ObjectDirectory {
     if (before !== null) await this.#deleteIfReplaced(name, before);
   }
 
-  /** In a versioned bucket the copy is a new version with the same bytes, so the old one only takes space. */
+  /** Deletes an earlier version, once the store shows that it is no longer the current one. */
   async #deleteIfReplaced(name: string, versionId: string): Promise<void> {
-    // radosgw's response to the copy does not name the new version.
     const { status, headers } = await this.#firstByte(name);
     if (status >= 300 || (versionOf(headers) ?? versionId) === versionId) return;
     // Object Lock or the bucket's policy may forbid it. Nothing depends on it.
@@ -147,7 +128,6 @@ export class S3Objects implements ObjectDirectory {
     if (status === 404) return null;
     // An empty object has no first byte, and the error has no date. It is corrupt, so its age protects nothing.
     if (status === 416) return { bytes: 0, modifiedMs: 0 };
-    this.#isVersioned = versionOf(headers) !== null;
     const size = status === 206 ? Number(/\/(\d+)$/.exec(headers.get("content-range") ?? "")?.[1]) : bytes.length;
     if (Number.isNaN(size)) throw new NodeError("io", "the object store does not report the size of an object");
     return { bytes: size, modifiedMs: this.#ownTime(headers.get("last-modified")) };

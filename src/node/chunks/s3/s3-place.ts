@@ -7,15 +7,13 @@ import { ALREADY_THERE, IF_ABSENT, NOT_IMPLEMENTED, S3Uploads } from "./s3-uploa
 
 export class S3Place implements ObjectPlace {
   readonly #client: S3Client;
-  readonly #bucket: string;
   /** Ends with a slash, unless it is empty. */
   readonly #prefix: string;
   readonly #uploads: S3Uploads;
 
   /** `prefix`: without slashes at its ends; may be empty. */
-  constructor(client: S3Client, bucket: string, prefix: string) {
+  constructor(client: S3Client, prefix: string) {
     this.#client = client;
-    this.#bucket = bucket;
     this.#prefix = prefix === "" ? "" : `${prefix}/`;
     this.#uploads = new S3Uploads(client, this.#prefix);
   }
@@ -33,7 +31,7 @@ export class S3Place implements ObjectPlace {
   }
 
   objects(tenant: string): ObjectDirectory {
-    return new S3Objects(this.#client, this.#bucket, `${this.#prefix}${tenant}/`, this.#uploads);
+    return new S3Objects(this.#client, `${this.#prefix}${tenant}/`, this.#uploads);
   }
 
   space(): { totalBytes: number; freeBytes: number } {

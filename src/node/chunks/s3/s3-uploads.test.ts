@@ -47,7 +47,7 @@ function bucket(scheme: string, { crc, isLocked = false }: Behaviour) {
   const spy = spyOn(globalThis, "fetch").mockImplementation(respond);
   const credentials = new S3Credentials(null, { AWS_ACCESS_KEY_ID: "key", AWS_SECRET_ACCESS_KEY: "secret" });
   const client = new S3Client({ bucket: "b", endpoint: `${scheme}://127.0.0.1:1`, region: "us-east-1" }, credentials);
-  return { client, place: new S3Place(client, "b", "p"), objects, forms, state, [Symbol.dispose]: () => spy.mockRestore() };
+  return { client, place: new S3Place(client, "p"), objects, forms, state, [Symbol.dispose]: () => spy.mockRestore() };
 }
 
 test.each([

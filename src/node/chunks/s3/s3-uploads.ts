@@ -27,7 +27,7 @@ export const IF_ABSENT = { "if-none-match": "*" };
 
 /** What a store does with a header. */
 type Support = "checked" | "ignored" | "rejected";
-export type S3Put = Pick<S3Request, "key" | "headers" | "body" | "expected">;
+export type S3Put = Pick<S3Request, "key" | "headers" | "expected"> & Required<Pick<S3Request, "body">>;
 
 /** The result of a probe, which concurrent callers share. A failure is not kept. */
 class Finding {
@@ -81,7 +81,7 @@ export class S3Uploads {
     return this.#conditions.get();
   }
 
-  /** Uploads `body`, or without one copies an object. `crc`: the CRC32 of the body, if known. @throws NodeError */
+  /** `crc`: the CRC32 of the body, if known. @throws NodeError */
   async put(request: S3Put, crc?: number): Promise<S3Response> {
     const response = await this.#send(request, crc);
     // radosgw ignores If-None-Match once a bucket has versions.
@@ -93,12 +93,10 @@ export class S3Uploads {
   }
 
   async #send(request: S3Put, crc?: number): Promise<S3Response> {
-    const { body } = request;
-    if (body !== undefined) {
-      const support = await this.#checksums.get();
-      if (support !== "rejected") return await this.#client.send(withCrc(request, crc ?? Bun.hash.crc32(body), support === "checked"));
-      if (this.#needsMd5) return await this.#client.send(withMd5(request));
-    }
+    const support = await this.#checksums.get();
+    if (support !== "rejected")
+      return await this.#client.send(withCrc(request, crc ?? Bun.hash.crc32(request.body), support === "checked"));
+    if (this.#needsMd5) return await this.#client.send(withMd5(request));
     try {
       return await this.#client.send({ ...request, method: "PUT" });
     } catch (error) {
@@ -170,6 +168,6 @@ function withCrc(request: S3Put, crc: number, isBodyChecked: boolean): S3Request
 }
 
 function withMd5(request: S3Put): S3Request {
-  const md5 = createHash("md5").update(request.body ?? "");
+  const md5 = createHash("md5").update(request.body);
   return { ...request, method: "PUT", headers: { ...request.headers, "content-md5": md5.digest("base64") } };
 }

@@ -33,12 +33,6 @@ export class MemoryObjects implements ObjectDirectory {
     return true;
   }
 
-  async touch(name: string): Promise<boolean> {
-    const object = this.objects.get(name);
-    if (object !== undefined) object.modifiedMs = Date.now();
-    return object !== undefined;
-  }
-
   async get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null> {
     this.gets++;
     await Bun.sleep(0);

@@ -5,6 +5,7 @@ import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts
 import { chunkReply } from "../../connections/chunk-reply.ts";
 import { DONE, then } from "../../replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
+import { recordDuplicate } from "./duplicates.ts";
 import { takeReceipt, takeReceipts } from "./receipts.ts";
 
 type ChunkOp =
@@ -56,7 +57,9 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
 
 async function putChunk(connection: ConnectionState, id: Uint8Array, body: Uint8Array, crc?: number): Promise<{ existed: boolean }> {
   const access = connection.greeted?.access ?? null;
-  if (access === null) return await connection.tenant.putChunk(connection.sessionId, id, body, undefined, crc);
-  const restriction = access.restrictUpload(id);
-  return await connection.tenant.putChunk(connection.sessionId, id, body, await access.space(), crc, restriction);
+  const restriction = access?.restrictUpload(id);
+  const bound = access === null ? undefined : await access.space();
+  const put = await connection.tenant.putChunk(connection.sessionId, id, body, bound, crc, restriction);
+  if (put.existed) recordDuplicate(connection);
+  return put;
 }

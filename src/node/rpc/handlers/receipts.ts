@@ -4,6 +4,7 @@ import { NodeError } from "../../../protocol/errors.ts";
 import type { ChunkReceipt, CommitResult } from "../../../protocol/messages.ts";
 import { missingChunk } from "../../references/require-chunks.ts";
 import type { ConnectionState } from "../connection-state.ts";
+import { recordDuplicate } from "./duplicates.ts";
 
 /** False: the client must upload the chunk here. @throws NodeError */
 export async function takeReceipt(connection: ConnectionState, { id, receipt }: ChunkReceipt): Promise<boolean> {
@@ -14,6 +15,7 @@ export async function takeReceipt(connection: ConnectionState, { id, receipt }: 
   const isStored = await connection.tenant.takeChunk(connection.sessionId, id, stored, bound);
   // It also tells the next owner when the session last uploaded (tenant/sessions.ts).
   if (isStored && session !== null) session.receivedBytes += stored.bytes;
+  if (isStored && stored.existed) recordDuplicate(connection);
   return isStored;
 }
 
