@@ -1,4 +1,5 @@
 /** What a storage node stands on: its data directory, databases, chunk store and tenants, and its place in a cluster. Nothing here serves. */
+
 import { existsSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
 import type { Logger } from "../log.ts";
@@ -8,6 +9,8 @@ import { RevokedList } from "../pki/revoked.ts";
 import { FairScheduler } from "../transport/rpc-server/fair-scheduler.ts";
 import type { TlsIdentity, Transport } from "../transport/transport.ts";
 import type { ChildServerOptions } from "./child-servers/child-servers.ts";
+import { OwnLedger } from "./chunks/fence/own-ledger.ts";
+import { recoverOwnNames } from "./chunks/fence/recover-names.ts";
 import { type ChunkStoreOptions, type NodeStores, openChunkStores } from "./chunks/open-stores.ts";
 import type { ClusterFile } from "./cluster/cluster-file.ts";
 import { ClusterMember } from "./cluster/cluster-member.ts";
@@ -72,6 +75,8 @@ export interface NodeStorage {
   readonly member: ClusterMember | null;
   readonly engine: SqliteEngine;
   readonly chunks: NodeStores;
+  /** Unused in a cluster, and with chunks in the data directory. */
+  readonly ownLedger: OwnLedger;
   readonly tenants: Map<string, Tenant>;
   readonly scheduler: FairScheduler;
   readonly limits: LimitsStore;
@@ -99,6 +104,7 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
     options.cluster === undefined ? () => directory.tenantNames() : undefined,
   );
   const records = new GrantRecords(directory.pki, () => database.raiseFormat(GRANTS_DATA_FORMAT));
+  const ownLedger = new OwnLedger(directory.chunkNames, database);
   const safeguards = new Safeguards({ directory, cluster: options.cluster, logger: options.logger });
   const member =
     options.cluster === undefined
@@ -148,7 +154,11 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
     if (chunks.cacheIndex === undefined && options.chunks?.cacheDisks?.length)
       options.logger.warn({}, "--chunk-cache-dir has no effect: the cache needs an object store, and a --chunk-cache-max above 0");
     const settingsOf = (tenant: string): TenantSettings => ({ limits: () => limits.of(tenant), logger: options.logger });
-    const tenants = member === null ? await openTenants(directory, engine, database, chunks, settingsOf) : new Map<string, Tenant>();
+    if (isRestored && member === null) await recoverOwnNames(ownLedger, chunks, directory.tenantNames());
+    const tenants =
+      member === null
+        ? await openTenants(directory, engine, database, { chunks, ledgers: ownLedger }, settingsOf)
+        : new Map<string, Tenant>();
     if (isRestored) await skipNumbers(tenants);
     return {
       directory,
@@ -161,6 +171,7 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
       member,
       engine,
       chunks,
+      ownLedger,
       tenants,
       scheduler,
       limits,
@@ -169,14 +180,20 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
     };
   } catch (error) {
     await chunks?.close();
-    await closeMetadata({ engine, records, database });
+    await closeMetadata({ engine, records, ownLedger, database });
     throw error;
   }
 }
 
-export async function closeMetadata({ engine, records, database }: Pick<NodeStorage, "engine" | "records" | "database">): Promise<void> {
+export async function closeMetadata({
+  engine,
+  records,
+  ownLedger,
+  database,
+}: Pick<NodeStorage, "engine" | "records" | "ownLedger" | "database">): Promise<void> {
   await engine.close();
   records[Symbol.dispose]();
+  ownLedger[Symbol.dispose]();
   database.close();
 }
 

@@ -139,7 +139,8 @@ export class StorageNode implements NodeServices {
       ...options.admission,
     });
     this.reserve = new DiskReserve(directory.path);
-    this.#tenants = new TenantRegistry(tenants, { engine, chunks, limits, member, logger: options.logger });
+    const ledgers = member ?? storage.ownLedger;
+    this.#tenants = new TenantRegistry(tenants, { engine, chunks, ledgers, limits, member, logger: options.logger });
     this.scheduler = scheduler;
     this.database = database;
     this.member = member;
@@ -156,7 +157,7 @@ export class StorageNode implements NodeServices {
       hasObjectStore: readPlace(directory.chunksPlace) !== null,
       logger: options.logger,
     });
-    this.#probe = probeFor(directory, member?.file.chunks, chunks, tenants, options.logger);
+    this.#probe = probeFor(directory, chunks, tenants, options.logger);
     this.collector = new GarbageCollector(
       tenants,
       options.gcGraceMs ?? GC_GRACE_DEFAULT_MS,
@@ -187,8 +188,7 @@ export class StorageNode implements NodeServices {
     this.grantRegistry = new GrantRegistry({ records, revoked, shared, time: new ProvenTime(directory.provenTime), logger });
     const { version, keys, receipts } = this;
     const parts = { engine, tenants, scheduler, sessions, grants: this.grants };
-    const deletions = member ?? chunks.deletions ?? { revision: 0 };
-    this.authority = new NodeAuthority({ ...parts, deletions, cluster, version, keys, limits, receipts, member });
+    this.authority = new NodeAuthority({ ...parts, ledgers, cluster, version, keys, limits, receipts, member });
     const replicaReads = member && new ReplicaReads(engine, member);
     this.chunkServices = replicaReads && {
       server: new ChunkServer({ authority: this.authority.open(), stores: chunks }),
@@ -206,7 +206,6 @@ export class StorageNode implements NodeServices {
       tenants,
       sessions,
       makeTenant: (name) => this.#tenants.instantiate(name),
-      deletions: member?.deletions,
       hold: (onBroken) => this.collector.hold(onBroken),
       shred: (name) => void this.#shredHere(name),
       announceMembers: () => this.#listener.announceMembers(),

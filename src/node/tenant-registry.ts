@@ -2,19 +2,19 @@
  * The tenants that this node serves. A standalone node opens all of them at startup, and creates a new one on its first contact. In a
  * cluster, cluster/hosting.ts adds and removes tenants as their ownership changes.
  */
+
 import type { Logger } from "../log.ts";
 import { NodeError } from "../protocol/errors.ts";
-import type { ChunkStores } from "./chunks/chunk-store.ts";
 import type { ClusterMember } from "./cluster/cluster-member.ts";
 import { ClusterTenant } from "./cluster/namespaces/cluster-tenant.ts";
 import { DEFAULT_NAMESPACE } from "./metadata/engine.ts";
 import type { SqliteEngine } from "./metadata/sqlite/engine.ts";
 import type { LimitsStore } from "./policy/limits.ts";
+import { type FencedStores, openTenant } from "./tenant/open-tenants.ts";
 import { Tenant } from "./tenant/tenant.ts";
 
-interface RegistryParts {
+interface RegistryParts extends FencedStores {
   readonly engine: SqliteEngine;
-  readonly chunks: ChunkStores;
   readonly limits: LimitsStore;
   /** null outside a cluster. */
   readonly member: ClusterMember | null;
@@ -45,15 +45,17 @@ export class TenantRegistry {
   }
 
   /** Returns a Tenant that is neither loaded nor registered. */
-  instantiate(name: string): Tenant {
-    const { engine, chunks, limits, member, logger } = this.#parts;
-    const parts = [name, engine, chunks.of(name, member?.deletions.names(name)), { limits: () => limits.of(name), logger }] as const;
-    return member === null ? new Tenant(...parts) : new ClusterTenant(...parts, member.keeping);
+  instantiate(name: string): Promise<Tenant> {
+    const { engine, limits, member, logger } = this.#parts;
+    return openTenant(name, this.#parts, (store) => {
+      const parts = [name, engine, store, { limits: () => limits.of(name), logger }] as const;
+      return member === null ? new Tenant(...parts) : new ClusterTenant(...parts, member.keeping);
+    });
   }
 
   async #create(name: string): Promise<Tenant> {
     if (this.#parts.member !== null) throw new NodeError("moved", "");
-    const tenant = this.instantiate(name);
+    const tenant = await this.instantiate(name);
     await tenant.createNamespace(DEFAULT_NAMESPACE);
     this.byName.set(name, tenant);
     this.#parts.logger.info({ tenant: name }, "new tenant");

@@ -8,6 +8,10 @@ import { randomBytes } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { ChunkStore } from "../../src/node/chunks/chunk-store.ts";
+import { DeletionFence } from "../../src/node/chunks/fence/deletion-fence.ts";
+import { DeletionNotices } from "../../src/node/chunks/fence/deletion-notices.ts";
+import { OwnLedger } from "../../src/node/chunks/fence/own-ledger.ts";
+import { objectRecords } from "../../src/node/chunks/objects/object-records.ts";
 import { ObjectChunkStores } from "../../src/node/chunks/placement/object-chunk-stores.ts";
 import { RadosPlace } from "../../src/node/chunks/rados/rados-place.ts";
 import { S3Client } from "../../src/node/chunks/s3/s3-client.ts";
@@ -92,10 +96,12 @@ describe("a faulty network path to S3", () => {
   });
 
   test("a deletion that reaches the store late does not delete a chunk that was put again meanwhile", async () => {
-    const store = s3("late");
+    using ledger = new OwnLedger(join(tempDirectory("ledger-"), "names.db"), { raiseFormat: () => undefined });
+    const fence = new DeletionFence(ledger.ledgerOf("late"), new DeletionNotices(objectRecords(s3Place(), "s3"), "late"));
+    const store = new ObjectChunkStores(s3Place(), null).of("late", fence);
     await store.put(chunkId(1), body);
     let left = 1;
-    proxy.faultOf = (request) => (request.startsWith("DELETE") && left-- > 0 ? "late" : null);
+    proxy.faultOf = (request) => (/^DELETE .*\/late\//.test(request) && left-- > 0 ? "late" : null);
     expect(await store.delete(chunkId(1), () => false)).toBeTrue();
     expect(left).toBeLessThan(0);
     const arrived = Bun.sleep(2 * LATE_MS);

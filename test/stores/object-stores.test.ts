@@ -254,7 +254,7 @@ test.each(["rados", "s3"])(
     records.push(await proposeRecord(main, "t", { store: null }));
     expect(new Set(records.map(({ store }) => store?.token)).size).toBe(1);
     const file = join(tempDirectory("access-"), "stores.json");
-    const found = new TenantPlaces(main, file);
+    const found = new TenantPlaces(main, file, "cluster");
     expect(await found.of("t").catch(String)).toContain("has no access settings for");
     writeFileSync(file, JSON.stringify({ t: { cephConf: CEPH_CONF } }));
     expect(await found.of("t").catch(String)).toContain("is not the store that tenant t was placed in");

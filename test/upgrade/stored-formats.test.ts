@@ -2,6 +2,7 @@
  * The data of each past release opens completely, and a release that cannot read a directory refuses it. test/fixtures/rebuild describes
  * the archives.
  */
+
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -11,6 +12,7 @@ import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { scrape } from "../support/monitoring/metrics.ts";
 import { releaseBinary } from "../support/releases.ts";
+import { SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
 
 setDefaultTimeout(300_000);
 afterAll(cleanUp);
@@ -129,7 +131,7 @@ test("a backup of 49f8500 is restored whole; a new backup names its format, and 
   const point = JSON.parse(readFileSync(manifest, "utf8"));
   const target = tempDirectory("target-");
   for (const [change, message] of [
-    [{ dataFormat: 6 }, `backup ${name}: its data has format 6, and this kiseki reads formats 1 to 5`],
+    [{ dataFormat: 7 }, `backup ${name}: its data has format 7, and this kiseki reads formats 1 to 6`],
     [{ format: 2 }, `backup ${name} has layout 2, and this kiseki reads layout 1`],
   ] as const) {
     writeFileSync(manifest, JSON.stringify({ ...point, ...change }));
@@ -142,4 +144,22 @@ test("a backup of 49f8500 is restored whole; a new backup names its format, and 
 test("a cluster of 49f8500 starts from its etcd snapshot and node directories", async () => {
   const fixture = await Fixture.unpack("49f8500-cluster");
   expect(await fixture.tree(await fixture.startCluster(), "acme")).toEqual(fixture.expectedTree("acme"));
+});
+
+test("format 6 keeps its renamed chunk and its marks, and 0.4.0 refuses it", async () => {
+  const fixture = await Fixture.unpack("format-6");
+  const dataDir = fixture.path("data");
+  const old = await run(await releaseBinary("01afa83"), ["serve", "--data-dir", dataDir, "--listen", "127.0.0.1:0"]);
+  expect(old).toMatchObject({ status: 1, stderr: expect.stringContaining("its data has format 6") });
+  using s3 = new ScriptedS3();
+  for (const [key, content] of await Bun.file(fixture.path("bucket.json")).json())
+    s3.bucket.objects.set(key, { bytes: Buffer.from(content, "base64"), modified: new Date() });
+  // The deletions execute at last.
+  for (const key of s3.bucket.chunkKeys) if (!key.endsWith("-1")) s3.bucket.objects.delete(key);
+  await using node = await TestNode.start({ dataDir, args: s3.args, env: SCRIPTED_KEYS });
+  expect(await fixture.tree(node.addr, "acme")).toEqual(fixture.expectedTree("acme"));
+  await using mount = await fixture.mount(node.addr, "acme");
+  await runOk("bash", ["-c", "seq 40000 > deleted"], { cwd: mount.path });
+  await mount.unmount();
+  expect(s3.bucket.chunkKeys.map((key) => key.slice(-2))).toEqual(["-1", "-1"]);
 });

@@ -1,10 +1,13 @@
 /** Implements `kiseki restore --in-place`: rebuilds a single node's data directory from the metadata backup in its object store. */
+
 import { resolve } from "node:path";
 import { buildDirectory, type RestoredMetadata, restoreMetadata } from "../../node/backup/restore-metadata.ts";
 import { mergeRevocations, readRevocationSource } from "../../node/backup/revocations.ts";
 import { writePlace } from "../../node/chunks/place-file.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { openRecords } from "../../node/recovery/cluster-store.ts";
+import { DirectoryTimeline } from "../../node/timeline/directory-timeline.ts";
+import { StoreClaim } from "../../node/timeline/store-claim.ts";
 import { readCluster } from "../../pki/cluster.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { untilStopped } from "../../process/lifecycle/stop-signal.ts";
@@ -42,6 +45,7 @@ export async function restoreInPlace(options: RestoreOptions): Promise<void> {
     const restored = await restoreMetadata(store.records, authority, directory, stop);
     await mergeRevocations(directory, revocations);
     await writePlace(directory.chunksPlace, { ...access, chunks: from, cluster: authority.cluster });
+    await new StoreClaim(store.records, new DirectoryTimeline(directory)).joinTerm();
     return restored;
   });
   const report = await explainingInterruption(job, stop);

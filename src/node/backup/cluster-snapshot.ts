@@ -8,7 +8,7 @@ import { dirname, join } from "node:path";
 import { issueNode } from "../../pki/certificates.ts";
 import { adoptCluster } from "../../pki/cluster.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
-import { type ChunkNames, numberedName, PLAIN_NAMES, parseChunkName } from "../chunks/chunk-names.ts";
+import { type ChunkNames, namesByNumber, parseChunkName } from "../chunks/chunk-names.ts";
 import { pagesOfParts } from "../chunks/listing.ts";
 import { listFiles } from "../chunks/local/list-files.ts";
 import { openStoredChunks } from "../chunks/open-stores.ts";
@@ -212,8 +212,8 @@ export interface ClusterChunks extends StoredChunks {
 export async function openClusterChunks(file: ClusterFile, directory: DataDirectory): Promise<ClusterChunks> {
   const etcd = etcdOf(file);
   const known = await Known.read(file, etcd).finally(() => etcd.close());
-  // No name changes while the owners delete nothing.
-  const nameOf = (tenant: string, id: string): string => numberedName(id, Number(known.text(Key.renamed(tenant, id)) ?? 0));
+  // The name of a referenced chunk does not change while the owners delete nothing.
+  const names = (tenant: string): ChunkNames => namesByNumber((id) => Number(known.text(Key.renamed(tenant, id)) ?? 0));
   if (file.chunks.startsWith("/")) {
     // Not through LocalChunkStore, which would remove a node's temporary files.
     const store = new DirectoryStore(file.chunks);
@@ -222,13 +222,11 @@ export async function openClusterChunks(file: ClusterFile, directory: DataDirect
       for (const part of await store.directories(tenant))
         for await (const names of listFiles(join(file.chunks, tenant, part))) yield names.flatMap((name) => parseChunkName(name)?.id ?? []);
     };
-    return { list, of: (tenant) => (id) => read(tenant, nameOf(tenant, id)), [Symbol.dispose]: () => undefined };
+    return { list, of: (tenant) => (id) => read(tenant, names(tenant).of(id)), [Symbol.dispose]: () => undefined };
   }
   const stores = await openStoredChunks(directory);
-  const names = (tenant: string): ChunkNames => ({ ...PLAIN_NAMES, of: (id) => nameOf(tenant, id) });
   const list = async function* (tenant: string): AsyncGenerator<string[]> {
-    // Without the names, because listing would otherwise delete outdated objects.
-    const store = stores.of(tenant);
+    const store = stores.of(tenant, names(tenant));
     for await (const page of pagesOfParts((part) => store.listPart(part))) yield page.map(({ id }) => id.toHex());
   };
   return { list, of: (tenant) => readObject(stores.of(tenant, names(tenant))), [Symbol.dispose]: () => void stores.close() };

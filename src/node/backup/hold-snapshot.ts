@@ -1,7 +1,9 @@
 /** Gets the snapshot that a backup reads: from a running node through its control socket, or from a stopped node's directory. */
+
 import { existsSync } from "node:fs";
 import { withSocketPath } from "../../process/socket-path.ts";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
+import { OwnLedger } from "../chunks/fence/own-ledger.ts";
 import { openStoredChunks } from "../chunks/open-stores.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import { NodeDatabase } from "../datadir/node-database.ts";
@@ -94,7 +96,8 @@ async function ofStoppedNode(directory: DataDirectory): Promise<HeldSnapshot> {
   };
   try {
     chunks = await openStoredChunks(directory);
-    await openTenants(directory, engine, database, chunks);
+    using ledgers = new OwnLedger(directory.chunkNames, database);
+    await openTenants(directory, engine, database, { chunks, ledgers });
     const { files, thaw } = await takeSnapshot({ directory, engine, database });
     return { files, copied: async () => thaw(), lost: new AbortController().signal, [Symbol.asyncDispose]: end };
   } catch (error) {

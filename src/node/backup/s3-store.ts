@@ -1,7 +1,13 @@
 /** A backup in a bucket, or below a prefix in it. Large files are split into objects PATH/00000000, PATH/00000001 ... */
+
 import { NodeError } from "../../protocol/errors.ts";
 import { MIB } from "../../protocol/limits.ts";
+import { type ChunkNames, namesByNumber } from "../chunks/chunk-names.ts";
+import { DeletionNotices } from "../chunks/fence/deletion-notices.ts";
+import type { DeletionAttempts } from "../chunks/objects/object-directory.ts";
 import type { S3Client } from "../chunks/s3/s3-client.ts";
+import { deleteRequest } from "../chunks/s3/s3-delete.ts";
+import { OBJECT_OR_MISSING } from "../chunks/s3/s3-errors.ts";
 import { listDirectories, listObjects } from "../chunks/s3/s3-list.ts";
 import { S3Uploads } from "../chunks/s3/s3-uploads.ts";
 import type { BackupStore } from "./store.ts";
@@ -10,11 +16,24 @@ import type { BackupStore } from "./store.ts";
 const PART_BYTES = 4 * MIB;
 const PART_DIGITS = 8;
 
+/** Of the notices of deletions. */
+const NOTICES = "notices";
+
 export class S3Store implements BackupStore {
   readonly #client: S3Client;
   /** Ends with a slash, unless it is empty. */
   readonly #prefix: string;
   readonly #uploads: S3Uploads;
+  /** A backup has no ledger, so the notices alone fence its deletions (../chunks/fence/deletion-fence.ts). */
+  readonly #notices = new DeletionNotices(
+    {
+      create: (name, content) => this.put(`${NOTICES}/${name}`, content),
+      get: (name) => this.get(`${NOTICES}/${name}`),
+      delete: (name) => this.remove(`${NOTICES}/${name}`),
+      names: () => Array.fromAsync(this.files(NOTICES)),
+    },
+    "all",
+  );
 
   constructor(client: S3Client, prefix: string) {
     this.#client = client;
@@ -36,7 +55,7 @@ export class S3Store implements BackupStore {
   }
 
   async get(path: string): Promise<Uint8Array | null> {
-    const { status, bytes } = await this.#client.send({ method: "GET", key: this.#prefix + path, expected: [404] });
+    const { status, bytes } = await this.#client.send({ method: "GET", key: this.#prefix + path, ...OBJECT_OR_MISSING });
     return status === 404 ? null : bytes;
   }
 
@@ -73,9 +92,29 @@ export class S3Store implements BackupStore {
   }
 
   async remove(path: string): Promise<void> {
-    await this.#client.send({ method: "DELETE", key: this.#prefix + path, expected: [404] });
-    for await (const name of this.files(path))
-      await this.#client.send({ method: "DELETE", key: `${this.#prefix}${path}/${name}`, expected: [404] });
+    await this.#client.send(deleteRequest(this.#prefix + path));
+    for await (const name of this.files(path)) await this.#client.send(deleteRequest(`${this.#prefix}${path}/${name}`));
+  }
+
+  async removeChunks(directory: string, names: readonly string[]): Promise<void> {
+    const withdraw = await this.#notices.post(names);
+    let unsettled = 0;
+    const attempts: DeletionAttempts = {
+      begin: () => ++unsettled > 0,
+      ended: (lateMs) => {
+        if (lateMs === 0) unsettled--;
+      },
+    };
+    try {
+      for (const name of names) await this.#client.send({ ...deleteRequest(`${this.#prefix}${directory}/${name}`), attempts });
+    } finally {
+      if (unsettled === 0) await withdraw();
+    }
+  }
+
+  async chunkNames(): Promise<ChunkNames> {
+    const unsafe = await this.#notices.read();
+    return namesByNumber((id) => (unsafe.get(id) ?? -1) + 1);
   }
 
   /** An object store has no locks, so the operator must avoid concurrent backups into one place. */

@@ -1,8 +1,11 @@
 /** Reads a data directory's chunks, from the directory or its object store, while its node may be running. */
+
 import { relative } from "node:path";
 import { NodeError } from "../../protocol/errors.ts";
 import { SEALED_CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
+import { namesByNumber } from "../chunks/chunk-names.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
+import { readLedger } from "../chunks/fence/own-ledger.ts";
 import { openStoredChunks } from "../chunks/open-stores.ts";
 import { readPlace } from "../chunks/place-file.ts";
 import { trailerOf } from "../chunks/trailer.ts";
@@ -26,7 +29,16 @@ export async function openStored(directory: DataDirectory): Promise<StoredChunks
     };
   }
   const stores = await openStoredChunks(directory);
-  return { of: (tenant) => readObject(stores.of(tenant)), [Symbol.dispose]: () => stores.close() };
+  const of = (tenant: string): ReadChunk => {
+    const { numbers } = readLedger(directory.chunkNames, tenant);
+    return readObject(
+      stores.of(
+        tenant,
+        namesByNumber((id) => numbers.get(id)),
+      ),
+    );
+  };
+  return { of, [Symbol.dispose]: () => stores.close() };
 }
 
 /** A corrupt chunk is returned empty. */

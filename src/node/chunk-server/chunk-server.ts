@@ -13,7 +13,7 @@
 import type { MaybePromise } from "../../maybe-promise.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
-import { numberedName, PLAIN_NAMES } from "../chunks/chunk-names.ts";
+import { namesByNumber } from "../chunks/chunk-names.ts";
 import { type ChunkStore, type ChunkStores, checkSealedSize } from "../chunks/chunk-store.ts";
 import { namespaceOfUpload, ScopeError } from "../grants/grant-access.ts";
 import { Batcher } from "./batcher.ts";
@@ -165,7 +165,10 @@ export class ChunkServer {
 
   #store(tenant: string): ChunkStore {
     const served = this.#served(tenant);
-    served.store ??= this.#options.stores.of(tenant, { ...PLAIN_NAMES, of: (id) => numberedName(id, served.nameNumbers.get(id) ?? 0) });
+    served.store ??= this.#options.stores.of(
+      tenant,
+      namesByNumber((id) => served.nameNumbers.get(id)),
+    );
     return served.store;
   }
 

@@ -1,4 +1,5 @@
 /** Responds to the questions of a node's chunk servers (chunk-authority.ts), in a cluster or on a single node. */
+
 import type { GrantedNamespace } from "../../pki/grant-scope.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { LEASE_MS } from "../../protocol/limits.ts";
@@ -6,6 +7,7 @@ import type { OpName, ResponseOf } from "../../protocol/messages.ts";
 import { isMarked, isMarkedFor } from "../../protocol/model/chunk-ids.ts";
 import { isNamespaceEpoch } from "../../protocol/model/namespace-epochs.ts";
 import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
+import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
 import { TRAILER_BYTES } from "../chunks/trailer.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
 import type { KeyStore } from "../datadir/node-database.ts";
@@ -32,8 +34,7 @@ export interface NodeAuthorityParts extends RenewalParts {
   readonly keys: KeyStore;
   readonly limits: Pick<LimitsStore, "of">;
   readonly scheduler: FairScheduler;
-  /** The fence of receipts: etcd's revision in a cluster, otherwise that of own-deletions.ts. */
-  readonly deletions: { readonly revision: number };
+  readonly ledgers: Pick<FenceLedgers, "revision" | "renamedChunks">;
   readonly engine: Pick<MetadataEngine, "open">;
   /** The tenants that this node owns. */
   readonly tenants: ReadonlyMap<string, Tenant>;
@@ -63,7 +64,7 @@ export class NodeAuthority {
   readonly #watchers = new Set<() => void>();
   /** TenantFacts.generation, by tenant. */
   readonly #generations = new Map<string, number>();
-  /** TenantFacts.renamed, by tenant. Finding them takes a pass over all keys of the cluster. */
+  /** TenantFacts.renamed, by tenant. Finding them takes a pass over all keys of a cluster. A single node's map follows its changes. */
   readonly #renamed = new Map<string, ReadonlyMap<string, number>>();
   #lastTicket = 0;
 
@@ -151,7 +152,7 @@ export class NodeAuthority {
   }
 
   #renamedOf(tenant: string): ReadonlyMap<string, number> {
-    const renamed = this.#renamed.get(tenant) ?? new Map(this.#parts.member?.renamedChunks(tenant));
+    const renamed = this.#renamed.get(tenant) ?? this.#parts.ledgers.renamedChunks(tenant);
     this.#renamed.set(tenant, renamed);
     return renamed;
   }
@@ -208,7 +209,7 @@ export class NodeAuthority {
       const referral = (await allowance?.admit(chargeOf(upload))) ?? null;
       if (referral !== null) return referral;
       const ticket = ++this.#lastTicket;
-      open.byTicket.set(ticket, { ...upload, tenant, revision: this.#parts.deletions.revision, allowance });
+      open.byTicket.set(ticket, { ...upload, tenant, revision: this.#parts.ledgers.revision, allowance });
       if (open.isClosed) this.#finish({ ticket, outcome: "failed" }, open);
       return { ticket, nameNumber: this.#renamedOf(tenant).get(upload.id.toHex()) ?? 0, isReferenced, needsExclusiveCreate };
     };

@@ -1,13 +1,31 @@
-/** Serializes the puts and deletions of each chunk of a store, and fences the deletions (chunk-names.ts). Ids are in hexadecimal. */
+/** Serializes the puts and deletions of each chunk of a store, and fences the deletions (fence/deletion-fence.ts). Ids are in hexadecimal. */
+
 import type { MaybePromise } from "../../maybe-promise.ts";
+import { NodeError } from "../../protocol/errors.ts";
+import { toNodeError } from "../metadata/tables/errors.ts";
 import type { ChunkNames } from "./chunk-names.ts";
 
 /** What became of several deletions. */
 export interface Deletions {
   readonly deleted: Set<string>;
-  /** Those, deleted or not, for which an attempt may still execute. */
-  readonly unsettled: Set<string>;
-  readonly failures: unknown[];
+  /** Those, deleted or not, for which an attempt may still execute, and for how many milliseconds. */
+  readonly unsettled: Map<string, number>;
+  readonly failures: Map<string, unknown>;
+}
+
+export function noDeletions(): Deletions {
+  return { deleted: new Set(), unsettled: new Map(), failures: new Map() };
+}
+
+/** The deletions of these chunks have failed. The others of their batch were deleted or kept. */
+export class FailedDeletions extends NodeError {
+  readonly ids: ReadonlySet<string>;
+
+  constructor(failures: Deletions["failures"]) {
+    const first = toNodeError(failures.values().next().value);
+    super(first.code, first.message, { cause: first.cause });
+    this.ids = new Set(failures.keys());
+  }
 }
 
 export class ChunkLocks {
@@ -20,14 +38,14 @@ export class ChunkLocks {
     this.#names = names;
   }
 
-  /** Whether the chunk's deletion is being decided or done. */
+  /** Whether the chunk's deletion is being decided or done, or may still happen. */
   isDeleting(id: string): boolean {
-    return this.#deleting.has(id);
+    return this.#deleting.has(id) || this.#names.isMarked(id);
   }
 
-  /** Runs `work` when no other put or deletion of this id runs, and its name is certain. */
+  /** Runs `work` when no other put or deletion of this id runs. */
   async alone<T>(id: string, work: () => Promise<T>): Promise<T> {
-    for (let other = this.#obstacle(id); other !== undefined; other = this.#obstacle(id)) await other;
+    for (let other = this.#busy.get(id); other !== undefined; other = this.#busy.get(id)) await other;
     const unlock = this.#lock(id);
     try {
       return await work();
@@ -36,9 +54,17 @@ export class ChunkLocks {
     }
   }
 
+  /** As `alone`, and no earlier deletion can remove what `work` stores. @throws NodeError */
+  storing<T>(id: string, work: () => Promise<T>): Promise<T> {
+    return this.alone(id, async () => {
+      if (this.#names.isMarked(id)) await this.#names.makeSafe(id);
+      return await work();
+    });
+  }
+
   /**
    * Locks the chunks, marks those that `keep` does not keep, and passes them to `remove`, which must ask `keep` again before each attempt.
-   * @returns the deleted ones @throws the first failure, after all deletions have ended
+   * @returns the deleted ones @throws FailedDeletions, after all deletions have ended; the errors of `keep` and of the fence
    */
   async delete(
     ids: readonly string[],
@@ -46,7 +72,7 @@ export class ChunkLocks {
     remove: (ids: readonly string[]) => Promise<Deletions>,
   ): Promise<ReadonlySet<string>> {
     // All at once, so that two batches cannot deadlock, and no upload waits for the upload of another chunk.
-    const obstacles = (): Promise<void>[] => ids.flatMap((id) => this.#obstacle(id) ?? []);
+    const obstacles = (): Promise<void>[] => ids.flatMap((id) => this.#busy.get(id) ?? []);
     for (let others = obstacles(); others.length > 0; others = obstacles()) await Promise.all(others);
     const locks = new Map([...new Set(ids)].map((id) => [id, this.#lock(id)]));
     for (const id of ids) this.#deleting.add(id);
@@ -59,18 +85,14 @@ export class ChunkLocks {
       for (const id of locks.keys()) if (await keep(id)) unlock(id);
       const marked = [...locks.keys()];
       if (marked.length === 0) return new Set();
-      await this.#names.deleting(marked);
+      const end = await this.#names.beginDeletion(marked);
       const { deleted, unsettled, failures } = await remove(marked);
-      await this.#names.deleted(marked, unsettled);
-      if (failures.length > 0) throw failures[0];
+      await end(unsettled);
+      if (failures.size > 0) throw new FailedDeletions(failures);
       return deleted;
     } finally {
       for (const id of locks.keys()) unlock(id);
     }
-  }
-
-  #obstacle(id: string): Promise<void> | undefined {
-    return this.#names.renaming(id) ?? this.#busy.get(id);
   }
 
   #lock(id: string): () => void {

@@ -1,31 +1,39 @@
-/**
- * A chunk's name in the store, normally its id. A deletion that got no response, or that a failed cluster node sent, may still execute at
- * any time. To protect a later upload from it, the chunk is permanently renamed to its id plus a number.
- */
+/** A chunk's name in the store: its id, followed by a number once a deletion has made that name unsafe. fence/deletion-fence.ts has the rules. */
 import type { MaybePromise } from "../../maybe-promise.ts";
 
-/** Ids are in hexadecimal. */
+/** For how long a request with an unknown outcome may still execute. No store states a limit. */
+export const ANY_TIME_MS = Number.POSITIVE_INFINITY;
+
+/** Ends a batch of deletions. `unsettled`: for how long, in milliseconds, the store may still delete each of these chunks. Never rejects. */
+export type EndDeletion = (unsettled: ReadonlyMap<string, number>) => MaybePromise<void>;
+
+/** A chunk store's view of the fence. Ids are in hexadecimal. */
 export interface ChunkNames {
   /** The name of the chunk's object or file. */
   of(id: string): string;
-  /** null if `of` is valid. Otherwise resolves when the chunk is renamed; until then it must not be stored or relied on. */
-  renaming(id: string): Promise<void> | null;
-  /** Call before deleting a batch of chunks' objects, and await it: every future owner then knows of the deletions. */
-  deleting(ids: readonly string[]): MaybePromise<void>;
-  /** Call after the deletions. For those in `unsettled` an attempt can still execute, so they are renamed before this resolves. */
-  deleted(ids: readonly string[], unsettled: ReadonlySet<string>): MaybePromise<void>;
-  /** Whether a node that had seen this etcd revision, and then found or stored the chunk, was unaffected by any deletion. */
+  /** Whether the object of that name may vanish at any time. It then counts as missing. */
+  isMarked(id: string): boolean;
+  /** Gives a marked chunk a name under which it can be stored. @throws NodeError */
+  makeSafe(id: string): MaybePromise<void>;
+  /** Await it before deleting the chunks' objects. @throws NodeError: they must not be deleted */
+  beginDeletion(ids: readonly string[]): MaybePromise<EndDeletion>;
+  /** Whether a chunk server that had seen this revision, and then found or stored the chunk, was unaffected by any deletion. */
   isSince(id: string, revision: number): boolean;
 }
 
-/** The names outside a cluster. */
+/** For a node's own disk, which executes no deletion late. */
 export const PLAIN_NAMES: ChunkNames = {
   of: (id) => id,
-  renaming: () => null,
-  deleting: () => undefined,
-  deleted: () => undefined,
+  isMarked: () => false,
+  makeSafe: () => undefined,
+  beginDeletion: () => () => undefined,
   isSince: () => false,
 };
+
+/** For a user of the store that deletes nothing. */
+export function namesByNumber(numberOf: (id: string) => number | undefined): ChunkNames {
+  return { ...PLAIN_NAMES, of: (id) => numberedName(id, numberOf(id) ?? 0) };
+}
 
 const NAME_PATTERN = /^([0-9a-f]{64})(?:-([1-9][0-9]*))?$/;
 

@@ -5,6 +5,7 @@
  *   local/        chunks as files in a directory
  *   objects/      chunks in an object store, through s3/ or rados/; placement/ picks each tenant's store
  *   disk-cache/   caches an object store's chunks on the node's disk
+ *   fence/        keeps a late deletion from removing a chunk that is in use again
  *   references/   protects uploaded and in-flight chunks from garbage collection
  *
  * An upload is held for its session, waits for a slot (disk-slots.ts), and is stored once (write-once.ts), with a checksum
@@ -29,6 +30,8 @@ export const BATCH_CHUNKS_MAX = 100;
 
 export interface ChunkInfo {
   id: Uint8Array;
+  /** See chunk-names.ts. */
+  nameNumber: number;
   /** Encrypted size. */
   bytes: number;
   /** Time of the last put, in milliseconds since the epoch. An object store forgets deduplicated puts when its node stops. */
@@ -103,14 +106,14 @@ export interface ChunkStore {
   delete(id: Uint8Array, keep: (touchedMs: number) => MaybePromise<boolean>): Promise<boolean>;
   /**
    * As delete, for up to BATCH_CHUNKS_MAX chunks, with few round trips. A missing chunk may count as deleted if it has `touchedMs`.
-   * @returns the number of deleted chunks @throws the first failure, after all deletions have ended
+   * @returns the number of deleted chunks @throws FailedDeletions (chunk-locks.ts), after all deletions have ended
    */
   deleteBatch(chunks: readonly DeletionCandidate[], keep: KeepChunk): Promise<number>;
   /**
    * Lists one of CHUNK_PARTS parts in pages (listing.ts), in any order. A page may be empty, and chunks may be put and deleted meanwhile.
-   * Also deletes objects with former names (chunk-names.ts).
+   * It omits objects with former names (chunk-names.ts), and deletes them if `mayDiscard` allows it.
    */
-  listPart(part: number): AsyncIterable<ChunkInfo[]>;
+  listPart(part: number, mayDiscard?: () => Promise<boolean>): AsyncIterable<ChunkInfo[]>;
   /** Reads the store itself, past all caches. @returns a description of the chunk's corruption, or null */
   verify(id: Uint8Array): Promise<string | null>;
   /** The store's size, and the space available for chunks. */
@@ -128,7 +131,7 @@ export interface ChunkStore {
 
 /** The stores of all tenants of a node, in one place. */
 export interface ChunkStores {
-  /** Absent: the chunks are in a directory. */
+  /** Absent: the chunks are in the data directory. */
   readonly records?: StoreRecords | undefined;
   /** `names`: see chunk-names.ts. @throws NodeError */
   of(tenant: string, names?: ChunkNames): ChunkStore;

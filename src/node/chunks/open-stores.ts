@@ -1,4 +1,5 @@
 /** Finds the chunks of a data directory: in the directory, or in the object store that it belongs to. */
+
 import { type ChunksPlace, formatChunksPlace } from "../../config/chunks-place.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
@@ -9,10 +10,11 @@ import type { NodeCache } from "./disk-cache/chunk-cache.ts";
 import { LocalChunkStores } from "./local/local-stores.ts";
 import type { ObjectPlace } from "./objects/object-place.ts";
 import { objectRecords } from "./objects/object-records.ts";
+import { markOwner, ownerOf } from "./objects/owner-mark.ts";
 import { openPlace } from "./open-place.ts";
-import type { OwnDeletions } from "./own-deletions.ts";
 import { readPlace, type StoredAccess, type StoredPlace, writePlace } from "./place-file.ts";
 import { TenantPlaces } from "./placement/tenant-places.ts";
+import { SharedDirectory } from "./shared-directory.ts";
 
 /** The options of this start. Omitted ones keep their previous values. */
 export interface ChunkStoreOptions extends StoredAccess {
@@ -25,10 +27,9 @@ export interface ChunkStoreOptions extends StoredAccess {
   readonly node?: string | undefined;
 }
 
-/** Only an object store has the further parts. */
+/** Only an object store has a cache. */
 export interface NodeStores extends ChunkStores {
   readonly cacheIndex?: CacheIndex | undefined;
-  readonly deletions?: OwnDeletions;
 }
 
 type OpenCache = () => Promise<NodeCache | null>;
@@ -56,7 +57,7 @@ export async function openChunkStores(
       `${directory.path}: its chunks are in ${stored.chunks}, not in ${name}; start it without --chunks, or use a new directory`,
     );
   }
-  if (name === undefined) return new LocalChunkStores(directory, openFilesMax, disk);
+  if (name === undefined) return new LocalChunkStores(directory, openFilesMax, disk, "node", SharedDirectory.of(directory));
   const given = Object.fromEntries(Object.entries(access).filter(([, value]) => value !== undefined));
   // The opt-out lasts until the next start: leaving the option out takes it back.
   const now: StoredPlace = { ...stored, ...given, insecure: access.insecure, chunks: name, cluster };
@@ -108,10 +109,11 @@ async function ownStores(
 ): Promise<NodeStores> {
   const { ObjectChunkStores } = await import("./placement/object-chunk-stores.ts");
   const cache = (await openCache?.()) ?? null;
-  const stores = new ObjectChunkStores(place, cache, new TenantPlaces(place, directory.stores));
-  const owner = (await stores.owner()) ?? (isNew ? await stores.claim(cluster) : null);
+  const places = new TenantPlaces(place, directory.stores, cluster);
+  const stores = new ObjectChunkStores(place, cache, places);
+  const owner = (await ownerOf(place)) ?? (isNew ? await markOwner(place, cluster) : null);
   if (owner === null) throw new Error(`${chunks}: the chunks are not there (no kiseki.json); check that this is the same store as before`);
   if (owner !== cluster) throw new Error(`${chunks}: belongs to another cluster (${owner}); use another prefix or namespace`);
-  stores.records = objectRecords(place, chunks);
+  stores.records = objectRecords(place, chunks, () => places.mainPresence.requireRecent());
   return Object.assign(stores, { cacheIndex: cache?.index });
 }

@@ -1,8 +1,13 @@
-/** The node's own objects in the main chunk store, below `_kiseki`: the claim and the metadata backup. No tenant's name begins with an underscore. */
-import { mkdir, readdir, readFile, rm, stat } from "node:fs/promises";
+/**
+ * The node's own objects in the main chunk store, below `_kiseki`: the claim, the notices of deletions and the metadata backup. No tenant's
+ * name begins with an underscore.
+ */
+
+import { mkdir, readdir, readFile, rm, stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { replaceFile } from "../../process/replace-file.ts";
+import { replaceFile, syncPathInBackground } from "../../process/replace-file.ts";
 import { TENANT_NAME_PATTERN } from "../../protocol/limits.ts";
+import { giveName } from "./local/chunk-writer.ts";
 
 export const RECORDS = "_kiseki";
 
@@ -14,6 +19,10 @@ export interface StoreRecords {
   has(name: string): Promise<boolean>;
   /** Atomic and durable. */
   put(name: string, content: Uint8Array): Promise<void>;
+  /** As put, but an existing record stays, if the store has exclusive creation. */
+  create(name: string, content: Uint8Array): Promise<void>;
+  /** Those that begin with `prefix`, which has at least two characters. */
+  names(prefix: string): Promise<string[]>;
   delete(name: string): Promise<void>;
   /** Whether a release without claims has used the store. Meaningful while there is no claim. */
   wasUsedUnclaimed(): Promise<boolean>;
@@ -26,25 +35,40 @@ function ignoring<T>(code: string, value: T): (error: unknown) => T {
   };
 }
 
-/** For a directory that a cluster's nodes share. */
-export function directoryRecords(root: string): StoreRecords {
+/** For a directory that a cluster's nodes share. `requireMounted` throws if something else is at its path. */
+export function directoryRecords(root: string, requireMounted: () => void = () => undefined): StoreRecords {
   const directory = join(root, RECORDS);
+  const mounted = async <T>(work: () => Promise<T>): Promise<T> => {
+    requireMounted();
+    return await work().finally(requireMounted);
+  };
+  const write = (work: () => Promise<void>): Promise<void> =>
+    // Not recursive: a shared directory that is gone must not be recreated on the local disk.
+    mounted(() => mkdir(directory, { mode: 0o700 }).catch(ignoring("EEXIST", undefined)).then(work));
   return {
     name: root,
     async get(name) {
-      const bytes = await readFile(join(directory, name)).catch(ignoring("ENOENT", null));
+      const bytes = await mounted(() => readFile(join(directory, name)).catch(ignoring("ENOENT", null)));
       // A shared directory that is gone says nothing about its records.
       if (bytes === null) await stat(root);
       return bytes;
     },
-    has: async (name) => (await stat(join(directory, name)).catch(ignoring("ENOENT", null))) !== null,
-    async put(name, content) {
-      // Not recursive: a shared directory that is gone must not be recreated on the local disk.
-      await mkdir(directory, { mode: 0o700 }).catch(ignoring("EEXIST", undefined));
-      const temporaryPath = join(directory, `.${crypto.randomUUID()}`);
-      await replaceFile(join(directory, name), content, temporaryPath);
-    },
-    delete: (name) => rm(join(directory, name), { force: true }),
+    has: async (name) => (await mounted(() => stat(join(directory, name)).catch(ignoring("ENOENT", null)))) !== null,
+    put: (name, content) => write(() => replaceFile(join(directory, name), content, join(directory, `.${crypto.randomUUID()}`))),
+    create: (name, content) =>
+      write(async () => {
+        const temporaryPath = join(directory, `.${crypto.randomUUID()}`);
+        try {
+          await writeFile(temporaryPath, content, { mode: 0o600, flush: true });
+          await giveName(temporaryPath, join(directory, name), true);
+        } finally {
+          await rm(temporaryPath, { force: true });
+        }
+        await syncPathInBackground(directory);
+      }),
+    names: async (prefix) =>
+      (await mounted(() => readdir(directory).catch(ignoring("ENOENT", [])))).filter((name) => name.startsWith(prefix)),
+    delete: (name) => mounted(() => rm(join(directory, name), { force: true })),
     async wasUsedUnclaimed() {
       const entries = await readdir(root, { withFileTypes: true }).catch(ignoring("ENOENT", []));
       return entries.some((entry) => entry.isDirectory() && entry.name !== "tmp" && TENANT_NAME_PATTERN.test(entry.name));

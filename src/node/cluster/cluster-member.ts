@@ -20,11 +20,12 @@ import type { RevokedList } from "../../pki/revoked.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { Member } from "../../protocol/messages.ts";
 import type { Connection, TlsIdentity } from "../../transport/transport.ts";
+import type { FenceLedger } from "../chunks/fence/deletion-fence.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
 import { Findings } from "../health/findings.ts";
 import type { SharedLogs } from "../metadata/sqlite/engine.ts";
 import type { SessionStore } from "../tenant/sessions.ts";
-import { ChunkDeletions } from "./chunks/chunk-deletions.ts";
+import { etcdLedger } from "./chunks/etcd-ledger.ts";
 import { type ClusterFile, etcdOf, prefixOf } from "./cluster-file.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 import { GrpcError, isAccessDenied, isOutOfSpace } from "./etcd/grpc.ts";
@@ -113,7 +114,6 @@ export interface ClusterMemberOptions {
 export class ClusterMember {
   readonly file: ClusterFile;
   readonly node: string;
-  readonly deletions: ChunkDeletions;
   readonly keeping: KeepingParts;
   readonly monitor: ClusterMonitor;
   readonly findings: Findings;
@@ -250,15 +250,6 @@ export class ClusterMember {
     const sharing = { etcd, prefix: this.#prefix, state: this.#state, logger };
     this.#files = new SharedFiles({ ...sharing, directory: options.directory });
     this.grants = new SharedGrants({ ...sharing, files: this.#files, revoked: options.revoked, records: options.records });
-    this.deletions = new ChunkDeletions(
-      this.#state,
-      (tenant) => this.#ownership.logOf(tenant),
-      async (tenant) => {
-        const marks = this.#prefix + Key.deleting.below(tenant);
-        const { revision, values } = await this.#etcd.list(marks, { keysOnly: true });
-        return { revision, ids: values.map(({ key }) => key.slice(marks.length)) };
-      },
-    );
     this.#sessions = new ClusterSessions(this.#state, (tenant) => this.#ownership.logOf(tenant));
   }
 
@@ -340,8 +331,12 @@ export class ClusterMember {
   }
 
   /** The name numbers of the tenant's renamed chunks, by hexadecimal id. */
-  renamedChunks(tenant: string): [id: string, number: number][] {
-    return [...this.#state.below(Key.renamed.below(tenant))].map(([id, number]) => [id, Number(number)]);
+  renamedChunks(tenant: string): Map<string, number> {
+    return new Map([...this.#state.below(Key.renamed.below(tenant))].map(([id, number]) => [id, Number(number)]));
+  }
+
+  ledgerOf(tenant: string): FenceLedger {
+    return etcdLedger({ etcd: this.#etcd, prefix: this.#prefix, state: this.#state, tenant, log: this.#ownership.logOf(tenant) });
   }
 
   /** Call before `start`. */

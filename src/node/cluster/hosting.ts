@@ -2,10 +2,8 @@
 
 import { DEFAULT_NAMESPACE } from "../metadata/engine.ts";
 import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import { chunkIdOf } from "../metadata/tables/chunk-list.ts";
 import type { Sessions } from "../tenant/sessions.ts";
 import type { Tenant } from "../tenant/tenant.ts";
-import type { ChunkDeletions } from "./chunks/chunk-deletions.ts";
 import type { ClusterHost } from "./cluster-member.ts";
 
 export interface HostingParts {
@@ -13,8 +11,7 @@ export interface HostingParts {
   /** The tenants that this node serves. */
   readonly tenants: Map<string, Tenant>;
   readonly sessions: Sessions;
-  readonly makeTenant: (name: string) => Tenant;
-  readonly deletions: ChunkDeletions | undefined;
+  readonly makeTenant: (name: string) => Promise<Tenant>;
   /** Protects the uncommitted uploads of returning sessions from garbage collection. */
   readonly expectReturning: () => void;
   readonly hold: (onBroken: () => void) => () => void;
@@ -38,21 +35,12 @@ export class Hosting implements ClusterHost {
   }
 
   async startOwning(name: string): Promise<void> {
-    const { engine, tenants, sessions, makeTenant, deletions, expectReturning } = this.#parts;
+    const { engine, tenants, sessions, makeTenant, expectReturning } = this.#parts;
     // The databases were opened to follow the log. The owner reopens them to write it.
     await engine.evictTenant(name);
-    const tenant = makeTenant(name);
+    const tenant = await makeTenant(name);
     await tenant.load();
     if (tenant.names().length === 0 && tenant.retired().length === 0) await tenant.createNamespace(DEFAULT_NAMESPACE);
-    const renamed = await deletions?.startOwning(name, async (ids) => {
-      const { referenced } = await tenant.references(
-        ids.map((id) => Uint8Array.fromHex(id)),
-        0,
-      );
-      return new Set([...referenced].map((chunk) => chunkIdOf(chunk).toHex()));
-    });
-    // A sweep finds the objects that remain under their former names.
-    if (renamed !== undefined && renamed > 0) tenant.holds.hasForgotten = true;
     tenants.set(name, tenant);
     expectReturning();
     sessions.take(tenant);

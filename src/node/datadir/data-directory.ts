@@ -8,6 +8,7 @@
  *     DIR/policy.json  policy.json.lock          cache policy, written by kiseki policy; see policy/policy-document.ts
  *     DIR/limits.json                            tenant quotas, written by kiseki tenant limit; see policy/limits.ts
  *     DIR/chunks.json                            the chunks' object store, if any; see chunks/place-file.ts
+ *     DIR/chunk-names.db                         deletions that this store may still execute; see chunks/fence/own-ledger.ts
  *     DIR/stores.json                            access to the stores of placed tenants; see chunks/placement/
  *     DIR/verify-work/                           a cluster's metadata, while kiseki serve --verify reads it
  *     DIR/chunk-cache/<tenant>/                  cached chunks of the object store; may be deleted while the node is stopped
@@ -37,13 +38,13 @@ import { formatOfFile } from "./stored-format.ts";
 export class DataDirectory {
   readonly path: string;
   /** The chunk directory that a cluster's nodes share, if any. */
-  readonly #sharedChunks: string | null;
+  readonly sharedChunks: string | null;
   /** This node's name in that directory. */
   readonly #node: string;
 
   constructor(path: string, sharedChunks: string | null = null, node = "") {
     this.path = path;
-    this.#sharedChunks = sharedChunks;
+    this.sharedChunks = sharedChunks;
     this.#node = node;
   }
 
@@ -67,6 +68,9 @@ export class DataDirectory {
   }
   get chunksPlace(): string {
     return join(this.path, "chunks.json");
+  }
+  get chunkNames(): string {
+    return join(this.path, "chunk-names.db");
   }
   get stores(): string {
     return join(this.path, "stores.json");
@@ -126,10 +130,10 @@ export class DataDirectory {
     return join(this.path, "tenants");
   }
   chunks(tenant: string): string {
-    return this.#sharedChunks === null ? join(this.tenants, tenant, "chunks") : join(this.#sharedChunks, tenant);
+    return this.sharedChunks === null ? join(this.tenants, tenant, "chunks") : join(this.sharedChunks, tenant);
   }
   aside(tenant: string): string {
-    return join(this.#sharedChunks ?? this.path, "tmp", this.#node, tenant);
+    return join(this.sharedChunks ?? this.path, "tmp", this.#node, tenant);
   }
 
   /**

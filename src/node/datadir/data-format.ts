@@ -7,7 +7,8 @@
  *     4                     shards may have snapshots; raised by the first one
  *     5                     pki/grants.db may hold the records of grants, and snapshots may have holds; raised when the records
  *                           outgrow their files, or by the first hold
- *     1003 to 1005          format 3 to 5 with tenants that are still in format 1
+ *     6                     chunks in an object store may have numbered names, which chunk-names.db records; raised by the first one
+ *     1003 to 1006          format 3 to 6 with tenants that are still in format 1
  */
 
 export const OLDEST_DATA_FORMAT = 1;
@@ -15,7 +16,8 @@ export const BASE_DATA_FORMAT = 3;
 export const SNAPSHOT_DATA_FORMAT = 4;
 export const GRANTS_DATA_FORMAT = 5;
 export const HOLDS_DATA_FORMAT = 5;
-export const NEWEST_DATA_FORMAT = GRANTS_DATA_FORMAT;
+export const RENAMED_DATA_FORMAT = 6;
+export const NEWEST_DATA_FORMAT = RENAMED_DATA_FORMAT;
 /** Releases without the migration refuse the sum as a newer format, so they neither serve nor collect an unmigrated tenant. */
 export const MIGRATING_OFFSET = 1_000;
 

@@ -7,7 +7,7 @@ import type { Tenant } from "../tenant/tenant.ts";
 import type { Disposal } from "./disposal.ts";
 
 /** Candidates that are looked up in all namespaces together: several times the deletions in flight, to keep a slow store busy. */
-const ROUND_CHUNKS = 5_000;
+const ROUND_CHUNKS = 6_000;
 /** Queued chunks that stay listed in one shard. Every collection reads them again. */
 const QUEUED_LISTED_MAX = 1_024;
 
@@ -31,6 +31,8 @@ export class Collection {
   readonly #disposal: Disposal;
   readonly #graceMs: number;
   readonly #stop: AbortSignal;
+  /** Of the first deletion that has failed. A few objects that the store keeps must not hold up the others. */
+  #failure: NodeError | null = null;
 
   constructor(tenant: Tenant, disposal: Disposal, graceMs: number, stop: AbortSignal) {
     this.#tenant = tenant;
@@ -47,21 +49,25 @@ export class Collection {
     let shards = (await this.#tenant.shards()).map(({ shard }) => shard);
     do shards = await this.#collectShards(shards);
     while (shards.length > 0 && performance.now() < endMs);
+    if (this.#failure !== null) throw this.#failure;
     return shards.length > 0;
   }
 
   async #collectQueue(): Promise<void> {
     const { holds } = this.#tenant;
     const ids = holds.takeLoose();
-    let done = 0;
+    const left = new Set(ids);
+    const failed: Uint8Array[] = [];
     try {
       for (const round of batchesOf(ids, ROUND_CHUNKS)) {
         if (this.#stop.aborted) return;
-        await this.#dispose(round);
-        done += round.length;
+        const untried = await this.#dispose(round, (id) => failed.push(id));
+        for (const id of round) if (!untried.has(chunkName(id))) left.delete(id);
+        if (untried.size > 0) return;
       }
     } finally {
-      for (const id of ids.slice(done)) holds.putBack(id);
+      // In this order, so that the next collection begins with other chunks.
+      for (const id of [...left, ...failed]) holds.putBack(id);
     }
   }
 
@@ -96,28 +102,34 @@ export class Collection {
     const tenant = this.#tenant;
     using added = tenant.watchAdded();
     const unqueued = round.flatMap(({ ids }) => ids.filter((id) => !tenant.holds.isQueued(id)));
-    await this.#dispose([...new Map(unqueued.map((id) => [chunkName(id), id])).values()]);
+    const distinct = [...new Map(unqueued.map((id) => [chunkName(id), id])).values()];
+    const untried = await this.#dispose(distinct, (id) => tenant.holds.putBack(id));
     // The queue is lost with the process.
     if (this.#stop.aborted) return;
     for (const { shard, ids } of round) {
       // For the same reason queued chunks stay listed, which explains them to the sweep guard.
       const queued = new Set(ids.filter((id) => tenant.holds.isQueued(id)).slice(0, QUEUED_LISTED_MAX));
       // A commit since the judgement may have listed the chunk again. Any other that was kept is queued when its session releases it.
-      const ended = ids.filter((id) => !queued.has(id) && !added.has(chunkName(id)) && !tenant.isPinned(id));
+      const ended = ids.filter((id) => !queued.has(id) && !untried.has(chunkName(id)) && !added.has(chunkName(id)) && !tenant.isPinned(id));
       await unlessDeleted(() => shard.forgetChunks(ended));
     }
+    if (untried.size > 0) throw this.#failure;
   }
 
-  async #dispose(ids: readonly Uint8Array[]): Promise<void> {
+  /** @returns the untried chunks, by chunkName */
+  async #dispose(ids: readonly Uint8Array[], onFailed: (id: Uint8Array) => void): Promise<Set<string>> {
     const { holds, chunkUsage } = this.#tenant;
     const candidates = ids.map((id) => ({ id }));
-    const outcomes = await this.#disposal.dispose(this.#tenant, candidates, { graceMs: this.#graceMs, dryRun: false });
+    const { outcomes, failure } = await this.#disposal.dispose(this.#tenant, candidates, { graceMs: this.#graceMs, dryRun: false });
+    this.#failure ??= failure;
     await chunkUsage.handOver(ids.filter((_, i) => outcomes[i] === "referenced"));
     ids.forEach((id, i) => {
       if (outcomes[i] === "gone" || outcomes[i] === "missing") chunkUsage.deleted(id, 0);
       if (outcomes[i] === "gone") this.deleted++;
       else if (outcomes[i] === "recent") holds.putBack(id);
       else if (outcomes[i] === "expected") holds.postpone(id);
+      else if (outcomes[i] === "failed") onFailed(id);
     });
+    return new Set(ids.filter((_, i) => outcomes[i] === "untried").map(chunkName));
   }
 }

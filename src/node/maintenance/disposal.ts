@@ -1,4 +1,6 @@
 /** Judges candidates for deletion, and deletes the unneeded ones in batches. gc.ts has the rules. */
+import type { NodeError } from "../../protocol/errors.ts";
+import { FailedDeletions } from "../chunks/chunk-locks.ts";
 import { BATCH_CHUNKS_MAX, type ChunkStore, type DeletionCandidate, type KeepChunk } from "../chunks/chunk-store.ts";
 import type { ClusterMember } from "../cluster/cluster-member.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
@@ -8,8 +10,18 @@ import type { Tenant } from "../tenant/tenant.ts";
 const UNPAUSED_CHUNKS = 256;
 const PAUSE_MS = 5;
 
+/** After this many failed deletions the store is at fault, and not single objects, so the other candidates are left untried. */
+const FAILED_MAX = 16;
+
 /** The outcome for a deletion candidate. */
-export type Outcome = "gone" | "missing" | "referenced" | "held" | "expected" | "recent";
+export type Outcome = "gone" | "missing" | "referenced" | "held" | "expected" | "recent" | "failed" | "untried";
+
+export interface Disposed {
+  /** In the order of the candidates. */
+  readonly outcomes: readonly Outcome[];
+  /** The cause of the first "failed". The caller throws it after it has handled the other outcomes. */
+  readonly failure: NodeError | null;
+}
 
 export interface DeletionPermit {
   /** The result of the last check. */
@@ -54,8 +66,8 @@ export class Disposal {
   }
 
   /** Deletes the unneeded ones of these distinct chunks, except in a dry run. Each namespace is queried once for all of them. */
-  async dispose(tenant: Tenant, chunks: readonly DeletionCandidate[], { graceMs, dryRun }: DisposalOptions): Promise<Outcome[]> {
-    if (chunks.length === 0) return [];
+  async dispose(tenant: Tenant, chunks: readonly DeletionCandidate[], { graceMs, dryRun }: DisposalOptions): Promise<Disposed> {
+    if (chunks.length === 0) return { outcomes: [], failure: null };
     const confirm = async (): Promise<void> => (dryRun ? undefined : await this.#parts.permit.confirm());
     await confirm();
     using added = tenant.watchAdded();
@@ -84,8 +96,19 @@ export class Disposal {
         else yield { id, touchedMs: touchedMs ?? (needsAge ? undefined : 0) };
       }
     };
-    await deleteAll(tenant.chunks, unused(), keep, confirm);
-    return ids.map((id) => outcomes.get(id) ?? "missing");
+    const candidates = unused();
+    const failed = await deleteAll(tenant.chunks, candidates, keep, confirm);
+    for (const { id } of candidates) outcomes.set(id, "untried");
+    const outcomeOf = (id: Uint8Array): Outcome =>
+      failed.some((batch) => batch.ids.has(id.toHex())) ? "failed" : (outcomes.get(id) ?? "missing");
+    return { outcomes: ids.map(outcomeOf), failure: failed[0] ?? null };
+  }
+
+  /** Whether a sweep may delete objects with former names now. @throws as DeletionPermit.confirm */
+  async mayDiscard(tenant: Tenant, { dryRun }: DisposalOptions): Promise<boolean> {
+    if (dryRun) return false;
+    await this.#parts.permit.confirm();
+    return this.serves(tenant) && !this.#parts.isSuspended();
   }
 
   /** Why the chunk is kept whatever its age; null if there is no reason. */
@@ -109,13 +132,14 @@ export class Disposal {
   }
 }
 
-/** Keeps as many deletions in flight as the store asks for. @throws the first failure, after the batches in flight have ended */
+/** Keeps as many deletions in flight as the store asks for. @throws any other failure, after the batches in flight have ended */
 async function deleteAll(
   store: ChunkStore,
   candidates: Iterator<DeletionCandidate>,
   keep: KeepChunk,
   confirm: () => Promise<void>,
-): Promise<void> {
+): Promise<FailedDeletions[]> {
+  const failed: FailedDeletions[] = [];
   const batches = new Set<Promise<unknown>>();
   const failures: unknown[] = [];
   const batchChunks = (): number => Math.min(BATCH_CHUNKS_MAX, store.deletionsAtOnce);
@@ -123,12 +147,13 @@ async function deleteAll(
   while (true) {
     while (inFlight + batchChunks() > store.deletionsAtOnce) await Promise.race(batches);
     await confirm().catch((error: unknown) => failures.push(error));
-    const batch = failures.length > 0 ? [] : take(candidates, batchChunks());
+    const isOver = failures.length > 0 || failed.reduce((sum, { ids }) => sum + ids.size, 0) >= FAILED_MAX;
+    const batch = isOver ? [] : take(candidates, batchChunks());
     if (batch.length === 0) break;
     inFlight += batch.length;
     const deleting = store
       .deleteBatch(batch, keep)
-      .catch((error: unknown) => failures.push(error))
+      .catch((error: unknown) => (error instanceof FailedDeletions ? failed.push(error) : failures.push(error)))
       .finally(() => {
         inFlight -= batch.length;
         batches.delete(deleting);
@@ -141,6 +166,7 @@ async function deleteAll(
   }
   await Promise.all(batches);
   if (failures.length > 0) throw failures[0];
+  return failed;
 }
 
 function take<T>(items: Iterator<T>, count: number): T[] {

@@ -4,6 +4,8 @@ import { existsSync } from "node:fs";
 import { z } from "zod";
 import { withSocketPath } from "../../process/socket-path.ts";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
+import { OwnLedger } from "../chunks/fence/own-ledger.ts";
+import { recoverOwnNames } from "../chunks/fence/recover-names.ts";
 import { openStoredChunks } from "../chunks/open-stores.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import { NodeDatabase } from "../datadir/node-database.ts";
@@ -54,11 +56,14 @@ async function gcStoppedNode(directory: DataDirectory, request: OperatorGc): Pro
     chunks = await openStoredChunks(directory);
     if (chunks.records !== undefined && !request.dryRun) {
       const claim = new StoreClaim(chunks.records, new DirectoryTimeline(directory));
+      const standing = await claim.admit({ isEmpty: false, isRestored: existsSync(directory.restored) });
       if (request.takeStore) await claim.take();
-      const { kind } = await claim.admit({ isEmpty: false, isRestored: existsSync(directory.restored) });
-      if (kind !== "holder") throw new Error(guestProblem(chunks.records.name));
+      else if (standing.kind !== "holder")
+        throw new Error(standing.kind === "guest" ? standing.problem : guestProblem(chunks.records.name));
     }
-    const tenants = await openTenants(directory, engine, database, chunks);
+    using ledgers = new OwnLedger(directory.chunkNames, database);
+    if (existsSync(directory.restored) && !request.dryRun) await recoverOwnNames(ledgers, chunks, directory.tenantNames());
+    const tenants = await openTenants(directory, engine, database, { chunks, ledgers });
     return await sweepForOperator(new GarbageCollector(tenants, 0, uncommittedUploads(database), SILENT), tenants, request, 0);
   } finally {
     await chunks?.close();

@@ -262,7 +262,7 @@ export class GarbageCollector {
       try {
         if (await collection.run(turnMs)) this.#hasBacklog = true;
       } catch (error) {
-        failures.push(error);
+        if (this.#disposal.serves(tenant)) failures.push(error);
       }
       deleted += collection.deleted;
     }
@@ -288,7 +288,7 @@ export class GarbageCollector {
   /** Sweeps the chunks whose ids begin with the byte `part`. @throws NodeError "bad_request" if the sweep must wait for the operator */
   async sweepPart(tenant: Tenant, part: number, how: SweepOptions): Promise<GcReport> {
     await this.#requireVerdict(tenant, how, part > 0);
-    const report = await this.#sweepPages(tenant, tenant.chunks.listPart(part), how);
+    const report = await this.#sweepPages(tenant, this.#listPart(tenant, part, how), how);
     if (part === CHUNK_PARTS - 1 && !how.dryRun) tenant.chunkUsage.recount.start();
     return report;
   }
@@ -303,10 +303,14 @@ export class GarbageCollector {
 
   async #sweepWhole(tenant: Tenant, how: SweepOptions): Promise<GcReport> {
     const swept = tenant.chunkUsage.sweeping();
-    const pages = pagesOfParts((part) => tenant.chunks.listPart(part));
+    const pages = pagesOfParts((part) => this.#listPart(tenant, part, how));
     const report = await this.#sweepPages(tenant, pages, how);
     if (!how.dryRun) swept();
     return report;
+  }
+
+  #listPart(tenant: Tenant, part: number, how: SweepOptions): AsyncIterable<ChunkInfo[]> {
+    return tenant.chunks.listPart(part, () => this.#disposal.mayDiscard(tenant, how));
   }
 
   async #requireVerdict(tenant: Tenant, { graceMs, dryRun, force }: SweepOptions, mayReuse: boolean): Promise<void> {
@@ -339,7 +343,7 @@ export class GarbageCollector {
 
   async #sweepChunks(tenant: Tenant, chunks: readonly ChunkInfo[], how: SweepOptions, mayQueue: boolean): Promise<GcReport> {
     const report = { ...NO_CHUNKS };
-    const outcomes = await this.#disposal.dispose(tenant, chunks, how);
+    const { outcomes, failure } = await this.#disposal.dispose(tenant, chunks, how);
     chunks.forEach(({ id, bytes }, i) => {
       const outcome = outcomes[i];
       report.chunks++;
@@ -351,6 +355,7 @@ export class GarbageCollector {
       if (outcome === "recent" && mayQueue) tenant.holds.putBack(id);
       if (outcome === "expected" && mayQueue) tenant.holds.postpone(id);
     });
+    if (failure !== null) throw failure;
     return report;
   }
 }

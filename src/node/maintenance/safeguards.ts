@@ -6,11 +6,13 @@
  * sweep that would delete implausibly much, and operator-gc.ts lets the operator override both. protection.ts connects all this to the
  * node.
  */
+
 import { existsSync, mkdirSync, rmSync } from "node:fs";
 import type { Logger } from "../../log.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { Serial } from "../../serial.ts";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
+import { SharedDirectory } from "../chunks/shared-directory.ts";
 import { directoryRecords, type StoreRecords } from "../chunks/store-records.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import { GrpcError } from "../cluster/etcd/grpc.ts";
@@ -21,7 +23,7 @@ import { clusterCounts } from "../health/cluster-counts.ts";
 import { nodeCounts } from "../health/node-counts.ts";
 import { repeat } from "../repeat.ts";
 import { DirectoryTimeline } from "../timeline/directory-timeline.ts";
-import { guestProblem, readClaim, type Standing, StoreClaim } from "../timeline/store-claim.ts";
+import { readClaim, type Standing, StoreClaim } from "../timeline/store-claim.ts";
 import type { DeletionPermit } from "./disposal.ts";
 
 /** While the metadata changes, a position is added this often. A restore that loses less than this can go unnoticed by stopped nodes. */
@@ -59,7 +61,7 @@ export class Safeguards implements DeletionPermit {
   readonly #isNewDirectory: boolean;
   /** null: the chunks are in the data directory, and cannot be separated from their metadata. */
   #claim: StoreClaim | null = null;
-  #isHolder = true;
+  #standing: Standing = { kind: "holder" };
   #checkedMs = Number.NEGATIVE_INFINITY;
   /** The count of changes that the latest position covers. */
   #recordedChanges = -1;
@@ -82,28 +84,33 @@ export class Safeguards implements DeletionPermit {
   }
 
   get mayDelete(): boolean {
-    return this.#isHolder && !this.failed.aborted;
+    return this.#standing.kind === "holder" && !this.failed.aborted;
   }
 
   get problems(): string[] {
-    return this.#isHolder || this.#claim === null ? [] : [guestProblem(this.#claim.records.name)];
+    return this.#standing.kind === "guest" ? [this.#standing.problem] : [];
   }
 
   /** Runs before the node serves any client. @throws Error, one line; GrpcError, NodeError */
   async admit(stores: ChunkStores, isRestored: boolean): Promise<void> {
-    const { directory, cluster } = this.#options;
-    const records = cluster?.file.chunks.startsWith("/") === true ? directoryRecords(cluster.file.chunks) : stores.records;
-    if (records === undefined) return;
+    const { directory } = this.#options;
+    if (stores.records === undefined) return;
+    const shared = SharedDirectory.of(directory);
     await this.witness?.requireKnownFormat();
     try {
       // A shared directory may not exist before the first tenant does.
-      if (stores.records === undefined && (await this.witness?.timeline.hasKeys(Key.tenant.below())) === false)
-        mkdirSync(records.name, { recursive: true });
+      if (shared !== null && (await this.witness?.timeline.hasKeys(Key.tenant.below())) === false)
+        mkdirSync(shared.path, { recursive: true });
       const isEmpty = (await this.witness?.admit())?.isEmpty ?? this.#isNewDirectory;
-      this.#claim = new StoreClaim(records, this.witness?.timeline ?? new DirectoryTimeline(directory));
-      this.#found(await this.#claim.admit({ isEmpty, isRestored: isRestored && !isEmpty }));
+      const timeline = this.witness?.timeline ?? new DirectoryTimeline(directory);
+      // The records of `stores` need the shared directory's mark, which a new or older one lacks.
+      const claim = new StoreClaim(shared === null ? stores.records : directoryRecords(shared.path), timeline);
+      // With the option, the operator has restored it just now. The file is from a command, which has joined the term of its own time.
+      if (isRestored && !isEmpty && !existsSync(directory.restored)) await claim.joinTerm();
+      this.#found(await claim.admit({ isEmpty, isRestored: isRestored && !isEmpty }));
       this.failed.throwIfAborted();
-      if (stores.records === undefined && this.#isHolder) await this.#requireMounted(records);
+      if (shared?.isMarked === false) await this.#requireMounted(claim).then(() => shared.mark());
+      this.#claim = new StoreClaim(stores.records, timeline);
     } catch (error) {
       // It is no verdict on the store, and the start repeats this call.
       if (error instanceof GrpcError) throw error;
@@ -115,10 +122,11 @@ export class Safeguards implements DeletionPermit {
   }
 
   /** Chunks that were written into the empty mount point of a shared directory would be lost to the other nodes. @throws Error, one line */
-  async #requireMounted(records: StoreRecords): Promise<void> {
-    // In this order: a tenant's directory exists before its first namespace.
-    if ((await this.witness?.timeline.hasKeys(Key.ns.below())) !== true) return;
-    if ((await readClaim(records)) === null && !(await records.wasUsedUnclaimed()))
+  async #requireMounted({ records, timeline }: StoreClaim): Promise<void> {
+    // In this order: the claim exists before a term is recorded, and a tenant's directory before its first namespace.
+    const wasClaimed = (await timeline.term()) !== null;
+    if (!wasClaimed && (await this.witness?.timeline.hasKeys(Key.ns.below())) !== true) return;
+    if ((await readClaim(records)) === null && (wasClaimed || !(await records.wasUsedUnclaimed())))
       throw new Error(`${records.name}: the chunks are not there; mount the cluster's shared directory, then start the node`);
   }
 
@@ -140,7 +148,7 @@ export class Safeguards implements DeletionPermit {
   }
 
   async confirm(): Promise<void> {
-    if (performance.now() - this.#checkedMs > CLAIM_VALID_MS || !this.#isHolder) await this.#check();
+    if (performance.now() - this.#checkedMs > CLAIM_VALID_MS || !this.mayDelete) await this.#check();
     if (!this.mayDelete) throw new NodeError("bad_request", this.problems[0] ?? "the node is stopping");
   }
 
@@ -195,8 +203,8 @@ export class Safeguards implements DeletionPermit {
   }
 
   #found(standing: Standing): void {
-    const wasHolder = this.#isHolder;
-    this.#isHolder = standing.kind === "holder";
+    const wasHolder = this.#standing.kind === "holder";
+    this.#standing = standing;
     this.#checkedMs = performance.now();
     if (standing.kind === "foreign") this.#fail(new Error(`${standing.reason}; ${this.witness === null ? SINGLE_REMEDY : CLUSTER_REMEDY}`));
     else if (wasHolder) for (const problem of this.problems) this.#options.logger.warn({}, problem);

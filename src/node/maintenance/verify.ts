@@ -1,6 +1,8 @@
 /** Checks every record and chunk of a stopped node's data directory for corruption. */
+
 import { existsSync } from "node:fs";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
+import { OwnLedger } from "../chunks/fence/own-ledger.ts";
 import { pagesOfParts } from "../chunks/listing.ts";
 import { openStoredChunks } from "../chunks/open-stores.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
@@ -33,7 +35,8 @@ export async function verifyDataDirectory(dataDir: string, onCorruption: (line: 
   try {
     chunks = await openStoredChunks(directory);
     const report: VerifyReport = { namespaces: 0, chunks: 0, damages: 0, unreferenced: 0 };
-    for (const tenant of (await openTenants(directory, engine, database, chunks)).values()) {
+    using ledgers = new OwnLedger(directory.chunkNames, database);
+    for (const tenant of (await openTenants(directory, engine, database, { chunks, ledgers })).values()) {
       await verifyTenant(tenant, report, (line) => {
         report.damages++;
         onCorruption(`tenant ${tenant.name}: ${line}`);

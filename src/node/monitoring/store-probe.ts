@@ -6,6 +6,7 @@ import { messageOf } from "../../message-of.ts";
 import { CHUNK_ID_BYTES } from "../../protocol/limits.ts";
 import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
 import { readPlace } from "../chunks/place-file.ts";
+import { SharedDirectory } from "../chunks/shared-directory.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 
 /** Between two probes. S3 charges for each: this makes half a million a month. */
@@ -22,8 +23,8 @@ type Tenants = ReadonlyMap<string, { readonly chunks: ChunkStore }>;
 type Check = () => Promise<void>;
 
 /** For a directory that the nodes of a cluster share. */
-function directoryCheck(path: string): Check {
-  return () => access(path, constants.R_OK | constants.W_OK);
+function directoryCheck(shared: SharedDirectory): Check {
+  return () => access(shared.path, constants.R_OK | constants.W_OK).then(() => shared.require());
 }
 
 /**
@@ -39,15 +40,10 @@ function objectStoreCheck(stores: ChunkStores, tenants: Tenants): Check {
   };
 }
 
-/** `clusterChunks`: the place that a cluster's file names. null: the chunks are on the node's own disk. */
-export function probeFor(
-  directory: DataDirectory,
-  clusterChunks: string | undefined,
-  stores: ChunkStores,
-  tenants: Tenants,
-  logger: Logger,
-): StoreProbe | null {
-  if (clusterChunks?.startsWith("/") === true) return new StoreProbe(directoryCheck(clusterChunks), logger);
+/** null: the chunks are on the node's own disk. */
+export function probeFor(directory: DataDirectory, stores: ChunkStores, tenants: Tenants, logger: Logger): StoreProbe | null {
+  const shared = SharedDirectory.of(directory);
+  if (shared !== null) return new StoreProbe(directoryCheck(shared), logger);
   return readPlace(directory.chunksPlace) === null ? null : new StoreProbe(objectStoreCheck(stores, tenants), logger);
 }
 

@@ -3,7 +3,7 @@ import { mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { parseChunksPlace } from "../../config/chunks-place.ts";
 import { openStored } from "../backup/stored-chunks.ts";
-import type { ChunkStores } from "../chunks/chunk-store.ts";
+import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
 import { LocalChunkStores } from "../chunks/local/local-stores.ts";
 import { type ChunkStoreOptions, openChunkStores } from "../chunks/open-stores.ts";
 import { readPlace } from "../chunks/place-file.ts";
@@ -21,6 +21,8 @@ export interface ImportedChunks {
   readonly file: ClusterFile;
   readonly chunks: ChunkStoreOptions;
   readonly needed: TenantChunkIds;
+  /** A tenant's part of the cluster's stores, with the names that its chunks will have in the cluster. */
+  readonly storeOf: (stores: ChunkStores, tenant: string) => Promise<ChunkStore>;
   readonly stop: AbortSignal;
   readonly onProgress: (done: number, total: number, copiedBytes: number) => void;
   readonly onCorruption: (line: string) => void;
@@ -36,7 +38,7 @@ export async function copyFromDirectory(job: ImportedChunks): Promise<{ chunks: 
   const progress = { done: 0, copiedBytes: 0 };
   try {
     for (const [tenant, ids] of needed) {
-      const [read, store] = [source.of(tenant), target.stores.of(tenant)];
+      const [read, store] = [source.of(tenant), await job.storeOf(target.stores, tenant)];
       const copyChunk = async (id: Uint8Array): Promise<void> => {
         if (!(await store.exists(id))) {
           const stored = isThere ? null : await read(id.toHex());

@@ -32,7 +32,7 @@ export async function admitImport(
   const claim = new StoreClaim(records, timeline);
   const own = readPlace(directory.chunksPlace);
   // Until the import is certain to finish, the single node must be able to start again.
-  if (own?.chunks === file.chunks && (await holds(directory, records))) return () => claim.take();
+  if (own?.chunks === file.chunks && (await holds(directory, records))) return () => claim.joinTerm().then(() => claim.take());
   // Placed tenants stay in their stores, whichever main store the cluster has.
   if (own !== null && own.chunks !== file.chunks && existsSync(directory.stores)) {
     await using store = await openRecords(own.chunks, own);
@@ -52,7 +52,7 @@ export async function admitImport(
       `${admission.reason}; nothing was imported: give the new cluster another --chunks, or --restored if it replaces the original`,
     );
   const take = async (): Promise<void> => {
-    if (admission.kind === "holder") await claim.take();
+    if (admission.kind === "holder") await claim.advance().then(() => claim.publish());
   };
   // A directory has no other mark of its cluster. An object store of another certificate authority is refused by the copy, and must not be claimed.
   if (isDirectory) await take();

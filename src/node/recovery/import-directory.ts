@@ -5,6 +5,7 @@
  * The single node is unchanged until the registration, which marks the directory as a cluster's. After any interruption, the same command
  * resumes.
  */
+
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { syncPath } from "../../process/replace-file.ts";
@@ -32,6 +33,7 @@ import { newMark } from "../metadata/tables/journal-mark.ts";
 import { openRecords } from "./cluster-store.ts";
 import { copyFromDirectory, type ImportedChunks } from "./import-chunks.ts";
 import { admitImport } from "./import-claim.ts";
+import { ImportedNames } from "./import-names.ts";
 
 /** etcd allows 128 operations in a transaction by default (--max-txn-ops). */
 const CHANGES_AT_ONCE = 100;
@@ -88,12 +90,13 @@ export async function importDirectory(job: ImportJob): Promise<ImportReport> {
     const left = await requireFree(job, etcd, database, tenants);
     await using store = await openRecords(file.chunks, job.chunks);
     const handOverStore = await admitImport(job, directory, etcd, store.records);
-    const imported = await new Import(job, directory).run(found);
+    const names = new ImportedNames(directory, job.isRestored || existsSync(directory.restored) ? store.records : null, job.stop);
+    const imported = await new Import(job, directory).run(found, names);
     if (imported.damages === 0 || job.findChunks !== undefined) {
       const { hasHistory, hasHolds } = raiseFormatForShards(directory, database);
       if (hasHistory) await raiseForSnapshots(etcd, prefixOf(file), hasHolds ? "holds" : "snapshots");
       await handOverStore();
-      await register(job, etcd, directory, database, left, found);
+      await register(job, etcd, directory, database, left, found, names);
     }
     return { tenants: tenants.length, namespaces: found.length, ...imported };
   } finally {
@@ -207,7 +210,7 @@ class Import {
   }
 
   /** Verifies all records, and copies the chunks that they reference. */
-  async run(found: readonly FoundNamespace[]): Promise<{ chunks: number; copiedBytes: number; damages: number }> {
+  async run(found: readonly FoundNamespace[], names: ImportedNames): Promise<{ chunks: number; copiedBytes: number; damages: number }> {
     using needed = new TenantChunkIds();
     for (const { tenant, namespace, path } of found) {
       this.#job.stop.throwIfAborted();
@@ -231,6 +234,7 @@ class Import {
       file,
       chunks,
       needed,
+      storeOf: (stores, tenant) => names.storeOf(stores, tenant),
       stop,
       onProgress,
       onCorruption: (line) => this.#corruption(line),
@@ -247,6 +251,7 @@ async function register(
   database: NodeDatabase,
   tenants: readonly string[],
   found: readonly FoundNamespace[],
+  names: ImportedNames,
 ): Promise<void> {
   const prefix = prefixOf(file);
   const write = async (changes: readonly Change[]): Promise<void> => {
@@ -282,6 +287,7 @@ async function register(
     const namespaces = found.filter((one) => one.tenant === tenant);
     await write([
       ...namespaces.flatMap((one) => changesOf(node, one)),
+      ...names.changesOf(tenant),
       ...(renamed === null ? [] : [{ put: Key.names(tenant), value: formatRenamed(renamed) }]),
       // Their deleted open files are freed if they do not return.
       ...sessions.map(({ session }) => ({

@@ -6,7 +6,6 @@
 import { parseChunksPlace } from "../../config/chunks-place.ts";
 import { INSTANCE_ID_BYTES } from "../../protocol/limits.ts";
 import { buildDirectory, type RestoredMetadata, restoreMetadata } from "../backup/restore-metadata.ts";
-import { numberedName, PLAIN_NAMES } from "../chunks/chunk-names.ts";
 import { LocalChunkStores } from "../chunks/local/local-stores.ts";
 import { type ChunkStoreOptions, openStoredChunks } from "../chunks/open-stores.ts";
 import { writePlace } from "../chunks/place-file.ts";
@@ -31,8 +30,6 @@ const DISK_LAG_MAX_MS = 60_000;
 /** A restored etcd shows the nodes of its snapshot until their leases expire: a lease, and this much for its election. */
 const LEASE_SLACK_MS = 5_000;
 const LEASE_POLL_MS = 100;
-/** A chunk gets its next number only when a deletion of it is interrupted. */
-const CHUNK_NUMBER_MAX = 4;
 const LOOKUPS_AT_ONCE = 32;
 
 export interface RecoverJob extends Pick<ImportJob, "file" | "node" | "dataDir" | "stop" | "onProgress" | "onCorruption"> {
@@ -89,7 +86,7 @@ export async function recoverCluster(job: RecoverJob): Promise<RecoverReport> {
     await timeline.setGuest(true);
     let missingChunks = 0;
     const findChunks = async (wanted: ImportedChunks): Promise<{ chunks: number; copiedBytes: number }> => {
-      const found = await findInPlace(wanted, etcd, node);
+      const found = await findInPlace(wanted, node);
       missingChunks = found.missing;
       return { chunks: found.chunks, copiedBytes: 0 };
     };
@@ -132,8 +129,7 @@ async function keepShreds(file: ClusterFile, etcd: EtcdClient, directory: DataDi
   }
 }
 
-/** Looks for each chunk, also under the numbered names that only etcd knew (../cluster/chunks/chunk-deletions.ts), and records those again. */
-async function findInPlace(wanted: ImportedChunks, etcd: EtcdClient, node: string): Promise<{ chunks: number; missing: number }> {
+async function findInPlace(wanted: ImportedChunks, node: string): Promise<{ chunks: number; missing: number }> {
   const { directory, file, needed, stop, onProgress } = wanted;
   const stores = file.chunks.startsWith("/")
     ? new LocalChunkStores(new DataDirectory(directory.path, file.chunks, node))
@@ -142,22 +138,12 @@ async function findInPlace(wanted: ImportedChunks, etcd: EtcdClient, node: strin
   let [done, missing] = [0, 0];
   try {
     for (const [tenant, ids] of needed) {
-      const byNumber = Array.from({ length: CHUNK_NUMBER_MAX + 1 }, (_, number) =>
-        stores.of(tenant, { ...PLAIN_NAMES, of: (id) => numberedName(id, number) }),
-      );
-      const find = async (id: Uint8Array): Promise<boolean> => {
-        for (const [number, store] of byNumber.entries()) {
-          if (!(await store.exists(id))) continue;
-          if (number > 0) await etcd.txn([], [{ put: prefixOf(file) + Key.renamed(tenant, id.toHex()), value: String(number) }]);
-          return true;
-        }
-        return false;
-      };
+      const store = await wanted.storeOf(stores, tenant);
       const waiting = ids[Symbol.iterator]();
       const work = async (): Promise<void> => {
         for (const id of waiting) {
           stop.throwIfAborted();
-          if (!(await find(id))) missing++;
+          if (!(await store.exists(id))) missing++;
           onProgress(++done, chunks, 0);
         }
       };

@@ -1,19 +1,40 @@
-/** Opens a single node's tenants: at its start, and for commands that work on a stopped node's directory. */
+/** Opens tenants with their chunk stores: for a node, and for commands that work on a stopped node's directory. */
+
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import type { ChunkStores } from "../chunks/chunk-store.ts";
+import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
+import { DeletionFence, type FenceLedgers } from "../chunks/fence/deletion-fence.ts";
+import { DeletionNotices } from "../chunks/fence/deletion-notices.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
 import { upgradeShards } from "../datadir/upgrade-shards.ts";
 import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
 import { Tenant, type TenantSettings } from "./tenant.ts";
 
-/** Opens every tenant in the data directory, except shredded ones. */
+/** A node's chunk stores, with the ledgers that fence their deletions. */
+export interface FencedStores {
+  readonly chunks: ChunkStores;
+  readonly ledgers: FenceLedgers;
+}
+
+/** Returns the tenant that `create` builds on its chunk store. It is not loaded yet. @throws NodeError, GrpcError */
+export async function openTenant(name: string, { chunks, ledgers }: FencedStores, create: (store: ChunkStore) => Tenant): Promise<Tenant> {
+  if (chunks.records === undefined) return create(chunks.of(name));
+  const fence = new DeletionFence(ledgers.ledgerOf(name), new DeletionNotices(chunks.records, name));
+  await fence.open({
+    isReferenced: async (id) => (await tenant.references([Uint8Array.fromHex(id)], 0)).referenced.size > 0,
+    renamed: () => tenant.holds.forget(0),
+  });
+  const tenant = create(chunks.of(name, fence));
+  return tenant;
+}
+
+/** Opens every tenant of a single node, except shredded ones. */
 export async function openTenants(
   directory: DataDirectory,
   engine: SqliteEngine,
   database: NodeDatabase,
-  chunks: ChunkStores,
+  stores: FencedStores,
   settingsOf?: (tenant: string) => TenantSettings,
 ): Promise<Map<string, Tenant>> {
   const tenants = new Map<string, Tenant>();
@@ -23,7 +44,7 @@ export async function openTenants(
     // An interrupted first contact created only the directory: treat the tenant as new.
     if (!existsSync(join(directory.tenants, name, "namespaces"))) continue;
     engine.cleanUp(name);
-    const tenant = new Tenant(name, engine, chunks.of(name), settingsOf?.(name));
+    const tenant = await openTenant(name, stores, (store) => new Tenant(name, engine, store, settingsOf?.(name)));
     tenant.isUnmigrated = unmigrated.has(name);
     await tenant.load();
     tenants.set(name, tenant);

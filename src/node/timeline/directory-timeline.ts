@@ -8,7 +8,7 @@ import type { DataDirectory } from "../datadir/data-directory.ts";
 import { readStateFile } from "../datadir/state-file.ts";
 import { advanced, hasPosition, newRun, type Position, runsSchema, type Timeline } from "./timeline.ts";
 
-const fileSchema = z.object({ runs: runsSchema, isGuest: z.boolean() });
+const fileSchema = z.object({ runs: runsSchema, isGuest: z.boolean(), term: z.int().optional() });
 type TimelineFile = z.infer<typeof fileSchema>;
 
 export class DirectoryTimeline implements Timeline {
@@ -50,6 +50,14 @@ export class DirectoryTimeline implements Timeline {
 
   setGuest(isGuest: boolean): Promise<void> {
     return this.#writes.run(() => this.#write({ ...this.#file, isGuest }));
+  }
+
+  async term(): Promise<number | null> {
+    return this.#file.term ?? null;
+  }
+
+  setTerm(term: number): Promise<void> {
+    return this.#writes.run(() => this.#write({ ...this.#file, term }));
   }
 
   async #write(file: TimelineFile): Promise<void> {

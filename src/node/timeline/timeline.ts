@@ -39,6 +39,9 @@ export interface Timeline {
   /** Whether the metadata was restored, and the operator has not given it the chunk store yet. */
   isGuest(): Promise<boolean>;
   setGuest(isGuest: boolean): Promise<void>;
+  /** The chunk store's term (store-claim.ts) that this metadata belongs to; null: it has never seen a claim. */
+  term(): Promise<number | null>;
+  setTerm(term: number): Promise<void>;
 }
 
 export function newRun(): string {

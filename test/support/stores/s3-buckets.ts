@@ -60,7 +60,10 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
       const objects = new S3Objects(client, "t/");
       const names = [NAME, `${NAME}-1`];
       for (const name of names) await objects.put(name, Buffer.from("content"), NO_TRAILER);
-      expect(await objects.deleteBatch(names, () => true)).toEqual({ deleted: new Set(names), isOver: true });
+      expect(await objects.deleteBatch(names, { begin: () => true, ended: () => undefined })).toEqual({
+        deleted: new Set(names),
+        lateMs: new Map(),
+      });
       expect((await objects.list(0xab)).objects).toEqual([]);
       const versions = Buffer.from((await client.send({ method: "GET", key: "", query: { versions: "" } })).bytes).toString();
       expect([versions.match(/<Version>/g)?.length, versions.match(/<DeleteMarker>/g)?.length]).toEqual([2, 2]);

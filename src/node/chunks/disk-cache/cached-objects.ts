@@ -9,7 +9,7 @@ import { BLOCK_BYTES, CHUNK_HEADER_BYTES, MIB, SEALED_CHUNK_MAX_BYTES, TAG_BYTES
 import { giveBuffer, takeBuffer } from "../../../transport/buffer-pool.ts";
 import { nodeCounts } from "../../health/node-counts.ts";
 import type { TakeMemory } from "../chunk-store.ts";
-import type { BatchDeletion, IsWanted, ObjectDirectory, ObjectInfo, ObjectPage, ObjectPart } from "../objects/object-directory.ts";
+import type { BatchDeletion, DeletionAttempts, ObjectDirectory, ObjectInfo, ObjectPage, ObjectPart } from "../objects/object-directory.ts";
 import { TRAILER_BYTES, trailerFits } from "../trailer.ts";
 import type { ChunkCache } from "./chunk-cache.ts";
 
@@ -197,14 +197,14 @@ export class CachedObjects implements ObjectDirectory {
     return this.#objects.stat(name);
   }
 
-  async delete(name: string, isWanted?: IsWanted): Promise<boolean> {
+  async delete(name: string, attempts?: DeletionAttempts): Promise<void> {
     this.#forget(name);
-    return await this.#objects.delete(name, isWanted);
+    await this.#objects.delete(name, attempts);
   }
 
-  deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion> {
+  deleteBatch(names: readonly string[], attempts: DeletionAttempts): Promise<BatchDeletion> {
     for (const name of names) this.#forget(name);
-    return this.#objects.deleteBatch(names, isWanted);
+    return this.#objects.deleteBatch(names, attempts);
   }
 
   list(part: number, cursor?: string): Promise<ObjectPage> {

@@ -142,7 +142,7 @@ export class ChunkWriter {
 type Naming = "renamed" | "linked" | "taken";
 
 /** NFS has no RENAME_NOREPLACE, so an exclusive creation is a link. */
-async function giveName(temporaryPath: string, path: string, isExclusive: boolean): Promise<Naming> {
+export async function giveName(temporaryPath: string, path: string, isExclusive: boolean): Promise<Naming> {
   if (isExclusive) {
     try {
       await done((callback) => link(temporaryPath, path, callback));

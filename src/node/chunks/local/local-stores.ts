@@ -1,4 +1,5 @@
-/** Chunks in the node's data directory, of all tenants. */
+/** Chunks in the node's data directory or a cluster's shared directory, of all tenants. */
+
 import { existsSync } from "node:fs";
 import { readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
@@ -9,6 +10,8 @@ import { DiskShare } from "../../disk/disk-share.ts";
 import { type ByteLimits, DiskSlots } from "../../disk/disk-slots.ts";
 import type { ChunkNames } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
+import type { SharedDirectory } from "../shared-directory.ts";
+import { directoryRecords, type StoreRecords } from "../store-records.ts";
 import { listFiles } from "./list-files.ts";
 import { LocalChunkStore } from "./local.ts";
 import { OpenFiles } from "./open-files.ts";
@@ -28,6 +31,8 @@ const remove = (path: string): Promise<void> => rm(path, { recursive: true, forc
 const LENDING_OPEN_FILES_MIN = 2 * SLOTS;
 
 export class LocalChunkStores implements ChunkStores {
+  readonly records: StoreRecords | undefined;
+  readonly #shared: SharedDirectory | null;
   readonly #directory: DataDirectory;
   readonly #open: OpenFiles;
   readonly #slots = new DiskSlots(SLOTS, SLOTS_PER_TENANT, BYTE_LIMITS);
@@ -39,7 +44,15 @@ export class LocalChunkStores implements ChunkStores {
   readonly #promised = { bytes: 0 };
 
   /** `user`: the node itself, or a chunk server in a child process, which may be a mere reader. */
-  constructor(directory: DataDirectory, openFilesMax?: number, disk = new DiskShare(), user: "node" | "server" | "reader" = "node") {
+  constructor(
+    directory: DataDirectory,
+    openFilesMax?: number,
+    disk = new DiskShare(),
+    user: "node" | "server" | "reader" = "node",
+    shared: SharedDirectory | null = null,
+  ) {
+    this.#shared = shared;
+    this.records = shared === null ? undefined : directoryRecords(shared.path, () => shared.require());
     this.#disk = disk;
     this.#isReadOnly = user === "reader";
     this.#lends = openFilesMax === undefined || openFilesMax >= LENDING_OPEN_FILES_MIN;
@@ -57,11 +70,13 @@ export class LocalChunkStores implements ChunkStores {
       disk,
       promised: this.#promised,
       names,
+      shared: this.#shared,
       isReadOnly: this.#isReadOnly,
     });
   }
 
   async remove(tenant: string, stop: AbortSignal): Promise<void> {
+    this.#shared?.require();
     const chunks = this.#directory.chunks(tenant);
     const parts = existsSync(chunks) ? await readdir(chunks, { withFileTypes: true }) : [];
     for (const part of parts) {

@@ -135,7 +135,7 @@ test("a chunk half written before a restart is never visible, and is deleted", a
 test("a failed deletion may still take effect, but one that found no chunk cannot", async () => {
   const directory = mkdtempSync(join(tmpdir(), "kiseki-chunks-"));
   const ends: boolean[] = [];
-  const names = { ...PLAIN_NAMES, deleted: (_: readonly string[], unsettled: ReadonlySet<string>) => void ends.push(unsettled.size === 0) };
+  const names = { ...PLAIN_NAMES, beginDeletion: () => (unsettled: ReadonlyMap<string, number>) => void ends.push(unsettled.size === 0) };
   const store = new LocalChunkStore(join(directory, "chunks"), join(directory, "tmp"), { names });
   // A directory, so that unlink fails.
   mkdirSync(join(directory, PATH), { recursive: true });

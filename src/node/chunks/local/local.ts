@@ -2,9 +2,10 @@
  * Chunks as files: <root>/<first 2 hex digits>/<name> (../chunk-names.ts), each with a trailer (../trailer.ts). chunk-writer.ts writes them
  * atomically.
  */
+
 import { ptr } from "bun:ffi";
-import { existsSync, mkdirSync, readdirSync, rmSync, statfsSync, statSync } from "node:fs";
-import { unlink, utimes } from "node:fs/promises";
+import { existsSync, mkdirSync, readdirSync, rmSync, type Stats, statfsSync, statSync } from "node:fs";
+import { rm, unlink, utimes } from "node:fs/promises";
 import { join } from "node:path";
 import type { MaybePromise } from "../../../maybe-promise.ts";
 import { messageOf } from "../../../message-of.ts";
@@ -16,8 +17,8 @@ import { DiskShare, PIECE_BYTES, type TenantDisk } from "../../disk/disk-share.t
 import type { TenantSlots } from "../../disk/disk-slots.ts";
 import { chunkName } from "../../metadata/tables/chunk-list.ts";
 import { toNodeError } from "../../metadata/tables/errors.ts";
-import { ChunkLocks, type Deletions } from "../chunk-locks.ts";
-import { type ChunkNames, isOutdated, PLAIN_NAMES, parseChunkName } from "../chunk-names.ts";
+import { ChunkLocks, type Deletions, noDeletions } from "../chunk-locks.ts";
+import { ANY_TIME_MS, type ChunkNames, isOutdated, PLAIN_NAMES, parseChunkName } from "../chunk-names.ts";
 import {
   BATCH_CHUNKS_MAX,
   type ChunkInfo,
@@ -31,6 +32,7 @@ import {
   type TakeMemory,
   type UploadRestriction,
 } from "../chunk-store.ts";
+import type { SharedDirectory } from "../shared-directory.ts";
 import type { PromisedBytes } from "../space-credits.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
 import { type ChunkSlot, probeExclusiveCreate, storeOnce } from "../write-once.ts";
@@ -70,6 +72,11 @@ function isMissing(error: unknown): boolean {
   return error instanceof Error && "code" in error && error.code === "ENOENT";
 }
 
+/** The filesystem has responded, and will not execute the call. */
+function isRefusal(error: unknown): boolean {
+  return error instanceof Error && "code" in error && ["ENOENT", "EACCES", "EPERM", "EROFS"].includes(String(error.code));
+}
+
 /** Resources that the tenants' stores share. */
 export interface SharedDisk {
   readonly open?: OpenFiles | undefined;
@@ -79,6 +86,8 @@ export interface SharedDisk {
   readonly disk?: TenantDisk;
   readonly promised?: PromisedBytes;
   readonly names?: ChunkNames | undefined;
+  /** Checked around each put, and before a chunk counts as missing. */
+  readonly shared?: SharedDirectory | null;
   /** Another process has created the store, and only it writes there. */
   readonly isReadOnly?: boolean;
 }
@@ -91,6 +100,7 @@ export class LocalChunkStore implements ChunkStore {
   readonly #slots: TenantSlots | null;
   readonly #largeSlots: TenantSlots | null;
   readonly #names: ChunkNames;
+  readonly #shared: SharedDirectory | null;
   readonly #writer: ChunkWriter;
   readonly #disk: TenantDisk;
   readonly #admission = new CacheAdmission();
@@ -105,7 +115,12 @@ export class LocalChunkStore implements ChunkStore {
   readonly promised: PromisedBytes;
 
   /** Creates both directories (mode 0700), and deletes an earlier process's files from the temporary one, which is not shared. @throws NodeError */
-  constructor(root: string, temporaryDirectory: string, { open, slots, largeSlots, disk, promised, names, isReadOnly }: SharedDisk = {}) {
+  constructor(
+    root: string,
+    temporaryDirectory: string,
+    { open, slots, largeSlots, disk, promised, names, shared, isReadOnly }: SharedDisk = {},
+  ) {
+    this.#shared = shared ?? null;
     this.#names = names ?? PLAIN_NAMES;
     this.#locks = new ChunkLocks(this.#names);
     this.deletionsAtOnce = names === undefined ? OWN_DELETIONS_AT_ONCE : SHARED_DELETIONS_AT_ONCE;
@@ -118,6 +133,7 @@ export class LocalChunkStore implements ChunkStore {
     this.#root = root;
     this.#temporaryDirectory = temporaryDirectory;
     if (isReadOnly === true) return;
+    this.#shared?.require();
     try {
       mkdirSync(root, { recursive: true, mode: 0o700 });
       mkdirSync(temporaryDirectory, { recursive: true, mode: 0o700 });
@@ -156,7 +172,7 @@ export class LocalChunkStore implements ChunkStore {
     restriction?: UploadRestriction,
   ): Promise<{ existed: boolean }> {
     checkSealedSize(body);
-    return await this.#locks.alone(id.toHex(), async () => {
+    return await this.#locks.storing(id.toHex(), async () => {
       const path = this.#path(id);
       const write = (isNew: boolean): Promise<boolean> => {
         if (!isPromised) this.#checkSpace(body.length);
@@ -169,7 +185,8 @@ export class LocalChunkStore implements ChunkStore {
         repair: async () => void (await write(false)),
       };
       try {
-        const result = await storeOnce(slot, id, body, restriction);
+        this.#shared?.require();
+        const result = await storeOnce(slot, id, body, restriction).finally(() => this.#shared?.require());
         this.#remember(chunkName(id), body.length + TRAILER_BYTES);
         return result;
       } catch (error) {
@@ -225,7 +242,7 @@ export class LocalChunkStore implements ChunkStore {
   async take(id: Uint8Array, { bytes, revision }: StoredElsewhere): Promise<boolean> {
     return await this.#locks.alone(id.toHex(), async () => {
       const storedBytes = bytes + TRAILER_BYTES;
-      if (this.#unsynced.has(chunkName(id))) return false;
+      if (this.#unsynced.has(chunkName(id)) || this.#names.isMarked(id.toHex())) return false;
       if (!this.#names.isSince(id.toHex(), revision) && this.#sizeOf(this.#path(id)) !== storedBytes) return false;
       this.#open.drop(this.#path(id));
       this.#remember(chunkName(id), storedBytes);
@@ -236,10 +253,20 @@ export class LocalChunkStore implements ChunkStore {
   /** null if the file is missing. @throws NodeError */
   #sizeOf(path: string): number | null {
     try {
-      return statSync(path, { throwIfNoEntry: false })?.size ?? null;
+      return this.#stat(path)?.size ?? null;
     } catch (error) {
       throw toNodeError(error);
     }
+  }
+
+  #stat(path: string): Stats | undefined {
+    const stats = statSync(path, { throwIfNoEntry: false });
+    this.#shared?.require();
+    return stats;
+  }
+
+  #readError(id: Uint8Array, error: unknown): NodeError {
+    return this.#shared?.absence ?? (isMissing(error) ? new NodeError("not_found", `no chunk ${id.toHex()}`) : toNodeError(error));
   }
 
   /** Runs disk I/O of `bytes` in one of the tenant's slots. */
@@ -278,7 +305,7 @@ export class LocalChunkStore implements ChunkStore {
         return this.#onDisk(end - offset, () => this.#disk.use(() => this.#readOn(id, path, buffer, done, offset, totalBytes, whole)));
       return this.#checked(id, buffer, totalBytes, whole);
     } catch (error) {
-      return Promise.reject(readError(id, error));
+      return Promise.reject(this.#readError(id, error));
     }
   }
 
@@ -294,7 +321,7 @@ export class LocalChunkStore implements ChunkStore {
       if (!isCached) await this.#onDisk(end - offset, () => this.#disk.use(() => this.#open.load(path, offset, end)));
       return { fd: this.#open.duplicate(path), length: end - offset, totalBytes };
     } catch (error) {
-      throw readError(id, error);
+      throw this.#readError(id, error);
     }
   }
 
@@ -317,7 +344,7 @@ export class LocalChunkStore implements ChunkStore {
       return this.#checked(id, buffer.subarray(offset - start, wantedEnd - start), totalBytes, whole);
     } catch (error) {
       giveBuffer(buffer);
-      throw readError(id, error);
+      throw this.#readError(id, error);
     }
   }
 
@@ -337,7 +364,7 @@ export class LocalChunkStore implements ChunkStore {
       return this.#checked(id, buffer, totalBytes, whole);
     } catch (error) {
       giveBuffer(buffer);
-      throw readError(id, error);
+      throw this.#readError(id, error);
     }
   }
 
@@ -360,8 +387,7 @@ export class LocalChunkStore implements ChunkStore {
     const name = chunkName(id);
     const known = this.#known.get(name);
     if (known !== undefined) return known;
-    const hex = id.toHex();
-    if (this.#locks.isDeleting(hex) || this.#names.renaming(hex) !== null) return null;
+    if (this.#locks.isDeleting(id.toHex())) return null;
     const bytes = this.#sizeOf(this.#path(id));
     if (bytes !== null) this.#remember(name, bytes);
     return bytes;
@@ -376,7 +402,7 @@ export class LocalChunkStore implements ChunkStore {
     const isKept = (hex: string): MaybePromise<boolean> => {
       const id = ids.get(hex) as Uint8Array;
       this.#known.delete(chunkName(id));
-      const stats = statSync(this.#path(id), { throwIfNoEntry: false });
+      const stats = this.#stat(this.#path(id));
       return stats === undefined || keep(id, stats.mtimeMs);
     };
     try {
@@ -387,19 +413,20 @@ export class LocalChunkStore implements ChunkStore {
   }
 
   async #deleteFiles(ids: readonly string[], isKept: (hex: string) => MaybePromise<boolean>): Promise<Deletions> {
-    const result: Deletions = { deleted: new Set(), unsettled: new Set(), failures: [] };
+    const result = noDeletions();
     const deleteFile = async (hex: string): Promise<void> => {
       const id = Uint8Array.fromHex(hex);
       const path = this.#path(id);
       try {
         if (await isKept(hex)) return;
         // A network filesystem's server may still execute a failed unlink later.
-        result.unsettled.add(hex);
+        result.unsettled.set(hex, ANY_TIME_MS);
         await unlink(path);
         this.#open.drop(path);
         result.deleted.add(hex);
       } catch (error) {
-        if (!isMissing(error)) return void result.failures.push(error);
+        if (!isMissing(error)) result.failures.set(hex, error);
+        if (!isRefusal(error)) return;
       }
       result.unsettled.delete(hex);
     };
@@ -408,7 +435,7 @@ export class LocalChunkStore implements ChunkStore {
     return result;
   }
 
-  async *listPart(part: number): AsyncGenerator<ChunkInfo[]> {
+  async *listPart(part: number, mayDiscard?: () => Promise<boolean>): AsyncGenerator<ChunkInfo[]> {
     const directory = join(this.#root, partName(part));
     try {
       for await (const names of listFiles(directory)) {
@@ -418,11 +445,14 @@ export class LocalChunkStore implements ChunkStore {
           if (chunk === null) continue;
           const stats = statSync(join(directory, name), { throwIfNoEntry: false });
           if (stats === undefined) continue;
-          if (isOutdated(name, this.#names)) await unlink(join(directory, name));
-          else found.push({ id: Uint8Array.fromHex(chunk.id), bytes: Math.max(0, stats.size - TRAILER_BYTES), touchedMs: stats.mtimeMs });
+          const bytes = Math.max(0, stats.size - TRAILER_BYTES);
+          if (!isOutdated(name, this.#names))
+            found.push({ id: Uint8Array.fromHex(chunk.id), nameNumber: chunk.number, bytes, touchedMs: stats.mtimeMs });
+          else if ((await mayDiscard?.()) === true) await rm(join(directory, name), { force: true });
         }
         yield found;
       }
+      this.#shared?.require();
     } catch (error) {
       throw toNodeError(error);
     }
@@ -435,6 +465,7 @@ export class LocalChunkStore implements ChunkStore {
       return part === null ? `no chunk ${id.toHex()}` : null;
     } catch (error) {
       if (error instanceof NodeError && error.code === "damaged") return error.message;
+      this.#shared?.require();
       return `cannot read chunk ${id.toHex()}: ${messageOf(error)}`;
     }
   }
@@ -444,6 +475,7 @@ export class LocalChunkStore implements ChunkStore {
   }
 
   space(): { totalBytes: number; freeBytes: number } {
+    this.#shared?.require();
     const { bsize, blocks, bavail } = statfsSync(this.#root);
     const totalBytes = bsize * blocks;
     // Exclude the reserve, or df would show free space while writes get ENOSPC.
@@ -466,7 +498,3 @@ async function touch(path: string): Promise<boolean> {
 
 /** Scratch buffer for probing the page cache. */
 const probe = Buffer.allocUnsafeSlow(DEVICE_BLOCK_BYTES);
-
-function readError(id: Uint8Array, error: unknown): NodeError {
-  return isMissing(error) ? new NodeError("not_found", `no chunk ${id.toHex()}`) : toNodeError(error);
-}

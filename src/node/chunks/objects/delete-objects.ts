@@ -1,15 +1,16 @@
 /** Deletes several objects: with one request if the store has such a request, and otherwise with concurrent single ones. */
 import { batchesOf } from "../../../batches.ts";
 import type { MaybePromise } from "../../../maybe-promise.ts";
-import type { Deletions } from "../chunk-locks.ts";
+import { type Deletions, noDeletions } from "../chunk-locks.ts";
+import { ANY_TIME_MS } from "../chunk-names.ts";
 import { BATCH_CHUNKS_MAX } from "../chunk-store.ts";
-import type { ObjectDirectory } from "./object-directory.ts";
+import type { DeletionAttempts, ObjectDirectory } from "./object-directory.ts";
 
-/** Deletions in flight. In a cluster, a failover or an outage renames that many chunks, and each new name stays in etcd. */
-const BATCHED_DELETIONS_AT_ONCE = 1_000;
+/** Deletions in flight, of which half wait for their notices. A crash or an outage leaves the others marked for ever (../fence/). */
+const BATCHED_DELETIONS_AT_ONCE = 2_000;
 /** The same where each is a request. More would wait for a slot (store-slots.ts), and uploads of their chunks with them. */
 const SINGLE_DELETIONS_AT_ONCE = 32;
-/** The same after a pause or a failure, until the store has confirmed a deletion. An outage then renames only these. */
+/** The same after a pause or a failure, until the store has confirmed a deletion. An outage then marks only these. */
 const FIRST_DELETIONS = 16;
 const PAUSE_MS = 5_000;
 
@@ -26,7 +27,7 @@ export class DeletionPace {
   }
 
   ended({ deleted, unsettled, failures }: Deletions): void {
-    if (unsettled.size > 0 || failures.length > 0) this.hasFailed = true;
+    if (unsettled.size > 0 || failures.size > 0) this.hasFailed = true;
     else if (deleted.size > 0) [this.hasFailed, this.#confirmedMs] = [false, performance.now()];
   }
 }
@@ -48,7 +49,7 @@ export async function deleteObjects(
   isWanted: IsObjectWanted,
   pace: DeletionPace,
 ): Promise<Deletions> {
-  const job: Job = { objects, isWanted, pace, result: { deleted: new Set(), unsettled: new Set(), failures: [] } };
+  const job: Job = { objects, isWanted, pace, result: noDeletions() };
   const left = await deleteTogether(job, names);
   // A single request has the retries and the error message that an object's error within a batch lacks.
   await Promise.all(left.map((name) => deleteSingly(job, name)));
@@ -63,50 +64,75 @@ export async function discardObjects(objects: Deleter, names: readonly string[],
     const results = await Promise.all(
       [...batchesOf(wave, BATCH_CHUNKS_MAX)].map((batch) => deleteObjects(objects, batch, () => true, pace)),
     );
-    for (const { failures } of results) if (failures.length > 0) throw failures[0];
+    for (const { failures } of results) for (const failure of failures.values()) throw failure;
     at += wave.length;
+  }
+}
+
+function unsettle({ unsettled }: Deletions, name: string, lateMs: number): void {
+  if (lateMs > (unsettled.get(name) ?? 0)) unsettled.set(name, lateMs);
+}
+
+/** The attempts of one request. On disposal, it records for how long they may still execute. */
+class Attempts implements DeletionAttempts, Disposable {
+  /** As of the last attempt. The request is cancelled unless these are all its objects. */
+  wanted: readonly string[];
+  readonly #job: Job;
+  readonly #names: readonly string[];
+  #unended = 0;
+  #lateMs = 0;
+
+  constructor(job: Job, names: readonly string[]) {
+    this.#job = job;
+    this.#names = names;
+    this.wanted = names;
+  }
+
+  get isCancelled(): boolean {
+    return this.wanted.length < this.#names.length;
+  }
+
+  async begin(): Promise<boolean> {
+    const verdicts = await Promise.all(this.#names.map(this.#job.isWanted));
+    this.wanted = this.#names.filter((_, i) => verdicts[i]);
+    if (!this.isCancelled) this.#unended++;
+    return !this.isCancelled;
+  }
+
+  ended(lateMs: number): void {
+    this.#unended--;
+    this.#lateMs = Math.max(this.#lateMs, lateMs);
+  }
+
+  [Symbol.dispose](): void {
+    for (const name of this.#names) unsettle(this.#job.result, name, this.#unended > 0 ? ANY_TIME_MS : this.#lateMs);
   }
 }
 
 /** @returns the objects that remain to be deleted */
 async function deleteTogether(job: Job, names: readonly string[]): Promise<readonly string[]> {
-  const { objects, isWanted, pace, result } = job;
+  const { objects, pace, result } = job;
   if (names.length < 2) return names;
-  let wanted = names;
-  let isSent = false;
-  const areAllWanted = async (): Promise<boolean> => {
-    const verdicts = await Promise.all(names.map(isWanted));
-    wanted = names.filter((_, i) => verdicts[i]);
-    isSent ||= wanted.length === names.length;
-    return wanted.length === names.length;
-  };
+  using attempts = new Attempts(job, names);
   try {
-    const { deleted, isOver } = await objects.deleteBatch(names, areAllWanted);
+    const { deleted, lateMs } = await objects.deleteBatch(names, attempts);
     pace.isBatched = deleted.size > 0;
     for (const name of deleted) result.deleted.add(name);
-    if (!isOver) for (const name of names) result.unsettled.add(name);
-    return wanted.filter((name) => !deleted.has(name));
+    for (const [name, ms] of lateMs) unsettle(result, name, ms);
+    return names.filter((name) => !deleted.has(name));
   } catch (error) {
-    if (isSent) for (const name of names) result.unsettled.add(name);
-    if (wanted.length < names.length) return await deleteTogether(job, wanted);
-    result.failures.push(error);
+    if (attempts.isCancelled) return await deleteTogether(job, attempts.wanted);
+    for (const name of names) result.failures.set(name, error);
     return [];
   }
 }
 
-async function deleteSingly({ objects, isWanted, result }: Job, name: string): Promise<void> {
-  let isKept = false;
-  let isSent = false;
-  const isStillWanted = async (): Promise<boolean> => {
-    isKept = !(await isWanted(name));
-    isSent ||= !isKept;
-    return !isKept;
-  };
+async function deleteSingly(job: Job, name: string): Promise<void> {
+  using attempts = new Attempts(job, [name]);
   try {
-    if (!(await objects.delete(name, isStillWanted))) result.unsettled.add(name);
-    result.deleted.add(name);
+    await job.objects.delete(name, attempts);
+    job.result.deleted.add(name);
   } catch (error) {
-    if (isSent) result.unsettled.add(name);
-    if (!isKept) result.failures.push(error);
+    if (!attempts.isCancelled) job.result.failures.set(name, error);
   }
 }

@@ -1,7 +1,7 @@
 /** Limits a tenant's concurrent requests to an object store (store-slots.ts). */
 
 import type { TakeMemory } from "../chunk-store.ts";
-import type { BatchDeletion, IsWanted, ObjectDirectory, ObjectInfo, ObjectPage, ObjectPart } from "./object-directory.ts";
+import type { BatchDeletion, DeletionAttempts, ObjectDirectory, ObjectInfo, ObjectPage, ObjectPart } from "./object-directory.ts";
 import type { RequestSlots } from "./store-slots.ts";
 
 export class LimitedObjects implements ObjectDirectory {
@@ -33,12 +33,12 @@ export class LimitedObjects implements ObjectDirectory {
     return this.#slots.lookups.use(() => this.#objects.stat(name));
   }
 
-  delete(name: string, isWanted?: IsWanted): Promise<boolean> {
-    return this.#slots.upkeep.use(() => this.#objects.delete(name, isWanted));
+  delete(name: string, attempts?: DeletionAttempts): Promise<void> {
+    return this.#slots.upkeep.use(() => this.#objects.delete(name, attempts));
   }
 
-  deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion> {
-    return this.#slots.upkeep.use(() => this.#objects.deleteBatch(names, isWanted));
+  deleteBatch(names: readonly string[], attempts: DeletionAttempts): Promise<BatchDeletion> {
+    return this.#slots.upkeep.use(() => this.#objects.deleteBatch(names, attempts));
   }
 
   list(part: number, cursor?: string): Promise<ObjectPage> {

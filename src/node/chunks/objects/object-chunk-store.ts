@@ -86,7 +86,7 @@ export class ObjectChunkStore implements ChunkStore {
   ): Promise<{ existed: boolean }> {
     checkSealedSize(body);
     const id = hexOf(chunk);
-    return await this.#locks.alone(id, async () => {
+    return await this.#locks.storing(id, async () => {
       const name = this.#names.of(id);
       const slot: ChunkSlot = {
         read: async () =>
@@ -108,6 +108,7 @@ export class ObjectChunkStore implements ChunkStore {
   async take(chunk: Uint8Array, { bytes, revision }: StoredElsewhere): Promise<boolean> {
     const id = hexOf(chunk);
     return await this.#locks.alone(id, async () => {
+      if (this.#names.isMarked(id)) return false;
       const storedBytes = bytes + TRAILER_BYTES;
       const name = this.#names.of(id);
       if (!this.#names.isSince(id, revision) && (await this.#objects.stat(name))?.bytes !== storedBytes) return false;
@@ -168,6 +169,7 @@ export class ObjectChunkStore implements ChunkStore {
 
   /** Must not run concurrently with a deletion, or a late response could report a deleted chunk. */
   async #lookUp(id: string): Promise<number | null> {
+    if (this.#names.isMarked(id)) return null;
     const there = await this.#objects.stat(this.#names.of(id));
     if (there !== null) this.#remember(id, there);
     return there?.bytes ?? null;
@@ -191,8 +193,8 @@ export class ObjectChunkStore implements ChunkStore {
   }
 
   /** The candidates by id, without those that a lookup finds missing. After a failure, the lookups show whether the store is back. */
-  async #withTimes(chunks: readonly DeletionCandidate[]): Promise<Map<string, Omit<ChunkInfo, "bytes">>> {
-    const found = new Map<string, Omit<ChunkInfo, "bytes">>();
+  async #withTimes(chunks: readonly DeletionCandidate[]): Promise<Map<string, Pick<ChunkInfo, "id" | "touchedMs">>> {
+    const found = new Map<string, Pick<ChunkInfo, "id" | "touchedMs">>();
     const unknown: Uint8Array[] = [];
     for (const chunk of chunks) {
       const id = hexOf(chunk.id);
@@ -215,24 +217,25 @@ export class ObjectChunkStore implements ChunkStore {
     const idsByName = new Map(ids.map((id) => [this.#names.of(id), id]));
     const idOf = (name: string): string => idsByName.get(name) as string;
     const result = await deleteObjects(this.#objects, [...idsByName.keys()], async (name) => !(await isKept(idOf(name))), this.#pace);
-    const [deleted, unsettled] = [new Set([...result.deleted].map(idOf)), new Set([...result.unsettled].map(idOf))];
-    for (const id of deleted.union(unsettled)) this.#known.delete(id);
-    return { deleted, unsettled, failures: result.failures };
+    const byId = <T>(byName: ReadonlyMap<string, T>): Map<string, T> => new Map([...byName].map(([name, value]) => [idOf(name), value]));
+    const [deleted, unsettled] = [new Set([...result.deleted].map(idOf)), byId(result.unsettled)];
+    for (const id of ids) this.#known.delete(id);
+    return { deleted, unsettled, failures: byId(result.failures) };
   }
 
-  async *listPart(part: number): AsyncGenerator<ChunkInfo[]> {
+  async *listPart(part: number, mayDiscard?: () => Promise<boolean>): AsyncGenerator<ChunkInfo[]> {
     for await (const page of objectPages(this.#objects, part)) {
       const chunks: ChunkInfo[] = [];
       const outdated: string[] = [];
       for (const object of page) {
-        const id = parseChunkName(object.name)?.id;
+        const name = parseChunkName(object.name);
         if (isOutdated(object.name, this.#names)) outdated.push(object.name);
-        else if (id !== undefined) {
+        else if (name !== null) {
           const bytes = Math.max(0, object.bytes - TRAILER_BYTES);
-          chunks.push({ id: Uint8Array.fromHex(id), bytes, touchedMs: this.#touchedMs(id, object) });
+          chunks.push({ id: Uint8Array.fromHex(name.id), nameNumber: name.number, bytes, touchedMs: this.#touchedMs(name.id, object) });
         }
       }
-      await discardObjects(this.#objects, outdated, this.#pace);
+      if (outdated.length > 0 && (await mayDiscard?.()) === true) await discardObjects(this.#objects, outdated, this.#pace);
       yield chunks;
     }
   }

@@ -32,14 +32,20 @@ export interface ObjectPage {
 export interface BatchDeletion {
   /** The objects whose deletion the store has confirmed. */
   readonly deleted: ReadonlySet<string>;
-  /** No attempt can still execute. */
-  readonly isOver: boolean;
+  /** For the others that the last attempt named: see DeletionAttempts.ended. */
+  readonly lateMs: ReadonlyMap<string, number>;
 }
 
 /** From a store that has no request for several deletions. */
-export const NO_BATCH_DELETION: BatchDeletion = { deleted: new Set(), isOver: true };
+export const NO_BATCH_DELETION: BatchDeletion = { deleted: new Set(), lateMs: new Map() };
 
-export type IsWanted = () => MaybePromise<boolean>;
+/** Observes the attempts of one request to delete. An attempt that begins and never ends may execute at any time. */
+export interface DeletionAttempts {
+  /** Called right before each attempt. False cancels it, and fails the request. */
+  begin(): MaybePromise<boolean>;
+  /** The store may still execute the attempt for `lateMs`; 0 if its outcome is known. */
+  ended(lateMs: number): void;
+}
 
 /**
  * One tenant's objects, by name (../chunk-names.ts). Every call has a deadline, and retries transient failures itself. Calls throw
@@ -50,7 +56,7 @@ export interface ObjectDirectory {
   put(name: string, body: Uint8Array, trailer: Uint8Array): Promise<void>;
   /**
    * As put, but an existing object stays and the result is false. A store without conditional writes replaces it. `trailer` is the
-   * trailer of `body` (../trailer.ts), whose checksum S3 uses.
+   * trailer of `body` (../trailer.ts), whose checksum S3 uses, or empty.
    */
   create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean>;
   /** Whether `create` is proven to keep an existing object. It may probe the store, but seldom does. */
@@ -60,13 +66,10 @@ export interface ObjectDirectory {
   /** `length` bytes from `offset`, fewer at the end; null where there is no such object. */
   get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null>;
   stat(name: string): Promise<ObjectInfo | null>;
-  /**
-   * Also succeeds for a missing object. `isWanted` is called before each attempt, and a refusal fails the call. After false or a failure,
-   * an attempt may still execute.
-   */
-  delete(name: string, isWanted?: IsWanted): Promise<boolean>;
+  /** Also succeeds for a missing object. */
+  delete(name: string, attempts?: DeletionAttempts): Promise<void>;
   /** As delete, for several objects in one request. The caller deletes the unconfirmed ones singly: see delete-objects.ts. */
-  deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion>;
+  deleteBatch(names: readonly string[], attempts: DeletionAttempts): Promise<BatchDeletion>;
   /** A page of one of CHUNK_PARTS parts; without `cursor`, the first. */
   list(part: number, cursor?: string): Promise<ObjectPage>;
 }

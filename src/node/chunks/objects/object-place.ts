@@ -7,6 +7,8 @@ export interface ObjectPlace {
   /** Writes a mark unless it exists. @throws NodeError */
   setMark(text: string, name?: string): Promise<void>;
   objects(tenant: string): ObjectDirectory;
+  /** The names of the tenant's objects that begin with `prefix`, which has at least two characters. For few objects only. @throws NodeError */
+  names(tenant: string, prefix: string): Promise<string[]>;
   /** The place's total and free bytes. */
   space(): { readonly totalBytes: number; readonly freeBytes: number };
   close(): Promise<void>;

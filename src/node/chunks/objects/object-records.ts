@@ -8,7 +8,8 @@ const FIRST_READ_BYTES = 4 * MIB;
 /** In kiseki.json, from the first release that writes claims. */
 export const MARK_WITH_CLAIMS = "claims";
 
-export function objectRecords(place: ObjectPlace, storeName: string): StoreRecords {
+/** `requirePresent` rejects if another store has taken the address. */
+export function objectRecords(place: ObjectPlace, storeName: string, requirePresent?: () => Promise<void>): StoreRecords {
   const objects = place.objects(RECORDS);
   return {
     name: storeName,
@@ -24,8 +25,16 @@ export function objectRecords(place: ObjectPlace, storeName: string): StoreRecor
     },
     has: async (name) => (await objects.stat(name)) !== null,
     // An earlier version of a metadata backup would keep a shredded tenant's keys.
-    put: (name, content) => objects.replace?.(name, content) ?? objects.put(name, content, new Uint8Array(0)),
-    delete: async (name) => void (await objects.delete(name)),
+    async put(name, content) {
+      await requirePresent?.();
+      await (objects.replace?.(name, content) ?? objects.put(name, content, new Uint8Array(0)));
+    },
+    async create(name, content) {
+      await requirePresent?.();
+      await objects.create(name, content, new Uint8Array(0));
+    },
+    names: (prefix) => place.names(RECORDS, prefix),
+    delete: (name) => objects.delete(name),
     wasUsedUnclaimed: async () => (await place.mark())?.includes(`"${MARK_WITH_CLAIMS}"`) === false,
   };
 }

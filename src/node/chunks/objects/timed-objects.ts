@@ -53,8 +53,8 @@ export function timedObjects(objects: ObjectDirectory): ObjectDirectory {
       ),
     hasExclusiveCreate: () => objects.hasExclusiveCreate(),
     stat: (name) => timed("stat", () => objects.stat(name)),
-    delete: (name, isWanted) => timed("delete", () => objects.delete(name, isWanted)),
-    deleteBatch: (names, isWanted) => timedBatch(() => objects.deleteBatch(names, isWanted)),
+    delete: (name, attempts) => timed("delete", () => objects.delete(name, attempts)),
+    deleteBatch: (names, attempts) => timedBatch(() => objects.deleteBatch(names, attempts)),
     list: (part, cursor) => timed("list", () => objects.list(part, cursor)),
   };
 }

@@ -1,8 +1,3 @@
-/**
- * The chunks of all tenants, in the main object store and in tenants' own stores. Each store belongs to one cluster, whose garbage
- * collection deletes every chunk that it does not know.
- */
-import { NodeError } from "../../../protocol/errors.ts";
 import { type ChunkNames, parseChunkName } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
 import { CachedObjects } from "../disk-cache/cached-objects.ts";
@@ -12,11 +7,9 @@ import { DeletionPace, discardObjects } from "../objects/delete-objects.ts";
 import { LimitedObjects } from "../objects/limited-objects.ts";
 import { ObjectChunkStore } from "../objects/object-chunk-store.ts";
 import { type ObjectDirectory, objectPages } from "../objects/object-directory.ts";
-import { MARK_NAME, type ObjectPlace } from "../objects/object-place.ts";
-import { MARK_WITH_CLAIMS } from "../objects/object-records.ts";
+import type { ObjectPlace } from "../objects/object-place.ts";
 import { StoreSlots } from "../objects/store-slots.ts";
 import { timedObjects } from "../objects/timed-objects.ts";
-import { OwnDeletions } from "../own-deletions.ts";
 import type { StoreRecords } from "../store-records.ts";
 import { PlacedObjects } from "./placed-objects.ts";
 import type { TenantPlaces } from "./tenant-places.ts";
@@ -27,8 +20,6 @@ const REMOVED_TOGETHER = 8_000;
 export class ObjectChunkStores implements ChunkStores {
   /** Set once the place is known to be the cluster's. */
   records: StoreRecords | undefined;
-  /** Unused in a cluster, which has names of its own. */
-  readonly deletions = new OwnDeletions();
   readonly #place: ObjectPlace;
   readonly #cache: ChunkCache | null;
   readonly #places: TenantPlaces | null;
@@ -40,21 +31,6 @@ export class ObjectChunkStores implements ChunkStores {
     this.#places = places;
     this.#place = place;
     this.#cache = cache;
-  }
-
-  /** The cluster that the place belongs to; null: to none. @throws NodeError */
-  async owner(): Promise<string | null> {
-    const text = await this.#place.mark();
-    if (text === null) return null;
-    const cluster = /"cluster": "([^"]+)"/.exec(text)?.[1];
-    if (cluster === undefined) throw new NodeError("io", `the object ${MARK_NAME} in the store was not written by kiseki`);
-    return cluster;
-  }
-
-  /** Claims the place for the cluster, unless another was first. @returns its owner @throws NodeError */
-  async claim(cluster: string): Promise<string | null> {
-    await this.#place.setMark(`${JSON.stringify({ cluster, [MARK_WITH_CLAIMS]: true }, null, 2)}\n`);
-    return await this.owner();
   }
 
   #limited(place: ObjectPlace, tenant: string): ObjectDirectory {
@@ -75,10 +51,10 @@ export class ObjectChunkStores implements ChunkStores {
     };
     // Start the lookup for `space`, which cannot wait. A failure recurs at the next chunk access.
     find().catch(() => undefined);
-    return { objects: new PlacedObjects(find, objects), space };
+    return { objects: new PlacedObjects(find, objects, () => places.presenceOf(tenant)), space };
   }
 
-  of(tenant: string, names: ChunkNames = this.deletions.names(tenant)): ChunkStore {
+  of(tenant: string, names?: ChunkNames): ChunkStore {
     const { objects, space } = this.#placed(tenant);
     const cached = this.#cache === null ? objects : new CachedObjects(objects, this.#cache, tenant);
     return new ObjectChunkStore(cached, { promised: this.#promised, space }, objects, names);

@@ -4,10 +4,10 @@ import type { DataDirectory } from "../../datadir/data-directory.ts";
 import { pagesOfParts } from "../listing.ts";
 import { objectPages } from "../objects/object-directory.ts";
 import type { ObjectPlace } from "../objects/object-place.ts";
+import { markOwner, ownerOf } from "../objects/owner-mark.ts";
 import { openPlace } from "../open-place.ts";
 import { readPlace, type StoredAccess, type StoredPlace } from "../place-file.ts";
 import { readAccess, writeAccess } from "./access-file.ts";
-import { ObjectChunkStores } from "./object-chunk-stores.ts";
 import { type PlacementRecord, proposeRecord, readRecord, requireToken, tokenName } from "./record.ts";
 
 const PROBE_NAME = "_placement/_probe";
@@ -26,7 +26,7 @@ async function withMain<T>(directory: DataDirectory, work: (main: ObjectPlace, s
   if (stored === null)
     throw new Error(`${directory.path}: its chunks are in a directory; tenants can be placed only if --chunks is an object store`);
   return await withPlace(stored.chunks, stored, async (main) => {
-    if ((await new ObjectChunkStores(main, null).owner()) !== stored.cluster)
+    if ((await ownerOf(main)) !== stored.cluster)
       throw new Error(`${stored.chunks}: the chunks are not there; check that this is the same store as before`);
     return await work(main, stored);
   });
@@ -78,8 +78,7 @@ export async function carryPlacements(from: DataDirectory, to: DataDirectory): P
 
 /** Claims `target` for the cluster, and the tenant's part of it for this main store. @returns the token */
 async function reserve(target: ObjectPlace, chunks: string, tenant: string, main: StoredPlace): Promise<string> {
-  const stores = new ObjectChunkStores(target, null);
-  const owner = (await stores.owner()) ?? (await stores.claim(main.cluster));
+  const owner = (await ownerOf(target)) ?? (await markOwner(target, main.cluster));
   if (owner !== main.cluster) throw new Error(`${chunks}: belongs to another cluster (${owner}); use another prefix or namespace`);
   // A cluster restored from a backup has the original's id, and its garbage collection would delete the original's chunks.
   const taken = new Error(`${chunks}: is in use for another tenant named ${tenant}; use another prefix or namespace`);

@@ -1,9 +1,12 @@
 /** Opens each tenant's store on demand, so that an unreachable one blocks neither the node's start nor other tenants. */
+
 import { NodeError } from "../../../protocol/errors.ts";
 import type { ObjectPlace } from "../objects/object-place.ts";
+import { requireOwner } from "../objects/owner-mark.ts";
 import { openPlace } from "../open-place.ts";
 import { readAccess } from "./access-file.ts";
-import { proposeRecord, readRecord, requireToken } from "./record.ts";
+import { type PlacementRecord, proposeRecord, readRecord, requireToken } from "./record.ts";
+import { StorePresence } from "./store-presence.ts";
 
 /** The main store has no space for the tenant's record. Its existing chunks are there, but no more may be stored. */
 export class Undecided extends NodeError {}
@@ -14,9 +17,13 @@ export class TenantPlaces {
   readonly #byTenant = new Map<string, Promise<ObjectPlace>>();
   /** By address and access: tenants in one store share its connections. */
   readonly #opened = new Map<string, Promise<ObjectPlace>>();
+  readonly mainPresence: StorePresence;
+  /** Of the tenants in other stores. */
+  readonly #presences = new Map<string, StorePresence>();
   #isClosed = false;
 
-  constructor(main: ObjectPlace, accessFile: string) {
+  constructor(main: ObjectPlace, accessFile: string, cluster: string) {
+    this.mainPresence = new StorePresence(() => requireOwner(main, cluster));
     this.#main = main;
     this.#accessFile = accessFile;
   }
@@ -30,12 +37,20 @@ export class TenantPlaces {
     );
   }
 
+  /** Of the tenant's store, once `of` has found it. */
+  presenceOf(tenant: string): StorePresence {
+    return this.#presences.get(tenant) ?? this.mainPresence;
+  }
+
+  async #placeInMain(tenant: string): Promise<PlacementRecord> {
+    await this.mainPresence.requireNow();
+    return await proposeRecord(this.#main, tenant, { store: null }).catch((error: unknown) => {
+      throw error instanceof NodeError && error.code === "no_space" ? new Undecided(error.code, error.message) : error;
+    });
+  }
+
   async #find(tenant: string): Promise<ObjectPlace> {
-    const { store } =
-      (await readRecord(this.#main, tenant)) ??
-      (await proposeRecord(this.#main, tenant, { store: null }).catch((error: unknown) => {
-        throw error instanceof NodeError && error.code === "no_space" ? new Undecided(error.code, error.message) : error;
-      }));
+    const { store } = (await readRecord(this.#main, tenant)) ?? (await this.#placeInMain(tenant));
     if (store === null) return this.#main;
     const access = readAccess(this.#accessFile).get(tenant);
     if (access === undefined)
@@ -44,7 +59,9 @@ export class TenantPlaces {
       );
     if (this.#isClosed) throw new Error("the node is stopping");
     const place = await once(this.#opened, JSON.stringify([store.chunks, access]), () => openPlace(store.chunks, access));
-    await requireToken(place, tenant, store);
+    const presence = new StorePresence(() => requireToken(place, tenant, store));
+    await presence.requireNow();
+    this.#presences.set(tenant, presence);
     return place;
   }
 

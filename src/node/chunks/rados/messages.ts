@@ -44,5 +44,5 @@ export interface RadosResult {
 export type FromRadosWorker =
   | { readonly kind: "opened"; readonly error: string | null }
   | { readonly kind: "done"; readonly job: number; readonly result: RadosResult | null }
-  | { readonly kind: "failed"; readonly job: number; readonly error: string; readonly isFull: boolean }
+  | { readonly kind: "failed"; readonly job: number; readonly error: string; readonly errno: number | null }
   | { readonly kind: "stopped" };

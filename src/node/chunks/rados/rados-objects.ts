@@ -7,7 +7,7 @@ import type { TakeMemory } from "../chunk-store.ts";
 import { PAGE_ENTRIES_MAX } from "../listing.ts";
 import {
   type BatchDeletion,
-  type IsWanted,
+  type DeletionAttempts,
   NO_BATCH_DELETION,
   type ObjectDirectory,
   type ObjectInfo,
@@ -15,7 +15,7 @@ import {
   type ObjectPart,
 } from "../objects/object-directory.ts";
 import type { AddressedMemory } from "./messages.ts";
-import type { RadosThread } from "./rados-thread.ts";
+import { RadosRefusal, type RadosThread } from "./rados-thread.ts";
 
 /** Smaller arrays have no memory of their own, and may move while the library uses them. */
 const MEMORY_MIN_BYTES = 4_096;
@@ -74,10 +74,13 @@ export class RadosObjects implements ObjectDirectory {
     return (await this.#transfers.do(this.#namespace, { what: "stat", name }))?.objects[0] ?? null;
   }
 
-  async delete(name: string, isWanted?: IsWanted): Promise<boolean> {
-    if ((await isWanted?.()) === false) throw new NodeError("io", "the deletion of the object was cancelled");
-    await this.#transfers.do(this.#namespace, { what: "delete", name });
-    return true;
+  async delete(name: string, attempts?: DeletionAttempts): Promise<void> {
+    if ((await attempts?.begin()) === false) throw new NodeError("io", "the deletion of the object was cancelled");
+    await this.#transfers.do(this.#namespace, { what: "delete", name }).catch((error: unknown) => {
+      if (error instanceof RadosRefusal) attempts?.ended(0);
+      throw error;
+    });
+    attempts?.ended(0);
   }
 
   /** RADOS has no such request. */

@@ -1,5 +1,6 @@
 /** A Ceph pool, or a namespace in it. Listings and monitor commands block, so they have their own thread. */
-import type { ObjectDirectory } from "../objects/object-directory.ts";
+import { pagesOfParts } from "../listing.ts";
+import { type ObjectDirectory, objectPages } from "../objects/object-directory.ts";
 import { MARK_NAME, type ObjectPlace, UNKNOWN_SPACE } from "../objects/object-place.ts";
 import type { RadosPlace as Address } from "./messages.ts";
 import { RadosObjects } from "./rados-objects.ts";
@@ -54,6 +55,12 @@ export class RadosPlace implements ObjectPlace {
 
   objects(tenant: string): ObjectDirectory {
     return new RadosObjects(this.#transfers, this.#lists, this.#namespace === "" ? tenant : `${this.#namespace}/${tenant}`);
+  }
+
+  async names(tenant: string, prefix: string): Promise<string[]> {
+    const objects = this.objects(tenant);
+    const pages = await Array.fromAsync(pagesOfParts((part) => objectPages(objects, part)));
+    return pages.flat().flatMap(({ name }) => (name.startsWith(prefix) ? name : []));
   }
 
   space(): { totalBytes: number; freeBytes: number } {

@@ -1,10 +1,17 @@
 /** The main thread's side of a RADOS Worker: submits jobs and collects their results. */
+import { constants } from "node:os";
 import { NodeError } from "../../../protocol/errors.ts";
 import { workerUrl } from "../../../worker-url.ts";
 import type { FromRadosWorker, RadosJob, RadosPlace, RadosResult, ToRadosWorker } from "./messages.ts";
 
 /** Timeout for stopping a Worker, which may be waiting for an unreachable store. */
 const STOP_MS = 2_000;
+
+const FULL: ReadonlySet<number | null> = new Set([constants.errno.ENOSPC, constants.errno.EDQUOT]);
+const DENIED: ReadonlySet<number | null> = new Set([constants.errno.EPERM, constants.errno.EACCES]);
+
+/** An OSD has refused the operation. After any other failure, such as a timeout, it may still execute. */
+export class RadosRefusal extends NodeError {}
 
 interface Job {
   readonly resolve: (result: RadosResult | null) => void;
@@ -46,10 +53,9 @@ export class RadosThread {
     this.#worker.postMessage(message);
   }
 
-  #error(text: string, isFull = false): NodeError {
-    return isFull
-      ? new NodeError("no_space", `the object store ${this.#name} is full`)
-      : new NodeError("io", `the object store ${this.#name} failed: ${text}`);
+  #error(text: string, errno: number | null = null): NodeError {
+    if (FULL.has(errno)) return new RadosRefusal("no_space", `the object store ${this.#name} is full`);
+    return new (DENIED.has(errno) ? RadosRefusal : NodeError)("io", `the object store ${this.#name} failed: ${text}`);
   }
 
   #heard(message: FromRadosWorker): void {
@@ -62,7 +68,7 @@ export class RadosThread {
         this.#take(message.job)?.resolve(message.result);
         break;
       case "failed":
-        this.#take(message.job)?.reject(this.#error(message.error, message.isFull));
+        this.#take(message.job)?.reject(this.#error(message.error, message.errno));
         break;
       case "stopped":
         this.#stopped.resolve();

@@ -166,8 +166,6 @@ async function perform(namespace: string, work: RadosJob): Promise<RadosResult |
   }
 }
 
-const FULL: ReadonlySet<number> = new Set([constants.errno.ENOSPC, constants.errno.EDQUOT]);
-
 function open(place: RadosPlace): void {
   try {
     cluster = connect(place, OPTIONS);
@@ -203,8 +201,7 @@ self.onmessage = ({ data }: MessageEvent<ToRadosWorker>): void => {
       const { job, namespace, work } = data;
       perform(namespace, work).then(
         (result) => say({ kind: "done", job, result }),
-        (error: unknown) =>
-          say({ kind: "failed", job, error: textOf(error), isFull: error instanceof RadosError && FULL.has(error.errno) }),
+        (error: unknown) => say({ kind: "failed", job, error: textOf(error), errno: error instanceof RadosError ? error.errno : null }),
       );
       break;
     }

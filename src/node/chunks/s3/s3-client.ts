@@ -6,19 +6,18 @@ import { createHash } from "node:crypto";
 import { AwsV4Signer } from "aws4fetch";
 import { backoffMs, jitteredBackoffMs } from "../../../backoff.ts";
 import { NodeError } from "../../../protocol/errors.ts";
-import type { IsWanted } from "../objects/object-directory.ts";
+import { ANY_TIME_MS } from "../chunk-names.ts";
+import type { DeletionAttempts } from "../objects/object-directory.ts";
 import { bucketUrl, redirectTarget, type S3Bucket } from "./s3-address.ts";
 import type { S3Credentials } from "./s3-credentials.ts";
-import { isAuthFailure, isMissingObject, isSlowDown, isTransient, refusalOf, type S3Refusal, S3RefusedError } from "./s3-errors.ts";
+import { isAuthFailure, isLostRoute, isSlowDown, isTransient, lateMsOf, refusalOf, type S3Refusal, S3RefusedError } from "./s3-errors.ts";
+import { BrokenExchange, type HttpResponse, S3Http } from "./s3-http.ts";
 import type { S3Keys } from "./s3-role.ts";
-import { type Clock, REAL_CLOCK, SharedLink } from "./shared-link.ts";
 
-/** One attempt: 4 MiB at 3 Mbit/s. A transfer that shares the link with others gets that much more (shared-link.ts). */
-const ATTEMPT_MS = 12_000;
 /** All attempts of a request. It is below a client's 30 s, so that the client learns the cause. */
 const REQUEST_MS = 25_000;
-/** A smaller upload takes one or two round trips however busy the link is. */
-const BULK_MIN_BYTES = 64 * 1_024;
+/** The same for a 404 from a gateway, which has a new route within seconds if it is only reloading its configuration. */
+const LOST_ROUTE_MS = 12_000;
 /** One request is redirected to another region or address this often at most. */
 const REDIRECTS_MAX = 4;
 /** Between the attempts of one request. The cap is low, because a client waits meanwhile. */
@@ -27,8 +26,6 @@ const RETRY = { firstMs: 50, maxMs: 2_000 };
 const QUIET = { firstMs: 100, maxMs: 5_000 };
 /** Above this skew the store's clock is used. The store rejects a skew of 15 minutes, and its whole seconds cannot measure below 2 s. */
 const SKEW_MIN_MS = 2_000;
-/** Codes of a failed certificate check, which another attempt would fail too. */
-const UNTRUSTED = /^CERT_|^UNABLE_TO_(GET_ISSUER|VERIFY)|SELF_SIGNED|ALTNAME_INVALID/;
 const SHA256_OF_NOTHING = createHash("sha256").digest("hex");
 
 export interface S3Request {
@@ -38,22 +35,20 @@ export interface S3Request {
   readonly query?: Readonly<Record<string, string>>;
   readonly headers?: Readonly<Record<string, string>>;
   readonly body?: Uint8Array<ArrayBuffer>;
-  /** Error statuses that the caller handles. 404 means a missing object only, never a missing bucket. */
+  /** Error statuses that the caller handles. For a missing object, expect MISSING_CODES and not 404. */
   readonly expected?: readonly number[];
   /** The same for S3's error codes. */
   readonly expectedCodes?: readonly string[];
   /** The store verifies the body against a checksum header. Over https, which prevents a forgery, the body is then not signed. */
   readonly isBodyChecked?: boolean;
-  /** Asked right before each attempt. */
-  readonly isWanted?: IsWanted;
+  /** False for a success that the store cannot have sent, such as a proxy's page. It counts as no response. */
+  readonly isValid?: (response: HttpResponse) => boolean;
+  readonly attempts?: DeletionAttempts | undefined;
 }
 
-export interface S3Response {
-  readonly status: number;
-  readonly headers: Headers;
-  readonly bytes: Uint8Array;
-  /** An earlier attempt got no response, and the store may still execute it after this one. */
-  readonly hasEcho: boolean;
+export interface S3Response extends HttpResponse {
+  /** The outcome of an earlier attempt is unknown. */
+  readonly isRepeated: boolean;
 }
 
 interface SignedRequest {
@@ -61,26 +56,25 @@ interface SignedRequest {
   readonly headers: Headers;
 }
 
-/** An attempt with no response, or a truncated one. */
-class Broken extends Error {}
-
 export class S3Client {
   readonly #name: string;
   readonly #credentials: S3Credentials;
   readonly #signingKeys = new Map<string, ArrayBuffer>();
-  readonly #uploads = new SharedLink();
-  readonly #downloads = new SharedLink();
+  readonly #http: S3Http;
   /** Its region is corrected when the store names another. */
   #bucket: S3Bucket;
   /** The store's clock minus ours. */
   skewMs = 0;
   #quietUntilMs = 0;
   #slowDowns = 0;
+  /** Until then, a 404 that is not S3's suggests a wrong address, and not an outage. */
+  #hasReachedStore = false;
 
   constructor(bucket: S3Bucket, credentials: S3Credentials) {
     this.#bucket = bucket;
     this.#name = `s3://${bucket.bucket}`;
     this.#credentials = credentials;
+    this.#http = new S3Http(this.#name);
   }
 
   /** @throws NodeError */
@@ -88,25 +82,32 @@ export class S3Client {
     // No redirect leads from https to http.
     const isUnsigned = request.isBodyChecked === true && bucketUrl(this.#bucket).startsWith("https:");
     const sha256 = isUnsigned ? "UNSIGNED-PAYLOAD" : sha256Of(request.body);
-    const clock = (request.body?.length ?? 0) >= BULK_MIN_BYTES ? this.#uploads : REAL_CLOCK;
-    const endMs = clock.now() + REQUEST_MS;
-    let hasEcho = false;
+    const { method, body, attempts } = request;
+    const deadline = { endMs: performance.now() + REQUEST_MS };
+    let isRepeated = false;
+    const ended = (lateMs: number): void => {
+      isRepeated ||= lateMs > 0;
+      attempts?.ended(lateMs);
+    };
     let redirected: URL | null = null;
     for (let attempt = 1, redirects = 0; ; attempt++) {
-      await this.#quiet(performance.now() + endMs - clock.now());
+      await this.#quiet(deadline.endMs);
       const keys = await this.#credentials.keys();
-      if ((await request.isWanted?.()) === false) throw new NodeError("io", `${request.method} ${request.key}: cancelled`);
       const signedSkewMs = this.skewMs;
       const { region } = this.#bucket;
       const url: URL = redirected ?? this.#urlOf(request);
+      const signed = await this.#sign(request, url, keys, sha256);
+      if ((await attempts?.begin()) === false) throw new NodeError("io", `${method} ${request.key}: cancelled`);
       let failure: NodeError;
       try {
-        const signed = await this.#sign(request, url, keys, sha256);
-        const reply = await this.#attempt(request, signed, clock, Math.max(1, Math.min(ATTEMPT_MS, endMs - clock.now())));
-        const refusal = reply.status < 300 ? null : refusalOf(reply);
+        const reply = await this.#http.exchange({ method, url: signed.url, headers: signed.headers, body, isRepeated }, deadline);
+        this.#learnClock(reply.headers);
+        const refusal = refusalOf(method, reply);
+        if (refusal === null && request.isValid?.(reply) === false) throw new BrokenExchange("its response is not that of an S3 store");
+        ended(refusal === null ? 0 : lateMsOf(refusal));
         if (refusal === null || isExpected(request, refusal)) {
-          this.#slowDowns = 0;
-          return { ...reply, hasEcho };
+          [this.#slowDowns, this.#hasReachedStore] = [0, true];
+          return { ...reply, status: refusal?.status ?? reply.status, isRepeated };
         }
         failure = new S3RefusedError(this.#name, refusal);
         const otherRegion = refusal.region === region ? null : refusal.region;
@@ -116,22 +117,24 @@ export class S3Client {
           redirected = target;
           continue;
         }
+        if (isLostRoute(refusal)) deadline.endMs = Math.min(deadline.endMs, performance.now() + LOST_ROUTE_MS);
         if (isSlowDown(refusal)) this.#slowDown(reply.headers);
         // Not every store says RequestTimeTooSkewed.
         const wasSkewed = isAuthFailure(refusal) && this.skewMs !== signedSkewMs;
         if (!wasSkewed && !(await this.#isWorthAnother(refusal, keys))) throw failure;
       } catch (error) {
-        if (!(error instanceof Broken)) throw error;
-        hasEcho = true;
+        if (!(error instanceof BrokenExchange)) throw error;
+        ended(error.wasSent ? ANY_TIME_MS : 0);
         failure = new NodeError("io", `the object store ${this.#name} can't be reached: ${error.message}`, { cause: error });
       }
       const pauseMs = jitteredBackoffMs(RETRY, attempt);
-      if (clock.now() + pauseMs >= endMs) throw failure;
+      if (performance.now() + pauseMs >= deadline.endMs) throw failure;
       await Bun.sleep(pauseMs);
     }
   }
 
   async #isWorthAnother(refusal: S3Refusal, keys: S3Keys): Promise<boolean> {
+    if (isLostRoute(refusal)) return this.#hasReachedStore;
     return isTransient(refusal) || (isAuthFailure(refusal) && (await this.#credentials.refresh(keys)));
   }
 
@@ -172,35 +175,6 @@ export class S3Client {
     return signed;
   }
 
-  async #attempt(
-    { method, body }: S3Request,
-    signed: SignedRequest,
-    clock: Clock,
-    timeoutMs: number,
-  ): Promise<Omit<S3Response, "hasEcho">> {
-    const timeout = new AbortController();
-    const expire = (): void => timeout.abort(new DOMException("", "TimeoutError"));
-    try {
-      const options = { method, headers: signed.headers, redirect: "manual", signal: timeout.signal } as const;
-      const response = await clock.within(timeoutMs, expire, () => fetch(signed.url, body === undefined ? options : { ...options, body }));
-      const bytes = await this.#downloads.within(ATTEMPT_MS, expire, () => response.bytes());
-      // Content-Length counts the encoded bytes; a truncated gzip stream fails to decode.
-      const length =
-        (response.headers.get("content-encoding") ?? "identity") === "identity" ? response.headers.get("content-length") : null;
-      if (length !== null && Number(length) !== bytes.length) throw new Broken("its response was truncated");
-      this.#learnClock(response.headers);
-      return { status: response.status, headers: response.headers, bytes };
-    } catch (error) {
-      if (error instanceof Broken) throw error;
-      const reason = reasonOf(error);
-      if (!UNTRUSTED.test(reason)) throw new Broken(reason, { cause: error });
-      const remedy = "it must be valid for this host; NODE_EXTRA_CA_CERTS=FILE adds a certificate authority";
-      throw new NodeError("io", `the certificate of the object store ${this.#name} is not trusted (${reason}): ${remedy}`, {
-        cause: error,
-      });
-    }
-  }
-
   #learnClock(headers: Headers): void {
     const skewMs = Date.parse(headers.get("date") ?? "") - Date.now();
     if (Number.isNaN(skewMs)) return;
@@ -213,14 +187,5 @@ function sha256Of(body: Uint8Array | undefined): string {
 }
 
 function isExpected({ expected, expectedCodes }: S3Request, refusal: S3Refusal): boolean {
-  if (expectedCodes?.includes(refusal.code) === true) return true;
-  return expected?.includes(refusal.status) === true && (refusal.status !== 404 || isMissingObject(refusal));
-}
-
-/** Describes a fetch error without its message, which may include the URL's query. */
-function reasonOf(error: unknown): string {
-  if (!(error instanceof Error)) return "unknown error";
-  if (error.name === "TimeoutError") return "timed out";
-  const code = "code" in error ? String(error.code) : "";
-  return code === "" ? error.name : code;
+  return (refusal.status < 500 && expectedCodes?.includes(refusal.code) === true) || expected?.includes(refusal.status) === true;
 }

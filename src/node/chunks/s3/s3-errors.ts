@@ -1,7 +1,10 @@
-/** Classifies an S3 store's error responses. */
+/** Classifies an S3 store's error responses, by Amazon's list of error codes and what Ceph, MinIO and gateways add to it. */
+
 import { z } from "zod";
 import { REGION_PATTERN } from "../../../config/chunks-place.ts";
 import { NodeError } from "../../../protocol/errors.ts";
+import { ANY_TIME_MS } from "../chunk-names.ts";
+import { type HttpResponse, isObject } from "./s3-http.ts";
 import { parseXml } from "./s3-xml.ts";
 
 /** The content of an error response. */
@@ -9,7 +12,6 @@ export interface S3Refusal {
   readonly status: number;
   /** S3's error code, such as NoSuchKey or SlowDown. Empty if the store or a proxy sent none. */
   readonly code: string;
-  readonly hasBody: boolean;
   /** The bucket's region, if the request was sent to or signed for a different one. */
   readonly region: string | null;
 }
@@ -20,16 +22,57 @@ const errorSchema = z.object({
 /** Amazon redirects to the right region; a request that is signed for the wrong one gets 400. */
 const WRONG_REGION_STATUSES = new Set([301, 307, 400]);
 
-export function refusalOf({ status, headers, bytes }: { status: number; headers: Headers; bytes: Uint8Array }): S3Refusal {
-  const reported = parseXml(bytes, errorSchema)?.Error;
-  const region = headers.get("x-amz-bucket-region") ?? reported?.Region ?? "";
-  const isWrongRegion = WRONG_REGION_STATUSES.has(status) && REGION_PATTERN.test(region);
-  return { status, code: reported?.Code ?? "", hasBody: bytes.length > 0, region: isWrongRegion ? region : null };
+/** For an error that has no status of its own, because it is inside a 200. Any other code counts as an internal error. */
+const STATUSES = new Map([
+  ["AccessDenied", 403],
+  ["SlowDown", 503],
+]);
+/** A larger body is no error document, and is not parsed as one. */
+const ERROR_MAX_BYTES = 16 * 1_024;
+
+export function embeddedRefusal(code: string): S3Refusal {
+  return { status: STATUSES.get(code) ?? 500, code, region: null };
 }
 
-/** A 404 also comes for a missing bucket, and from a proxy that has lost its route. Neither says that the object is gone. */
-export function isMissingObject({ code, hasBody }: S3Refusal): boolean {
-  return code === "NoSuchKey" || code === "NoSuchVersion" || !hasBody;
+/** null for a success. A store that fails after its first response byte reports the error with status 200. */
+export function refusalOf(method: string, response: HttpResponse): S3Refusal | null {
+  const { status, headers, bytes } = response;
+  // An object's content is a client's choice, and may look like an error.
+  if (method === "GET" && isObject(response)) return null;
+  const reported = bytes.length === 0 || bytes.length > ERROR_MAX_BYTES ? undefined : parseXml(bytes, errorSchema)?.Error;
+  if (status < 300) return reported === undefined ? null : embeddedRefusal(reported.Code);
+  const region = headers.get("x-amz-bucket-region") ?? reported?.Region ?? "";
+  const isWrongRegion = WRONG_REGION_STATUSES.has(status) && REGION_PATTERN.test(region);
+  return { status, code: reported?.Code ?? "", region: isWrongRegion ? region : null };
+}
+
+/** Only these say that an object is gone. A 404 also comes for a missing bucket, and from a gateway. */
+export const MISSING_CODES = ["NoSuchKey", "NoSuchVersion"];
+
+/** For a GET of an object that may be missing. Its response has status 404 then. */
+export const OBJECT_OR_MISSING = { expectedCodes: MISSING_CODES, isValid: isObject };
+
+/** A gateway has no route to the store. */
+export function isLostRoute({ status, code }: S3Refusal): boolean {
+  return status === 404 && code === "";
+}
+
+/** The status with which a store rejects a feature that it lacks. */
+export const NOT_IMPLEMENTED = 501;
+const INSUFFICIENT_STORAGE = 507;
+/** A timeout: radosgw's for its OSDs, or a gateway's for its client. */
+const TIMEOUT_STATUSES = new Set([408, 499]);
+/**
+ * Throttling, a conflict and a lost route say that the request was refused, but not that no part of the store had begun it. They are too
+ * common to be remembered for ever. This is twice the minute after which common gateways abandon a request.
+ */
+const REFUSED_LATE_MS = 120_000;
+
+/** For how long after this response the store may still execute the request (../fence/deletion-fence.ts). */
+export function lateMsOf(refusal: S3Refusal): number {
+  const { status, code } = refusal;
+  if (code === "SlowDown" || status === 429 || status === 409 || isLostRoute(refusal)) return REFUSED_LATE_MS;
+  return (status >= 500 && status !== NOT_IMPLEMENTED) || TIMEOUT_STATUSES.has(status) || code === "RequestTimeout" ? ANY_TIME_MS : 0;
 }
 
 /** Amazon's and Ceph's code for a body that does not match its checksum header, and MinIO's. */
@@ -41,8 +84,8 @@ export function mayLackChecksum({ status, code }: S3Refusal): boolean {
   return status === 400 && LACKING_CHECKSUM_CODES.has(code);
 }
 
-/** Transient errors. */
-const TRANSIENT_STATUSES = new Set([408, 429, 500, 502, 503, 504]);
+/** 409: the request has met another one for its object, which may yet fail. */
+const TRANSIENT_STATUSES = new Set([...TIMEOUT_STATUSES, 409, 429]);
 const TRANSIENT_CODES = new Set([
   "RequestTimeout",
   "SlowDown",
@@ -54,7 +97,8 @@ const TRANSIENT_CODES = new Set([
   "RequestTimeTooSkewed",
 ]);
 export function isTransient({ status, code }: S3Refusal): boolean {
-  return TRANSIENT_STATUSES.has(status) || TRANSIENT_CODES.has(code);
+  if (isFull({ status, code }) || status === NOT_IMPLEMENTED) return false;
+  return status >= 500 || TRANSIENT_STATUSES.has(status) || TRANSIENT_CODES.has(code);
 }
 
 export function isSlowDown({ status, code }: S3Refusal): boolean {
@@ -62,6 +106,11 @@ export function isSlowDown({ status, code }: S3Refusal): boolean {
 }
 
 const FULL_CODES = new Set(["QuotaExceeded", "XMinioStorageFull", "XMinioAdminBucketQuotaExceeded", "InsufficientCapacity"]);
+
+function isFull({ status, code }: Pick<S3Refusal, "status" | "code">): boolean {
+  return status === INSUFFICIENT_STORAGE || FULL_CODES.has(code);
+}
+
 const REMEDIES = new Map([
   ["NoSuchBucket", "there is no such bucket; check its name and the endpoint"],
   ["PermanentRedirect", "the bucket is at another endpoint; check --s3-endpoint and --s3-region"],
@@ -70,25 +119,31 @@ const REMEDIES = new Map([
   ["SignatureDoesNotMatch", "the secret key is wrong"],
   ["AccessDenied", "the credentials lack permission"],
   ["ExpiredToken", "the credentials have expired"],
+  ["InvalidObjectState", "the object is archived; restore it, and remove the bucket's lifecycle rule"],
 ]);
+/** Amazon sends these with 400. */
+const TOKEN_CODES = new Set(["ExpiredToken", "InvalidToken", "TokenRefreshRequired"]);
 
 /** Authentication failed, so other credentials may help. */
 export function isAuthFailure({ status, code }: S3Refusal): boolean {
-  // Amazon says ExpiredToken with 400.
-  return status === 401 || status === 403 || (status === 400 && code === "ExpiredToken");
+  return status === 401 || status === 403 || TOKEN_CODES.has(code);
 }
 
 export class S3RefusedError extends NodeError {
   readonly refusal: S3Refusal;
 
   constructor(store: string, refusal: S3Refusal) {
-    const isFull = refusal.status === 507 || FULL_CODES.has(refusal.code);
-    super(isFull ? "no_space" : "io", `the object store ${store} ${isFull ? "is full" : `refused: ${describe(refusal)}`}`);
+    super(
+      isFull(refusal) ? "no_space" : "io",
+      `the object store ${store} ${isFull(refusal) ? "is full" : `refused: ${describe(refusal)}`}`,
+    );
     this.refusal = refusal;
   }
 }
 
-function describe({ status, code }: S3Refusal): string {
+function describe(refusal: S3Refusal): string {
+  const { status, code } = refusal;
+  if (isLostRoute(refusal)) return "404 without an S3 error; check the endpoint, and any gateway in front of the store";
   const reported = `${status}${code === "" ? "" : ` ${code}`}`;
   const remedy = REMEDIES.get(code);
   return remedy === undefined ? reported : `${remedy} (${reported})`;

@@ -36,7 +36,9 @@ test.each([
     port: 0,
     hostname: "127.0.0.1",
     fetch: ({ method, headers, url }) => {
-      const response = new Response(null, { status: method !== "PUT" ? 404 : headers.has("if-none-match") ? status : 200 });
+      const response = new Response(method === "PUT" ? null : "<Error><Code>NoSuchKey</Code></Error>", {
+        status: method !== "PUT" ? 404 : headers.has("if-none-match") ? status : 200,
+      });
       if (!url.includes("_probe")) requests.push(`${method} ${response.status}`);
       return response;
     },
@@ -56,6 +58,7 @@ function deletingServer(respond: (keys: string[], attempt: number) => Response) 
     hostname: "127.0.0.1",
     fetch: async (request) => {
       if (request.method === "DELETE") seen.singles.push(firstByte(request.url));
+      if (request.method === "GET") return new Response("x", { headers: { "last-modified": new Date(0).toUTCString() } });
       if (request.method !== "POST") return new Response(null, { status: 204 });
       const body = await request.text();
       if (request.headers.get("content-md5") !== Bun.MD5.hash(body, "base64")) return new Response(null, { status: 400 });
@@ -72,10 +75,10 @@ function deleteResult(deleted: readonly string[], rest = ""): Response {
   return new Response(`<DeleteResult>${deleted.map((key) => `<Deleted><Key>${key}</Key></Deleted>`).join("")}${rest}</DeleteResult>`);
 }
 
-test("an object that DeleteObjects reports an error for, or omits, is deleted singly", async () => {
+test("an object that DeleteObjects reports an error for, or omits, is deleted singly, and slows the deletions down", async () => {
   using s3 = deletingServer(([first, second]) => deleteResult([first], `<Error><Key>${second}</Key><Code>InternalError</Code></Error>`));
   expect(await s3.store.deleteBatch(BATCH, () => false)).toBe(3);
-  expect([s3.seen.batches, s3.seen.singles.sort(), s3.store.deletionsAtOnce]).toEqual([[[1, 2, 3]], [2, 3], 1_000]);
+  expect([s3.seen.batches, s3.seen.singles.sort(), s3.store.deletionsAtOnce]).toEqual([[[1, 2, 3]], [2, 3], 16]);
 });
 
 test.each([200, 400, 403, 405, 501])("a store that responds to DeleteObjects with an empty %d gets single requests", async (status) => {

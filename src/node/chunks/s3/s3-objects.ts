@@ -4,7 +4,7 @@ import { parseChunkName } from "../chunk-names.ts";
 import type { TakeMemory } from "../chunk-store.ts";
 import {
   type BatchDeletion,
-  type IsWanted,
+  type DeletionAttempts,
   NO_BATCH_DELETION,
   type ObjectDirectory,
   type ObjectInfo,
@@ -12,25 +12,27 @@ import {
   type ObjectPart,
 } from "../objects/object-directory.ts";
 import { storedCrc } from "../trailer.ts";
-import type { S3Client, S3Request, S3Response } from "./s3-client.ts";
-import { deletedKeys, deleteRequest } from "./s3-delete.ts";
-import { listPage } from "./s3-list.ts";
-import { ALREADY_THERE, IF_ABSENT, type S3Put, S3Uploads, versionOf } from "./s3-uploads.ts";
+import type { S3Client, S3Response } from "./s3-client.ts";
+import { batchRequest, batchResult, deleteRequest } from "./s3-delete.ts";
+import { NOT_IMPLEMENTED, OBJECT_OR_MISSING } from "./s3-errors.ts";
+import { listObjects, listPage } from "./s3-list.ts";
+import { IF_ABSENT, PRECONDITION_FAILED, type S3Put, S3Uploads, versionOf } from "./s3-uploads.ts";
 
-/** An abandoned request may wait in a proxy or the store's queue for this long, and still execute. */
-const ECHO_MS = 15_000;
 /** A store that has refused DeleteObjects is asked again after this time, because the cause may have been expired credentials. */
 const BATCH_RETRY_MS = 60_000;
 /** The store reports whole seconds, and the correction of its clock is as coarse. */
 const STORE_CLOCK_ERROR_MS = 4_000;
+
+/** The nodes of a cluster replace the claim concurrently, and in each round one succeeds. */
+const REPLACE_ATTEMPTS_MAX = 8;
+/** The condition is false, the object is gone, or the store lacks If-Match. */
+const REFUSED_CONDITION = [PRECONDITION_FAILED, 404, 400, NOT_IMPLEMENTED];
 
 export class S3Objects implements ObjectDirectory {
   readonly #client: S3Client;
   /** Ends with a slash. */
   readonly #prefix: string;
   readonly #uploads: S3Uploads;
-  /** Objects that an earlier deletion may still remove, even after a new put. */
-  readonly #echoes = new Map<string, Promise<void>>();
   #batchRefusedMs = Number.NEGATIVE_INFINITY;
 
   /** `uploads`: shared by the tenants of a store, so that it is probed once. */
@@ -49,11 +51,11 @@ export class S3Objects implements ObjectDirectory {
   }
 
   async create(name: string, body: Uint8Array, trailer: Uint8Array): Promise<boolean> {
-    const options = (await this.#uploads.conditions()) === "rejected" ? {} : { headers: IF_ABSENT, expected: ALREADY_THERE };
+    const options = (await this.#uploads.conditions()) === "rejected" ? {} : { headers: IF_ABSENT, expected: [PRECONDITION_FAILED] };
     const begunMs = Date.now();
-    const { status, hasEcho } = await this.#write(name, body, trailer, options, storedCrc(trailer));
+    const { status, isRepeated } = await this.#write(name, body, trailer, options, trailer.length === 0 ? undefined : storedCrc(trailer));
     // An earlier attempt, whose response was lost, may have created it.
-    return status < 300 || (hasEcho && (await this.#wasWritten(name, Buffer.concat([body, trailer]), begunMs)));
+    return status < 300 || (isRepeated && (await this.#wasWritten(name, Buffer.concat([body, trailer]), begunMs)));
   }
 
   async hasExclusiveCreate(): Promise<boolean> {
@@ -66,7 +68,6 @@ export class S3Objects implements ObjectDirectory {
     return part?.totalBytes === content.length && content.equals(part.bytes);
   }
 
-  /** Waits for earlier deletions. */
   async #write(
     name: string,
     body: Uint8Array,
@@ -74,21 +75,34 @@ export class S3Objects implements ObjectDirectory {
     options: Omit<S3Put, "key" | "body">,
     crc?: number,
   ): Promise<S3Response> {
-    await this.#echoes.get(name);
     const whole = takeBuffer(body.length + trailer.length) as Uint8Array<ArrayBuffer>;
     whole.set(body);
     whole.set(trailer, body.length);
     const response = await this.#uploads.put({ ...options, key: this.#key(name), body: whole }, crc);
     // An attempt that was given up may still read it, and so may one that the store has refused before its end.
-    if (!response.hasEcho && response.status < 300) giveBuffer(whole);
+    if (!response.isRepeated && response.status < 300) giveBuffer(whole);
     return response;
   }
 
+  /** The write is conditional on the version that it replaces, so that an attempt which executes late cannot undo a later one. */
   async replace(name: string, body: Uint8Array): Promise<void> {
-    const { status, headers } = await this.#firstByte(name);
-    const before = status < 300 ? versionOf(headers) : null;
-    await this.put(name, body, new Uint8Array(0));
-    if (before !== null) await this.#deleteIfReplaced(name, before);
+    const isConditional = await this.hasExclusiveCreate();
+    let refusedEtag: string | null | undefined;
+    for (let attempt = 0; attempt < REPLACE_ATTEMPTS_MAX; attempt++) {
+      const { status, headers } = await this.#firstByte(name);
+      const etag = status < 300 ? headers.get("etag") : null;
+      const condition = status === 404 ? IF_ABSENT : etag === null ? null : { "if-match": etag };
+      // A store that has refused a true condition does not implement it.
+      const options =
+        isConditional && condition !== null && etag !== refusedEtag ? { headers: condition, expected: REFUSED_CONDITION } : {};
+      const written = await this.#write(name, body, new Uint8Array(0), options);
+      // Also after a refusal, because an earlier attempt may have replaced it.
+      const before = status < 300 ? versionOf(headers) : null;
+      if (before !== null) await this.#deleteIfReplaced(name, before);
+      if (written.status < 300) return;
+      refusedEtag = etag;
+    }
+    throw new NodeError("io", `the object ${name} keeps changing in the store; try again`);
   }
 
   /** Deletes an earlier version, once the store shows that it is no longer the current one. */
@@ -96,7 +110,7 @@ export class S3Objects implements ObjectDirectory {
     const { status, headers } = await this.#firstByte(name);
     if (status >= 300 || (versionOf(headers) ?? versionId) === versionId) return;
     // Object Lock or the bucket's policy may forbid it. Nothing depends on it.
-    await this.#client.send({ method: "DELETE", key: this.#key(name), query: { versionId }, expected: [404] }).catch(() => undefined);
+    await this.#client.send(deleteRequest(this.#key(name), versionId)).catch(() => undefined);
   }
 
   async get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null> {
@@ -104,7 +118,8 @@ export class S3Objects implements ObjectDirectory {
       method: "GET",
       key: this.#key(name),
       headers: { range: `bytes=${offset}-${offset + length - 1}` },
-      expected: [404, 416],
+      expected: [416],
+      ...OBJECT_OR_MISSING,
     });
     if (status === 404) return null;
     if (status === 416) {
@@ -121,9 +136,7 @@ export class S3Objects implements ObjectDirectory {
     return { bytes: memory.subarray(0, bytes.length), totalBytes: Number(totalBytes) };
   }
 
-  /** Waits for earlier deletions. */
   async stat(name: string): Promise<ObjectInfo | null> {
-    await this.#echoes.get(name);
     const { status, headers, bytes } = await this.#firstByte(name);
     if (status === 404) return null;
     // An empty object has no first byte, and the error has no date. It is corrupt, so its age protects nothing.
@@ -135,7 +148,13 @@ export class S3Objects implements ObjectDirectory {
 
   /** Instead of HEAD, whose 404 has no body to tell a missing object from a missing bucket. */
   #firstByte(name: string): Promise<S3Response> {
-    return this.#client.send({ method: "GET", key: this.#key(name), headers: { range: "bytes=0-0" }, expected: [404, 416] });
+    return this.#client.send({
+      method: "GET",
+      key: this.#key(name),
+      headers: { range: "bytes=0-0" },
+      expected: [416],
+      ...OBJECT_OR_MISSING,
+    });
   }
 
   #ownTime(text: string | null | undefined): number {
@@ -144,41 +163,24 @@ export class S3Objects implements ObjectDirectory {
     return time;
   }
 
-  async delete(name: string, isWanted?: IsWanted): Promise<boolean> {
-    return !(await this.#sendDeletion({ method: "DELETE", key: this.#key(name), expected: [404] }, [name], isWanted)).hasEcho;
+  async delete(name: string, attempts?: DeletionAttempts): Promise<void> {
+    await this.#client.send({ ...deleteRequest(this.#key(name)), attempts });
   }
 
-  async deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion> {
+  async deleteBatch(names: readonly string[], attempts: DeletionAttempts): Promise<BatchDeletion> {
     if (performance.now() - this.#batchRefusedMs < BATCH_RETRY_MS) return NO_BATCH_DELETION;
-    const response = await this.#sendDeletion(deleteRequest(names.map((name) => this.#key(name))), names, isWanted);
-    const keys = deletedKeys(response);
-    if (keys === null) this.#batchRefusedMs = performance.now();
-    return { deleted: new Set(names.filter((name) => keys?.has(this.#key(name)))), isOver: !response.hasEcho };
+    const namesByKey = new Map(names.map((name) => [this.#key(name), name]));
+    const { isOffered, ...result } = batchResult(
+      await this.#client.send({ ...batchRequest([...namesByKey.keys()]), attempts }),
+      namesByKey,
+    );
+    if (!isOffered) this.#batchRefusedMs = performance.now();
+    return result;
   }
 
-  async #sendDeletion(request: S3Request, names: readonly string[], isWanted: IsWanted = () => true): Promise<S3Response> {
-    let hasEcho = false;
-    const isAttempted = async (): Promise<boolean> => {
-      if (!(await isWanted())) return false;
-      hasEcho = true;
-      return true;
-    };
-    try {
-      const response = await this.#client.send({ ...request, isWanted: isAttempted });
-      hasEcho = response.hasEcho;
-      return response;
-    } finally {
-      if (hasEcho) for (const name of names) this.#expectEcho(name);
-    }
-  }
-
-  #expectEcho(name: string): void {
-    const over = Promise.withResolvers<void>();
-    this.#echoes.set(name, over.promise);
-    setTimeout(() => {
-      if (this.#echoes.get(name) === over.promise) this.#echoes.delete(name);
-      over.resolve();
-    }, ECHO_MS).unref();
+  /** See ObjectPlace.names. */
+  async names(prefix: string): Promise<string[]> {
+    return await Array.fromAsync(listObjects(this.#client, this.#key(prefix)), ({ key }) => key.slice(key.lastIndexOf("/") + 1));
   }
 
   async list(part: number, cursor?: string): Promise<ObjectPage> {

@@ -28,7 +28,7 @@ function bucket(scheme: string, { crc, isLocked = false }: Behaviour) {
     const isProbe = url.pathname.includes("_probe");
     if (isProbe) state.probes++;
     if (method === "DELETE") objects.delete(url.pathname);
-    if (method !== "PUT") return new Response(null, { status: method === "GET" ? 404 : 204 });
+    if (method !== "PUT") return method === "GET" ? refusal("NoSuchKey", 404) : new Response(null, { status: 204 });
     const bytes = Buffer.from(body ?? []);
     if (!isProbe && state.corruptions > 0) bytes.fill(state.corruptions--, 0, 8);
     const [sha256, sum, md5] = ["x-amz-content-sha256", "x-amz-checksum-crc32", "content-md5"].map((name) => headers.get(name));

@@ -8,9 +8,12 @@
  *
  * Amazon requires a CRC32 or an MD5 in a bucket with Object Lock.
  */
+
 import { createHash } from "node:crypto";
 import type { S3Client, S3Request, S3Response } from "./s3-client.ts";
-import { CHECKSUM_MISMATCH_CODES, isTransient, mayLackChecksum, S3RefusedError } from "./s3-errors.ts";
+import { deleteRequest } from "./s3-delete.ts";
+import { CHECKSUM_MISMATCH_CODES, isLostRoute, isTransient, mayLackChecksum, NOT_IMPLEMENTED, S3RefusedError } from "./s3-errors.ts";
+import { type HttpResponse, hasNoContent } from "./s3-http.ts";
 
 /** Below the prefix. No tenant's name begins with an underscore. */
 const CHECKSUM_PROBE = "_probe-checksum";
@@ -19,15 +22,13 @@ const PROBE_BODY = new TextEncoder().encode("kiseki");
 /** A finding that can change, with the bucket's settings or the credentials, is checked again after this time. */
 const FINDING_MS = 600_000;
 
-/** A conditional write finds the object, or meets another write of it. */
-export const ALREADY_THERE = [409, 412];
-/** The status with which a store without conditional writes rejects one. */
-export const NOT_IMPLEMENTED = 501;
+/** The condition of a write does not hold. */
+export const PRECONDITION_FAILED = 412;
 export const IF_ABSENT = { "if-none-match": "*" };
 
 /** What a store does with a header. */
 type Support = "checked" | "ignored" | "rejected";
-export type S3Put = Pick<S3Request, "key" | "headers" | "expected"> & Required<Pick<S3Request, "body">>;
+export type S3Put = Pick<S3Request, "key" | "headers" | "expected" | "isValid"> & Required<Pick<S3Request, "body">>;
 
 /** The result of a probe, which concurrent callers share. A failure is not kept. */
 class Finding {
@@ -67,6 +68,8 @@ export class S3Uploads {
   readonly #checksums = new Finding(() => this.#probeChecksums(), "rejected");
   readonly #conditions = new Finding(() => this.#probeConditions(), "checked");
   #needsMd5 = false;
+  /** The store confirms uploads with an ETag, so a response without one is not its own. */
+  #sendsEtags = false;
   /** As the last probe of conditions found the bucket. */
   #isVersioned: boolean | null = null;
 
@@ -92,7 +95,14 @@ export class S3Uploads {
     return response;
   }
 
-  async #send(request: S3Put, crc?: number): Promise<S3Response> {
+  #isConfirmation(response: HttpResponse): boolean {
+    if (!hasNoContent(response)) return false;
+    this.#sendsEtags ||= response.headers.has("etag");
+    return response.headers.has("etag") === this.#sendsEtags;
+  }
+
+  async #send(upload: S3Put, crc?: number): Promise<S3Response> {
+    const request = { ...upload, isValid: (response: HttpResponse) => this.#isConfirmation(response) };
     const support = await this.#checksums.get();
     if (support !== "rejected")
       return await this.#client.send(withCrc(request, crc ?? Bun.hash.crc32(request.body), support === "checked"));
@@ -122,7 +132,7 @@ export class S3Uploads {
       return (await isStored(crc)) ? "checked" : "rejected";
     } catch (error) {
       // If the cause is not the header, the upload reports it.
-      if (error instanceof S3RefusedError && !isTransient(error.refusal)) return "rejected";
+      if (error instanceof S3RefusedError && !isTransient(error.refusal) && !isLostRoute(error.refusal)) return "rejected";
       throw error;
     }
   }
@@ -130,20 +140,19 @@ export class S3Uploads {
   /** With a new object, because an older one may date from before the bucket had versions. */
   async #probeConditions(): Promise<Support> {
     const key = `${this.#prefix}${CONDITION_PROBE}${crypto.randomUUID()}`;
-    const create = () => this.#send({ key, body: PROBE_BODY, headers: IF_ABSENT, expected: [...ALREADY_THERE, NOT_IMPLEMENTED] });
+    const create = () => this.#send({ key, body: PROBE_BODY, headers: IF_ABSENT, expected: [PRECONDITION_FAILED, NOT_IMPLEMENTED] });
     const first = await create();
     if (first.status === NOT_IMPLEMENTED) return "rejected";
     this.#isVersioned = versionOf(first.headers) !== null;
     const second = await create();
-    const isChecked = ALREADY_THERE.includes(second.status);
+    const isChecked = second.status === PRECONDITION_FAILED;
     await this.#remove(key, isChecked ? [first] : [first, second]);
     return isChecked ? "checked" : "ignored";
   }
 
   /** Deletes the versions that these uploads of a probe have created. Nothing depends on it. */
   async #remove(key: string, uploads: readonly S3Response[]): Promise<void> {
-    const remove = (versionId: string | null) =>
-      this.#client.send({ method: "DELETE", key, query: versionId === null ? {} : { versionId }, expected: [404] });
+    const remove = (versionId: string | null) => this.#client.send(deleteRequest(key, versionId));
     for (const versionId of new Set(uploads.map(({ headers }) => versionOf(headers)))) {
       // Object Lock keeps the version. A delete marker lets a lifecycle rule expire it later.
       await remove(versionId)

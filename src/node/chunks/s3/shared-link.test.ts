@@ -1,4 +1,5 @@
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
+import { MIB } from "../../../protocol/limits.ts";
 import { SharedLink } from "./shared-link.ts";
 
 const TIMEOUT_MS = 12_000;
@@ -6,32 +7,57 @@ const TIMEOUT_MS = 12_000;
 beforeEach(() => jest.useFakeTimers());
 afterEach(() => jest.useRealTimers());
 
-function start(link: SharedLink) {
-  const done = Promise.withResolvers<void>();
-  const expire = (): void => {
-    transfer.isExpired = true;
-  };
-  const ended = link.within(TIMEOUT_MS, expire, () => done.promise);
-  const transfer = { isExpired: false, finish: () => Promise.all([done.resolve(), ended]) };
+/** As the client does, it begins again after each timeout. */
+function start(link: SharedLink, bytes = 4 * MIB) {
+  const begin = () =>
+    link.begin(bytes, TIMEOUT_MS, () => {
+      transfer.timeouts++;
+      transfer.end(false);
+      transfer.end = begin();
+    });
+  const transfer = { timeouts: 0, end: begin() };
   return transfer;
 }
 
-test("sixteen transfers at once each get sixteen times the timeout", () => {
+function startSixteen() {
   const link = new SharedLink();
   const transfers = Array.from({ length: 16 }, () => start(link));
+  return { link, transfers, expired: () => transfers.filter(({ timeouts }) => timeouts > 0).length };
+}
+
+test("on a slow link, all but one of sixteen transfers get sixteen times the timeout", () => {
+  const { expired } = startSixteen();
   jest.advanceTimersByTime(16 * TIMEOUT_MS - 1_000);
-  expect(transfers.filter(({ isExpired }) => isExpired)).toHaveLength(0);
+  expect(expired()).toBe(1);
   jest.advanceTimersByTime(2_000);
-  expect(transfers.filter(({ isExpired }) => isExpired)).toHaveLength(16);
+  expect(expired()).toBe(16);
 });
 
-test("a transfer that hangs expires in real time once the others are done", async () => {
+test("stalled transfers expire together once the retry of one has succeeded", () => {
+  const { transfers, expired } = startSixteen();
+  jest.advanceTimersByTime(TIMEOUT_MS + 1_000);
+  transfers[15].end(true);
+  jest.advanceTimersByTime(500);
+  expect(expired()).toBe(16);
+});
+
+test("neither a refusal nor a small transfer at the link's rate proves that the others are stalled", () => {
+  const { link, expired } = startSixteen();
+  start(link).end(false);
+  const small = start(link, MIB / 16);
+  jest.advanceTimersByTime(2_000);
+  small.end(true);
+  jest.advanceTimersByTime(10 * TIMEOUT_MS);
+  expect(expired()).toBe(1);
+});
+
+test("a transfer that hangs expires in real time once the others are done", () => {
   const link = new SharedLink();
   const [hanging, other] = [start(link), start(link)];
   jest.advanceTimersByTime(4_000);
-  await other.finish();
+  expect(other.end(true)).toBeCloseTo(2_000);
   jest.advanceTimersByTime(9_500);
-  expect(hanging.isExpired).toBeFalse();
+  expect(hanging.timeouts).toBe(0);
   jest.advanceTimersByTime(1_000);
-  expect([hanging.isExpired, other.isExpired]).toEqual([true, false]);
+  expect([hanging.timeouts, other.timeouts]).toEqual([1, 0]);
 });

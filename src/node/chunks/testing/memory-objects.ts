@@ -5,7 +5,7 @@ import type { TakeMemory } from "../chunk-store.ts";
 import { PAGE_ENTRIES_MAX } from "../listing.ts";
 import {
   type BatchDeletion,
-  type IsWanted,
+  type DeletionAttempts,
   NO_BATCH_DELETION,
   type ObjectDirectory,
   type ObjectInfo,
@@ -49,13 +49,13 @@ export class MemoryObjects implements ObjectDirectory {
     return object === undefined ? null : { bytes: object.bytes.length, modifiedMs: object.modifiedMs };
   }
 
-  async delete(name: string, isWanted?: IsWanted): Promise<boolean> {
-    if ((await isWanted?.()) === false) throw new NodeError("io", "cancelled");
+  async delete(name: string, attempts?: DeletionAttempts): Promise<void> {
+    if ((await attempts?.begin()) === false) throw new NodeError("io", "cancelled");
     this.objects.delete(name);
-    return true;
+    attempts?.ended(0);
   }
 
-  async deleteBatch(_names: readonly string[], _isWanted: IsWanted): Promise<BatchDeletion> {
+  async deleteBatch(_names: readonly string[], _attempts: DeletionAttempts): Promise<BatchDeletion> {
     return NO_BATCH_DELETION;
   }
 

@@ -3,7 +3,7 @@
  * derived from the CA's key.
  *
  *     time       6 bytes   of issue, in ms since the epoch
- *     revision   6 bytes   the node's etcd revision before it checked for the chunk: see chunk-deletions.ts
+ *     revision   6 bytes   the node's etcd revision before it checked for the chunk: see rule 5 of deletion-fence.ts
  *     bytes      4 bytes   size of the encrypted chunk
  *     existed    1 byte    1 if the chunk already existed
  *     mac       16 bytes   truncated HMAC-SHA256 over the tenant's name, a zero, the chunk's id, and all of the above

@@ -63,6 +63,7 @@ export const Key = {
   runs: keyKind("~history/runs", "WRITER"),
   latest: keyKind("~history/latest"),
   guest: keyKind("~history/guest"),
+  term: keyKind("~history/term"),
   instance: keyKind("~history/instance"),
   room: keyKind("~room", "NODE"),
 } as const;

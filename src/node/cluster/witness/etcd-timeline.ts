@@ -143,6 +143,15 @@ export class EtcdTimeline implements Timeline {
     return (await this.#read(Key.guest())).found !== undefined;
   }
 
+  async term(): Promise<number | null> {
+    const { found } = await this.#read(Key.term());
+    return found === undefined ? null : Number(Buffer.from(found.value).toString());
+  }
+
+  async setTerm(term: number): Promise<void> {
+    await this.#etcd.txn([], [{ put: this.#prefix + Key.term(), value: String(term) }]);
+  }
+
   async setGuest(isGuest: boolean): Promise<void> {
     const key = this.#prefix + Key.guest();
     await this.#etcd.txn([], [isGuest ? { put: key, value: "" } : { remove: key }]);

@@ -7,17 +7,19 @@ import { until } from "../../../../test/support/deadline.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import type { ChunkNames } from "../../chunks/chunk-names.ts";
 import { BATCH_CHUNKS_MAX, type ChunkStore } from "../../chunks/chunk-store.ts";
+import { DeletionFence } from "../../chunks/fence/deletion-fence.ts";
+import { DeletionNotices } from "../../chunks/fence/deletion-notices.ts";
 import { LocalChunkStore } from "../../chunks/local/local.ts";
 import { ObjectChunkStore } from "../../chunks/objects/object-chunk-store.ts";
-import type { BatchDeletion, IsWanted } from "../../chunks/objects/object-directory.ts";
+import type { BatchDeletion, DeletionAttempts } from "../../chunks/objects/object-directory.ts";
 import { UNKNOWN_SPACE } from "../../chunks/objects/object-place.ts";
+import { directoryRecords } from "../../chunks/store-records.ts";
 import { MemoryObjects } from "../../chunks/testing/memory-objects.ts";
 import type { Change } from "../etcd/messages.ts";
-import { ChunkDeletions } from "./chunk-deletions.ts";
+import { etcdLedger } from "./etcd-ledger.ts";
 
 const CHUNK = new Uint8Array(32).fill(0xab);
 const BODY = new Uint8Array(1_000).fill(7);
-const NONE = async (): Promise<Set<string>> => new Set();
 
 /** The nodes' view of etcd. Only the newest owner's changes are accepted. */
 class Cluster {
@@ -34,14 +36,17 @@ class Cluster {
     return [...this.#values.keys()].flatMap((key) => (key.startsWith("deleting/t/") ? [key.slice("deleting/t/".length)] : []));
   }
 
-  startOwning(): ChunkDeletions {
+  async startOwning(isReferenced = false): Promise<DeletionFence> {
     if (this.#owner !== null) this.#owner.ended = true;
     const log = {
       ended: false,
       revision: 0,
-      pushAll: (changes: readonly Change[]): void => {
-        if (log.ended) return;
+      requireSpace: (): void => {
         if (!this.hasSpace) throw new NodeError("no_space", "no space");
+      },
+      pushAll: (changes: readonly Change[]): void => {
+        // The real log defers removals while etcd is full.
+        if (log.ended || !this.hasSpace) return;
         for (const change of changes) {
           if ("put" in change) this.#values.set(change.put, String(change.value));
           else this.#values.delete(change.remove);
@@ -51,11 +56,13 @@ class Cluster {
       barrier: () => (log.ended ? null : Bun.sleep(1)),
     };
     this.#owner = log;
-    return new ChunkDeletions(
-      this,
-      () => log,
-      async () => ({ ids: this.marks(), revision: this.revision }),
+    const etcd = { list: async (start: string) => ({ values: this.marks().map((id) => ({ key: start + id })), revision: this.revision }) };
+    const fence = new DeletionFence(
+      etcdLedger({ etcd, prefix: "", state: this, tenant: "t", log }),
+      new DeletionNotices(directoryRecords(directory), "t"),
     );
+    await fence.open({ isReferenced: async () => isReferenced, renamed: () => undefined });
+    return fence;
   }
 }
 
@@ -64,22 +71,22 @@ class LateObjects extends MemoryObjects {
   late: Promise<void> = Promise.resolve();
   reportsDeletions = true;
 
-  override async delete(name: string, isWanted?: IsWanted): Promise<boolean> {
-    if ((await isWanted?.()) === false) throw new Error("not wanted");
+  override async delete(name: string, attempts?: DeletionAttempts): Promise<void> {
+    if ((await attempts?.begin()) === false) throw new Error("not wanted");
     const done = this.late.then(() => super.delete(name));
-    return this.reportsDeletions ? await done : false;
+    if (this.reportsDeletions) await done.then(() => attempts?.ended(0));
   }
 
   /** The first half of a batch is deleted at once. */
-  override async deleteBatch(names: readonly string[], isWanted: IsWanted): Promise<BatchDeletion> {
-    if (!(await isWanted())) throw new Error("not wanted");
+  override async deleteBatch(names: readonly string[], attempts: DeletionAttempts): Promise<BatchDeletion> {
+    if (!(await attempts.begin())) throw new Error("not wanted");
     const remove = (some: readonly string[]): void => {
       for (const name of some) this.objects.delete(name);
     };
     remove(names.slice(0, names.length / 2));
     const done = this.late.then(() => remove(names));
-    if (this.reportsDeletions) await done;
-    return { deleted: new Set(names), isOver: this.reportsDeletions };
+    if (this.reportsDeletions) await done.then(() => attempts.ended(0));
+    return { deleted: new Set(names), lateMs: new Map() };
   }
 }
 
@@ -125,22 +132,22 @@ describe.each(Object.entries(PLACES))("%s", (_, makePlace) => {
   test("[CLUSTER-6] a chunk that is uploaded again after a failover survives the old owner's deletion, and no other does", async () => {
     const cluster = new Cluster();
     const place = makePlace();
-    const before = place.open(cluster.startOwning().names("t"));
+    const before = place.open(await cluster.startOwning());
     await before.put(CHUNK, BODY);
     const late = Promise.withResolvers<void>();
     const sent = Promise.withResolvers<void>();
     const deleting = place.delete(before, late.promise, sent.resolve);
     await sent.promise;
 
-    const deletions = cluster.startOwning();
-    expect(await deletions.startOwning("t", NONE)).toBe(1);
-    const after = place.open(deletions.names("t"));
+    const fence = await cluster.startOwning();
+    expect(cluster.marks()).toHaveLength(1);
+    const after = place.open(fence);
     expect(await after.exists(CHUNK)).toBeFalse();
     expect(await after.put(CHUNK, BODY)).toEqual({ existed: false });
     late.resolve();
     expect(await deleting).toBeTrue();
 
-    const again = place.open(deletions.names("t"));
+    const again = place.open(fence);
     expect(await again.exists(CHUNK)).toBeTrue();
     expect(await again.verify(CHUNK)).toBeNull();
     expect((await Array.fromAsync(again.listPart(0xab))).flat().map(({ id }) => id)).toEqual([CHUNK]);
@@ -154,14 +161,14 @@ describe.each(Object.entries(PLACES))("%s", (_, makePlace) => {
 });
 
 /** The store as the tenant's next owner opens it. */
-function storeOf(cluster: Cluster, objects: LateObjects): ObjectChunkStore {
-  return new ObjectChunkStore(objects, { promised: { bytes: 0 }, space: () => UNKNOWN_SPACE }, objects, cluster.startOwning().names("t"));
+async function storeOf(cluster: Cluster, objects: LateObjects): Promise<ObjectChunkStore> {
+  return new ObjectChunkStore(objects, { promised: { bytes: 0 }, space: () => UNKNOWN_SPACE }, objects, await cluster.startOwning());
 }
 
 test("a deletion without a response does not delete a chunk that is uploaded again to the same owner", async () => {
   const cluster = new Cluster();
   const objects = new LateObjects();
-  const store = storeOf(cluster, objects);
+  const store = await storeOf(cluster, objects);
   await store.put(CHUNK, BODY);
   const late = Promise.withResolvers<void>();
   objects.late = late.promise;
@@ -180,7 +187,7 @@ test("a deletion without a response does not delete a chunk that is uploaded aga
 test("a chunk that is needed again before its deletion was sent stays in place", async () => {
   const cluster = new Cluster();
   const objects = new LateObjects();
-  const store = storeOf(cluster, objects);
+  const store = await storeOf(cluster, objects);
   await store.put(CHUNK, BODY);
   let asked = 0;
   expect(await store.delete(CHUNK, () => ++asked > 1)).toBeFalse();
@@ -188,53 +195,48 @@ test("a chunk that is needed again before its deletion was sent stays in place",
   expect(await store.put(CHUNK, BODY)).toEqual({ existed: true });
 });
 
-test("a referenced chunk keeps its name in a failover", async () => {
+test("a marked chunk that is referenced keeps its name", async () => {
   const cluster = new Cluster();
-  const before = cluster.startOwning();
   const id = CHUNK.toHex();
-  await before.names("t").deleting([id]);
-  const after = cluster.startOwning();
-  expect(await after.startOwning("t", async (ids) => new Set(ids))).toBe(0);
-  expect(after.names("t").of(id)).toBe(id);
-  expect(cluster.marks()).toEqual([]);
+  await (await cluster.startOwning()).beginDeletion([id]);
+  const after = await cluster.startOwning(true);
+  await after.makeSafe(id);
+  expect([after.of(id), cluster.marks()]).toEqual([id, []]);
 });
 
-test("while etcd has no space for a new name, the chunk's upload waits, and other chunks stay available", async () => {
+test("while etcd has no space for a new name, the chunk's upload fails, and other chunks stay available", async () => {
   const cluster = new Cluster();
   const objects = new LateObjects();
-  await cluster.startOwning().names("t").deleting([CHUNK.toHex()]);
-  const deletions = cluster.startOwning();
+  await (await cluster.startOwning()).beginDeletion([CHUNK.toHex()]);
+  const store = await storeOf(cluster, objects);
   cluster.hasSpace = false;
-  const store = new ObjectChunkStore(objects, { promised: { bytes: 0 }, space: () => UNKNOWN_SPACE }, objects, deletions.names("t"));
-  expect(await deletions.startOwning("t", NONE)).toBe(1);
-  let isStored = false;
-  const putting = store.put(CHUNK, BODY).then(() => {
-    isStored = true;
-  });
+  await expect(store.put(CHUNK, BODY)).rejects.toThrow("no space");
   const other = new Uint8Array(32).fill(1);
   expect(await store.put(other, BODY)).toEqual({ existed: false });
-  expect(isStored).toBeFalse();
   cluster.hasSpace = true;
-  await putting;
+  await store.put(CHUNK, BODY);
   expect([...objects.objects.keys()].sort()).toEqual([other.toHex(), `${CHUNK.toHex()}-1`]);
+});
+
+test("[CLUSTER-6] if etcd fills during a deletion, a receipt from the time of its mark does not count", async () => {
+  const cluster = new Cluster();
+  const store = await storeOf(cluster, new LateObjects());
+  await store.put(CHUNK, BODY);
+  await store.delete(CHUNK, () => {
+    cluster.hasSpace = cluster.marks().length === 0;
+    return false;
+  });
+  expect(await store.take(CHUNK, { bytes: BODY.length, existed: true, revision: cluster.revision })).toBeFalse();
 });
 
 test("another node's receipt is valid if it is newer than both the owner's epoch and the chunk's last deletion", async () => {
   const cluster = new Cluster();
-  const before = cluster.startOwning();
-  await before.names("t").deleting(["other"]);
-  const old = cluster.revision - 1;
-  const deletions = cluster.startOwning();
-  const names = deletions.names("t");
-  const id = CHUNK.toHex();
-  expect(names.isSince(id, cluster.revision)).toBeFalse();
-  await deletions.startOwning("t", NONE);
-  const heard = cluster.revision;
-  expect([names.isSince(id, old), names.isSince(id, heard)]).toEqual([false, true]);
-  await names.deleting([id]);
-  await names.deleted([id], new Set());
+  await (await cluster.startOwning()).beginDeletion(["other"]);
+  const names = await cluster.startOwning();
+  const [id, heard] = [CHUNK.toHex(), cluster.revision];
+  expect([names.isSince(id, heard - 1), names.isSince(id, heard)]).toEqual([false, true]);
+  await (await names.beginDeletion([id]))(new Map());
   expect([names.isSince(id, heard), names.isSince(id, cluster.revision), names.isSince("another", heard)]).toEqual([false, true, true]);
-  expect(deletions.namesToRead("t").isSince(id, cluster.revision)).toBeFalse();
 });
 
 describe("a batch", () => {
@@ -243,7 +245,7 @@ describe("a batch", () => {
 
   async function filled(): Promise<{ cluster: Cluster; objects: LateObjects; store: ObjectChunkStore }> {
     const [cluster, objects] = [new Cluster(), new LateObjects()];
-    const store = storeOf(cluster, objects);
+    const store = await storeOf(cluster, objects);
     await Promise.all(IDS.map((id) => store.put(id, BODY)));
     return { cluster, objects, store };
   }
@@ -264,9 +266,8 @@ describe("a batch", () => {
     objects.late = late.promise;
     const deleting = store.deleteBatch(BATCH, () => false);
     await until(() => objects.objects.size < IDS.length, "the request");
-    const deletions = cluster.startOwning();
-    expect(await deletions.startOwning("t", NONE)).toBe(IDS.length);
-    const after = new ObjectChunkStore(objects, { promised: { bytes: 0 }, space: () => UNKNOWN_SPACE }, objects, deletions.names("t"));
+    const after = await storeOf(cluster, objects);
+    expect(cluster.marks()).toHaveLength(IDS.length);
     expect(await Promise.all(IDS.map((id) => after.put(id, BODY)))).toEqual(IDS.map(() => ({ existed: false })));
     late.resolve();
     await deleting;

@@ -1,0 +1,138 @@
+/**
+ * The ledger (deletion-fence.ts) of a single node with an object store: DIR/chunk-names.db. It is separate from node.db, so that a backup
+ * can read it while the node runs.
+ */
+
+import { Database } from "bun:sqlite";
+import { closeSync, existsSync } from "node:fs";
+import { dirname } from "node:path";
+import { openOwned } from "../../../process/owned-file.ts";
+import { syncPath, syncPathInBackground } from "../../../process/replace-file.ts";
+import { RENAMED_DATA_FORMAT } from "../../datadir/data-format.ts";
+import type { NodeDatabase } from "../../datadir/node-database.ts";
+import { toNodeError } from "../../metadata/tables/errors.ts";
+import type { FenceLedger, FenceLedgers } from "./deletion-fence.ts";
+
+const SCHEMA = `
+CREATE TABLE IF NOT EXISTS marks(tenant TEXT NOT NULL, id TEXT NOT NULL, PRIMARY KEY(tenant, id)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS numbers(tenant TEXT NOT NULL, id TEXT NOT NULL, number INTEGER NOT NULL, PRIMARY KEY(tenant, id)) WITHOUT ROWID;
+`;
+const MARK = "INSERT OR IGNORE INTO marks(tenant, id) VALUES(?, ?)";
+const UNMARK = "DELETE FROM marks WHERE tenant = ? AND id = ?";
+/** Another process locks the database only to open or close it. */
+const BUSY_TIMEOUT_MS = 5_000;
+
+/** One tenant's part of a ledger, by hexadecimal id. */
+export interface LedgerContent {
+  readonly marks: readonly string[];
+  readonly numbers: ReadonlyMap<string, number>;
+}
+
+function contentOf(db: Database, tenant: string): LedgerContent {
+  using marks = db.prepare<{ id: string }, [string]>("SELECT id FROM marks WHERE tenant = ?");
+  using numbers = db.prepare<{ id: string; number: number }, [string]>("SELECT id, number FROM numbers WHERE tenant = ?");
+  return { marks: marks.all(tenant).map(({ id }) => id), numbers: new Map(numbers.all(tenant).map(({ id, number }) => [id, number])) };
+}
+
+/** @throws Error, one line */
+function open(path: string): Database {
+  const db = new Database(path, { readwrite: true, strict: true });
+  try {
+    db.run(`PRAGMA busy_timeout=${BUSY_TIMEOUT_MS}`);
+    db.run("PRAGMA journal_mode=WAL");
+    // The writer syncs the log itself, off the main thread.
+    db.run("PRAGMA synchronous=NORMAL");
+    db.run(SCHEMA);
+    return db;
+  } catch (error) {
+    db.close();
+    const failure = toNodeError(error);
+    if (failure.code !== "damaged") throw failure;
+    throw new Error(`${path}: ${failure.message}; delete the file, and start the node once with --restored`, { cause: error });
+  }
+}
+
+/** For a process other than the node. @throws Error */
+export function readLedger(path: string, tenant: string): LedgerContent {
+  if (!existsSync(path)) return { marks: [], numbers: new Map() };
+  using db = open(path);
+  return contentOf(db, tenant);
+}
+
+/** Only the process that has locked the data directory may use it. */
+export class OwnLedger implements FenceLedgers, Disposable {
+  /** Counts the changes. Receipts do not outlast the node's process, so it need not be durable. */
+  revision = 0;
+  readonly #path: string;
+  readonly #database: Pick<NodeDatabase, "raiseFormat">;
+  readonly #numbers = new Map<string, Map<string, number>>();
+  /** null until the first change, so that a node can start on a full disk. */
+  #db: Database | null;
+  #isClosed = false;
+
+  /** @throws Error */
+  constructor(path: string, database: Pick<NodeDatabase, "raiseFormat">) {
+    this.#path = path;
+    this.#database = database;
+    this.#db = existsSync(path) ? open(path) : null;
+  }
+
+  /** It follows later changes. */
+  renamedChunks(tenant: string): Map<string, number> {
+    return this.#numbers.getOrInsertComputed(tenant, () => new Map(this.#db === null ? [] : contentOf(this.#db, tenant).numbers));
+  }
+
+  ledgerOf(tenant: string): FenceLedger {
+    const numbers = this.renamedChunks(tenant);
+    const forEach = (sql: string, ids: readonly string[]): Promise<number> =>
+      this.#change((db) => {
+        using statement = db.prepare(sql);
+        for (const id of ids) statement.run(tenant, id);
+      });
+    return {
+      isClosed: () => this.#isClosed,
+      numberOf: (id) => numbers.get(id) ?? 0,
+      marks: async () => ({ ids: this.#db === null ? [] : contentOf(this.#db, tenant).marks, revision: this.revision }),
+      mark: (ids) => forEach(MARK, ids),
+      unmark: (ids) => forEach(UNMARK, ids),
+      rename: (id, number) => this.rename(tenant, new Map([[id, number]])),
+    };
+  }
+
+  /** Raises the chunks' numbers to these, and removes the marks of their former names. @throws NodeError */
+  async rename(tenant: string, wanted: ReadonlyMap<string, number>): Promise<number> {
+    const numbers = this.renamedChunks(tenant);
+    const raised = [...wanted].filter(([id, number]) => number > (numbers.get(id) ?? 0));
+    if (raised.length === 0) return this.revision;
+    await this.#change((db) => {
+      // Earlier releases would not find the chunk.
+      this.#database.raiseFormat(RENAMED_DATA_FORMAT);
+      for (const [id, number] of raised) {
+        db.run("INSERT OR REPLACE INTO numbers(tenant, id, number) VALUES(?, ?, ?)", [tenant, id, number]);
+        db.run(UNMARK, [tenant, id]);
+      }
+    });
+    for (const [id, number] of raised) numbers.set(id, number);
+    // Together with the numbers, so that no upload is admitted with this revision and a former name.
+    return ++this.revision;
+  }
+
+  async #change(work: (db: Database) => void): Promise<number> {
+    try {
+      if (this.#isClosed) throw new Error("the node is stopping");
+      if (this.#db === null) closeSync(openOwned(this.#path, "a"));
+      this.#db ??= open(this.#path);
+      this.#db.transaction(work)(this.#db);
+      if (this.revision === 0) syncPath(dirname(this.#path));
+      await syncPathInBackground(`${this.#path}-wal`);
+      return ++this.revision;
+    } catch (error) {
+      throw toNodeError(error);
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#isClosed = true;
+    this.#db?.close();
+  }
+}

@@ -1,0 +1,24 @@
+/** The object kiseki.json, which names the cluster that a main store belongs to. Calls throw NodeError. */
+import { NodeError } from "../../../protocol/errors.ts";
+import { MARK_NAME, type ObjectPlace } from "./object-place.ts";
+import { MARK_WITH_CLAIMS } from "./object-records.ts";
+
+/** null: the place belongs to no cluster. */
+export async function ownerOf(place: ObjectPlace): Promise<string | null> {
+  const text = await place.mark();
+  if (text === null) return null;
+  const cluster = /"cluster": "([^"]+)"/.exec(text)?.[1];
+  if (cluster === undefined) throw new NodeError("io", `the object ${MARK_NAME} in the store was not written by kiseki`);
+  return cluster;
+}
+
+/** Gives the place to the cluster, unless another was first. @returns its owner */
+export async function markOwner(place: ObjectPlace, cluster: string): Promise<string | null> {
+  await place.setMark(`${JSON.stringify({ cluster, [MARK_WITH_CLAIMS]: true }, null, 2)}\n`);
+  return await ownerOf(place);
+}
+
+export async function requireOwner(place: ObjectPlace, cluster: string): Promise<void> {
+  if ((await ownerOf(place)) === cluster) return;
+  throw new NodeError("io", `the object store has no ${MARK_NAME} of this cluster any more; check that it is the same store as before`);
+}

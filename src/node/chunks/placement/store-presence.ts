@@ -1,0 +1,50 @@
+/**
+ * Whether the object store at an address is still the one that has the chunks. A bucket can be recreated, and a gateway can fail over to an
+ * empty zone. Such a store accepts uploads and reports every chunk as missing, so only its mark tells it from the right one.
+ */
+
+/** A check for each upload would double the requests of small files. */
+const VALID_MS = 2_000;
+
+export class StorePresence {
+  readonly #readMark: () => Promise<void>;
+  /** The start of the last check, as a performance.now(), if it has succeeded. */
+  #foundMs = Number.NEGATIVE_INFINITY;
+  #running: Promise<void> | null = null;
+
+  /** `readMark` rejects unless the store has the right mark. */
+  constructor(readMark: () => Promise<void>) {
+    this.#readMark = readMark;
+  }
+
+  /** Resolves if the store was the right one a moment ago. Under steady use it does not wait. @throws NodeError */
+  async requireRecent(): Promise<void> {
+    const ageMs = performance.now() - this.#foundMs;
+    if (ageMs > VALID_MS) await this.#check();
+    // After a failure, the next caller checks again and gets the error.
+    else if (ageMs > VALID_MS / 2) this.#check().catch(() => undefined);
+  }
+
+  /** Resolves if it still is after this call. @throws NodeError */
+  async requireNow(): Promise<void> {
+    await this.#running;
+    await this.#check();
+  }
+
+  #check(): Promise<void> {
+    const check = async (): Promise<void> => {
+      const begunMs = performance.now();
+      try {
+        await this.#readMark();
+        this.#foundMs = begunMs;
+      } catch (error) {
+        this.#foundMs = Number.NEGATIVE_INFINITY;
+        throw error;
+      } finally {
+        this.#running = null;
+      }
+    };
+    this.#running ??= check();
+    return this.#running;
+  }
+}

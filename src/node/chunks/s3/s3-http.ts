@@ -1,0 +1,111 @@
+/** Single HTTP exchanges with an S3 store, and their timeouts. */
+import { NodeError } from "../../../protocol/errors.ts";
+import { type EndTransfer, SharedLink } from "./shared-link.ts";
+
+/** One attempt: 4 MiB at 3 Mbit/s. A transfer that shares the link with others gets that much more (shared-link.ts). */
+const ATTEMPT_MS = 12_000;
+/** A smaller body takes one or two round trips however busy the link is. */
+const BULK_MIN_BYTES = 64 * 1_024;
+/** Codes of a failed certificate check, which another attempt would fail too. */
+const UNTRUSTED = /^CERT_|^UNABLE_TO_(GET_ISSUER|VERIFY)|SELF_SIGNED|ALTNAME_INVALID/;
+/** There was no connection, so the request has not left. */
+const UNCONNECTED: ReadonlySet<string> = new Set(["ECONNREFUSED", "ENOTFOUND"]);
+
+export interface HttpRequest {
+  readonly method: string;
+  readonly url: URL;
+  readonly headers: Headers;
+  readonly body: Uint8Array<ArrayBuffer> | undefined;
+  /** An earlier attempt may have stored the body, so that even a refusal counts as a complete transfer. */
+  readonly isRepeated: boolean;
+}
+
+export interface HttpResponse {
+  readonly status: number;
+  readonly headers: Headers;
+  readonly bytes: Uint8Array;
+}
+
+/** As S3's response to a PUT or DELETE. It may send blanks to keep the connection open. */
+export function hasNoContent({ bytes }: HttpResponse): boolean {
+  return new TextDecoder().decode(bytes).trim() === "";
+}
+
+/** As S3's response to a GET of an object. */
+export function isObject({ status, headers }: HttpResponse): boolean {
+  return status === 206 || (status === 200 && headers.has("last-modified"));
+}
+
+/** The end of all attempts of a request, as a performance.now(). Time that is lost to other transfers postpones it. */
+export interface Deadline {
+  endMs: number;
+}
+
+/** An exchange with no response, or an invalid one. */
+export class BrokenExchange extends Error {
+  get wasSent(): boolean {
+    return !UNCONNECTED.has(this.message);
+  }
+}
+
+function beginTransfer(link: SharedLink, bytes: number, timeoutMs: number, expire: () => void): EndTransfer {
+  if (bytes >= BULK_MIN_BYTES) return link.begin(bytes, timeoutMs, expire);
+  const timer = setTimeout(expire, timeoutMs);
+  return () => {
+    clearTimeout(timer);
+    return 0;
+  };
+}
+
+export class S3Http {
+  readonly #name: string;
+  readonly #uploads = new SharedLink();
+  readonly #downloads = new SharedLink();
+
+  /** `name` appears in errors. */
+  constructor(name: string) {
+    this.#name = name;
+  }
+
+  /** @throws BrokenExchange; NodeError if another attempt would fail too */
+  async exchange({ method, url, headers, body, isRepeated }: HttpRequest, deadline: Deadline): Promise<HttpResponse> {
+    const timeout = new AbortController();
+    const expire = (): void => timeout.abort(new DOMException("", "TimeoutError"));
+    const timeoutMs = Math.max(1, Math.min(ATTEMPT_MS, deadline.endMs - performance.now()));
+    let endTransfer = beginTransfer(this.#uploads, body?.length ?? 0, timeoutMs, expire);
+    let isComplete = false;
+    try {
+      // If a reused connection breaks, Bun sends a DELETE again without telling, which would hide an attempt that may still execute.
+      const options = { method, headers, redirect: "manual", signal: timeout.signal, keepalive: method !== "DELETE" } as const;
+      const response = await fetch(url, body === undefined ? options : { ...options, body });
+      deadline.endMs += endTransfer(response.status < (isRepeated ? 500 : 300));
+      const length = response.headers.get("content-length");
+      endTransfer = beginTransfer(this.#downloads, Number(length ?? BULK_MIN_BYTES), ATTEMPT_MS, expire);
+      const bytes = await response.bytes();
+      // Content-Length counts the encoded bytes; a truncated gzip stream fails to decode.
+      const isEncoded = (response.headers.get("content-encoding") ?? "identity") !== "identity";
+      if (length !== null && !isEncoded && Number(length) !== bytes.length) throw new BrokenExchange("its response was truncated");
+      isComplete = bytes.length >= BULK_MIN_BYTES;
+      return { status: response.status, headers: response.headers, bytes };
+    } catch (error) {
+      throw error instanceof BrokenExchange ? error : this.#failureOf(error);
+    } finally {
+      deadline.endMs += endTransfer(isComplete);
+    }
+  }
+
+  #failureOf(cause: unknown): Error {
+    const reason = reasonOf(cause);
+    if (!UNTRUSTED.test(reason)) return new BrokenExchange(reason, { cause });
+    const remedy = "it must be valid for this host; NODE_EXTRA_CA_CERTS=FILE adds a certificate authority";
+    return new NodeError("io", `the certificate of the object store ${this.#name} is not trusted (${reason}): ${remedy}`, { cause });
+  }
+}
+
+/** Describes a fetch error without its message, which may include the URL's query. */
+function reasonOf(error: unknown): string {
+  if (!(error instanceof Error)) return "unknown error";
+  if (error.name === "TimeoutError") return "timed out";
+  const code = "code" in error ? String(error.code) : "";
+  return code === "" ? error.name : code;
+}

@@ -1,0 +1,55 @@
+/**
+ * The ledger (../../chunks/fence/deletion-fence.ts) of a cluster: deleting/TENANT/CHUNK and renamed/TENANT/CHUNK in etcd. It is written
+ * through the owner's log, so a former owner can add no mark that its successor misses.
+ */
+import { NodeError } from "../../../protocol/errors.ts";
+import type { FenceLedger } from "../../chunks/fence/deletion-fence.ts";
+import type { EtcdClient } from "../etcd/client.ts";
+import type { Change } from "../etcd/messages.ts";
+import { Key } from "../layout/key-layout.ts";
+import type { TenantLog } from "../replication/tenant-log.ts";
+import type { ClusterState } from "../state/cluster-state.ts";
+
+/** Poll interval until this node's watch has seen its own write. */
+const HEAR_POLL_MS = 2;
+
+interface EtcdLedgerParts {
+  readonly etcd: Pick<EtcdClient, "list">;
+  readonly prefix: string;
+  readonly state: Pick<ClusterState, "text">;
+  readonly tenant: string;
+  /** Of this term of ownership; null if it has ended already. */
+  readonly log: Pick<TenantLog, "requireSpace" | "pushAll" | "barrier" | "ended" | "revision"> | null;
+}
+
+export function etcdLedger({ etcd, prefix, state, tenant, log }: EtcdLedgerParts): FenceLedger {
+  const numberOf = (id: string): number => Number(state.text(Key.renamed(tenant, id)) ?? 0);
+  const ownLog = (): NonNullable<typeof log> => {
+    if (log === null || log.ended) throw new NodeError("moved", "");
+    return log;
+  };
+  const write = async (changes: readonly Change[]): Promise<number> => {
+    // While etcd is full, the log would defer a removal, and its revision would be that of an earlier write.
+    ownLog().requireSpace();
+    ownLog().pushAll(changes);
+    await ownLog().barrier();
+    return ownLog().revision;
+  };
+  return {
+    isClosed: () => log?.ended !== false,
+    numberOf,
+    // From etcd itself, because this node's watch may lag.
+    async marks() {
+      const start = prefix + Key.deleting.below(tenant);
+      const { revision, values } = await etcd.list(start, { keysOnly: true });
+      return { revision, ids: values.map(({ key }) => key.slice(start.length)) };
+    },
+    mark: (ids) => write(ids.map((id) => ({ put: Key.deleting(tenant, id), value: "" }))),
+    unmark: (ids) => write(ids.map((id) => ({ remove: Key.deleting(tenant, id) }))),
+    async rename(id, number) {
+      await write([{ put: Key.renamed(tenant, id), value: String(number) }, { remove: Key.deleting(tenant, id) }]);
+      while (log?.ended === false && numberOf(id) < number) await Bun.sleep(HEAR_POLL_MS);
+      return ownLog().revision;
+    },
+  };
+}
