@@ -1,7 +1,8 @@
 /** Copies the chunks that a store lacks from another, and verifies each. */
+
+import { numberedName, PLAIN_NAMES, parseChunkName } from "../chunks/chunk-names.ts";
 import { trailerFits } from "../chunks/trailer.ts";
 import { ChunkIdSet } from "../metadata/tables/chunk-id-set.ts";
-import { idOfFile } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 
 /** Up to 4 MiB each: enough to keep a disk and a network busy. */
@@ -16,12 +17,27 @@ export interface Place {
   readonly directory: string;
 }
 
-function pathOfChunk(directory: string, id: string): string {
-  return `${directory}/${id.slice(0, 2)}/${id}`;
+function pathOfChunk(directory: string, name: string): string {
+  return `${directory}/${name.slice(0, 2)}/${name}`;
+}
+
+/** By id, the highest name number in a directory, if it is above 0. */
+async function numbersIn(store: BackupStore, directory: string): Promise<Map<string, number>> {
+  const numbers = new Map<string, number>();
+  for await (const file of store.files(directory)) {
+    const name = parseChunkName(file);
+    if (name !== null && name.number > (numbers.get(name.id) ?? 0)) numbers.set(name.id, name.number);
+  }
+  return numbers;
 }
 
 export function readFrom({ store, directory }: Place): ReadChunk {
-  return (id) => store.get(pathOfChunk(directory, id));
+  const parts = new Map<string, Promise<Map<string, number>>>();
+  const readRenamed: ReadChunk = async (id) => {
+    const number = (await parts.getOrInsertComputed(id.slice(0, 2), (part) => numbersIn(store, `${directory}/${part}`))).get(id);
+    return number === undefined ? null : await store.get(pathOfChunk(directory, numberedName(id, number)));
+  };
+  return async (id) => (await store.get(pathOfChunk(directory, id))) ?? (await readRenamed(id));
 }
 
 export interface ChunkCopyJob {
@@ -38,11 +54,12 @@ export interface ChunkCopyJob {
 
 /** @throws the stores' errors, or the reason of `stop`, after all copies in flight have ended */
 export async function copyChunks({ from, to, ids, stop, onChunk, onCorruption }: ChunkCopyJob): Promise<void> {
+  const names = (await to?.store.chunkNames?.()) ?? PLAIN_NAMES;
   const copy = async (id: string): Promise<void> => {
     const bytes = await from(id);
     if (bytes === null) onCorruption(`chunk ${id} is missing`);
     else if (!trailerFits(bytes)) onCorruption(`chunk ${id} fails its checksum`);
-    else await to?.store.put(pathOfChunk(to.directory, id), bytes);
+    else await to?.store.put(pathOfChunk(to.directory, names.of(id)), bytes);
     onChunk(bytes?.length ?? 0);
   };
   let batch: string[] = [];
@@ -60,8 +77,8 @@ export async function copyChunks({ from, to, ids, stop, onChunk, onCorruption }:
       await copyBatch();
       part = id.slice(0, 2);
       for await (const file of to.store.files(`${to.directory}/${part}`)) {
-        const found = idOfFile(file);
-        if (found !== null) present.add(found);
+        const found = parseChunkName(file)?.id;
+        if (found !== undefined && names.of(found) === file) present.add(Uint8Array.fromHex(found));
       }
     }
     if (present.delete(chunk) > 0) onChunk(null);

@@ -95,11 +95,6 @@ export async function readIds(store: BackupStore, name: string, tenant: string, 
   }
 }
 
-/** The id of the chunk in a file of this name; null for any other file. */
-export function idOfFile(name: string): Uint8Array | null {
-  return /^[0-9a-f]{64}$/.test(name) ? Uint8Array.fromHex(name) : null;
-}
-
 /** In hexadecimal. */
 export async function sha256(content: AsyncIterable<Uint8Array>): Promise<string> {
   const hash = new Bun.CryptoHasher("sha256");

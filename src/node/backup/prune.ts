@@ -1,7 +1,9 @@
 /** Deletes old and unfinished backups, and the chunks that only they needed. */
 
+import { parseChunkName } from "../chunks/chunk-names.ts";
+import { BATCH_CHUNKS_MAX } from "../chunks/chunk-store.ts";
 import { ChunkIdSet } from "../metadata/tables/chunk-id-set.ts";
-import { chunksDirectory, idOfFile, readIds, readPoints, removePoint } from "./point.ts";
+import { chunksDirectory, readIds, readPoints, removePoint } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 
 /** @returns the number of remaining backups */
@@ -24,11 +26,18 @@ async function sweep(store: BackupStore, points: ReadonlyMap<string, { readonly 
       // Without the list, no chunk is known to be unneeded.
       if (!(await readIds(store, name, tenant, needed))) return;
     }
-    for (const part of await store.directories(chunksDirectory(tenant))) {
-      for await (const file of store.files(`${chunksDirectory(tenant)}/${part}`)) {
-        const id = idOfFile(file);
-        if (id === null || !needed.has(id)) await store.remove(`${chunksDirectory(tenant)}/${part}/${file}`);
-      }
-    }
+    for (const part of await store.directories(chunksDirectory(tenant)))
+      await sweepPart(store, `${chunksDirectory(tenant)}/${part}`, needed);
   }
+}
+
+async function sweepPart(store: BackupStore, directory: string, needed: ChunkIdSet): Promise<void> {
+  const batch: string[] = [];
+  for await (const file of store.files(directory)) {
+    const id = parseChunkName(file)?.id;
+    if (id !== undefined && needed.has(Uint8Array.fromHex(id))) continue;
+    if (store.removeChunks === undefined) await store.remove(`${directory}/${file}`);
+    else if (batch.push(file) === BATCH_CHUNKS_MAX) await store.removeChunks(directory, batch.splice(0));
+  }
+  if (batch.length > 0) await store.removeChunks?.(directory, batch);
 }

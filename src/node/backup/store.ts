@@ -1,3 +1,5 @@
+import type { ChunkNames } from "../chunks/chunk-names.ts";
+
 /** The storage for a backup or a restore: files by path, each written atomically. */
 export interface BackupStore {
   /** The names of a directory's files, which may be millions, and may be removed meanwhile. None if the directory does not exist. */
@@ -13,6 +15,10 @@ export interface BackupStore {
   read(path: string): AsyncIterable<Uint8Array>;
   /** Removes a file, or a directory recursively. A missing path is not an error. */
   remove(path: string): Promise<void>;
+  /** Removes up to BATCH_CHUNKS_MAX files from a directory of chunks. Absent where `remove` never executes late. */
+  removeChunks?(directory: string, names: readonly string[]): Promise<void>;
+  /** The names under which no such removal can hit a chunk. Absent: their ids. */
+  chunkNames?(): Promise<Pick<ChunkNames, "of">>;
   /** Excludes other writers until `close`, if the store supports locks. @throws Error if it is in use */
   lock(): Promise<void>;
   close(): void;
