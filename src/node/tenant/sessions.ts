@@ -21,6 +21,7 @@ import type { FrameSession } from "../../transport/rpc-server/frame-server.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
 import { formatSessionState, HOLDS_DUPLICATES, NEW_SESSION, parseSessionState, uncommittedTimes } from "../datadir/session-state.ts";
 import type { Shard } from "../metadata/engine.ts";
+import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import type { GrantValidity } from "../sessions/grant.ts";
 import { Session } from "../sessions/session.ts";
@@ -402,7 +403,7 @@ export class Sessions {
       tenant.holds.end(session.id, false);
       tenant.mounts.stopAwaiting(session);
       for (const namespace of tenant.namespaces()) namespace.leases.releaseAll(session);
-      for (const namespace of this.#usedBy(session)) await this.#deleteOrphans(namespace, session.id);
+      for (const namespace of this.#usedBy(session)) await unlessCorrupt(() => this.#deleteOrphans(namespace, session.id));
       this.#reclaimed.add(session);
     });
     this.#logger.info(
@@ -443,7 +444,7 @@ export class Sessions {
     // First, because deleting can fail for lack of the space that these hold.
     tenant.holds.end(session.id, lost);
     tenant.endCredits(session.id);
-    for (const namespace of this.#usedBy(session)) await this.#deleteOrphans(namespace, session.id);
+    for (const namespace of this.#usedBy(session)) await unlessCorrupt(() => this.#deleteOrphans(namespace, session.id));
     tenant.locks.end(session);
   }
 
@@ -457,7 +458,7 @@ export class Sessions {
     this.#returned(session.tenant, nameOf(session.id));
     await this.#exclusively(session, async () => {
       await this.#release(session, lost);
-      for (const { shard } of this.#usedBy(session)) await shard.forgetSession(session.id);
+      for (const { shard } of this.#usedBy(session)) await unlessCorrupt(() => shard.forgetSession(session.id));
       this.#database.removeSession(session.id);
       this.#sessions.delete(nameOf(session.id));
     });
