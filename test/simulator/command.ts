@@ -1,20 +1,23 @@
 /** The simulator's command line: runs seeds, and reports findings. */
+
 import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { Cluster } from "./cluster/cluster.ts";
 import type { Finding, History } from "./history.ts";
-import { runSeed } from "./run.ts";
+import { type Plan, runSeed } from "./run.ts";
 import { scheduler } from "./runtime/scheduler.ts";
 import { SingleNode } from "./single-node.ts";
 import { createSite } from "./site.ts";
-import type { CreateTopology } from "./topology.ts";
+import { StoreRun } from "./store/store-run.ts";
+import type { Topology } from "./topology.ts";
+import type { World } from "./world.ts";
 
-const USAGE = `usage: bun test/simulator/main.ts --seed N [--count N | --seconds N] [--topology NAME]
+const USAGE = `usage: bun test/simulator/main.ts --seed N [--count N | --seconds N] [--topology NAME] [--s3]
          [--workloads NAME,...] [--faults NAME,...] [--keep-going] [--history] [--digests]
 Runs the seeds from N on, one by default. docs/SIMULATOR.md has the details.`;
-const TOPOLOGIES: Record<string, CreateTopology> = { node: (world) => new SingleNode(world), cluster: (world) => new Cluster(world) };
+const TOPOLOGIES: Record<string, new (world: World, isOnS3?: boolean) => Topology> = { node: SingleNode, cluster: Cluster };
 /** Lines of the history that are printed before a finding. */
 const CONTEXT_LINES = 60;
 /** SQLite's fsyncs are real, and cost nothing there. */
@@ -27,6 +30,7 @@ function parse(argv: string[]) {
     count: text,
     seconds: text,
     topology: text,
+    s3: flag,
     workloads: text,
     faults: text,
     "keep-going": flag,
@@ -53,15 +57,17 @@ function excerpt({ lines }: History, { line }: Finding): string {
 }
 
 async function runSeeds(options: ReturnType<typeof parse>, directory: string): Promise<number> {
-  const plan = {
+  const plan: Plan = {
     site: await createSite(directory),
-    createTopology: TOPOLOGIES[options.topology],
+    createTopology: (world) => new TOPOLOGIES[options.topology](world, options.s3),
+    main: options.s3 ? (world, own) => new StoreRun(world, own).main() : null,
     workloads: options.workloads?.split(",") ?? null,
     faults: options.faults?.split(",") ?? null,
   };
   const choices = (["topology", "workloads", "faults"] as const).flatMap((name) =>
     options[name] === undefined ? [] : `--${name} ${options[name]}`,
   );
+  if (options.s3) choices.push("--s3");
   const deadlineNs = Bun.nanoseconds() + options.seconds * 1e9;
   let [runs, failures] = [0, 0];
   while (runs < options.count && Bun.nanoseconds() < deadlineNs && (failures === 0 || options["keep-going"])) {
@@ -77,6 +83,7 @@ async function runSeeds(options: ReturnType<typeof parse>, directory: string): P
     if (!isBrief) console.log(`replay: node_modules/.bin/bun test/simulator/main.ts ${choices.join(" ")} --seed ${seed} --history`);
   }
   console.log(`${runs} seeds from ${options.seed}, ${failures} with findings`);
+  if (options.s3) console.log(`${StoreRun.deletedChunks} chunks deleted`);
   return failures === 0 ? 0 : 1;
 }
 

@@ -61,13 +61,15 @@ interface Habit {
 export interface Plan {
   readonly site: Site;
   readonly createTopology: CreateTopology;
+  /** Instead of mounts and their workloads. */
+  readonly main: ((world: World, plan: Plan) => Promise<void>) | null;
   /** The names from which the seed chooses; null: all. */
   readonly workloads: readonly string[] | null;
   readonly faults: readonly string[] | null;
 }
 
 /** @throws RangeError for an unknown name */
-function select<T>(all: Readonly<Record<string, T>>, names: readonly string[] | null): [string, T][] {
+export function select<T>(all: Readonly<Record<string, T>>, names: readonly string[] | null): [string, T][] {
   const unknown = names?.find((name) => !Object.hasOwn(all, name));
   if (unknown !== undefined) throw new RangeError(`${unknown}: give some of ${Object.keys(all).join(", ")}`);
   return Object.entries(all).filter(([name]) => names?.includes(name) ?? true);
@@ -318,7 +320,7 @@ export async function runSeed(seed: number, plan: Plan, directory: string): Prom
   logViolationsTo((found) => history.find("an invariant is violated", JSON.stringify(found)));
   scheduler.onUncaught = (error) => history.find("uncaught error", (error instanceof Error && error.stack) || String(error));
   const main = () =>
-    new Run(world, plan).main().catch((error: unknown) => {
+    (plan.main?.(world, plan) ?? new Run(world, plan).main()).catch((error: unknown) => {
       if (error instanceof Stuck) history.find("calls hang after the faults have stopped", error.message);
       else if (error instanceof CallError) history.find(`${error.code} from ${error.call} after the faults have stopped`, error.message);
       else history.find("the run fails", (error instanceof Error && error.stack) || messageWithCauses(error));

@@ -1,6 +1,9 @@
 /** One storage node with its disk, and the faults that strike it. */
+
 import { cpSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
+import { readLedger } from "../../src/node/chunks/fence/own-ledger.ts";
+import { DataDirectory } from "../../src/node/datadir/data-directory.ts";
 import { StorageNode } from "../../src/node/storage-node.ts";
 import { MIB } from "../../src/protocol/limits.ts";
 import { VERSION } from "../../src/version.ts";
@@ -10,11 +13,14 @@ import { Disk } from "./runtime/disk.ts";
 import { stream } from "./runtime/random.ts";
 import { SimProcess, scheduler } from "./runtime/scheduler.ts";
 import { sleep } from "./runtime/time.ts";
+import { isStoreOutage, S3_OPTIONS } from "./store/simulated-s3.ts";
 import type { Topology } from "./topology.ts";
 import { EVERY_MOUNT, type World } from "./world.ts";
 
 const HOST = "node";
 const PORT = 7000;
+/** After a start that failed because the store was away. */
+const RESTART_MS = 5_000;
 /** Free space of a nearly full disk: none, enough for records only, or a little for chunks too. */
 const FULL_DISK_BYTES = [0, 32 * MIB, 65 * MIB];
 
@@ -22,13 +28,15 @@ export class SingleNode implements Topology {
   readonly addresses = [`${HOST}:${PORT}`];
   readonly #world: World;
   readonly faults: Record<string, Fault>;
+  readonly #store: Partial<typeof S3_OPTIONS>;
   readonly #disk: Disk;
   readonly #servers: ReturnType<ChunkServers["forNode"]>;
   readonly #gcGraceMs = stream("topology").pick([2_000, 30_000]);
   /** null: it is down, starting or stopping. */
   #running: { readonly process: SimProcess; readonly node: StorageNode } | null = null;
 
-  constructor(world: World) {
+  constructor(world: World, isOnS3 = false) {
+    this.#store = isOnS3 ? S3_OPTIONS : {};
     this.#world = world;
     this.#disk = new Disk(join(world.directory, HOST));
     this.#disk.syncMs = stream("topology").pick([1, 10, 200]);
@@ -45,10 +53,27 @@ export class SingleNode implements Topology {
     const process = new SimProcess(HOST);
     this.#disk.attach(process);
     const options = { dataDir: this.#disk.directory, host: HOST, port: PORT, version: VERSION, gcGraceMs: this.#gcGraceMs };
-    const node = await process.run(() =>
-      StorageNode.start({ ...options, ...this.#servers, transport: network, logger: history.logger(HOST) }),
-    );
-    this.#running = { process, node };
+    try {
+      const node = await process.run(() =>
+        StorageNode.start({ ...options, ...this.#store, ...this.#servers, transport: network, logger: history.logger(HOST) }),
+      );
+      this.#running = { process, node };
+    } catch (error) {
+      if (!isStoreOutage(error)) throw error;
+      history.note(HOST, `exits: ${error.message}`);
+      process.kill();
+      await sleep(RESTART_MS).then(() => this.start());
+    }
+  }
+
+  atOwner(work: (node: StorageNode) => Promise<unknown>): Promise<unknown> | undefined {
+    const running = this.#running;
+    return running?.process.run(() => work(running.node));
+  }
+
+  fenced(): string[] {
+    const { marks, numbers } = readLedger(new DataDirectory(this.#disk.directory).chunkNames, this.#world.site.tenant);
+    return [...marks, ...numbers.keys()];
   }
 
   get chunkDirectory(): string {

@@ -1,4 +1,5 @@
 /** The storage side of a run: one node, or a cluster. */
+import type { StorageNode } from "../../src/node/storage-node.ts";
 import type { Fault } from "./faults.ts";
 import type { Disk } from "./runtime/disk.ts";
 import type { World } from "./world.ts";
@@ -14,6 +15,10 @@ export interface Topology {
   readonly disks: readonly Disk[];
   /** Of the node that serves the tenant; null: none does. */
   readonly ownerDisk: Disk | null;
+  /** Runs `work` in the process of the node that serves the tenant, if one does. */
+  atOwner(work: (node: StorageNode) => Promise<unknown>): Promise<unknown> | undefined;
+  /** The chunks that have a mark or a name number in the deletion fence's ledger. */
+  fenced(): string[];
   /** Resolves when mounts can connect. */
   start(): Promise<void>;
 }

@@ -1,7 +1,11 @@
-/** Three real storage nodes on the model of etcd, with a shared directory for chunks, and the faults that strike them. */
+/** Three real storage nodes on the model of etcd, with a shared directory or S3 for chunks, and the faults that strike them. */
+
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { type ClusterFile, prefixOf } from "../../../src/node/cluster/cluster-file.ts";
+import { endOfPrefix } from "../../../src/node/cluster/etcd/messages.ts";
+import { Key } from "../../../src/node/cluster/layout/key-layout.ts";
+import type { StorageNode } from "../../../src/node/storage-node.ts";
 import { readCluster } from "../../../src/pki/cluster.ts";
 import { INSTANCE_ID_BYTES } from "../../../src/protocol/limits.ts";
 import { ChunkServers } from "../chunk-servers.ts";
@@ -10,6 +14,7 @@ import type { Disk } from "../runtime/disk.ts";
 import { type Random, stream } from "../runtime/random.ts";
 import { scheduler } from "../runtime/scheduler.ts";
 import { sleep } from "../runtime/time.ts";
+import { S3_CHUNKS } from "../store/simulated-s3.ts";
 import type { Topology } from "../topology.ts";
 import { EVERY_MOUNT, type World } from "../world.ts";
 import { ETCD_VERSIONS } from "./etcd/versions.ts";
@@ -43,7 +48,7 @@ export class Cluster implements Topology {
   #emptied: SimulatedNode | null = null;
   #refilledMs = 0;
 
-  constructor(world: World) {
+  constructor(world: World, isOnS3 = false) {
     const random = stream("topology");
     this.#world = world;
     this.#etcd = new SimulatedEtcd(world.network, random.pick(ETCD_VERSIONS));
@@ -52,11 +57,11 @@ export class Cluster implements Topology {
       ...readCluster(world.site.pkiDirectory),
       instance: "01".repeat(INSTANCE_ID_BYTES),
       etcd: { endpoints: this.#etcd.endpoints },
-      chunks: join(world.directory, "chunks"),
+      chunks: isOnS3 ? S3_CHUNKS : join(world.directory, "chunks"),
       replicas: random.pick([2, 3, 3]),
       leaseSeconds: 2,
     };
-    mkdirSync(this.#file.chunks);
+    if (!isOnS3) mkdirSync(this.#file.chunks);
     world.network.distanceMs.set(ETCD_HOST, random.pick([0, 2, 20]));
     const gcGraceMs = random.pick([2_000, 30_000]);
     const servers = new ChunkServers(world);
@@ -85,6 +90,16 @@ export class Cluster implements Topology {
 
   get ownerDisk(): Disk | null {
     return this.#nodes.find(({ isServing }) => isServing)?.disk ?? null;
+  }
+
+  atOwner(work: (node: StorageNode) => Promise<unknown>): Promise<unknown> | undefined {
+    const running = this.#nodes.find(({ isServing }) => isServing)?.running;
+    return running?.process.run(() => work(running.node));
+  }
+
+  fenced(): string[] {
+    const starts = [Key.deleting, Key.renamed].map((kind) => prefixOf(this.#file) + kind.below());
+    return starts.flatMap((key) => this.#etcd.model.store.range({ key, end: endOfPrefix(key) })).map(({ key }) => key);
   }
 
   get #owner(): string | null {

@@ -1,4 +1,5 @@
 /** One storage node of the simulated cluster: its disk, and the process that a service manager keeps running. */
+
 import { cpSync, mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import type { ClusterFile } from "../../../src/node/cluster/cluster-file.ts";
@@ -10,10 +11,11 @@ import { Disk } from "../runtime/disk.ts";
 import { stream } from "../runtime/random.ts";
 import { SimProcess } from "../runtime/scheduler.ts";
 import { sleep } from "../runtime/time.ts";
+import { isStoreOutage, S3_CHUNKS, S3_OPTIONS } from "../store/simulated-s3.ts";
 import type { World } from "../world.ts";
 
 const PORT = 7000;
-/** After a start that failed because etcd was away. */
+/** After a start that failed because etcd or the store was away. */
 const RESTART_MS = 5_000;
 
 export interface Running {
@@ -67,11 +69,17 @@ export class SimulatedNode {
       this.disk.attach(process);
       try {
         const node = await process.run(() =>
-          StorageNode.start({ ...options, ...this.#servers, transport: network, logger: history.logger(this.name) }),
+          StorageNode.start({
+            ...options,
+            ...(this.#file.chunks === S3_CHUNKS ? S3_OPTIONS : {}),
+            ...this.#servers,
+            transport: network,
+            logger: history.logger(this.name),
+          }),
         );
         this.running = { process, node };
       } catch (error) {
-        if (!(error instanceof GrpcError)) throw error;
+        if (!(error instanceof GrpcError || isStoreOutage(error))) throw error;
         history.note(this.name, `exits: ${error.message}`);
         process.kill();
         await sleep(RESTART_MS);
