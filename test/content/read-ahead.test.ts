@@ -23,6 +23,15 @@ test("read-ahead continues into the next region before the reader gets there", a
   await untilStats(mount, ({ reads }) => reads.misses > (REGION_MIB + 4) * BLOCKS_PER_MIB);
 });
 
+test("read-ahead fetches the next records of a stride, and not its gaps", async () => {
+  await using mount = await TestMount.mount(node, { args: NO_DISK });
+  const firstBlockOfEachMib =
+    "import os, sys; fd = os.open(sys.argv[1], os.O_RDONLY); [os.pread(fd, 65536, i << 20) for i in range(1, 41)]";
+  await runOk("python3", ["-c", firstBlockOfEachMib, `${mount.path}/f`]);
+  await untilStats(mount, ({ reads }) => reads.misses >= 50);
+  expect((await cacheStats(mount)).reads.misses).toBe(50);
+});
+
 /** Reads the parts of a file alternately, each through its own handle, as a data loader's workers do. */
 const STREAMS = `
 import os, sys

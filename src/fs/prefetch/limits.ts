@@ -12,6 +12,12 @@ export const LIMITS = {
     /** From this window on, it ends at a multiple of the chunk size, so that each chunk takes one request. */
     wholeChunksFromBytes: 4 * CHUNK_MAX_BYTES,
   },
+  strides: {
+    /** The window, as a fraction of the records read so far. At most that is fetched in vain when a stride ends. */
+    windowPart: 1 / 4,
+    /** Each is a request. A stride also stays within the bytes of a stream's window. */
+    recordsMax: 32,
+  },
   siblings: {
     /** The fraction of L1 for unread records and chunks together. */
     l1Part: 1 / 2,

@@ -4,6 +4,7 @@
  *
  *   an application                     the mount fetches                              in
  *   reads a file sequentially          the next blocks, in a window that doubles      streams.ts
+ *   reads records at equal distances   the blocks of the next records                 strides.ts
  *   reads a directory's small files    the records of the others, then their chunks   siblings.ts, sibling-chunks.ts
  *   walks a tree                       the next listings, and their small files       directories.ts, directory-walk.ts
  *
@@ -22,6 +23,7 @@ import { PrefetchBudget } from "./budget.ts";
 import { DirectoryPrefetch } from "./directories.ts";
 import { SiblingPrefetch } from "./siblings.ts";
 import { StreamPrefetch } from "./streams.ts";
+import { StridePrefetch } from "./strides.ts";
 
 /** A mount's reader, and the prefetcher that subscribes to it. */
 export function prefetchingReader(fetcher: BlockFetcher): { reader: FileReader; prefetcher: Prefetcher } {
@@ -32,12 +34,14 @@ export function prefetchingReader(fetcher: BlockFetcher): { reader: FileReader; 
 
 export class Prefetcher implements ReadListener, DirectoryListener {
   readonly #streams: StreamPrefetch;
+  readonly #strides: StridePrefetch;
   readonly #siblings: SiblingPrefetch;
   readonly #directories: DirectoryPrefetch;
 
   constructor(fetcher: BlockFetcher, smallFiles: SmallFiles) {
     const budget = new PrefetchBudget(fetcher.arena, smallFiles.records);
     this.#streams = new StreamPrefetch(fetcher, budget);
+    this.#strides = new StridePrefetch(fetcher, budget);
     this.#siblings = new SiblingPrefetch(fetcher, smallFiles, budget);
     this.#directories = new DirectoryPrefetch(this.#siblings);
   }
@@ -50,7 +54,9 @@ export class Prefetcher implements ReadListener, DirectoryListener {
   onRead(namespace: NamespaceCache, inode: Inode, pattern: AccessPattern, access: Access, offset: Offset, size: number): void {
     if (access === "directoryPass") this.#siblings.onRead(inode);
     const end = addOffset(offset, size);
-    if (access === "random") this.#streams.end(pattern);
+    if (access === "stride") this.#strides.advance(inode, pattern);
+    else this.#strides.end(pattern);
+    if (access === "random" || access === "stride") this.#streams.end(pattern);
     else if (end < inode.size) this.#streams.advance(namespace, inode, pattern, end);
   }
 

@@ -60,19 +60,27 @@ export class StreamPrefetch {
         }
         return;
       }
-      this.#fetchRange(inode, region, start, end, pattern.isDirect);
+      prefetchSpan(this.#fetcher, inode, region, start, end, pattern.isDirect);
       window.end = addOffset(window.end, end - start);
     }
   }
+}
 
-  #fetchRange({ content }: Inode, region: number, start: number, end: number, isDirect: boolean): void {
-    content.visit(region, start, end, (from, to, extent) => {
-      if (extent === null) return;
-      const source = extent.source.kind === "segment" ? extent.source.stored : extent.source;
-      const at = extent.offset + (from - extent.start);
-      if (source?.kind === "chunk") void this.#fetcher.prefetch(source, at, at + (to - from), isDirect);
-    });
-  }
+/** Prefetches bytes [start, end) of a known region. */
+export function prefetchSpan(
+  fetcher: BlockFetcher,
+  { content }: Inode,
+  region: number,
+  start: number,
+  end: number,
+  isDirect: boolean,
+): void {
+  content.visit(region, start, end, (from, to, extent) => {
+    if (extent === null) return;
+    const source = extent.source.kind === "segment" ? extent.source.stored : extent.source;
+    const at = extent.offset + (from - extent.start);
+    if (source?.kind === "chunk") void fetcher.prefetch(source, at, at + (to - from), isDirect);
+  });
 }
 
 /** How far `offset + bytes` lies beyond a multiple of the chunk size. */

@@ -18,9 +18,33 @@ const every = (step: number, count = 400): number[] => Array.from({ length: coun
 /** The classes that remain once a pattern has shown itself. */
 const settled = (all: string): string[] => [...new Set(all.split(" ").slice(-350))];
 
-test.each([3, 4, 8, 32, 64])("one of %d ranks reads no stream, forwards or backwards", (ranks) => {
-  expect(settled(classes(every(ranks), RECORD))).toEqual(["random"]);
-  expect(settled(classes(every(ranks).reverse(), RECORD))).toEqual(["random"]);
+test.each([3, 4, 8, 32, 64])("one of %d ranks reads a stride, forwards or backwards", (ranks) => {
+  expect(settled(classes(every(ranks), RECORD))).toEqual(["stride"]);
+  expect(settled(classes(every(ranks).reverse(), RECORD))).toEqual(["stride"]);
+});
+
+test("a stride is predicted to within a page or two, although the kernel widens and splits its reads", () => {
+  const pattern = new AccessPattern(false);
+  const file = { size: 1024 * MIB };
+  const pageOf = (record: number): number => Math.floor((record * RECORD.size) / (4 * KIB)) * 4 * KIB;
+  for (const record of every(32, 100)) {
+    pattern.classify(pageOf(record), 16 * KIB, file);
+    pattern.classify(pageOf(record) + 16 * KIB, 32 * KIB, file);
+  }
+  expect(pattern.stride.recordBytes).toBe(48 * KIB);
+  expect(Math.abs(pattern.stride.startOf(120) - pageOf(32 * 120))).toBeLessThan(8 * KIB);
+});
+
+test("uneven steps and O_DIRECT reads are no stride", () => {
+  expect(
+    settled(
+      classes(
+        every(32).map((at, i) => at + (i % 3)),
+        RECORD,
+      ),
+    ),
+  ).toEqual(["random"]);
+  expect(settled(classes(every(32), { ...RECORD, isDirect: true }))).toEqual(["random"]);
 });
 
 test("a stride that touches every block is a stream", () => {
@@ -28,7 +52,7 @@ test("a stride that touches every block is a stream", () => {
 });
 
 test("a handle can change between a stream and a stride", () => {
-  expect(settled(classes([...every(1), ...every(32).map((at) => at + 400)], RECORD))).toEqual(["random"]);
+  expect(settled(classes([...every(1), ...every(32).map((at) => at + 400)], RECORD))).toEqual(["stride"]);
   expect(settled(classes([...every(32), ...every(1, 500).map((at) => at + 32 * 400)], RECORD))).toEqual(["stream"]);
 });
 

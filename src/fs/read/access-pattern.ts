@@ -3,12 +3,15 @@ import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB, MIB } from "../../protocol/limits.ts
 import { addOffset, distance } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { ReadDensity } from "./read-density.ts";
+import { Stride } from "./stride.ts";
 
 export type Access =
-  /** Nothing is prefetched. This includes a stride, such as one rank's records in a shared file. */
+  /** Nothing is prefetched. */
   | "random"
   /** It continues the handle's earlier reads. The next bytes are prefetched, and L1 does not keep a file that exceeds it. */
   | "stream"
+  /** It skips as many bytes as the earlier reads did. The next records are prefetched, without the gaps. */
+  | "stride"
   /** It starts a small file. Applications that read one (data loaders, tar, compilers) read most others in its directory. */
   | "directoryPass";
 
@@ -24,6 +27,9 @@ const HANDLE_REACH_BYTES = 4 * REORDER_BYTES;
 /** Threads or ranks with handles of their own drift apart. Up to the default read-ahead window, they still use each other's blocks. */
 const FILE_REACH_BYTES = 64 * MIB;
 
+/** Equal steps that make a stride. Fewer also occur by chance. */
+const STRIDE_STEPS_MIN = 4;
+
 /** Its identity tells files apart. */
 interface ReadFile {
   readonly size: Offset;
@@ -36,6 +42,7 @@ const strides = new WeakMap<ReadFile, ReadDensity>();
 export class AccessPattern {
   /** O_DIRECT: the reads bypass the caches. */
   readonly isDirect: boolean;
+  readonly stride = new Stride();
   /** Where the next sequential read would begin. */
   #expected: Offset = 0;
   /** Each read is near the one before: a stream, or a stride. */
@@ -61,8 +68,11 @@ export class AccessPattern {
     // A gap of less than a block is fetched anyway, so it counts as read.
     const gap = distance(expected, offset, BLOCK_BYTES);
     const isDense = this.#addRead(file, Number(offset) - (gap < BLOCK_BYTES ? gap : 0), Number(end));
+    this.stride.add(Number(offset), Number(end));
     if (offset === 0 && file.size <= SMALL_FILE_MAX_BYTES && !this.isDirect) return "directoryPass";
-    return this.#isRun && isDense ? "stream" : "random";
+    // A first read is always dense, so it must begin the file.
+    if (this.#isRun && isDense && (expected > 0 || gap < BLOCK_BYTES)) return "stream";
+    return this.stride.steps >= STRIDE_STEPS_MIN && !this.isDirect ? "stride" : "random";
   }
 
   /** Returns whether the reads around it are dense. */
@@ -70,6 +80,7 @@ export class AccessPattern {
     if (this.#density.add(start, end)) return true;
     const together = strides.get(file) ?? new ReadDensity(FILE_REACH_BYTES);
     strides.set(file, together);
-    return together.add(start, end);
+    // A single read is always dense.
+    return together.add(start, end) && together.readBytes > end - start;
   }
 }

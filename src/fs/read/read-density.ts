@@ -15,6 +15,11 @@ export class ReadDensity {
     this.#reachBytes = reachBytes;
   }
 
+  /** The bytes read in the part. */
+  get readBytes(): number {
+    return this.#readBytes;
+  }
+
   /** Records a read. Returns whether the reads are dense enough for read-ahead. */
   add(start: number, end: number): boolean {
     const reach = this.#reachBytes;
