@@ -154,7 +154,10 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
     if (chunks.cacheIndex === undefined && options.chunks?.cacheDisks?.length)
       options.logger.warn({}, "--chunk-cache-dir has no effect: the cache needs an object store, and a --chunk-cache-max above 0");
     const settingsOf = (tenant: string): TenantSettings => ({ limits: () => limits.of(tenant), logger: options.logger });
-    if (isRestored && member === null) await recoverOwnNames(ownLedger, chunks, directory.tenantNames());
+    if (member === null && (isRestored || !safeguards.mayDelete)) {
+      const names = directory.tenantNames().filter((name) => !database.isShredded(name));
+      await recoverOwnNames(ownLedger, chunks, names, isRestored ? "restored" : "copied");
+    }
     const tenants =
       member === null
         ? await openTenants(directory, engine, database, { chunks, ledgers: ownLedger }, settingsOf)

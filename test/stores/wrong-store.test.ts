@@ -1,8 +1,10 @@
 /** A store that is gone, replaced or contested. Real nodes, mounts and etcd. */
+
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdirSync, readdirSync, renameSync } from "node:fs";
 import { join } from "node:path";
 import { copyOf, inMount, newDirectory, refused, Site, SUMS, serveOnce, untilStopped, writeFiles } from "../recovery/site.ts";
+import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { connect, identityIn, outcomeOf } from "../support/node/modified-client.ts";
 import { chunkOfKey, MemoryBucket } from "../support/stores/memory-bucket.ts";
@@ -44,6 +46,13 @@ test("[CLUSTER-1] nothing is written into the mountpoint of a shared directory, 
   expect(await outcomes()).toEqual(["io"]);
   expect(await takeStore(node.dataDir)).toMatchObject(refused("mount the cluster's shared directory"));
   expect(await serveOnce(newDirectory(), site.as("b"))).toMatchObject(refused("mount the cluster's shared directory"));
+  await until(
+    async () =>
+      (await run(KISEKI, ["status", "--data-addr", node.addr, "--ca", join(node.dataDir, "pki")])).stdout.includes(
+        "the chunks are not there",
+      ),
+    "status",
+  );
   expect(readdirSync(shared)).toEqual([]);
   renameSync(`${shared}.away`, shared);
   expect(await outcomes()).toEqual(["ok"]);

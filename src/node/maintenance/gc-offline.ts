@@ -54,15 +54,17 @@ async function gcStoppedNode(directory: DataDirectory, request: OperatorGc): Pro
   let chunks: ChunkStores | null = null;
   try {
     chunks = await openStoredChunks(directory);
+    using ledgers = new OwnLedger(directory.chunkNames, database);
     if (chunks.records !== undefined && !request.dryRun) {
       const claim = new StoreClaim(chunks.records, new DirectoryTimeline(directory));
       const standing = await claim.admit({ isEmpty: false, isRestored: existsSync(directory.restored) });
-      if (request.takeStore) await claim.take();
-      else if (standing.kind !== "holder")
+      if (!request.takeStore && standing.kind !== "holder")
         throw new Error(standing.kind === "guest" ? standing.problem : guestProblem(chunks.records.name));
+      const names = directory.tenantNames().filter((name) => !database.isShredded(name));
+      const isRolledBack = standing.kind === "foreign" || existsSync(directory.restored);
+      if (standing.kind !== "holder") await recoverOwnNames(ledgers, chunks, names, isRolledBack ? "restored" : "copied");
+      if (request.takeStore) await claim.take();
     }
-    using ledgers = new OwnLedger(directory.chunkNames, database);
-    if (existsSync(directory.restored) && !request.dryRun) await recoverOwnNames(ledgers, chunks, directory.tenantNames());
     const tenants = await openTenants(directory, engine, database, { chunks, ledgers });
     return await sweepForOperator(new GarbageCollector(tenants, 0, uncommittedUploads(database), SILENT), tenants, request, 0);
   } finally {

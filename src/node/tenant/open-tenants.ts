@@ -9,6 +9,7 @@ import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
 import { upgradeShards } from "../datadir/upgrade-shards.ts";
 import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
+import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import { Tenant, type TenantSettings } from "./tenant.ts";
 
 /** A node's chunk stores, with the ledgers that fence their deletions. */
@@ -22,7 +23,8 @@ export async function openTenant(name: string, { chunks, ledgers }: FencedStores
   if (chunks.records === undefined) return create(chunks.of(name));
   const fence = new DeletionFence(ledgers.ledgerOf(name), new DeletionNotices(chunks.records, name));
   await fence.open({
-    isReferenced: async (id) => (await tenant.references([Uint8Array.fromHex(id)], 0)).referenced.size > 0,
+    // A corrupt namespace must not fail the others' uploads. The upload stores the same content under the new name.
+    isReferenced: async (id) => (await unlessCorrupt(() => tenant.references([Uint8Array.fromHex(id)], 0)))?.referenced.size === 1,
     renamed: () => tenant.holds.forget(0),
   });
   const tenant = create(chunks.of(name, fence));

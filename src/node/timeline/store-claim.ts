@@ -73,6 +73,8 @@ export class StoreClaim {
         kind: "foreign",
         reason: `${records.name} is in use by newer or other metadata than ${timeline.name} has (another copy has taken the store)`,
       };
+    // A take was interrupted after it had begun the term.
+    if (term > (recorded ?? 0)) await timeline.setTerm(term);
     if (await timeline.isGuest()) return guest;
     const claim = await readClaim(records);
     if (claim === "corrupt") return guest;

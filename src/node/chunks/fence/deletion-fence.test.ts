@@ -15,7 +15,7 @@ import { codeOf } from "../testing/conformance.ts";
 import { DeletionFence } from "./deletion-fence.ts";
 import { DeletionNotices } from "./deletion-notices.ts";
 import { OwnLedger, readLedger } from "./own-ledger.ts";
-import { recoverNames } from "./recover-names.ts";
+import { recoverNames, recoverOwnNames } from "./recover-names.ts";
 
 const IDS = [1, 2].map((byte) => new Uint8Array(32).fill(byte));
 const [ID] = IDS;
@@ -46,7 +46,8 @@ async function start() {
   const [stores, records] = [new ObjectChunkStores(place, null), objectRecords(place, "s3://b")];
   const fence = new DeletionFence(ledger.ledgerOf("t"), new DeletionNotices(records, "t"));
   await fence.open({ isReferenced: async () => false, renamed: () => undefined });
-  return { store: stores.of("t", fence), recover: (tenant = "t") => recoverNames(stores, records, tenant) };
+  stores.records = records;
+  return { stores, store: stores.of("t", fence), recover: (tenant = "t") => recoverNames(stores, records, tenant) };
 }
 
 const marks = () => readLedger(join(directory, "names.db"), "t").marks;
@@ -167,6 +168,16 @@ test("[BACKUP-9] a recovery copies a chunk out of a pending deletion's way, and 
   execute();
   expect(names()).toContain(`${HEX}-1`);
   expect([await recover(), await recover("u")]).toEqual([expected, new Map()]);
+});
+
+test("a copy of a data directory learns of the original's pending deletion, and the original needs no listing", async () => {
+  const { stores } = await withPendingDeletion();
+  const listings = () => s3.requests.filter(({ query }) => query.get("prefix")?.startsWith("t/")).length;
+  await recoverOwnNames(ledger as OwnLedger, stores, ["t"], "copied");
+  expect(listings()).toBe(0);
+  using copy = new OwnLedger(join(directory, "copy.db"), { raiseFormat: () => undefined });
+  await recoverOwnNames(copy, stores, ["t"], "copied");
+  expect(copy.renamedChunks("t")).toEqual(new Map([[HEX, 1]]));
 });
 
 test("a full store, which takes no notice, still has its chunks deleted", async () => {

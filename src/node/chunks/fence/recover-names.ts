@@ -6,6 +6,7 @@ import { namesByNumber } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
 import { pagesOfParts } from "../listing.ts";
 import type { StoreRecords } from "../store-records.ts";
+import type { FenceLedger } from "./deletion-fence.ts";
 import { DeletionNotices } from "./deletion-notices.ts";
 import type { OwnLedger } from "./own-ledger.ts";
 
@@ -58,8 +59,25 @@ async function copy(source: ChunkStore, target: ChunkStore, id: Uint8Array): Pro
   }
 }
 
-/** The same for all tenants of a single node's restored directory. @throws NodeError */
-export async function recoverOwnNames(ledger: OwnLedger, stores: ChunkStores, tenants: readonly string[]): Promise<void> {
-  if (stores.records === undefined) return;
-  for (const tenant of tenants) await ledger.rename(tenant, await recoverNames(stores, stores.records, tenant));
+/**
+ * The same for a single node's directory. A "copied" one has current metadata, and can lack only the original's last deletions, so the
+ * store is listed only if there are any. @throws NodeError
+ */
+export async function recoverOwnNames(
+  ledger: OwnLedger,
+  stores: ChunkStores,
+  tenants: readonly string[],
+  origin: "restored" | "copied",
+): Promise<void> {
+  const { records } = stores;
+  if (records === undefined) return;
+  for (const tenant of tenants) {
+    if (origin === "copied" && (await coversNotices(ledger.ledgerOf(tenant), new DeletionNotices(records, tenant)))) continue;
+    await ledger.rename(tenant, await recoverNames(stores, records, tenant));
+  }
+}
+
+async function coversNotices(ledger: FenceLedger, notices: DeletionNotices): Promise<boolean> {
+  const marked = new Set((await ledger.marks()).ids);
+  return (await notices.read()).entries().every(([id, number]) => number < ledger.numberOf(id) + Number(marked.has(id)));
 }

@@ -32,6 +32,7 @@ import {
   type TakeMemory,
   type UploadRestriction,
 } from "../chunk-store.ts";
+import { UNKNOWN_SPACE } from "../objects/object-place.ts";
 import type { SharedDirectory } from "../shared-directory.ts";
 import type { PromisedBytes } from "../space-credits.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
@@ -106,6 +107,7 @@ export class LocalChunkStore implements ChunkStore {
   readonly #admission = new CacheAdmission();
   /** False once the filesystem has refused direct reads. */
   #canReadDirect = true;
+  #lastSpace = UNKNOWN_SPACE;
   readonly #known = new Map<string, number>();
   /** Ids whose write failed late, so that the file may not be durable. The next put of the same bytes writes it again. */
   readonly #unsynced = new Set<string>();
@@ -474,13 +476,15 @@ export class LocalChunkStore implements ChunkStore {
     this.#open.close();
   }
 
+  /** While a shared directory is away, its last figures: status and metadata must keep working. */
   space(): { totalBytes: number; freeBytes: number } {
-    this.#shared?.require();
+    if (this.#shared?.isMarked === false) return this.#lastSpace;
     const { bsize, blocks, bavail } = statfsSync(this.#root);
     const totalBytes = bsize * blocks;
     // Exclude the reserve, or df would show free space while writes get ENOSPC.
     const reserveBytes = Math.min(RESERVE_BYTES, RESERVE_PART * totalBytes);
-    return { totalBytes, freeBytes: Math.max(0, Math.floor(bsize * bavail - reserveBytes)) };
+    this.#lastSpace = { totalBytes, freeBytes: Math.max(0, Math.floor(bsize * bavail - reserveBytes)) };
+    return this.#lastSpace;
   }
 }
 

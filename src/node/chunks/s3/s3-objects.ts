@@ -14,7 +14,7 @@ import {
 import { storedCrc } from "../trailer.ts";
 import type { S3Client, S3Response } from "./s3-client.ts";
 import { batchRequest, batchResult, deleteRequest } from "./s3-delete.ts";
-import { NOT_IMPLEMENTED, OBJECT_OR_MISSING } from "./s3-errors.ts";
+import { MISSING_CODES, NOT_IMPLEMENTED, OBJECT_OR_MISSING } from "./s3-errors.ts";
 import { listObjects, listPage } from "./s3-list.ts";
 import { IF_ABSENT, PRECONDITION_FAILED, type S3Put, S3Uploads, versionOf } from "./s3-uploads.ts";
 
@@ -26,7 +26,7 @@ const STORE_CLOCK_ERROR_MS = 4_000;
 /** The nodes of a cluster replace the claim concurrently, and in each round one succeeds. */
 const REPLACE_ATTEMPTS_MAX = 8;
 /** The condition is false, the object is gone, or the store lacks If-Match. */
-const REFUSED_CONDITION = [PRECONDITION_FAILED, 404, 400, NOT_IMPLEMENTED];
+const REFUSED_CONDITION = { expected: [PRECONDITION_FAILED, 400, NOT_IMPLEMENTED], expectedCodes: MISSING_CODES };
 
 export class S3Objects implements ObjectDirectory {
   readonly #client: S3Client;
@@ -93,8 +93,7 @@ export class S3Objects implements ObjectDirectory {
       const etag = status < 300 ? headers.get("etag") : null;
       const condition = status === 404 ? IF_ABSENT : etag === null ? null : { "if-match": etag };
       // A store that has refused a true condition does not implement it.
-      const options =
-        isConditional && condition !== null && etag !== refusedEtag ? { headers: condition, expected: REFUSED_CONDITION } : {};
+      const options = isConditional && condition !== null && etag !== refusedEtag ? { headers: condition, ...REFUSED_CONDITION } : {};
       const written = await this.#write(name, body, new Uint8Array(0), options);
       // Also after a refusal, because an earlier attempt may have replaced it.
       const before = status < 300 ? versionOf(headers) : null;

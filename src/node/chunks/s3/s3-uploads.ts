@@ -28,7 +28,7 @@ export const IF_ABSENT = { "if-none-match": "*" };
 
 /** What a store does with a header. */
 type Support = "checked" | "ignored" | "rejected";
-export type S3Put = Pick<S3Request, "key" | "headers" | "expected" | "isValid"> & Required<Pick<S3Request, "body">>;
+export type S3Put = Pick<S3Request, "key" | "headers" | "expected" | "expectedCodes" | "isValid"> & Required<Pick<S3Request, "body">>;
 
 /** The result of a probe, which concurrent callers share. A failure is not kept. */
 class Finding {
