@@ -52,6 +52,7 @@ const library = dlopen(LIBC, {
   socketpair: { args: ["int", "int", "int", "ptr"], returns: "int" },
   mmap: { args: ["ptr", "u64", "int", "int", "int", "i64"], returns: FFIType.i64_fast },
   madvise: { args: ["ptr", "u64", "int"], returns: "int" },
+  writev: { args: ["int", "ptr", "int"], returns: "i64" },
   getpagesize: { args: [], returns: "int" },
   munmap: { args: ["ptr", "u64"], returns: "int" },
   umount2: { args: ["ptr", "int"], returns: "int" },
@@ -87,10 +88,11 @@ function cString(text: string): Uint8Array {
 }
 
 /** Addresses for Workers (see the comment at the top) and for callbacks. */
-export const addresses: Readonly<Record<"write" | "umount2" | "lseek" | "fallocate" | "munmap" | "errnoLocation", number>> = {
+export const addresses: Readonly<Record<"write" | "writev" | "umount2" | "lseek" | "fallocate" | "munmap" | "errnoLocation", number>> = {
   errnoLocation: Number(addressOf(libc.__errno_location)),
   munmap: Number(addressOf(libc.munmap)),
   write: Number(addressOf(libc.write)),
+  writev: Number(addressOf(libc.writev)),
   lseek: Number(addressOf(libc.lseek)),
   fallocate: Number(addressOf(libc.fallocate)),
   umount2: Number(addressOf(libc.umount2)),

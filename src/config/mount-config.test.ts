@@ -75,6 +75,7 @@ test("durations, sizes, enumerations, booleans, accounts and home directories ha
     cache_mode: "ORGANIC",
     transport: "TCP",
     ro: "Yes",
+    consistency: "cto",
     wsync: "off",
     uid: "nobody",
     gid: "root",

@@ -46,6 +46,8 @@ export type LogLevel = (typeof LOG_LEVELS)[number];
 const LOCAL_LOCKS = ["none", "flock", "posix", "all"] as const;
 type LocalLock = (typeof LOCAL_LOCKS)[number];
 
+const CONSISTENCIES = ["posix", "cto"] as const;
+
 const SHARED_MMAPS = ["local", "none"] as const;
 type SharedMmap = (typeof SHARED_MMAPS)[number];
 
@@ -154,6 +156,8 @@ export interface MountConfig extends ClientConfig {
   readonly localLock: LocalLock;
   /** "local": changes through shared mappings are coherent within this mount. "none": such mappings are refused. */
   readonly sharedMmap: SharedMmap;
+  /** Between mounts: POSIX order, or close-to-open. */
+  readonly consistency: (typeof CONSISTENCIES)[number];
   /** Write-behind: changes are sent later. Not with wsync or sync. */
   readonly buffersChanges: boolean;
   /** null: none. */
@@ -285,6 +289,7 @@ const SCHEMAS = {
   trash_days: durationIn("days", DAY_MS, POLICY_RANGES.trash_days.max, "2w"),
   local_lock: oneOf(LOCAL_LOCKS),
   shared_mmap: oneOf(SHARED_MMAPS),
+  consistency: oneOf(CONSISTENCIES),
   wsync: flag,
   pid_file: path,
   holder: path,
@@ -443,6 +448,7 @@ export function resolveMountConfig(
     trashDays: given.read("trash_days"),
     localLock: given.require("local_lock"),
     sharedMmap: given.require("shared_mmap"),
+    consistency: given.require("consistency"),
     buffersChanges: given.read("wsync") !== true && !kernelFlags.includes("sync"),
     pidFile: given.path("pid_file"),
     holder: given.path("holder"),

@@ -208,6 +208,12 @@ export const MOUNT_OPTIONS = [
     description: "locks that stay local to this mount: flock for flock(2), posix for fcntl(2), or all",
   },
   {
+    name: "consistency",
+    value: "posix|cto",
+    fallback: "posix",
+    description: "with posix, other mounts see a write when it returns; with cto (close-to-open) or writeback_cache, after close or fsync",
+  },
+  {
     name: "shared_mmap",
     value: "local|none",
     fallback: "local",

@@ -89,7 +89,7 @@ export class FileOpener {
     const handle = this.#handles.register(volume.openHandle(inode, flags));
     // Mapped pages are merged with other mounts' changes only if this mount knows what the kernel has cached.
     const lacksBases = inode.content.isMappable && !inode.content.isRegionKnown(0);
-    const keepCache = inode.arePagesCurrent && !lacksBases;
+    const keepCache = inode.arePagesCurrent && !lacksBases && !inode.isShared;
     inode.pagesMatch();
     if (!keepCache) inode.laggingSize?.invalidated();
     const access = flags & OpenFlag.O_ACCMODE;

@@ -10,6 +10,7 @@
  *   locks/      flock and fcntl locks across mounts
  *   inodes/     cached inodes, directory entries and dirty bytes, and the leases that keep them valid
  *   read/       finds a file's bytes in L1, and fetches the missing ones
+ *   ranges/     leases on byte ranges, for POSIX order between mounts
  *   prefetch/   fetches ahead of streams and directory passes
  *   space/      credit for the node space that accepted writes and fallocate need
  *   write/      buffered writes, write-out, compaction and appends
@@ -309,9 +310,11 @@ export class Filesystem implements Vfs {
     return await this.getattr(this.#parentIno(this.#volumes.of(ino), await this.#volumes.inode(ino)));
   }
 
-  getattr(ino: number): MaybePromise<Attr> {
+  getattr(ino: number, handle: HandleId | null = null): MaybePromise<Attr> {
     if (this.#volumes.isSynthetic(ino)) return this.#volumes.synthetic(ino).attr();
-    return after(this.#volumes.of(ino).namespace.get(numberOf(ino)), this.#volumes.shown);
+    const { namespace } = this.#volumes.of(ino);
+    const inode = namespace.getWithSize(numberOf(ino));
+    return after(handle === null ? inode : after(inode, (open) => namespace.raiseKernelSize(open)), this.#volumes.shown);
   }
 
   async setattr(caller: Caller, ino: number, change: SetAttr, handle: HandleId | null = null): Promise<Attr> {

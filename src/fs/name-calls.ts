@@ -8,6 +8,7 @@ import { FsError } from "./posix/errno.ts";
 import { type Attr, type Caller, type CreatedFile, type Name, OpenFlag, RenameFlag } from "./posix/vfs.ts";
 import { FileType } from "./records/inode-record.ts";
 import { hashOfPlaceholder } from "./shard/corruption.ts";
+import type { Volume } from "./volume.ts";
 import type { VolumeTable } from "./volume-table.ts";
 
 const RENAME_FLAGS_KNOWN = RenameFlag.NOREPLACE | RenameFlag.EXCHANGE | RenameFlag.WHITEOUT;
@@ -94,8 +95,7 @@ export class NameCalls {
     volume.reserved.requireMayName(caller, dir, name);
     for (;;) {
       try {
-        const inode = await volume.tree.make(caller, dir, name, FileType.REGULAR | (mode & ~FileType.MASK));
-        return { attr: inode, opened: await this.#opener.register(volume, inode, flags) };
+        return await this.#openNew(volume, flags, () => volume.tree.make(caller, dir, name, FileType.REGULAR | (mode & ~FileType.MASK)));
       } catch (error) {
         if (!(error instanceof FsError && error.code === "EEXIST" && (flags & OpenFlag.O_EXCL) === 0)) throw error;
       }
@@ -107,7 +107,15 @@ export class NameCalls {
 
   async tmpfile(caller: Caller, parent: number, mode: number, flags: number): Promise<CreatedFile> {
     const volume = this.#volumes.writable(parent);
-    const inode = await volume.tree.makeUnnamed(caller, await this.#volumes.directory(parent), FileType.REGULAR | (mode & ~FileType.MASK));
+    const dir = await this.#volumes.directory(parent);
+    return await this.#openNew(volume, flags, () => volume.tree.makeUnnamed(caller, dir, FileType.REGULAR | (mode & ~FileType.MASK)));
+  }
+
+  async #openNew(volume: Volume, flags: number, create: () => Promise<Inode>): Promise<CreatedFile> {
+    const { ranges } = volume.namespace;
+    const askedAt = ranges?.now ?? 0;
+    const inode = await create();
+    ranges?.created(inode, askedAt);
     return { attr: inode, opened: await this.#opener.register(volume, inode, flags) };
   }
 

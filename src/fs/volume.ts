@@ -123,7 +123,7 @@ export class Volume {
     this.namespace.kernel = kernel;
     this.namespace.shard.noteSpace();
     // After a handover the kernel may cache pages of open files that were recalled before it was attached.
-    for (const inode of this.namespace.inodes) if (inode.isStale) this.namespace.invalidate(inode);
+    for (const inode of this.namespace.inodes) if (inode.isStale || inode.isShared) this.namespace.invalidate(inode);
   }
 
   /** The node has lost the deltas after `survivedSeq`. */
@@ -273,6 +273,7 @@ export class Volume {
   unpin(inode: Inode): void {
     inode.closed();
     if (inode.openCount === 0) this.namespace.holds?.closed(this.namespace, inode);
+    if (inode.openCount === 0) this.namespace.ranges?.closed(inode);
     if (inode.openCount > 0 || !inode.isOrphan || inode.isDirectory) return;
     if (inode.isGone) {
       this.space.unreserve(inode, 0, Number.MAX_SAFE_INTEGER);

@@ -40,5 +40,10 @@ export const FEATURES: FeatureTable = {
   "grant-pages": { ops: ["grantPage"], since: "0.4.0", description: "listing grants in large pages" },
   issuers: { ops: ["grantIssue"], since: "0.4.0", description: "issuer credentials" },
   renewal: { ops: ["nodeTime", "sessionRenew"], since: "0.4.0", description: "renewing the grant of a running mount" },
+  ranges: {
+    ops: ["rangeLease", "rangeFlush", "rangeClaim", "rangeRelease", "rangeRecall"],
+    since: "0.5.0",
+    description: "POSIX order between mounts",
+  },
   "lock-handover": { ops: ["lockInherit"], since: "0.2.0", description: "handing over locks in a live upgrade" },
 };

@@ -142,3 +142,9 @@ export const CHUNK_SERVERS_MAX = 16_384;
 export const ADDRESS_MAX_LENGTH = 262;
 /** A namespace's database is copied from node to node in parts of this size. */
 export const COPY_PART_MAX_BYTES = 1 * MIB;
+
+/** Ranges that one request leases ahead of a strided access. The node compares each with those of every other holder. */
+export const RANGES_AHEAD_MAX = 128;
+/** Files in one claim of ranges, and ranges of each. A mount flushes further files at once, and claims more ranges as one. */
+export const CLAIMED_FILES_MAX = 16_384;
+export const CLAIMED_RANGES_MAX = 1_024;

@@ -23,6 +23,7 @@ import { LOCK_OPS } from "./messages/locks.ts";
 import { NAMESPACE_OPS, SNAPSHOT_OPS } from "./messages/namespaces.ts";
 import { PEER_OPS } from "./messages/peers.ts";
 import { POLICY_OPS } from "./messages/policy.ts";
+import { RANGE_OPS } from "./messages/ranges.ts";
 import { RECORD_OPS } from "./messages/records.ts";
 import { SESSION_OPS } from "./messages/session.ts";
 import { SPACE_OPS } from "./messages/space.ts";
@@ -42,6 +43,7 @@ export const OPERATIONS = {
   ...RECORD_OPS,
   ...COMMIT_OPS,
   ...LOCK_OPS,
+  ...RANGE_OPS,
   ...CHUNK_OPS,
   ...NAMESPACE_OPS,
   ...SNAPSHOT_OPS,
@@ -60,5 +62,5 @@ export type RequestOf<O extends OpName> = Messages[O]["request"];
 export type ResponseOf<O extends OpName> = Messages[O]["response"];
 
 /** Requests from a node to a client. All others go to the node. */
-export const NODE_CALLS = ["recall", "lockRecall", "discovered"] as const satisfies readonly OpName[];
+export const NODE_CALLS = ["recall", "rangeRecall", "lockRecall", "discovered"] as const satisfies readonly OpName[];
 export type NodeCallName = (typeof NODE_CALLS)[number];

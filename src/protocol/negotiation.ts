@@ -52,6 +52,10 @@ export class Capabilities {
     return flag === undefined || terms.features.includes(flag) ? null : (this.#features[flag] ?? null);
   }
 
+  without(flag: string): Capabilities {
+    return new Capabilities(Object.fromEntries(Object.entries(this.#features).filter(([name]) => name !== flag)));
+  }
+
   #known(flags: readonly string[]): string[] {
     return Object.keys(this.#features).filter((flag) => flags.includes(flag));
   }

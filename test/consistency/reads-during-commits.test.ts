@@ -16,7 +16,9 @@ let a: LocalMount;
 let b: LocalMount;
 beforeAll(async () => {
   tenant = { node: await TestNode.start(), tenant: "t", kek: randomBytes(32), cacheDir: mkdtempSync(join(tmpdir(), "kiseki-held-")) };
-  [a, b] = [await LocalMount.start(tenant), await LocalMount.start(tenant)];
+  // With POSIX order, b would wait for the flush.
+  const unordered = { ...tenant, consistency: "cto" } as const;
+  [a, b] = [await LocalMount.start(unordered), await LocalMount.start(unordered)];
 });
 afterAll(async () => {
   for (const mount of [a, b]) await mount.opened.close();

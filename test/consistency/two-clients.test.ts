@@ -21,9 +21,18 @@ const KEK = randomBytes(32);
 let node: TestNode;
 let a: OpenedFilesystem;
 let b: OpenedFilesystem;
+/** It writes without waiting for another client's flush. */
+let unordered: OpenedFilesystem;
 
-async function connect(name: string): Promise<OpenedFilesystem> {
-  const given = { data_addr: node.address, tenant: "t", cache_dir: join(node.dataDir, name), cache_l1_max: "32M", cache_l2_max: "0" };
+async function connect(name: string, consistency = "posix"): Promise<OpenedFilesystem> {
+  const given = {
+    data_addr: node.address,
+    tenant: "t",
+    cache_dir: join(node.dataDir, name),
+    cache_l1_max: "32M",
+    cache_l2_max: "0",
+    consistency,
+  };
   const options = Object.entries(given).map(([option, text]) => ({ name: option as keyof typeof given, text, source: option }));
   return await openFilesystem({
     config: resolveMountConfig("/mnt", [options], []),
@@ -37,10 +46,12 @@ beforeAll(async () => {
   node = await TestNode.start();
   a = await connect("a");
   b = await connect("b");
+  unordered = await connect("unordered", "cto");
 });
 afterAll(async () => {
   await a.close();
   await b.close();
+  await unordered.close();
   await node.stop();
 });
 
@@ -171,7 +182,8 @@ const HEAD_START_MS = 50;
 
 for (const kind of Object.keys(CHANGES)) {
   test(`[SHARE-3] a slow mount's ${kind} is not starved, although another mount overtakes each of its commits`, async () => {
-    const { name, onA, onB } = await shared("log\n");
+    const { name, onB } = await shared("log\n");
+    const onA = await open(unordered, onB.ino);
     const commit = onB.shard.commit.bind(onB.shard);
     const rivals: Promise<unknown>[] = [];
     using attempts = spyOn(onB.shard, "commit").mockImplementation(async (change) => {

@@ -128,7 +128,7 @@ describe.each([
       fabric: [...FABRIC_SETUP, "rdmaPut"],
       others: {},
     });
-    expect(not_found).toEqual(expect.arrayContaining([...READS, "chunkGet", "rdmaGet", "commit", "lock", "snapshotList"]));
+    expect(not_found).toEqual(expect.arrayContaining([...READS, "chunkGet", "rdmaGet", "commit", "lock", "rangeFlush", "snapshotList"]));
     expect(await recordsOf(owner, "secret")).toEqual(before);
     expect((await fetchChunk(owner, CHUNKS.secret)).body).toEqual(CHUNKS.secret.body);
 
@@ -148,6 +148,8 @@ describe.each([
     const missing = { not_found: ["snapshotUse"] };
     expect({ ok, fabric, others }).toEqual({ ok: allowed, fabric: ["rdmaGet", ...FABRIC_SETUP], others: missing });
     expect(not_authorized).toEqual(expect.arrayContaining(["commit", "chunkPut", "rdmaPut", "queueJoin", "inoGrant", "namespaceLimit"]));
+    const files = [{ ns: "data", ino: 5, ranges: [{ start: 0, end: 1 }] }];
+    expect((await (await holder("data:ro")).call("rangeClaim", { kind: "add", files })).response.lost).toEqual([0]);
     expect(await recordsOf(owner, "data")).toEqual(before);
   });
 

@@ -2,7 +2,7 @@
 
 import type { UserCommand } from "../../src/control/user-commands.ts";
 import { FsError } from "../../src/fs/posix/errno.ts";
-import { type Attr, type Caller, type LockRequest, OpenFlag, type Vfs } from "../../src/fs/posix/vfs.ts";
+import { type Attr, type Caller, FallocateMode, type LockRequest, OpenFlag, type Vfs } from "../../src/fs/posix/vfs.ts";
 import { FileType } from "../../src/fs/records/inode-record.ts";
 import type { MaybePromise } from "../../src/maybe-promise.ts";
 import { MIB, ROOT_INO } from "../../src/protocol/limits.ts";
@@ -321,7 +321,8 @@ export class Application {
         return text;
       });
     const read = async (): Promise<string> => {
-      await this.#request((vfs) => vfs.getattr(file.ino, file.handle));
+      // The kernel asks for the size only if the read may pass the end.
+      if (offset + length > file.size) await this.#request((vfs) => vfs.getattr(file.ino, file.handle));
       let text = "";
       for (let at = offset; text.length === at - offset && text.length < length; at += READ_BYTES) text += await readAt(at);
       return text;
@@ -332,6 +333,18 @@ export class Application {
   async truncate(file: File, size: number): Promise<void> {
     await this.#onFile(`truncate ${file.path} to ${size}`, file, (vfs, caller) => vfs.setattr(caller, file.ino, { size }, file.handle));
     file.size = size;
+  }
+
+  punchHole(file: File, offset: number, length: number): Promise<void> {
+    const mode = FallocateMode.PUNCH_HOLE | FallocateMode.KEEP_SIZE;
+    return this.#onFile(`fallocate ${file.path} hole at ${offset}`, file, (vfs, caller) =>
+      vfs.fallocate(caller, file.ino, file.handle, mode, offset, length),
+    );
+  }
+
+  /** fstat(2). */
+  size(file: File): Promise<number> {
+    return this.#call(`fstat ${file.path}`, () => this.#request(async (vfs) => Number((await vfs.getattr(file.ino, null)).size)), String);
   }
 
   fsync(file: File): Promise<void> {

@@ -3,6 +3,8 @@ import "./runtime/install.ts";
 
 const { Filesystem } = await import("../../src/fs/filesystem.ts");
 const { ChunkHolds } = await import("../../src/node/references/chunk-holds.ts");
+const { NamespaceRanges } = await import("../../src/fs/ranges/namespace-ranges.ts");
+const { Session } = await import("../../src/node/sessions/session.ts");
 const { Tenant } = await import("../../src/node/tenant/tenant.ts");
 
 const BUGS: Record<string, () => void> = {
@@ -12,6 +14,12 @@ const BUGS: Record<string, () => void> = {
       await write.call(this, caller, ino, handle, offset, isAppend ? Buffer.concat([data, data]) : data, isAppend);
       return data.length;
     };
+  },
+  "no-range-recall": () => {
+    Session.prototype.recallRange = async ({ range }) => range;
+  },
+  "late-flush-wins": () => {
+    NamespaceRanges.prototype.isOvertaken = async () => false;
   },
   "no-holds": () => {
     ChunkHolds.prototype.isHeld = () => false;

@@ -71,6 +71,19 @@ test.each([
   TIMEOUT_MS,
 );
 
+test.each([
+  { bug: "no-range-recall", fault: "gc" },
+  { bug: "late-flush-wins", fault: "partition" },
+])(
+  "[SHARE-3, SHARE-10] a breach of POSIX order is found: $bug",
+  async ({ bug, fault }) => {
+    const { status, output } = await simulate(SABOTAGED, bug, "--workloads", "order", "--faults", fault, "--seed", 1, "--count", 100);
+    expect(output.match(/^seed \d+: ([^:]+)/m)?.[1]).toMatch(/^a (read|size) is out of order$/);
+    expect(status).toBe(1);
+  },
+  TIMEOUT_MS,
+);
+
 test("a wrong option is a usage error", async () => {
   const { status, output } = await simulate(MAIN, "--seed", "many");
   expect(output).toStartWith("--seed: give a whole number");

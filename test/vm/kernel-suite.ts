@@ -17,6 +17,7 @@ import { Locker } from "../support/posix/locker.ts";
 const REPO = join(import.meta.dir, "../..");
 const IS_LONG = process.env.KISEKI_TEST_LONG === "1";
 const OPERATIONS = IS_LONG ? 3_000 : 400;
+const RACE_ROUNDS = IS_LONG ? 300 : 30;
 const KILLS = IS_LONG ? 10 : 3;
 const TREE = join(REPO, IS_LONG ? "src" : "src/fs");
 const MOUNT_OPTIONS = { args: ["-o", "allow_other"] };
@@ -115,6 +116,16 @@ describe("random operations behave as on ext4", () => {
     }
   });
 });
+
+test.each(["same-pages", "follower", "writer-beside-reader", "own-write"])(
+  "[SHARE-3, SHARE-12] POSIX order holds without a stall: %s",
+  async (race) => {
+    await runOk("python3", [join(REPO, "test/consistency/order_races.py"), race, String(RACE_ROUNDS), a.path, b.path], {
+      timeoutMs: TEST_TIMEOUT_MS,
+    });
+    expect(node.log() + a.log() + b.log()).not.toMatch(/cut off a client|does not take notifications/);
+  },
+);
 
 /** A process on each mount, with the same file open as f. */
 async function lockers(name: string): Promise<[Locker, Locker]> {

@@ -21,6 +21,8 @@ export interface ClientJob {
   readonly sessionId?: Uint8Array | null;
   /** The part of the client's memory budget that is already in use. */
   readonly usedBytes?: number;
+  /** The client leases byte ranges, for POSIX order between mounts. */
+  readonly usesRanges?: boolean;
   /** For a client that works on more small files at once than the applications of a mount do. */
   readonly smallInFlightMax?: number;
 }

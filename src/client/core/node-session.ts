@@ -9,6 +9,7 @@ import { formatAddress } from "../../protocol/address.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { SESSION_ID_BYTES } from "../../protocol/limits.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
+import { CAPABILITIES } from "../../protocol/negotiation.ts";
 import { NodeClient } from "../../transport/rpc-client/node-client.ts";
 import type { NodeClientOptions } from "../../transport/rpc-client/node-client-options.ts";
 import type { TlsIdentity } from "../../transport/transport.ts";
@@ -30,7 +31,7 @@ const REQUEST_TIMEOUT_MS = 30_000;
 export type SessionListener = Pick<NodeClientOptions, "onState" | "onMembers" | "onRevoked" | "onLockRecall">;
 
 /** The events that the first connection can already raise. */
-export type SessionHooks = Pick<NodeClientOptions, "onState" | "onRecall" | "onTailLost">;
+export type SessionHooks = Pick<NodeClientOptions, "onState" | "onRecall" | "onRangeRecall" | "onTailLost">;
 
 /** Delays requests and responses for the sake of keys. */
 export type KeyGate = Required<Pick<NodeClientOptions, "beforeCommit" | "beforeResponse">>;
@@ -71,6 +72,7 @@ export class NodeSession {
       ...link,
       ...hooks,
       role: "meta",
+      capabilities: job.usesRanges === true ? CAPABILITIES : CAPABILITIES.without("ranges"),
       logger: log,
       // A crashed process's commits belong to the node start that its own memory names. The pool's copy can be older.
       knownStore: this.adoptedPool === null || this.isAfterCrash ? handedStore : readKnownStore(this.adoptedPool),

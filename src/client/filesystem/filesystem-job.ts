@@ -10,6 +10,7 @@ type MountOption =
   | "uid"
   | "trashDays"
   | "buffersChanges"
+  | "consistency"
   | "kernelFlags"
   | "writebackCache"
   | "sharedMmap";

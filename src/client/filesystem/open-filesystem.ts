@@ -50,15 +50,17 @@ export async function openFilesystem(
   former: FormerClient | null = null,
   kept: KeptMemory | null = null,
 ): Promise<OpenedFilesystem> {
-  const { mountpoint = null, subdir = "/" } = job.config;
+  const { mountpoint = null, subdir = "/", consistency = "posix", writebackCache = false } = job.config;
+  // The kernel's writeback cache acknowledges writes that the mount has not seen.
+  const usesRanges = consistency === "posix" && !writebackCache && job.config.snapshot === null;
   const journal = job.memory == null ? null : new CrashJournal(job.memory);
-  const state: EarlyState = { volumes: new Map(), journal, kept, tailsLost: new Set() };
+  const state: EarlyState = { volumes: new Map(), journal, kept, tailsLost: new Set(), ranges: null };
   const sessionId = journal?.sessionId ?? null;
   const isSessionInherited = sessionId !== null;
   const replayed = Promise.withResolvers<void>();
   if (!isSessionInherited) replayed.resolve();
   const client = await openClient(
-    { ...job, kept, former, sessionId, usedBytes: job.memory?.length ?? 0 },
+    { ...job, kept, former, sessionId, usesRanges, usedBytes: job.memory?.length ?? 0 },
     { kind: "mount", mountpoint, subdir },
     volumeHooks(state, replayed.promise, job.log),
   );
@@ -66,6 +68,8 @@ export async function openFilesystem(
   try {
     if (journal !== null) journal.sessionId = client.sessionId;
     set = new VolumeSet(job, client, state, { isFirstProcess: former === null, isSessionInherited });
+    state.ranges = set.ranges;
+    if (!isSessionInherited) set.ranges.start();
     const parts = { job, client, state, set };
     const filesystem = await openVolumes(parts, former?.namespaces ?? []);
     if (journal !== null && isSessionInherited) await replayJournal(parts, journal, filesystem);
@@ -106,6 +110,7 @@ async function replayJournal(
   const mount = { isResumed: client.isResumed, openInos: state.kept?.handles.map(({ ino }) => ino) ?? [], stop, log };
   client.lateKeys.beforeReplay(journal.past);
   filesystem.wasReplayed(await replay({ journal, namespaceOf, writer: set.writer, hasLostTail, ...mount }));
+  set.ranges.start();
 }
 
 /** Subjects the filesystem to the expiry of leases and to wipes. */

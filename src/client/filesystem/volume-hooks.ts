@@ -1,5 +1,6 @@
 /** Passes the events that outdate cached metadata to the open volumes. */
 import type { CrashJournal } from "../../fs/journal/journal.ts";
+import type { MountRanges } from "../../fs/ranges/mount-ranges.ts";
 import type { Volume } from "../../fs/volume.ts";
 import type { Logger } from "../../log.ts";
 import type { ClientHooks } from "../core/open-client.ts";
@@ -13,15 +14,19 @@ export interface EarlyState {
   readonly kept: KeptMemory | null;
   /** The namespaces in which the node has lost changes. */
   readonly tailsLost: Set<string>;
+  /** null until the client is open. */
+  ranges: MountRanges | null;
 }
 
 /** `replayed` resolves when a crashed process's buffered changes are replayed. Only then may other mounts read them. */
-export function volumeHooks({ volumes, journal, kept, tailsLost }: EarlyState, replayed: Promise<void>, log: Logger): ClientHooks {
+export function volumeHooks(early: EarlyState, replayed: Promise<void>, log: Logger): ClientHooks {
+  const { volumes, journal, kept, tailsLost } = early;
   return {
     onRecall: (ns, inos, keepsLeases) => {
       if (keepsLeases) return replayed.then(() => volumes.get(ns)?.namespace.leases.share(inos));
       return volumes.get(ns)?.namespace.leases.recall(inos);
     },
+    onRangeRecall: (recall) => replayed.then(() => early.ranges?.recall(recall) ?? { yielded: recall.wanted }),
     onState: (state) => log.info({ state }, "node connection"),
     onTailLost: (namespaces) => {
       for (const { name, recoveredSeq } of namespaces) {

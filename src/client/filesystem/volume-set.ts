@@ -11,6 +11,7 @@ import { Tree } from "../../fs/names/tree.ts";
 import { FsError } from "../../fs/posix/errno.ts";
 import type { KernelCache } from "../../fs/posix/vfs.ts";
 import { prefetchingReader } from "../../fs/prefetch/prefetcher.ts";
+import { MountRanges } from "../../fs/ranges/mount-ranges.ts";
 import { GuardedCalls } from "../../fs/shard/guarded-calls.ts";
 import { toFsError } from "../../fs/shard/node-calls.ts";
 import { withOutageFallback } from "../../fs/shard/outage-fallback.ts";
@@ -42,6 +43,7 @@ export class VolumeSet {
   readonly calls: GuardedCalls;
   readonly writer: FileWriter;
   readonly locks: MountLocks;
+  readonly ranges: MountRanges;
   readonly losses: Losses;
   readonly #job: FilesystemJob;
   readonly #client: Client;
@@ -70,9 +72,10 @@ export class VolumeSet {
     this.losses = losses;
     this.writer = writer;
     this.locks = locks;
+    this.ranges = new MountRanges(node, writer);
     this.#holds = new FileHolds(node, () => volumes.values().flatMap(({ namespace, isSnapshot }) => (isSnapshot ? [] : [namespace])));
     client.session.subscribe({
-      onState: (change) => (change === "connected" ? this.#connected() : locks.disconnected()),
+      onState: (change) => (change === "connected" ? this.#connected() : this.#disconnected()),
       onLockRecall: (ns, ino) => locks.recall(ns, ino),
     });
     // After a crash, applications still have their open files and locks. They are declared to the node once the files are reopened.
@@ -98,9 +101,15 @@ export class VolumeSet {
   /** Recalls that the lost connection carried are lost with it. */
   #connected(): void {
     void this.#holds.connected();
+    this.ranges.connected();
     for (const volume of this.#state.volumes.values()) if (!volume.isSnapshot) volume.namespace.leases.markAllStale();
     this.writer.space.onConnected();
     this.locks.connected();
+  }
+
+  #disconnected(): void {
+    this.ranges.disconnected();
+    this.locks.disconnected();
   }
 
   /** Opens a namespace, or a snapshot by its address. `index`: its place in the mount's inode numbers. */
@@ -139,6 +148,7 @@ export class VolumeSet {
       writes: {
         buffersChanges: config.buffersChanges ?? true,
         journal: journal?.of(name) ?? null,
+        rangesOf: (namespace) => this.ranges.open(namespace),
         rebaserOf: (namespace) => new NamespaceRebaser(namespace, { calls, keys, writer, journal, losses, log }),
       },
       notes: kept,
@@ -185,6 +195,7 @@ export class VolumeSet {
   /** Flushes nothing. */
   close(): void {
     this.writer.close();
+    this.ranges.close();
     this.locks.close();
   }
 }

@@ -1,6 +1,6 @@
 /**
- * read(2) of an open file. It makes sure that the inode is valid, that the handle still has its locks, and that buffered appends have their
- * final offset. ../read then finds the bytes.
+ * read(2) of an open file. It makes sure that the inode or the range is current, that the handle still has its locks, and that buffered
+ * appends have their final offset. ../read then finds the bytes.
  */
 import type { MaybePromise } from "../../maybe-promise.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -41,10 +41,27 @@ export class FileReads {
 
   read(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
     const { inode } = handle;
+    const prepared = inode.isShared ? this.#namespace.ranges?.beforeRead(inode, caller, offset, size) : undefined;
+    if (!(prepared instanceof Promise)) return this.#readPlaced(handle, caller, offset, size);
+    return interruptible(
+      caller,
+      prepared.then(() => {
+        requireLocksKept(handle);
+        return this.#readPlaced(handle, caller, offset, size);
+      }),
+    );
+  }
+
+  #readPlaced(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
+    const { inode } = handle;
     const { rebases } = inode;
+    // Its range was current at some moment of the call. A recall since then waits for its pages.
+    const hadRange = inode.isShared && !this.#namespace.isInOutage;
     const result = meetsProvisional(this.#namespace, inode, offset, size)
-      ? commitBeforeRead(this.#namespace, this.#writer, inode, offset, size).then((placed) => this.#read(handle, caller, offset, placed))
-      : this.#read(handle, caller, offset, size);
+      ? commitBeforeRead(this.#namespace, this.#writer, inode, offset, size).then((placed) =>
+          this.#read(handle, caller, offset, placed, hadRange),
+        )
+      : this.#read(handle, caller, offset, size, hadRange);
     if (result instanceof Promise) return result.then((read) => this.#unlessDisplaced(read, rebases, handle, caller, offset, size));
     return this.#unlessDisplaced(result, rebases, handle, caller, offset, size);
   }
@@ -64,15 +81,17 @@ export class FileReads {
     const { inode } = handle;
     if (read !== DISPLACED && !isDisplaced(inode) && inode.rebases === rebases) return read;
     read.release?.();
-    const again = inode.locked(async () => placeAppended(this.#namespace, inode)).then(() => this.read(handle, caller, offset, size));
+    const placed = inode.locked(async () => placeAppended(this.#namespace, inode));
+    const again = this.#namespace.whileReadWaits(inode, caller, offset, size, placed).then(() => this.read(handle, caller, offset, size));
     return interruptible(caller, again);
   }
 
-  #read(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
+  #read(handle: OpenFile, caller: Caller, offset: Offset, size: number, hadRange: boolean): MaybePromise<ReadResult> {
     const { inode } = handle;
     if (handle.lockState !== "none" && !this.#locks.isSure) return this.#readWhenSure(handle, caller, offset, size);
-    const isValid = handle.isDirect ? this.#namespace.isCurrent(inode) : this.#namespace.isUsable(inode);
-    const result = isValid || inode.isUnchangedOrphan ? this.#readNow(handle, offset, size) : this.#readRefreshed(handle, offset, size);
+    const isValid = hadRange || (handle.isDirect ? this.#namespace.isCurrent(inode) : this.#namespace.isUsable(inode));
+    const result =
+      isValid || inode.isUnchangedOrphan ? this.#readNow(handle, caller, offset, size) : this.#readRefreshed(handle, caller, offset, size);
     if (result instanceof Promise) return interruptible(caller, result).then((read) => this.#noteRead(inode, offset, read));
     return this.#noteRead(inode, offset, result);
   }
@@ -89,7 +108,7 @@ export class FileReads {
     return await this.read(handle, caller, offset, size);
   }
 
-  #readNow(handle: OpenFile, offset: Offset, size: number): MaybePromise<ReadResult> {
+  #readNow(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
     const { inode, pattern } = handle;
     const result = this.#reader.read(this.#namespace, inode, pattern, offset, size);
     if (!(result instanceof Promise)) return result;
@@ -98,13 +117,14 @@ export class FileReads {
       if (!isStale(error)) throw error;
       inode.content.forgetStored();
       this.#namespace.giveUpStaged(inode);
-      return this.#readRefreshed(handle, offset, size);
+      return this.#readRefreshed(handle, caller, offset, size);
     });
   }
 
-  async #readRefreshed({ inode, isDirect, pattern }: OpenFile, offset: Offset, size: number): Promise<ReadResult> {
+  async #readRefreshed({ inode, isDirect, pattern }: OpenFile, caller: Caller, offset: Offset, size: number): Promise<ReadResult> {
     if (isDirect) await this.#namespace.fetch(inode.number);
     else await this.#namespace.refetch(inode);
+    if (inode.isShared) await this.#namespace.ranges?.beforeRead(inode, caller, offset, size);
     return await this.#reader.read(this.#namespace, inode, pattern, offset, size);
   }
 }

@@ -56,13 +56,15 @@ export async function truncate(
   const size = change.size ?? 0;
   const { content } = inode;
   // Commit appends first: they follow other mounts' appends, but must not follow the size set here.
-  if (content.appendedFrom !== null) await writer.writeOutLocked(namespace, inode, false);
+  // Likewise writes that are in doubt, whose check would mistake this change for another mount's.
+  if (content.appendedFrom !== null || namespace.ranges?.isInDoubt(inode) === true) await writer.writeOutLocked(namespace, inode, false);
   const outcome: Outcome = {
     buffered: { number: inode.number, below: namespace.journal?.position ?? 0, cutAt: size },
     request: caller.request ?? 0,
   };
   // Dirty bytes below the new size stay dirty. Pending attributes are committed with this delta.
-  const { pending } = inode;
+  const { pending, stored } = inode;
+  let isUncontended = false;
   let followsKernel = false;
   const finish = (attributes: InodeAttributes): InodeAttributes => {
     followsKernel = size === 0 || inode.arePagesCurrent;
@@ -74,6 +76,8 @@ export async function truncate(
     if (change.mtime !== undefined && change.mtime !== "now") [done.mtimeSec, done.mtimeNsec] = [change.mtime.sec, change.mtime.nsec];
     done.size = size;
     done.generation = nextGeneration(done.generation);
+    isUncontended = attributes.generation === stored.generation;
+    if (isUncontended) namespace.journal?.based(inode.number, done);
     return done;
   };
   // Buffered writes are cut only once the commit has succeeded. Freezing keeps them apart from writes that arrive meanwhile.
@@ -86,6 +90,7 @@ export async function truncate(
       await cutTail(namespace, inode, size, finish, outcome);
     }
     content.frozen?.truncate(size);
+    if (isUncontended) namespace.ranges?.committed(inode);
   } finally {
     if (cutsDirty) content.thaw();
   }
@@ -93,7 +98,7 @@ export async function truncate(
   writer.space.unreserve(inode, size, FILE_MAX_BYTES);
   // The kernel truncates its own pages, and the remaining ones stay as valid as they were.
   if (followsKernel) inode.pagesMatch();
-  inode.resetPending(content.active.isEmpty ? null : { size: maxOffset(size, content.active.end) });
+  inode.resetPending(content.active.isEmpty ? null : { size: content.active.end });
   if (inode.pending === null) writer.untrack(inode);
   placeAppended(namespace, inode);
 }

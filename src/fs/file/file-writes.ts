@@ -1,9 +1,13 @@
 /**
  * The calls that change a file, or need its changes committed. Each checks the write fence and the chattr flags, and clears capabilities
  * and set-id bits. ../write buffers the bytes, and file-shape.ts changes the extents.
+ *
+ * A call that commits at once first collects other mounts' earlier writes. It must not hold the inode's lock meanwhile: they may be waiting
+ * for this mount's flush.
  */
 import type { Logger } from "../../log.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
+import { rangeAt, WHOLE_FILE } from "../../protocol/model/byte-ranges.ts";
 import {
   CAPABILITY_XATTR,
   changeAttributes,
@@ -50,13 +54,17 @@ export class FileWrites {
     requireKept(inode);
     requireMayWrite(inode, append);
     if (append) inode.beginAppend(caller.mayContinue === true);
-    const mayBeSetId = caller.killPriv === true && inode.isStale;
-    if (isDirect || mayBeSetId || inode.stored.xattrSum !== "")
+    if (isDirect || this.#mayBeSetId(inode, caller) || inode.stored.xattrSum !== "")
       return this.#writeThrough(handle, caller, offset, new Uint8Array(data), append);
     const { mode } = inode;
     const written = this.#writer.write(this.#namespace, inode, caller, offset, data, append);
     if (caller.killPriv !== true || (typeof written === "number" && inode.mode === mode)) return written;
     return this.#written(inode, mode, written);
+  }
+
+  /** Another mount may have set set-id bits, which this write must clear. */
+  #mayBeSetId(inode: Inode, { killPriv }: Caller): boolean {
+    return killPriv === true && (inode.isStale || (inode.isShared && !this.#namespace.isUsable(inode)));
   }
 
   async #written(inode: Inode, modeBefore: number, writing: MaybePromise<number>): Promise<number> {
@@ -69,8 +77,7 @@ export class FileWrites {
     let { mode } = inode;
     let written: number;
     try {
-      // Another mount may have set set-id bits, which this write must clear.
-      if (caller.killPriv === true && inode.isStale) ({ mode } = await this.#namespace.get(inode.number));
+      if (this.#mayBeSetId(inode, caller)) ({ mode } = await this.#namespace.get(inode.number));
       await this.#dropCapabilities(inode);
       written = await this.#writer.write(this.#namespace, inode, caller, offset, data, append);
     } finally {
@@ -100,7 +107,10 @@ export class FileWrites {
     const { mode } = inode;
     requireKept(inode);
     await this.#dropCapabilities(inode);
+    await this.#namespace.ranges?.collect(inode, rangeAt(change.size ?? 0));
     await inode.locked(() => truncate(this.#namespace, this.#writer, inode, caller, change));
+    // The former size must not reach the kernel after this one.
+    await inode.laggingSize?.raising;
     await this.#invalidateIfModeChanged(inode, mode);
   }
 
@@ -118,7 +128,7 @@ export class FileWrites {
       return this.truncate(inode, caller, change).then(() => inode);
     }
     // A writer that sets times and modes before it closes (tar, cp, rsync) has them committed with its data.
-    if (inode.isRegular && inode.pending !== null && !inode.isLocked && !setsSetId(change)) {
+    if (inode.isRegular && inode.pending !== null && !inode.isLocked && !setsSetId(change) && !inode.isShared) {
       changePending(this.#namespace, inode, pendingOf(inode, change, caller));
       return change.uid === undefined && change.gid === undefined ? inode : this.#dropCapabilities(inode).then(() => inode);
     }
@@ -127,6 +137,8 @@ export class FileWrites {
 
   async #setattrNow(inode: Inode, caller: Caller, change: SetAttr): Promise<Inode> {
     if (change.uid !== undefined || change.gid !== undefined) await this.#dropCapabilities(inode);
+    // Their flush would replace the time.
+    if (change.mtime !== undefined) await this.#namespace.ranges?.collect(inode, WHOLE_FILE);
     await inode.locked(async () => {
       if (inode.pending === null) return await changeAttributes(this.#namespace, inode, change, caller);
       await this.#writer.writeOutWith(this.#namespace, inode, pendingOf(inode, change, caller));
@@ -136,6 +148,7 @@ export class FileWrites {
 
   /** Commits earlier writes first, because they precede the flags. */
   async setFlags(inode: Inode, flags: number): Promise<void> {
+    await this.#namespace.ranges?.collect(inode, WHOLE_FILE);
     await inode.locked(async () => {
       if (inode.needsWriteOut) await this.#writer.writeOutLocked(this.#namespace, inode, false);
       await replaceFlags(this.#namespace, inode, flags);
@@ -167,6 +180,7 @@ export class FileWrites {
     requireKept(inode);
     requireMayWrite(inode, (mode & ~FallocateMode.KEEP_SIZE) === 0);
     await this.#dropCapabilities(inode);
+    await this.#namespace.ranges?.collect(inode, rangeAt(offset, length));
     await inode.locked(() => fallocate(this.#namespace, this.#writer, inode, caller, mode, offset, length));
     const end = addOffset(offset, length);
     if ((mode & FallocateMode.KEEP_SIZE) === 0) await this.#namespace.invalidateZeroed(inode, end, end);
@@ -175,6 +189,7 @@ export class FileWrites {
 
   async seek({ inode }: OpenFile, offset: Offset, whence: number): Promise<Offset> {
     if (inode.isGone) throw new FsError("ESTALE");
+    await this.#namespace.unlessOutage(async () => await this.#namespace.ranges?.collect(inode, rangeAt(offset)));
     await this.#writer.writeOut(this.#namespace, inode, false);
     return await seek(this.#namespace, inode, offset, whence);
   }
@@ -183,6 +198,8 @@ export class FileWrites {
     const { namespace, inode: source } = from;
     requireKept(target);
     requireMayWrite(target, false);
+    await namespace.ranges?.collect(source, rangeAt(from.offset));
+    await this.#namespace.ranges?.collect(target, rangeAt(targetOffset, COPY_MAX_BYTES));
     await this.#writer.writeOut(namespace, source, false);
     // The cached extents may refer to deleted chunks if another mount has written the file.
     if (!source.isUnchangedOrphan && !namespace.isUsable(source)) await namespace.refetch(source);

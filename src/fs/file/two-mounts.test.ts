@@ -140,7 +140,9 @@ test(
     await b.fs.syncAll();
     const file = await a.open("moved");
     await a.write(file, "A ", "end");
-    using _ = spyOn(FileWriter.prototype, "writeOut").mockImplementationOnce(() => Promise.reject(EXPIRED));
+    // The flushes for the read and for the recall fail.
+    const fail = () => Promise.reject(EXPIRED);
+    using _ = spyOn(FileWriter.prototype, "writeOut").mockImplementationOnce(fail).mockImplementationOnce(fail);
     const text = await readAround(file, async () => {
       await b.put("moved", "B ", "end");
       await b.fs.syncAll();

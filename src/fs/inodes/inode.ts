@@ -25,6 +25,8 @@ import type { RegionPlace } from "./region-place.ts";
 export interface InodeMemory {
   directories: DirectoryMemory;
   contents: ContentMemory;
+  /** See WriteOrder. */
+  ranges?: { readonly isOn: boolean } | null;
   readonly notes: Pick<CrashNotes, "writeLost" | "committed"> | null;
 }
 
@@ -52,6 +54,8 @@ export class Inode extends DirtyState implements Attr {
   readonly number: number;
   readonly fileId: FileId;
   readonly handleTag: number;
+  /** The kernel may cache pages of it that no recall would invalidate. */
+  hasUnleasedPages = false;
   #version: number;
   #stored: InodeAttributes;
   #counters: Counters | null;
@@ -132,11 +136,21 @@ export class Inode extends DirtyState implements Attr {
   }
 
   get isVolatile(): boolean {
-    return this.#directory?.contention != null && !this.isLeased;
+    return this.isShared || (this.#directory?.contention != null && !this.isLeased);
   }
 
   get isStale(): boolean {
     return this.#validity === "stale" || this.#validity === "leased-stale";
+  }
+
+  /** A file that other mounts may be writing under leases on ranges. */
+  get isShared(): boolean {
+    return !this.isLeased && this.#memory.ranges?.isOn === true && this.isRegular && !this.isGone;
+  }
+
+  /** Its last fetch brought no lease. */
+  get isLeaseRefused(): boolean {
+    return this.#validity === "unleased" && this.#fetchedAtMs > Number.NEGATIVE_INFINITY;
   }
 
   /** performance.now() when it was last known to be current. */
@@ -252,6 +266,7 @@ export class Inode extends DirtyState implements Attr {
 
   /** It may have changed elsewhere, and must be refetched unless the node is unreachable. */
   requireRevalidation(): void {
+    this.hasUnleasedPages = true;
     this.#loseLease();
     this.#directory?.expire();
   }

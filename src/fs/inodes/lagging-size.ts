@@ -30,6 +30,10 @@ export class LaggingSize {
   /** The READ reply that reaches furthest. The kernel caches no page beyond i_size, so only this reply can include the EOF page. */
   #furthest: { start: Offset; end: Offset; epoch: number | null } | null = null;
 
+  /** The kernel's i_size is at least this once `raising` has resolved. */
+  #raisedTo: Offset = 0;
+  #raising: Promise<unknown> | undefined;
+
   constructor(atLeast: Offset) {
     this.#atLeast = atLeast;
   }
@@ -37,6 +41,22 @@ export class LaggingSize {
   /** The kernel may have been told of this size. */
   mayBe(size: Offset): void {
     if (size < this.#atLeast) this.#atLeast = size;
+    if (size < this.#raisedTo) this.#raisedTo = size;
+  }
+
+  get raising(): Promise<unknown> | undefined {
+    return this.#raising;
+  }
+
+  /** Calls `raise` unless the kernel is known to have this size. A read would otherwise end at the old one. */
+  raiseTo(size: Offset, raise: () => Promise<void> | undefined): Promise<unknown> | undefined {
+    if (size <= this.#atLeast || size <= this.#raisedTo) return this.#raising;
+    this.#raisedTo = size;
+    const raising: Promise<unknown> = Promise.all([this.#raising, raise()]).then(() => {
+      if (this.#raising === raising) this.#raising = undefined;
+    });
+    this.#raising = raising;
+    return raising;
   }
 
   read(start: Offset, { pieces }: ReadResult, epoch: number | null): void {

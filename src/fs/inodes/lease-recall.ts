@@ -10,6 +10,7 @@ import type { FileHolds, HeldNamespace } from "./file-holds.ts";
 import type { Inode } from "./inode.ts";
 import type { InodeTable } from "./inode-table.ts";
 import type { RemovedInodes } from "./removed-inodes.ts";
+import type { WriteOrder } from "./write-order.ts";
 
 /** How often a change that waits for a recall checks whether it must yield. */
 const RECALL_POLL_MS = 1;
@@ -19,6 +20,7 @@ export const MUST_YIELD = new FsError("ESTALE");
 /** Implemented by NamespaceCache. */
 interface InodeCache extends HeldNamespace {
   readonly holds: FileHolds | null;
+  readonly ranges: WriteOrder | null;
   readonly kernel: KernelCache | null;
   mountIno(number: number): number;
   invalidate(inode: Inode): void;
@@ -50,6 +52,7 @@ export class LeaseRecall {
 
   async #invalidate(numbers: readonly number[]): Promise<void> {
     this.#cache.shard.recalled(numbers);
+    this.#cache.ranges?.changed(numbers);
     // Let the responses that arrived before the recall be processed first, because they are older.
     await new Promise((resolve) => setImmediate(resolve));
     const waits: Promise<void>[] = [];
@@ -82,7 +85,10 @@ export class LeaseRecall {
   /** Releases the leases of evicted inodes. Invalidates the kernel's names first, because no recall will cover them afterwards. */
   async release(numbers: readonly number[]): Promise<void> {
     for (const number of numbers) this.#cache.kernel?.endLeasedAttributes?.(this.#cache.mountIno(number));
-    await Promise.all([this.share(numbers), ...numbers.map((number) => this.#cache.kernel?.endNames(this.#cache.mountIno(number)))]);
+    await Promise.all([
+      this.#flushBatches(numbers),
+      ...numbers.map((number) => this.#cache.kernel?.endNames(this.#cache.mountIno(number))),
+    ]);
     // Some may have been fetched meanwhile.
     this.#cache.shard.releaseLeases(numbers.filter((number) => this.#table.get(number) === undefined));
   }
@@ -106,8 +112,12 @@ export class LeaseRecall {
     }
   }
 
-  /** Another mount needs these exclusively leased inodes. Resolves when their buffered changes are on the node. */
+  /** Another mount needs these exclusively leased inodes. Resolves when the node has their batches, and knows their dirty ranges. */
   async share(numbers: readonly number[]): Promise<void> {
+    await Promise.all([this.#flushBatches(numbers), this.#cache.ranges?.share(numbers)]);
+  }
+
+  async #flushBatches(numbers: readonly number[]): Promise<void> {
     // A failed flush is reported to this mount's applications, now or later.
     await this.#cache.shard.giveUpExclusive(numbers).catch(() => undefined);
   }
@@ -117,15 +127,20 @@ export class LeaseRecall {
     this.#cache.shard.recalledAll();
     for (const inode of this.#table.values()) {
       inode.requireRevalidation();
-      this.#cache.kernel?.endLeasedAttributes?.(inode.ino);
+      if (inode.isShared) void this.#cache.kernel?.invalidateAttributes(inode.ino);
+      else this.#cache.kernel?.endLeasedAttributes?.(inode.ino);
       // The kernel may serve rewinddir(3) from its cached listing.
       if (inode.openCount > 0 && inode.isDirectory) this.#cache.invalidate(inode);
-      // Reads of cached pages never come here. The response invalidates them if the file has changed, and renews its lease.
-      if (inode.openCount > 0 && inode.isRegular && !inode.isOrphan)
-        this.#cache.fetch(inode.number).catch(() => this.#cache.invalidate(inode));
+      if (inode.openCount > 0 && inode.isRegular && !inode.isOrphan) void this.#revalidatePages(inode);
     }
     this.#endUnreleased();
     this.#cache.kernel?.endAllNames();
+  }
+
+  /** Reads of cached pages never come here. The fetch invalidates them if the file has changed, and renews its lease. */
+  async #revalidatePages(inode: Inode): Promise<void> {
+    const fetched = await this.#cache.fetch(inode.number).catch(() => null);
+    if (fetched === null || fetched.isShared) this.#cache.invalidate(inode);
   }
 
   #endUnreleased(): void {

@@ -13,6 +13,7 @@
  *   directory-contention.ts                 does without leases while several mounts change a directory
  *   lease-recall.ts                         invalidation when leases end: recall, eviction, reconnect and rollback
  *   write-behind-hooks.ts, lease-ahead.ts   the cache's side of write-behind
+ *   write-order.ts                          its view of the leases on byte ranges
  *   file-content.ts, segment.ts             a file's stored extents and dirty bytes
  *   inode-change.ts, attributes.ts          optimistic updates: setattr and extended attributes
  *
@@ -27,8 +28,8 @@ import { INO_MAX, ROOT_INO } from "../../protocol/limits.ts";
 import type { InodeWant } from "../../protocol/messages.ts";
 import type { NamespaceJournal } from "../journal/journal.ts";
 import type { CrashNotes } from "../posix/crash-notes.ts";
-import { FsError } from "../posix/errno.ts";
-import { after, type KernelCache, type Offset } from "../posix/vfs.ts";
+import { FsError, isStale } from "../posix/errno.ts";
+import { after, type Caller, type KernelCache, type Offset } from "../posix/vfs.ts";
 import { FileType } from "../records/inode-record.ts";
 import type { BatchRebaser } from "../shard/batch-rebaser.ts";
 import { CorruptionError, isPlaceholderNumber } from "../shard/corruption.ts";
@@ -44,6 +45,7 @@ import { InodeTable } from "./inode-table.ts";
 import { LeaseRecall } from "./lease-recall.ts";
 import { RemovedInodes } from "./removed-inodes.ts";
 import { WriteBehindHooks } from "./write-behind-hooks.ts";
+import type { WriteOrder } from "./write-order.ts";
 
 /** The mount's inode number is index * NAMESPACE_SPAN + number. */
 export const NAMESPACE_SPAN = INO_MAX + 1;
@@ -82,6 +84,7 @@ export interface NamespaceOptions {
     readonly buffersChanges: boolean;
     readonly journal: NamespaceJournal | null;
     readonly rebaserOf: (namespace: NamespaceCache) => BatchRebaser;
+    readonly rangesOf?: (namespace: NamespaceCache) => WriteOrder;
   };
   /** State for the mount's next process, in case this one dies. */
   notes?: CrashNotes | null;
@@ -99,6 +102,8 @@ export class NamespaceCache {
   readonly holds: FileHolds | null;
   readonly directories: DirectoryCache;
   readonly leases: LeaseRecall;
+  /** null: no file is written through this namespace. */
+  readonly ranges: WriteOrder | null;
   /** null until the volume is attached to a FUSE session. */
   kernel: KernelCache | null = null;
   /** The highest directory that the mount shows: the root, or the one that the subdir option names. */
@@ -132,6 +137,8 @@ export class NamespaceCache {
     };
     const shard = new ShardClient(calls, keys, options.log, options.name, cache);
     this.shard = shard;
+    this.ranges = writes?.rangesOf?.(this) ?? null;
+    this.#inodes.memory.ranges = this.ranges;
     this.directories = new DirectoryCache(this, this.#inodes, calls, (dir, use, wasPrefetched) =>
       options.listener?.onDirectoryUsed(this, dir, use, wasPrefetched),
     );
@@ -160,6 +167,10 @@ export class NamespaceCache {
     return this.#calls.connected;
   }
 
+  get isInOutage(): boolean {
+    return this.#calls.outage.isOn;
+  }
+
   /** Waits for a request, except during an outage or once one begins. */
   unlessOutage(request: () => Promise<void>): MaybePromise<void> {
     return withOutageFallback(this.#calls.outage, request, () => undefined);
@@ -183,7 +194,7 @@ export class NamespaceCache {
 
   /** Valid for lookup and stat. An inode whose lease has expired stays so until meta_ttl_ms after its fetch. */
   isUsable(inode: Inode): boolean {
-    if (this.isCurrent(inode) || this.#isUsableInOutage(inode)) return true;
+    if (this.isCurrent(inode) || this.#isUsableInOutage(inode) || this.ranges?.isUsable(inode) === true) return true;
     return inode.isLeased && performance.now() - inode.fetchedAtMs < this.#metaTtlMs;
   }
 
@@ -205,6 +216,24 @@ export class NamespaceCache {
   get(number: number): MaybePromise<Inode> {
     const inode = this.getStored(number);
     return inode instanceof Inode ? inode : inode.catch((error) => this.#removed.instead(number, error));
+  }
+
+  /** Like get(), with the size that other mounts' buffered writes give a file. */
+  getWithSize(number: number): MaybePromise<Inode> {
+    const known = this.peek(number);
+    if (known?.isShared === true) return this.#withSize(known);
+    const inode = this.get(number);
+    return inode instanceof Inode ? inode : inode.then((fetched) => (fetched.isShared ? this.#withSize(fetched) : fetched));
+  }
+
+  async #withSize(inode: Inode): Promise<Inode> {
+    try {
+      await this.ranges?.collect(inode);
+      if (!this.isInOutage && !inode.isFreed && this.#inodes.get(inode.number) === inode) return inode;
+    } catch (error) {
+      if (!isStale(error)) throw error;
+    }
+    return await this.get(inode.number);
   }
 
   /** Like get(), but throws ESTALE for an inode that another mount has removed. */
@@ -277,15 +306,17 @@ export class NamespaceCache {
   /** Fetches an inode from the node. Concurrent callers share one request. */
   fetch(number: number): Promise<Inode> {
     // Without a lease, another mount can complete a change before the response to a running request arrives.
-    if (this.#inodes.get(number)?.cachedDirectory?.contention != null) return this.#fetch(number);
+    if (this.#inodes.get(number)?.cachedDirectory?.contention != null) return this.fetchAgain(number);
     const running = this.#fetching.get(number);
     if (running !== undefined) return running;
-    const fetching = this.#fetch(number).finally(() => this.#fetching.delete(number));
+    const fetching = this.fetchAgain(number).finally(() => this.#fetching.delete(number));
     this.#fetching.set(number, fetching);
     return fetching;
   }
 
-  async #fetch(number: number): Promise<Inode> {
+  /** The same with a request of its own, whose response has every change that was complete before this call. */
+  async fetchAgain(number: number): Promise<Inode> {
+    const askedAt = this.ranges?.now ?? 0;
     if (isPlaceholderNumber(number)) throw new CorruptionError(`inode ${number}`);
     const known = this.#inodes.get(number);
     const isRoot = number === ROOT_INO;
@@ -296,7 +327,7 @@ export class NamespaceCache {
       fileId: isRoot ? this.shard.rootFileId : (known?.fileId ?? ""),
     });
     // This mount has deleted it meanwhile, and the response would revive it.
-    if (loaded !== null && known?.isOrphan === true && this.#inodes.get(number) !== known) return await this.#fetch(number);
+    if (loaded !== null && known?.isOrphan === true && this.#inodes.get(number) !== known) return await this.fetchAgain(number);
     if (loaded !== null && isRoot && loaded.attributes.fileId !== this.shard.rootFileId) {
       throw this.shard.rejectResponse(number, "file id is not the root directory's");
     }
@@ -311,6 +342,7 @@ export class NamespaceCache {
     // Its placeholder has no file id. In the cache it would contradict the inode's entries, and nobody could remove those.
     if (loaded.isCorrupt && known === undefined && !isRoot) throw new CorruptionError(`inode ${number}`);
     const inode = this.#absorbByNumber(loaded, known === undefined);
+    this.ranges?.fetched(inode, askedAt);
     // Only a directory is usable without its attributes.
     if (inode.isCorrupt && !inode.isDirectory) throw new CorruptionError(`inode ${number}`);
     return inode;
@@ -331,8 +363,10 @@ export class NamespaceCache {
       if (loaded.version > known.version && loaded.attributes.generation < known.stored.generation) {
         throw this.shard.rejectResponse(loaded.number, "attributes are older than in an earlier response");
       }
-      // No recall announced this change, for example because the node had reached its lease limit.
-      if (known.openCount > 0 && !known.isStale && loaded.attributes.generation > known.stored.generation) this.invalidate(known);
+      // A change comes without a recall if, for example, the node has reached its lease limit. Pages under ranges have their own recalls.
+      const isAnnounced = known.isStale || (known.isShared && !known.hasUnleasedPages);
+      if (known.openCount > 0 && !isAnnounced && loaded.attributes.generation > known.stored.generation) this.invalidate(known);
+      if (loaded.leased) known.hasUnleasedPages = false;
       known.absorb(loaded, nowMs);
       if (loaded.counters !== null) known.cachedDirectory?.seen(loaded.counters);
       return known;
@@ -442,7 +476,19 @@ export class NamespaceCache {
 
   /** Invalidates the kernel's cache of an inode without waiting. */
   invalidate(inode: Inode): void {
+    inode.hasUnleasedPages = false;
     this.kernel?.invalidateInode(inode.ino).catch(() => undefined);
+  }
+
+  /** Before the reply to the GETATTR of a read or seek, which the kernel may ignore: see LaggingSize. */
+  raiseKernelSize(inode: Inode): MaybePromise<Inode> {
+    if (this.ranges?.isOn !== true) return inode;
+    return inode.laggingSize?.raiseTo(inode.size, () => this.kernel?.raiseSize?.(inode))?.then(() => inode) ?? inode;
+  }
+
+  /** Wrap it around each wait of a read that may depend on another mount: see KernelCache. */
+  whileReadWaits<T>({ ino }: Inode, { isCached }: Caller, offset: Offset, bytes: number, waiting: Promise<T>): Promise<T> {
+    return (isCached === true ? this.kernel?.whileReadWaits?.(ino, offset, bytes, waiting) : undefined) ?? waiting;
   }
 
   /**

@@ -5,10 +5,12 @@ import type { WriteBehindHost } from "../shard/write-behind.ts";
 import type { FileHolds, HeldNamespace } from "./file-holds.ts";
 import type { InodeTable } from "./inode-table.ts";
 import { type KnownInodes, LeaseAhead } from "./lease-ahead.ts";
+import type { WriteOrder } from "./write-order.ts";
 
 /** Implemented by NamespaceCache. */
 interface InodeCache extends HeldNamespace, KnownInodes {
   readonly holds: FileHolds | null;
+  readonly ranges: WriteOrder | null;
   leasesHold(): boolean;
 }
 
@@ -49,6 +51,7 @@ export class WriteBehindHooks implements WriteBehindHost {
       const inode = this.#table.get(number);
       if (inode?.isOrphan !== false) continue;
       inode.requireRevalidation();
+      if (inode.needsWriteOut) this.#cache.ranges?.share([number]).catch(() => undefined);
       this.#cache.holds?.secure(this.#cache, inode)?.catch(() => undefined);
     }
   }

@@ -36,6 +36,8 @@ export const EntryKind = {
   SETTLED: 9,
   /** [namespace, provisional version, delta id, outcome]: the batch was refused, and its rebased delta is in flight. */
   REBASING: 10,
+  /** [namespace, inode, generation, size, allocated and ctime]: a state of the file that is no newer than its buffered writes. */
+  BASED: 11,
 } as const;
 
 /** In place of the sequence number of a batch that was rebased. */

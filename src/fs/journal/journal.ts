@@ -15,6 +15,7 @@
 import { SESSION_ID_BYTES } from "../../protocol/limits.ts";
 import type { Offset } from "../posix/vfs.ts";
 import type { PendingAttributes } from "../records/pending-attributes.ts";
+import type { WriteBase } from "../records/write-base.ts";
 import type { Change } from "../shard/change.ts";
 import type { DeltaJournal } from "../shard/delta-journal.ts";
 import type { Origin } from "../shard/origin.ts";
@@ -298,6 +299,11 @@ export class NamespaceJournal implements DeltaJournal {
   /** Logs attributes that await the file's write-out. */
   changed(number: number, pending: PendingAttributes): void {
     this.#append(EntryKind.ATTRIBUTES, [number, encodeAttributes(pending)]);
+  }
+
+  /** Logs the stored state after the first of a file's buffered writes, and each that this mount is about to commit. */
+  based(number: number, { generation, size, allocated, ctimeSec, ctimeNsec }: WriteBase): void {
+    this.#append(EntryKind.BASED, [number, generation, encodeOffset(size), [allocated, ctimeSec, ctimeNsec]], spareBytes(this.#ring) / 2);
   }
 
   moved(number: number, from: Offset, bytes: number): void {

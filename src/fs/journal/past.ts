@@ -7,6 +7,7 @@ import { pushAll } from "../../arrays.ts";
 import { addOffset, distance, maxOffset } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
 import type { PendingAttributes } from "../records/pending-attributes.ts";
+import type { WriteBase } from "../records/write-base.ts";
 import type { BufferedEffect, Change } from "../shard/change.ts";
 import type { Origin } from "../shard/origin.ts";
 import type { RebaseOutcome } from "../shard/rebase-outcome.ts";
@@ -56,6 +57,7 @@ type FileEvent =
   | { readonly kind: "write"; readonly position: number; readonly write: WriteEntry }
   | { readonly kind: "attributes"; readonly position: number; readonly attributes: PendingAttributes }
   | { readonly kind: "moved"; readonly from: Offset; readonly bytes: number }
+  | { readonly kind: "based"; readonly at: number; readonly base: WriteBase }
   | { readonly kind: "discarded" }
   | { readonly kind: "delta"; readonly effect: BufferedEffect; readonly isDone: () => boolean };
 
@@ -73,6 +75,8 @@ export interface BufferedFile {
   readonly position: number;
   readonly writes: readonly BufferedWrite[];
   readonly pending: PendingAttributes;
+  /** The state under its first write, then others that this mount has seen or tried to commit. */
+  readonly bases: readonly WriteBase[];
 }
 
 export class PastNamespace {
@@ -99,6 +103,12 @@ export class PastNamespace {
       case EntryKind.MOVED:
         this.#of(first).push({ kind: "moved", from: decodeOffset(second), bytes: third as number });
         return;
+      case EntryKind.BASED: {
+        const [allocated, ctimeSec, ctimeNsec] = fourth as [number, number, number];
+        const base = { generation: second as number, size: decodeOffset(third), allocated, ctimeSec, ctimeNsec };
+        this.#of(first).push({ kind: "based", at: position, base });
+        return;
+      }
       case EntryKind.DISCARDED:
         this.#of(first).push({ kind: "discarded" });
         return;
@@ -232,7 +242,10 @@ function bufferedOf(number: number, events: readonly FileEvent[]): BufferedFile 
     pending.ctime = time;
     if (mode !== null) pending.mode = mode;
   }
-  return { number, position: first.position, writes, pending };
+  const bases = events.flatMap((event) => (event.kind === "based" ? [event.base] : []));
+  // A commit that was logged before the first write may have been applied after it.
+  const earlier = events.filter((event) => event.kind === "based" && event.at < first.position).length;
+  return { number, position: first.position, writes, pending, bases: [...bases.slice(earlier), ...bases.slice(0, earlier)] };
 }
 
 /** Shifts the writes from the first append on by `bytes`. */

@@ -51,7 +51,7 @@ export interface Caller {
   readonly killPriv?: boolean;
   /** The request is a part of a write(2) whose next part may follow: the kernel splits cached writes at page boundaries. */
   readonly mayContinue?: boolean;
-  /** The write comes through the page cache. */
+  /** The read or write comes through the page cache. */
   readonly isCached?: boolean;
   /** The kernel writes back whole dirty pages, of which the application may have changed only some bytes. */
   readonly isWriteback?: boolean;
@@ -309,6 +309,10 @@ export interface KernelCache {
   invalidateInode(ino: number): Promise<void>;
   /** The same for the pages that hold a byte of [start, end). */
   invalidateRange(ino: number, start: Offset, end: Offset): Promise<void>;
+  /** A read through the page cache waits for other mounts until `waiting` settles, and has read nothing yet. Invalidations skip its pages. */
+  whileReadWaits?<T>(ino: number, offset: Offset, bytes: number, waiting: Promise<T>): Promise<T>;
+  /** Raises the kernel's size of the file. Unlike a reply, this also works while a write or an invalidation races with it. */
+  raiseSize?(attr: Attr): Promise<void>;
   /** Changes when pages of the file are invalidated other than by invalidateRange; null while any invalidation of it is in progress. */
   pageEpoch(ino: number): number | null;
   /** Drops the attributes alone; needs no lock that a request in progress may hold. */

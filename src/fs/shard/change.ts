@@ -52,6 +52,8 @@ export interface WrittenFile {
   readonly number: number;
   /** The change has O_APPEND writes, which a retry would store at another offset. */
   readonly hasAppends: boolean;
+  /** The change would replace another mount's newer data, so it must be saved as a conflict. */
+  readonly isOvertaken?: boolean;
   origin(): Origin;
 }
 
@@ -82,6 +84,8 @@ export interface Change {
   receipts?: readonly ChunkReceipt[] | undefined;
   /** It only adds O_APPEND writes at the end of a file, so a rebase may move them to a new end. */
   isAppend?: boolean;
+  /** See Delta. */
+  isWithinRanges?: boolean;
   written?: WrittenFile;
 }
 

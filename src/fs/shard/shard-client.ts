@@ -21,7 +21,16 @@ import type { Logger } from "../../log.ts";
 import { NodeError, type NodeErrorCode, UnsupportedError } from "../../protocol/errors.ts";
 import { CHUNK_RELEASE_MAX } from "../../protocol/limits.ts";
 import type { Check, Counters, Delta, InodeWant, RequestOf, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
-import { dentryKey, prefixEnd, regionKey, regionOfKey, regionPrefix, xattrKey, xattrPrefix } from "../../protocol/model/record-keys.ts";
+import {
+  dentryKey,
+  inodeKey,
+  prefixEnd,
+  regionKey,
+  regionOfKey,
+  regionPrefix,
+  xattrKey,
+  xattrPrefix,
+} from "../../protocol/model/record-keys.ts";
 import { serializedInos } from "../../protocol/model/touched-inos.ts";
 import type { ClientRequestOp } from "../../transport/rpc-client/node-client-options.ts";
 import { FsError } from "../posix/errno.ts";
@@ -411,6 +420,8 @@ export class ShardClient {
   /** Applies a change atomically. A durable change may be applied without becoming durable: check durableSeq. */
   async commit(change: Change): Promise<ChangeResult> {
     const behind = this.#behind;
+    if (change.written?.isOvertaken === true && this.batches !== null)
+      return await this.#saveOvertaken(change, change.written, this.batches);
     if (behind === null) return await this.#commitNow(change);
     for (let accepted = behind.accept(change); accepted !== null; accepted = behind.accept(change)) {
       if (accepted === "full") {
@@ -433,6 +444,13 @@ export class ShardClient {
     behind.granted(new Set([...leases, ...bumps.map(({ ino }) => ino)]), result.exclusive ?? [], askedAt);
     behind.removed(change);
     return { ...result, leased: result.leased.filter((number) => own.includes(number)) };
+  }
+
+  /** No record has version 0, so the node refuses the change, and its rebase saves the file as a conflict. @throws FsError EIO */
+  async #saveOvertaken(change: Change, file: WrittenFile, batches: WriteBehind): Promise<ChangeResult> {
+    await batches.flush();
+    const checks: Check[] = [{ kind: "version", key: inodeKey(file.number), version: 0 }];
+    return await batches.rebaseAlone({ ...change, checks, isAppend: false }, file, () => false, false);
   }
 
   #commitNow(change: Change): Promise<ChangeResult> {
@@ -508,6 +526,7 @@ export class ShardClient {
       durable: change.durable ?? false,
       wantsExclusive: behind !== null,
       isBuffered: false,
+      ...(change.isWithinRanges === true && { isWithinRanges: true }),
     };
   }
 

@@ -1,6 +1,8 @@
 /**
  * O_APPEND across mounts. A buffered append has a provisional offset: it moves when another mount appends or truncates first. A reader that saw it there,
  * such as tail -f, would read it twice and miss the other mount's bytes. So appends are committed before this mount's readers see them.
+ *
+ * With POSIX order an append holds the whole file, so only a close-to-open mount or an expired lease can move it.
  */
 
 import type { MaybePromise } from "../../maybe-promise.ts";
@@ -38,8 +40,12 @@ export function placeAppended(namespace: NamespaceCache, inode: Inode): void {
   if (end !== null) inode.appendsMoved(end);
 }
 
-/** Whether an append is committed before its reply. Not one through the page cache, which may hold a page lock. */
+/**
+ * Whether an append is committed before its reply, so that no reader waits for a contended commit. Not one through the page cache, which may
+ * hold a page lock.
+ */
 export function isWatched(namespace: NamespaceCache, inode: Inode, caller: Caller, bytes: number): boolean {
+  if (namespace.ranges?.isOn === true) return false;
   return inode.content.readerCount > 0 && caller.isCached !== true && bytes <= WHOLE_WRITE_MAX_BYTES && canCommit(namespace, inode);
 }
 

@@ -13,6 +13,7 @@ import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { Logger } from "../../log.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
 import { violated } from "../../metrics/invariants.ts";
+import { type ByteRange, rangeAt, WHOLE_FILE } from "../../protocol/model/byte-ranges.ts";
 import type { FileContent } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
@@ -93,6 +94,7 @@ export class FileWriter {
   write(namespace: NamespaceCache, inode: Inode, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
     const cellsWanted = cellsFor(data.length);
     if (
+      missingRange(namespace, inode, rangeOf(caller, offset, data.length, append)) === null &&
       this.#journal.admits(inode, offset, data.length) &&
       this.buffer.dirtyCells + cellsWanted <= this.buffer.dirtyCellsMax &&
       this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length)
@@ -115,20 +117,30 @@ export class FileWriter {
     cellsWanted: number,
   ): Promise<number> {
     const { writeLosses } = inode;
+    const range = rangeOf(caller, offset, data.length, append);
+    let isWriteThrough = false;
     try {
       for (;;) {
         while (this.buffer.dirtyCells + cellsWanted > this.buffer.dirtyCellsMax) await this.#relieve();
         await this.#journal.wait(inode, offset, data.length);
         while (!this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length))
           await this.space.obtainFor(namespace, inode, positionOf(inode, offset, append), data.length);
+        // Last, because another mount can recall the range during any wait.
+        const missing: ByteRange | null = isWriteThrough ? null : missingRange(namespace, inode, range);
+        if (missing !== null) isWriteThrough = (await namespace.ranges?.beforeWrite(inode, missing)) === false;
         const cells = await this.buffer.arena.take(cellsWanted);
         if (inode.writeLosses !== writeLosses) {
           this.buffer.arena.unpinUnused(cells);
           throw new FsError("EIO", `inode ${inode.ino}: earlier writes were lost while this one waited; reopen the file`);
         }
         // Other writers may have used the space meanwhile.
-        if (this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length) && this.#journal.hasSpaceFor(data.length))
-          return this.#apply(namespace, inode, caller, offset, data, append, cells);
+        const hasSpace =
+          this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length) && this.#journal.hasSpaceFor(data.length);
+        if (hasSpace && (isWriteThrough || missingRange(namespace, inode, range) === null)) {
+          const bytes = this.#apply(namespace, inode, caller, offset, data, append, cells);
+          if (isWriteThrough) await this.writeOut(namespace, inode, false);
+          return bytes;
+        }
         this.buffer.arena.unpinUnused(cells);
       }
     } finally {
@@ -172,6 +184,7 @@ export class FileWriter {
         mode: changedMode,
       };
       namespace.journal?.wrote(inode, write);
+      namespace.ranges?.wrote(inode, rangeOf(caller, offset, data.length, append));
       this.space.useReservation(inode, position, end);
       return data.length;
     } finally {
@@ -200,7 +213,7 @@ export class FileWriter {
   }
 
   /** Restores a file's buffered writes from the previous process. They are already in the journal. */
-  async restore(namespace: NamespaceCache, inode: Inode, { position, writes, pending }: BufferedFile): Promise<void> {
+  async restore(namespace: NamespaceCache, inode: Inode, { position, writes, pending, bases }: BufferedFile): Promise<void> {
     for (const write of writes) {
       const cells = await this.buffer.arena.take(cellsFor(write.data.length));
       try {
@@ -212,6 +225,7 @@ export class FileWriter {
     // Register the file even if only attributes are pending. Otherwise they would never be written out, and would block the journal.
     if (writes.length === 0) this.space.written(namespace, inode, 0);
     inode.resetPending(pending);
+    namespace.ranges?.restored(inode, bases);
     this.#journal.hold(inode, position);
     this.space.credit.used();
   }
@@ -353,6 +367,16 @@ export class FileWriter {
     if (dirtyCells < 0 || dirtyCells > arena.pinnedCount || (isIdle && (dirtyCells > 0 || this.space.dirtyWrites !== 0)))
       violated("dirty cells", { dirtyCells, pinnedCells: arena.pinnedCount, dirtyFiles: this.dirtyCount, writes: this.space.dirtyWrites });
   }
+}
+
+/** The range that a write needs. null: a writeback needs none, because the recall of a range waits for it. */
+function rangeOf({ isWriteback }: Caller, offset: Offset, bytes: number, append: boolean): ByteRange | null {
+  if (isWriteback === true) return null;
+  return append ? WHOLE_FILE : rangeAt(offset, bytes);
+}
+
+function missingRange({ ranges }: NamespaceCache, inode: Inode, range: ByteRange | null): ByteRange | null {
+  return range !== null && ranges?.mayBuffer(inode, range) === false ? range : null;
 }
 
 function positionOf(inode: Inode, offset: Offset, append: boolean): Offset {

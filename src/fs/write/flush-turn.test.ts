@@ -102,8 +102,11 @@ test(
   "the node counts each commit that loses a race",
   async () => {
     const files = await writeRecords("race", 1);
-    const { conflicts } = nodeCounts;
     await Promise.all(mounts.map((mount, rank) => mount.close(files[rank])));
+    const { conflicts } = nodeCounts;
+    traffic.requests = [];
+    // Unlike flushes of a shared file, these do not wait for a turn first.
+    await Promise.all(mounts.map(({ fs, caller }, rank) => fs.setattr(caller, files[rank].ino, { mode: 0o600 + rank })));
     const repeated = traffic.requests.filter((op) => op === "commit").length - mounts.length;
     expect(repeated).toBeGreaterThan(0);
     expect(nodeCounts.conflicts - conflicts).toBe(repeated);

@@ -12,7 +12,11 @@ import type { ConflictRetry } from "../shard/write-queue.ts";
 /** Whether a flush of these regions skips its optimistic attempt: that is bound to conflict, or a conflict would waste many fetches. */
 export function needsTurnFirst(namespace: NamespaceCache, inode: Inode, regions: readonly number[]): boolean {
   if (!namespace.isConnected || namespace.shard.buffers(inode.number) || namespace.isStaged(inode)) return false;
-  return inode.isStale || regions.filter((region) => !inode.content.isRegionKnown(region)).length > REGIONS_PER_RESPONSE;
+  return (
+    inode.isStale ||
+    (inode.isShared && inode.isLeaseRefused) ||
+    regions.filter((region) => !inode.content.isRegionKnown(region)).length > REGIONS_PER_RESPONSE
+  );
 }
 
 /** Waits for the turn, and caches the current inode. The caller loads those of the regions that did not come with it. @throws FsError */

@@ -10,7 +10,7 @@ import type { Inode } from "../inodes/inode.ts";
 import { inodePut, unchanged } from "../inodes/inode-change.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { Segment, type Source } from "../inodes/segment.ts";
-import { now } from "../posix/clock.ts";
+import { isLater, now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import { maxOffset, REGION_BYTES } from "../posix/offsets.ts";
 import { loadRegionList } from "../read/regions.ts";
@@ -24,11 +24,12 @@ import {
 } from "../records/composition.ts";
 import { type Extent, ExtentMap } from "../records/extent-map.ts";
 import { type InodeAttributes, nextGeneration, withGenerations } from "../records/inode-record.ts";
+import { UNKNOWN_BASE } from "../records/write-base.ts";
 import type { PlainPut, RegionPatch } from "../shard/change.ts";
 import { CorruptionError } from "../shard/corruption.ts";
 import type { FileRef } from "../shard/loaded.ts";
 import { isGoneFromNode } from "../shard/node-calls.ts";
-import { originOf } from "../shard/origin.ts";
+import { type Origin, originOf } from "../shard/origin.ts";
 import type { ConflictRetry } from "../shard/write-queue.ts";
 import { placeAppended } from "./appends.ts";
 import { chunkOf, compactFragments } from "./compaction.ts";
@@ -80,16 +81,18 @@ export async function writeOutLocked(
       const basis = inode.version;
       requireBase(inode);
       placeAppended(namespace, inode);
+      const isOvertaken = namespace.ranges?.isInDoubt(inode) === true && (await namespace.ranges.isOvertaken(inode));
       await loadRegionList(namespace, inode, regionsToLoad(frozen, committed));
       const { changes } = content;
       layer = await prepare(namespace, buffer, inode, frozen, basis);
       if (layer !== null) {
         const segments = await segmentsToSend(buffer, inode, layer);
-        const circumstances = { isBuffered: !durable && namespace.shard.buffers(inode.number), isRetry, credit };
+        const isBuffered = !durable && !isOvertaken && namespace.shard.buffers(inode.number);
+        const circumstances = { isBuffered, isRetry: isRetry || isOvertaken, credit };
         const unheld = segments.length === 0 ? {} : await sendChunks(buffer, layer, segments, circumstances);
         // The extents can be dropped meanwhile without a new version, as by the wipe after a long outage.
         const isOnKnownExtents = content.changes === changes;
-        const attempt = { below, preparedOn: basis, durable, committed, retry, ...unheld };
+        const attempt = { below, preparedOn: basis, durable, committed, retry, isOvertaken, ...unheld };
         if (isOnKnownExtents && (await commitFrozen(namespace, buffer, inode, layer, attempt))) break;
       }
       await takeTurn(namespace, inode, regionsToLoad(frozen, committed), retry);
@@ -237,6 +240,8 @@ interface Attempt extends UnheldChunks {
   /** Regions that earlier deltas have committed. A write-out of several deltas would never end under contention if it started over. */
   readonly committed: Set<number>;
   readonly retry: ConflictRetry;
+  /** See WrittenFile. */
+  readonly isOvertaken: boolean;
 }
 
 /** Commits the frozen layer. Returns false on a conflict. */
@@ -245,7 +250,7 @@ async function commitFrozen(
   buffer: WriteBuffer,
   inode: Inode,
   frozen: DirtyLayer,
-  { below, preparedOn, durable, unsent, receipted = [], committed, retry }: Attempt,
+  { below, preparedOn, durable, unsent, receipted = [], committed, retry, isOvertaken }: Attempt,
 ): Promise<boolean> {
   const { shard } = namespace;
   const { content } = inode;
@@ -275,6 +280,8 @@ async function commitFrozen(
     left = left.slice(some.size);
     const { pending: written, stored } = inode;
     const attributes = attributesToCommit(inode, frozen, allocated);
+    const isWithinRanges = namespace.ranges?.isWithinRanges(inode) === true;
+    if (isWithinRanges) keepLaterTime(inode, attributes);
     if (some.size > 0) {
       attributes.generation = generation;
       attributes.regionGenerations = withGenerations(attributes.regionGenerations, some.keys(), generation);
@@ -283,6 +290,8 @@ async function commitFrozen(
     const receipts = receipted.flatMap(({ receipt }) => (receipt === null ? [] : { id: receipt.source.ref.id, receipt: receipt.receipt }));
     if (left.length > 0) retry.keepTurn();
     const endsTurn = left.length === 0 && !shard.buffers(inode.number);
+    const origin = (): Origin => ({ ...originOf(inode), attributes: isOvertaken ? { ...stored, ...UNKNOWN_BASE } : stored });
+    namespace.journal?.based(inode.number, attributes);
     const result = await shard.commit({
       checks: [unchanged(inode)],
       puts: [...puts, inodePut(inode.number, attributes)],
@@ -296,7 +305,8 @@ async function commitFrozen(
       isAppend: isOnlyAppended(frozen),
       unsent,
       receipts: receipts.length > 0 ? receipts : undefined,
-      written: { number: inode.number, hasAppends: frozen.appendFrom !== null, origin: () => ({ ...originOf(inode), attributes: stored }) },
+      written: { number: inode.number, hasAppends: frozen.appendFrom !== null, isOvertaken, origin },
+      isWithinRanges,
     });
     if (!result.ok) return false;
     if (endsTurn) retry.turnEnded();
@@ -310,6 +320,7 @@ async function commitFrozen(
     // The kernel's pages already contain these writes, so they match the new generation.
     if (followsKernel) inode.pagesMatch();
     inode.pendingCommitted(written);
+    namespace.ranges?.committed(inode);
     content.replaceStored(some);
     // Appended bytes move after a conflict, so their regions are committed again.
     if (frozen.appendFrom === null) for (const region of some.keys()) committed.add(region);
@@ -319,7 +330,7 @@ async function commitFrozen(
     inode.pagesUnknown();
     namespace.invalidate(inode);
   }
-  if (!content.active.isEmpty) inode.addPending({ size: maxOffset(inode.stored.size, content.active.end) });
+  if (!content.active.isEmpty) inode.addPending({ size: content.active.end });
   return true;
 }
 
@@ -359,6 +370,17 @@ function attributesToCommit(inode: Inode, frozen: DirtyLayer, allocated: number)
   const { sec, nsec } = inode.pending?.ctime ?? now();
   [attributes.ctimeSec, attributes.ctimeNsec] = [sec, nsec];
   return attributes;
+}
+
+/** Another mount may have flushed a later write first. Its time stays, plus a nanosecond, so that mtime still shows this change. */
+function keepLaterTime({ stored, pending }: Inode, attributes: InodeAttributes): void {
+  const { mtimeSec, mtimeNsec } = stored;
+  const areOfWrites =
+    pending?.mtime !== undefined && pending.mtime === pending.ctime && mtimeSec === stored.ctimeSec && mtimeNsec === stored.ctimeNsec;
+  if (!areOfWrites || !isLater(mtimeSec, mtimeNsec, attributes.mtimeSec, attributes.mtimeNsec)) return;
+  const nsec = (mtimeNsec + 1) % 1e9;
+  attributes.mtimeSec = attributes.ctimeSec = nsec === 0 ? mtimeSec + 1 : mtimeSec;
+  attributes.mtimeNsec = attributes.ctimeNsec = nsec;
 }
 
 /** The put of a region's record, written with a generation of the file. */

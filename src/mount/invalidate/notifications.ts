@@ -32,9 +32,7 @@ export function putInvalidateInode(
   const length = fuse_out_header.SIZE + fuse_notify_inval_inode_out.SIZE;
   putHeader(view, at, length, FUSE_NOTIFY_INVAL_INODE);
   const body = at + fuse_out_header.SIZE;
-  const high = body + fuse_notify_inval_inode_out.ino + 4;
-  putU64(view, body + fuse_notify_inval_inode_out.ino, ino);
-  view.setUint32(high, view.getUint32(high, true) + generationBits(generation), true);
+  putNodeId(view, body + fuse_notify_inval_inode_out.ino, ino, generation);
   view.setBigInt64(body + fuse_notify_inval_inode_out.off, pagesFrom === null ? NO_PAGES : BigInt(pagesFrom), true);
   // Length 0: to the end of the file.
   putU64(view, body + fuse_notify_inval_inode_out.len, bytes);
@@ -62,6 +60,26 @@ export function putStore(view: DataView, nodeId: number, bytes: number): void {
   putU64(view, body + fuse_notify_store_out.nodeid, nodeId);
   putU64(view, body + fuse_notify_store_out.offset, 0);
   view.setUint32(body + fuse_notify_store_out.size, bytes, true);
+}
+
+/**
+ * Encodes a FUSE_NOTIFY_STORE of a file's last byte at `at`, and returns its length. The kernel first raises i_size, then locks the page and
+ * copies the byte (fuse_notify_store()). notifier-worker.ts makes that copy fail, so no page changes. An empty store would not raise the size.
+ */
+export function putSize(view: DataView, at: number, ino: number, generation: number, size: bigint): number {
+  const length = fuse_out_header.SIZE + fuse_notify_store_out.SIZE + 1;
+  putHeader(view, at, length, FUSE_NOTIFY_STORE);
+  const body = at + fuse_out_header.SIZE;
+  putNodeId(view, body + fuse_notify_store_out.nodeid, ino, generation);
+  putU64(view, body + fuse_notify_store_out.offset, size - 1n);
+  // With the padding.
+  putU64(view, body + fuse_notify_store_out.size, 1);
+  return length;
+}
+
+function putNodeId(view: DataView, at: number, ino: number, generation: number): void {
+  putU64(view, at, ino);
+  view.setUint32(at + 4, view.getUint32(at + 4, true) + generationBits(generation), true);
 }
 
 /** Asks the kernel to resend all requests that were read but have no reply (Linux 6.9 and later; EINVAL before). */

@@ -1,9 +1,12 @@
 /** A Worker that writes notifications (notifier-worker.ts), and its queue. */
+
+import { readFileSync } from "node:fs";
 import { addresses } from "../../../ffi/libc/libc.ts";
 import type { Logger } from "../../log.ts";
 import { workerUrl } from "../../worker-url.ts";
+import type { PageSpan } from "./locked-pages.ts";
 import { MAX_NOTIFICATION_BYTES } from "./notifications.ts";
-import type { NotifierRequest, NotifierResponse } from "./notifier-worker.ts";
+import type { NotifierRequest, NotifierResponse, Progress } from "./notifier-worker.ts";
 
 /** Size of one batch of notifications, in memory shared with the Worker. */
 const BATCH_BYTES = 64 * 1024;
@@ -11,10 +14,16 @@ const BATCH_BYTES = 64 * 1024;
 const TIMEOUT_MS = 10_000;
 /** How long close() waits for a write that hangs. */
 const CLOSE_TIMEOUT_MS = 1_000;
+/** Where /proc does not show the thread, a batch counts as blocked after this time. */
+const PRESUMED_BLOCKED_MS = 200;
+
+/** The last two follow abandon(). */
+export type Outcome = "done" | "blocked" | "unsent";
 
 interface Pending {
   put(view: DataView, at: number): number;
-  readonly done: PromiseWithResolvers<void>;
+  readonly span: PageSpan | null;
+  readonly done: PromiseWithResolvers<Outcome>;
 }
 
 /** Coalesces identical queued notifications. Promises resolve when the kernel has invalidated, or after TIMEOUT_MS. They never reject. */
@@ -24,6 +33,11 @@ export class NotifierThread {
   readonly #shared = new SharedArrayBuffer(BATCH_BYTES);
   readonly #view = new DataView(this.#shared);
   readonly #queue = new Map<string, Pending>();
+  readonly #progress: Progress = { current: sharedWord(-1), count: sharedWord(0) };
+  /** The batch that the Worker is writing. */
+  #sent: Pending[] = [];
+  #sentAtMs = 0;
+  #task: string | null = null;
   #response: ((response: NotifierResponse) => void) | null = null;
   #tail: Promise<void> = Promise.resolve();
   #scheduled = false;
@@ -50,7 +64,39 @@ export class NotifierThread {
     };
     // This Worker alone must not keep the process alive.
     this.#worker.unref();
-    void this.#exclusively(() => this.#request({ kind: "start", ...addresses, fd, shared: this.#shared }));
+    void this.#exclusively(async () => {
+      const response = await this.#request({ kind: "start", ...addresses, fd, shared: this.#shared, progress: this.#progress });
+      if (response.kind === "ready") this.#task = response.task;
+    });
+  }
+
+  get isBusy(): boolean {
+    return this.#scheduled;
+  }
+
+  /** The pages that the Worker is invalidating at this moment. */
+  get span(): PageSpan | null {
+    return this.#sent[Atomics.load(this.#progress.current, 0)]?.span ?? null;
+  }
+
+  /** The Worker sleeps uninterruptibly, as it does for a locked page. One that only lacks a CPU does not. */
+  get isBlocked(): boolean {
+    try {
+      if (this.#task !== null) return readFileSync(`${this.#task}/status`, "latin1").includes("\nState:\tD");
+    } catch {
+      // As without /proc.
+    }
+    return performance.now() - this.#sentAtMs > PRESUMED_BLOCKED_MS;
+  }
+
+  /** Returns all unfinished notifications to their senders. Resolves when the Worker is free again. */
+  abandon(blocked: PageSpan): Promise<void> {
+    Atomics.store(this.#progress.count, 0, 0);
+    const finished = this.#sent.splice(0, Math.max(0, Atomics.load(this.#progress.current, 0)));
+    this.#resolve(finished);
+    for (const { done, span } of [...this.#sent.splice(0), ...this.#queue.values()]) done.resolve(span === blocked ? "blocked" : "unsent");
+    this.#queue.clear();
+    return this.#tail;
   }
 
   /** See Notifier. */
@@ -59,14 +105,14 @@ export class NotifierThread {
     return response.kind === "unmounted" && response.ok;
   }
 
-  enqueue(key: string, put: Pending["put"]): Promise<void> {
-    if (this.#closed || this.#failed) return Promise.resolve();
+  enqueue(key: string, put: Pending["put"], span: PageSpan | null = null): Promise<Outcome> {
+    if (this.#closed || this.#failed) return Promise.resolve("done");
     const waiting = this.#queue.get(key);
     if (waiting !== undefined) return waiting.done.promise;
-    const pending: Pending = { put, done: Promise.withResolvers<void>() };
+    const pending: Pending = { put, span, done: Promise.withResolvers() };
     this.#queue.set(key, pending);
     // Callers do not wait for a hung Worker. The notification is still sent, because cached pages never expire.
-    if (this.#hangs) pending.done.resolve();
+    if (this.#hangs) pending.done.resolve("done");
     if (!this.#scheduled) {
       this.#scheduled = true;
       // Deferred to a microtask, to batch related notifications.
@@ -92,20 +138,25 @@ export class NotifierThread {
       sent.push(pending);
     }
     if (sent.length === 0) return;
+    this.#sent = sent;
+    this.#sentAtMs = performance.now();
+    Atomics.store(this.#progress.count, 0, sent.length);
     const impatient = setTimeout(() => {
+      // It was abandoned.
+      if (sent.length === 0) return;
       this.#hangs = true;
       this.#log.warn({ notifications: sent.length }, "the kernel does not take notifications: its caches may be stale until it does");
       this.#resolve([...sent, ...this.#queue.values()]);
     }, TIMEOUT_MS);
     // No timeout: the shared memory is in use until the Worker responds.
-    await this.#request({ kind: "notify", count: sent.length });
+    await this.#request({ kind: "notify" });
     clearTimeout(impatient);
     this.#hangs = false;
     this.#resolve(sent);
   }
 
   #resolve(pending: Iterable<Pending>): void {
-    for (const { done } of pending) done.resolve();
+    for (const { done } of pending) done.resolve("done");
   }
 
   #resolveQueue(): void {
@@ -136,4 +187,8 @@ export class NotifierThread {
     await Promise.race([this.#tail, Bun.sleep(CLOSE_TIMEOUT_MS)]);
     this.#worker.terminate();
   }
+}
+
+function sharedWord(value: number): Int32Array {
+  return new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT)).fill(value);
 }

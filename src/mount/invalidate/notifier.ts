@@ -5,15 +5,20 @@
  * Dentries have their own Worker. They wait for the directory's lock, whose holder may wait for another mount, which may wait for us to
  * invalidate an inode.
  */
-import type { KernelCache, Name, Offset } from "../../fs/posix/vfs.ts";
+
+import { addOffset, FILE_MAX_BYTES } from "../../fs/posix/offsets.ts";
+import type { Attr, KernelCache, Name, Offset } from "../../fs/posix/vfs.ts";
 import type { Logger } from "../../log.ts";
+import type { MaybePromise } from "../../maybe-promise.ts";
 import { type NodeIdTable, swapRoot } from "../wire/node-ids.ts";
 import type { RequestReader } from "../wire/requests.ts";
 import { KernelNames } from "./dentry-tracker.ts";
 import type { ImmutableCache } from "./immutable-cache.ts";
-import { putInvalidateEntry, putInvalidateInode } from "./notifications.ts";
+import { InodeNotifier } from "./inode-notifier.ts";
+import { putInvalidateEntry } from "./notifications.ts";
 import { NotifierThread } from "./notifier-thread.ts";
 import { PageCache } from "./page-cache.ts";
+import { RefilledPages } from "./refilled-pages.ts";
 
 /** Inode numbers are hashed to this many page epochs, to bound memory. A spurious epoch change is harmless. */
 const EPOCH_SLOTS = 4_096;
@@ -36,8 +41,9 @@ export class Notifier implements KernelCache {
   /** The trackers of the kernel's caches. */
   readonly names: KernelNames;
   readonly pages: PageCache;
+  readonly refills = new RefilledPages();
   readonly #fd: number;
-  readonly #forInodes: NotifierThread;
+  readonly #forInodes: InodeNotifier;
   /** Started on first use: a mount without concurrent writers never needs it. */
   #forNames: NotifierThread | null = null;
   readonly #nodeIds: NodeIdTable;
@@ -59,7 +65,7 @@ export class Notifier implements KernelCache {
     this.names = new KernelNames(namesKeptMs, (directory, name) => this.#invalidateName(directory, name, true), immutable);
     this.#log = log;
     this.#fd = fd;
-    this.#forInodes = new NotifierThread(fd, log);
+    this.#forInodes = new InodeNotifier(fd, nodeIds, log);
   }
 
   /** Invalidates the current node id. Caches of older generations are never used. */
@@ -72,7 +78,7 @@ export class Notifier implements KernelCache {
   }
 
   invalidateRange(ino: number, start: Offset, end: Offset): Promise<void> {
-    return this.pages.invalidating(ino, this.#invalidate(ino, this.#nodeIds.generation(ino), start, BigInt(end) - BigInt(start)));
+    return this.pages.invalidating(ino, this.#invalidate(ino, this.#nodeIds.generation(ino), start, end));
   }
 
   pageEpoch(ino: number): number | null {
@@ -80,14 +86,52 @@ export class Notifier implements KernelCache {
   }
 
   invalidateAttributes(ino: number): Promise<void> {
-    return this.#invalidate(ino, this.#nodeIds.generation(ino), null);
+    return this.#forInodes.attributes(ino, this.#nodeIds.generation(ino));
   }
 
-  #invalidate(ino: number, generation: number, pagesFrom: Offset | null, bytes: Offset = 0): Promise<void> {
-    if (pagesFrom !== null && bytes === 0) this.#epochs[ino % EPOCH_SLOTS] = ++this.#invalidations;
-    return this.#forInodes.enqueue(`${ino} ${generation} ${pagesFrom} ${bytes}`, (view, at) =>
-      putInvalidateInode(view, at, swapRoot(ino, this.#nodeIds.rootIno), generation, pagesFrom, bytes),
-    );
+  #invalidate(ino: number, generation: number, start: Offset, end: Offset = FILE_MAX_BYTES): Promise<void> {
+    if (end === FILE_MAX_BYTES) this.#epochs[ino % EPOCH_SLOTS] = ++this.#invalidations;
+    this.refills.mayDrop(ino);
+    return this.#forInodes.pages({ ino, start: BigInt(start), end: BigInt(end) }, generation);
+  }
+
+  whileReadWaits<T>(ino: number, offset: Offset, bytes: number, waiting: Promise<T>): Promise<T> {
+    const endWait = this.#forInodes.requestWaits("read", ino, offset, bytes);
+    return waiting.finally(() => {
+      endWait();
+      // It fills its pages only now.
+      this.pages.forget(ino);
+    });
+  }
+
+  /** The same for a write through the page cache, until its reply. */
+  whileWriteWaits(ino: number, offset: Offset, bytes: number, writing: Promise<number>): Promise<number> {
+    const endWait = this.#forInodes.requestWaits("write", ino, offset, bytes);
+    return writing.finally(() => {
+      for (const { start, end } of endWait()) void this.invalidateRange(ino, start, end);
+    });
+  }
+
+  /** Applies refilled-pages.ts to a write(2) through the page cache. */
+  unlessRefilled(ino: number, offset: Offset, bytes: number, writing: MaybePromise<number>): MaybePromise<number> {
+    const isRefilled = (): boolean => {
+      const mayBeOld = this.refills.written(ino, offset, bytes);
+      if (this.pages.mayBeStale(ino)) this.refills.mayDrop(ino);
+      return mayBeOld;
+    };
+    const repair = async (): Promise<void> => {
+      await this.invalidateRange(ino, offset, addOffset(offset, bytes));
+      // This invalidation is over before the next write begins.
+      isRefilled();
+    };
+    if (typeof writing === "number") return isRefilled() ? repair().then(() => writing) : writing;
+    this.refills.writeWaits(ino);
+    return writing.finally(() => (isRefilled() ? repair() : undefined));
+  }
+
+  async raiseSize(attr: Attr): Promise<void> {
+    await this.pages.beforeSize(attr);
+    if (attr.size > 0) await this.#forInodes.size(attr.ino, this.#nodeIds.generation(attr.ino), BigInt(attr.size));
   }
 
   endLeasedAttributes(ino: number): void {
@@ -106,10 +150,10 @@ export class Notifier implements KernelCache {
     return this.#invalidateName(parent, name, false);
   }
 
-  #invalidateName(directory: number, name: Name, expiresOnly: boolean): Promise<void> {
-    if (this.#closed) return Promise.resolve();
+  async #invalidateName(directory: number, name: Name, expiresOnly: boolean): Promise<void> {
+    if (this.#closed) return;
     this.#forNames ??= new NotifierThread(this.#fd, this.#log);
-    return this.#forNames.enqueue(`${expiresOnly} ${directory} ${name}`, (view, at) =>
+    await this.#forNames.enqueue(`${expiresOnly} ${directory} ${name}`, (view, at) =>
       putInvalidateEntry(view, at, swapRoot(directory, this.#nodeIds.rootIno), name, expiresOnly),
     );
   }

@@ -1,6 +1,7 @@
 /** The session state available to an operation. */
-import type { Caller, HandleId, KernelCache, Vfs } from "../../fs/posix/vfs.ts";
+import type { Caller, HandleId, Vfs } from "../../fs/posix/vfs.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
+import type { Notifier } from "../invalidate/notifier.ts";
 import type { PageCache } from "../invalidate/page-cache.ts";
 import type { PageStore } from "../invalidate/page-store.ts";
 import type { Lookahead } from "../lookahead/lookahead.ts";
@@ -20,7 +21,7 @@ export interface OperationContext {
   readonly request: RequestReader;
   readonly replies: Replies;
   readonly directories: DirectoryBufferPool;
-  readonly notifier: Pick<KernelCache, "invalidateAttributes">;
+  readonly notifier: Pick<Notifier, "invalidateAttributes" | "whileWriteWaits" | "unlessRefilled" | "refills">;
   readonly names: KernelNames;
   readonly pages: PageCache;
   /** null: the mount was adopted from another process, or the kernel is too old or owns the sizes of files (writeback_cache). */

@@ -175,11 +175,14 @@ function checkedRead(result: ReadResult, size: number): ReadResult {
   throw new RangeError(`read returned ${total} bytes: expected at most ${size}`);
 }
 
-function read({ vfs, request, caller, pages }: OperationContext): MaybePromise<ReadResult> {
+function read({ vfs, request, caller, pages, notifier }: OperationContext): MaybePromise<ReadResult> {
   const at = k.fuse_read_in;
-  if ((request.u32(BODY + at.read_flags) & k.FUSE_READ_LOCKOWNER) === 0) pages.forget(request.ino);
+  const who = caller();
+  who.isCached = (request.u32(BODY + at.read_flags) & k.FUSE_READ_LOCKOWNER) === 0;
+  if (who.isCached) pages.forget(request.ino);
   const size = request.u32(BODY + at.size);
-  const result = vfs.read(caller(), request.ino, request.u64(BODY + at.fh), request.offset(BODY + at.offset), size);
+  if (who.isCached) notifier.refills.read(request.ino, request.offset(BODY + at.offset), size);
+  const result = vfs.read(who, request.ino, request.u64(BODY + at.fh), request.offset(BODY + at.offset), size);
   return result instanceof Promise ? result.then((read) => checkedRead(read, size)) : checkedRead(result, size);
 }
 

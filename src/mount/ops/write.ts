@@ -3,7 +3,7 @@ import * as k from "../../../ffi/libfuse3/kernel.ts";
 import { addOffset } from "../../fs/posix/offsets.ts";
 import { after, type Caller, FallocateMode, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
-import { BODY } from "../wire/requests.ts";
+import { BODY, type RequestCaller } from "../wire/requests.ts";
 import type { OperationContext } from "./operation-context.ts";
 
 /** Every page size is a multiple of it. */
@@ -34,7 +34,20 @@ export function write(context: OperationContext): MaybePromise<number> {
   pages.forget(ino);
   who.isCached = true;
   who.isWriteback = (writeFlags & k.FUSE_WRITE_CACHE) !== 0;
-  if (who.isWriteback) return writeBack(context, who, handle, offset, data);
+  const written = who.isWriteback
+    ? writeBack(context, who, handle, offset, data)
+    : context.notifier.unlessRefilled(ino, offset, data.length, writeCached(context, who, handle, offset, data, append));
+  return typeof written === "number" ? written : context.notifier.whileWriteWaits(ino, offset, data.length, written);
+}
+
+function writeCached(
+  { vfs, pages, request: { ino } }: OperationContext,
+  who: RequestCaller,
+  handle: HandleId,
+  offset: Offset,
+  data: Uint8Array,
+  append: boolean,
+): MaybePromise<number> {
   if (!append) return vfs.write(who, ino, handle, offset, data, false);
   const end = BigInt(offset) + BigInt(data.length);
   who.mayContinue = end % SMALLEST_PAGE_BYTES === 0n;

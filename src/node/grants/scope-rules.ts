@@ -166,6 +166,12 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   fileRelease: always,
   fileDeclare: ({ files }, { access, serve }) => serve({ files: files.filter(({ ns }) => access.mayRead(ns)) }),
 
+  rangeLease: (request, context) => (request.isWrite ? writes(request, context) : reads(request, context)),
+  rangeFlush: reads,
+  // The handler reports the files of other namespaces as lost.
+  rangeClaim: always,
+  rangeRelease: always,
+
   commit,
   inoGrant: writes,
   namespaceCredit: writes,

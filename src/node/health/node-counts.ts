@@ -12,6 +12,8 @@ export const nodeCounts = {
   batchedDeltas: 0,
   /** Deltas that were built on an outdated version of a record. */
   conflicts: 0,
+  /** By the kind of lease. One recall can name many inodes. */
+  recalls: { inode: 0, exclusive: 0, range: 0 },
   /** Chunks transferred on chunk-only connections, and the bytes in each direction. */
   carriedChunks: 0,
   carriedInBytes: 0,

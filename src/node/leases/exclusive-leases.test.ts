@@ -8,6 +8,8 @@ class Holder {
   readonly asked: number[][] = [];
   response = (): void => {};
 
+  formerLeasesEnded(): void {}
+
   recall(_namespace: string, inos: number[]): Promise<void> {
     this.asked.push(inos);
     return new Promise((resolve) => {

@@ -1,6 +1,6 @@
 /**
  * Exclusive leases. The holder may batch its changes to an inode and send them later (write-behind). It must flush them before another
- * session reads or changes the inode.
+ * session reads or changes the inode. The lease also stands for all byte ranges of a file (range-leases.ts), and can be granted for that alone.
  *
  *   grant    requires that no other session caches the inode; refused with exponential backoff after a recall
  *   recall   resolves when the holders have flushed, or their leases have expired
@@ -25,12 +25,16 @@ export interface ExclusiveHolder {
   exclusiveCount: number;
   /** With `keepsLeases` the holder flushes its batches and keeps caching the inodes. Never rejects. */
   recall(namespace: string, inos: number[], keepsLeases: boolean): Promise<void>;
+  /** Its leases from before a reconnect or a restart have ended without a recall. */
+  formerLeasesEnded(): void;
 }
 
 export class ExclusiveLeases<Holder extends ExclusiveHolder> {
   readonly #namespace: string;
   readonly #holders = new Map<number, Holder>();
   readonly #held = new Map<Holder, Set<number>>();
+  /** The leases that allow write-behind. */
+  readonly #batching = new Map<Holder, Set<number>>();
   /** Unacknowledged recalls. */
   readonly #recalls = new Map<number, Promise<void>>();
   /** Leases from before a client's reconnect. The client only has to flush its batches for them. */
@@ -49,12 +53,12 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
 
   /** Sessions that may have unsent batches. */
   get holderCount(): number {
-    return this.#held.size + this.#returning.size;
+    return this.#batching.size + this.#returning.size;
   }
 
   /** Whether the session is one of those. */
   mayHaveBatches(holder: Holder): boolean {
-    return this.#held.has(holder) || this.#returning.has(holder);
+    return this.#batching.has(holder) || this.#returning.has(holder);
   }
 
   isOthers(holder: Holder, ino: number): boolean {
@@ -62,15 +66,28 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     return found !== undefined && found !== holder;
   }
 
+  /** The holder has had the lease since before its reconnect. */
+  isFormer(holder: Holder, ino: number): boolean {
+    return this.#former.get(holder)?.has(ino) === true;
+  }
+
   /** The caller must have checked that no other session has a lease on the inode. */
   grant(holder: Holder, ino: number): boolean {
+    const isBackingOff = (this.#backoffs.get(ino)?.untilMs ?? 0) > performance.now();
+    if (isBackingOff || !this.grantUnbatched(holder, ino)) return false;
+    this.#batching.getOrInsertComputed(holder, () => new Set()).add(ino);
+    return true;
+  }
+
+  /** The same without write-behind. Its recall needs no flush, so it has no backoff and reserves no space. */
+  grantUnbatched(holder: Holder, ino: number): boolean {
     const present = this.#holders.get(ino);
     if (present !== undefined) {
       if (present !== holder || this.#recalls.has(ino)) return false;
       this.#former.get(holder)?.delete(ino);
       return true;
     }
-    if (holder.exclusiveCount >= SESSION_EXCLUSIVE_MAX || (this.#backoffs.get(ino)?.untilMs ?? 0) > performance.now()) return false;
+    if (holder.exclusiveCount >= SESSION_EXCLUSIVE_MAX) return false;
     this.#holders.set(ino, holder);
     const held = this.#held.get(holder);
     if (held === undefined) this.#held.set(holder, new Set([ino]));
@@ -88,6 +105,8 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     this.#former.get(holder)?.delete(ino);
     holder.exclusiveCount--;
     if (held.size === 0) this.#held.delete(holder);
+    const batching = this.#batching.get(holder);
+    if (batching?.delete(ino) === true && batching.size === 0) this.#batching.delete(holder);
   }
 
   /** The holder flushes at once, or when its mount process has restarted. */
@@ -99,6 +118,7 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     setTimeout(() => {
       if (this.#former.get(holder) !== former) return;
       this.#former.delete(holder);
+      holder.formerLeasesEnded();
       for (const ino of former) if (!this.#recalls.has(ino)) this.release(holder, ino);
     }, FORMER_MS).unref();
   }
@@ -106,7 +126,10 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
   /** After a restart, makes other sessions wait until this one has flushed or its leases have expired. */
   awaitReturn(holder: Holder): void {
     const { promise, resolve } = Promise.withResolvers<void>();
-    const timer = setTimeout(resolve, FORMER_MS);
+    const timer = setTimeout(() => {
+      holder.formerLeasesEnded();
+      resolve();
+    }, FORMER_MS);
     timer.unref();
     void holder.recall(this.#namespace, [], true).then(resolve);
     this.#returning.set(
@@ -162,7 +185,7 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     });
     for (const ino of inos) {
       this.#recalls.set(ino, done);
-      this.#backOff(ino);
+      if (this.#batching.get(holder)?.has(ino) === true) this.#backOff(ino);
     }
     return done;
   }

@@ -6,11 +6,14 @@
  *                  acknowledgement, or until the lease expires (sessions/session.ts)
  *   second touch   waits for the same acknowledgement, because until then the holder may serve stale data
  *
- * exclusive-leases.ts adds write-behind. change-turns.ts and write-queues.ts order contending commits, by directory and by inode.
+ * exclusive-leases.ts adds write-behind, and range-leases.ts orders buffered writes.
+ * change-turns.ts and write-queues.ts order contending commits, by directory and by inode.
  */
 
+import type { ByteRange } from "../../protocol/model/byte-ranges.ts";
 import { type ExclusiveHolder, ExclusiveLeases } from "./exclusive-leases.ts";
 import { type OpenerBudget, Openers } from "./openers.ts";
+import { type RangeHolder, RangeLeases } from "./range-leases.ts";
 
 /** For each session, across namespaces: about 30 MiB of node memory. */
 const SESSION_LEASES_MAX = 262_144;
@@ -22,6 +25,7 @@ const TENANT_LEASES_MAX = 2_097_152;
 export class LeaseBudget {
   readonly #max: number;
   used = 0;
+  ranges = 0;
   readonly openers: OpenerBudget = { entries: 0 };
 
   constructor(max = TENANT_LEASES_MAX) {
@@ -37,6 +41,8 @@ export interface LeaseHolder {
   /** Leases held, in all namespaces. */
   leaseCount: number;
   readonly ended: boolean;
+  /** It keeps POSIX order, so it must not cache a file in which another holder buffers writes. */
+  readonly usesRanges: boolean;
   /** Resolves on acknowledgement or lease expiry; never rejects. `onAcknowledged` is called only if the holder responds, however late. */
   recall(namespace: string, inos: number[], keepsLeases: boolean, onAcknowledged?: () => void): Promise<void>;
 }
@@ -56,7 +62,8 @@ interface OpenFileRules<Holder> {
   readonly onReleased: (inos: Iterable<number>) => void;
 }
 
-export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder> {
+export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder & RangeHolder> {
+  readonly ranges: RangeLeases<Holder>;
   readonly exclusive: ExclusiveLeases<Holder>;
   /** Sessions that may have an inode open although their lease has ended. */
   readonly openers: Openers<Holder>;
@@ -73,12 +80,18 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder> {
     this.namespace = namespace;
     this.#budget = budget;
     this.exclusive = new ExclusiveLeases(namespace);
+    this.ranges = new RangeLeases(namespace, budget, {
+      recallExclusive: (who, ino) => this.exclusive.recall(who, [ino]),
+      recallReaders: (who, ino) => this.#end(who, [ino], () => [...(this.#holders.get(ino) ?? [])].filter(({ usesRanges }) => usesRanges)),
+      grantWhole: (who, ino) => this.grantWhole(who, ino),
+    });
   }
 
   /** False if the session or its tenant is at its lease limit. */
   grant(holder: Holder, ino: number): boolean {
     // The exclusive holder may have newer data than was just read.
     if (this.exclusive.isOthers(holder, ino)) return false;
+    if (holder.usesRanges && this.ranges.isContested(holder, ino, false)) return false;
     let held = this.#held.get(holder);
     if (held?.has(ino)) return true;
     if (holder.leaseCount >= SESSION_LEASES_MAX || this.#budget.isSpent || !this.#files.mayGrant(ino)) return false;
@@ -93,6 +106,16 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder> {
     if (holders === undefined) this.#holders.set(ino, new Set([holder]));
     else holders.add(holder);
     return true;
+  }
+
+  /** Leases all of a file to its only user. The lease on the inode covers the holder's cache once the exclusive one has ended. */
+  grantWhole(holder: Holder, ino: number): boolean {
+    return this.grant(holder, ino) && this.isAlone(holder, ino) && this.exclusive.grantUnbatched(holder, ino);
+  }
+
+  /** Whether the holder has had these ranges without a break since before its reconnect. */
+  hasKept(holder: Holder, ino: number, ranges: readonly ByteRange[]): boolean {
+    return this.exclusive.isFormer(holder, ino) || this.ranges.holdsWritable(holder, ino, ranges);
   }
 
   holds(holder: Holder, ino: number): boolean {
@@ -115,7 +138,7 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder> {
   /** No other session caches the inode or has a pending recall for it. */
   isAlone(holder: Holder, ino: number): boolean {
     const holders = this.#holders.get(ino);
-    return holders?.size === 1 && holders.has(holder) && !this.#pending.has(ino);
+    return holders?.size === 1 && holders.has(holder) && !this.#pending.has(ino) && !this.ranges.isContested(holder, ino, true);
   }
 
   release(holder: Holder, ino: number): void {
@@ -136,6 +159,7 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder> {
 
   releaseAll(holder: Holder): void {
     this.exclusive.releaseAll(holder);
+    this.ranges.releaseAll(holder);
     this.#releaseShared(holder);
     if (holder.ended) this.openers.end(holder);
   }
@@ -154,20 +178,29 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder> {
 
   /** All leased inodes. */
   inos(): number[] {
-    return [...this.#holders.keys()];
+    return [...new Set([...this.#holders.keys(), ...this.ranges.inos])];
   }
 
   /**
    * Ends every lease on `inos`, apart from those of `except`. Call it in the event loop turn in which the change became visible.
+   * Holders of ranges are told too, and keep those. `isWithinRanges`: the change is a flush, of which they cache nothing.
    * @returns a promise that the change's response must wait for, or null
    */
-  touch(except: Holder | null, inos: readonly number[]): Promise<unknown> | null {
-    if (this.#pending.size === 0 && this.#noneHeld(except, inos)) return null;
+  touch(except: Holder | null, inos: readonly number[], isWithinRanges = false): Promise<unknown> | null {
+    if (this.#pending.size === 0 && this.ranges.isEmpty && this.#noneHeld(except, inos)) return null;
+    return this.#end(
+      except,
+      inos,
+      (ino) => new Set([...(this.#holders.get(ino) ?? []), ...(isWithinRanges ? [] : this.ranges.holdersOf(ino))]),
+    );
+  }
+
+  #end(except: Holder | null, inos: readonly number[], holdersOf: (ino: number) => Iterable<Holder>): Promise<unknown> | null {
     const waits = new Set<Promise<void>>();
     const recalls = new Map<Holder, number[]>();
     for (const ino of inos) {
       for (const pending of this.#pending.get(ino) ?? []) if (pending.holder !== except) waits.add(pending.done);
-      for (const holder of [...(this.#holders.get(ino) ?? [])]) {
+      for (const holder of holdersOf(ino)) {
         if (holder === except) continue;
         this.release(holder, ino);
         const list = recalls.get(holder);

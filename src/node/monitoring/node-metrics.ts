@@ -91,6 +91,11 @@ export async function nodeMetrics(node: ViewedNode): Promise<string> {
   page.histogram("kiseki_node_sync_duration_seconds", "Time to sync a journal or database to disk.", [[{}, nodeCounts.syncs.snapshot()]]);
   page.counter("kiseki_node_sync_failures_total", "Failed syncs of a journal or database.", [[{}, nodeCounts.syncFailures]]);
   page.counter("kiseki_node_commit_batches_total", "Committed batches of deltas.", [[{}, nodeCounts.batches]]);
+  page.counter(
+    "kiseki_node_recalls_total",
+    "Recalls that made one client wait for another, by the kind of lease.",
+    Object.entries(nodeCounts.recalls).map(([kind, count]) => [{ kind }, count]),
+  );
   page.counter("kiseki_node_committed_deltas_total", "Committed deltas.", [[{}, nodeCounts.batchedDeltas]]);
   page.counter("kiseki_node_commit_conflicts_total", "Deltas refused because another client had changed one of their records first.", [
     [{}, nodeCounts.conflicts],

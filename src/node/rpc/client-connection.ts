@@ -27,6 +27,7 @@ import { chunkHandlers } from "./handlers/chunks.ts";
 import { fileHandlers } from "./handlers/files.ts";
 import { grantHandlers } from "./handlers/grants.ts";
 import { namespaceHandlers } from "./handlers/namespaces.ts";
+import { rangeHandlers } from "./handlers/ranges.ts";
 import { readHandlers } from "./handlers/reads.ts";
 import { sessionHandlers } from "./handlers/session.ts";
 import { withSnapshots } from "./handlers/snapshots.ts";
@@ -54,6 +55,7 @@ export class ClientConnection implements FrameHandler {
       ...readHandlers(state),
       ...writeHandlers(state),
       ...fileHandlers(state),
+      ...rangeHandlers(state),
       ...chunkHandlers(state),
       ...grantHandlers(state),
     });

@@ -12,7 +12,7 @@
 import { NodeError } from "../../protocol/errors.ts";
 import type { CommitResult, Delta } from "../../protocol/messages.ts";
 import { inodeOfKey, isInodePrefix } from "../../protocol/model/record-keys.ts";
-import { inosOfDelta, inosSeen, serializedInos } from "../../protocol/model/touched-inos.ts";
+import { inosOfDelta, inosSeen, namedInos, serializedInos, writtenInos } from "../../protocol/model/touched-inos.ts";
 import { nodeCounts } from "../health/node-counts.ts";
 import type { TenantLocks } from "../locks/tenant-locks.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
@@ -75,6 +75,11 @@ export class CommitPath {
     this.#grace = over.then(() => {
       this.#grace = null;
     });
+  }
+
+  /** null: it is over. */
+  get grace(): Promise<void> | null {
+    return this.#grace;
   }
 
   get #isLimited(): boolean {
@@ -220,18 +225,20 @@ export class CommitPath {
           // From here on the engine's usage includes the delta.
           hooks?.onApplied?.(isReplay);
           if (pinned !== null && !isReplay) this.#chunks.applied(by.id, pinned);
-          wait = namespace.leases.touch(by.session, inosOfDelta(delta));
+          wait = namespace.leases.touch(by.session, inosOfDelta(delta), isWithinRanges(by, delta));
           if (wait !== null) by.session?.invalidations.add(wait);
           onRecalled?.(wait);
           if (by.session === null) return;
           // Clients do not release leases on deleted inodes.
           for (const prefix of delta.deletePrefixes) if (isInodePrefix(prefix)) namespace.leases.release(by.session, inodeOfKey(prefix));
           for (const ino of delta.leases) namespace.leases.grant(by.session, ino);
+          if (by.session.hasDeclaredRanges && !isReplay) leaseToCreator(namespace, by.session, delta);
         },
       });
       if (!outcome.ok) return outcome;
       if (pinned !== null && !outcome.replayed) this.#chunks.committed(by.id, pinned.added, delta);
       if (wait !== null) await wait;
+      if (wait !== null && by.session !== null) noteSharing(namespace, by.session, delta);
       // The first copy may still wait for its recalls, and the client takes this response for that one's.
       if (outcome.replayed && by.session?.invalidations.size) await Promise.all(by.session.invalidations);
       // During the wait, another session's delta may have ended a lease that was just granted.
@@ -242,6 +249,25 @@ export class CommitPath {
       if (wait !== null) by.session?.invalidations.delete(wait);
       pinned?.unpin();
     }
+  }
+}
+
+/** A flush that is resent after a reconnect may have lost its ranges meanwhile. */
+function isWithinRanges({ session }: Committer, delta: Delta): boolean {
+  return delta.isWithinRanges === true && session?.hasDeclaredRanges === true && !session.mayHaveLostRanges;
+}
+
+/** A mount writes a new file without asking for a range, if it has a lease on it. So that lease must be exclusive. */
+function leaseToCreator({ leases }: Namespace, session: Session, delta: Delta): void {
+  for (const ino of namedInos(delta)) if (!leases.grantWhole(session, ino) && leases.isAlone(session, ino)) leases.release(session, ino);
+}
+
+/** Call it after the recalls, with which other mounts have reported their open files. */
+function noteSharing({ name, leases }: Namespace, writer: Session, delta: Delta): void {
+  for (const ino of writtenInos(delta)) {
+    const others = leases.openers.holdersOf(ino).filter((session) => session !== writer);
+    if (others.length === 0) continue;
+    for (const session of [writer, ...others]) if (session.about.kind === "mount") session.sharesFile(name, ino);
   }
 }
 

@@ -134,7 +134,7 @@ test("[SHARE-9] a dormant session survives restarts, delays nobody after them, a
   restart();
   expect(grace).not.toHaveBeenCalled();
   expect(tenant.namespace(NS).leases.exclusive.isEmpty).toBeTrue();
-  expect([...(sessions.all[0]?.marks ?? [])]).toEqual(["kept"]);
+  expect([...(sessions.all[0]?.marks ?? [])]).toEqual(["kept", "lost-ranges"]);
   await pass(11 * HOUR_MS);
   expect([await hasOrphan(), tenant.holds.isExpected(putAtMs), tenant.holds.isExpected(putAtMs + HOUR_MS)]).toEqual([true, true, false]);
   await pass(HOUR_MS + MINUTE_MS);

@@ -195,7 +195,7 @@ export class Sessions {
   }
 
   #add(id: Uint8Array, tenant: string): Session {
-    const session = new Session(id, tenant, (state) => this.#database.setSessionState(id, formatSessionState(state)));
+    const session = new Session(id, tenant, (state) => this.#database.setSessionState(id, formatSessionState(state)), this.#logger);
     this.#sessions.set(nameOf(id), session);
     return session;
   }

@@ -197,6 +197,10 @@ export class Tenant {
     this.#commits.startGrace(over);
   }
 
+  get grace(): Promise<void> | null {
+    return this.#commits.grace;
+  }
+
   recallBuffered(): Promise<void> {
     return this.#commits.recallBuffered();
   }

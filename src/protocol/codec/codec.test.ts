@@ -87,6 +87,8 @@ const delta = fc.record({
   isBuffered: fc.boolean(),
 });
 
+const byteRange = fc.tuple(fc.nat(), fc.nat()).map(([start, more]) => ({ start, end: start + 1 + more }));
+
 const renamed = fc.record({
   version: count,
   names: few(fc.record({ ns, name: ns })),
@@ -300,6 +302,28 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
   fileDeclare: { request: fc.record({ files: few(fc.record({ ns, inos: few(ino) })) }), response: nothing },
   lockReturn: { request: fc.record({ ns, inos: few(ino) }), response: nothing },
   discovered: { request: fc.record({ members: few(member), ttlMs: count }), response: nothing },
+  rangeLease: {
+    request: fc.record({ ns, ino, id: fc.nat(), isWrite: fc.boolean(), range: byteRange, ahead: few(byteRange), wantsWhole: fc.boolean() }),
+    response: fc.record({ granted: few(byteRange), isWhole: fc.boolean() }),
+  },
+  rangeFlush: { request: fc.record({ ns, ino, range: byteRange }), response: fc.record({}) },
+  rangeClaim: {
+    request: fc.record({ kind: fc.constantFrom("declare", "add", "settle"), files: few(fc.record({ ns, ino, ranges: few(byteRange) })) }),
+    response: fc.record({ lost: few(fc.nat(100)) }),
+  },
+  rangeRelease: { request: fc.record({ ns, ino }), response: fc.record({}) },
+  rangeRecall: {
+    request: fc.record({
+      ns,
+      ino,
+      id: fc.nat(),
+      after: fc.nat(),
+      purpose: fc.constantFrom("flush", "read", "write"),
+      range: byteRange,
+      wanted: byteRange,
+    }),
+    response: fc.record({ yielded: fc.option(byteRange) }),
+  },
   lockRecall: { request: fc.record({ ns, ino }), response: fc.record({ flocks: few(lock), ranges: few(lock) }) },
   tenantLimit: {
     request: fc.record({ bytes: change, inodes: change, namespaces: change }),

@@ -135,6 +135,8 @@ const delta = struct({
   wantsExclusive: flag,
   /** The delta is a batch, built under exclusive leases. It never waits for other sessions' batches. */
   isBuffered: flag,
+  /** With the feature "ranges": it only flushes writes within the session's ranges, so other holders of ranges need no recall. */
+  isWithinRanges: optional(flag),
 });
 /** One atomic mutation: applied whole if every check holds, else not at all. */
 export type Delta = TypeOf<typeof delta>;

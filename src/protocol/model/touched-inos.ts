@@ -1,6 +1,6 @@
 /** The inodes that a delta touches, and whose leases it therefore ends. */
 import type { Delta } from "../messages.ts";
-import { inodeOfKey, isAttrKey } from "./record-keys.ts";
+import { inodeOfKey, isAttrKey, isRegionKey } from "./record-keys.ts";
 
 /** Inode numbers, distinct, in the order of their first mention. */
 export function inosOfDelta(delta: Delta): number[] {
@@ -21,6 +21,18 @@ export function inosOfDelta(delta: Delta): number[] {
   for (const prefix of delta.deletePrefixes) add(inodeOfKey(prefix));
   for (const bump of delta.bumps) add(bump.ino);
   return inos;
+}
+
+/** The inodes that a delta gives a name and asks a lease for, as it does for new ones. */
+export function namedInos({ puts, leases }: Delta): number[] {
+  if (leases.length === 0) return [];
+  const linked = new Set(puts.map(({ link }) => link));
+  return leases.filter((ino) => linked.has(ino));
+}
+
+/** The files whose content a delta writes. */
+export function writtenInos({ puts }: Delta): Set<number> {
+  return new Set(puts.flatMap(({ key }) => (isRegionKey(key) ? [inodeOfKey(key)] : [])));
 }
 
 /** The inodes that a delta touches or checks. Other sessions must flush their batches for them first. */

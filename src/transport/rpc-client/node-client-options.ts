@@ -3,7 +3,7 @@
 import type { Logger } from "../../log.ts";
 import type { NodeError } from "../../protocol/errors.ts";
 import type { BodySink } from "../../protocol/frame.ts";
-import type { ClientRole, LockTables, NamespaceState, NodeCallName, OpName, ResponseOf } from "../../protocol/messages.ts";
+import type { ClientRole, LockTables, NamespaceState, NodeCallName, OpName, RequestOf, ResponseOf } from "../../protocol/messages.ts";
 import type { Capabilities } from "../../protocol/negotiation.ts";
 import type { TlsIdentity, Transport } from "../transport.ts";
 import type { KnownStore } from "./rollback-detector.ts";
@@ -26,6 +26,8 @@ export interface NodeClientOptions {
    * `keepsLeases`, only flushes their buffered changes.
    */
   readonly onRecall?: (ns: string, inos: number[], keepsLeases: boolean) => void | Promise<void>;
+  /** Absent: the client leases no ranges. */
+  readonly onRangeRecall?: (recall: RequestOf<"rangeRecall">) => Promise<ResponseOf<"rangeRecall">>;
   /** Hands over any locally granted locks, and requests the awaited ones again. */
   readonly onLockRecall?: (ns: string, ino: number) => Promise<LockTables>;
   /** Called when the cluster's members or the connected node change; see NodeClient.members. */

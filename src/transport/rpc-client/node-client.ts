@@ -301,7 +301,7 @@ export class NodeClient {
     }
     this.#requests.addSent(pending);
     pending.sentAtMs = performance.now();
-    const drained = link.connection.send(pending.parts);
+    const drained = link.connection.send(partsFor(pending, link.hello.terms));
     pending.sentEndBytes = link.connection.acceptedBytes;
     if (drained !== undefined && !this.#congested) {
       this.#congested = true;
@@ -501,6 +501,14 @@ export class NodeClient {
       else this.#requests.settle(pending)?.reject(error);
     }
   }
+}
+
+/** A flush that is resent to an older node goes without its hint. */
+function partsFor({ op, id, request, parts }: Pending, { features }: Terms): Uint8Array[] {
+  const commit = op === "commit" ? (request as RequestOf<"commit">) : null;
+  if (commit?.delta.isWithinRanges === undefined || features.includes("ranges")) return parts;
+  const { isWithinRanges: _, ...delta } = commit.delta;
+  return encodeRequestFrame("commit", id, { ...commit, delta });
 }
 
 /** A commit that the node may have applied. */

@@ -1,4 +1,4 @@
-/** Serves the requests that a node sends to its client: lease recalls, lock recalls and changes of the cluster's members. */
+/** Serves the requests that a node sends to its client: recalls of leases, ranges and locks, and changes of the cluster's members. */
 import { decodeRequest, encodeErrorFrame, encodeResponseFrame } from "../../protocol/codec/codec.ts";
 import type { Frame } from "../../protocol/frame.ts";
 import type { NodeClientOptions } from "./node-client-options.ts";
@@ -18,6 +18,12 @@ export function serveNodeRequest(frame: Frame, link: NodeLink, options: NodeClie
       const none = { flocks: [], ranges: [] };
       const handedOver = onLockRecall?.(ns, ino) ?? Promise.resolve(none);
       handedOver.then((locks) => reply(encodeResponseFrame("lockRecall", frame.requestId, locks))).catch(failed);
+      return;
+    }
+    if (frame.op === "rangeRecall") {
+      const recall = decodeRequest("rangeRecall", frame.header);
+      const yielding = options.onRangeRecall?.(recall) ?? Promise.resolve({ yielded: recall.wanted });
+      yielding.then((yielded) => reply(encodeResponseFrame("rangeRecall", frame.requestId, yielded))).catch(failed);
       return;
     }
     if (frame.op === "discovered") {

@@ -6,6 +6,7 @@ import { grants } from "./grants.ts";
 import { largeDelete } from "./large-delete.ts";
 import { lateCommit } from "./late-commit.ts";
 import { log } from "./log.ts";
+import { order } from "./order.ts";
 import { privateFiles } from "./private-files.ts";
 import { publish } from "./publish.ts";
 import { quota } from "./quota.ts";
@@ -28,6 +29,7 @@ export interface Kind {
 export const WORKLOADS: Readonly<Record<string, Kind>> = {
   log: { create: log },
   checkpoint: { create: checkpoint },
+  order: { create: order },
   spool: { create: spool },
   publish: { create: publish },
   counter: { create: counter },

@@ -18,6 +18,7 @@ const L1_BYTES = 32 * 1024 * 1024;
 const READ_BYTES = 1024 * 1024;
 
 export interface LocalTenant {
+  readonly consistency?: "posix" | "cto";
   readonly node: TestNode;
   readonly tenant: string;
   readonly kek: Uint8Array;
@@ -77,6 +78,7 @@ export class LocalMount {
       cache_dir: tenant.cacheDir,
       cache_l1_max: "32M",
       cache_mode: "organic",
+      consistency: tenant.consistency ?? "posix",
     };
     const options = Object.entries(given).map(([name, text]) => ({ name: name as keyof typeof given, text, source: name }));
     const opened = await openFilesystem({

@@ -29,6 +29,8 @@ export const HARMLESS: readonly string[] = [
   "nodeTime",
   "ping",
   "policyGet",
+  "rangeClaim",
+  "rangeRelease",
   "snapshotUsage",
 ];
 

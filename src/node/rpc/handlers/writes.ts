@@ -34,7 +34,7 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
       const by = { id: session.id, session, generation: session.generation, hasNamespaceCredit };
       const namespace = tenant.namespace(ns);
       const commit = async (): Promise<CommitResult> => {
-        services.sessions.uses(session, ns, delta.wantsExclusive);
+        services.sessions.uses(session, ns, delta.wantsExclusive || session.hasDeclaredRanges);
         if (receipts === undefined) return await tenant.commit(namespace, by, delta);
         return await withReceipts(connection, receipts, () => tenant.commit(namespace, by, delta));
       };

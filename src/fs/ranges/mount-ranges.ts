@@ -1,0 +1,69 @@
+/** Passes the events of a mount's session to the ranges of its namespaces. */
+import type { RequestOf, ResponseOf } from "../../protocol/messages.ts";
+import { type ByteRange, WHOLE_FILE } from "../../protocol/model/byte-ranges.ts";
+import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import { NamespaceRanges } from "./namespace-ranges.ts";
+import { type Flusher, RangeSession } from "./range-session.ts";
+
+/** How often unused ranges are looked for. */
+const CHECK_MS = 1_000;
+/** A flush can take any time. Its recall gets an interim response this soon, well before the node would cut the mount off. */
+const INTERIM_RESPONSE_MS = 3_000;
+
+export class MountRanges {
+  readonly #session: RangeSession;
+  readonly #writer: Flusher;
+  readonly #namespaces = new Map<string, NamespaceRanges>();
+  /** Recalls without a final response, by id. */
+  #recalls = new Map<number, Promise<ByteRange>>();
+  readonly #timer: Timer;
+
+  constructor(node: NodeClient, writer: Flusher) {
+    this.#session = new RangeSession(node, writer);
+    this.#writer = writer;
+    this.#timer = setInterval(() => {
+      this.#session.settle();
+      for (const ranges of this.#namespaces.values()) ranges.releaseUnused();
+    }, CHECK_MS);
+  }
+
+  open(namespace: NamespaceCache): NamespaceRanges {
+    const ranges = new NamespaceRanges(namespace, this.#session, this.#writer);
+    this.#namespaces.set(namespace.shard.name, ranges);
+    return ranges;
+  }
+
+  /** See RangeSession. */
+  start(): void {
+    this.#session.start();
+  }
+
+  connected(): void {
+    this.#session.connected();
+    for (const ranges of this.#namespaces.values()) ranges.connected();
+  }
+
+  disconnected(): void {
+    this.#recalls = new Map();
+    this.#session.disconnected();
+    for (const ranges of this.#namespaces.values()) ranges.disconnected();
+  }
+
+  async recall(recall: RequestOf<"rangeRecall">): Promise<ResponseOf<"rangeRecall">> {
+    const recalls = this.#recalls;
+    const yielding = recalls.getOrInsertComputed(recall.id, async () => {
+      await this.#session.declared();
+      return (await this.#namespaces.get(recall.ns)?.recall(recall)) ?? WHOLE_FILE;
+    });
+    const slow = Promise.withResolvers<null>();
+    const timer = setTimeout(() => slow.resolve(null), INTERIM_RESPONSE_MS);
+    const yielded = await Promise.race([yielding, slow.promise]).finally(() => clearTimeout(timer));
+    if (yielded !== null) recalls.delete(recall.id);
+    return { yielded };
+  }
+
+  close(): void {
+    clearInterval(this.#timer);
+  }
+}

@@ -1,0 +1,163 @@
+/** The order of reads and writes on real mounts, through descriptors that stay open. */
+import { beforeAll, describe, expect, test } from "bun:test";
+import { join } from "node:path";
+import { runOk, TestMount } from "../support/harness.ts";
+import { HOOK_TIMEOUT_MS, PosixLab, py } from "../support/posix/posix.ts";
+
+const SMALL_CACHE = "cache_l1_max=32M";
+const STALL = /cut off a client|does not take notifications/;
+
+const lab = new PosixLab();
+let mounts: TestMount[];
+const mountWith = (options: string): Promise<TestMount> => TestMount.mount(lab.node, { args: ["-o", options] });
+beforeAll(async () => {
+  mounts = [lab.mount, await mountWith(SMALL_CACHE), await mountWith(`${SMALL_CACHE},wsync`)];
+}, HOOK_TIMEOUT_MS);
+
+let count = 0;
+/** The snippet finds the paths of a file that does not exist yet as A, B and C, and the process of the first mount as PID. */
+function onMounts(snippet: string, these = mounts): Promise<string[]> {
+  count++;
+  const paths = JSON.stringify(these.map(({ path }) => `${path}/ordered-${count}`));
+  const prelude = py`
+    import signal
+    rw = lambda path: os.open(path, os.O_RDWR | os.O_CREAT)
+  `;
+  return lab.python("/", `A, B, C = ${paths}\nPID = ${these[0].pid}\n${prelude}\n${snippet}`);
+}
+
+async function race(name: string, rounds: number, these: TestMount[]): Promise<void> {
+  await runOk("python3", [join(import.meta.dir, "order_races.py"), name, String(rounds), ...these.map(({ path }) => path)]);
+  expect([lab.node, ...these].map((each) => each.log()).join("")).not.toMatch(STALL);
+}
+
+describe.each([
+  ["with write-behind", () => mounts],
+  ["with wsync", () => mounts.toReversed()],
+])("a file's creator buffers writes %s", (_, these) => {
+  test("[SHARE-3] a later write wins, whichever is flushed first", async () => {
+    const snippet = py`
+      a = rw(A); os.pwrite(a, b"fill fill", 0)
+      b = rw(B); os.pwrite(a, b"FILL", 5)
+      os.pwrite(b, b"result", 0); os.fsync(b); os.close(b); os.close(a)
+      show("stored", get(C))
+    `;
+    expect(await onMounts(snippet, these())).toEqual(["stored: b'resultILL'"]);
+  });
+
+  test("[SHARE-3] cached pages and sizes give way to a buffered write", async () => {
+    const snippet = py`
+      a = rw(A); os.write(a, b"one")
+      b = os.open(B, os.O_RDONLY); show("new", os.pread(b, 9, 0))
+      before = os.stat(C).st_mtime_ns
+      os.pwrite(a, b"two", 0); show("mtime", os.stat(C).st_mtime_ns > before); show("overwritten", os.pread(b, 3, 0))
+      os.pwrite(a, b"!", 99_999); show("hole", os.pread(b, 5, 0))
+      os.pwrite(a, b"!", 199_999); show("end", os.lseek(b, 0, os.SEEK_END))
+      os.pwrite(a, b"!", 299_999); show("size", os.stat(C).st_size)
+      os.ftruncate(a, 0); os.pwrite(a, b"short", 0); show("shortened", os.pread(b, 100, 0))
+    `;
+    expect(await onMounts(snippet, these())).toEqual([
+      "new: b'one'",
+      "mtime: True",
+      "overwritten: b'two'",
+      "hole: b'two\\x00\\x00'",
+      "end: 200000",
+      "size: 300000",
+      "shortened: b'short'",
+    ]);
+  });
+});
+
+test("[SHARE-3] truncate, fallocate, copy_file_range, lseek and utime follow another mount's buffered writes", async () => {
+  const lines = await onMounts(py`
+    import subprocess
+    a, b, copy = rw(A), rw(B), rw(B + ".copy")
+    os.pwrite(a, b"abcdef", 0); os.ftruncate(b, 2); os.fsync(a); show("truncated", get(C))
+    os.pwrite(a, b"wxyz", 0); subprocess.run(["fallocate", "-p", "-o1", "-l2", B], check=True); os.fsync(a); show("punched", get(C))
+    os.pwrite(a, b"copy", 0); os.copy_file_range(b, copy, 4, 0, 0); show("copied", get(C + ".copy"))
+    os.pwrite(a, b"data", 1 << 20); show("data", os.lseek(b, 8192, os.SEEK_DATA))
+    os.pwrite(a, b"time", 0); os.utime(b, (1, 1)); os.close(a); show("mtime", os.stat(C).st_mtime)
+  `);
+  expect(lines).toEqual(["truncated: b'ab'", "punched: b'w\\x00\\x00z'", "copied: b'copy'", "data: 1048576", "mtime: 1.0"]);
+});
+
+test("[SHARE-3] the flush of an earlier write does not set mtime back", async () => {
+  const lines = await onMounts(py`
+    a, b = rw(A), rw(B)
+    os.pwrite(a, b"earlier", 0); time.sleep(0.1); between = time.time(); time.sleep(0.1)
+    os.pwrite(b, b"later", 100); os.close(b); os.close(a)
+    show("later", os.stat(C).st_mtime > between)
+  `);
+  expect(lines).toEqual(["later: True"]);
+});
+
+test("[SHARE-3, WRITE-6] appends land in the order of their calls", async () => {
+  const lines = await onMounts(py`
+    logs = [os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT) for path in (A, B, C)]
+    for i in range(10): os.write(logs[i % 3], b"%d" % i)
+    for log in reversed(logs): os.close(log)
+    show("log", get(B))
+  `);
+  expect(lines).toEqual(["log: b'0123456789'"]);
+});
+
+test.each([
+  ["same-pages", 60],
+  ["follower", 60],
+  ["writer-beside-reader", 60],
+  ["own-write", 150],
+  ["interleaved", 1_500],
+])("[SHARE-3, SHARE-12] mounts race without a stall: %s", (name, rounds) => race(name, rounds, mounts));
+
+test("[SHARE-10] a killed mount process keeps its ranges", async () => {
+  const lines = await onMounts(py`
+    a, b = rw(A), rw(B)
+    os.pwrite(b, b"....", 4); os.pwrite(a, b"old!", 0)
+    os.kill(PID, signal.SIGKILL)
+    os.pwrite(b, b"new", 0); os.fsync(b); os.fsync(a)
+    show("stored", get(C))
+  `);
+  expect(lines).toEqual(["stored: b'new!....'"]);
+});
+
+test("[SHARE-11, SHARE-12] with consistency=cto the later flush wins, nothing stalls, and the node logs the sharing", async () => {
+  const warning = "a mount with close-to-open consistency shares a file";
+  expect(lab.node.log()).not.toContain(warning);
+  const unordered = [await mountWith(`${SMALL_CACHE},consistency=cto`), await mountWith(`${SMALL_CACHE},consistency=cto`)];
+  const snippet = py`
+    a, b = rw(A), rw(B)
+    os.pwrite(a, b"first", 0); os.pwrite(b, b"SECOND", 0); os.close(b); os.close(a)
+    show("stored", get(C))
+  `;
+  expect(await onMounts(snippet, [...unordered, lab.mount])).toEqual(["stored: b'firstD'"]);
+  expect(lab.node.log()).toContain(warning);
+  await race("interleaved", 1_500, [lab.mount, ...unordered]);
+  for (const mount of unordered) await mount.unmount();
+});
+
+test("[SHARE-10] a frozen mount's late flush is applied where it replaces nothing, and is otherwise recovered", async () => {
+  const snippet = py`
+    import glob
+    a, b, apart_a, apart_b = rw(A), rw(B), rw(A + ".apart"), rw(B + ".apart")
+    cut_a, cut_b = rw(A + ".cut"), rw(B + ".cut")
+    os.pwrite(cut_a, b"cut", 0); os.pwrite(a, b"older", 0); os.pwrite(apart_a, b"left", 0)
+    os.kill(PID, signal.SIGSTOP)
+    try:
+        os.pwrite(b, b"NEW", 0); os.fsync(b); os.pwrite(apart_b, b"right", 4); os.fsync(apart_b); os.ftruncate(cut_b, 0)
+    finally:
+        os.kill(PID, signal.SIGCONT)
+    os.fsync(apart_a)
+    for late in a, cut_a:
+        try: os.fsync(late)
+        except OSError as error: show("fsync", error.strerror)
+    show("stored", (get(C), get(C + ".apart"), get(C + ".cut")))
+    show("recovered", sorted(get(path) for path in glob.glob(os.path.dirname(C) + "/.kiseki/recovered/0/*/*")))
+  `;
+  expect(await onMounts(snippet, [mounts[1], mounts[2], lab.mount])).toEqual([
+    "fsync: Input/output error",
+    "fsync: Input/output error",
+    "stored: (b'NEW', b'leftright', b'')",
+    "recovered: [b'cut', b'older']",
+  ]);
+  expect(lab.node.log()).toMatch(/silent until its leases expired.*cut off a client/);
+});
