@@ -143,7 +143,7 @@ describe.each([
   test("[GRANT-1] a read-only grant changes nothing in its own namespace, and uploads nothing", async () => {
     const before = await recordsOf(owner, "data");
     const { ok, fabric, not_authorized, ...others } = await tryEverything(await holder("data:ro"), target("data", CHUNKS.data));
-    const allowed = [...HARMLESS, ...READS, "chunkGet", "chunkVerify", "leaseRelease", "lock", "snapshotList"].sort();
+    const allowed = [...HARMLESS, ...READS, "chunkGet", "chunkVerify", "leaseRelease", "lock", "rangeFlush", "snapshotList"].sort();
     // The snapshot that it names does not exist.
     const missing = { not_found: ["snapshotUse"] };
     expect({ ok, fabric, others }).toEqual({ ok: allowed, fabric: ["rdmaGet", ...FABRIC_SETUP], others: missing });
