@@ -51,10 +51,7 @@ export function openMountControl(
   const { mountpoint } = config;
   const identity = { version: VERSION, pid: process.pid, mountpoint, tenant: mount.client.tenant, startedAt: new Date().toISOString() };
   const report = (uid: number): Promise<MountReport> =>
-    reportOf(
-      { filesystem: mount.filesystem, allowOther: config.allowOther, stats: target.stats, activity: () => target.mount.activity() },
-      uid,
-    );
+    reportOf({ opened: mount, allowOther: config.allowOther, stats: target.stats, activity: () => target.mount.activity() }, uid);
   const target = {
     kind: "mount" as const,
     snapshot: config.snapshot,
