@@ -24,6 +24,7 @@ import { grantSerialOf } from "../../pki/grant-scope.ts";
 import { removeDeadRuntimeFiles } from "../../process/lifecycle/runtime-file.ts";
 import { formatAddress } from "../../protocol/address.ts";
 import { applyExpiry } from "../filesystem/expiry-gate.ts";
+import { lineageOf } from "../filesystem/lineage.ts";
 import { type OpenedFilesystem, openFilesystem } from "../filesystem/open-filesystem.ts";
 import { findSubdirectory } from "../filesystem/subdirectory.ts";
 import { type MountControl, openMountControl } from "../status/mount-control.ts";
@@ -142,6 +143,7 @@ class MountProcess {
       node: nodeStateOf(client),
       replyWorkers: client.transfer,
       notes: supervision.kept,
+      lineage: async (ino) => JSON.stringify(await lineageOf(opened, ino)),
       report: async (uid) => JSON.stringify(await this.#control?.report(uid)),
       command: (caller, ino, request) => this.#control?.command(caller, ino, request) ?? Promise.reject(new FsError("ENOTTY")),
       log: job.log,

@@ -48,6 +48,7 @@ export class SessionContext implements OperationContext {
   readonly immutable: ImmutableCache | null;
   readonly lookahead: Lookahead | null;
   readonly responses = new Map<HandleId, Buffer>();
+  readonly lineage: OperationContext["lineage"];
   readonly report: OperationContext["report"];
   readonly command: OperationContext["command"];
   readonly hasAcls: boolean;
@@ -68,6 +69,7 @@ export class SessionContext implements OperationContext {
     const { fd } = device;
     this.vfs = vfs;
     this.passed = passed;
+    this.lineage = settings.lineage ?? null;
     this.report = settings.report ?? null;
     this.command = settings.command ?? null;
     this.hasAcls = settings.acls === true;

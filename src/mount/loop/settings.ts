@@ -41,6 +41,8 @@ export interface SessionSettings {
   readonly node?: NodeState | null;
   /** They write the replies to large reads. */
   readonly replyWorkers?: ReplyWorkers;
+  /** The value of LINEAGE_XATTR. */
+  readonly lineage?: (ino: number) => Promise<string>;
   /** The value of REPORT_XATTR for this user. */
   readonly report?: (uid: number) => Promise<string>;
   readonly command?: CommandHandler;

@@ -30,6 +30,8 @@ export interface OperationContext {
   readonly lookahead: Lookahead | null;
   /** The unfetched rest of each command's response, until its directory is closed (command-ioctl.ts). */
   readonly responses: Map<HandleId, Buffer>;
+  /** The value of LINEAGE_XATTR; null: the mount has none. */
+  readonly lineage: ((ino: number) => Promise<string>) | null;
   /** The value of REPORT_XATTR for this user; null: the mount has none. */
   readonly report: ((uid: number) => Promise<string>) | null;
   readonly command: CommandHandler | null;

@@ -5,6 +5,7 @@
 
 import * as k from "../../../ffi/libfuse3/kernel.ts";
 import { FUSE_STATX } from "../../../ffi/libfuse3/statx.ts";
+import { LINEAGE_XATTR } from "../../control/lineage.ts";
 import { REPORT_XATTR } from "../../control/mount-report.ts";
 import { ACCESS_ACL } from "../../fs/posix/acl.ts";
 import {
@@ -326,9 +327,10 @@ export const OPERATIONS: readonly Operation[] = [
   empty("setxattr", (context) => changing(context, [context.request.ino], setxattr, false)),
   operation<XattrReply>({
     name: "getxattr",
-    call: ({ vfs, request, hasAcls, report }) => {
+    call: ({ vfs, request, hasAcls, report, lineage }) => {
       const size = request.u32(BODY + k.fuse_getxattr_in.size);
       const name = request.lastName(BODY + k.fuse_getxattr_in.SIZE);
+      if (name === LINEAGE_XATTR && lineage !== null) return lineage(request.ino).then((text) => valueReply(Buffer.from(text), size));
       if (name === REPORT_XATTR && report !== null)
         return report(knownId(request.uid, request.pid, "Uid")).then((text) => valueReply(Buffer.from(text), size));
       return after(vfs.getxattr(request.ino, checkNameToRead(name, hasAcls)), (value) => valueReply(value, size));
