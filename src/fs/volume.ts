@@ -65,7 +65,7 @@ export class Volume {
   readonly isReadOnly: boolean;
   readonly namespace: NamespaceCache;
   readonly tree: Tree;
-  readonly trash: Trash | null;
+  trash: Trash | null = null;
   readonly trashUsage: TrashUsage;
   readonly reserved: ReservedDirectories;
   readonly reads: FileReads;
@@ -103,7 +103,6 @@ export class Volume {
     this.isReadOnly = isReadOnly || this.isSnapshot;
     this.namespace = namespace;
     this.tree = tree;
-    this.trash = trash && new Trash(namespace, tree, trash, log);
     this.trashUsage = new TrashUsage(namespace);
     this.reserved = new ReservedDirectories(namespace, tree, owner);
     this.reads = new FileReads(namespace, { reader, writer, locks });
@@ -117,6 +116,13 @@ export class Volume {
     this.#locks = locks;
     this.#mergesPages = mergesPages;
     this.#images = images;
+    this.setTrash(trash);
+  }
+
+  /** null: later deletions are final. */
+  setTrash(options: TrashOptions | null): void {
+    this.trash?.stop();
+    this.trash = options && new Trash(this.namespace, this.tree, options, this.#log);
   }
 
   attach(kernel: KernelCache): void {

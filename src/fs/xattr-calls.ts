@@ -1,4 +1,5 @@
 /** Extended attributes. Those named system.posix_acl_* are ACLs. */
+
 import type { MaybePromise } from "../maybe-promise.ts";
 import { loadAcl, mayHaveAcl, modeAfterAcl, storeAcl } from "./inodes/acls.ts";
 import { getXattr, loadXattrs, removeXattr, setXattr } from "./inodes/attributes.ts";
@@ -7,6 +8,7 @@ import { Inode } from "./inodes/inode.ts";
 import { ACCESS_ACL, decodeAcl, encodeAcl, isAclName, isMinimal } from "./posix/acl.ts";
 import { FsError } from "./posix/errno.ts";
 import type { Caller, Name } from "./posix/vfs.ts";
+import { RETENTION_XATTR } from "./trash/recorded-retention.ts";
 import type { Volume } from "./volume.ts";
 import type { VolumeTable } from "./volume-table.ts";
 
@@ -43,7 +45,7 @@ export async function listxattr(volumes: VolumeTable, ino: number): Promise<Name
   if (volumes.isSynthetic(ino)) return [];
   const { namespace, reserved } = volumes.of(ino);
   const inode = await volumes.inode(ino);
-  const names = [...(await loadXattrs(namespace, inode)).found.keys()];
+  const names = [...(await loadXattrs(namespace, inode)).found.keys()].filter((name) => name !== RETENTION_XATTR);
   return reserved.has(inode) ? names.filter((name) => !isAclName(name)) : names;
 }
 

@@ -11,6 +11,7 @@ import { CrashJournal } from "../../fs/journal/journal.ts";
 import type { MountLocks } from "../../fs/locks/mount-locks.ts";
 import type { KernelCache } from "../../fs/posix/vfs.ts";
 import { replay } from "../../fs/replay.ts";
+import { recordRetention } from "../../fs/trash/recorded-retention.ts";
 import type { Volume } from "../../fs/volume.ts";
 import type { FileWriter } from "../../fs/write/file-writer.ts";
 import type { FormerClient } from "../core/client-job.ts";
@@ -71,7 +72,7 @@ export async function openFilesystem(
     state.ranges = set.ranges;
     if (!isSessionInherited) set.ranges.start();
     const parts = { job, client, state, set };
-    const filesystem = await openVolumes(parts, former?.namespaces ?? []);
+    const filesystem = await openVolumes(parts, former, isSessionInherited ? replayed.promise : null);
     if (journal !== null && isSessionInherited) await replayJournal(parts, journal, filesystem);
     const opened = startFilesystem(parts, filesystem);
     replayed.resolve();
@@ -92,12 +93,31 @@ interface Parts {
   readonly set: VolumeSet;
 }
 
-/** The namespaces in `order` keep their indexes. */
-async function openVolumes({ job, client, state, set }: Parts, order: readonly string[]): Promise<Filesystem> {
+/** The namespaces of the former process keep their indexes. `replayed` is null without a journal to replay. */
+async function openVolumes(
+  { job, client, state, set }: Parts,
+  former: FormerClient | null,
+  replayed: Promise<void> | null,
+): Promise<Filesystem> {
   const shared = { notes: state.kept, losses: set.losses, listingsKeptMs: client.settings.entryTimeoutMs };
   const address = job.config.snapshot === null ? undefined : client.namespaces[0];
   if (address !== undefined) return new Filesystem({ volumes: [await set.open(address, 0)], root: null, ...shared });
-  return await openTree(set.calls, client, order, (ns, index) => set.open(ns, index), { ...shared, snapshots: set.browsed });
+  const open = async (ns: string, index: number): Promise<Volume> => {
+    const volume = await set.open(ns, index);
+    const recorded = Promise.resolve(replayed).then(() => recordTrashDays(job, volume));
+    // Neither a handover, a replay nor a start without a node may wait for it.
+    if (former === null && replayed === null && client.node.connected) await recorded;
+    return volume;
+  };
+  return await openTree(set.calls, client, former?.namespaces ?? [], open, { ...shared, snapshots: set.browsed });
+}
+
+/** Only a mount's own option: every client gets the policy anyway. Never rejects. */
+async function recordTrashDays({ config: { mountpoint, trashDays }, log }: FilesystemJob, { trash, namespace }: Volume): Promise<void> {
+  if (mountpoint === undefined || trashDays == null || trash === null) return;
+  await recordRetention(namespace, trashDays).catch((error: unknown) =>
+    log.warn({ err: error }, "cannot record trash_days in the namespace; give kiseki sync --trash-days, or set it in the policy"),
+  );
 }
 
 async function replayJournal(

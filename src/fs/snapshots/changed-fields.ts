@@ -1,6 +1,9 @@
 /** How two inodes of one type differ. Access and change times do not count, nor does a directory's mtime, which follows its entries. */
+import { ROOT_INO } from "../../protocol/limits.ts";
 import { FileType } from "../records/inode-record.ts";
 import { isDevice } from "../records/spare-fields.ts";
+import { XattrDigest } from "../records/xattr-sum.ts";
+import { RETENTION_XATTR } from "../trash/recorded-retention.ts";
 import { hasSameContent, type StoredFile } from "./same-content.ts";
 
 /** `content` also stands for a link's target and a device's number, and `xattrs` includes ACLs. */
@@ -16,7 +19,12 @@ export async function changedFields(before: StoredFile, after: StoredFile): Prom
   if (a.mode !== b.mode) fields.push("mode");
   if (a.uid !== b.uid || a.gid !== b.gid) fields.push("owner");
   if (type !== FileType.DIRECTORY && (a.mtimeSec !== b.mtimeSec || a.mtimeNsec !== b.mtimeNsec)) fields.push("mtime");
-  if (a.xattrSum !== b.xattrSum) fields.push("xattrs");
+  if (a.xattrSum !== b.xattrSum && (await listedXattrSum(before)) !== (await listedXattrSum(after))) fields.push("xattrs");
   if (a.flags !== b.flags) fields.push("flags");
   return fields;
+}
+
+async function listedXattrSum({ shard, number, attributes: { fileId, xattrSum } }: StoredFile): Promise<string> {
+  if (number !== ROOT_INO) return xattrSum;
+  return XattrDigest.of((await shard.xattrs({ number, fileId })).found).with(RETENTION_XATTR, null).sum;
 }
