@@ -11,3 +11,8 @@ export function printable(text: string): string {
     return code < 0x100 ? `\\x${code.toString(16).padStart(2, "0")}` : `\\u${code.toString(16).padStart(4, "0")}`;
   });
 }
+
+/** For lists of paths, where no two may look alike: it doubles a backslash, and tells the character \u0085 from the byte \x85. */
+export function printablePath(text: string): string {
+  return printable(text.replaceAll("\\", "\\\\").replace(/[\u0080-\u009f]/g, (char) => `\\u00${char.charCodeAt(0).toString(16)}`));
+}

@@ -4,7 +4,7 @@ import { lstatSync, readdirSync, type Stats } from "node:fs";
 import { failureOf } from "../../client/error-messages.ts";
 import { parseQuantity } from "../../config/syntax/units.ts";
 import { CommandError, ExitStatus, reportFailure } from "../../process/failure.ts";
-import { printable } from "../../process/printable.ts";
+import { printable, printablePath } from "../../process/printable.ts";
 import { pathBytes, pathText } from "../../protocol/codec/path-text.ts";
 import { mountedPath } from "../shared/mounts/mounted-path.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
@@ -49,7 +49,7 @@ function tableOf(found: readonly (Usage | OwnerUsage)[], human: boolean, byOwner
       count(usage.files),
       count(usage.folders),
       ...("kind" in usage ? [`${usage.kind} ${printable(usage.name ?? String(usage.id))}`] : []),
-      printable(usage.path),
+      printablePath(usage.path),
     ],
   );
   return columns([["SIZE", "STORED", "FILES", "FOLDERS", ...(byOwner ? ["OWNER"] : []), "PATH"], ...rows], (column) => column >= 4);

@@ -9,7 +9,7 @@ import { createLogger } from "../../log.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { untilStopped } from "../../process/lifecycle/stop-signal.ts";
 import { passphraseSource } from "../../process/passphrase.ts";
-import { printable } from "../../process/printable.ts";
+import { printable, printablePath } from "../../process/printable.ts";
 import { pathText } from "../../protocol/codec/path-text.ts";
 import { parseSnapshotAddress } from "../../protocol/model/snapshots.ts";
 import { credentialsOfCommand } from "../shared/mounts/mount-credentials.ts";
@@ -87,7 +87,8 @@ function print(place: MountedPlace, { inodes, bytesRead, problems }: CheckResult
   for (const problem of problems) {
     const where = pathOf(place, problem);
     const tree = problem.snapshot === undefined ? "" : `snapshot ${printable(problem.snapshot)} of `;
-    const name = where === null ? `${place.mountpoint}: inode ${problem.inode} of ${tree}namespace ${problem.namespace}` : printable(where);
+    const name =
+      where === null ? `${place.mountpoint}: inode ${problem.inode} of ${tree}namespace ${problem.namespace}` : printablePath(where);
     const linked = problem.kind === "lost" ? `, as /lost+found/inode-${problem.inode} of the namespace` : "";
     process.stdout.write(`${name}: ${problem.what}${problem.isRepaired ? `: repaired${linked}` : ""}\n`);
   }

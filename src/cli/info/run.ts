@@ -3,7 +3,7 @@
 import { failureOf } from "../../client/error-messages.ts";
 import { type FileInfo, fileInfoSchema } from "../../control/mount-view.ts";
 import { reportFailure } from "../../process/failure.ts";
-import { printable } from "../../process/printable.ts";
+import { printable, printablePath } from "../../process/printable.ts";
 import { parseSnapshotAddress } from "../../protocol/model/snapshots.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { datasetPath, type LocatedPath, mountedPath } from "../shared/mounts/mounted-path.ts";
@@ -38,7 +38,7 @@ function leaseOf({ namespace, leased }: FileInfo): string {
 function linesOf(path: string, told: FileInfo): string[] {
   const { type, fileId, inode, namespace, size, entries } = told;
   const lines = [
-    `${printable(path)}  ${type}`,
+    `${printablePath(path)}  ${type}`,
     `  inode        ${inode} in namespace ${namespace}, file id ${fileId}`,
     `  lease        ${leaseOf(told)}`,
     `  open         ${told.openCount === 0 ? "no" : counted(told.openCount, "time")}`,

@@ -2,7 +2,7 @@
 import { accountNames } from "../../config/syntax/accounts.ts";
 import type { Name } from "../../fs/posix/vfs.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
-import { printable } from "../../process/printable.ts";
+import { printablePath } from "../../process/printable.ts";
 import type { Location } from "../../sync/location.ts";
 import { type Stat, textOf } from "../../sync/tree.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
@@ -31,7 +31,7 @@ const WIDTHS = [1, 8, 8, 10];
 
 /** A terminal gets escapes in place of control characters and invalid bytes. A pipe gets the bytes. */
 export function shown(text: string): string {
-  return process.stdout.isTTY ? printable(text.replaceAll("\\", "\\\\")) : text;
+  return process.stdout.isTTY ? printablePath(text) : text;
 }
 
 function modeText(mode: number): string {

@@ -10,7 +10,7 @@ import {
   type UserCommand,
 } from "../../control/user-commands.ts";
 import { CommandError, ExitStatus, reportFailure } from "../../process/failure.ts";
-import { printable } from "../../process/printable.ts";
+import { printable, printablePath } from "../../process/printable.ts";
 import { mountOf, readMounts } from "../../process/system/mountinfo.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { type LocatedPath, locate } from "../shared/mounts/mounted-path.ts";
@@ -52,7 +52,7 @@ export function listTrash(text: string, options: TrashListOptions): void {
       deletedAt.replace(/\.\d+Z$/, "Z"),
       String(uid),
       type === "file" ? humanBytes(bytes) : "-",
-      printable(path) + (type === "directory" ? "/" : ""),
+      printablePath(path) + (type === "directory" ? "/" : ""),
     ],
   );
   const table = columns([["DELETED", "UID", "SIZE", "PATH"], ...rows], (column) => column === 0 || column === 3);
