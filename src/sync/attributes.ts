@@ -1,10 +1,13 @@
 /** Compares and copies owners, modes, times, extended attributes and ACLs. */
+
+import { isAclName } from "../fs/posix/acl.ts";
 import type { Timestamp } from "../fs/posix/clock.ts";
 import { Errno } from "../fs/posix/errno.ts";
 import type { Name } from "../fs/posix/vfs.ts";
 import { FileType } from "../fs/records/inode-record.ts";
-import { EntryError, endsRun, fromSource, reasonOf } from "./run.ts";
-import { type AttributeChange, errnoOf, ignoring, type Stat, type Tree, type TreeNode, textOf, typeOf } from "./tree.ts";
+import { EntryError, endsRun, fromSource, reasonOf } from "./failures.ts";
+import type { SyncOptions } from "./run.ts";
+import { type AttributeChange, type Directory, errnoOf, ignoring, type Stat, type Tree, type TreeNode, textOf, typeOf } from "./tree.ts";
 
 const SET_UID = 0o4000;
 const SET_GID = 0o2000;
@@ -17,10 +20,23 @@ export interface Attributes {
   readonly tree: Tree;
   readonly stat: Stat;
   readonly xattrs: ReadonlyMap<Name, Uint8Array>;
+  /** The copy keeps its own owner, group, mode and ACLs. */
+  readonly keepsAccess?: boolean;
 }
 
 export async function attributesOf(source: TreeNode): Promise<Attributes> {
   return { tree: source.tree, stat: await fromSource(source.stat()), xattrs: await fromSource(source.xattrs()) };
+}
+
+/** null: the destination keeps all of its own. */
+export async function directoryAttributes(
+  { only, keepsRootAccess }: SyncOptions,
+  source: Directory,
+  destination: Directory | null,
+  path: Name,
+): Promise<Attributes | null> {
+  if (path === "" && only !== undefined) return null;
+  return { ...(await attributesOf(source)), keepsAccess: keepsRootAccess === true && destination?.traits.isNamespaceRoot === true };
 }
 
 /** Whether `stored` is the time that this tree stores for `wanted`. */
@@ -30,7 +46,8 @@ export function isSameTime(wanted: Timestamp, stored: Timestamp, { timeStepNs }:
   return seconds === 0 && Math.floor(wanted.nsec / timeStepNs) === Math.floor(stored.nsec / timeStepNs);
 }
 
-function ownerChange({ uid, gid }: Stat, stat: Stat, tree: Tree): AttributeChange | null {
+function ownerChange({ stat: { uid, gid }, keepsAccess }: Attributes, stat: Stat, tree: Tree): AttributeChange | null {
+  if (keepsAccess === true) return null;
   const change: AttributeChange = {};
   if (uid !== stat.uid && tree.maySetUser(uid)) change.uid = uid;
   if (gid !== stat.gid && tree.maySetGroup(gid)) change.gid = gid;
@@ -38,11 +55,11 @@ function ownerChange({ uid, gid }: Stat, stat: Stat, tree: Tree): AttributeChang
 }
 
 /** As with cp -p, a file that has got another owner or group loses the set-id bit for it. */
-function modeAndTimeChange(wanted: Stat, stat: Stat, tree: Tree): AttributeChange | null {
+function modeAndTimeChange({ stat: wanted, keepsAccess }: Attributes, stat: Stat, tree: Tree): AttributeChange | null {
   const change: AttributeChange = {};
   const lost = (wanted.uid === stat.uid ? 0 : SET_UID) | (wanted.gid === stat.gid ? 0 : SET_GID);
   const mode = typeOf(wanted) === FileType.DIRECTORY ? wanted.mode : wanted.mode & ~lost;
-  if (mode !== stat.mode && typeOf(wanted) !== FileType.SYMLINK) change.mode = mode & ~FileType.MASK;
+  if (mode !== stat.mode && typeOf(wanted) !== FileType.SYMLINK && keepsAccess !== true) change.mode = mode & ~FileType.MASK;
   if (!isSameTime(wanted.mtime, stat.mtime, tree)) [change.atime, change.mtime] = [wanted.atime, wanted.mtime];
   return change.mode === undefined && change.mtime === undefined ? null : change;
 }
@@ -56,12 +73,14 @@ async function xattrChanges(wanted: Attributes, node: TreeNode): Promise<[Name, 
     const old = present.get(name);
     if (old === undefined || Buffer.compare(old, value) !== 0) changes.push([name, value]);
   }
-  return changes.filter(([name]) => wanted.tree.handlesXattr(name) && node.tree.handlesXattr(name));
+  return changes.filter(
+    ([name]) => wanted.tree.handlesXattr(name) && node.tree.handlesXattr(name) && !(wanted.keepsAccess === true && isAclName(name)),
+  );
 }
 
 export async function hasAttributes(wanted: Attributes, node: TreeNode): Promise<boolean> {
   const stat = await node.stat();
-  const change = ownerChange(wanted.stat, stat, node.tree) ?? modeAndTimeChange(wanted.stat, stat, node.tree);
+  const change = ownerChange(wanted, stat, node.tree) ?? modeAndTimeChange(wanted, stat, node.tree);
   return change === null && (await xattrChanges(wanted, node)).length === 0;
 }
 
@@ -71,7 +90,7 @@ export async function hasAttributes(wanted: Attributes, node: TreeNode): Promise
  */
 export async function copyAttributes(wanted: Attributes, node: TreeNode): Promise<EntryError | null> {
   let stat = await node.stat();
-  const owner = ownerChange(wanted.stat, stat, node.tree);
+  const owner = ownerChange(wanted, stat, node.tree);
   if (owner !== null) await node.setAttributes(owner);
   const xattrs = await xattrChanges(wanted, node);
   let refusal: EntryError | null = null;
@@ -84,7 +103,7 @@ export async function copyAttributes(wanted: Attributes, node: TreeNode): Promis
     });
   }
   if (owner !== null || xattrs.length > 0) stat = await node.stat();
-  const rest = modeAndTimeChange(wanted.stat, stat, node.tree);
+  const rest = modeAndTimeChange(wanted, stat, node.tree);
   if (rest === null) return refusal;
   await node.setAttributes(rest).catch((error: unknown) => {
     if (errnoOf(error) !== Errno.EPERM && errnoOf(error) !== Errno.EOPNOTSUPP) throw error;

@@ -6,7 +6,8 @@
  * before the previous one are durable. So even after a power failure only the last two steps are in doubt, and those are compared.
  */
 import { CHUNK_MAX_BYTES, MIB } from "../protocol/limits.ts";
-import { changedError, fromSource, type Run } from "./run.ts";
+import { changedError, fromSource, isUnreadable } from "./failures.ts";
+import type { Run } from "./run.ts";
 import type { Buffers } from "./slots.ts";
 import type { File, Stat } from "./tree.ts";
 
@@ -92,7 +93,10 @@ export async function resumeOffset(run: Run, source: Source, partial: File, size
   const start = Math.max(0, stepOf(size) - 1) * STEP_BYTES;
   // Sharing the chunks again costs less than reading them.
   if ((await partial.sharesContent(source.file)) !== null) return start;
-  return await firstDifference(run, source, partial, { start, end: size - (size % PART_BYTES) }, false);
+  const doubtful = { start, end: size - (size % PART_BYTES) };
+  return await firstDifference(run, source, partial, doubtful, false).catch((error) =>
+    isUnreadable(error) ? start : Promise.reject(error),
+  );
 }
 
 /** Writes everything from `start` on. It never truncates or writes other bytes than the source's, so two runs can share a partial file. */

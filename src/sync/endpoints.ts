@@ -1,23 +1,26 @@
-/** Opens the two arguments of `kiseki sync`, each a local path or a location, and tells whether they overlap. */
-import { lstatSync, mkdirSync, realpathSync, statSync } from "node:fs";
+/** Opens the two arguments of `kiseki sync`, each a local path or a location. */
+
+import { lstatSync, realpathSync, statSync } from "node:fs";
+import { mkdir } from "node:fs/promises";
 import { Errno } from "../fs/posix/errno.ts";
 import type { Name } from "../fs/posix/vfs.ts";
 import { FileType } from "../fs/records/inode-record.ts";
 import type { MaybePromise } from "../maybe-promise.ts";
 import { CommandError, ExitStatus } from "../process/failure.ts";
 import { basename, dirname, pathBytes, pathText } from "../protocol/codec/path-text.ts";
+import { reasonOf } from "./failures.ts";
+import { followLinks, traceLinks } from "./follow-links.ts";
 import { openLocalDirectory } from "./local-tree.ts";
-import { formatLocation, isLocation, type Location, parseLocation } from "./location.ts";
+import { formatLocation, type GivenLocation, isLocation, parentOf, parseGivenLocation } from "./location.ts";
 import type { OpenNamespaces } from "./open-locations.ts";
-import { reasonOf } from "./run.ts";
-import { type Directory, errnoOf, nameOf, PRIVATE_DIRECTORY, typeOf } from "./tree.ts";
+import { type Directory, errnoOf, nameOf, PRIVATE_DIRECTORY } from "./tree.ts";
 
 /** A local path is in the encoding of path-text.ts. */
-export type Endpoint = string | Location;
+export type Endpoint = string | GivenLocation;
 
 /** @throws CommandError */
 export function parseEndpoint(text: string): Endpoint {
-  if (isLocation(text)) return parseLocation(text);
+  if (isLocation(text)) return parseGivenLocation(text);
   if (text === "") throw new CommandError(ExitStatus.usage, "a path is empty; is a variable unset?");
   if (/^[a-z][\w+.-]*:\/\//i.test(text))
     throw new CommandError(ExitStatus.usage, `${text}: expected a local path or kiseki://; for S3 and other clouds, use rclone on a mount`);
@@ -51,11 +54,12 @@ export async function openSource(source: Endpoint, namespaces: OpenNamespaces | 
     });
   }
   const open = namespaces as OpenNamespaces;
-  const only = source.path.at(-1);
-  if (only === undefined || typeOf(await open.resolve(source)) === FileType.DIRECTORY)
-    return { directory: await open.directory(source), endpoint: source };
-  const parent = { ...source, path: source.path.slice(0, -1) };
-  return { directory: await open.directory(parent), endpoint: parent, only };
+  if (source.path.length === 0 && source.snapshot === null && !(await open.hasRoot(source)))
+    return { directory: open.emptyDirectory(source), endpoint: source };
+  const { location, type } = await followLinks(open, source, true);
+  if (type === FileType.DIRECTORY) return { directory: await open.directory(location), endpoint: source };
+  const parent = await followLinks(open, parentOf(source), true);
+  return { directory: await open.directory(parent.location), endpoint: parentOf(source), only: source.path.at(-1) as Name };
 }
 
 /**
@@ -73,15 +77,33 @@ export async function openDestination(
       const path = pathBytes(destination);
       const isMissing = lstatSync(path, { throwIfNoEntry: false }) === undefined;
       if (isMissing && isDryRun) return null;
-      if (isMissing && isPrivate) mkdirSync(pathBytes(dirname(destination)), { recursive: true });
-      if (isMissing) mkdirSync(path, { recursive: true, mode: isPrivate ? PRIVATE_DIRECTORY : undefined });
+      // In a kiseki mount, this waits until our own client has returned its lease, so it must not block.
+      if (isMissing && isPrivate) await mkdir(pathBytes(dirname(destination)), { recursive: true });
+      if (isMissing) await mkdir(path, { recursive: true, mode: isPrivate ? PRIVATE_DIRECTORY : undefined });
       return await openLocalDirectory(path, !isDryRun);
     });
   }
   const open = namespaces as OpenNamespaces;
-  if (!isDryRun) return await open.createDirectory(destination, isPrivate ? PRIVATE_DIRECTORY : undefined);
-  await open.requireWritable(destination);
-  return (await open.find(destination)) === null ? null : await open.directory(destination);
+  open.requireWritable(destination);
+  const { location, type, lacks } = await traceLinks(open, destination, true);
+  if (lacks === "target" || lacks === "directory") {
+    const why = lacks === "target" ? "a symbolic link in it leads nowhere; create its target" : "not a directory";
+    throw new CommandError(ExitStatus.failure, `${formatLocation(destination)}: ${why}`);
+  }
+  open.requireWritable(location);
+  if (!isDryRun) return await open.createDirectory(location, isPrivate ? PRIVATE_DIRECTORY : undefined);
+  return type === null ? null : await open.directory(location);
+}
+
+/** The endpoint without symbolic links. If it does not exist, its nearest ancestor that does; null in an unused namespace. */
+export async function nearestExisting(endpoint: Endpoint, namespaces: OpenNamespaces | null): Promise<Endpoint | null> {
+  if (typeof endpoint === "string") {
+    if (!exists(endpoint)) return await nearestExisting(dirname(endpoint), namespaces);
+    return await locally(endpoint, () => pathText(realpathSync(pathBytes(endpoint), "buffer")));
+  }
+  const { location, type } = await traceLinks(namespaces as OpenNamespaces, endpoint, true);
+  if (type !== null) return location;
+  return location.path.length === 0 ? null : await nearestExisting(parentOf(location), namespaces);
 }
 
 async function locally<T>(path: string, work: () => MaybePromise<T>): Promise<T> {
@@ -90,31 +112,6 @@ async function locally<T>(path: string, work: () => MaybePromise<T>): Promise<T>
   } catch (error) {
     throw errnoOf(error) === 0 ? error : new CommandError(ExitStatus.failure, `${path}: ${reasonOf(error)}`, { cause: error });
   }
-}
-
-/** A copy into its own source would never end, and --delete in a parent of the source would delete the source. @throws CommandError */
-export async function overlap(source: Endpoint, destination: Endpoint): Promise<boolean> {
-  const ancestryOf = (endpoint: Endpoint): Promise<string[]> => locally(formatEndpoint(endpoint), () => ancestry(endpoint));
-  const [from, to] = [await ancestryOf(source), await ancestryOf(destination)];
-  return to.includes(from.at(-1) as string) || from.includes(to.at(-1) as string);
-}
-
-/** Identifies each directory from the root to the endpoint. */
-function ancestry(endpoint: Endpoint): string[] {
-  if (typeof endpoint !== "string") {
-    const { path } = endpoint;
-    return Array.from({ length: path.length + 1 }, (_, depth) => formatLocation({ ...endpoint, path: path.slice(0, depth) }));
-  }
-  const ids: string[] = [];
-  let path = endpoint;
-  for (; !exists(path); path = dirname(path)) ids.unshift(path);
-  path = pathText(realpathSync(pathBytes(path), "buffer"));
-  for (let isRoot = false; !isRoot; path = dirname(path)) {
-    const { dev, ino } = statSync(pathBytes(path), { bigint: true });
-    ids.unshift(`\0${dev}:${ino}`);
-    isRoot = path === "/";
-  }
-  return ids;
 }
 
 function exists(path: string): boolean {

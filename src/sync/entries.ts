@@ -1,62 +1,51 @@
 /** Decides what an entry other than a directory needs: nothing, new attributes, a hard link or a copy. */
-import { Errno } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
 import { FileType } from "../fs/records/inode-record.ts";
 import { attributesOf, copyAttributes, hasAttributes, isSameTime } from "./attributes.ts";
 import { hasSameBytes } from "./content.ts";
+import { changedError, despiteRaces, fromSource, isUnreadable } from "./failures.ts";
 import { HardLinks, type LinkGroup } from "./hard-links.ts";
-import { createEntry, type Entry, publish } from "./new-entry.ts";
-import { uniqueName } from "./partial-names.ts";
-import { changedError, EntryError, fromSource, isRace, type Run, type SyncChange } from "./run.ts";
-import { type Directory, ignoring, type Stat, typeOf } from "./tree.ts";
+import { linkTo, rejoinLinks } from "./linking.ts";
+import { createEntry, type Entry } from "./new-entry.ts";
+import type { Mode, Run, SyncChange } from "./run.ts";
+import { childPath } from "./scope.ts";
+import { ownHardLinks } from "./survey.ts";
+import { findTarget } from "./target.ts";
+import { type Directory, type Stat, typeOf } from "./tree.ts";
+import { type Pair, type WalkOptions, walk } from "./walk.ts";
 
-const RACE_ATTEMPTS_MAX = 4;
-
-/** "plan" is a dry run. "verify" changes nothing either, reads all content, and counts each difference as a failure. */
-export type Mode = "copy" | "plan" | "verify";
-
-/** In a plan, the destination's directory may not exist. */
-type Pair = Omit<Entry, "destination" | "advance"> & { readonly destination: Directory | null };
-
-/** The entry replaces a directory that is not empty. */
-export class BlockedError extends EntryError {
-  constructor() {
-    super("destination", "a directory that is not empty has this name; add --delete to replace it");
-  }
-}
-
-const MISMATCHES: Readonly<Record<SyncChange["action"], string>> = {
-  copy: "it is missing or differs from the source; run the command again with --checksum",
-  link: "it is not the hard link that the source has; run the command again",
-  update: "its attributes differ from the source's; run the command again",
-  delete: "the source does not have it; run the command again",
-};
-
-/** Counts and reports a change that was made or planned. */
-export async function noteChange(run: Run, mode: Mode, change: SyncChange): Promise<void> {
-  const { action, path, type } = change;
-  if (mode === "verify") return run.fail({ path, side: "destination", message: `verification failed: ${MISMATCHES[action]}` });
-  if (action === "delete") run.counts.deleted++;
-  else if (action === "update") run.counts.updated++;
-  else if (type !== FileType.DIRECTORY) run.counts.copied++;
-  await run.options.onChange?.(change);
-}
+type OnChange = (change: SyncChange, pair: Pair) => Promise<void>;
 
 export class Entries {
   readonly #run: Run;
-  readonly mode: Mode;
+  readonly #mode: Mode;
   readonly #root: Directory | null;
+  readonly #onChange: OnChange;
   readonly #links = new HardLinks();
 
   /** `root`: of the destination. */
-  constructor(run: Run, mode: Mode, root: Directory | null) {
+  constructor(run: Run, mode: Mode, root: Directory | null, onChange: OnChange = (change) => run.note(change, mode)) {
     this.#run = run;
-    this.mode = mode;
+    this.#mode = mode;
     this.#root = root;
+    this.#onChange = onChange;
   }
 
-  /** `isVacated`: in a plan, the directory that has this name would be deleted by now. */
-  async sync(pair: Pair, isVacated: boolean): Promise<void> {
+  /** Syncs all entries of the run's shard. One of several shards needs a second walk if it meets hard links. @throws as walk */
+  async walkShard(source: Directory, kind: WalkOptions["kind"]): Promise<void> {
+    const [run, mode, root] = [this.#run, this.#mode, this.#root];
+    const work = (pair: Pair): Promise<void> => this.#syncAndCount(pair);
+    let hasSkippedLinks = false;
+    const unlessLinked = async (pair: Pair): Promise<void> => {
+      if (pair.stat.nlink > 1) hasSkippedLinks = true;
+      else await work(pair);
+    };
+    [run.counts.files, run.counts.bytes] = [0, 0];
+    await walk(run, source, root, { kind, mode, scope: run.shard, work: run.shard.isWhole ? work : unlessLinked });
+    if (hasSkippedLinks) await walk(run, source, root, { kind: "entries", mode, scope: await ownHardLinks(run, source), work });
+    if (root !== null) await rejoinLinks(run, source, root, this.#links.changed);
+  }
+
+  async #syncAndCount(pair: Pair): Promise<void> {
     const { counts } = this.#run;
     const { stat } = pair;
     const size = typeOf(stat) === FileType.REGULAR ? stat.size : 0;
@@ -65,17 +54,9 @@ export class Entries {
       counts.bytes += offset - counted;
       counted = offset;
     };
-    const work = async (group: LinkGroup | null): Promise<void> => {
-      for (let attempt = 1; ; attempt++) {
-        try {
-          return await this.#sync(pair, isVacated, group, advance);
-        } catch (error) {
-          if (!isRace(error) || attempt === RACE_ATTEMPTS_MAX) throw error;
-        }
-      }
-    };
+    const work = (group: LinkGroup | null): Promise<void> => despiteRaces(() => this.#sync(pair, group, advance));
     try {
-      await (stat.nlink > 1 ? this.#links.inTurn(stat, work) : work(null));
+      await (stat.nlink > 1 ? this.#links.inTurn(pair.path, stat, work) : work(null));
     } catch (error) {
       advance(0);
       throw error;
@@ -84,39 +65,39 @@ export class Entries {
     counts.files++;
   }
 
-  async #sync(pair: Pair, isVacated: boolean, group: LinkGroup | null, advance: Entry["advance"]): Promise<void> {
+  async #sync(pair: Pair, group: LinkGroup | null, advance: Entry["advance"]): Promise<void> {
     const { destination, name, path, stat } = pair;
     const type = typeOf(stat);
     const note = (action: SyncChange["action"]): Promise<void> =>
-      noteChange(this.#run, this.mode, { action, path, type, bytes: action === "copy" && type === FileType.REGULAR ? stat.size : 0 });
+      this.#onChange({ action, path, type, bytes: action === "copy" && type === FileType.REGULAR ? stat.size : 0 }, pair);
+    const { target, existing } = await findTarget(this.#run, this.#mode, pair, false);
     const placed = (id: string | null): void => {
-      if (group !== null) group.first = { path, id };
+      if (group !== null) group.first = { path: childPath(pair.destinationPath, target), id };
     };
-    const entry = destination === null ? null : { ...pair, destination, advance };
-    const existing = isVacated ? null : ((await destination?.lookup(name)) ?? null);
-    if (entry !== null && existing !== null && typeOf(existing) === FileType.DIRECTORY) await this.#vacate(entry);
+    const entry = destination === null ? null : { ...pair, destination, target, advance };
     const isClaimed = existing !== null && typeOf(existing) === type && this.#claim(existing, stat);
     if (group?.first != null) {
       if (existing !== null && existing.id === group.first.id) return;
-      if (this.mode === "copy" && entry !== null) await this.#link(entry, group.first);
+      if (this.#mode === "copy" && entry !== null) await linkTo(group, this.#root as Directory, entry);
       return await note("link");
     }
-    if (entry !== null && existing !== null && isClaimed && (await this.#hasSameContent(entry, existing))) {
+    if (entry !== null && existing !== null && isClaimed && (await this.#hasSameContent(entry, existing).catch(falseIfCorrupt))) {
       using original = await fromSource(pair.source.open(name));
-      using copy = await entry.destination.open(name);
+      using copy = await entry.destination.open(target);
       const wanted = await attributesOf(original);
       if (wanted.stat.id !== stat.id) throw changedError();
       if (await hasAttributes(wanted, copy)) return placed(existing.id);
       // With further names, perhaps outside the destination, it must be replaced instead.
       const current = await copy.stat();
       if (current.id === existing.id && current.nlink <= stat.nlink) {
-        const refusal = this.mode === "copy" ? await copyAttributes(wanted, copy) : null;
+        const refusal = this.#mode === "copy" ? await copyAttributes(wanted, copy) : null;
         placed(existing.id);
         if (refusal !== null) throw refusal;
         return await note("update");
       }
     }
-    const created = this.mode === "copy" && entry !== null ? await createEntry(this.#run, entry) : null;
+    const created = this.#mode === "copy" && entry !== null ? await this.#run.create(() => createEntry(this.#run, entry)) : null;
+    if (created !== null && group !== null) group.isChanged = true;
     placed(created?.id ?? null);
     await note("copy");
     if (created?.refusal != null) throw created.refusal;
@@ -127,41 +108,24 @@ export class Entries {
     return this.#links.claim(existing, source) && (this.#run.shard.isWhole || existing.nlink <= source.nlink);
   }
 
-  /** Removes the directory that has the entry's name. @throws BlockedError */
-  async #vacate({ destination, name }: Entry): Promise<void> {
-    if (this.mode === "verify") return;
-    if (this.mode === "copy") {
-      if (!(await ignoring([Errno.ENOTEMPTY], destination.rmdir(name)))) throw new BlockedError();
-      return;
-    }
-    using directory = await destination.openDirectory(name);
-    for await (const page of directory.list()) if (page.length > 0) throw new BlockedError();
-  }
-
-  async #hasSameContent({ source, destination, name, stat, advance }: Entry, existing: Stat): Promise<boolean> {
+  async #hasSameContent({ source, destination, name, target, stat, advance }: Entry, existing: Stat): Promise<boolean> {
     if (typeOf(stat) === FileType.SYMLINK) {
       using original = await fromSource(source.open(name));
-      using copy = await destination.open(name);
+      using copy = await destination.open(target);
       return (await fromSource(original.readlink())) === (await copy.readlink());
     }
     if (typeOf(stat) !== FileType.REGULAR) return stat.rdev === existing.rdev;
     if (stat.size !== existing.size) return false;
-    if (this.mode !== "verify" && this.#run.options.checksum !== true) return isSameTime(stat.mtime, existing.mtime, destination.tree);
+    if (this.#mode !== "verify" && this.#run.options.checksum !== true) return isSameTime(stat.mtime, existing.mtime, destination.tree);
     using file = await fromSource(source.openFile(name));
-    using copy = await destination.openFile(name);
-    const isShared = this.mode === "verify" ? null : await copy.sharesContent(file);
+    using copy = await destination.openFile(target);
+    const isShared = this.#mode === "verify" ? null : await copy.sharesContent(file);
     return isShared ?? (await hasSameBytes(this.#run, { file, stat, advance }, copy));
   }
+}
 
-  async #link(entry: Entry, first: NonNullable<LinkGroup["first"]>): Promise<void> {
-    const names = first.path.split("/");
-    const firstName = names.pop() as Name;
-    using opened = new DisposableStack();
-    let directory = this.#root as Directory;
-    for (const name of names) directory = opened.use(await directory.openDirectory(name));
-    const partial = uniqueName(entry.path);
-    await publish(entry, partial, () => entry.destination.link(partial, directory, firstName));
-    // If a concurrent run has just created the same link, the rename has done nothing.
-    if ((await entry.destination.lookup(partial)) !== null) await entry.destination.discard(partial);
-  }
+/** A corrupt copy differs from its source. */
+function falseIfCorrupt(error: unknown): false {
+  if (isUnreadable(error)) return false;
+  throw error;
 }

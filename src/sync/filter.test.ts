@@ -66,3 +66,9 @@ test("includes alone select only their matches, and {a,b} lists alternatives, as
 test.each(["", "/", "[z-a]", "[[:none:]]"])("the pattern %j is refused", (pattern) => {
   expect(() => new Filter([{ includes: false, pattern }])).toThrow(`--exclude ${JSON.stringify(pattern)}: `);
 });
+
+test("a pattern with the byte order mark or CR of a list from Windows matches with and without them", () => {
+  const filter = new Filter(["\uFEFFkept/\r", "Icon\r", "\r"].map((pattern) => ({ includes: false, pattern })));
+  expect(["kept", "Icon", "Icon\r", "other"].map((name) => filter.selects(name, true))).toEqual([false, false, false, true]);
+  expect(() => new Filter([{ includes: false, pattern: "a\r\nb\r" }])).toThrow("--exclude-from");
+});

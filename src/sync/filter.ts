@@ -10,6 +10,8 @@ export interface FilterRule {
   readonly includes: boolean;
   /** In the encoding of path-text.ts. */
   readonly pattern: string;
+  /** Its file and line, for messages. */
+  readonly origin?: string;
 }
 
 /** POSIX's character classes, for bytes. */
@@ -41,10 +43,10 @@ export class Filter {
   readonly #rules: readonly Rule[];
   readonly #hasOnlyIncludes: boolean;
 
-  /** @throws CommandError */
-  constructor(rules: readonly FilterRule[]) {
-    this.#hasOnlyIncludes = rules.length > 0 && rules.every(({ includes }) => includes);
-    this.#rules = rules.map((rule) => compile(rule, this.#hasOnlyIncludes));
+  /** `hasExcludeList`: some rules, or none, come from --exclude-from, which counts as an exclude. @throws CommandError */
+  constructor(rules: readonly FilterRule[], hasExcludeList = false) {
+    this.#hasOnlyIncludes = !hasExcludeList && rules.length > 0 && rules.every(({ includes }) => includes);
+    this.#rules = rules.flatMap(readingsOf).map((rule) => compile(rule, this.#hasOnlyIncludes));
   }
 
   /** `path` is relative to the root, and its parent was selected. */
@@ -57,12 +59,22 @@ export class Filter {
   }
 }
 
+function invalid({ includes, pattern, origin }: FilterRule, why: string): CommandError {
+  return new CommandError(ExitStatus.usage, `${origin ?? (includes ? "--include" : "--exclude")} ${JSON.stringify(pattern)}: ${why}`);
+}
+
+/** A shell passes on the byte order mark and the CR of a list from Windows. A name can have them too, so both readings count. */
+function readingsOf(rule: FilterRule): FilterRule[] {
+  const pattern = rule.pattern.replace(/^\uFEFF+|\r+\n?$/g, "");
+  if (pattern.includes("\r")) throw invalid(rule, "it has several lines; give a list with --exclude-from, or write ? for a CR in a name");
+  return pattern === rule.pattern || pattern === "" ? [rule] : [rule, { ...rule, pattern }];
+}
+
 /** `coversContent`: it also matches everything in a matching directory. */
-function compile({ includes, pattern }: FilterRule, coversContent: boolean): Rule {
-  const invalid = (why: string): CommandError =>
-    new CommandError(ExitStatus.usage, `--${includes ? "include" : "exclude"} ${JSON.stringify(pattern)}: ${why}`);
+function compile(rule: FilterRule, coversContent: boolean): Rule {
+  const { includes, pattern } = rule;
   const [, anchor, body = "", end] = /^(\/?)(.*?)(\/\*\*\*|\/?)$/s.exec(nameOf(pattern)) ?? [];
-  if (body === "" && end !== "/***") throw invalid("expected a pattern, such as '*.tmp' or /train");
+  if (body === "" && end !== "/***") throw invalid(rule, "expected a pattern, such as '*.tmp' or /train");
   const tail = coversContent || end === "/***" ? (end === "" ? "(?:/|$)" : "/") : end === "" ? "/?$" : "/$";
   // A leading ** also matches no directory at all.
   const head = anchor === "/" ? "^/" : body.startsWith("**") ? "^" : "/";
@@ -71,7 +83,7 @@ function compile({ includes, pattern }: FilterRule, coversContent: boolean): Rul
     const regex = new RegExp(`${head}${translate(body)}(?<!/)${tail}`, "s");
     return { includes, regex, prefix: anchor === "/" ? `/${body.replace(/[*?[{\\].*/s, "")}` : "/" };
   } catch {
-    throw invalid("a [...] in it is not a valid set of characters");
+    throw invalid(rule, "a [...] in it is not a valid set of characters");
   }
 }
 

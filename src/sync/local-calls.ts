@@ -29,6 +29,10 @@ const LOCAL_CALLS = {
   chown: (path: string, uid: number, gid: number): void => fs.chownSync(bytes(path), uid, gid),
   chmod: (path: string, mode: number): void => fs.chmodSync(bytes(path), mode),
   truncate: (fd: number, size: number): void => fs.ftruncateSync(fd, size),
+  freeBytes: (path: string): number => {
+    const { bavail, bsize } = fs.statfsSync(path);
+    return bavail * bsize;
+  },
   fsync: (fd: number): void => fs.fsyncSync(fd),
   /** Short only at the end of the file. */
   read: (fd: number, offset: number, into: Uint8Array): number => {

@@ -4,9 +4,11 @@
  *
  * On a local disk, short calls run on the main thread. On Lustre, NFS or FUSE any call may wait for a server, so all run in other threads.
  */
+
 import { constants, openSync, statfsSync } from "node:fs";
 import { O_CLOEXEC, SEEK_DATA, SEEK_HOLE } from "../../ffi/libc/constants.ts";
 import { type InodeStatus, O_PATH } from "../../ffi/libc/inodes.ts";
+import { LINEAGE_XATTR, type Lineage, lineageSchema, NO_LINEAGE } from "../control/lineage.ts";
 import { isAclName } from "../fs/posix/acl.ts";
 import { Errno, FsError } from "../fs/posix/errno.ts";
 import { type Name, RESERVED_NAME } from "../fs/posix/vfs.ts";
@@ -15,10 +17,12 @@ import { numberOf } from "../fs/volume-table.ts";
 import type { MaybePromise } from "../maybe-promise.ts";
 import { KIB, ROOT_INO } from "../protocol/limits.ts";
 import { type ArgumentsOf, type CallName, callHere, type ResultOf } from "./local-calls.ts";
+import { LocalPosition } from "./local-position.ts";
 import { callInThread } from "./local-threads.ts";
 import {
   type AttributeChange,
   type Directory,
+  type DirectoryTraits,
   errnoOf,
   type File,
   ignoring,
@@ -26,6 +30,7 @@ import {
   PRIVATE_DIRECTORY,
   PRIVATE_FILE,
   reservedNameError,
+  SERVER_FREEING_DELAY_MS,
   type Stat,
   type Tree,
   type TreeNode,
@@ -48,7 +53,8 @@ const OWNER_ACCESS = 0o700;
 /** Follows symbolic links in `path`. Only a writable tree unlocks read-only inodes, and can be synced. @throws the errors of node:fs */
 export function openLocalDirectory(path: Buffer, isWritable: boolean): Promise<Directory> {
   const fd = openSync(path, O_PATH | O_DIRECTORY | O_CLOEXEC);
-  return LocalDirectory.adopt(new LocalTree(statfsSync(pathOf(fd)).type >>> 0, isWritable), fd, true);
+  const position = LocalPosition.of(pathOf(fd));
+  return LocalDirectory.adopt(new LocalTree(fd, position, isWritable), fd, position);
 }
 
 function pathOf(fd: number): string {
@@ -60,6 +66,9 @@ class LocalTree implements Tree {
   readonly isWritable: boolean;
   readonly isRemote: boolean;
   readonly isFuse: boolean;
+  readonly hasTrueIds: boolean;
+  readonly rootFd: number;
+  readonly rootDevice: string;
   /** It starts at the coarsest value, and each ctime can only prove a finer one. */
   timeStepNs: number;
   evictsPages = false;
@@ -69,7 +78,11 @@ class LocalTree implements Tree {
   readonly filesystems = new Map<string, number>();
   readonly #groups = new Set([process.getegid?.(), ...(process.getgroups?.() ?? [])]);
 
-  constructor(type: number, isWritable: boolean) {
+  constructor(rootFd: number, { isKiseki }: LocalPosition, isWritable: boolean) {
+    const type = statfsSync(pathOf(rootFd)).type >>> 0;
+    this.rootFd = rootFd;
+    this.rootDevice = requireStatus(callHere("stat", [rootFd, ""])).device;
+    this.hasTrueIds = isKiseki || type !== FUSE_TYPE;
     this.isWritable = isWritable;
     this.isRemote = !DISK_TYPES.includes(type);
     this.isFuse = type === FUSE_TYPE;
@@ -110,6 +123,14 @@ class LocalTree implements Tree {
       // On a kiseki mount, this syncs the whole namespace. Some filesystems have no fsync for directories.
       await ignoring([Errno.EINVAL], callInThread("fsync", [fd]));
     }
+  }
+
+  async freeBytes(): Promise<number> {
+    return await this.call("freeBytes", pathOf(this.rootFd));
+  }
+
+  async freeingDelayMs(): Promise<number> {
+    return this.isRemote ? SERVER_FREEING_DELAY_MS : 0;
   }
 
   async dropCaches(): Promise<void> {
@@ -208,21 +229,51 @@ class LocalNode implements TreeNode {
 }
 
 class LocalDirectory extends LocalNode implements Directory {
-  #isRoot = false;
-  /** A destination that may be a namespace's root in a mount. Its .kiseki holds the trash. */
-  #reservesName = false;
+  readonly traits: DirectoryTraits;
+  readonly #id: string;
+  readonly #position: LocalPosition;
 
-  static async adopt(tree: LocalTree, fd: number, isRoot: boolean): Promise<LocalDirectory> {
-    const directory = new LocalDirectory(tree, fd);
-    directory.#isRoot = isRoot;
-    if (!tree.isWritable) return directory;
-    using opened = new DisposableStack();
-    opened.use(directory);
-    const { device, ino } = requireStatus(await tree.call("stat", fd, ""));
-    directory.#reservesName = tree.isFuse && numberOf(Number(ino)) === ROOT_INO;
-    if (!tree.filesystems.has(device)) tree.filesystems.set(device, await directory.#openForReading());
-    opened.move();
-    return directory;
+  private constructor(tree: LocalTree, fd: number, position: LocalPosition, { device, ino }: InodeStatus) {
+    super(tree, fd);
+    this.#id = `${device}:${ino}`;
+    this.#position = position;
+    this.traits = {
+      isMountPoint: position.isMountPoint,
+      isOtherFilesystem: device !== tree.rootDevice,
+      isNamespaceRoot: position.isKiseki && numberOf(Number(ino)) === ROOT_INO,
+      mayIgnoreCase: !position.isKiseki,
+    };
+  }
+
+  static async adopt(tree: LocalTree, fd: number, position: LocalPosition): Promise<LocalDirectory> {
+    try {
+      const status = requireStatus(await tree.call("stat", fd, ""));
+      const directory = new LocalDirectory(tree, fd, position, status);
+      if (tree.isWritable && !tree.filesystems.has(status.device)) tree.filesystems.set(status.device, await directory.#openForReading());
+      return directory;
+    } catch (error) {
+      tree.release(fd);
+      throw error;
+    }
+  }
+
+  async identities(): Promise<string[]> {
+    return [this.#id, this.#position.identity, ...(await this.#lineage()).identities];
+  }
+
+  async ancestors(): Promise<string[]> {
+    return [...this.#position.ancestors, ...(await this.#lineage()).ancestors];
+  }
+
+  /** A mount before 0.5.0 does not tell it. The call never blocks this thread, whose client may have to return a lease for it. */
+  async #lineage(): Promise<Lineage> {
+    if (!this.#position.isKiseki) return NO_LINEAGE;
+    try {
+      return lineageSchema.parse(JSON.parse(Buffer.from(await callInThread("xattrValue", [this.path, LINEAGE_XATTR])).toString()));
+    } catch (error) {
+      if (errnoOf(error) === Errno.EOPNOTSUPP) return NO_LINEAGE;
+      throw error;
+    }
   }
 
   #openForReading(): Promise<number> {
@@ -232,7 +283,8 @@ class LocalDirectory extends LocalNode implements Directory {
   /** A namespace's names come from its writers, and need not be valid. @throws FsError */
   #valid(name: Name): Name {
     if (/^\.{0,2}$|[/\0]/.test(name)) throw new FsError("EINVAL", "this is not a valid name of a file");
-    if (this.#reservesName && name === RESERVED_NAME) throw reservedNameError();
+    // It holds the trash.
+    if (this.tree.isWritable && this.traits.isNamespaceRoot && name === RESERVED_NAME) throw reservedNameError();
     return name;
   }
 
@@ -270,7 +322,7 @@ class LocalDirectory extends LocalNode implements Directory {
   }
 
   async openDirectory(name: Name): Promise<Directory> {
-    return await LocalDirectory.adopt(this.tree, await this.#open(name, O_PATH | O_DIRECTORY), false);
+    return await LocalDirectory.adopt(this.tree, await this.#open(name, O_PATH | O_DIRECTORY), this.#position.child(name));
   }
 
   /** The name may have become a FIFO or a terminal since its lookup. The caller sees that in stat(). */
@@ -313,8 +365,8 @@ class LocalDirectory extends LocalNode implements Directory {
     await this.call("unlink", this.#at(name));
   }
 
-  discard(name: Name): Promise<void> {
-    return this.unlink(name);
+  discard(name: Name, isDirectory = false): Promise<void> {
+    return isDirectory ? this.rmdir(name) : this.unlink(name);
   }
 
   async rmdir(name: Name): Promise<void> {
@@ -323,7 +375,7 @@ class LocalDirectory extends LocalNode implements Directory {
 
   override [Symbol.dispose](): void {
     super[Symbol.dispose]();
-    if (this.#isRoot) for (const fd of this.tree.filesystems.values()) this.tree.release(fd);
+    if (this.fd === this.tree.rootFd) for (const fd of this.tree.filesystems.values()) this.tree.release(fd);
   }
 }
 

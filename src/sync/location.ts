@@ -39,6 +39,26 @@ export function parseLocation(text: string): Location {
   return { namespace, snapshot, path };
 }
 
+/** A location in a command's arguments. */
+export interface GivenLocation extends Location {
+  /** As in a mount, it then has to be a directory, or a symbolic link to one. */
+  readonly hasSlash?: boolean;
+}
+
+export function endsInSlash(text: string): boolean {
+  return /\/\.?$/.test(text);
+}
+
+/** @throws CommandError */
+export function parseGivenLocation(text: string): GivenLocation {
+  return { ...parseLocation(text), hasSlash: endsInSlash(text) };
+}
+
+/** The root is its own parent. */
+export function parentOf({ namespace, snapshot, path }: Location): Location {
+  return { namespace, snapshot, path: path.slice(0, -1) };
+}
+
 export function formatLocation({ namespace, snapshot, path }: Location): string {
   return `kiseki://${namespace}${snapshot === null ? "" : `@${snapshot}`}/${textOf(path.join("/"))}`;
 }

@@ -4,8 +4,9 @@ import type { Name } from "../fs/posix/vfs.ts";
 import { FileType } from "../fs/records/inode-record.ts";
 import { attributesOf, copyAttributes } from "./attributes.ts";
 import { copyContent, PART_BYTES, resumeOffset, type Source } from "./content.ts";
+import { changedError, type EntryError, endsRun, fromSource, isCutOff, isRace } from "./failures.ts";
 import { resumableName, uniqueName } from "./partial-names.ts";
-import { changedError, type EntryError, endsRun, fromSource, isCutOff, isRace, type Run } from "./run.ts";
+import type { Run } from "./run.ts";
 import { type Directory, type File, ignoring, type Stat, typeOf } from "./tree.ts";
 
 /** One name in two directories. */
@@ -13,6 +14,8 @@ export interface Entry {
   readonly source: Directory;
   readonly destination: Directory;
   readonly name: Name;
+  /** The name of its copy; see target.ts. */
+  readonly target: Name;
   readonly path: Name;
   /** Of the source. */
   readonly stat: Stat;
@@ -35,14 +38,14 @@ export async function createEntry(run: Run, entry: Entry): Promise<Created> {
 
 /** `complete` prepares the partial name. After a failure, that is discarded unless `isWorthKeeping`. */
 export async function publish<T>(
-  { destination, name }: Entry,
+  { destination, target }: Pick<Entry, "destination" | "target">,
   partial: Name,
   complete: () => Promise<T>,
   isWorthKeeping: (error: unknown) => boolean = () => false,
 ): Promise<T> {
   try {
     const result = await complete();
-    await destination.rename(partial, name);
+    await destination.rename(partial, target);
     return result;
   } catch (error) {
     // If this fails too, the next run deletes it.
@@ -90,7 +93,11 @@ async function createFile(run: Run, entry: Entry): Promise<Created> {
     await copy.close();
     return { id, refusal };
   };
-  const isWorthKeeping = (error: unknown): boolean => isResumable && (run.stop.aborted || endsRun(error) || isRace(error));
+  const isWorthKeeping = (error: unknown): boolean => {
+    const isInterrupted = isResumable && (run.stop.aborted || endsRun(error));
+    if (isInterrupted) run.interruptedFiles++;
+    return isInterrupted || (isResumable && isRace(error));
+  };
   return await publish(entry, partial, complete, isWorthKeeping);
 }
 

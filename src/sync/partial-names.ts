@@ -22,8 +22,16 @@ export function uniqueName(path: Name): Name {
 
 /** A name that every run uses for this version of this file, and for no other. Device numbers differ between machines, so it omits the id. */
 export function resumableName(path: Name, { size, mtime, ctime }: Stat): Name {
-  const version = createHash("sha256").update(JSON.stringify([path, size, mtime.sec, mtime.nsec, ctime.sec, ctime.nsec]));
-  return `.kiseki-sync.${hex32(keyOf(path))}.${version.digest("hex").slice(0, 24)}`;
+  return derivedName(keyOf(path), [path, size, mtime.sec, mtime.nsec, ctime.sec, ctime.nsec]);
+}
+
+/** The name under which a copy waits for the deletion of the entry in its place. */
+export function waitingName(key: number, path: Name, isDirectory: boolean): Name {
+  return derivedName(key, [path, isDirectory]);
+}
+
+function derivedName(key: number, version: readonly unknown[]): Name {
+  return `.kiseki-sync.${hex32(key)}.${createHash("sha256").update(JSON.stringify(version)).digest("hex").slice(0, 24)}`;
 }
 
 /** null: it is an ordinary name. */

@@ -1,20 +1,22 @@
 /** The state that all walks of one sync share: options, counts, limits, and the treatment of failures. */
-import { errorText } from "../../ffi/libc/inodes.ts";
+
 import { raiseOpenFilesLimit } from "../../ffi/libc/rlimit.ts";
-import { Errno, FsError } from "../fs/posix/errno.ts";
 import type { Name } from "../fs/posix/vfs.ts";
+import { FileType } from "../fs/records/inode-record.ts";
 import { Pace } from "../fs/rewrite/pace.ts";
 import type { MaybePromise } from "../maybe-promise.ts";
-import { messageOf } from "../message-of.ts";
-import { NodeError, TransportError } from "../protocol/errors.ts";
 import { CHUNK_MAX_BYTES, KIB } from "../protocol/limits.ts";
 import { Serial } from "../serial.ts";
 import { Slots } from "../slots.ts";
+import { EntryError, endsRun, reasonOf, type Side } from "./failures.ts";
+import type { FileList } from "./file-list.ts";
 import { Filter } from "./filter.ts";
 import { countEntry } from "./garbage.ts";
+import { OverlapGuard } from "./overlap.ts";
+import { Removals } from "./removals.ts";
 import { type Shard, ShardScope } from "./scope.ts";
 import { Buffers, TimeSlices } from "./slots.ts";
-import { errnoOf } from "./tree.ts";
+import type { Directory } from "./tree.ts";
 
 /** Twice the transfers that a node sends to its object store for one client, so that a file is ready when one ends. */
 const FILES_AT_ONCE = 256;
@@ -38,7 +40,7 @@ export interface SyncChange {
 
 export interface SyncFailure {
   readonly path: Name;
-  readonly side: "source" | "destination";
+  readonly side: Side;
   readonly message: string;
 }
 
@@ -65,11 +67,21 @@ export interface SyncProgress extends Readonly<SyncCounts> {
 
 export interface SyncOptions {
   readonly deletes?: boolean | undefined;
+  /** With `deletes`: deletes before it copies, and in a full destination also the old versions of changed files. */
+  readonly deletesBefore?: boolean | undefined;
+  /** With `deletes`: asked once if the destination is full. True has the effect of `deletesBefore`. */
+  readonly mayDeleteBefore?: (() => Promise<boolean>) | undefined;
+  /** A run that would delete more entries fails, and deletes none. */
+  readonly deletionsMax?: number | undefined;
   /** Compares content instead of times. */
   readonly checksum?: boolean | undefined;
   readonly verifies?: boolean | undefined;
   readonly dryRun?: boolean | undefined;
   readonly filter?: Filter | undefined;
+  readonly list?: FileList | undefined;
+  readonly oneFilesystem?: boolean | undefined;
+  /** The root of a namespace keeps its owner, group, mode and ACLs. */
+  readonly keepsRootAccess?: boolean | undefined;
   readonly shard?: Shard | undefined;
   readonly bytesPerSecond?: number | undefined;
   /** Only this entry of the two directories, whose own attributes stay. */
@@ -81,68 +93,37 @@ export interface SyncOptions {
   readonly onProgress?: ((progress: SyncProgress) => void) | undefined;
 }
 
-/** One entry cannot be synced, and the others can. */
-export class EntryError extends Error {
-  readonly side: SyncFailure["side"];
+/** "plan" is a dry run. "verify" changes nothing either, reads all content, and counts each difference as a failure. */
+export type Mode = "copy" | "plan" | "verify";
 
-  constructor(side: SyncFailure["side"], message: string) {
-    super(message);
-    this.side = side;
-  }
-}
-
-export function changedError(): EntryError {
-  return new EntryError("source", "it changed while it was read; run the command again");
-}
-
-/** Marks the failure of a call as the source's. Any other counts as the destination's. */
-export function fromSource<T>(call: Promise<T>): Promise<T> {
-  return call.catch((error: unknown) => {
-    if (endsRun(error)) throw error;
-    throw new EntryError("source", errnoOf(error) === Errno.ENOENT ? "it vanished while it was read" : reasonOf(error));
-  });
-}
-
-export function reasonOf(error: unknown): string {
-  const hasOwnWords = errnoOf(error) === 0 || (error instanceof FsError && error.message !== error.code);
-  return hasOwnWords ? messageOf(error) : errorText(errnoOf(error)).replace(/^./, (first) => first.toLowerCase());
-}
-
-const RACE_ERRNOS: readonly number[] = [Errno.ENOENT, Errno.EEXIST, Errno.ESTALE];
-
-/** Another process has changed a name in the destination meanwhile, perhaps another run. */
-export function isRace(error: unknown): boolean {
-  return RACE_ERRNOS.includes(errnoOf(error));
-}
-
-const FINAL_ERRNOS: readonly number[] = [Errno.ENOSPC, Errno.EDQUOT, Errno.EROFS, Errno.EKEYEXPIRED, Errno.EKEYREVOKED];
-
-/** Every further entry would fail in the same way, or the error is a bug. */
-export function endsRun(error: unknown): boolean {
-  if (error instanceof EntryError) return false;
-  if (errnoOf(error) === 0 || FINAL_ERRNOS.includes(errnoOf(error))) return true;
-  return isCutOff(error);
-}
-
-/** No node is reachable, or none accepts the credentials. */
-export function isCutOff(error: unknown): boolean {
-  const cause = error instanceof Error ? error.cause : null;
-  return cause instanceof TransportError || (cause instanceof NodeError && cause.code === "not_authorized");
-}
+const MISMATCHES: Readonly<Record<Exclude<SyncChange["action"], "delete">, string>> = {
+  copy: "it is missing, corrupt, or differs from the source; run the command again with --checksum",
+  link: "it is not the hard link that the source has; run the command again",
+  update: "its attributes differ from the source's; run the command again",
+};
 
 export class Run {
   readonly options: SyncOptions;
   readonly filter: Filter;
   readonly shard: ShardScope;
   readonly counts: SyncCounts = { files: 0, bytes: 0, copied: 0, copiedBytes: 0, sharedBytes: 0, updated: 0, deleted: 0, failures: 0 };
-  /** Its reason is the caller's, or the error that has ended the run. */
-  readonly stop: AbortSignal;
+  readonly guard = new OverlapGuard();
+  removals = new Removals();
+  /** The large files that the current attempt has left incomplete. */
+  interruptedFiles = 0;
+  /** The directories that were reported, and lack their attributes yet. A further attempt does not report them again. */
+  readonly unfinished = new Set<Name>();
+  /** For a destination that has space for only one file in progress. */
+  createsOneByOne = false;
   readonly files = new Slots(Math.max(1, Math.min(FILES_AT_ONCE, Math.floor(raiseOpenFilesLimit() / DESCRIPTORS_PER_FILE))));
   readonly largeFiles = new Slots(LARGE_FILES_AT_ONCE);
   readonly directories = new Slots(DIRECTORIES_AT_ONCE);
   readonly smallBuffers = new Buffers(64, 256 * KIB);
   readonly largeBuffers = new Buffers(16, CHUNK_MAX_BYTES);
-  readonly #failed = new AbortController();
+  #failed = new AbortController();
+  /** Several walks can meet the same failure. */
+  readonly #reported = new Set<bigint>();
+  readonly #creations = new Serial();
   readonly #pace: Pace;
   readonly #paced = new Serial();
   readonly #slices = new TimeSlices();
@@ -151,8 +132,48 @@ export class Run {
     this.options = options;
     this.filter = options.filter ?? new Filter([]);
     this.shard = new ShardScope(options.shard);
-    this.stop = options.stop === undefined ? this.#failed.signal : AbortSignal.any([options.stop, this.#failed.signal]);
     this.#pace = new Pace(options.bytesPerSecond ?? Number.POSITIVE_INFINITY);
+  }
+
+  /** Its reason is the caller's, or the error that has ended the run. Ask again for each check. */
+  get stop(): Pick<AbortSignal, "aborted" | "throwIfAborted"> {
+    return this.options.stop?.aborted === true ? this.options.stop : this.#failed.signal;
+  }
+
+  /** Lets further walks run after an error has ended one. */
+  resume(): void {
+    this.#failed = new AbortController();
+  }
+
+  /** Whether the options select a path whose parent they have selected. */
+  selects(path: Name, isDirectory: boolean): boolean {
+    const { only, list } = this.options;
+    if (only !== undefined && path !== only && !path.includes("/")) return false;
+    return list?.selects(path) !== false && this.filter.selects(path, isDirectory);
+  }
+
+  /** Whether its entries are neither copied nor deleted. */
+  staysOutOf({ traits }: Directory): boolean {
+    return this.options.oneFilesystem === true && traits.isOtherFilesystem;
+  }
+
+  /** Runs the creation of an entry. */
+  create<T>(work: () => Promise<T>): Promise<T> {
+    if (!this.createsOneByOne) return work();
+    return this.#creations.run(async () => {
+      await this.pause();
+      return await work();
+    });
+  }
+
+  /** Counts and reports a change that was made or planned. */
+  async note(change: SyncChange, mode: Mode = "copy"): Promise<void> {
+    const { action, path, type } = change;
+    if (action === "delete") this.counts.deleted++;
+    else if (mode === "verify") return this.fail({ path, side: "destination", message: `verification failed: ${MISMATCHES[action]}` });
+    else if (action === "update") this.counts.updated++;
+    else if (type !== FileType.DIRECTORY) this.counts.copied++;
+    await this.options.onChange?.(change);
   }
 
   /** Runs the work on one entry, and reports its failure. Never rejects. */
@@ -167,6 +188,9 @@ export class Run {
   }
 
   fail(failure: SyncFailure): void {
+    const key = Bun.hash.wyhash(`${failure.side} ${failure.path}\0${failure.message}`);
+    if (this.#reported.has(key)) return;
+    this.#reported.add(key);
     this.counts.failures++;
     this.options.onFailure?.(failure);
   }

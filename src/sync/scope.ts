@@ -50,6 +50,11 @@ export class ShardScope implements Scope {
     return this.isWhole || this.ownsKey(keyOf(path));
   }
 
+  /** The path's key if this shard owns that, and otherwise any of its own. A shard also copies other shards' names of its hard links. */
+  ownKeyFor(path: Name): number {
+    return this.takes(path) ? keyOf(path) : this.#shard.index - 1;
+  }
+
   ownsKey(key: number): boolean {
     return key % this.#shard.count === this.#shard.index - 1;
   }
@@ -64,13 +69,9 @@ export class PathScope implements Scope {
     return this.#directories.size === 0;
   }
 
-  addDirectory(path: Name): void {
-    for (let at = path; !this.#directories.has(at); at = parentPath(at)) this.#directories.add(at);
-  }
-
   addEntry(path: Name): void {
     this.#entries.add(path);
-    this.addDirectory(parentPath(path));
+    for (let at = parentPath(path); !this.#directories.has(at); at = parentPath(at)) this.#directories.add(at);
   }
 
   visits(directory: Name): boolean {
@@ -82,6 +83,6 @@ export class PathScope implements Scope {
   }
 }
 
-function parentPath(path: Name): Name {
+export function parentPath(path: Name): Name {
   return path.slice(0, Math.max(0, path.lastIndexOf("/")));
 }

@@ -1,31 +1,59 @@
 /** Walks of the source alone. */
+
+import { batchesOf } from "../batches.ts";
 import type { Name } from "../fs/posix/vfs.ts";
 import { FileType } from "../fs/records/inode-record.ts";
+import { EntryError, fromSource } from "./failures.ts";
+import type { FileList } from "./file-list.ts";
 import { countEntry } from "./garbage.ts";
 import { identityOf } from "./hard-links.ts";
 import { keyOfPartial } from "./partial-names.ts";
-import { fromSource, type Run, type SyncProgress } from "./run.ts";
+import type { Run, SyncProgress } from "./run.ts";
 import { childPath, PathScope } from "./scope.ts";
 import { TimeSlices } from "./slots.ts";
 import { type Directory, type ListedName, type Stat, typeOf } from "./tree.ts";
 
 const LOOKUPS_AT_ONCE = 32;
+/** Filesystems and desktops create these on any disk. */
+const HOUSEKEEPING =
+  /(?:^|\/)(?:lost\+found|a?quota\.(?:user|group)|System Volume Information|\$RECYCLE\.BIN|\.(?:snapshots?|zfs|Trash(?:es|-\d+)?|DS_Store|fseventsd|Spotlight-V100))$/i;
 
 /** The entries of a source directory that the options select. */
-export async function* selectedEntries({ options, filter }: Run, directory: Directory, path: Name): AsyncGenerator<ListedName[]> {
+export async function* selectedEntries(run: Run, directory: Directory, path: Name): AsyncGenerator<ListedName[]> {
+  const { options, filter } = run;
   const isSelected = ({ name, type }: ListedName): boolean =>
-    (type === FileType.DIRECTORY || keyOfPartial(name) === null) && filter.selects(childPath(path, name), type === FileType.DIRECTORY);
+    keyOfPartial(name) === null && filter.selects(childPath(path, name), type === FileType.DIRECTORY);
   if (path === "" && options.only !== undefined) {
     const stat = await fromSource(directory.lookup(options.only));
     if (stat !== null) yield [{ name: options.only, type: typeOf(stat) }].filter(isSelected);
     return;
   }
+  const { list } = options;
+  if (list !== undefined) for await (const page of listedEntries(run, list, directory, path)) yield page.filter(isSelected);
+  if (list?.takesAllOf(path) === false || run.staysOutOf(directory)) return;
+  const listed = list?.namesIn(path);
   const pages = directory.list()[Symbol.asyncIterator]();
   try {
     for (let page = await fromSource(pages.next()); page.done !== true; page = await fromSource(pages.next()))
-      yield page.value.filter(isSelected);
+      yield page.value.filter((entry) => listed?.has(entry.name) !== true && isSelected(entry));
   } finally {
     await pages.return?.();
+  }
+}
+
+/** Looks the names up, because the directory may have many more. */
+async function* listedEntries(run: Run, list: FileList, directory: Directory, path: Name): AsyncGenerator<ListedName[]> {
+  for (const names of batchesOf(list.namesIn(path), LOOKUPS_AT_ONCE)) {
+    const page: ListedName[] = [];
+    const find = async (name: Name): Promise<void> => {
+      const stat = await fromSource(directory.lookup(name));
+      if (stat === null) throw new EntryError("source", "--files-from lists it, but it does not exist");
+      if (typeOf(stat) !== FileType.DIRECTORY && list.needsDirectory(childPath(path, name)))
+        throw new EntryError("source", "--files-from lists it as a directory, but it is none; for a symbolic link, list its target");
+      page.push({ name, type: typeOf(stat) });
+    };
+    await Promise.all(names.map((name) => run.attempt(childPath(path, name), () => find(name))));
+    yield page;
   }
 }
 
@@ -77,11 +105,28 @@ export async function countTotals(run: Run, source: Directory, isOver: () => boo
       if (typeOf(stat) === FileType.REGULAR) total.bytes += stat.size;
     },
     attempt: (_path, work) => work().catch(() => undefined),
-    isOver: () => isOver() || run.stop.aborted,
+    isOver,
     slices: new TimeSlices(),
   };
   await visitor.attempt("", () => survey(run, source, "", visitor));
   return total;
+}
+
+/** Whether it has a readable, selected entry other than a directory, apart from those that an unused disk has. */
+export async function hasFiles(run: Run, source: Directory): Promise<boolean> {
+  let isFound = false;
+  const visitor: Visitor = {
+    wants: () => true,
+    visit: () => {
+      isFound = true;
+    },
+    attempt: async (path, work) => (HOUSEKEEPING.test(path) ? undefined : await run.attempt(path, work)),
+    isOver: () => isFound || run.stop.aborted,
+    slices: new TimeSlices(),
+  };
+  await visitor.attempt("", () => survey(run, source, "", visitor));
+  run.stop.throwIfAborted();
+  return isFound;
 }
 
 /** All names of a file belong to the shard of the smallest one. Finding that takes a stat of every entry of every shard. */

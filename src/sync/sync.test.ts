@@ -1,5 +1,6 @@
 /** The engine in this process, where a test can act at an exact moment of a run. test/datasets/sync*.test.ts run the command. */
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+
+import { afterAll, beforeAll, describe, expect, setDefaultTimeout, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import * as fs from "node:fs";
 import { tmpdir } from "node:os";
@@ -9,7 +10,9 @@ import { TestNode } from "../node/testing/node.ts";
 import { MIB } from "../protocol/limits.ts";
 import { openDestination, openSource, parseEndpoint } from "./endpoints.ts";
 import { Filter } from "./filter.ts";
+import { parseLocation } from "./location.ts";
 import { resumableName, uniqueName } from "./partial-names.ts";
+import { Restore } from "./restore.ts";
 import type { SyncOptions } from "./run.ts";
 import { keyOf } from "./scope.ts";
 import { syncTrees } from "./sync.ts";
@@ -222,6 +225,36 @@ describe.each([
     expect(await listed(to)).toEqual(["d0", "d1", "d2", "large"]);
   });
 
+  test("[SYNC-1] a run joins the hard links that a concurrent run has split", async () => {
+    const [from, to] = [local({ a: "x" }), place()];
+    for (const name of ["b", "c"]) fs.linkSync(join(from, "a"), join(from, name));
+    let replacements = 0;
+    const onChange = async ({ action, path }) =>
+      void (action === "link" && replacements++ === 0 && (await sync(local({ [path]: "x" }), to)));
+    expect((await sync(from, to, { onChange })).failed).toEqual([]);
+    expect(fs.statSync(join(await shown(to), "a")).nlink).toBe(3);
+  });
+
+  test("[SYNC-4] a source that is emptied during the run does not take its copies with it", async () => {
+    const [from, to] = [local({ a: "x" }), place()];
+    await sync(local({ old: "" }), to);
+    await sync(from, to, { deletes: true, onChange: ({ path }) => void (path === "a" && fs.rmSync(join(from, "a"))) });
+    expect(await listed(to)).toEqual(["a"]);
+  });
+
+  test("[SYNC-2] a directory that replaces a file is resumed, without the entries that the source has lost since", async () => {
+    const [from, to] = [local({ "d/a": "1", "d/b": "2" }), place()];
+    await sync(local({ d: "file" }), to);
+    const stop = new AbortController();
+    let left = 2;
+    const onChange = ({ type }) => void (type === FileType.REGULAR && --left === 0 && stop.abort(new Error("stopped")));
+    await expect(sync(from, to, { stop: stop.signal, onChange })).rejects.toThrow("stopped");
+    expect(fs.readFileSync(join(await shown(to), "d"), "utf8")).toBe("file");
+    fs.rmSync(join(from, "d/b"));
+    expect(await sync(from, to)).toMatchObject({ copied: 0, failed: [] });
+    expect(namesIn(await shown(to))).toEqual(["d", "d/a"]);
+  });
+
   test("a file as the source goes into the destination, and nothing else there changes", async () => {
     const to = place();
     await sync(local({ other: "" }), to);
@@ -324,11 +357,23 @@ test("no file's extents stay cached after it was written, compared or read", asy
   }
 });
 
-test("a directory with more entries than a walk holds is pruned too", async () => {
+test("a directory with many pages of entries is pruned too", async () => {
   const [from, to] = [local({ "1": "" }), local()];
   Bun.spawnSync(["bash", "-c", "seq 9000 | xargs touch"], { cwd: to });
   expect((await sync(from, to, { deletes: true })).deleted).toBe(8_999);
   expect(namesIn(to)).toEqual(["1"]);
+});
+
+test("a restore without changes asks for no single inode, also in a directory that exceeds a snapshot's cache", async () => {
+  const [from, to] = [local(), remote()];
+  Bun.spawnSync(["bash", "-c", "seq 19000 | xargs touch"], { cwd: from });
+  await sync(from, to);
+  await tenant.snapshot("default", "large");
+  await using namespaces = await tenant.open(to);
+  const call = spyOn(namespaces.opened.client.node, "call");
+  const restore = new Restore(namespaces, { ...parseLocation(to), snapshot: "large" }, true);
+  expect(await restore.run({})).toMatchObject({ files: 19_000, copied: 0, deleted: 0, failures: 0 });
+  expect(call.mock.calls.length).toBeWithin(38, 100);
 });
 
 test("the division into shards never changes, because the tasks of one array may run different releases", () => {

@@ -1,25 +1,30 @@
 /**
  * Makes one tree a copy of another, and is the entry to src/sync. `kiseki sync` and the restore of a snapshot use it.
  *
- *   tree.ts                        the interface of a tree; local-tree.ts and vfs-tree.ts implement it
- *   local-calls.ts, local-threads.ts  the system calls of a local tree, and the Workers for slow ones
- *   location.ts, open-locations.ts kiseki://NAMESPACE[@SNAPSHOT]/PATH
- *   walk.ts, deletion.ts           directories
- *   entries.ts, hard-links.ts      what any other entry needs
- *   new-entry.ts, content.ts       its copy, under a name from partial-names.ts
- *   attributes.ts                  owners, modes, times and extended attributes
- *   filter.ts, scope.ts, survey.ts the entries that the options and the shard select
- *   run.ts, slots.ts, garbage.ts   counts, failures and limits
+ *   tree.ts                            the interface of a tree; local-tree.ts and vfs-tree.ts implement it
+ *   local-calls.ts, local-threads.ts   the system calls of a local tree, and the Workers for slow ones
+ *   location.ts, open-locations.ts     kiseki://NAMESPACE[@SNAPSHOT]/PATH
+ *   endpoints.ts, sync-endpoints.ts    the two arguments of the command, and its refusals
+ *   overlap.ts, local-position.ts      the identities that keep source and destination apart
+ *   walk.ts, letter-case.ts            directories
+ *   entries.ts, target.ts              what any other entry needs, and under which name
+ *   new-entry.ts, content.ts           its copy, under a name from partial-names.ts
+ *   hard-links.ts, linking.ts          its further names
+ *   attributes.ts                      owners, modes, times and extended attributes
+ *   removals.ts, deletion.ts           the entries that the source lacks
+ *   leftovers.ts, free-space.ts        partial entries of earlier runs, and a full destination
+ *   filter.ts, file-list.ts, scope.ts  the entries that the options and the shard select; survey.ts lists them
+ *   run.ts, failures.ts, slots.ts      counts, failures and limits
+ *   restore.ts, restore-space.ts       the restore of a snapshot
  *
- * It keeps no state outside the destination. The first walk copies. A shard that has met hard links needs a second walk for them. A further
- * one deletes, if nothing has failed, and visits only the directories that may need it. A verification repeats all this without changes.
+ * It keeps no state outside the destination. A run copies, makes the copy durable, verifies it, and only then deletes, if nothing has failed.
  */
-import { Entries, type Mode } from "./entries.ts";
+import { deleteRemovals } from "./deletion.ts";
+import { Entries } from "./entries.ts";
+import { copyWithinSpace, deleteExtras } from "./free-space.ts";
 import { Run, type SyncCounts, type SyncOptions, type SyncProgress } from "./run.ts";
-import { PathScope } from "./scope.ts";
-import { countTotals, ownHardLinks } from "./survey.ts";
+import { countTotals } from "./survey.ts";
 import type { Directory } from "./tree.ts";
-import { Walk } from "./walk.ts";
 
 const PROGRESS_INTERVAL_MS = 250;
 
@@ -35,37 +40,29 @@ export interface SyncResult extends Readonly<SyncCounts> {
  */
 export async function syncTrees(source: Directory, destination: Directory | null, options: SyncOptions = {}): Promise<SyncResult> {
   const run = new Run(options);
+  const { counts } = run;
+  await run.guard.addTop("source", source);
+  if (destination !== null) await run.guard.addTop("destination", destination);
   await using progress = new Progress(run, source);
-  const isDryRun = options.dryRun === true;
-  const skippedDeletion = await walkAll(run, isDryRun ? "plan" : "copy", source, destination);
-  if (isDryRun || destination === null) return { ...run.counts, skippedDeletion };
-  await destination.tree.sync();
-  const counts = { ...run.counts };
-  if (options.verifies === true && counts.failures === 0) {
+  if (options.dryRun === true || destination === null) await new Entries(run, "plan", destination).walkShard(source, "main");
+  else await copy(run, source, destination);
+  const { files, bytes } = counts;
+  if (options.verifies === true && options.dryRun !== true && destination !== null && counts.failures === 0) {
     progress.beginVerification();
     await destination.tree.dropCaches();
-    await walkAll(run, "verify", source, destination);
+    await new Entries(run, "verify", destination).walkShard(source, "main");
   }
-  return { ...counts, failures: run.counts.failures, skippedDeletion };
+  const wouldDelete = options.deletes === true || !run.removals.isEmpty;
+  const isPrevented = destination !== null && !(await deleteRemovals(run, source, destination));
+  return { ...counts, files, bytes, skippedDeletion: wouldDelete && isPrevented && counts.deleted === 0 };
 }
 
-/** Returns whether failures have prevented the deletion. */
-async function walkAll(run: Run, mode: Mode, source: Directory, destination: Directory | null): Promise<boolean> {
-  const entries = new Entries(run, mode, destination);
-  const deletions = run.options.deletes === true ? new PathScope() : null;
-  const first = new Walk(run, entries, { kind: "first", scope: run.shard, deletions });
-  await first.run(source, destination);
-  if (first.hasSkippedLinks) {
-    const scope = await ownHardLinks(run, source);
-    await new Walk(run, entries, { kind: "links", scope, deletions }).run(source, destination);
-  }
-  if (deletions === null) return false;
-  if (run.counts.failures > 0) return mode !== "verify";
-  if (deletions.isEmpty) return false;
-  // Without a trash, a crash must not leave a renamed file deleted but not yet copied.
-  if (mode === "copy") await destination?.tree.sync();
-  await new Walk(run, entries, { kind: "deletes", scope: deletions, deletions: null }).run(source, destination);
-  return false;
+async function copy(run: Run, source: Directory, destination: Directory): Promise<void> {
+  if (run.options.deletesBefore === true) await deleteExtras(run, source, destination);
+  await copyWithinSpace(run, source, destination, async () => {
+    await new Entries(run, "copy", destination).walkShard(source, "main");
+    await destination.tree.sync();
+  });
 }
 
 /** Calls `onProgress` periodically. A run that outlasts the first call also counts the totals. */

@@ -46,6 +46,11 @@ export interface Tree {
   readonly uid: number;
   /** The resolution of its timestamps. */
   readonly timeStepNs: number;
+  /** False: the names of one file may show different ids, as on sshfs. */
+  readonly hasTrueIds: boolean;
+  freeBytes(): Promise<number>;
+  /** How long deleted files may still count as used space. */
+  freeingDelayMs(): Promise<number>;
   maySetUser(uid: number): boolean;
   maySetGroup(gid: number): boolean;
   /** Whether this process can see and set such an extended attribute. */
@@ -69,7 +74,20 @@ export interface TreeNode extends Disposable {
   setAttributes(change: AttributeChange): Promise<void>;
 }
 
+export interface DirectoryTraits {
+  readonly isMountPoint: boolean;
+  /** Its device is not that of the tree's root. */
+  readonly isOtherFilesystem: boolean;
+  readonly isNamespaceRoot: boolean;
+  readonly mayIgnoreCase: boolean;
+}
+
 export interface Directory extends TreeNode {
+  readonly traits: DirectoryTraits;
+  /** Two directories of any trees are the same if they share one of these. */
+  identities(): Promise<readonly string[]>;
+  /** The identities of the directories above it in its filesystem or namespace, also of those that its mount does not show. */
+  ancestors(): Promise<readonly string[]>;
   /** Pages of entries, unsorted, without "." and "..". */
   list(): AsyncIterable<readonly ListedName[]>;
   lookup(name: Name): Promise<Stat | null>;
@@ -85,8 +103,8 @@ export interface Directory extends TreeNode {
   link(name: Name, directory: Directory, existing: Name): Promise<void>;
   rename(name: Name, newName: Name): Promise<void>;
   unlink(name: Name): Promise<void>;
-  /** Like unlink, but never into a trash. */
-  discard(name: Name): Promise<void>;
+  /** Like unlink or rmdir, but never into a trash. */
+  discard(name: Name, isDirectory?: boolean): Promise<void>;
   rmdir(name: Name): Promise<void>;
 }
 
@@ -106,6 +124,9 @@ export interface File extends TreeNode {
   close(): Promise<void>;
 }
 
+/** A server frees the space of deleted files in the background, as Lustre and a node with a full disk do. */
+export const SERVER_FREEING_DELAY_MS = 6_000;
+
 /** The permissions of new inodes, until they get those of their source. */
 export const PRIVATE_FILE = 0o600;
 export const PRIVATE_DIRECTORY = 0o700;
@@ -116,6 +137,11 @@ export function reservedNameError(): FsError {
 
 export function typeOf({ mode }: { readonly mode: number }): number {
   return mode & FileType.MASK;
+}
+
+export async function isEmpty(directory: Directory): Promise<boolean> {
+  for await (const page of directory.list()) if (page.length > 0) return false;
+  return true;
 }
 
 /** For messages and JSON. */

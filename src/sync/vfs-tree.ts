@@ -1,22 +1,31 @@
 /** A namespace or snapshot as a tree, without a mount. It checks no permission: credentials give access to a whole namespace. */
+
+import { ancestorsOf, identitiesOf } from "../client/filesystem/lineage.ts";
+import type { OpenedFilesystem } from "../client/filesystem/open-filesystem.ts";
 import type { Filesystem } from "../fs/filesystem.ts";
+import { newRoot } from "../fs/inodes/open-namespace.ts";
+import { now } from "../fs/posix/clock.ts";
 import { Errno, FsError } from "../fs/posix/errno.ts";
 import { type Attr, type Caller, type HandleId, type Name, OpenFlag, RESERVED_NAME, Whence } from "../fs/posix/vfs.ts";
 import { FileType } from "../fs/records/inode-record.ts";
 import { hasSameContent, type StoredFile } from "../fs/snapshots/same-content.ts";
+import { SYNTHETIC_INO_MIN } from "../fs/snapshots/snapshot-directories.ts";
 import { numberOf } from "../fs/volume-table.ts";
 import { MIB, ROOT_INO } from "../protocol/limits.ts";
 import { namespaceOf } from "../protocol/model/snapshots.ts";
 import { Serial } from "../serial.ts";
+import { quotasLeft } from "./quotas.ts";
 import {
   type AttributeChange,
   type Directory,
+  type DirectoryTraits,
   errnoOf,
   type File,
   type ListedName,
   PRIVATE_DIRECTORY,
   PRIVATE_FILE,
   reservedNameError,
+  SERVER_FREEING_DELAY_MS,
   type Stat,
   type Tree,
   type TreeNode,
@@ -24,21 +33,29 @@ import {
 } from "./tree.ts";
 
 const PAGE_ENTRIES = 1_024;
+/** readdir first fetches a whole directory. With more entries, a snapshot's cache would evict their inodes before they are used. */
+const SNAPSHOT_READDIR_MAX = 16_384;
 /** The largest read of the kernel, for which the read path and its prefetching are sized. */
 const READ_MAX_BYTES = MIB;
+/** A tenant's quota counts deleted chunks until garbage collection, unlike a namespace's. */
+const TENANT_FREEING_DELAY_MS = 60_000;
 const ROOT: Caller = { uid: 0, gid: 0, pid: 1, umask: 0, isInGroup: () => true, onInterrupt: () => {} };
 
 export class VfsTree implements Tree {
+  readonly opened: OpenedFilesystem;
   readonly filesystem: Filesystem;
   /** The caller of everything that creates an inode. */
   readonly creator: Caller;
   readonly uid: number;
   readonly timeStepNs = 1;
+  readonly hasTrueIds = true;
   readonly #rootIno: number;
 
   /** `rootIno`: of the namespace or snapshot. */
-  constructor(filesystem: Filesystem, rootIno: number, owner: { readonly uid: number; readonly gid: number }) {
-    this.filesystem = filesystem;
+  constructor(opened: OpenedFilesystem, rootIno: number) {
+    const { owner } = opened.client;
+    this.opened = opened;
+    this.filesystem = opened.filesystem;
     this.creator = { ...ROOT, ...owner };
     this.uid = owner.uid;
     this.#rootIno = rootIno;
@@ -60,6 +77,15 @@ export class VfsTree implements Tree {
     // This also reports changes that were acknowledged and then lost.
     await this.filesystem.fsyncdir(this.filesystem.rootIno);
     await this.filesystem.locate(this.#rootIno).volume.namespace.shard.sync();
+  }
+
+  async freeBytes(): Promise<number> {
+    return (await this.filesystem.locate(this.#rootIno).volume.namespace.shard.statfs()).freeBytes;
+  }
+
+  async freeingDelayMs(): Promise<number> {
+    const { tenant, namespace } = await quotasLeft(this.opened.client.node, this.filesystem.locate(this.#rootIno).volume.name);
+    return tenant.bytes < namespace.bytes ? TENANT_FREEING_DELAY_MS : SERVER_FREEING_DELAY_MS;
   }
 
   dropCaches(): Promise<void> {
@@ -112,6 +138,18 @@ export class VfsDirectory extends VfsNode implements Directory {
   #changesRunning = 0;
   #haveChangesOverlapped = false;
 
+  get traits(): DirectoryTraits {
+    return { isMountPoint: false, isOtherFilesystem: false, isNamespaceRoot: numberOf(this.ino) === ROOT_INO, mayIgnoreCase: false };
+  }
+
+  identities(): Promise<string[]> {
+    return identitiesOf(this.tree.opened, this.ino);
+  }
+
+  ancestors(): Promise<string[]> {
+    return ancestorsOf(this.tree.opened, this.ino);
+  }
+
   /**
    * The kernel changes a directory's entries one at a time, and write-behind relies on that to predict its counters. Here they must overlap,
    * or each would wait for a round trip. The prediction can then fall behind.
@@ -138,6 +176,12 @@ export class VfsDirectory extends VfsNode implements Directory {
   async *list(): AsyncGenerator<ListedName[]> {
     const handle = await this.vfs.opendir(this.ino);
     try {
+      const volume = this.ino < SYNTHETIC_INO_MIN ? this.vfs.locate(this.ino).volume : null;
+      const inode = await volume?.namespace.get(numberOf(this.ino));
+      if (volume?.isSnapshot === true && inode?.counters != null && inode.counters.entries > SNAPSHOT_READDIR_MAX) {
+        for await (const page of volume.namespace.directories.pages(inode)) yield page.filter(({ name }) => !this.#isReserved(name));
+        return;
+      }
       for (let offset = 0, isFull = true; isFull; ) {
         const page: ListedName[] = [];
         isFull = false;
@@ -228,10 +272,11 @@ export class VfsDirectory extends VfsNode implements Directory {
     return this.#change(() => this.vfs.unlink(ROOT, this.ino, name));
   }
 
-  async discard(name: Name): Promise<void> {
+  async discard(name: Name, isDirectory = false): Promise<void> {
     const { volume, number } = this.vfs.locate(this.ino);
     const directory = await volume.namespace.getDirectory(number);
-    volume.forgetDeleted(await this.#change(() => volume.tree.unlink(directory, name)));
+    if (isDirectory) await this.#change(() => volume.tree.rmdir(directory, name));
+    else volume.forgetDeleted(await this.#change(() => volume.tree.unlink(directory, name)));
   }
 
   rmdir(name: Name): Promise<void> {
@@ -240,6 +285,34 @@ export class VfsDirectory extends VfsNode implements Directory {
 
   /** It has no extents, and may belong to no volume. */
   override [Symbol.dispose](): void {}
+}
+
+/** Takes the place of a source that is not stored: a directory that a snapshot lacks, or the root of an unused namespace. */
+export class EmptyDirectory extends VfsDirectory {
+  readonly #time = now();
+
+  override async *list(): AsyncGenerator<ListedName[]> {}
+
+  override async lookup(): Promise<null> {
+    return null;
+  }
+
+  override async identities(): Promise<string[]> {
+    return [];
+  }
+
+  override async ancestors(): Promise<string[]> {
+    return [];
+  }
+
+  override async xattrs(): Promise<Map<Name, Uint8Array>> {
+    return new Map();
+  }
+
+  override async stat(): Promise<Stat> {
+    const { mode, nlink, uid, gid, rdev } = newRoot("", this.tree.creator);
+    return { id: "", mode, nlink, uid, gid, rdev, size: 0, blocks: 0, atime: this.#time, mtime: this.#time, ctime: this.#time };
+  }
 }
 
 class VfsFile extends VfsNode implements File {

@@ -3,7 +3,7 @@ import { FileType } from "../../fs/records/inode-record.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { MIB } from "../../protocol/limits.ts";
 import { followLinks } from "../../sync/follow-links.ts";
-import { formatLocation, type Location, parseLocation } from "../../sync/location.ts";
+import { formatLocation, type GivenLocation, parentOf, parseGivenLocation } from "../../sync/location.ts";
 import type { OpenNamespaces } from "../../sync/open-locations.ts";
 import { withLocationsToRead } from "../shared/connect/with-locations.ts";
 import type { NodeOptions } from "../shared/options/node-options.ts";
@@ -15,7 +15,7 @@ const READ_BYTES = MIB;
 
 /** A file that fails is reported, and the others are still printed. */
 export async function cat(texts: readonly string[], options: NodeOptions): Promise<void> {
-  const locations = texts.map(parseLocation);
+  const locations = texts.map(parseGivenLocation);
   const buffer = new Uint8Array(READ_BYTES);
   await withOutput(() =>
     withLocationsToRead(options, locations, async (namespaces) => {
@@ -24,13 +24,13 @@ export async function cat(texts: readonly string[], options: NodeOptions): Promi
   );
 }
 
-async function print(namespaces: OpenNamespaces, given: Location, buffer: Uint8Array): Promise<void> {
+async function print(namespaces: OpenNamespaces, given: GivenLocation, buffer: Uint8Array): Promise<void> {
   const { location, type } = await followLinks(namespaces, given, true);
   if (type !== FileType.REGULAR) {
     const why = type === FileType.DIRECTORY ? "is a directory; list it with kiseki ls, or copy it with kiseki sync" : "not a regular file";
     throw new CommandError(ExitStatus.failure, `${formatLocation(given)}: ${why}`);
   }
-  using directory = await namespaces.directory({ ...location, path: location.path.slice(0, -1) });
+  using directory = await namespaces.directory(parentOf(location));
   using file = await directory.openFile(location.path.at(-1) ?? "");
   for (let offset = 0, count = buffer.length; count === buffer.length; offset += count) {
     count = await file.read(offset, buffer);

@@ -5,7 +5,7 @@ import { FileType } from "../../fs/records/inode-record.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { pathBytes } from "../../protocol/codec/path-text.ts";
 import { followLinks } from "../../sync/follow-links.ts";
-import { formatLocation, type Location, parseLocation } from "../../sync/location.ts";
+import { formatLocation, type GivenLocation, type Location, parentOf, parseGivenLocation } from "../../sync/location.ts";
 import type { OpenNamespaces } from "../../sync/open-locations.ts";
 import { nameOf } from "../../sync/tree.ts";
 import { withLocationsToRead } from "../shared/connect/with-locations.ts";
@@ -21,13 +21,11 @@ const NO_NAMESPACE = /^kiseki:\/*$/;
 /** An entry that fails is reported, and the others are still listed. */
 export async function ls(texts: readonly string[], options: LsOptions): Promise<void> {
   if (texts.every((text) => NO_NAMESPACE.test(text))) return await withOutput(() => listNamespaces(options));
-  const given = texts.map((text) => ({ location: parseLocation(text), hasSlash: text.endsWith("/") }));
-  const locations = given.map(({ location }) => location);
+  const locations = texts.map(parseGivenLocation);
   await withOutput(() =>
     withLocationsToRead(options, locations, async (namespaces) => {
-      const listing = new Listing(namespaces, options, given.length > 1);
-      for (const { location, hasSlash } of given)
-        await listing.print(location, hasSlash).catch((error) => reportEntryFailure(location, error));
+      const listing = new Listing(namespaces, options, locations.length > 1);
+      for (const location of locations) await listing.print(location).catch((error) => reportEntryFailure(location, error));
     }),
   );
 }
@@ -64,13 +62,11 @@ class Listing {
   }
 
   /** As with ls(1), a link to a directory stands for that directory, unless it is listed with -l or -d and has no final slash. */
-  async print(given: Location, hasSlash: boolean): Promise<void> {
+  async print(given: GivenLocation): Promise<void> {
     const { long, json, directory: isItself } = this.#options;
     const isRoot = given.path.length === 0 && given.snapshot === null;
     if (isRoot && !(await this.#namespaces.hasRoot(given))) return;
-    const own = await followLinks(this.#namespaces, given, hasSlash);
-    if (hasSlash && own.type !== FileType.DIRECTORY)
-      throw new CommandError(ExitStatus.failure, `${formatLocation(given)}: not a directory`);
+    const own = await followLinks(this.#namespaces, given, false);
     const follows = own.type === FileType.SYMLINK && ![long, json, isItself].includes(true);
     // A dangling link is listed itself.
     const { location, type } = follows ? await followLinks(this.#namespaces, given, true).catch(() => own) : own;
@@ -90,7 +86,7 @@ class Listing {
   async #printOne(given: Location, location: Location): Promise<void> {
     const path = this.#options.json === true ? "" : nameOf(formatLocation(given));
     const name = location.path.at(-1);
-    using directory = await this.#namespaces.directory({ ...location, path: location.path.slice(0, -1) });
+    using directory = await this.#namespaces.directory(parentOf(location));
     const entry =
       name === undefined
         ? { path, type: FileType.DIRECTORY, stat: await directory.stat(), target: null }

@@ -1,27 +1,31 @@
 /** Implements `kiseki snapshot diff`. */
-import { once } from "node:events";
+
 import { batchesOf } from "../../batches.ts";
 import { diffSnapshots } from "../../client/admin/diff-snapshots.ts";
 import type { Name } from "../../fs/posix/vfs.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
 import type { PathChange } from "../../fs/snapshots/diff-trees.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { printable } from "../../process/printable.ts";
+import { printablePath } from "../../process/printable.ts";
 import { snapshotAddress } from "../../protocol/model/snapshots.ts";
 import { textOf } from "../../sync/tree.ts";
+import { withOutput, writeOutput } from "../shared/output/stream-output.ts";
 import { TYPE_NAMES } from "../shared/output/sync-report.ts";
 import type { SnapshotOptions } from "./options.ts";
-import { findSnapshot, flushMount, parseArguments } from "./target.ts";
+import { flushMount, parseArguments } from "./target.ts";
 import { withTreeTarget } from "./tree-target.ts";
 
 const LINES_PER_WRITE = 1_024;
 
 /** @throws the errors of withTarget */
-export async function diffCommand(given: readonly string[], options: SnapshotOptions): Promise<void> {
+export function diffCommand(given: readonly string[], options: SnapshotOptions): Promise<void> {
+  return withOutput(() => diff(given, options));
+}
+
+async function diff(given: readonly string[], options: SnapshotOptions): Promise<void> {
   const { where, names } = parseArguments(given, options, 1, 2);
-  await withTreeTarget(where, options, async (target) => {
-    const { ns, path, shown } = target;
-    const snapshots = await Promise.all(names.map((name) => findSnapshot(target, name)));
+  await withTreeTarget(where, names, options, async (target) => {
+    const { ns, path, shown, snapshots } = target;
     const [before = ns, after = ns] = snapshots.map(({ id }) => snapshotAddress(ns, id));
     if (after === ns) await flushMount(target);
     const changes = await diffSnapshots(target.tool, before, after, path);
@@ -30,7 +34,7 @@ export async function diffCommand(given: readonly string[], options: SnapshotOpt
     const format = options.json === true ? jsonOf : lineOf;
     for (const batch of batchesOf(changes, LINES_PER_WRITE)) {
       const lines = batch.map((change) => `${format({ ...change, path: change.path || topName(path, change.type) })}\n`);
-      if (!process.stdout.write(lines.join(""))) await once(process.stdout, "drain");
+      await writeOutput(lines.join(""));
     }
   });
 }
@@ -46,7 +50,7 @@ function jsonOf({ change, path, from, type, fields }: PathChange): string {
 
 function lineOf({ change, path, from, type, fields }: PathChange): string {
   const paths = [...(from === undefined ? [] : [from]), path].map(
-    (one) => printable(textOf(one)) + (type === FileType.DIRECTORY ? "/" : ""),
+    (one) => printablePath(textOf(one)) + (type === FileType.DIRECTORY ? "/" : ""),
   );
   return `${change.padEnd("changed".length)}  ${paths.join(" -> ")}${fields.length === 0 ? "" : `  (${fields.join(", ")})`}`;
 }

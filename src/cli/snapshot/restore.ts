@@ -1,47 +1,56 @@
 /** Implements `kiseki snapshot restore`. */
-import { listVerified } from "../../client/admin/namespace-table.ts";
+
 import { createSnapshot, timeInName } from "../../client/admin/snapshots.ts";
 import { toolConfig } from "../../client/core/open-tool-client.ts";
 import { failureOf } from "../../client/error-messages.ts";
+import { optionLayers } from "../../config/config-file.ts";
+import { GivenOptions } from "../../config/mount-config.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { untilStopped } from "../../process/lifecycle/stop-signal.ts";
 import { printable } from "../../process/printable.ts";
 import { mountOf } from "../../process/system/mountinfo.ts";
 import { NodeError } from "../../protocol/errors.ts";
-import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
-import { formatLocation, type Location } from "../../sync/location.ts";
+import { isFull, reasonOf } from "../../sync/failures.ts";
+import { formatLocation, type Location, parentOf } from "../../sync/location.ts";
 import { type OpenNamespaces, openNamespaces } from "../../sync/open-locations.ts";
-import { deleteTree, restoreTree, typeAt } from "../../sync/restore.ts";
+import { quotasLeft } from "../../sync/quotas.ts";
+import { Restore, typeAt } from "../../sync/restore.ts";
+import { fitsInAddition, worstCase } from "../../sync/restore-space.ts";
 import type { SyncResult } from "../../sync/sync.ts";
 import { counted, humanCount } from "../shared/output/quantities.ts";
 import { SyncReport } from "../shared/output/sync-report.ts";
 import type { RestoreSnapshotOptions } from "./options.ts";
 import { restage } from "./restage.ts";
-import { findSnapshot, flushMount, parseArguments, requireLive } from "./target.ts";
+import { flushMount, parseArguments, requireLive } from "./target.ts";
 import { type TreeTarget, withTreeTarget } from "./tree-target.ts";
 
 const UNDO_PREFIX = "before-restore-";
+const WITHOUT_UNDO = "to restore without a snapshot of the present state, add --no-undo";
 
 /** @throws the errors of withTarget; FsError */
 export async function restoreCommand(given: readonly string[], options: RestoreSnapshotOptions): Promise<void> {
   const { where, names } = parseArguments(given, options, 1, 1);
   const [name = ""] = names;
-  await withTreeTarget(where, options, async (target) => {
+  await withTreeTarget(where, names, options, async (target) => {
     const { tool, shown } = target;
     requireWritableMount(target);
-    const { inodes } = await findSnapshot(target, name);
+    const inodes = target.snapshots[0]?.inodes ?? 0;
     await flushMount(target);
-    const source = { namespace: await currentName(target), snapshot: name, path: target.path };
+    const source = { namespace: target.namespace, snapshot: name, path: target.path };
     const stop = untilStopped();
-    await using namespaces = await openNamespaces({ ...tool, config: toolConfig(tool), stop }, [source]);
+    const config = { ...toolConfig(tool), trashDays: new GivenOptions(optionLayers()).read("trash_days") };
+    await using namespaces = await openNamespaces({ ...tool, config, stop, createsRoots: false }, [source]);
     // A snapshot from before the namespace's first use has not even a root.
     const former = inodes === 0 ? null : await typeAt(namespaces, source);
     await requireRestorable(target, namespaces, source, former);
+    const restore = new Restore(namespaces, source, former !== null, stop);
+    if (options.undo) await requireSpaceForUndo(target, restore, inodes);
     const undo = options.undo ? await createUndoSnapshot(target) : null;
     if (undo !== null && options.json !== true) process.stdout.write(`kiseki: created snapshot ${undo}; restore it to undo this restore\n`);
     const incomplete = `${shown} is only partly restored; run the command again${undo === null ? "" : `, or restore ${undo}`}`;
-    const { copied, updated, deleted, failures } = await run(namespaces, source, former, stop, options).catch((error: unknown) => {
+    const { copied, updated, deleted, failures } = await run(restore, source, options).catch((error: unknown) => {
+      if (isFull(error)) throw fullError(shown, undo, error);
       const { exitStatus, message } = stop.aborted ? { exitStatus: ExitStatus.failure, message: "interrupted" } : failureOf(error);
       throw new CommandError(exitStatus, `${message}; ${incomplete}`, { cause: error });
     });
@@ -64,33 +73,47 @@ function requireWritableMount(target: TreeTarget): void {
     );
 }
 
-async function currentName({ node, credentials: { kek, grant }, ns }: TreeTarget): Promise<string> {
-  if (grant !== undefined) return grant.namespaces.find((entry) => entry.ns === ns)?.name ?? ns;
-  return calledNow((await listVerified(node, kek)).renamed, ns);
-}
-
 /** Whatever can be refused is refused before the first change. `former`: the path's type in the snapshot. @throws CommandError */
 async function requireRestorable(
-  { ns, shown, located }: TreeTarget,
+  { ns, shown, located, isLinkTarget }: TreeTarget,
   namespaces: OpenNamespaces,
   source: Location,
   former: number | null,
 ): Promise<void> {
   const refusal = (why: string): CommandError => new CommandError(ExitStatus.failure, `${shown}: ${why}`);
   const live = { ...source, snapshot: null };
-  await namespaces.requireWritable(live);
+  namespaces.requireWritable(live);
   if (!namespaces.opened.volumes.has(ns)) throw refusal("the namespace was just renamed; run the command again");
   if (former === null && (await typeAt(namespaces, live)) === null)
     throw refusal(`no such file or directory in ${source.snapshot} or the live tree`);
+  if (former === null && isLinkTarget)
+    throw refusal(
+      `it leads to ${formatLocation(live)}, which is not in ${source.snapshot} and would be deleted; to restore the link, omit the final slash`,
+    );
   // This fails if a parent is not a directory now.
   await namespaces.find(live);
   if (located?.treePath === "/" && source.path.length > 0 && former !== FileType.DIRECTORY)
     throw refusal(`the mounted directory is not in ${source.snapshot}, and would be deleted; choose a later snapshot`);
 }
 
+/** The new snapshot would keep the bytes of all that the restore deletes, also from a second attempt. `inodes`: of the restored one. */
+async function requireSpaceForUndo({ node, ns }: TreeTarget, restore: Restore, inodes: number): Promise<void> {
+  const left = await quotasLeft(node, ns);
+  const plan = fitsInAddition(worstCase(inodes), left) ? null : await restore.plan();
+  if (plan !== null && !fitsInAddition(plan.created, left))
+    throw new CommandError(ExitStatus.failure, `nothing was restored: the quota has no space for both states; ${WITHOUT_UNDO}`);
+}
+
+function fullError(shown: string, undo: string | null, cause: unknown): CommandError {
+  const remedy = "raise the limit, or delete other files, snapshots or the trash (see: kiseki quota)";
+  const kept = undo === null ? "" : `; snapshot ${undo} keeps the former state and its bytes`;
+  return new CommandError(ExitStatus.failure, `${reasonOf(cause)}; ${shown} does not fit, and is only partly restored; ${remedy}${kept}`, {
+    cause,
+  });
+}
+
 async function createUndoSnapshot({ node, ns, credentials }: TreeTarget): Promise<string> {
-  const remedy = "to restore without a snapshot of the present state, add --no-undo";
-  if (credentials.grant !== undefined) throw new CommandError(ExitStatus.notAuthorized, `a grant cannot create snapshots; ${remedy}`);
+  if (credentials.grant !== undefined) throw new CommandError(ExitStatus.notAuthorized, `a grant cannot create snapshots; ${WITHOUT_UNDO}`);
   const first = UNDO_PREFIX + timeInName();
   for (let number = 1; ; number++) {
     try {
@@ -99,25 +122,15 @@ async function createUndoSnapshot({ node, ns, credentials }: TreeTarget): Promis
       if (!(error instanceof NodeError)) throw error;
       if (error.code === "exists") continue;
       const { exitStatus, message } = failureOf(error);
-      throw new CommandError(exitStatus, `nothing was restored: ${message}; ${remedy}`, { cause: error });
+      throw new CommandError(exitStatus, `nothing was restored: ${message}; ${WITHOUT_UNDO}`, { cause: error });
     }
   }
 }
 
-async function run(
-  namespaces: OpenNamespaces,
-  source: Location,
-  former: number | null,
-  stop: AbortSignal,
-  { json }: RestoreSnapshotOptions,
-): Promise<SyncResult> {
+async function run(restore: Restore, source: Location, { json }: RestoreSnapshotOptions): Promise<SyncResult> {
   // The engine's paths start at the restored path's parent.
-  const parent = { ...source, path: source.path.slice(0, -1) };
+  const parent = parentOf(source);
   const roots = { source: formatLocation(parent), destination: formatLocation({ ...parent, snapshot: null }) };
   using report = new SyncReport({ what: "restore", ...roots, listsChanges: false, json: false });
-  return await (former === null ? deleteTree : restoreTree)(namespaces, source, {
-    ...report.hooks,
-    ...(json === true && { onProgress: undefined }),
-    stop,
-  });
+  return await restore.run({ ...report.hooks, ...(json === true && { onProgress: undefined }) });
 }

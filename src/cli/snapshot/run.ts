@@ -1,4 +1,5 @@
 /** Implements `kiseki snapshot create`, `list`, `hold`, `release` and `delete`. They throw the errors of withTarget. */
+
 import {
   createSnapshot,
   deleteSnapshot,
@@ -18,6 +19,7 @@ import { type KeepReason, SNAPSHOTS_MAX } from "../../protocol/model/snapshots.t
 import { datasetPath, mountedPath } from "../shared/mounts/mounted-path.ts";
 import { columns } from "../shared/output/columns.ts";
 import { humanCount } from "../shared/output/quantities.ts";
+import { withOutput, writeOutput } from "../shared/output/stream-output.ts";
 import type { CreateSnapshotOptions, HoldOptions, SnapshotOptions } from "./options.ts";
 import { checkName, findSnapshot, flushMount, parseArguments, requireLive, type Target, type Where, withTarget } from "./target.ts";
 
@@ -83,14 +85,17 @@ async function expire(
 export async function listSnapshotsCommand(given: readonly string[], options: SnapshotOptions): Promise<void> {
   const { where } = parseArguments(given, options, 0, 0);
   const snapshots = (await withTarget(where, options, ({ node, ns }) => snapshotsOf(node, ns))).map(describe);
-  if (options.json === true) for (const snapshot of snapshots) printJson(snapshot);
-  if (options.json === true || snapshots.length === 0) return;
+  const lines = options.json === true ? snapshots.map((snapshot) => JSON.stringify(snapshot)) : tableOf(snapshots);
+  if (snapshots.length > 0) await withOutput(() => writeOutput(`${lines.join("\n")}\n`));
+}
+
+function tableOf(snapshots: readonly Described[]): string[] {
   const rows = [
     ["NAME", "CREATED", "INODES", "HELD BY"],
     ...snapshots.map(({ name, created, inodes, holds }) => [name, created.replace(/\.\d+/, ""), humanCount(inodes), holds.join()]),
   ];
   const shown = snapshots.some(({ held }) => held) ? rows : rows.map((row) => row.slice(0, -1));
-  for (const line of columns(shown, (column) => column !== 2)) process.stdout.write(`${line.trimEnd()}\n`);
+  return columns(shown, (column) => column !== 2).map((line) => line.trimEnd());
 }
 
 export function holdSnapshotCommand(given: readonly string[], options: HoldOptions): Promise<void> {
@@ -106,7 +111,12 @@ async function changeHold(given: readonly string[], options: HoldOptions, change
   const [name = ""] = names;
   checkName(options.tag, "tag");
   await withTarget(where, options, async (target) => {
-    await change(target.node, target.ns, (await findSnapshot(target, name)).id, options.tag);
+    const before = await findSnapshot(target, name);
+    if (change === releaseSnapshot && !before.holds.includes(options.tag)) {
+      const others = before.holds.length === 0 ? "it is not held" : `give one of its tags with --tag: ${before.holds.join(", ")}`;
+      throw new CommandError(ExitStatus.failure, `snapshot ${name} has no hold ${options.tag}; ${others}`);
+    }
+    await change(target.node, target.ns, before.id, options.tag);
     const snapshot = await findSnapshot(target, name);
     const { holds } = snapshot;
     const still = holds.includes(options.tag) ? "" : "still ";

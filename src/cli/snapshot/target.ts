@@ -13,7 +13,7 @@ import { printable } from "../../process/printable.ts";
 import { formatAddress } from "../../protocol/address.ts";
 import { NAMESPACE_NAME_PATTERN } from "../../protocol/limits.ts";
 import { namespaceOf, SNAPSHOT_NAME_PATTERN } from "../../protocol/model/snapshots.ts";
-import { isLocation, type Location, parseLocation } from "../../sync/location.ts";
+import { type GivenLocation, isLocation, parseGivenLocation } from "../../sync/location.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
 import { withCredentials } from "../shared/connect/with-node.ts";
 import { credentialsOfCommand } from "../shared/mounts/mount-credentials.ts";
@@ -22,7 +22,7 @@ import type { NodeOptions } from "../shared/options/node-options.ts";
 import type { SnapshotOptions } from "./options.ts";
 
 /** A path in a mount, or a location that needs none. */
-export type Where = string | Location;
+export type Where = string | GivenLocation;
 
 export interface Target {
   readonly node: NodeClient;
@@ -55,7 +55,7 @@ export function parseArguments(
   if (names.length < min) throw usage("give the snapshot's name after the path, or with --namespace in place of the path");
   for (const name of names) checkName(name, "snapshot name");
   if (namespace !== undefined) return { where: { namespace, snapshot: null, path: [] }, names };
-  const where = isLocation(first) ? parseLocation(first) : first;
+  const where = isLocation(first) ? parseGivenLocation(first) : first;
   if (typeof where !== "string" && where.snapshot !== null) throw usage(`${first}: omit the @, and give the snapshot as the next argument`);
   return { where, names };
 }

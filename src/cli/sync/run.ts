@@ -1,22 +1,23 @@
 /** Implements `kiseki sync`. */
 import { failureOf } from "../../client/error-messages.ts";
 import { parseSize } from "../../config/syntax/units.ts";
-import { Errno } from "../../fs/posix/errno.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { untilStopped } from "../../process/lifecycle/stop-signal.ts";
-import { type Endpoint, formatEndpoint, openDestination, openSource, overlap, parseEndpoint } from "../../sync/endpoints.ts";
-import { Filter } from "../../sync/filter.ts";
+import { type Endpoint, formatEndpoint, openSource, parseEndpoint } from "../../sync/endpoints.ts";
+import { isFull, reasonOf } from "../../sync/failures.ts";
 import type { OpenNamespaces } from "../../sync/open-locations.ts";
-import { reasonOf, type SyncOptions } from "../../sync/run.ts";
+import type { SyncOptions } from "../../sync/run.ts";
 import type { Shard } from "../../sync/scope.ts";
-import { type SyncResult, syncTrees } from "../../sync/sync.ts";
-import { type Directory, errnoOf } from "../../sync/tree.ts";
+import type { SyncResult } from "../../sync/sync.ts";
+import { overlapError, syncEndpoints } from "../../sync/sync-endpoints.ts";
+import { errnoOf } from "../../sync/tree.ts";
 import { withLocations } from "../shared/connect/with-locations.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { counted, humanBytes, humanCount, humanSeconds } from "../shared/output/quantities.ts";
 import { withOutput, writeOutput } from "../shared/output/stream-output.ts";
 import { SyncReport } from "../shared/output/sync-report.ts";
-import { behindMount } from "./mounted-location.ts";
+import { readSelection } from "./lists.ts";
+import { overlapsOlderMount } from "./older-mount.ts";
 import type { SyncCommandOptions } from "./options.ts";
 
 /** @throws CommandError, ConfigError, CredentialsError, TransportError, NodeError */
@@ -26,14 +27,23 @@ export function syncCommand(source: string, destination: string, options: SyncCo
 
 async function syncAndSummarize(source: Endpoint, destination: Endpoint, options: SyncCommandOptions): Promise<void> {
   const settings: SyncOptions = {
-    deletes: options.delete,
+    deletes: options.delete === true || options.deleteBefore === true,
+    deletesBefore: options.deleteBefore,
+    deletionsMax: options.maxDelete === undefined ? undefined : parseDeletionsMax(options.maxDelete),
+    oneFilesystem: options.oneFileSystem,
     checksum: options.checksum,
     verifies: options.verify,
     dryRun: options.dryRun,
-    filter: new Filter(options.rules),
     shard: options.shard === undefined ? undefined : parseShard(options.shard),
     bytesPerSecond: options.bwlimit === undefined ? undefined : parseRate(options.bwlimit),
+    ...(await readSelection(options)),
   };
+  if (options.trashDays !== undefined && typeof destination === "string")
+    throw new CommandError(
+      ExitStatus.usage,
+      `--trash-days: ${destination} is a local path; give the destination as kiseki://NAMESPACE/PATH`,
+    );
+  const readOnly = options.dryRun === true || typeof destination === "string";
   const locations = [source, destination].filter((endpoint) => typeof endpoint !== "string");
   const startMs = performance.now();
   // Signals are handled only once the prompt for a passphrase is over.
@@ -42,9 +52,12 @@ async function syncAndSummarize(source: Endpoint, destination: Endpoint, options
     const stop = untilStopped();
     stop.addEventListener("abort", () => stopped.abort());
     const synced = sync(source, destination, namespaces, { ...settings, stop }, options);
-    return explainingInterruption(synced, stop).catch((error) => Promise.reject(explained(error, destination)));
+    return explainingInterruption(synced, stop).catch((error) => {
+      const hasTrash = isFull(error) && typeof destination !== "string" && namespaces?.volumeOf(destination).trash != null;
+      throw explained(error, destination, remedyIfFull(settings, hasTrash));
+    });
   };
-  const result = await (locations.length === 0 ? work(null) : withLocations(options, locations, work, stopped.signal));
+  const result = await (locations.length === 0 ? work(null) : withLocations(options, locations, work, { stop: stopped.signal, readOnly }));
   await writeOutput(`${summaryOf(result, (performance.now() - startMs) / 1_000, options)}\n`);
   if (result.failures === 0) return;
   const skipped = [...(result.skippedDeletion ? ["nothing was deleted"] : []), "see the lines above"];
@@ -58,46 +71,46 @@ async function sync(
   settings: SyncOptions,
   { force, verbose, json }: SyncCommandOptions,
 ): Promise<SyncResult> {
-  const { directory, endpoint, only } = await openSource(source, namespaces);
-  using from = directory;
-  const seen = (one: Endpoint, other: Endpoint): Endpoint => (namespaces === null ? one : behindMount(one, other, namespaces));
-  if (only === undefined && (await overlap(seen(source, destination), seen(destination, source)))) {
-    const both = `${formatEndpoint(source)} and ${formatEndpoint(destination)}`;
-    throw new CommandError(ExitStatus.usage, `${both} overlap; choose a destination that is neither inside the source nor above it`);
-  }
-  if (only === undefined && settings.deletes === true && force !== true && (await isEmpty(from).catch(() => false)))
-    throw new CommandError(
-      ExitStatus.failure,
-      `${formatEndpoint(source)} is empty, so --delete would delete everything; add --force to do that`,
-    );
-  using to = await openDestination(destination, namespaces, { isDryRun: settings.dryRun === true, isPrivate: only === undefined });
+  const opened = await openSource(source, namespaces);
+  using _closed = opened.directory;
+  if (namespaces !== null && (await overlapsOlderMount(source, destination, opened.only, namespaces)))
+    throw overlapError({ source, destination });
   using report = new SyncReport({
     what: "sync",
-    source: formatEndpoint(endpoint),
+    source: formatEndpoint(opened.endpoint),
     destination: formatEndpoint(destination),
     listsChanges: verbose === true || settings.dryRun === true,
     json: json === true,
   });
-  return await syncTrees(from, to, { ...settings, only, ...report.hooks });
+  return await syncEndpoints(
+    { source, destination, namespaces, options: { ...settings, ...report.hooks }, isForced: force === true },
+    opened,
+  );
 }
 
-async function isEmpty(directory: Directory): Promise<boolean> {
-  for await (const page of directory.list()) if (page.length > 0) return false;
-  return true;
+function remedyIfFull({ deletesBefore }: SyncOptions, hasTrash: boolean): string {
+  const flags = [...(deletesBefore === true ? [] : ["--delete-before"]), ...(hasTrash ? ["--trash-days 0"] : [])].join(" ");
+  const first =
+    flags === "" ? "" : `add ${flags} to first delete${hasTrash ? ", for good," : ""} the files that the source lacks or has changed, or `;
+  return `${first}free some space${hasTrash ? " (kiseki trash empty)" : ""} or raise the limit, and run the command again to resume`;
 }
 
 /** For an error that has ended the run. */
-function explained(error: unknown, destination: Endpoint): unknown {
-  const errno = errnoOf(error);
-  if (errno === 0) return error;
+function explained(error: unknown, destination: Endpoint, ifFull: string): unknown {
+  if (errnoOf(error) === 0) return error;
   const { cause } = error as Error;
-  const isFull = errno === Errno.ENOSPC || errno === Errno.EDQUOT;
-  if (!isFull && cause instanceof Error) {
+  if (!isFull(error) && cause instanceof Error) {
     const { exitStatus, message } = failureOf(cause);
     return new CommandError(exitStatus, `the copy has stopped, and the same command resumes it: ${message}`, { cause });
   }
-  const remedy = isFull ? "; free some space or raise the limit, and run the same command again to resume" : "";
+  const remedy = isFull(error) ? `; ${ifFull}` : "";
   return new CommandError(ExitStatus.failure, `${formatEndpoint(destination)}: ${reasonOf(error)}${remedy}`, { cause: error });
+}
+
+/** rsync's -1 also allows none. */
+function parseDeletionsMax(text: string): number {
+  if (/^(?:\d+|-1)$/.test(text.trim())) return Math.max(0, Number(text));
+  throw new CommandError(ExitStatus.usage, `--max-delete ${text}: expected a number of files and directories, such as 1000`);
 }
 
 function parseShard(text: string): Shard {

@@ -277,6 +277,20 @@ export class DirectoryCache {
     this.#table.trimDirectories(dir);
   }
 
+  /** Lists and caches one page at a time, for a caller that looks the entries up before their inodes are evicted. */
+  async *pages(dir: Inode): AsyncGenerator<LoadedEntry["dentry"][]> {
+    for (let after = new Uint8Array(), more = true; more; ) {
+      const { directory } = dir;
+      const { changes } = directory;
+      const page = await this.listPage(dir, after);
+      const askedAt = this.#leaseDirectory(directory, page.dirLeased, changes);
+      for (const { dentry } of page.entries) if (!dentry.isCorrupt) directory.learn(dentry.name, dentry, askedAt);
+      this.#table.trimDirectories(dir);
+      yield page.entries.map(({ dentry }) => dentry);
+      ({ lastHash: after, more } = page);
+    }
+  }
+
   /** Like listWhole, for a directory that no application has used yet. */
   prefetch(dir: Inode): Promise<void> {
     dir.directory.isPrefetched = true;

@@ -1,9 +1,13 @@
 /** For tests: a new tenant of a node in this process, whose namespaces are opened by location. */
+
 import { randomBytes } from "node:crypto";
+import { join } from "node:path";
 import { toolConfig } from "../../client/core/open-tool-client.ts";
 import { createLogger } from "../../log.ts";
 import type { TestNode } from "../../node/testing/node.ts";
+import { issueForTenant } from "../../pki/cluster.ts";
 import { parseAddress } from "../../protocol/address.ts";
+import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
 import { parseLocation } from "../location.ts";
 import { type OpenNamespaces, openNamespaces } from "../open-locations.ts";
 
@@ -11,6 +15,7 @@ export class TestTenant {
   readonly name = `t-${randomBytes(4).toHex()}`;
   readonly #kek = randomBytes(32);
   readonly #node: TestNode;
+  #operator: NodeClient | undefined;
 
   private constructor(node: TestNode) {
     this.#node = node;
@@ -29,6 +34,12 @@ export class TestTenant {
     const log = createLogger("fatal");
     const config = toolConfig({ dataAddresses: [parseAddress(this.#node.address)], credentials, log, memoryBytes: 32 << 20 });
     return await openNamespaces({ config, credentials, log, stop: new AbortController().signal }, locations.map(parseLocation));
+  }
+
+  /** Returns the inodes in use. */
+  async limitInodes(ns: string, inodes: number | null): Promise<number> {
+    this.#operator ??= await this.#node.client(this.name, { tls: await issueForTenant(join(this.#node.dataDir, "pki"), this.name) });
+    return (await this.#operator.call("namespaceLimit", { ns, bytes: undefined, inodes })).response.used.inodes;
   }
 
   async snapshot(ns: string, name: string): Promise<void> {

@@ -7,39 +7,32 @@ import type { Location } from "../../../sync/location.ts";
 import { type OpenNamespaces, openNamespaces } from "../../../sync/open-locations.ts";
 import { givenNodeOptions, type NodeOptions } from "../options/node-options.ts";
 
-/**
- * A mount's other settings, such as transport and cache_l1_max, come from the environment and config.toml.
- * @throws CommandError, ConfigError, CredentialsError, TransportError, NodeError, and the errors of `work`
- */
-export async function withLocations<T>(
-  options: Partial<NodeOptions>,
-  locations: readonly Location[],
-  work: (namespaces: OpenNamespaces) => Promise<T>,
-  stop: AbortSignal = new AbortController().signal,
-): Promise<T> {
-  return await withOpened(options, locations, work, { stop, readOnly: false });
-}
-
-/** Changes nothing: it expires no trash, and does not give a new namespace's root directory to this user. */
+/** Changes nothing: it expires no trash. */
 export async function withLocationsToRead<T>(
   options: Partial<NodeOptions>,
   locations: readonly Location[],
   work: (namespaces: OpenNamespaces) => Promise<T>,
 ): Promise<T> {
-  return await withOpened(options, locations, work, { stop: new AbortController().signal, readOnly: true });
+  return await withLocations(options, locations, work, { stop: new AbortController().signal, readOnly: true });
 }
 
-async function withOpened<T>(
-  options: Partial<NodeOptions>,
+/**
+ * A mount's other settings, such as transport and cache_l1_max, come from the environment and config.toml. Opening a new namespace does not
+ * give its root directory to this user.
+ * @throws CommandError, ConfigError, CredentialsError, TransportError, NodeError, and the errors of `work`
+ */
+export async function withLocations<T>(
+  options: Partial<NodeOptions> & { readonly trashDays?: string },
   locations: readonly Location[],
   work: (namespaces: OpenNamespaces) => Promise<T>,
   { stop, readOnly }: { stop: AbortSignal; readOnly: boolean },
 ): Promise<T> {
-  const layers = optionLayers(givenNodeOptions(options));
+  const trash = options.trashDays === undefined ? [] : [{ name: "trash_days" as const, text: options.trashDays, source: "--trash-days" }];
+  const layers = optionLayers([...givenNodeOptions(options), ...trash]);
   const given = new GivenOptions(layers.map((layer) => layer.filter(({ name }) => name !== "namespace" && name !== "snapshot")));
   const config = { ...resolveClientConfig(given), trashDays: given.read("trash_days"), readOnly };
   const credentials = await openCredentials(config);
-  const namespaces = await openNamespaces({ config, credentials, log: createLogger("fatal"), stop, createsRoots: !readOnly }, locations);
+  const namespaces = await openNamespaces({ config, credentials, log: createLogger("fatal"), stop, createsRoots: false }, locations);
   const result = await work(namespaces).catch(async (error: unknown) => {
     // The work has already waited for the node.
     const { node } = namespaces.opened.client;

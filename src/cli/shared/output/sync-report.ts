@@ -1,7 +1,7 @@
 /** Prints the progress, changes and failures of src/sync. */
 import type { Name } from "../../../fs/posix/vfs.ts";
 import { FileType } from "../../../fs/records/inode-record.ts";
-import { printable } from "../../../process/printable.ts";
+import { printable, printablePath } from "../../../process/printable.ts";
 import type { SyncChange, SyncFailure, SyncOptions, SyncProgress } from "../../../sync/run.ts";
 import { textOf } from "../../../sync/tree.ts";
 import { ProgressLine } from "./progress-line.ts";
@@ -55,7 +55,7 @@ export class SyncReport implements Disposable {
   #change({ action, path, type, bytes }: SyncChange): Promise<void> {
     const line = this.#options.json
       ? JSON.stringify({ action, path: relative(path), type: TYPE_NAMES[type], bytes })
-      : `${action.padEnd(6)} ${printable(relative(path))}${type === FileType.DIRECTORY ? "/" : ""}`;
+      : `${action.padEnd(6)} ${printablePath(relative(path))}${type === FileType.DIRECTORY ? "/" : ""}`;
     // A slow reader must slow the run down, or the lines would fill the memory.
     return writeOutput(`${line}\n`);
   }
@@ -65,7 +65,7 @@ export class SyncReport implements Disposable {
     const root = this.#options[side];
     const whole = path === "" ? root : `${root.replace(/\/+$/, "")}/${textOf(path)}`;
     this.#line[Symbol.dispose]();
-    process.stderr.write(`kiseki: ${printable(`${whole}: ${message}`)}\n`);
+    process.stderr.write(`kiseki: ${printablePath(whole)}: ${printable(message)}\n`);
   }
 
   #progress(progress: SyncProgress): void {

@@ -1,0 +1,30 @@
+/** The entries that a walk has found to delete, as a tree of their directories. deletion.ts deletes them. */
+import type { Name } from "../fs/posix/vfs.ts";
+import type { ListedName } from "./tree.ts";
+
+export interface Removal extends ListedName {
+  /** The copy that waits under a partial name to take its place (target.ts). */
+  readonly replacement?: { readonly partial: Name; readonly name: Name };
+}
+
+export class Removals {
+  readonly entries = new Map<Name, Removal>();
+  readonly subdirectories = new Map<Name, Removals>();
+  /** In the root: the partial names of all replacements. */
+  readonly waiting = new Set<Name>();
+
+  get isEmpty(): boolean {
+    return this.entries.size + this.subdirectories.size === 0;
+  }
+
+  add(directory: Name, removal: Removal): void {
+    let parent: Removals = this;
+    for (const name of directory === "" ? [] : directory.split("/")) {
+      const inner = parent.subdirectories.get(name) ?? new Removals();
+      parent.subdirectories.set(name, inner);
+      parent = inner;
+    }
+    if (removal.replacement !== undefined) this.waiting.add(removal.replacement.partial);
+    if (removal.replacement !== undefined || !parent.entries.has(removal.name)) parent.entries.set(removal.name, removal);
+  }
+}

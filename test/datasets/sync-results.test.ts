@@ -1,0 +1,98 @@
+/** Exit status 0 of sync, cat and the snapshot commands means that the work is done, also at a limit. */
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { cleanUp, TestNode } from "../support/harness.ts";
+import { project } from "./sync-site.ts";
+
+setDefaultTimeout(180_000);
+afterAll(cleanUp);
+
+let node: TestNode;
+beforeAll(async () => {
+  node = await TestNode.start();
+});
+
+test("[SYNC-5] every command follows the symbolic links in a location as a mount does", async () => {
+  const { sh, failure, mount } = await project(node);
+  await using _mount = await mount("m");
+  await sh(`mkdir m/v3; echo old > m/v3/f; ln -s v3 m/latest; kiseki snapshot create $NS s
+    kiseki sync $NS/latest out; echo newer > out/f; kiseki sync out $NS/latest`);
+  expect(await sh("kiseki snapshot diff $NS/latest/ s")).toBe("changed  f  (content, mtime)\n");
+  for (const path of ["$NS/latest/", "$NS/latest/f", "m/latest/"])
+    expect(await sh(`rm -r m/v3; kiseki snapshot restore ${path} s >&2; cat m/v3/f`), path).toBe("old\n");
+  expect(await failure("kiseki cat $NS/latest/f/")).toMatch(/^1 .*not a directory/);
+  await sh("ln -sfn v4 m/latest");
+  expect(await failure("kiseki sync $NS/latest out")).toMatch(/^1 .*no such file/);
+  expect(await failure("kiseki sync out $NS/latest")).toMatch(/^1 .*leads nowhere/);
+  for (const path of ["$NS/latest/", "m/latest/"])
+    expect(await failure(`mkdir -p m/v4; kiseki snapshot restore ${path} s`)).toMatch(/^1 .*v4, which is not in s/);
+  expect(await failure("rm m/latest; kiseki snapshot diff $NS/latest/ s")).toMatch(/^1 .*omit the final slash/);
+});
+
+test("[SYNC-1] --checksum copies a file again whose chunk is corrupt or missing", async () => {
+  await using own = await TestNode.start();
+  const { sh } = await project(own);
+  await sh(`mkdir in; for f in a b; do head -c 1M /dev/urandom > in/$f; done; kiseki sync in $NS
+    set -- $(find $CA/../tenants/t/chunks -type f -size +1000k); rm $1; dd if=/dev/zero of=$2 bs=1k seek=9 count=1 conv=notrunc`);
+  await own.restart("SIGTERM");
+  expect(await sh("kiseki sync in $NS --checksum --verify")).toContain("2 copied");
+});
+
+test("only the first import creates a namespace's root, and an existing root keeps its owner, mode and ACL", async () => {
+  const { sh, mount } = await project(node, "--owner 7:8 --mode 2770");
+  await using _mount = await mount("m", "acl");
+  const before = await sh("setfacl -m u:9:rwx,d:u:9:rwx m/; getfacl -n m/");
+  await sh("mkdir -m 700 in; touch in/f; chown 5:6 in; kiseki sync in $NS --verify; kiseki sync in m --verify");
+  expect(await sh("getfacl -n m/")).toBe(before);
+  await sh("kiseki namespace create new; kiseki sync in kiseki://new/d -n; kiseki sync kiseki://new $NS/none");
+  expect(await sh("kiseki ls -ld kiseki://new")).toBe("");
+  expect(await sh("kiseki sync in kiseki://new >&2; kiseki ls -ldn kiseki://new")).toMatch(/^drwx------ +\d+ 5 +6 /);
+});
+
+test("[VIEW-2] the snapshot commands and status report what has failed, and no two names look alike", async () => {
+  const { sh, failure, mount } = await project(node);
+  await sh("mkdir in; kiseki sync in $NS; kiseki snapshot create $NS s");
+  const listed = await sh(String.raw`touch in/$'\n' 'in/\x0a'; kiseki sync in $NS -v; kiseki snapshot diff $NS s`);
+  for (const line of ["copy   \\x0a", "copy   \\\\x0a", "added    \\x0a", "added    \\\\x0a"]) expect(listed.split("\n")).toContain(line);
+  for (const command of ["diff $NS s", "list $NS"])
+    expect(await failure(`kiseki snapshot ${command} > /dev/full`)).toMatch(/^1 kiseki: standard output: .*\n$/);
+  expect(await failure("exec 3> >(:); wait $!; kiseki snapshot diff $NS s >&3")).toBe("141 ");
+  expect(await failure("kiseki snapshot release $NS s --tag typo")).toMatch(/^1 .*has no hold typo/);
+  await using _mount = await mount("m", "snapshot=s");
+  await sh("kiseki status m; kiseki snapshot delete $NS s; kiseki snapshot create $NS s");
+  expect(await failure("kiseki status m >&2")).toMatch(/^1 .*NOT WELL\n.*snapshot was deleted/);
+});
+
+test("[SYNC-8] a copy that fits a disk gets there, or names --delete-before", async () => {
+  const { sh, failure, mountOther } = await project(node);
+  await mountOther("disk", "-t tmpfs -o size=26M none");
+  await sh(`mkdir in disk/gone; head -c 20M /dev/zero > disk/gone/.kiseki-sync.${"0".repeat(8)}.${"0".repeat(24)}`);
+  // The second time there is space for only one new version at once.
+  await sh("for i in 1 2; do for f in a b c d; do head -c 5M /dev/urandom > in/$f; done; kiseki sync in disk --verify; done");
+  for (const change of ["rm in/*", ":"]) {
+    const before = await sh(`${change}; head -c 20M /dev/urandom > in/large; ls disk`);
+    expect(await failure("kiseki sync in disk --delete")).toMatch(/^1 .*no space left on device; add --delete-before to/s);
+    expect(await sh("ls disk")).toBe(before);
+    await sh("kiseki sync in disk --delete-before; diff -r in disk");
+  }
+});
+
+test("[SYNC-8] at a quota on bytes, the flags that sync and restore name are enough, also with a trash", async () => {
+  const { sh, failure, mount } = await project(node, "--bytes 10M --ca $CA");
+  await using _mount = await mount("m", "trash_days=1");
+  await sh("mkdir in; head -c 6M /dev/urandom > in/large; seq 5000 > in/small; kiseki sync in $NS; head -c 6M /dev/urandom > in/large");
+  expect(await failure("kiseki sync in $NS --delete")).toMatch(/^1 .*; add --delete-before --trash-days 0 to/s);
+  await sh("kiseki sync in $NS --delete-before --trash-days 0; kiseki snapshot create $NS good; echo bad > m/small");
+  expect(await failure("dd if=/dev/urandom of=m/junk bs=8k")).toContain("quota exceeded");
+  expect(await failure("kiseki snapshot restore m good")).toMatch(/^1 kiseki: nothing was restored: .* add --no-undo\n$/);
+  await sh("kiseki snapshot restore m good --no-undo; diff -r in m/");
+});
+
+test("[SYNC-8] a restore at a quota on inodes needs no flag, also with a trash, and can be undone", async () => {
+  const { sh, failure, mount } = await project(node, "--inodes 30 --ca $CA");
+  await using _mount = await mount("m", "trash_days=1");
+  await sh("for i in $(seq 20); do echo good > m/$i; done; kiseki snapshot create m good");
+  expect(await failure("for i in $(seq 40); do echo bad > m/$i; done")).toContain("quota exceeded");
+  const { undo } = JSON.parse(await sh("kiseki snapshot restore m good --json"));
+  expect(await sh("cat m/*")).toBe("good\n".repeat(20));
+  expect(await sh(`kiseki snapshot restore m ${undo} >&2; cat m/*`)).toBe("bad\n".repeat(29));
+});
