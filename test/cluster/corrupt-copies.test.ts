@@ -1,13 +1,13 @@
 /** A corrupt copy of the metadata costs no reader its data while another node's is intact, and is replaced from that one. */
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { rmSync } from "node:fs";
+import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { sh, snapshot } from "../snapshots/support.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, TestMount, type TestNode } from "../support/harness.ts";
-import { corruptInlineFile, INLINE_BYTES } from "../support/node/corrupt-shard.ts";
+import { cleanUp, KISEKI, run, runOk, TestMount, type TestNode } from "../support/harness.ts";
+import { corruptInlineFile, INLINE_BYTES, shardFile } from "../support/node/corrupt-shard.ts";
 import { releaseBinary } from "../support/releases.ts";
 
 setDefaultTimeout(240_000);
@@ -133,4 +133,24 @@ test("[CLUSTER-9] a corrupt owner seeds a new replica only if no copy is intact,
   await cluster.untilHealthy();
   expect(await verify(cluster)).toMatchObject({ status: 0 });
   await cluster.kill();
+});
+
+test("[TRUST-9] a node with a database that does not open serves the other namespaces, until an intact replica returns", async () => {
+  const cluster = await clusterWithFile(["a", "b"]);
+  await runOk(KISEKI, ["namespace", "create", "other", "--data-addr", cluster.addr, "--credentials", await cluster.credentials("t")]);
+  const [a, b] = [cluster.node("a"), cluster.node("b")];
+  await b.stop();
+  // This change stays in the log, so that a opens the database at its start.
+  const before = await TestMount.mount(cluster);
+  await sh(before, "mkdir last");
+  await before.unmount();
+  await a.stop();
+  writeFileSync(shardFile(a), Buffer.alloc(4_096, 1), { flag: "r+" });
+  await a.restart();
+  await using other = await TestMount.mount(cluster, { namespace: "other" });
+  await sh(other, "seq 100000 > f; sync f");
+  await b.restart();
+  await until(() => a.log().includes(REPLACED));
+  await using mount = await TestMount.mount(cluster);
+  expect(await sh(mount, "ls last; cat d/f")).toBe(NEW);
 });

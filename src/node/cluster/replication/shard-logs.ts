@@ -7,6 +7,7 @@ import { minOf } from "../../../arrays.ts";
 import type { Logger } from "../../../log.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import type { SharedLogs } from "../../metadata/sqlite/engine.ts";
+import { isCorruptFile, isCorruption } from "../../metadata/tables/errors.ts";
 import { newMark } from "../../metadata/tables/journal-mark.ts";
 import type { Change, KeyEvent, KeyValue } from "../etcd/messages.ts";
 import { formatHas, Key, parseHas, parseLogKey, seqName } from "../layout/key-layout.ts";
@@ -40,8 +41,8 @@ interface KnownLog {
   /** `following`: entries are being applied. `more`: new ones have arrived meanwhile. */
   following: boolean;
   more: boolean;
-  /** The local database does not match the log. */
-  isBroken: boolean;
+  /** Why the local database cannot follow the log: it does not match it, or its file is corrupt. */
+  fault: "mismatch" | "corrupt" | null;
 }
 
 export class ShardLogs implements SharedLogs {
@@ -70,7 +71,7 @@ export class ShardLogs implements SharedLogs {
     const { node, state } = this.#options;
     log.persistedSeq = parseHas(state.text(Key.has(node, tenant, namespace)), mark.toHex());
     log.inosReserved = Number(state.text(Key.inos(tenant, namespace)) ?? 0);
-    const known = { tenant, namespace, log, following: false, more: false, isBroken: false };
+    const known = { tenant, namespace, log, following: false, more: false, fault: null };
     this.#logs.set(`${tenant}/${namespace}`, known);
     return known;
   }
@@ -150,9 +151,12 @@ export class ShardLogs implements SharedLogs {
     if (this.#keeps(tenant)) this.#options.reader.follow(tenant, epoch);
   }
 
-  /** Whether this node has every delta that was truncated from the log. */
+  /**
+   * Whether this node has every delta that was truncated from the log. A corrupt file fails only its own namespace, and corrupt-copies.ts
+   * leaves the tenant to an intact replica.
+   */
   isComplete(tenant: string): boolean {
-    return this.#of(tenant).every((known) => this.#isWhole(known));
+    return this.#of(tenant).every(({ namespace, log, fault }) => fault !== "mismatch" && log.persistedSeq >= this.#base(tenant, namespace));
   }
 
   /** Whether this node applies the namespace's log to a whole copy, and so has only deltas that etcd has accepted. */
@@ -179,8 +183,8 @@ export class ShardLogs implements SharedLogs {
     return this.#owners.has(tenant) ? this.#logs.has(of) && !this.#deleting.has(of) : this.follows(tenant, namespace);
   }
 
-  #isWhole({ tenant, namespace, log, isBroken }: KnownLog): boolean {
-    return !isBroken && log.persistedSeq >= this.#base(tenant, namespace);
+  #isWhole({ tenant, namespace, log, fault }: KnownLog): boolean {
+    return fault === null && log.persistedSeq >= this.#base(tenant, namespace);
   }
 
   /** Namespaces that need a copy from another node. */
@@ -205,7 +209,7 @@ export class ShardLogs implements SharedLogs {
   abandon(tenant: string, namespace: string): boolean {
     const known = this.#logs.get(`${tenant}/${namespace}`);
     if (known === undefined || this.#owners.has(tenant) || this.#closing.has(tenant)) return false;
-    known.isBroken = true;
+    known.fault = "mismatch";
     return true;
   }
 
@@ -213,14 +217,14 @@ export class ShardLogs implements SharedLogs {
   copied(tenant: string, namespace: string, seq: number): void {
     const known = this.#logs.get(`${tenant}/${namespace}`);
     if (known === undefined) return;
-    known.isBroken = false;
+    known.fault = null;
     known.log.replaced(seq);
     this.#follow(known);
   }
 
   /** Marks the tenant's local databases as not matching the log. */
   broke(tenant: string): void {
-    for (const known of this.#of(tenant)) known.isBroken = true;
+    for (const known of this.#of(tenant)) known.fault = "mismatch";
   }
 
   #base(tenant: string, namespace: string): number {
@@ -296,7 +300,7 @@ export class ShardLogs implements SharedLogs {
         if (!this.#owners.has(known.tenant) && this.#isWhole(known)) await this.#options.follow(known.tenant, known.namespace);
       }
     } catch (error) {
-      known.isBroken ||= error instanceof NodeError && error.code === "damaged";
+      if (isCorruption(error)) known.fault ??= isCorruptFile(error) ? "corrupt" : "mismatch";
       this.#complain(known, error);
     } finally {
       known.following = false;

@@ -12,7 +12,7 @@ import { hasWal } from "../checkpoint/wal.ts";
 import type { MetadataEngine, RetiredShard, Shard } from "../engine.ts";
 import { LazyShard, OpenShards } from "../lazy-shard.ts";
 import { formatRenamed, parseRenamed } from "../renamed-text.ts";
-import { isCorruption, toNodeError } from "../tables/errors.ts";
+import { isCorruptFile, isCorruption, toNodeError } from "../tables/errors.ts";
 import { newMark } from "../tables/journal-mark.ts";
 import { makeDirectory, makeShard } from "./create-shard.ts";
 import { SqliteShard } from "./shard.ts";
@@ -175,11 +175,10 @@ export class SqliteEngine implements MetadataEngine {
       try {
         return new SqliteShard(file, this.#options.tenantQueue?.(tenant), onCorrupt, log, this.#options.disk?.(tenant));
       } catch (error) {
+        if (!isCorruption(error)) throw error;
         // A cluster fetches a new copy.
-        if (log === undefined && isCorruption(error)) {
-          corruption = error;
-          onCorrupt(error);
-        }
+        if (log === undefined) corruption = error;
+        if (log === undefined || isCorruptFile(error)) onCorrupt(error);
         throw error;
       }
     };

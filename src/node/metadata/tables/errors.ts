@@ -35,3 +35,8 @@ export async function unlessCorrupt<T>(work: () => MaybePromise<T>): Promise<T |
     throw error;
   }
 }
+
+/** SQLite has found the file itself corrupt. A database that only lags behind its log is not. */
+export function isCorruptFile(error: unknown): boolean {
+  return isCorruption(error) && error.cause !== undefined;
+}
