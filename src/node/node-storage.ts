@@ -147,7 +147,13 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
     }
     const { cluster, tls } = await ensureCluster(directory.pki, hostname());
     await withEtcd(() => member?.requireFreeId(tls));
-    chunks = await openChunkStores(directory, cluster, { ...options.chunks, node: member?.node }, options.descriptors?.chunkFiles, disk);
+    chunks = await openChunkStores(
+      directory,
+      cluster,
+      { ...options.chunks, node: member?.node, logger: options.logger },
+      options.descriptors?.chunkFiles,
+      disk,
+    );
     const stores = chunks;
     await withEtcd(() => safeguards.admit(stores, isRestored));
     for (const tenant of database.shreddedTenants) void chunks.cacheIndex?.forget(tenant);

@@ -9,6 +9,7 @@
 import { blockBytes, type ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { Logger } from "../../log.ts";
 import { messageOf } from "../../message-of.ts";
+import { DiskStallError, StallWatch } from "../../process/system/stall-watch.ts";
 import { BLOCK_BYTES } from "../../protocol/limits.ts";
 import type { CacheMode } from "../../protocol/model/policy.ts";
 import { Eviction } from "../eviction/eviction.ts";
@@ -27,7 +28,6 @@ import { DiskFaults, type FaultKind, faultKind } from "./disk-faults.ts";
 import { DiskWriter } from "./disk-writer.ts";
 import { InsertQueue } from "./insert-queue.ts";
 import { crcAt, padded, type StagedChunk, type StagedChunkSource, type StagingDisk } from "./staging-disk.ts";
-import { DiskStallError, StallWatch } from "./stall-watch.ts";
 
 export interface DiskCacheOptions {
   readonly pool: Pool;
@@ -105,7 +105,7 @@ export class DiskCache implements StagingDisk {
     this.#log = log;
     this.#faults = new DiskFaults(pool.path, log);
     this.#watch = new StallWatch({
-      cellsMax: arena.cellCount / READS_ARENA_PART,
+      weightMax: arena.cellCount / READS_ARENA_PART,
       onStall: () => {
         this.#faults.onStall(new DiskStallError().message);
         this.#queue.clear();

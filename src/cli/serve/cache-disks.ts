@@ -1,19 +1,22 @@
 /** Validates --chunk-cache-dir. It creates nothing, because a directory may lie in a data directory that must still be empty. */
-import { existsSync, realpathSync, statSync } from "node:fs";
+import { realpath, stat } from "node:fs/promises";
 import { resolve } from "node:path";
+import { START_WAIT_MS } from "../../node/chunks/disk-cache/cache-directories.ts";
+import { waitAtMost } from "../../node/wait-at-most.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 
 /** Absolute paths. @throws CommandError */
-export function cacheDisksOf(given: readonly string[]): string[] {
+export async function cacheDisksOf(given: readonly string[]): Promise<string[]> {
   const real = new Set<string>();
-  return given.map((text) => {
+  const check = async (text: string): Promise<void> => {
     const refusal = (why: string): CommandError => new CommandError(ExitStatus.usage, `--chunk-cache-dir ${text}: ${why}`);
     const path = resolve(text);
-    const exists = existsSync(path);
-    if (text === "" || (exists && !statSync(path).isDirectory())) throw refusal("expected a directory");
-    const identity = exists ? realpathSync(path) : path;
+    const stats = await stat(path).catch(() => null);
+    if (text === "" || stats?.isDirectory() === false) throw refusal("expected a directory");
+    const identity = stats === null ? path : await realpath(path);
     if (real.has(identity)) throw refusal("this directory is given twice; give one for each disk");
     real.add(identity);
-    return path;
-  });
+  };
+  for (const text of given) await waitAtMost(check(text), START_WAIT_MS);
+  return given.map((text) => resolve(text));
 }

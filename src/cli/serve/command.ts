@@ -1,6 +1,6 @@
 /** Declares `kiseki serve`, and the hidden command of its chunk servers. */
 import { type Command, Option } from "commander";
-import { enterServingEnvironment, NODE_OPTIONS } from "../../process/lifecycle/own-command.ts";
+import { enterServingEnvironment, nodeOptions } from "../../process/lifecycle/own-command.ts";
 import { addFabricFlags } from "../shared/options/fabric-flags.ts";
 import { collect } from "../shared/options/long-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
@@ -67,7 +67,7 @@ export function registerServe(program: Command): void {
       "verify every record and chunk instead of serving, and exit with 1 on corruption; with --cluster, verify all running nodes",
     )
     .action(async (options: ServeOptions) => {
-      enterServingEnvironment(NODE_OPTIONS);
+      enterServingEnvironment(nodeOptions(options.chunkCacheDir?.length || 1));
       const { serve } = await import("./run.ts");
       await serve(options);
     });

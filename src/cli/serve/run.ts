@@ -161,7 +161,7 @@ export async function serve(options: ServeOptions): Promise<void> {
   }
   const cluster = clusterOf(options, host);
   const chunks = chunksOf(cluster === undefined ? options : { ...options, chunks: inObjectStore(cluster.file) }, cluster?.file.access);
-  const cacheDisks = cacheDisksOf(options.chunkCacheDir ?? []);
+  const cacheDisks = await cacheDisksOf(options.chunkCacheDir ?? []);
   const page = pageAddress(options);
   const tcpDirect = fabrics.find(({ name }) => name === TCP_DIRECT);
   const ports = {

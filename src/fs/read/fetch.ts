@@ -6,11 +6,11 @@
  */
 
 import type { DiskCache } from "../../cache/disk/disk-cache.ts";
-import { DiskStallError } from "../../cache/disk/stall-watch.ts";
 import type { BlockArena } from "../../cache/memory/block-arena.ts";
 import { ReadStats } from "../../cache/read-stats.ts";
 import { TieredReads } from "../../cache/tiered-reads.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
+import { DiskStallError } from "../../process/system/stall-watch.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES, DEMAND_BLOCKS_MAX } from "../../protocol/limits.ts";
 import type { Segment } from "../inodes/segment.ts";
 import type { ChunkSource } from "../records/composition.ts";

@@ -85,7 +85,7 @@ export class ChildServer {
     const { cluster, host, ports, tls, fabrics, descriptors } = settings;
     const logger = this.#logger;
     this.#logsDebug = settings.logsDebug;
-    const stores = await openServedStore(settings, relayedLedger(this.#node));
+    const stores = await openServedStore(settings, relayedLedger(this.#node), logger);
     const rdma = fabrics.length === 0 ? null : await RdmaService.start(fabrics, logger);
     const server = new ChunkServer({ authority: this.#authority(), stores, isReadOnly: settings.store.kind === "own disk" });
     const admission = new AdmissionControl((fields, message) => logger.info(fields, message), { total: descriptors?.connections });

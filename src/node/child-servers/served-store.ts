@@ -1,11 +1,12 @@
 /** Opens a node's chunks in one of its child processes. The node has already checked that the store is its own. */
 
+import type { Logger } from "../../log.ts";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
 import type { CacheLedger } from "../chunks/disk-cache/cache-index.ts";
 import { CacheLayout } from "../chunks/disk-cache/cache-layout.ts";
+import { CacheReader } from "../chunks/disk-cache/cache-reader.ts";
 import { ChunkCache } from "../chunks/disk-cache/chunk-cache.ts";
 import { LocalChunkStores } from "../chunks/local/local-stores.ts";
-import { OpenFiles } from "../chunks/local/open-files.ts";
 import { openPlace } from "../chunks/open-place.ts";
 import { TenantPlaces } from "../chunks/placement/tenant-places.ts";
 import { SharedDirectory } from "../chunks/shared-directory.ts";
@@ -13,7 +14,11 @@ import { DataDirectory } from "../datadir/data-directory.ts";
 import type { ServerSettings } from "./messages.ts";
 
 /** @throws Error, NodeError */
-export async function openServedStore({ dataDir, store, descriptors }: ServerSettings, ledger: CacheLedger): Promise<ChunkStores> {
+export async function openServedStore(
+  { dataDir, store, descriptors }: ServerSettings,
+  ledger: CacheLedger,
+  logger: Logger,
+): Promise<ChunkStores> {
   const filesMax = descriptors?.chunkFiles;
   if (store.kind === "own disk") return new LocalChunkStores(new DataDirectory(dataDir), filesMax, undefined, "reader");
   if (store.kind === "shared") {
@@ -22,7 +27,7 @@ export async function openServedStore({ dataDir, store, descriptors }: ServerSet
   }
   const { ObjectChunkStores } = await import("../chunks/placement/object-chunk-stores.ts");
   const place = await openPlace(store.place.chunks, store.place);
-  const open = new OpenFiles(filesMax, { isShared: true });
-  const cache = store.cacheDirectories.length === 0 ? null : new ChunkCache(new CacheLayout(store.cacheDirectories), ledger, open);
+  const layout = new CacheLayout(store.cacheDirectories, logger);
+  const cache = store.cacheDirectories.length === 0 ? null : new ChunkCache(layout, ledger, new CacheReader(layout, filesMax));
   return new ObjectChunkStores(place, cache, new TenantPlaces(place, new DataDirectory(dataDir).stores, store.place.cluster));
 }

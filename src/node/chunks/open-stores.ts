@@ -1,6 +1,7 @@
 /** Finds the chunks of a data directory: in the directory, or in the object store that it belongs to. */
 
 import { type ChunksPlace, formatChunksPlace } from "../../config/chunks-place.ts";
+import type { Logger } from "../../log.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { DiskShare } from "../disk/disk-share.ts";
@@ -25,6 +26,7 @@ export interface ChunkStoreOptions extends StoredAccess {
   readonly cacheDisks?: readonly string[] | undefined;
   /** The node's name in its cluster. */
   readonly node?: string | undefined;
+  readonly logger?: Logger;
 }
 
 /** Only an object store has a cache. */
@@ -41,7 +43,7 @@ type OpenCache = () => Promise<NodeCache | null>;
 export async function openChunkStores(
   directory: DataDirectory,
   cluster: string,
-  { place, cacheMaxBytes = 0, cacheDisks = [], node, ...access }: ChunkStoreOptions,
+  { place, cacheMaxBytes = 0, cacheDisks = [], node, logger, ...access }: ChunkStoreOptions,
   openFilesMax?: number,
   disk?: DiskShare,
 ): Promise<NodeStores> {
@@ -68,7 +70,7 @@ export async function openChunkStores(
     ]);
     const settings = { maxBytes: cacheMaxBytes, disks: cacheDisks, node: node === undefined ? cluster : `${cluster}.${node}` };
     const directories = await chooseCacheDirectories(directory, settings);
-    return directories.length === 0 ? null : new NodeCache(directories, cacheMaxBytes, openFilesMax);
+    return directories.length === 0 ? null : await NodeCache.open(directories, cacheMaxBytes, openFilesMax, logger);
   };
   const stores = await openObjectStores(directory, now, stored === null, cache);
   await writePlace(directory.chunksPlace, now);

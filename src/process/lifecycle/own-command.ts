@@ -33,7 +33,13 @@ const ENGINE_OPTIONS: Readonly<Record<string, string>> = HAS_JIT ? { BUN_JSC_use
  * A storage node's thread pool for blocking disk calls. The default is one thread a core, so on two cores two chunk writes would delay
  * every fsync. The size exceeds the limit on concurrent chunk I/O (disk-slots.ts). Threads start on demand.
  */
-export const NODE_OPTIONS: Readonly<Record<string, string>> = { UV_THREADPOOL_SIZE: "24" };
+const NODE_THREADS = 24;
+/** Further threads for each disk of the chunk cache, all of which it blocks if it hangs. At most half of them write. */
+export const CACHE_DISK_THREADS = 16;
+
+export function nodeOptions(cacheDisks: number): Record<string, string> {
+  return { UV_THREADPOOL_SIZE: String(NODE_THREADS + cacheDisks * CACHE_DISK_THREADS) };
+}
 
 /**
  * On AMD Zen 3 and later, glibc's memcpy (`rep movsb`) is up to 20 times slower if the target's page offset is a few bytes above the

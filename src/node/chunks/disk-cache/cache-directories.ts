@@ -2,16 +2,21 @@
  * Chooses the directories of the chunk cache, and deletes those of earlier starts that are no longer used. The cache deletes any file in
  * its directories, so on each disk it takes a subdirectory of its own, and DIR/chunk-cache-dirs.json lists these.
  */
-import { existsSync, lstatSync, mkdirSync, readFileSync, rmSync } from "node:fs";
-import { rm } from "node:fs/promises";
-import { basename, join } from "node:path";
+import { existsSync, readFileSync, rmSync } from "node:fs";
+import { lstat, mkdir, rm } from "node:fs/promises";
+import { basename, dirname, join } from "node:path";
 import { z } from "zod";
 import { parseJson } from "../../../config/syntax/text-file.ts";
 import { messageOf } from "../../../message-of.ts";
 import { replaceFileSync } from "../../../process/replace-file.ts";
 import type { DataDirectory } from "../../datadir/data-directory.ts";
+import { waitAtMost } from "../../wait-at-most.ts";
 
 const PREFIX = "chunk-cache.";
+/** A step of the node's start waits this long for a cache disk, and then continues in the background. */
+export const START_WAIT_MS = 2_000;
+/** The removal of a tree ends early if another call creates or deletes a file in it, as when a disk responds again. */
+const REMOVAL_ATTEMPTS = 8;
 
 export interface CacheSettings {
   /** 0 disables the cache. */
@@ -24,36 +29,48 @@ export interface CacheSettings {
 
 /** Returns none if the cache is disabled. @throws Error, one line */
 export async function chooseCacheDirectories(directory: DataDirectory, { maxBytes, disks, node }: CacheSettings): Promise<string[]> {
-  const outside = maxBytes === 0 ? [] : disks.map((disk) => createOwn(disk, PREFIX + node));
-  if (maxBytes === 0 || outside.length > 0) await remove(directory.chunkCache);
+  const outside = maxBytes === 0 ? [] : disks.map((disk) => join(disk, PREFIX + node));
+  await waitAtMost(Promise.all(outside.map(createCacheDirectory)), START_WAIT_MS);
+  if (maxBytes === 0 || outside.length > 0) await removeTree(directory.chunkCache);
   const before = readList(directory.chunkCacheDirs);
-  const listed = [...outside];
-  for (const path of before) if (!outside.includes(path) && !(await remove(path))) listed.push(path);
+  const unused = new Set(before).difference(new Set(outside));
+  await waitAtMost(Promise.all([...unused].map(async (path) => (await removeTree(path)) && unused.delete(path))), START_WAIT_MS);
+  const listed = [...outside, ...unused];
   if (listed.length === 0) rmSync(directory.chunkCacheDirs, { force: true });
   else if (!Bun.deepEquals(listed, before))
     replaceFileSync(directory.chunkCacheDirs, `${JSON.stringify(listed, null, 2)}\n`, { mode: "owned" });
   return maxBytes === 0 || outside.length > 0 ? outside : [directory.chunkCache];
 }
 
-function createOwn(disk: string, name: string): string {
-  const path = join(disk, name);
+/** @throws Error, one line */
+export async function createCacheDirectory(path: string): Promise<void> {
+  const name = basename(path);
   try {
-    mkdirSync(path, { recursive: true, mode: 0o700 });
+    // A frozen filesystem blocks even a call that would change nothing.
+    const stats = await lstat(path).catch(() => mkdir(path, { recursive: true, mode: 0o700 }).then(() => lstat(path)));
     // Anyone may have created it in a directory such as /tmp.
-    const stats = lstatSync(path);
-    if (!stats.isDirectory() || stats.uid !== process.geteuid?.()) throw new Error(`${name} is not a directory of this user`);
-    return path;
+    if (name.startsWith(PREFIX) && (!stats.isDirectory() || stats.uid !== process.geteuid?.()))
+      throw new Error(`${name} is not a directory of this user`);
   } catch (error) {
-    throw new Error(`--chunk-cache-dir ${disk}: ${messageOf(error)}; give a directory that the node may write`, { cause: error });
+    throw new Error(`--chunk-cache-dir ${dirname(path)}: ${messageOf(error)}; give a directory that the node may write`, { cause: error });
   }
 }
 
-/** False if the disk refuses. The next start tries again. */
-function remove(path: string): Promise<boolean> {
-  return rm(path, { recursive: true, force: true }).then(
-    () => true,
-    () => false,
-  );
+/** False if the disk refuses. The next start tries again. It uses one thread, for a time that no deadline could bound. */
+export async function removeTree(path: string): Promise<boolean> {
+  try {
+    for (let attempt = 0; attempt < REMOVAL_ATTEMPTS; attempt++) {
+      await lstat(path);
+      await rm(path, { recursive: true, force: true }).catch(() => undefined);
+    }
+    return false;
+  } catch (error) {
+    return isMissing(error);
+  }
+}
+
+export function isMissing(error: unknown): boolean {
+  return error instanceof Error && "code" in error && error.code === "ENOENT";
 }
 
 /** A corrupt list only leaves files behind, and never names another directory for deletion. */

@@ -1,11 +1,12 @@
 /** One cache for several processes and disks. */
 import { afterAll, expect, test } from "bun:test";
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { closeSync, existsSync, mkdirSync, mkdtempSync, openSync, readdirSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { until } from "../../../../test/support/deadline.ts";
 import { DataDirectory } from "../../datadir/data-directory.ts";
-import { OpenFiles } from "../local/open-files.ts";
 import { chooseCacheDirectories } from "./cache-directories.ts";
+import { CacheReader } from "./cache-reader.ts";
 import { ChunkCache, NodeCache } from "./chunk-cache.ts";
 
 const top = mkdtempSync(join(tmpdir(), "kiseki-cache-index-"));
@@ -19,12 +20,12 @@ const firstByte = async (cache: ChunkCache, name: string) => (await cache.get(`a
 
 /** As in a chunk server, which has no index. */
 function serverOf({ index }: NodeCache): ChunkCache {
-  return new ChunkCache(index.layout, { ...index.open(), mayHave: () => true }, new OpenFiles(8, { isShared: true }));
+  return new ChunkCache(index.layout, { ...index.open(), mayHave: () => true }, new CacheReader(index.layout));
 }
 
 test("[SERVER-5] the node and its servers share the files, one limit and one LRU order", async () => {
   const directory = newDirectory();
-  const node = new NodeCache([directory], 3_000);
+  const node = await NodeCache.open([directory], 3_000);
   const [first, second] = [serverOf(node), serverOf(node)];
   await node.keep("acme/1", object(1));
   await first.keep("acme/2", object(2));
@@ -33,39 +34,40 @@ test("[SERVER-5] the node and its servers share the files, one limit and one LRU
   await second.keep("acme/4", object(4));
   expect(filesIn(directory)).toEqual(["1", "3", "4"]);
   node.drop("acme/1");
-  expect(await firstByte(second, "1")).toBeUndefined();
+  expect(await firstByte(node, "1")).toBeUndefined();
+  await until(async () => (await firstByte(second, "1")) === undefined);
   node.close();
 });
 
 test("a write that is overtaken by a drop, a shred or the death of its server leaves no file", async () => {
   const directory = newDirectory();
-  const node = new NodeCache([directory], 1_000);
+  const node = await NodeCache.open([directory], 1_000);
   const dying = node.index.open();
-  expect(dying.reserve("acme/1", 1_000)).toBe(true);
+  expect(await dying.reserve("acme/1", 1_000)).toBe(true);
   mkdirSync(join(directory, "acme"));
   writeFileSync(join(directory, "acme/1.new"), "part");
   dying.close();
-  expect(filesIn(directory)).toEqual([]);
+  await until(() => filesIn(directory).length === 0);
   for (const overtake of [() => node.drop("acme/1"), () => node.index.forget("acme")]) {
     const ledger = node.index.open();
-    expect(ledger.reserve("acme/1", 1_000)).toBe(true);
+    expect(await ledger.reserve("acme/1", 1_000)).toBe(true);
     await overtake();
     mkdirSync(join(directory, "acme"), { recursive: true });
     writeFileSync(join(directory, "acme/1"), "whole");
     ledger.written("acme/1", true);
-    expect(filesIn(directory)).toEqual([]);
+    await until(() => !existsSync(join(directory, "acme/1")));
   }
-  expect(node.index.open().reserve("acme/2", 1)).toBe(false);
+  expect(await node.index.open().reserve("acme/2", 1)).toBe(false);
   node.close();
 });
 
 test("[SERVER-5] each disk gets an equal share, and a new disk leaves no stale file on the others", async () => {
   const disks = [newDirectory(), newDirectory(), newDirectory()];
-  const two = new NodeCache(disks.slice(0, 2), 100_000);
+  const two = await NodeCache.open(disks.slice(0, 2), 100_000);
   for (let n = 0; n < 200; n++) await two.keep(`acme/${n}`, object(n));
   two.close();
   expect(disks.map((disk) => filesIn(disk).length)).toEqual([50, 50, 0]);
-  const three = new NodeCache(disks, 150_000);
+  const three = await NodeCache.open(disks, 150_000);
   const kept = disks.flatMap(filesIn);
   expect(await Promise.all(kept.map((name) => firstByte(three, name)))).toEqual(kept.map(Number));
   expect([kept.length > 33, kept.length < 100]).toEqual([true, true]);
@@ -87,3 +89,28 @@ test("[SERVER-5] a directory that is no longer used is deleted, and nothing else
   symlinkSync(first, join(second, "chunk-cache.n"));
   await expect(start([second])).rejects.toThrow("chunk-cache.n is not a directory of this user");
 });
+
+test("[SERVER-6] a read that hangs is a miss, spares the other disk, and delays a deletion only until it returns", async () => {
+  const node = await NodeCache.open([newDirectory(), newDirectory()], 1_000_000);
+  const { layout } = node.index;
+  const keys = Array.from({ length: 64 }, (_, n) => `acme/${n}`);
+  const {
+    0: [hung, dropped, kept],
+    1: [other],
+  } = Object.groupBy(keys, (key) => layout.diskOf(key));
+  for (const key of keys) await node.keep(key, object(7));
+  rmSync(layout.pathOf(hung));
+  Bun.spawnSync(["mkfifo", layout.pathOf(hung)]);
+  const take = () => expect.unreachable("the caller's memory is in use again when the read returns");
+  expect(await node.get(hung, 0, 1, take)).toBeNull();
+  node.drop(dropped);
+  await node.keep(dropped, object(8));
+  expect([await node.get(kept, 0, 1), (await node.get(other, 0, 1))?.bytes[0]]).toEqual([null, 7]);
+
+  closeSync(openSync(layout.pathOf(hung), "w"));
+  await until(() => !existsSync(layout.pathOf(dropped)));
+  const memory = new Uint8Array(1);
+  await node.get(kept, 0, 1, () => memory);
+  expect(memory[0]).toBe(7);
+  node.close();
+}, 60_000);

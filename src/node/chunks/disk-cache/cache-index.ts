@@ -2,10 +2,9 @@
  * Accounts for the files of the chunk cache, in the node's own process. The node and its chunk servers all read and write these files
  * (chunk-cache.ts), so a chunk is cached once, whichever process serves it, and the size limit needs no division among them.
  */
-import { existsSync } from "node:fs";
-import type { MaybePromise } from "../../../maybe-promise.ts";
-import { CacheDisk, removeFile } from "./cache-disk.ts";
-import { type CacheLayout, partialPath } from "./cache-layout.ts";
+import type { Logger } from "../../../log.ts";
+import { CacheDisk } from "./cache-disk.ts";
+import type { CacheLayout } from "./cache-layout.ts";
 
 const SPACE_CHECK_MS = 5_000;
 
@@ -14,7 +13,7 @@ export interface CacheLedger {
   /** False if the object is certainly not cached. */
   mayHave(key: string): boolean;
   /** Frees space for a file. After true, only the caller writes it, and must call `written`. */
-  reserve(key: string, bytes: number): MaybePromise<boolean>;
+  reserve(key: string, bytes: number): Promise<boolean>;
   written(key: string, isComplete: boolean): void;
   used(keys: readonly string[]): void;
   /** Deletes the object's file. */
@@ -29,6 +28,8 @@ interface Write {
   isWanted: boolean;
 }
 
+const tenantOf = (key: string): string => key.slice(0, key.indexOf("/"));
+
 export class CacheIndex {
   readonly layout: CacheLayout;
   readonly #disks: CacheDisk[];
@@ -36,26 +37,38 @@ export class CacheIndex {
   readonly #forgotten = new Set<string>();
   readonly #timer: ReturnType<typeof setInterval>;
 
-  /** Each directory gets an equal share of `maxBytes`. `onDrop` is called before an object's file is deleted. @throws system errors */
+  /** Each directory gets an equal share of `maxBytes`. `onDrop` is called before an object's file is deleted. */
   constructor(layout: CacheLayout, maxBytes: number, onDrop: (key: string) => void = () => undefined) {
     this.layout = layout;
-    const { directories } = layout;
-    this.#disks = directories.map(
-      (path, disk) => new CacheDisk(path, maxBytes / directories.length, (key) => layout.diskOf(key) === disk, onDrop),
-    );
+    const { directories, guards } = layout;
+    this.#disks = guards.map((guard, disk) => new CacheDisk(directories[disk] as string, guard, maxBytes / directories.length, onDrop));
     this.#timer = setInterval(() => {
-      for (const disk of this.#disks) disk.freeSpace(0);
+      for (const disk of this.#disks) void disk.trim();
     }, SPACE_CHECK_MS).unref();
   }
 
+  /** Adopts the files of an earlier process. A disk that hangs joins the cache later, and one that fails never does. */
+  async scan(logger: Logger | undefined): Promise<void> {
+    const { layout } = this;
+    const scans = this.#disks.map((disk, at) =>
+      disk.scan(
+        (key) => layout.diskOf(key) === at,
+        (err) => logger?.error({ directory: layout.directories[at], err }, "a cache disk cannot be read, and stays unused until a restart"),
+      ),
+    );
+    await Promise.all(scans);
+  }
+
   open(): CacheLedger {
+    let isClosed = false;
     const reserved = new Set<string>();
     return {
       mayHave: (key) => this.#diskOf(key).has(key),
-      reserve: (key, bytes) => {
-        const isReserved = this.#reserve(key, bytes);
-        if (isReserved) reserved.add(key);
-        return isReserved;
+      reserve: async (key, bytes) => {
+        if (!(await this.#reserve(key, bytes))) return false;
+        if (isClosed) this.#written(key, false);
+        else reserved.add(key);
+        return !isClosed;
       },
       written: (key, isComplete) => {
         if (reserved.delete(key)) this.#written(key, isComplete);
@@ -69,6 +82,7 @@ export class CacheIndex {
         this.#diskOf(key).drop(key);
       },
       close: () => {
+        isClosed = true;
         for (const key of reserved) this.#written(key, false);
         reserved.clear();
       },
@@ -80,33 +94,25 @@ export class CacheIndex {
   }
 
   #isForgotten(key: string): boolean {
-    return this.#forgotten.has(key.slice(0, key.indexOf("/")));
+    return this.#forgotten.has(tenantOf(key));
   }
 
-  #reserve(key: string, bytes: number): boolean {
-    const disk = this.#diskOf(key);
+  async #reserve(key: string, bytes: number): Promise<boolean> {
     if (this.#writes.has(key) || this.#isForgotten(key)) return false;
-    // Someone may have deleted the file.
-    if (disk.has(key) && existsSync(this.layout.pathOf(key))) return false;
-    disk.drop(key);
-    if (!disk.freeSpace(bytes)) return false;
-    disk.comingBytes += bytes;
     this.#writes.set(key, { bytes, isWanted: true });
-    return true;
+    const isReserved = await this.#diskOf(key).reserve(key, bytes);
+    if (!isReserved) this.#writes.delete(key);
+    return isReserved;
   }
 
   #written(key: string, isComplete: boolean): void {
     const { bytes, isWanted } = this.#writes.get(key) as Write;
     const disk = this.#diskOf(key);
     this.#writes.delete(key);
-    disk.comingBytes -= bytes;
-    if (isComplete && isWanted && !this.#isForgotten(key)) {
-      disk.add(key, bytes, Date.now());
-      return;
-    }
-    const path = this.layout.pathOf(key);
-    removeFile(partialPath(path));
-    removeFile(path);
+    disk.release(bytes);
+    if (this.#isForgotten(key)) void disk.forget(tenantOf(key));
+    else if (isComplete && isWanted) disk.add(key, bytes, Date.now());
+    else disk.discard(key);
   }
 
   /** Drops all objects of a shredded tenant, and caches no more of them. Never rejects. */

@@ -3,12 +3,17 @@
  * <tenant>/<name>.
  */
 import { join } from "node:path";
+import type { Logger } from "../../../log.ts";
+import { DiskGuard } from "./disk-guard.ts";
 
 export class CacheLayout {
   readonly directories: readonly string[];
+  /** This process's guard of each directory. */
+  readonly guards: readonly DiskGuard[];
   readonly #seeds: readonly number[];
 
-  constructor(directories: readonly string[]) {
+  constructor(directories: readonly string[], logger?: Logger) {
+    this.guards = directories.map((directory) => new DiskGuard(directory, logger));
     this.directories = directories;
     this.#seeds = directories.map((directory) => Bun.hash.xxHash32(directory));
   }
@@ -23,12 +28,14 @@ export class CacheLayout {
     return best;
   }
 
+  guardOf(key: string): DiskGuard {
+    return this.guards[this.diskOf(key)] as DiskGuard;
+  }
+
   pathOf(key: string): string {
     return join(this.directories[this.diskOf(key)] as string, key);
   }
 }
 
-/** The file's name while it is written. No object's name has a dot. */
-export function partialPath(path: string): string {
-  return `${path}.new`;
-}
+/** Ends a file's name while it is written. No object's name has a dot. */
+export const PARTIAL_SUFFIX = ".new";

@@ -24,8 +24,8 @@ function storeOn(objects: MemoryObjects, cache: NodeCache): ObjectChunkStore {
 
 chunkStoreConformance("behind a disk cache", () => {
   const objects = new MemoryObjects();
-  const cache = new NodeCache([newDirectory()], 100 * MIB);
-  return { open: () => storeOn(objects, cache), destroy: () => cache.close() };
+  const cache = NodeCache.open([newDirectory()], 100 * MIB);
+  return { open: async () => storeOn(objects, await cache), destroy: () => void cache.then((opened) => opened.close()) };
 });
 
 const chunkId = (n: number) => new Uint8Array(32).fill(n);
@@ -50,7 +50,7 @@ async function expectWhole(store: ObjectChunkStore, n: number): Promise<void> {
 test("a chunk is fetched once for repeated and concurrent reads, also across a restart", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();
-  const cache = new NodeCache([path], 100 * MIB);
+  const cache = await NodeCache.open([path], 100 * MIB);
   const store = storeOn(objects, cache);
   await store.put(chunkId(1), content(1));
   await Promise.all(Array.from({ length: 8 }, () => expectWhole(store, 1)));
@@ -58,14 +58,14 @@ test("a chunk is fetched once for repeated and concurrent reads, also across a r
   await kept(path, [1]);
   cache.close();
 
-  const again = new NodeCache([path], 100 * MIB);
+  const again = await NodeCache.open([path], 100 * MIB);
   const restarted = storeOn(objects, again);
   await expectWhole(restarted, 1);
   const { bytes, totalBytes } = await restarted.get(chunkId(1), 70_000, 100_000);
   expect([Buffer.compare(bytes, content(1).subarray(70_000, 170_000)), totalBytes]).toEqual([0, MIB]);
   expect(objects.gets).toBe(1);
   await restarted.delete(chunkId(1), () => false);
-  expect(files(path)).toEqual([]);
+  await kept(path, []);
   again.close();
 });
 
@@ -81,7 +81,7 @@ test.each([
   ["sequential readers fetch each byte once", MIB, [eightOf(BLOCK), eightOf([500_000, BLOCK_BYTES])], [262_248, 786_336], true],
 ])("%s", async (_, bytes, rounds, fetchedBytes, isCached) => {
   const [path, objects, body] = [newDirectory(), new MemoryObjects(), content(1, bytes)];
-  const cache = new NodeCache([path], 100 * MIB);
+  const cache = await NodeCache.open([path], 100 * MIB);
   const store = storeOn(objects, cache);
   await store.put(chunkId(1), body);
   const gets = spyOn(objects, "get");
@@ -95,7 +95,7 @@ test.each([
 });
 
 test("a start of a chunk that was corrupted in transit is not cached, and the next read fetches it again", async () => {
-  const [objects, cache] = [new MemoryObjects(), new NodeCache([newDirectory()], 100 * MIB)];
+  const [objects, cache] = [new MemoryObjects(), await NodeCache.open([newDirectory()], 100 * MIB)];
   const store = storeOn(objects, cache);
   await store.put(chunkId(1), content(1));
   spyOn(objects, "get").mockResolvedValueOnce({ bytes: new Uint8Array(262_248), totalBytes: MIB + 8 });
@@ -106,7 +106,7 @@ test("a start of a chunk that was corrupted in transit is not cached, and the ne
 
 test("a burst of chunks is cached, though the disk takes them a few at a time", async () => {
   const path = newDirectory();
-  const cache = new NodeCache([path], 100 * MIB);
+  const cache = await NodeCache.open([path], 100 * MIB);
   await Promise.all(Array.from({ length: 64 }, (_, n) => cache.keep(`acme/${n}`, content(n, 1_000))));
   expect(files(path)).toHaveLength(64);
   cache.close();
@@ -125,14 +125,14 @@ test("a modified, truncated or deleted cache file is fetched again", async () =>
     (file) => rmSync(file),
   ];
   for (const harm of harms) {
-    const cache = new NodeCache([path], 100 * MIB);
+    const cache = await NodeCache.open([path], 100 * MIB);
     const store = storeOn(objects, cache);
     await store.put(chunkId(1), content(1));
     await expectWhole(store, 1);
     await kept(path, [1]);
     cache.close();
     harm(join(path, "acme", chunkId(1).toHex()));
-    const after = new NodeCache([path], 100 * MIB);
+    const after = await NodeCache.open([path], 100 * MIB);
     const before = objects.gets;
     await expectWhole(storeOn(objects, after), 1);
     expect(objects.gets).toBe(before + 1);
@@ -144,7 +144,7 @@ test("a modified, truncated or deleted cache file is fetched again", async () =>
 test("the least recently used chunk is evicted first", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();
-  const cache = new NodeCache([path], 3.5 * MIB);
+  const cache = await NodeCache.open([path], 3.5 * MIB);
   const store = storeOn(objects, cache);
   for (const n of [1, 2, 3, 4]) await store.put(chunkId(n), content(n));
   for (const n of [1, 2, 3]) {
@@ -160,7 +160,7 @@ test("the least recently used chunk is evicted first", async () => {
 test("an object that is corrupt in the store is neither cached nor returned whole, and a new put repairs it", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();
-  const cache = new NodeCache([path], 100 * MIB);
+  const cache = await NodeCache.open([path], 100 * MIB);
   const store = storeOn(objects, cache);
   await store.put(chunkId(1), content(1));
   objects.objects.get(chunkId(1).toHex())?.bytes.fill(0, 1_000, 2_000);
@@ -174,7 +174,7 @@ test("an object that is corrupt in the store is neither cached nor returned whol
 test("verify reads the store, and leaves the cache unchanged", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();
-  const cache = new NodeCache([path], 100 * MIB);
+  const cache = await NodeCache.open([path], 100 * MIB);
   const store = storeOn(objects, cache);
   for (const n of [1, 2]) await store.put(chunkId(n), content(n));
   await expectWhole(store, 1);
@@ -195,7 +195,7 @@ test.skipIf(!isMounted)("a full disk only shrinks the cache", async () => {
   try {
     const objects = new MemoryObjects();
     const path = join(small, "cache");
-    const cache = new NodeCache([path], 100 * MIB);
+    const cache = await NodeCache.open([path], 100 * MIB);
     const store = storeOn(objects, cache);
     // Read sequentially: a chunk is not cached while pending disk writes use up the buffer space.
     const keeps = spyOn(cache, "keep");
@@ -222,7 +222,7 @@ test.skipIf(!isMounted)("a full disk only shrinks the cache", async () => {
 test("a chunk read in parts is fetched once, even before it reaches the disk", async () => {
   const path = newDirectory();
   const objects = new MemoryObjects();
-  const cache = new NodeCache([path], 100 * MIB);
+  const cache = await NodeCache.open([path], 100 * MIB);
   const store = storeOn(objects, cache);
   const whole = content(1, 4 * MIB);
   await store.put(chunkId(1), whole);
@@ -237,7 +237,7 @@ test("a chunk read in parts is fetched once, even before it reaches the disk", a
 });
 
 test.each([0, 1])("a large object is cached intact from memory that is %d bytes off O_DIRECT's alignment", async (off) => {
-  const cache = new NodeCache([newDirectory()], 100 * MIB);
+  const cache = await NodeCache.open([newDirectory()], 100 * MIB);
   const object = takeBuffer(2 * MIB + 100).subarray(off);
   object.set(content(1, object.length));
   await cache.keep("acme/large", object);

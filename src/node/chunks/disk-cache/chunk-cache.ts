@@ -2,26 +2,28 @@
  * An LRU cache of an object store's chunks on the node's disks. Any failure is only a cache miss.
  *
  *   cached-objects.ts     decides what to fetch and to cache
- *   chunk-cache.ts        reads and writes the files (cache-file.ts), in the node and in each of its chunk servers
+ *   chunk-cache.ts        writes the files (cache-file.ts) and reads them (cache-reader.ts), in the node and in each of its chunk servers
  *   cache-index.ts        accounts for them, in the node alone; cache-disk.ts evicts
  *   cache-layout.ts       spreads them over the directories, which cache-directories.ts chooses
+ *   disk-guard.ts         keeps a disk that hangs from blocking anything else
  */
-import { constants, mkdirSync } from "node:fs";
-import { open, rename } from "node:fs/promises";
+import { constants } from "node:fs";
+import { type FileHandle, mkdir, open, rename } from "node:fs/promises";
 import { dirname } from "node:path";
+import type { Logger } from "../../../log.ts";
+import { DiskStallError } from "../../../process/system/stall-watch.ts";
 import { KIB, MIB } from "../../../protocol/limits.ts";
-import { giveBuffer, takeBuffer } from "../../../transport/buffer-pool.ts";
+import { giveBuffer } from "../../../transport/buffer-pool.ts";
 import { DiskSlots, type TenantSlots } from "../../disk/disk-slots.ts";
 import type { TakeMemory } from "../chunk-store.ts";
-import { OpenFiles } from "../local/open-files.ts";
 import type { ObjectPart } from "../objects/object-directory.ts";
-import { blocksAround, objectLength, sumsFit, sumsLength, sumsOf } from "./cache-file.ts";
+import { isMissing } from "./cache-directories.ts";
+import { sumsLength, sumsOf } from "./cache-file.ts";
 import { CacheIndex, type CacheLedger } from "./cache-index.ts";
-import { CacheLayout, partialPath } from "./cache-layout.ts";
+import { CacheLayout, PARTIAL_SUFFIX } from "./cache-layout.ts";
+import { CacheReader } from "./cache-reader.ts";
 
-/** Cached checksum lists, about 300 bytes each. */
-const SUMS_MAX = 4_096;
-/** Concurrent writes to one disk. They share a thread pool with the node's fsyncs. */
+/** Concurrent writes to one disk. */
 const WRITES_MAX = 8;
 /** Memory of the objects that wait for the disk, twice a reader's read-ahead. Further ones are not cached. */
 const PENDING_MAX_BYTES = 128 * MIB;
@@ -36,66 +38,42 @@ const PAGE_BYTES = 4_096;
 export class ChunkCache {
   readonly #layout: CacheLayout;
   readonly #ledger: CacheLedger;
-  readonly #open: OpenFiles;
-  readonly #sums = new Map<string, Buffer>();
+  readonly #reader: CacheReader;
   /** For each disk. */
   readonly #writes: TenantSlots[];
   #pendingBytes = 0;
 
-  constructor(layout: CacheLayout, ledger: CacheLedger, open: OpenFiles) {
+  constructor(layout: CacheLayout, ledger: CacheLedger, reader: CacheReader) {
     this.#layout = layout;
     this.#ledger = ledger;
-    this.#open = open;
+    this.#reader = reader;
     this.#writes = layout.directories.map(() => new DiskSlots(WRITES_MAX, WRITES_MAX).tenant());
   }
 
   /** Invalidates an object that was deleted or replaced in the store. */
   drop(key: string): void {
-    this.#sums.delete(key);
+    this.#reader.drop(key);
     this.#ledger.drop(key);
   }
 
   /** `length` bytes from `offset`; null on a miss. */
-  async get(key: string, offset: number, length: number, take: TakeMemory = takeBuffer): Promise<ObjectPart | null> {
+  async get(key: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null> {
     if (!this.#ledger.mayHave(key)) return null;
-    const path = this.#layout.pathOf(key);
-    let buffer: Uint8Array | null = null;
+    let part: ObjectPart;
     try {
-      const totalBytes = objectLength(this.#open.size(path));
-      if (totalBytes === null) throw new Error("the file is truncated");
-      const end = Math.min(totalBytes, offset + length);
-      if (offset >= end) return { bytes: new Uint8Array(0), totalBytes };
-      const known = this.#sums.get(key);
-      const sums = known?.length === sumsLength(totalBytes) ? known : await this.#readSums(key, path, totalBytes);
-      const blocks = blocksAround(offset, end, totalBytes);
-      const memory = take(blocks.end - blocks.start);
-      buffer = memory;
-      await this.#fill(path, memory, blocks.start);
-      if (!sumsFit(sums, blocks.start, memory)) throw new Error("a block fails its checksum");
-      this.#ledger.used([key]);
-      return { bytes: memory.subarray(offset - blocks.start, end - blocks.start), totalBytes, release: () => giveBuffer(memory) };
+      part = await this.#reader.read(key, offset, length);
     } catch (error) {
-      if (buffer !== null) giveBuffer(buffer);
       // A missing file is a plain miss, and another process may be writing it.
-      if (!(error instanceof Error && "code" in error && error.code === "ENOENT")) this.drop(key);
+      if (!(isMissing(error) || error instanceof DiskStallError)) this.drop(key);
       return null;
     }
-  }
-
-  /** @throws Error */
-  async #fill(path: string, target: Uint8Array, offset: number): Promise<void> {
-    const cached = this.#open.readCached(path, target, offset) ?? 0;
-    if (cached === target.length) return;
-    if (cached + (await this.#open.read(path, target.subarray(cached), offset + cached)) < target.length)
-      throw new Error("the file is truncated");
-  }
-
-  async #readSums(key: string, path: string, totalBytes: number): Promise<Buffer> {
-    const sums = Buffer.alloc(sumsLength(totalBytes));
-    await this.#fill(path, sums, totalBytes);
-    if (this.#sums.size >= SUMS_MAX) for (const oldest of this.#sums.keys()) if (this.#sums.delete(oldest)) break;
-    this.#sums.set(key, sums);
-    return sums;
+    this.#ledger.used([key]);
+    if (take === undefined) return part;
+    // An overdue read goes on writing its target, which therefore cannot be the caller's memory.
+    const memory = take(part.bytes.length);
+    memory.set(part.bytes);
+    part.release?.();
+    return { bytes: memory.subarray(0, part.bytes.length), totalBytes: part.totalBytes, release: () => giveBuffer(memory) };
   }
 
   /** Caches a whole object if space and the disk allow. Resolves when `object` is no longer read; never rejects. */
@@ -103,18 +81,25 @@ export class ChunkCache {
     const memoryBytes = Math.max(PENDING_MIN_BYTES, object.buffer.byteLength);
     if (this.#pendingBytes + memoryBytes > PENDING_MAX_BYTES) return;
     this.#pendingBytes += memoryBytes;
+    const guard = this.#layout.guardOf(key);
     const writes = this.#writes[this.#layout.diskOf(key)] as TenantSlots;
-    await writes.use(() => this.#write(key, object, writes));
+    let writing: Promise<void> | undefined;
+    await writes.use(async () => {
+      if (guard.isStalled || !(await this.#ledger.reserve(key, object.length + sumsLength(object.length)))) return;
+      writing = guard.runEventually(() => this.#write(key, object, writes));
+      await guard.unlessStalled(writing).catch(() => undefined);
+    });
+    // At most WRITES_MAX objects stay with a disk that hangs. They must not use up the other disks' memory.
     this.#pendingBytes -= memoryBytes;
+    await writing;
   }
 
   async #write(key: string, object: Uint8Array, writes: TenantSlots): Promise<void> {
-    if (!(await this.#ledger.reserve(key, object.length + sumsLength(object.length)))) return;
     const path = this.#layout.pathOf(key);
-    const partial = partialPath(path);
+    const partial = path + PARTIAL_SUFFIX;
     try {
-      mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
-      const file = await open(partial, "wx", 0o600);
+      const create = (): Promise<FileHandle> => open(partial, "wx", 0o600);
+      const file = await create().catch(() => mkdir(dirname(path), { recursive: true, mode: 0o700 }).then(create));
       try {
         const isDirect = object.length >= DIRECT_MIN_BYTES && writes.used <= DIRECT_WRITES_MAX;
         const written = isDirect ? await writeDirect(partial, object) : 0;
@@ -123,7 +108,7 @@ export class ChunkCache {
         await file.close();
       }
       await rename(partial, path);
-      this.#sums.delete(key);
+      this.#reader.drop(key);
       this.#ledger.written(key, true);
     } catch {
       this.#ledger.written(key, false);
@@ -131,7 +116,7 @@ export class ChunkCache {
   }
 
   close(): void {
-    this.#open.close();
+    this.#reader.dropAll();
   }
 }
 
@@ -139,13 +124,18 @@ export class ChunkCache {
 export class NodeCache extends ChunkCache {
   readonly index: CacheIndex;
 
-  /** Adopts the files of an earlier process. @throws system errors */
-  constructor(directories: readonly string[], maxBytes: number, openFilesMax?: number) {
-    const layout = new CacheLayout(directories);
-    const open = new OpenFiles(openFilesMax);
-    const index = new CacheIndex(layout, maxBytes, (key) => open.drop(layout.pathOf(key)));
-    super(layout, index.open(), open);
+  private constructor(index: CacheIndex, reader: CacheReader) {
+    super(index.layout, index.open(), reader);
     this.index = index;
+  }
+
+  /** Adopts the files of an earlier process. */
+  static async open(directories: readonly string[], maxBytes: number, openFilesMax?: number, logger?: Logger): Promise<NodeCache> {
+    const layout = new CacheLayout(directories, logger);
+    const reader = new CacheReader(layout, openFilesMax);
+    const index = new CacheIndex(layout, maxBytes, (key) => reader.drop(key));
+    await index.scan(logger);
+    return new NodeCache(index, reader);
   }
 
   override close(): void {

@@ -6,7 +6,7 @@ let watch: StallWatch;
 beforeEach(() => {
   jest.useFakeTimers();
   events = [];
-  watch = new StallWatch({ cellsMax: 4, onStall: () => events.push("stall"), onResponsive: () => events.push("recovery") });
+  watch = new StallWatch({ weightMax: 4, onStall: () => events.push("stall"), onResponsive: () => events.push("recovery") });
 });
 afterEach(() => jest.useRealTimers());
 

@@ -1,30 +1,30 @@
-/** Gives each read of the cache disk a deadline. A system call cannot be cancelled, so an overdue read continues without its caller. */
+/** Gives each call on a cache disk a deadline. A system call cannot be cancelled, so an overdue one continues without its caller. */
 
 /** Far above the latency of a busy hard disk, and below what applications take for a hang. */
 const DEADLINE_TICKS = 10;
 /** Ticks are counted in place of time, so that a suspended process does not blame its disk. */
 const TICK_MS = 500;
-const READ_DEADLINE_MS = DEADLINE_TICKS * TICK_MS;
+const DEADLINE_MS = DEADLINE_TICKS * TICK_MS;
 
-/** The read may still write to its cells: they must not be used again. Other cells can be filled from the node. */
+/** The call may still use its memory, which must therefore not be used for anything else. */
 export class DiskStallError extends Error {
   override readonly name = "DiskStallError";
 
   constructor() {
-    super(`the cache disk has not responded for ${READ_DEADLINE_MS / 1_000} s`);
+    super(`the cache disk has not responded for ${DEADLINE_MS / 1_000} s`);
   }
 }
 
 export interface StallWatchOptions {
-  /** Cells that reads may use at a time. A stall takes that many from the arena. */
-  readonly cellsMax: number;
+  /** Limits the total weight of the calls in flight: the memory or the threads that a stall takes away. */
+  readonly weightMax: number;
   onStall(): void;
-  /** All reads that were in flight have finished. */
+  /** All calls that were in flight have finished. */
   onResponsive(): void;
 }
 
-interface Read {
-  readonly cells: number;
+interface Call {
+  readonly weight: number;
   startedAtTick: number;
   start(): void;
   reject(error: Error): void;
@@ -32,9 +32,9 @@ interface Read {
 
 export class StallWatch {
   readonly #options: StallWatchOptions;
-  readonly #running = new Set<Read>();
-  readonly #queued = new Set<Read>();
-  #cells = 0;
+  readonly #running = new Set<Call>();
+  readonly #queued = new Set<Call>();
+  #weight = 0;
   #tick = 0;
   #timer: Timer | null = null;
   #isStalled = false;
@@ -44,39 +44,39 @@ export class StallWatch {
   }
 
   /**
-   * Runs `work`, which reads into `cells` cells. Rejects with DiskStallError when any read is overdue. `work` has then started, or never
+   * Runs `work` once its weight fits. Rejects with DiskStallError when any call is overdue. `work` has then started, or never
    * will.
    */
-  run<T>(cells: number, work: () => Promise<T>): Promise<T> {
+  run<T>(weight: number, work: () => Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {
       const ending =
         <V>(settle: (value: V) => void) =>
         (value: V): void => {
           settle(value);
-          this.#ended(read);
+          this.#ended(call);
         };
       const start = (): void => void work().then(ending(resolve), ending(reject));
-      const read: Read = { cells, startedAtTick: 0, start, reject };
-      if (this.#queued.size === 0 && this.#fits(read)) this.#start(read);
-      else this.#queued.add(read);
+      const call: Call = { weight, startedAtTick: 0, start, reject };
+      if (this.#queued.size === 0 && this.#fits(call)) this.#start(call);
+      else this.#queued.add(call);
     });
   }
 
-  #fits({ cells }: Read): boolean {
-    return this.#running.size === 0 || this.#cells + cells <= this.#options.cellsMax;
+  #fits({ weight }: Call): boolean {
+    return this.#running.size === 0 || this.#weight + weight <= this.#options.weightMax;
   }
 
-  #start(read: Read): void {
-    this.#running.add(read);
-    this.#cells += read.cells;
-    read.startedAtTick = this.#tick;
+  #start(call: Call): void {
+    this.#running.add(call);
+    this.#weight += call.weight;
+    call.startedAtTick = this.#tick;
     this.#timer ??= setInterval(() => this.#check(), TICK_MS).unref();
-    read.start();
+    call.start();
   }
 
-  #ended(read: Read): void {
-    this.#running.delete(read);
-    this.#cells -= read.cells;
+  #ended(call: Call): void {
+    this.#running.delete(call);
+    this.#weight -= call.weight;
     if (this.#isStalled && this.#running.size === 0) {
       this.#isStalled = false;
       this.#options.onResponsive();
@@ -97,7 +97,7 @@ export class StallWatch {
     if (oldest === undefined) return;
     this.#isStalled = true;
     this.#options.onStall();
-    for (const read of [...this.#running, ...this.#queued]) read.reject(new DiskStallError());
+    for (const call of [...this.#running, ...this.#queued]) call.reject(new DiskStallError());
     this.#queued.clear();
   }
 }
