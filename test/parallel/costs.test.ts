@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
-import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
+import { scrape } from "../support/monitoring/metrics.ts";
 import { storeFile } from "../support/mount/l2.ts";
 import { py } from "../support/posix/posix.ts";
 
@@ -14,12 +14,12 @@ const SMALL_MOUNT = { args: ["--cache-l2-max", "0"] };
 
 let node: TestNode;
 let metricsPort: number;
-let mounts: TestMount[];
+const mounts: TestMount[] = [];
 
 beforeAll(async () => {
   metricsPort = await freePort();
   node = await TestNode.start({ args: ["--http", `127.0.0.1:${metricsPort}`] });
-  mounts = await Promise.all(Array.from({ length: RANKS }, () => TestMount.mount(node, SMALL_MOUNT)));
+  while (mounts.length < RANKS) mounts.push(await TestMount.mount(node, SMALL_MOUNT));
 });
 
 const PRELUDE = py`
@@ -33,15 +33,23 @@ const PRELUDE = py`
       assert not any(rank.exitcode for rank in ranks)
 `;
 
-/** Runs a snippet. Returns a function that gives the growth of one of the node's request counters meanwhile. */
-async function job(snippet: string): Promise<(counter: string, labels: string) => number> {
+/** The growth of one of the node's request counters. Without labels: the sum of all operations, except those of connections, timers and space credit. */
+type Growth = (counter: string, labels?: string) => number;
+
+function sumOf(
+  metrics: string,
+  counter: string,
+  labels = 'operation="(?!hello|ping|keyList|namespaceList|policy|credit|namespaceCredit)\\w+"',
+): number {
+  const samples = metrics.matchAll(new RegExp(`^kiseki_node_request_${counter}\\{tenant="t",${labels}\\} (.+)$`, "gm"));
+  return samples.reduce((sum, [, value]) => sum + Number(value), 0);
+}
+
+async function job(snippet: string, on = mounts): Promise<Growth> {
   const before = await scrape(metricsPort);
-  await runOk("python3", ["-c", `${PRELUDE}\n${snippet}`, ...mounts.map(({ path }) => path)]);
+  await runOk("python3", ["-c", `${PRELUDE}\n${snippet}`, ...on.map(({ path }) => path)]);
   const after = await scrape(metricsPort);
-  return (counter, labels) => {
-    const sample = `kiseki_node_request_${counter}{tenant="t",${labels}}`;
-    return (sampleOf(after, sample) ?? 0) - (sampleOf(before, sample) ?? 0);
-  };
+  return (counter, labels) => sumOf(after, counter, labels) - sumOf(before, counter, labels);
 }
 
 test("[SHARE-2] mounts that create files in one directory are rarely refused, and see each other's changes of it at once", async () => {
@@ -109,3 +117,62 @@ test("one of 32 ranks fetches little more than the blocks of its own records", a
   `);
   expect(grown("content_bytes_total", 'operation="chunkGet"') / (records * recordBytes)).toBeWithin(1, 3);
 });
+
+const REQUESTS = "duration_seconds_count";
+
+test("POSIX order costs a file's only user no request, except one to write an existing file", async () => {
+  await using posix = await TestMount.mount(node, SMALL_MOUNT);
+  await using closeToOpen = await TestMount.mount(node, { args: [...SMALL_MOUNT.args, "-o", "consistency=cto"] });
+  const steps = [
+    'os.read(os.open("existing", os.O_RDONLY), 1 << 20)',
+    'os.write(os.open("small", os.O_RDWR | os.O_CREAT | os.O_SYNC), b"x")',
+    'f = os.open("stream", os.O_WRONLY | os.O_CREAT); [os.write(f, os.urandom(1 << 20)) for _ in range(12)]; os.fsync(f)',
+    'f = os.open("existing", os.O_RDWR); [os.pwrite(f, b"x", i * 7919 % 200 * 5000) for i in range(200)]; os.fsync(f)',
+  ];
+  // Timers decide when a mount flushes and prefetches, so those requests are left out.
+  const forOrder = 'operation="(?:range\\w+|queue\\w+|inode)"';
+  const requestsOf = async (mount: TestMount, directory: string): Promise<number[]> => {
+    await job(`os.chdir(MOUNTS[0]); os.mkdir("${directory}"); open("${directory}/existing", "w").write("old")`);
+    await runOk("ls", [`${mount.path}/${directory}`]);
+    const counts: number[] = [];
+    for (const step of steps) counts.push((await job(`os.chdir(f"{MOUNTS[0]}/${directory}"); ${step}`, [mount]))(REQUESTS, forOrder));
+    return counts;
+  };
+  expect(await requestsOf(closeToOpen, "cto")).toEqual([0, 0, 0, 0]);
+  expect(await requestsOf(posix, "posix")).toEqual([0, 0, 0, 1]);
+});
+
+test("mounts that write their own 64 MiB of one file need at most 4 requests for each 4 MiB", async () => {
+  const grown = await job(py`
+    def work(rank, mount):
+        file, noise = os.open(f"{mount}/parts", os.O_RDWR | os.O_CREAT), os.urandom((1 << 20) - 2)
+        barrier.wait()
+        for mib in range(64): os.pwrite(file, bytes([rank, mib]) + noise, (64 * rank + mib) << 20)
+        os.fsync(file)
+    on_each(work)
+    file = os.open(f"{MOUNTS[0]}/parts", os.O_RDONLY)
+    assert all(os.pread(file, 2, (64 * rank + 63) << 20) == bytes([rank, 63]) for rank in range(${RANKS}))
+  `);
+  expect(grown(REQUESTS) / (RANKS * 16)).toBeWithin(1, 4);
+});
+
+test.each(["O_WRONLY", "O_RDWR"])(
+  "[SHARE-12] interleaved records through %s cost less than one request and 0.2 flushes each",
+  async (flag) => {
+    const each = 60;
+    const recordOf = "import random; record = lambda i: random.Random(i).randbytes(47_008)";
+    const grown = await job(py`
+    ${recordOf}
+    def work(rank, mount):
+        file = os.open(f"{mount}/${flag}", os.${flag} | os.O_CREAT)
+        barrier.wait()
+        for i in range(rank, ${RANKS * each}, ${RANKS}): os.pwrite(file, record(i), i * 47_008)
+        os.fsync(file)
+    on_each(work)
+  `);
+    await job(`${recordOf}; assert open(f"{MOUNTS[0]}/${flag}", "rb").read() == b"".join(map(record, range(${RANKS * each})))`);
+    expect(grown(REQUESTS)).toBeWithin(RANKS, RANKS * each);
+    expect(grown(REQUESTS, 'operation="commit"')).toBeWithin(RANKS, 0.2 * RANKS * each);
+    expect(node.log().match(/.*cut off.*/g)).toBeNull();
+  },
+);
