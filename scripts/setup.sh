@@ -23,6 +23,8 @@ TEST_PACKAGES=(libfuse3-dev libfabric-dev libibverbs-dev gcc libc6-dev git sqlit
   qemu-system-x86 qemu-system-arm busybox-static cpio kmod zstd rdma-core ibverbs-providers librdmacm1
   # A one-node Slurm cluster: test/slurm.
   slurmctld slurmd slurm-client munge procps
+  # MPI-IO, parallel HDF5 and PnetCDF: test/parallel.
+  openmpi-bin libopenmpi-dev libhdf5-openmpi-dev libpnetcdf-dev pkgconf
   # An object store (scripts/test-ceph), and the header of its library.
   librados-dev ceph-mon ceph-osd ceph-common radosgw uuid-runtime curl)
 # What only the tests of --long need.
