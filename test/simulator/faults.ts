@@ -94,6 +94,7 @@ export async function injectFaults(
     const [least, most] = random.pick(DURATIONS);
     const ms = Math.round(random.scale(least, most));
     world.history.note("FAULT", `#${i} ${name} (${mount.name}, ${ms} ms)`);
+    world.faultNames.add(name);
     const over = fault({ world, random, mount, ms }).then(
       () => world.history.note("FAULT", `#${i} ${name} is over`),
       (error) => world.history.find(`no recovery from ${name}`, String(error)),

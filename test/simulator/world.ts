@@ -77,6 +77,8 @@ export class World {
   /** When the node last lost power; 0: never. */
   powerLostMs = 0;
   wasDiskFull = false;
+  /** The names of the faults that have begun. */
+  readonly faultNames = new Set<string>();
   hasTightQuota = false;
   /** Failed calls that only a conflict explains, which their mount must then have logged. */
   readonly conflictReports: { readonly mount: Mount; readonly text: string }[] = [];

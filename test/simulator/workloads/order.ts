@@ -10,6 +10,8 @@ import { linger, type Setting, type Workload } from "./workload.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 const HOLE = "";
+/** No mount loses a range by these, however long they last. */
+const KEEPING_RANGES = new Set(["node-kill", "node-restart", "drain", "gc", "key-rotation"]);
 
 interface Change {
   /** null: the creation of the file. */
@@ -35,7 +37,8 @@ export function order({ world, directory, random }: Setting): Workload {
   const existences = Array.from({ length: count }, (): Register<boolean> => [{ change: created, value: false }]);
   let clock = 0;
 
-  const wasCutOff = ({ app, startedMs }: Change): boolean => app !== null && world.wasCutOff(app.mount, startedMs);
+  const wasCutOff = ({ app, startedMs }: Change): boolean =>
+    app !== null && !world.faultNames.isSubsetOf(KEEPING_RANGES) && world.wasCutOff(app.mount, startedMs);
 
   function isInOrder<Value>(register: Register<Value>, seen: Value, began: number): boolean {
     const due = register.filter(({ change }) => (wasCutOff(change) ? change.synced : change.returned) < began);
