@@ -202,7 +202,9 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder & Rang
       for (const pending of this.#pending.get(ino) ?? []) if (pending.holder !== except) waits.add(pending.done);
       for (const holder of holdersOf(ino)) {
         if (holder === except) continue;
-        this.release(holder, ino);
+        // A whole file can be leased while another session's commit is under way. Only its own recall makes the holder claim its dirty ranges.
+        if (except !== null && holder.usesRanges) this.#release(holder, ino);
+        else this.release(holder, ino);
         const list = recalls.get(holder);
         if (list === undefined) recalls.set(holder, [ino]);
         else list.push(ino);
