@@ -92,6 +92,8 @@ export class NamespaceRanges implements WriteOrder {
 
   async share(numbers: readonly number[]): Promise<void> {
     const inodes = this.#endExclusive(numbers);
+    // The recall may have overtaken the grant of the whole file, which has replaced the ranges at the node.
+    for (const number of numbers) this.#files.get(number)?.held.yieldTo(WHOLE_FILE, false);
     await this.#session.declared();
     const dirty = inodes.filter((inode) => inode.hasContent && inode.content.isDirty);
     if (dirty.length === 0 || !this.isOn) return;

@@ -8,6 +8,8 @@
  *   READ    locks all its pages, and fills them only after its wait, from the state of that moment
  *   WRITE   locks its last page if that is partial and not cached. Only a blocked invalidation shows whether it is. Kernels without "fuse:
  *           fix write deadlock" (5.13) lock all its pages, even cached ones. So they are invalidated after the reply.
+ *
+ * One wait is bounded by a timeout instead: that of a READ for its own mount's appends (fs/write/appends.ts).
  */
 import type { Offset } from "../../fs/posix/vfs.ts";
 
