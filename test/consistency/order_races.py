@@ -4,7 +4,6 @@ import mmap
 import multiprocessing
 import os
 import sys
-import time
 from collections.abc import Callable
 
 RACE, ROUNDS, MOUNTS = sys.argv[1], int(sys.argv[2]), sys.argv[3:]
@@ -66,24 +65,6 @@ def writer_beside_reader(rank: int, file: int) -> None:
         assert os.wait()[1] == 0
 
 
-def own_write(rank: int, file: int) -> None:
-    """While a write waits for its range, a recall drops its pages and another process reads the old bytes into them."""
-    is_child = rank == 0 and os.fork() == 0
-    if rank > 0 or is_child:
-        while written.value < ROUNDS and not barrier.broken:
-            os.pread(file, RECORD_BYTES, 0)
-            if rank == 1:
-                os.fchmod(file, 0o644)
-            time.sleep(0.001)
-        os._exit(0)
-    for index in range(1, ROUNDS + 1):
-        os.pwrite(file, record(index), 0)
-        assert os.pread(file, RECORD_BYTES, 0) == record(index), index
-        written.value = index
-        time.sleep(0.005)
-    assert os.wait()[1] == 0
-
-
 def run(work: Callable[[int, int], None], rank: int) -> None:
     try:
         file = os.open(f"{MOUNTS[rank]}/{RACE}", os.O_RDWR | os.O_CREAT)
@@ -95,7 +76,7 @@ def run(work: Callable[[int, int], None], rank: int) -> None:
         raise
 
 
-RACES = {work.__name__.replace("_", "-"): work for work in (same_pages, interleaved, follower, writer_beside_reader, own_write)}
+RACES = {work.__name__.replace("_", "-"): work for work in (same_pages, interleaved, follower, writer_beside_reader)}
 ranks = [multiprocessing.Process(target=run, args=(RACES[RACE], rank)) for rank in range(len(MOUNTS))]
 for process in ranks:
     process.start()

@@ -91,6 +91,27 @@ test("[SHARE-3] the flush of an earlier write does not set mtime back", async ()
   expect(lines).toEqual(["later: True"]);
 });
 
+test("[LOCAL-1] old bytes that are read into a write's pages while it waits for its range do not outlast it", async () => {
+  const lines = await onMounts(py`
+    import threading
+    SIZE = 65_536
+    put(B, "o" * SIZE)
+    a, b = rw(A), rw(B)
+    for file in a, b: os.pread(file, SIZE, 0)
+    writer = threading.Thread(target=os.pwrite, args=(b, b"n" * SIZE, 0))
+    invalidator = threading.Thread(target=os.fchmod, args=(rw(C), 0o600))
+    os.kill(PID, signal.SIGSTOP)
+    try:
+        for thread in writer, invalidator: thread.start(); time.sleep(0.3)
+        os.fstat(b); os.pread(b, SIZE, 0)
+    finally:
+        os.kill(PID, signal.SIGCONT)
+    for thread in writer, invalidator: thread.join()
+    show("read", bytes(set(os.pread(b, SIZE, 0))))
+  `);
+  expect(lines).toEqual(["read: b'n'"]);
+});
+
 test("[SHARE-3, WRITE-6] appends land in the order of their calls", async () => {
   const lines = await onMounts(py`
     logs = [os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT) for path in (A, B, C)]
@@ -105,7 +126,6 @@ test.each([
   ["same-pages", 60],
   ["follower", 60],
   ["writer-beside-reader", 60],
-  ["own-write", 150],
   ["interleaved", 1_500],
 ])("[SHARE-3, SHARE-12] mounts race without a stall: %s", (name, rounds) => race(name, rounds, mounts));
 

@@ -117,15 +117,12 @@ describe("random operations behave as on ext4", () => {
   });
 });
 
-test.each(["same-pages", "follower", "writer-beside-reader", "own-write"])(
-  "[SHARE-3, SHARE-12] POSIX order holds without a stall: %s",
-  async (race) => {
-    await runOk("python3", [join(REPO, "test/consistency/order_races.py"), race, String(RACE_ROUNDS), a.path, b.path], {
-      timeoutMs: TEST_TIMEOUT_MS,
-    });
-    expect(node.log() + a.log() + b.log()).not.toMatch(/cut off a client|does not take notifications/);
-  },
-);
+test.each(["same-pages", "follower", "writer-beside-reader"])("[SHARE-3, SHARE-12] POSIX order holds without a stall: %s", async (race) => {
+  await runOk("python3", [join(REPO, "test/consistency/order_races.py"), race, String(RACE_ROUNDS), a.path, b.path], {
+    timeoutMs: TEST_TIMEOUT_MS,
+  });
+  expect(node.log() + a.log() + b.log()).not.toMatch(/cut off a client|does not take notifications/);
+});
 
 /** A process on each mount, with the same file open as f. */
 async function lockers(name: string): Promise<[Locker, Locker]> {
