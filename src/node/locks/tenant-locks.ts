@@ -12,6 +12,7 @@ import { NodeError } from "../../protocol/errors.ts";
 import { LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "../../protocol/limits.ts";
 import type { DeclaredLocks, LockOutcome, LockTables, RequestOf, ResponseOf } from "../../protocol/messages.ts";
 import { LockWaits } from "../../protocol/model/lock-waits.ts";
+import { StallWatch } from "../stall-watch.ts";
 import { LockReclaim, REVOKED_LOCKS } from "./lock-reclaim.ts";
 import { keyOf, LockedFile, type Member, owned } from "./locked-file.ts";
 import { type LockSession, Member as SessionMember } from "./member.ts";
@@ -23,8 +24,6 @@ const HAND_OVER_MS = 20_000;
 const RETRY_MS = 50;
 /** Interval for waking waiters behind silent sessions' locks or waits, and for evicting unused files. */
 const SWEEP_MS = 1_000;
-/** A sweep that is this late shows that the node was stalled, as by SIGSTOP or a paused VM. */
-const STALL_MS = 3_000;
 
 const NO_LOCKS: LockTables = { flocks: [], ranges: [] };
 
@@ -41,8 +40,7 @@ export class TenantLocks {
   readonly #recalls = new Map<LockedFile, Promise<void>>();
   readonly #reclaim = new LockReclaim();
   #sweeper: ReturnType<typeof setInterval> | null = null;
-  #sweptAtMs = 0;
-  #resumedAtMs = Number.NEGATIVE_INFINITY;
+  #stalls = new StallWatch();
 
   /** These sessions may have locks of the node's previous run. */
   awaitDeclarations(sessions: Iterable<LockSession>): void {
@@ -294,7 +292,7 @@ export class TenantLocks {
     if (file === undefined) {
       file = new LockedFile(ns, ino);
       this.#files.set(key, file);
-      if (this.#sweeper === null) this.#sweptAtMs = performance.now();
+      if (this.#sweeper === null) this.#stalls = new StallWatch();
       this.#sweeper ??= setInterval(() => this.#sweep(), SWEEP_MS).unref();
     }
     return file;
@@ -341,16 +339,7 @@ export class TenantLocks {
   }
 
   #leaseLeftMs(member: Member): number {
-    this.#noticeStall();
-    return member.leaseLeftMs(this.#resumedAtMs);
-  }
-
-  /** After a stall all sessions look silent. Each gets a new lease in which to reconnect. */
-  #noticeStall(): void {
-    const now = performance.now();
-    if (now - this.#sweptAtMs < STALL_MS) return;
-    this.#resumedAtMs = now;
-    this.#sweptAtMs = now;
+    return member.leaseLeftMs(this.#stalls.check());
   }
 
   /** The session's lease has expired, so its client already knows that its locks may be lost. */
@@ -374,8 +363,7 @@ export class TenantLocks {
   }
 
   #sweep(): void {
-    this.#noticeStall();
-    this.#sweptAtMs = performance.now();
+    this.#stalls.check();
     const isSilent = (lock: { member: Member }): boolean => this.#leaseLeftMs(lock.member) <= 0;
     for (const file of this.#files.values()) {
       const { waiting, flocks, ranges } = file;

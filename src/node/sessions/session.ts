@@ -18,6 +18,7 @@ import { nodeCounts } from "../health/node-counts.ts";
 import type { ExclusiveHolder } from "../leases/exclusive-leases.ts";
 import type { LeaseHolder } from "../leases/leases.ts";
 import type { RangeHolder, RangeRecall } from "../leases/range-leases.ts";
+import type { StallWatch } from "../stall-watch.ts";
 import type { Grant } from "./grant.ts";
 
 /** Far more than the clock drift between two machines. */
@@ -67,6 +68,7 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
   /** Meta connections so far. A request that arrived on an earlier one has been sent again, or its process is dead. */
   generation = 0;
   readonly #store: (state: SessionState) => void;
+  readonly #stalls: StallWatch | undefined;
   readonly #logger: Logger | undefined;
   /** All connections. Recalls go to `meta`. */
   readonly connections = new Set<FrameSession>();
@@ -78,7 +80,8 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
   /** The client has received the response to its hello, so the connection can carry recalls. */
   #canRecall = false;
 
-  constructor(id: Uint8Array, tenant: string, store: (state: SessionState) => void, logger?: Logger) {
+  constructor(id: Uint8Array, tenant: string, store: (state: SessionState) => void, logger?: Logger, stalls?: StallWatch) {
+    this.#stalls = stalls;
     this.#logger = logger;
     this.id = id;
     this.tenant = tenant;
@@ -237,7 +240,8 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
       });
     };
     const waitForEnd = (): void => {
-      const leftMs = this.lastHeardMs + LEASE_MS + LEASE_MARGIN_MS - performance.now();
+      const resumedAtMs = this.isDormant ? undefined : this.#stalls?.check();
+      const leftMs = Math.max(this.lastHeardMs, resumedAtMs ?? this.lastHeardMs) + LEASE_MS + LEASE_MARGIN_MS - performance.now();
       if (leftMs > 0) {
         timer = setTimeout(waitForEnd, leftMs);
         return;

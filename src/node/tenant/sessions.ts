@@ -25,6 +25,7 @@ import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import type { GrantValidity } from "../sessions/grant.ts";
 import { Session } from "../sessions/session.ts";
+import { StallWatch } from "../stall-watch.ts";
 import type { Tenant } from "./tenant.ts";
 
 const SWEEP_MS = 2_000;
@@ -72,6 +73,7 @@ export class Sessions {
   readonly #dormantAfterMs: number;
   readonly #perTenantMax: number;
   readonly #sessions = new Map<string, Session>();
+  readonly #stalls = new StallWatch();
   readonly #sweeper: ReturnType<typeof setInterval>;
   /** By tenant: sessions of the previous run that have not reconnected, and a function that ends the wait. */
   readonly #awaited = new Map<string, { ids: Set<string>; over: () => void }>();
@@ -195,7 +197,13 @@ export class Sessions {
   }
 
   #add(id: Uint8Array, tenant: string): Session {
-    const session = new Session(id, tenant, (state) => this.#database.setSessionState(id, formatSessionState(state)), this.#logger);
+    const session = new Session(
+      id,
+      tenant,
+      (state) => this.#database.setSessionState(id, formatSessionState(state)),
+      this.#logger,
+      this.#stalls,
+    );
     this.#sessions.set(nameOf(id), session);
     return session;
   }
@@ -312,6 +320,7 @@ export class Sessions {
   }
 
   #sweep(): void {
+    this.#stalls.check();
     let updates = 0;
     for (const session of this.#sessions.values()) {
       if (updates >= UPDATES_PER_SWEEP) break;
