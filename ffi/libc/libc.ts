@@ -26,6 +26,7 @@ import {
   MS_REMOUNT,
   O_CLOEXEC,
   O_NONBLOCK,
+  POLLIN,
   PROT_READ,
   PROT_WRITE,
   SEEK_END,
@@ -108,6 +109,15 @@ function addressOf(symbol: object): Pointer | bigint {
 export function poll(pollfds: Pointer, count: number, timeoutMs: number): number {
   const ready = libc.poll(pollfds, count, timeoutMs);
   return ready < 0 ? -errno() : ready;
+}
+
+/** struct pollfd. */
+const polled = Int32Array.of(0, POLLIN);
+
+/** Whether read(2) would return at once. */
+export function isReadable(fd: number): boolean {
+  polled[0] = fd;
+  return libc.poll(polled, 1, 0) > 0;
 }
 
 /** read(2) into memory at an address. Returns the number of bytes, or -errno. */

@@ -14,9 +14,14 @@
  * insertion into L2, which never delays the reader.
  */
 
-import type { ChunkRef } from "../crypto/chunk-seal.ts";
+import { blockCount, type ChunkRef } from "../crypto/chunk-seal.ts";
+import type { MaybePromise } from "../maybe-promise.ts";
+import type { DiskRange } from "../process/disk-range.ts";
 import { NodeError } from "../protocol/errors.ts";
+import { BLOCK_BYTES } from "../protocol/limits.ts";
+import type { HeldFile } from "./disk/chunk-files.ts";
 import type { DiskCache } from "./disk/disk-cache.ts";
+import { crcAt, padded, type StagedFile } from "./disk/staging-disk.ts";
 import { ReadStats } from "./read-stats.ts";
 
 /** Fills cells with the blocks of a chunk from `firstBlock` on. */
@@ -31,21 +36,13 @@ export class TieredReads {
   constructor(disk: DiskCache | null, canonical: ReadBlocks, stats: ReadStats = new ReadStats()) {
     this.#disk = disk;
     this.#stats = stats;
-    this.#canonical = async (ref, first, cells) => {
-      const begin = performance.now();
-      await canonical(ref, first, cells);
-      stats.latency.canonical.observe(performance.now() - begin);
-    };
+    this.#canonical = canonical;
   }
 
   /** @throws the node's error; DiskStallError, after which the read succeeds with other cells; never for another fault of the cache */
   read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
     const disk = this.#disk;
-    if (disk === null) {
-      this.#stats.misses += cells.length;
-      return this.#canonical(ref, first, cells);
-    }
-    if (!disk.mayHave(ref)) return this.#fromNode(disk, ref, first, cells);
+    if (disk === null || !disk.mayHave(ref)) return this.#fromNode(disk, ref, first, cells);
     if (disk.has(ref, first, cells.length)) return this.#fromDisk(disk, ref, first, cells);
     const parts: Promise<void>[] = [];
     for (let at = 0; at < cells.length; ) {
@@ -63,11 +60,38 @@ export class TieredReads {
   async readDirect(ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
     this.#stats.bypasses += cells.length;
     try {
+      const begin = performance.now();
       await this.#canonical(ref, first, cells);
+      this.#stats.latency.canonical.observe(performance.now() - begin);
     } catch (error) {
       const gone = error instanceof NodeError && error.code === "not_found";
       if (!gone || this.#disk === null || !(await this.#disk.read(ref, first, cells))) throw error;
     }
+  }
+
+  /** Where L2 has up to `size` bytes of a staged file, for a reader that needs no copy in L1. null: use read(). */
+  locate(file: StagedFile, offset: number, size: number): MaybePromise<DiskRange | null> {
+    const length = Math.min(size, file.bytes - offset);
+    if (this.#disk === null || length <= 0) return null;
+    const held = this.#disk.holdStaged(file.path);
+    if (held instanceof Promise) return held.then((opened) => opened && this.#rangeIn(opened, file, offset, length));
+    return held && this.#rangeIn(held, file, offset, length);
+  }
+
+  #rangeIn(held: HeldFile, file: StagedFile, offset: number, length: number): DiskRange {
+    const begin = performance.now();
+    const start = offset % BLOCK_BYTES;
+    const from = offset - start;
+    const crcs: number[] = [];
+    for (let block = from / BLOCK_BYTES; block < blockCount(offset + length); block++) crcs.push(crcAt(file.crcs, block));
+    const bytes = Math.min(crcs.length * BLOCK_BYTES, file.bytes - from);
+    const release = (isServed: boolean): void => {
+      held.release();
+      if (!isServed) return;
+      this.#stats.l2Hits += crcs.length;
+      this.#stats.latency.l2.observe(performance.now() - begin);
+    };
+    return { fd: held.fd, position: file.offset + from, bytes, paddedBytes: padded(bytes), crcs, start, length, release };
   }
 
   async #fromDisk(disk: DiskCache, ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
@@ -77,11 +101,13 @@ export class TieredReads {
     this.#stats.latency.l2.observe(performance.now() - begin);
   }
 
-  async #fromNode(disk: DiskCache, ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
+  async #fromNode(disk: DiskCache | null, ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
     this.#stats.misses += cells.length;
-    disk.onMiss(ref, cells.length);
+    disk?.onMiss(ref, cells.length);
+    const begin = performance.now();
     await this.#canonical(ref, first, cells);
-    disk.insert(ref, first, cells);
+    this.#stats.latency.canonical.observe(performance.now() - begin);
+    disk?.insert(ref, first, cells);
   }
 }
 

@@ -42,6 +42,7 @@
  */
 
 import type { MaybePromise } from "../maybe-promise.ts";
+import type { DiskRange } from "../process/disk-range.ts";
 import { ROOT_INO } from "../protocol/limits.ts";
 import { namespaceOf } from "../protocol/model/snapshots.ts";
 import { FileOpener } from "./file-opener.ts";
@@ -377,6 +378,10 @@ export class Filesystem implements Vfs {
 
   open(caller: Caller, ino: number, flags: number): MaybePromise<OpenedFile> {
     return this.#opener.open(caller, ino, flags);
+  }
+
+  locateOnDisk(ino: number, offset: Offset, size: number): MaybePromise<DiskRange | null> {
+    return this.#unopened.locateStaged(ino, offset, size);
   }
 
   read(caller: Caller, ino: number, handle: HandleId, offset: Offset, size: number): MaybePromise<ReadResult> {

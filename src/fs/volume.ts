@@ -18,6 +18,7 @@ import { type Caller, type ConflictingLock, type KernelCache, type LockRequest, 
 import type { Prefetcher } from "./prefetch/prefetcher.ts";
 import { AccessPattern } from "./read/access-pattern.ts";
 import type { FileReader } from "./read/reader.ts";
+import type { SmallFiles } from "./read/small-files.ts";
 import type { WriteSpace } from "./space/write-space.ts";
 import { type MountOwner, ReservedDirectories } from "./trash/reserved-directories.ts";
 import { Trash, type TrashOptions } from "./trash/trash.ts";
@@ -69,6 +70,7 @@ export class Volume {
   readonly trashUsage: TrashUsage;
   readonly reserved: ReservedDirectories;
   readonly reads: FileReads;
+  readonly smallFiles: SmallFiles;
   readonly writes: FileWrites;
   readonly lockedFiles: LockedFiles;
   /** Of the whole mount. */
@@ -106,6 +108,7 @@ export class Volume {
     this.trashUsage = new TrashUsage(namespace);
     this.reserved = new ReservedDirectories(namespace, tree, owner);
     this.reads = new FileReads(namespace, { reader, writer, locks });
+    this.smallFiles = reader.smallFiles;
     this.writes = new FileWrites(namespace, writer, log);
     this.lockedFiles = new LockedFiles(namespace, writer, hasKernelWriteback);
     this.space = writer.space;

@@ -1,10 +1,18 @@
 /** A Worker that moves chunks: its own connections, its own keys, the shared arena. TransferPool starts it. */
 import { KeyRing, wipeMaterial } from "../crypto/key-ring.ts";
 import { ReplySlots } from "../process/reply-slots.ts";
-import { ChunkPipeline } from "./chunk-pipeline.ts";
+import { ChunkPipeline, SMALL_BLOCKS_MAX } from "./chunk-pipeline.ts";
 import { ThreadConnections } from "./thread-connections.ts";
 import { TransferCounts } from "./transfer-counts.ts";
-import { encodeError, type FromWorker, type JobOutcome, type NumberedJob, type StartMessage, type ToWorker } from "./worker-messages.ts";
+import {
+  encodeError,
+  type FromWorker,
+  type JobOutcome,
+  type NumberedJob,
+  type StartMessage,
+  type ToWorker,
+  unpackGets,
+} from "./worker-messages.ts";
 
 declare const self: Worker;
 
@@ -16,6 +24,8 @@ interface Running {
 }
 
 let running: Running | null = null;
+/** The small jobs that end in one round of the event loop share a message. */
+const outcomes: JobOutcome[] = [];
 
 function post(message: FromWorker): void {
   self.postMessage(message);
@@ -53,18 +63,30 @@ async function outcomeOf({ id, job, server, timeoutMs }: NumberedJob): Promise<J
 }
 
 async function run(numbered: NumberedJob): Promise<void> {
-  post({ kind: "outcome", outcome: await outcomeOf(numbered) });
+  outcomes.push(await outcomeOf(numbered));
+  if (numbered.job.cells.length > SMALL_BLOCKS_MAX) postOutcomes();
+  else if (outcomes.length === 1) setImmediate(postOutcomes);
+}
+
+function postOutcomes(): void {
+  if (outcomes.length === 0) return;
+  const areGets = outcomes.every((outcome) => "upload" in outcome && outcome.upload === null);
+  post(areGets ? outcomes.map(({ id }) => id) : { kind: "outcomes", outcomes });
+  outcomes.length = 0;
 }
 
 async function close(): Promise<void> {
   await running?.connections.close();
   running?.keys.wipe();
   running = null;
+  postOutcomes();
   post({ kind: "closed" });
 }
 
 self.onmessage = ({ data }: MessageEvent<ToWorker>): void => {
-  if (data.kind === "jobs") {
+  if (Array.isArray(data)) {
+    for (const job of unpackGets(data)) void run(job);
+  } else if (data.kind === "jobs") {
     for (const job of data.jobs) void run(job);
   } else if (data.kind === "reply") {
     running?.writeReplies();

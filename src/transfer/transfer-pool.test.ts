@@ -1,4 +1,4 @@
-import { afterEach, beforeAll, beforeEach, describe, expect, test } from "bun:test";
+import { afterEach, beforeAll, beforeEach, describe, expect, spyOn, test } from "bun:test";
 import { closeSync, openSync } from "node:fs";
 import { until } from "../../test/support/deadline.ts";
 import { type ChunkRef, sealedBlockRange, sealedChunkBytes } from "../crypto/chunk-seal.ts";
@@ -224,6 +224,25 @@ describe("when a Worker dies", () => {
     expect(((await rejection(pool.put([0], 10, TIMEOUT_MS))) as TransportError).kind).toBe("closed");
     expect(spawned.length).toBe(6);
   });
+});
+
+test("a small transfer goes to a Worker only during a backlog, and those of one tick share a message", async () => {
+  await start(2, true);
+  const posts = spawned.map((worker) => spyOn(worker, "postMessage"));
+  const ref = await pool.put(fill(0, 1000, 1), 1000, TIMEOUT_MS);
+  const messagesFor = async (gets: number): Promise<number[]> => {
+    const cells = fill(10, gets * BLOCK_BYTES, 2);
+    for (const post of posts) post.mockClear();
+    await Promise.all(cells.map((into) => pool.get(ref, 0, [into], TIMEOUT_MS)));
+    expect(cells.every((into) => same(cell(into, 1000), cell(0, 1000)))).toBe(true);
+    return posts.map((post) => post.mock.calls.length);
+  };
+  expect([await messagesFor(3), await messagesFor(20)]).toEqual([
+    [0, 0],
+    [1, 1],
+  ]);
+  pool.relieveWhile(() => true);
+  expect(await messagesFor(3)).toEqual([1, 0]);
 });
 
 test("without a node the pool starts and logs it, and transfers time out", async () => {

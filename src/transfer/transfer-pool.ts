@@ -6,10 +6,10 @@
  * waits in a FIFO queue that is bounded by the cells that jobs hold. In the Worker, chunk-pipeline.ts encrypts or decrypts, and
  * server-connection.ts moves the bytes over a fabric (rdma-path.ts) or TLS.
  *
- * A round trip to a Worker costs 36 us, as much as a small transfer. So a few small transfers at a time run on the calling thread, over its
- * own connections.
+ * A round trip to a Worker delays a small transfer by two wake-ups. So the calling thread runs it over its own connections, unless other
+ * work waits for that thread.
  *
- * The Workers also write the replies to large reads to the kernel (../process/reply-slots.ts).
+ * The Workers also write the replies to reads to the kernel (../process/reply-slots.ts).
  */
 import { availableParallelism } from "node:os";
 import { type ChunkKeyName, type ChunkRef, chunkRefOf } from "../crypto/chunk-seal.ts";
@@ -33,12 +33,14 @@ import { spawnChunkWorker, type WorkerLike, WorkerThread } from "./worker-thread
  * and a get its cells, so cache_l1_max decides how many there really are.
  */
 const WORKER_LIMITS = { put: 64, get: 32 };
-/** Small transfers of all Workers together, with up to 8 MiB of buffers, and of each at least: their servers are not evenly busy. */
-const SMALL_IN_FLIGHT_MAX = 64;
+/** Small transfers of all Workers together, with up to 10 MiB of buffers, and of each at least: their servers are not evenly busy. */
+const SMALL_IN_FLIGHT_MAX = 80;
 const WORKER_SMALL_MIN = 16;
-/** Concurrent small transfers on the calling thread. It covers a data loader's eight readers and their prefetches. */
-const INLINE_IN_FLIGHT_MAX = 16;
-const INLINE_BUFFERS: PipelineBuffers = { large: 0, small: INLINE_IN_FLIGHT_MAX };
+/** The small transfers of a lone reader, with its prefetches. More are a backlog: of write-behind, staging or kiseki sync. */
+const LONE_TRANSFERS_MAX = 6;
+const INLINE_BUFFERS: PipelineBuffers = { large: 0, small: LONE_TRANSFERS_MAX };
+/** This many small transfers of one tick go to the same Worker. They share its wake-ups, messages and system calls. */
+const SMALL_BATCH = 4;
 /** Each Worker costs 19 MiB, and the job needs the other cores. */
 const DEFAULT_WORKERS_MAX = 8;
 /** A Worker that keeps dying is given up after this many restarts within the window. */
@@ -108,6 +110,7 @@ export class TransferPool implements ReplyWorkers {
   readonly #restartsAtMs: number[] = [];
   #inline: { readonly connections: ThreadConnections; readonly pipeline: ChunkPipeline } | null = null;
   #inlineInFlight = 0;
+  #hasBacklog = (): boolean => false;
   #replyTurn = 0;
   /** The counters of all threads, including dead ones. */
   readonly #counts: TransferCounts[] = [];
@@ -241,14 +244,23 @@ export class TransferPool implements ReplyWorkers {
     this.#keys.wipe();
   }
 
-  /** Picks the Worker with the fewest gets, in turn among equals. One that encrypts a chunk would not look for milliseconds. */
+  relieveWhile(hasBacklog: () => boolean): void {
+    this.#hasBacklog = hasBacklog;
+  }
+
+  /**
+   * Picks the Worker with the fewest large gets. Among equals it prefers one that is awake, and otherwise takes turns. One that encrypts a
+   * chunk would not look for milliseconds.
+   */
   wakeForReply(): boolean {
-    const threads = [...this.#threads];
+    const threads = this.#numbered;
     let best: WorkerThread | null = null;
     this.#replyTurn++;
     for (let i = 0; i < threads.length; i++) {
-      const thread = threads[(this.#replyTurn + i) % threads.length] as WorkerThread;
-      if (thread.free("put") === this.#limits.put && (best === null || thread.free("get") > best.free("get"))) best = thread;
+      const thread = threads[(this.#replyTurn + i) % threads.length];
+      if (thread?.free("put") !== this.#limits.put) continue;
+      const lead: number = best === null ? 1 : thread.free("get") - best.free("get");
+      if (lead > 0 || (lead === 0 && thread.isWoken)) best = thread;
     }
     best?.wakeForReply();
     return best !== null;
@@ -319,10 +331,17 @@ export class TransferPool implements ReplyWorkers {
   }
 
   #run(job: Job, route: Route, timeoutMs: number): Promise<Upload | null> {
-    const fitsInline = route.isInline && job.cells.length <= SMALL_BLOCKS_MAX && this.#inlineInFlight < INLINE_IN_FLIGHT_MAX;
-    return fitsInline && this.#inline !== null
+    const fitsInline = route.isInline && job.cells.length <= SMALL_BLOCKS_MAX;
+    return fitsInline && this.#inline !== null && !this.#needsRelief()
       ? this.#runInline(this.#inline.pipeline, job, route, attemptMs(route, timeoutMs))
       : this.#submit(job, route, timeoutMs);
+  }
+
+  /** Whether other work waits for this thread, and a Worker can relieve it. */
+  #needsRelief(): boolean {
+    let smallCount = this.#inlineInFlight + this.#waiting.small.length;
+    for (const thread of this.#numbered) smallCount += thread?.running("small") ?? 0;
+    return this.#threads.size > 0 && (smallCount >= LONE_TRANSFERS_MAX || this.#hasBacklog());
   }
 
   async #runInline(pipeline: ChunkPipeline, job: Job, { server }: Route, timeoutMs: number): Promise<Upload | null> {
@@ -377,7 +396,9 @@ export class TransferPool implements ReplyWorkers {
     let best: WorkerThread | null = null;
     for (let number = first; number <= last; number++) {
       const thread = this.#numbered[number] ?? null;
-      if (thread !== null && thread.free(kind) > (best?.free(kind) ?? 0)) best = thread;
+      if (thread === null) continue;
+      if (kind === "small" && thread.unsentCount % SMALL_BATCH > 0 && thread.free(kind) > 0) return thread;
+      if (thread.free(kind) > (best?.free(kind) ?? 0)) best = thread;
     }
     return best;
   }

@@ -52,6 +52,31 @@ export interface NumberedJob {
   readonly timeoutMs: number;
 }
 
+/** Gets, one after the other. Bun posts an array of primitives without serializing it, in a third of the time. */
+export type PackedGets = (number | string | null)[];
+
+/** Returns false for any other job. A chunk's own key must not become a string, which cannot be zeroed. */
+export function packGet(into: PackedGets, { id, job, server, timeoutMs }: NumberedJob): boolean {
+  if (job.kind !== "get" || job.ref.key !== undefined) return false;
+  const { ref, firstBlock, cells } = job;
+  into.push(id, server, timeoutMs, ref.id.toHex(), ref.epoch, ref.bytes, ref.namespace ?? null, firstBlock, cells.length);
+  for (const cell of cells) into.push(cell);
+  return true;
+}
+
+export function unpackGets(packed: PackedGets): NumberedJob[] {
+  const jobs: NumberedJob[] = [];
+  let at = 0;
+  const number = (): number => packed[at++] as number;
+  const text = (): string | null => packed[at++] as string | null;
+  while (at < packed.length) {
+    const [id, server, timeoutMs] = [number(), text(), number()];
+    const ref = { id: Uint8Array.fromHex(text() ?? ""), epoch: number(), bytes: number(), namespace: text() ?? undefined };
+    jobs.push({ id, server, timeoutMs, job: { kind: "get", ref, firstBlock: number(), cells: Array.from({ length: number() }, number) } });
+  }
+  return jobs;
+}
+
 /** Jobs of each kind that run at a time in one Worker. */
 export interface JobLimits {
   /** Puts of more than SMALL_BLOCKS_MAX blocks, each with a buffer for a whole chunk. */
@@ -65,6 +90,7 @@ export type JobKind = keyof JobLimits;
 
 export type ToWorker =
   | StartMessage
+  | PackedGets
   /** Epochs were added. */
   | { readonly kind: "keys"; readonly keys: KeyMaterial }
   /** The credentials were renewed, or the session has connected to another node. */
@@ -90,7 +116,9 @@ export type JobOutcome = { readonly id: number; readonly upload: Upload | null }
 
 export type FromWorker =
   | { readonly kind: "ready" }
-  | { readonly kind: "outcome"; readonly outcome: JobOutcome }
+  /** The ids of gets that have succeeded. See PackedGets. */
+  | number[]
+  | { readonly kind: "outcomes"; readonly outcomes: readonly JobOutcome[] }
   /** A log message that is not a job's failure. */
   | { readonly kind: "log"; readonly message: string }
   | { readonly kind: "closed" };

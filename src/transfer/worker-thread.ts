@@ -11,7 +11,10 @@ import {
   type FromWorker,
   type Job,
   type JobKind,
+  type JobLimits,
   type NumberedJob,
+  type PackedGets,
+  packGet,
   type StartMessage,
   type ToWorker,
 } from "./worker-messages.ts";
@@ -54,17 +57,18 @@ export class WorkerThread {
   readonly #closed = Promise.withResolvers<void>();
   readonly #ended = Promise.withResolvers<void>();
   readonly #isWoken = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
-  /** The gets of one tick share a message: read-ahead starts several. */
+  /** The jobs of one tick share a message. Only a large put is sent at once. */
   readonly #unsent: NumberedJob[] = [];
   #lastId = 0;
-  readonly #free: Record<JobKind, number>;
+  readonly #limits: JobLimits;
+  readonly #running: Record<JobKind, number> = { put: 0, get: 0, small: 0 };
   #state: "starting" | "ready" | "closing" | "gone" = "starting";
 
   /** `start.keys` are wiped when the Worker has them. */
   constructor(worker: WorkerLike, start: Omit<StartMessage, "isWoken">, events: WorkerThreadEvents) {
     this.#worker = worker;
     this.#events = events;
-    this.#free = { ...start.limits };
+    this.#limits = start.limits;
     this.ready = this.#ready.promise;
     // A restarted Worker may fail with no listener on this promise.
     this.ready.catch(() => {});
@@ -80,21 +84,38 @@ export class WorkerThread {
 
   /** How many more jobs of a kind it takes; 0 while it isn't ready. */
   free(kind: JobKind): number {
-    return this.#state === "ready" ? this.#free[kind] : 0;
+    return this.#state === "ready" ? this.#limits[kind] - this.#running[kind] : 0;
+  }
+
+  running(kind: JobKind): number {
+    return this.#running[kind];
+  }
+
+  /** The jobs that it has got in this tick. */
+  get unsentCount(): number {
+    return this.#unsent.length;
   }
 
   run(job: Job, kind: JobKind, server: ServerAddress, timeoutMs: number, result: JobResult): void {
     const id = ++this.#lastId;
     this.#jobs.set(id, { result, kind });
-    this.#free[kind]--;
+    this.#running[kind]++;
     this.#unsent.push({ id, job, server, timeoutMs });
-    if (job.kind === "put") this.#sendJobs();
+    if (kind === "put") this.#sendJobs();
     else if (this.#unsent.length === 1) queueMicrotask(() => this.#sendJobs());
   }
 
   #sendJobs(): void {
-    const jobs = this.#unsent.splice(0);
-    if (jobs.length > 0 && this.#state === "ready") this.#post({ kind: "jobs", jobs });
+    const gets: PackedGets = [];
+    const jobs = this.#unsent.splice(0).filter((job) => !packGet(gets, job));
+    if (this.#state !== "ready") return;
+    if (gets.length > 0) this.#post(gets);
+    if (jobs.length > 0) this.#post({ kind: "jobs", jobs });
+  }
+
+  /** It will look at the replies without a further message. */
+  get isWoken(): boolean {
+    return Atomics.load(this.#isWoken, 0) === 1;
   }
 
   wakeForReply(): void {
@@ -135,6 +156,10 @@ export class WorkerThread {
   }
 
   #received(message: FromWorker): void {
+    if (Array.isArray(message)) {
+      for (const id of message) this.#settle(id)?.done(null);
+      return;
+    }
     switch (message.kind) {
       case "ready":
         if (this.#state === "starting") this.#state = "ready";
@@ -146,12 +171,12 @@ export class WorkerThread {
       case "closed":
         this.#closed.resolve();
         break;
-      case "outcome": {
-        const { outcome } = message;
-        if ("error" in outcome) this.#settle(outcome.id)?.failed(decodeError(outcome.error));
-        else this.#settle(outcome.id)?.done(outcome.upload);
+      case "outcomes":
+        for (const outcome of message.outcomes) {
+          if ("error" in outcome) this.#settle(outcome.id)?.failed(decodeError(outcome.error));
+          else this.#settle(outcome.id)?.done(outcome.upload);
+        }
         break;
-      }
     }
   }
 
@@ -159,7 +184,7 @@ export class WorkerThread {
     const job = this.#jobs.get(id);
     if (job === undefined) return undefined;
     this.#jobs.delete(id);
-    this.#free[job.kind]++;
+    this.#running[job.kind]--;
     return job.result;
   }
 

@@ -22,6 +22,12 @@ interface OpenFile {
   dropped: boolean;
 }
 
+/** A descriptor that stays open until release(). Reads of it must be aligned for O_DIRECT. */
+export interface HeldFile {
+  readonly fd: number;
+  release(): void;
+}
+
 export class ChunkFiles {
   /** Least recently used first. */
   readonly #files = new Map<FileKey, OpenFile>();
@@ -45,10 +51,27 @@ export class ChunkFiles {
       if (!(file.isDirect && codeOf(error) === "EINVAL")) throw error;
       this.#direct = false;
     } finally {
-      file.readers--;
-      if (file.dropped && file.readers === 0) closeFile(file);
+      leave(file);
     }
     return await this.read(key, path, views, offset, false);
+  }
+
+  /** For a read by another thread. null: the file is not open. */
+  hold(path: string): HeldFile | null {
+    const file = this.#files.get(path);
+    if (file === undefined || file.fd === null) return null;
+    file.readers++;
+    return { fd: file.fd, release: () => leave(file) };
+  }
+
+  /** Opens a file for hold(). A failure is left to the next read(). */
+  async open(path: string): Promise<void> {
+    const file = this.#open(path, path, true);
+    try {
+      file.fd = await file.opening;
+    } catch {
+      if (this.#files.get(path) === file) this.drop(path);
+    }
   }
 
   #open(key: FileKey, path: string, aligned: boolean): OpenFile {
@@ -79,6 +102,10 @@ export class ChunkFiles {
   close(): void {
     for (const key of [...this.#files.keys()]) this.drop(key);
   }
+}
+
+function leave(file: OpenFile): void {
+  if (--file.readers === 0 && file.dropped) closeFile(file);
 }
 
 function closeFile({ opening }: OpenFile): void {

@@ -8,6 +8,7 @@
 
 import { blockBytes, type ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { Logger } from "../../log.ts";
+import type { MaybePromise } from "../../maybe-promise.ts";
 import { messageOf } from "../../message-of.ts";
 import { DiskStallError, StallWatch } from "../../process/system/stall-watch.ts";
 import { BLOCK_BYTES } from "../../protocol/limits.ts";
@@ -20,7 +21,7 @@ import type { BlockArena } from "../memory/block-arena.ts";
 import type { Pool } from "../pool/pool.ts";
 import { bytesOnDisk } from "../pool/space.ts";
 import type { WipeProgress, WipeReport } from "../pool/wipe.ts";
-import { ChunkFiles, type FileKey } from "./chunk-files.ts";
+import { ChunkFiles, type FileKey, type HeldFile } from "./chunk-files.ts";
 import { TRAILER_BYTES } from "./chunk-trailer.ts";
 import { adoptChunks } from "./disk-adoption.ts";
 import { DiskChunks } from "./disk-chunks.ts";
@@ -280,6 +281,23 @@ export class DiskCache implements StagingDisk {
   #view(cell: number, bytes: number): Uint8Array {
     const view = this.#arena.bytes(cell);
     return bytes === BLOCK_BYTES ? view : view.subarray(0, bytes);
+  }
+
+  /**
+   * An image or a pack, for a reader that verifies the blocks itself, and calls read() after any failure. A wipe need not wait for that
+   * reader, since zeroed blocks fail their checksums. null: the file cannot be read now.
+   */
+  holdStaged(path: string): MaybePromise<HeldFile | null> {
+    if (this.#state !== "open" || !this.#faults.canRead) return null;
+    return (
+      this.#files.hold(path) ??
+      this.#watch
+        .run(0, () => this.#files.open(path))
+        .then(
+          () => this.#files.hold(path),
+          () => null,
+        )
+    );
   }
 
   /** Records a miss of `count` blocks. */

@@ -22,6 +22,11 @@ export interface StagedChunk {
   discard(): void;
 }
 
+/** A file that is one chunk of at most DISK_RANGE_MAX_BYTES. */
+export interface StagedFile extends Pick<StagedChunk, "path" | "offset" | "crcs"> {
+  readonly bytes: number;
+}
+
 /** A block's entry in StagedChunk.crcs, or -1. Bytewise, because a DataView would move the small array out of the JavaScript heap. */
 export function crcAt(crcs: Uint8Array, block: number): number {
   if (4 * block + 4 > crcs.length) return -1;

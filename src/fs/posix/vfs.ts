@@ -10,6 +10,7 @@
 
 import type { BackingFile } from "../../cache/images/backing-file.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
+import type { DiskRange } from "../../process/disk-range.ts";
 import type { FsError } from "./errno.ts";
 
 /** Calls `then` synchronously unless `value` is a Promise. */
@@ -257,6 +258,8 @@ export interface Vfs {
   tmpfile?(caller: Caller, parent: number, mode: number, flags: number): MaybePromise<CreatedFile>;
   open(caller: Caller, ino: number, flags: number): MaybePromise<OpenedFile>;
   read(caller: Caller, ino: number, handle: HandleId, offset: Offset, size: number): MaybePromise<ReadResult>;
+  /** On an immutable mount: where the cache disk has the bytes of a read. null: call read(). */
+  locateOnDisk?(ino: number, offset: Offset, size: number): MaybePromise<DiskRange | null>;
   /**
    * `data` is valid only until this call returns, not until its Promise settles: copy it to keep it. `append`: the descriptor currently has
    * O_APPEND (fcntl can change that), so the bytes go to the end of the file.

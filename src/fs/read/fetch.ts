@@ -94,7 +94,7 @@ export class BlockFetcher {
   readonly reads = new ReadStats();
   /** Segments that buffered records reference and that the owner does not hold yet. ../write/write-buffer.ts maintains it. */
   readonly unsent = new Map<Segment, UnsentContent>();
-  readonly #tiers: TieredReads;
+  readonly tiers: TieredReads;
   /** The running fetches whose blocks L1 will keep, by the chunk's key in L1. A chunk has few at a time. */
   readonly #fetches = new Map<string, Fetch[]>();
   /** 1: the cell was prefetched, and no reader has used it yet. */
@@ -105,7 +105,7 @@ export class BlockFetcher {
     this.arena = arena;
     this.transfer = transfer;
     this.caches = options.caches;
-    this.#tiers = new TieredReads(options.disk ?? null, (ref, first, cells) => transfer.get(ref, first, cells), this.reads);
+    this.tiers = new TieredReads(options.disk ?? null, (ref, first, cells) => transfer.get(ref, first, cells), this.reads);
     this.#isPrefetched = new Uint8Array(arena.cellCount);
   }
 
@@ -243,7 +243,7 @@ export class BlockFetcher {
       for (const [i, cell] of cells.entries()) this.arena.bytes(cell).set(blocks[first + i] as Uint8Array);
       return Promise.resolve();
     }
-    return isCached ? this.#tiers.read(ref, first, cells) : this.#tiers.readDirect(ref, first, cells);
+    return isCached ? this.tiers.read(ref, first, cells) : this.tiers.readDirect(ref, first, cells);
   }
 
   /** Expires unused read-ahead that must not be cached, and zeroes the cells that streams have left. */

@@ -5,6 +5,7 @@
  * A result of null only means that a request is needed: for a directory's attributes, an absent name, an inode that is not staged, or a
  * dataset of an earlier release.
  */
+import type { StagedFile } from "../../cache/disk/staging-disk.ts";
 import type { StoredRecord } from "../../protocol/messages.ts";
 import type { Name } from "../posix/vfs.ts";
 import type { LoadedDentry, LoadedInode } from "./loaded.ts";
@@ -25,6 +26,8 @@ export interface StagedTree {
   entries(dir: number, after: number, limit: number): ListedEntry[] | null;
   /** The plaintext of a region record that is all of its file (WHOLE_FILE_AT). The caller must zero it after use. */
   inlineRegion(number: number): Uint8Array | null;
+  /** The place of a small chunk that is all of its file. */
+  wholeChunk(number: number): StagedFile | null;
   /** Region 0 of any other file, encrypted. */
   firstRegion(number: number): StoredRecord | null;
 }

@@ -3,6 +3,7 @@
  * directories that were read last, because read-ahead and a listing's position need state between requests.
  */
 import type { MaybePromise } from "../../maybe-promise.ts";
+import type { DiskRange } from "../../process/disk-range.ts";
 import { after, type HandleId, type Offset, OpenFlag, type ReadResult } from "../posix/vfs.ts";
 import { readOnce } from "../read/small-files.ts";
 import type { DirectoryHandle, FileHandle } from "../volume.ts";
@@ -36,6 +37,12 @@ export class UnopenedFiles {
   readStaged(ino: number, offset: Offset, size: number): ReadResult | null {
     const region = this.#volumes.of(ino).namespace.shard.staged?.inlineRegion(numberOf(ino)) ?? null;
     return region && readOnce(region, Number(offset), size);
+  }
+
+  /** The same for a staged file that is one small chunk. Its bytes pass through neither L1 nor this thread. */
+  locateStaged(ino: number, offset: Offset, size: number): MaybePromise<DiskRange | null> {
+    const { namespace, smallFiles } = this.#volumes.of(ino);
+    return smallFiles.locateStaged(namespace, numberOf(ino), Number(offset), size);
   }
 
   /** `reader` separates the threads that list one directory, which would otherwise evict each other's page of a large one. */

@@ -1,5 +1,6 @@
 /** Starts each request's operation, and tracks those whose result is a Promise. Every request gets exactly one reply. */
 
+import { isReadable } from "../../../ffi/libc/libc.ts";
 import { FUSE_SETLKW } from "../../../ffi/libfuse3/kernel.ts";
 import { Errno, FsError } from "../../fs/posix/errno.ts";
 import type { ReadResult, Vfs } from "../../fs/posix/vfs.ts";
@@ -15,7 +16,7 @@ import type { RequestCaller, RequestReader } from "../wire/requests.ts";
 import { type FuseCall, type Route, routeOf } from "./call.ts";
 import { discardResult, type Effect, effectOf } from "./effects.ts";
 import type { RequestWatch } from "./request-watch.ts";
-import type { Responder } from "./responder.ts";
+import { type Requests, Responder } from "./responder.ts";
 import type { SessionContext } from "./session-context.ts";
 import type { SessionNotes } from "./session-notes.ts";
 import type { SessionSettings } from "./settings.ts";
@@ -29,11 +30,11 @@ function isRefused({ refusal }: Vfs): boolean {
   return refusal !== undefined && refusal !== null;
 }
 
-export class Dispatcher {
+export class Dispatcher implements Requests {
+  readonly responder: Responder;
   readonly #context: SessionContext;
   readonly #request: RequestReader;
   readonly #writer: ReplyWriter;
-  readonly #responder: Responder;
   readonly #log: Logger;
   readonly #notes: SessionNotes | null;
   readonly #routes: OpcodeTable<Route>;
@@ -43,14 +44,15 @@ export class Dispatcher {
   readonly #callers = new Map<number, RequestCaller>();
   readonly #lockWaits = new Map<number, Uint8Array>();
   #inFlight = 0;
+  #isDispatching = false;
   #isClosed = false;
 
-  constructor(context: SessionContext, responder: Responder, watch: RequestWatch, settings: SessionSettings) {
+  constructor(context: SessionContext, watch: RequestWatch, settings: SessionSettings) {
     const { log, notes = null, node = null, anonymous = null, isImmutable = false } = settings;
     this.#context = context;
     this.#request = context.request;
     this.#writer = context.writer;
-    this.#responder = responder;
+    this.responder = new Responder(context, watch, this, settings);
     this.#log = log;
     this.#notes = notes;
     const usual = isImmutable ? IMMUTABLE_OPERATIONS : OPERATIONS;
@@ -58,6 +60,8 @@ export class Dispatcher {
     this.#routes = new OpcodeTable(operations.map((operation) => routeOf(operation, watch)));
     this.#squash = anonymous === null ? null : new RootSquash(context.vfs, anonymous, context.replies.settings.owner);
     this.#waiting = new WaitingCalls(node, (call, error) => this.#abandon(call, error));
+    // A transfer starts in the call of its request, or later, when that is in flight.
+    settings.replyWorkers?.relieveWhile(() => this.hasBacklog(this.#isDispatching ? 0 : 1));
   }
 
   /** Requests whose result is a pending Promise. */
@@ -68,6 +72,20 @@ export class Dispatcher {
   /** The raw FUSE_SETLKW requests in flight, by request id. */
   get lockWaits(): ReadonlyMap<number, Uint8Array> {
     return this.#lockWaits;
+  }
+
+  /**
+   * The rule for passing work to the Workers: another request waits, here, for a Worker or in the kernel's queue. Otherwise this thread has
+   * nothing else to do, and a Worker's wake-up would only delay the application.
+   * @param own the requests in flight that the work belongs to
+   */
+  hasBacklog(own = 0): boolean {
+    if (this.#isClosed) return false;
+    return this.#inFlight - this.#lockWaits.size > own || this.responder.workerReplies?.isAwaited === true || isReadable(this.#writer.fd);
+  }
+
+  restart(call: FuseCall, operation: () => unknown): void {
+    if (!this.#isClosed) this.#replyLater(call, Promise.try(operation));
   }
 
   /** Handles the kernel's INTERRUPT of this request. */
@@ -100,6 +118,7 @@ export class Dispatcher {
     this.#notes?.begun(unique, ino);
     this.#writer.hasReplied = false;
     holdClock(call.atMs);
+    this.#isDispatching = true;
     try {
       const { vfs } = this.#context;
       if (isRefused(vfs) && !RELEASES.has(operation.name)) throw vfs.refusal;
@@ -110,10 +129,11 @@ export class Dispatcher {
       const before = checked instanceof Promise ? Promise.all([checked, ready]) : ready;
       const result = before === null ? this.#call(call, effect) : this.#callAfter(before, call, effect);
       if (result instanceof Promise) this.#replyLater(call, result);
-      else this.#responder.succeed(call, result);
+      else this.responder.succeed(call, result);
     } catch (error) {
-      this.#responder.fail(call, error);
+      this.responder.fail(call, error);
     } finally {
+      this.#isDispatching = false;
       releaseClock();
     }
   }
@@ -143,7 +163,7 @@ export class Dispatcher {
     // The next process must not inherit it as a blocked lock.
     this.#lockWaits.delete(call.unique);
     this.#writer.hasReplied = false;
-    this.#responder.fail(call, error);
+    this.responder.fail(call, error);
   }
 
   #deadly({ operation, ino, pid }: FuseCall): FsError {
@@ -158,7 +178,9 @@ export class Dispatcher {
     const { unique, caller } = call;
     this.#notes?.waits(unique, call.ino);
     if (caller !== null) this.#callers.set(unique, caller);
-    if (this.#request.opcode === FUSE_SETLKW) this.#lockWaits.set(unique, new Uint8Array(this.#request.data(0, this.#request.length)));
+    // The buffer holds another request if the call was restarted.
+    if (this.#request.opcode === FUSE_SETLKW && this.#request.unique === unique)
+      this.#lockWaits.set(unique, new Uint8Array(this.#request.data(0, this.#request.length)));
     this.#waiting.add(call);
     this.#inFlight++;
     const settle = (): boolean => {
@@ -184,17 +206,17 @@ export class Dispatcher {
         if (call.operation.name === "read" && isRefused(this.#context.vfs)) {
           // The read began before the refusal, but its data would stay in the page cache.
           (value as ReadResult).release?.();
-          this.#responder.fail(call, null);
+          this.responder.fail(call, null);
           return;
         }
         try {
-          this.#responder.succeed(call, value);
+          this.responder.succeed(call, value);
         } catch (error) {
-          this.#responder.fail(call, error);
+          this.responder.fail(call, error);
         }
       },
       (error: unknown) => {
-        if (settle() && !call.isAbandoned) this.#responder.fail(call, error);
+        if (settle() && !call.isAbandoned) this.responder.fail(call, error);
       },
     );
   }

@@ -5,13 +5,29 @@ import { Errno, FsError } from "../../fs/posix/errno.ts";
 import type { ReadResult } from "../../fs/posix/vfs.ts";
 import { UNSEEN_PID } from "../../fs/posix/vfs.ts";
 import type { Logger } from "../../log.ts";
+import { NOT_WRITTEN } from "../../process/reply-slots.ts";
+import { KIB } from "../../protocol/limits.ts";
+import type { DiskRead } from "../ops/read.ts";
 import type { ReplyWriter } from "../wire/reply-writer.ts";
 import type { FuseCall } from "./call.ts";
 import type { RequestWatch } from "./request-watch.ts";
 import type { SessionContext } from "./session-context.ts";
 import type { SessionNotes } from "./session-notes.ts";
 import type { SessionSettings } from "./settings.ts";
-import { WORKER_REPLY_MIN_BYTES, WorkerReplies } from "./worker-replies.ts";
+import { WorkerReplies } from "./worker-replies.ts";
+
+/** A read or write of this size is part of a stream. Its next request is about to arrive, which counts as a backlog. */
+const STREAM_BYTES = 256 * KIB;
+/** Copying a smaller reply takes less time than describing it to a Worker. */
+const PASSED_MIN_BYTES = 32 * KIB;
+
+/** The dispatcher, as the responder sees it. */
+export interface Requests {
+  /** Whether a request waits, other than the one that is being replied to. */
+  hasBacklog(): boolean;
+  /** Runs a call's operation in another way. */
+  restart(call: FuseCall, operation: () => unknown): void;
+}
 
 /** Whether a reply has failed unexpectedly. ENOENT is expected: the caller was killed before the reply. */
 function isRejection(result: number): boolean {
@@ -26,27 +42,33 @@ export class Responder {
   readonly #log: Logger;
   readonly #notes: SessionNotes | null;
   readonly #watch: RequestWatch;
-  #largeAtMs = Number.NEGATIVE_INFINITY;
+  readonly #requests: Requests;
+  #movedAtMs = Number.NEGATIVE_INFINITY;
 
-  constructor(context: SessionContext, watch: RequestWatch, { log, notes = null, replyWorkers }: SessionSettings) {
+  constructor(context: SessionContext, watch: RequestWatch, requests: Requests, { log, notes = null, replyWorkers }: SessionSettings) {
     this.#context = context;
     this.#writer = context.writer;
     this.#log = log;
     this.#notes = notes;
     this.#watch = watch;
-    this.workerReplies = replyWorkers === undefined ? null : new WorkerReplies(replyWorkers, (...written) => this.#written(...written));
+    this.#requests = requests;
+    this.workerReplies = replyWorkers === undefined ? null : new WorkerReplies(replyWorkers, context.writer.fd);
   }
 
-  /** The time of the last reply to a large read or write. */
-  get largeAtMs(): number {
-    return this.#largeAtMs;
+  /** The time of the last reply to a stream, or through a Worker. */
+  get movedAtMs(): number {
+    return this.#movedAtMs;
   }
 
   succeed(call: FuseCall, result: unknown): void {
     const { operation } = call;
+    if (operation.name === "read" && "range" in (result as ReadResult | DiskRead)) {
+      this.#replyFromDisk(call, result as DiskRead);
+      return;
+    }
     // Count before the reply, which may release the read buffers.
     const bytes = operation.moved(result as never);
-    if (bytes >= WORKER_REPLY_MIN_BYTES) this.#largeAtMs = performance.now();
+    if (bytes >= STREAM_BYTES) this.#movedAtMs = performance.now();
     if (operation.name === "read" && this.#passReply(call, result as ReadResult, bytes)) {
       this.#writer.hasReplied = true;
     } else {
@@ -78,9 +100,29 @@ export class Responder {
 
   /** Returns whether a Worker writes the reply. */
   #passReply({ unique, ino, isRepeated }: FuseCall, result: ReadResult, bytes: number): boolean {
-    if (this.workerReplies === null || bytes < WORKER_REPLY_MIN_BYTES || result.isStable !== true || isRepeated) return false;
+    if (this.workerReplies === null || bytes < PASSED_MIN_BYTES || result.isStable !== true || isRepeated) return false;
+    if (bytes < STREAM_BYTES && !this.#requests.hasBacklog()) return false;
+    this.#movedAtMs = performance.now();
     this.#notes?.waits(unique, ino);
-    return this.workerReplies.pass(this.#writer.fd, unique, result, bytes);
+    return this.workerReplies.pass(unique, result, bytes, (written) => this.#written(unique, written));
+  }
+
+  /** Any failure is left to the usual read, which records the disk's fault and turns to the node. */
+  #replyFromDisk(call: FuseCall, { range, readAsUsual }: DiskRead): void {
+    const onWritten = (written: number): void => {
+      if (written === NOT_WRITTEN) {
+        this.#requests.restart(call, readAsUsual);
+        return;
+      }
+      this.#written(call.unique, written);
+      this.#count(call, null, range.length);
+    };
+    const isForWorker = this.#requests.hasBacklog();
+    if (isForWorker) this.#movedAtMs = call.atMs;
+    this.#notes?.waits(call.unique, call.ino);
+    if (!call.isRepeated && this.workerReplies?.passFromDisk(call.unique, range, isForWorker, onWritten) === true) return;
+    range.release(false);
+    onWritten(NOT_WRITTEN);
   }
 
   #written(unique: number, result: number): void {

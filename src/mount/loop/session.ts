@@ -9,7 +9,7 @@ import type { FuseDevice } from "./device.ts";
 import { Dispatcher } from "./dispatcher.ts";
 import type { RequestSource } from "./reactor.ts";
 import { RequestWatch } from "./request-watch.ts";
-import { Responder } from "./responder.ts";
+import type { Responder } from "./responder.ts";
 import { type ContextParts, SessionContext } from "./session-context.ts";
 import type { SessionSettings } from "./settings.ts";
 
@@ -62,8 +62,8 @@ export class FuseSession implements RequestSource, AsyncDisposable {
     this.#settings = settings;
     this.#onStarted = parts.onStarted;
     this.#request = this.context.request;
-    this.#responder = new Responder(this.context, watch, settings);
-    this.#dispatcher = new Dispatcher(this.context, this.#responder, watch, settings);
+    this.#dispatcher = new Dispatcher(this.context, watch, settings);
+    this.#responder = this.#dispatcher.responder;
   }
 
   /** Restores the state of the process whose device was adopted. */
@@ -99,7 +99,7 @@ export class FuseSession implements RequestSource, AsyncDisposable {
   }
 
   get isMovingData(): boolean {
-    return performance.now() - this.#responder.largeAtMs < MOVING_DATA_MS;
+    return performance.now() - this.#responder.movedAtMs < MOVING_DATA_MS;
   }
 
   /** Unmounted, or the device was closed. */

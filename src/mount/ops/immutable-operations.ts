@@ -5,6 +5,7 @@
 import { FsError } from "../../fs/posix/errno.ts";
 import { NO_HANDLE, type Opened } from "../../fs/posix/vfs.ts";
 import { OPERATIONS, type Operation } from "./operations.ts";
+import { bytesOf, readImmutable } from "./read.ts";
 
 const OPENED: Opened = { handle: NO_HANDLE, keepCache: true, noFlush: true, directIo: false, backing: null };
 
@@ -27,6 +28,7 @@ const OVERRIDES: readonly Operation[] = [
     call: ({ maySkip }) => declineIf(maySkip("noOpendir")),
     reply: ({ replies }, req) => replies.openedDirectory(req, NO_HANDLE, "keep"),
   },
+  { name: "read", call: readImmutable, reply: ({ replies }, req, result) => replies.pieces(req, result), moved: bytesOf },
   { ...doNothing("flush"), call: () => declineIf(true) },
   doNothing("fsync"),
   doNothing("release"),

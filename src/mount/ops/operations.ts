@@ -29,6 +29,7 @@ import { getLock, lockOwner, setLock } from "./locks.ts";
 import type { OperationName } from "./opcodes.ts";
 import { type CreateReply, createFile, type OpendirReply, type OpenReply, openDirectory, openFile, releaseFile } from "./open.ts";
 import type { OperationContext } from "./operation-context.ts";
+import { bytesOf, read } from "./read.ts";
 import { copyFileRange, fallocate, write } from "./write.ts";
 import { checkNameToRead, checkXattrName, isExtendedSetxattr, listReply, setxattrNameAt, valueReply, type XattrReply } from "./xattrs.ts";
 
@@ -159,33 +160,6 @@ const replyDirectory: Reply<DirectoryBuffer> = ({ replies, directories }, req, b
   directories.giveBack(buffer);
   return result;
 };
-
-function bytesOf({ pieces }: ReadResult): number {
-  let total = 0;
-  for (const piece of pieces) total += piece.length;
-  return total;
-}
-
-/** The kernel rejects a reply of more than the requested `size`. */
-function checkedRead(result: ReadResult, size: number): ReadResult {
-  const total = bytesOf(result);
-  // A short reply tells the kernel the file's size, so it keeps its order with other replies.
-  if (total < size) result.isStable = false;
-  if (total <= size) return result;
-  result.release?.();
-  throw new RangeError(`read returned ${total} bytes: expected at most ${size}`);
-}
-
-function read({ vfs, request, caller, pages, notifier }: OperationContext): MaybePromise<ReadResult> {
-  const at = k.fuse_read_in;
-  const who = caller();
-  who.isCached = (request.u32(BODY + at.read_flags) & k.FUSE_READ_LOCKOWNER) === 0;
-  if (who.isCached) pages.forget(request.ino);
-  const size = request.u32(BODY + at.size);
-  if (who.isCached) notifier.refills.read(request.ino, request.offset(BODY + at.offset), size);
-  const result = vfs.read(who, request.ino, request.u64(BODY + at.fh), request.offset(BODY + at.offset), size);
-  return result instanceof Promise ? result.then((read) => checkedRead(read, size)) : checkedRead(result, size);
-}
 
 function setxattr({ vfs, request, caller, hasAcls }: OperationContext): MaybePromise<void> {
   const nameAt = setxattrNameAt(request);

@@ -37,7 +37,7 @@ export function isImage({ file }: DataFileName): boolean {
   return file > 0;
 }
 
-function tagOf(id: Uint8Array): number {
+export function tagOf(id: Uint8Array): number {
   let tag = 0;
   for (let i = 0; i < TAG_BYTES; i++) tag = tag * 256 + (id[i] as number);
   return tag;

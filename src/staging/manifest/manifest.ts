@@ -22,6 +22,7 @@ import { INLINE_SUFFIX } from "./inline-file.ts";
 import { KeyFilter } from "./key-filter.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
 import { QUEUE_SCHEMA, WalkQueue } from "./walk-queue.ts";
+import { WHOLE_CHUNKS_SCHEMA, WholeChunks } from "./whole-chunks.ts";
 
 const MANIFEST_VERSION = "5";
 /** Of releases 0.2.0 and 0.3.0: it has no decoded records. */
@@ -110,7 +111,7 @@ CREATE TABLE folder (ino INTEGER PRIMARY KEY, links INTEGER NOT NULL, entries IN
 CREATE TABLE inode (ino INTEGER PRIMARY KEY, version INTEGER NOT NULL, bytes INTEGER NOT NULL, kind INTEGER NOT NULL,
   state INTEGER NOT NULL, imageVersion INTEGER NOT NULL, generation REAL NOT NULL, mark INTEGER NOT NULL,
   inlineAt INTEGER, inlineCrc INTEGER);${DECODED_SCHEMA}
-${ANCESTORS_SCHEMA}${QUEUE_SCHEMA}${placeSchema("main")}`;
+${ANCESTORS_SCHEMA}${QUEUE_SCHEMA}${WHOLE_CHUNKS_SCHEMA}${placeSchema("main")}`;
 
 /** Identifies a dataset. */
 export interface DatasetName {
@@ -141,6 +142,8 @@ export class Manifest {
   readonly isLegacy: boolean;
   /** null: an earlier release has created the manifest. */
   readonly decoded: DecodedRecords | null = null;
+  /** null: a release before 0.5.0 has. */
+  readonly wholeChunks: WholeChunks | null = null;
   /** ISO 8601; null until staging is complete. */
   stagedAt: string | null = null;
   totals: Totals;
@@ -206,6 +209,7 @@ export class Manifest {
       else if (version === MANIFEST_VERSION)
         this.decoded = new DecodedRecords(this.#tables, file + INLINE_SUFFIX, (what) => new ManifestError(this, `${file}: ${what}`));
       else if (version !== ENCRYPTED_VERSION) throw new Error(`${file}: not a manifest of version ${MANIFEST_VERSION}`);
+      if (this.#tables.get("SELECT 1 FROM sqlite_schema WHERE name = 'whole'") !== null) this.wholeChunks = new WholeChunks(this.#tables);
       this.name = {
         namespace: this.#meta("namespace") ?? "",
         path: loadedPath(this.#meta("path") ?? ""),
@@ -477,6 +481,7 @@ export class Manifest {
     const row = this.inode(ino);
     if (row === null) return;
     this.decoded?.delete(row);
+    this.wholeChunks?.delete(ino);
     const prefix = inodePrefix(ino);
     this.#tables.run("DELETE FROM record WHERE key >= ? AND key < ?", prefix, prefixEnd(prefix) ?? prefix);
   }

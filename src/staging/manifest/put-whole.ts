@@ -9,7 +9,8 @@ import { inodePrefix, isRegionKey, regionOfKey } from "../../protocol/model/reco
 import type { Canonical, WholeInode } from "../canonical/canonical.ts";
 import type { InlinePlace } from "./decoded-records.ts";
 import { layoutOf, type Region } from "./layout.ts";
-import { DataKind, type InodeRow, type Manifest, StageState } from "./manifest.ts";
+import { DataKind, hasDataOutside, type InodeRow, type Manifest, StageState } from "./manifest.ts";
+import { wholeChunkOf } from "./whole-chunks.ts";
 
 /** The value of a record whose plaintext is in the inline file. */
 const NO_VALUE = new Uint8Array();
@@ -68,6 +69,8 @@ export function putWhole(
     ...inline,
   };
   putRow(manifest, row, attributes);
+  const chunk = regions[0]?.region === 0 ? wholeChunkOf(attributes.size, regions[0].map) : null;
+  if (chunk?.bytes === row.bytes) manifest.wholeChunks?.put(row, chunk.id);
   return row;
 }
 
@@ -80,6 +83,8 @@ export function copyWhole(manifest: Manifest, from: Manifest, row: InodeRow, att
   const inline = plaintext && manifest.decoded?.putInlineRegion(ino, version, plaintext);
   if (plaintext !== null) freeMemory(plaintext.fill(0));
   putRow(manifest, { ...row, ...inline }, attributes);
+  const id = hasDataOutside(row.kind) ? from.wholeChunks?.idOf(row) : null;
+  if (id != null) manifest.wholeChunks?.put(row, id);
 }
 
 function putRow(manifest: Manifest, row: InodeRow, attributes: InodeAttributes): void {

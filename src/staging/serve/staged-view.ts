@@ -2,6 +2,7 @@
  * One namespace's staged inodes. Each is served from its complete manifest until this client changes it or the dataset is released. If two
  * datasets contain an inode, the one staged last wins.
  */
+import type { StagedFile } from "../../cache/disk/staging-disk.ts";
 import { fileIdTag } from "../../crypto/file-id.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import { sealRecord } from "../../crypto/record-seal.ts";
@@ -10,7 +11,8 @@ import type { LoadedInode } from "../../fs/shard/loaded.ts";
 import type { ListedEntry, StagedTree } from "../../fs/shard/staged-tree.ts";
 import type { InodeBundle, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
 import { inodeKey, regionKey } from "../../protocol/model/record-keys.ts";
-import { DataKind, type InodeRow, type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
+import type { PoolFiles } from "../data/pool-files.ts";
+import { DataKind, hasDataOutside, type InodeRow, type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
 
 /** Slots for recent results of find(), which one request calls several times. */
 const RECENT_SLOTS = 1_024;
@@ -22,6 +24,7 @@ export interface StagedInode {
 }
 
 export interface ViewParts {
+  readonly files: PoolFiles;
   /** These inodes left the view, so their cached state must be invalidated. */
   onLeft(inos: readonly number[]): void;
   /** A manifest is unreadable, and must be removed from its view. */
@@ -140,6 +143,14 @@ export class StagedView implements StagedTree {
   inlineRegion(ino: number): Uint8Array | null {
     const staged = this.find(ino);
     return this.#guarded(() => staged?.manifest.decoded?.inlineRegion(staged.row) ?? null);
+  }
+
+  wholeChunk(ino: number): StagedFile | null {
+    const staged = this.find(ino);
+    if (staged === undefined || !hasDataOutside(staged.row.kind)) return null;
+    const { manifest, row } = staged;
+    const place = this.#guarded(() => manifest.wholeChunks?.placeOf(row) ?? null);
+    return place && { path: this.#parts.files.pathOf(manifest.name, place), offset: place.offset, crcs: place.crcs, bytes: row.bytes };
   }
 
   firstRegion(ino: number): StoredRecord | null {
