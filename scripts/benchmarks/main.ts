@@ -17,6 +17,7 @@ import { benchReaders } from "./scaling/readers.ts";
 import { benchServerCost } from "./scaling/server-cost.ts";
 import { KISEKI_DEFAULT } from "./subjects/kiseki.ts";
 import { IMPORTS, S3_IMPORTS } from "./tables/imports.ts";
+import { MOUNT_CPU } from "./tables/mount-cpu.ts";
 import { PARALLEL } from "./tables/parallel.ts";
 import { STREAMS } from "./tables/streams.ts";
 import { TRAINING } from "./tables/training.ts";
@@ -25,7 +26,7 @@ import { WORKLOADS } from "./tables/workloads.ts";
 const REPO = join(import.meta.dir, "../..");
 /** Those of docs/PERFORMANCE.md, which a run without words measures. */
 const PUBLISHED = [WORKLOADS, TRAINING, STREAMS];
-const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, PARALLEL];
+const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, PARALLEL, MOUNT_CPU];
 /** The figures of docs/SCALING.md, whose text calculates with them. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {
   "scaling-bandwidth": benchBandwidth,

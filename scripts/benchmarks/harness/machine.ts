@@ -34,6 +34,10 @@ export async function emptyPageCache(bytes = 0): Promise<void> {
   if (bytes > 0) await touchMemory(Math.min(2 * bytes, totalmem() / 4));
 }
 
+export function peakMemoryMib(pid: number): number {
+  return Number(/^VmHWM:\s*(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, "utf8"))?.[1]) / 1_024;
+}
+
 export async function describeMachine(): Promise<string> {
   const filesystem = (await runOk("findmnt", ["--noheadings", "--first-only", "--output", "FSTYPE", "--target", tmpdir()])).trim();
   const kind = readFileSync("/proc/cpuinfo", "utf8").includes(" hypervisor") ? "a virtual machine" : "a machine";

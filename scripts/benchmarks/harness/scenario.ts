@@ -14,8 +14,10 @@ export interface Filesystem {
   remount(options?: MountOptions): Promise<void>;
   /** Mounts the same files with a further client, as another machine would. */
   another?(): Promise<Filesystem>;
-  /** Copies a directory to the local disk. Returns the client's pid. Absent: the filesystem cannot stage. */
-  stage?(name: string): Promise<number>;
+  /** Copies a directory to the local disk. Absent: the filesystem cannot stage. */
+  stage?(name: string): Promise<void>;
+  /** The process that serves the mount. Absent: it is not kiseki's. */
+  pid?(): Promise<number>;
   /** Copies a local tree to a name in its root without the mount, and returns the seconds. Absent: cp must do it. */
   importTree?(source: string, name: string): Promise<number>;
 }

@@ -7,7 +7,15 @@ const USER_TIME_FIELD = 11;
 
 /** CPU time of a process, in microseconds. Unlike a sum over its threads, it includes those that have exited. */
 export function cpuMicroseconds(pid: number): number {
-  const stat = readFileSync(`/proc/${pid}/stat`, "utf8");
+  return microsecondsIn(`/proc/${pid}/stat`);
+}
+
+export function mainThreadMicroseconds(pid: number): number {
+  return microsecondsIn(`/proc/${pid}/task/${pid}/stat`);
+}
+
+function microsecondsIn(path: string): number {
+  const stat = readFileSync(path, "utf8");
   const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
   return (Number(fields[USER_TIME_FIELD]) + Number(fields[USER_TIME_FIELD + 1])) * TICK_MICROSECONDS;
 }

@@ -49,15 +49,13 @@ async function mountKiseki(binary: string, connection: readonly string[], setup:
     const options = [`cache_dir=${cacheDir}`, ...(setup.mount ?? []), ...(snapshot ? [`snapshot=${SNAPSHOT}`] : [])];
     await kiseki("mount", path, ...connection, "--log-file", join(home, "mount.log"), "-o", options.join());
   };
-  const stage = async (name: string): Promise<number> => {
-    await kiseki("stage", "--dataset", `/${name}`, "--cache-dir", cacheDir);
-    return Number(/"pid":\s*(\d+)/.exec(await kiseki("cache", "stats", "--json", path))?.[1]);
-  };
+  const stage = async (name: string): Promise<void> => void (await kiseki("stage", "--dataset", `/${name}`, "--cache-dir", cacheDir));
+  const pid = async (): Promise<number> => Number(/"pid":\s*(\d+)/.exec(await kiseki("cache", "stats", "--json", path))?.[1]);
   const importTree = (source: string, name: string): Promise<number> =>
     shell('"$@"', binary, "sync", source, `kiseki://default/${name}`, ...connection);
   await remount();
   const another = (): Promise<Filesystem> => mountKiseki(binary, connection, setup);
-  return { path, remount, another, stage, ...(setup.syncs === true ? { importTree } : {}) };
+  return { path, remount, another, stage, pid, ...(setup.syncs === true ? { importTree } : {}) };
 }
 
 export function kisekiSubject(name: string, setup: Setup = {}): Subject {

@@ -1,9 +1,9 @@
 /** What a training job meets: epochs, its imports, a model's weights and checkpoints. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { MIB } from "../../../src/protocol/limits.ts";
 import { runOk } from "../../../test/support/harness.ts";
-import { emptyPageCache, settle } from "../harness/machine.ts";
+import { emptyPageCache, peakMemoryMib, settle } from "../harness/machine.ts";
 import { type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";
 import { KISEKI_DEFAULT } from "../subjects/kiseki.ts";
@@ -59,13 +59,14 @@ function stagedEpoch(sample: Sample): Scenario {
       const bytes = dataset.files * dataset.fileBytes;
       await filesystem.remount({ snapshot: true, cacheOnDisk: true });
       await emptyPageCache();
+      const pid = await filesystem.pid?.();
       const startMs = performance.now();
-      const pid = await filesystem.stage?.(sample);
+      await filesystem.stage?.(sample);
       if (pid !== undefined) record(`staging-${sample}`, (1_000 * dataset.files) / (performance.now() - startMs));
       await emptyPageCache(bytes);
       record(`staged-epoch-${sample}`, await epoch(dataset));
       if (pid === undefined) return;
-      record(`staged-memory-${sample}`, Number(/^VmHWM:\s*(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, "utf8"))?.[1]) / 1_024);
+      record(`staged-memory-${sample}`, peakMemoryMib(pid));
     },
   };
 }

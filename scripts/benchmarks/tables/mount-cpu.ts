@@ -1,0 +1,90 @@
+/** The CPU time of a mount's main thread, which limits it on a machine with many cores, and that of all its threads. */
+import { join } from "node:path";
+import { MIB } from "../../../src/protocol/limits.ts";
+import { peakMemoryMib } from "../harness/machine.ts";
+import { type Round, type Row, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";
+import { cpuMicroseconds, mainThreadMicroseconds } from "../scaling/cpu-time.ts";
+import { kisekiSubject } from "../subjects/kiseki.ts";
+
+const WORKERS = 4;
+const PROCESSES = 16;
+/** A text sample, a picture of ImageNet, and one of MLPerf Storage's RetinaNet. The pictures exceed L1. */
+const SAMPLES = {
+  "6k": { fileBytes: 6_000, files: 8_000 },
+  "110k": { fileBytes: 110_000, files: 4_800 },
+  "323k": { fileBytes: 323_000, files: 1_600 },
+};
+type Sample = keyof typeof SAMPLES;
+const STREAM_MIB = 512;
+
+function rowsFor(unit: string, ...workloads: string[]): Row[] {
+  return workloads.flatMap((name) => [...rowsOf(unit, `cpu-${name}-main`, `cpu-${name}-all`), ...rowsOf("MiB", `cpu-${name}-memory`)]);
+}
+
+/** `count`: the files or MiB that `work` moves. */
+async function measure({ filesystem, record }: Round, name: string, count: number, work: () => Promise<unknown>): Promise<void> {
+  const pid = await filesystem.pid?.();
+  if (pid === undefined) throw new Error("only kiseki's CPU time can be measured");
+  const [main, all] = [mainThreadMicroseconds(pid), cpuMicroseconds(pid)];
+  await work();
+  record(`cpu-${name}-main`, (mainThreadMicroseconds(pid) - main) / count);
+  record(`cpu-${name}-all`, (cpuMicroseconds(pid) - all) / count);
+  record(`cpu-${name}-memory`, peakMemoryMib(pid));
+}
+
+function datasetOf({ filesystem, scaled }: Round, sample: Sample, seed = 0): Dataset {
+  const files = scaled(SAMPLES[sample].files);
+  return { ...SAMPLES[sample], path: join(filesystem.path, sample), seed, files, filesPerDirectory: Math.ceil(files / PROCESSES) };
+}
+
+function epochs(sample: Sample): Scenario {
+  return {
+    rows: rowsFor("us/file", `${sample}-cold`, `${sample}-staging`, `${sample}-staged`),
+    prepare: async (round) => void (await onDataset("create", datasetOf(round, sample), PROCESSES)),
+    async round(round) {
+      const { filesystem } = round;
+      const dataset = datasetOf(round, sample);
+      const epoch = (): Promise<number> => onDataset("epoch", dataset, PROCESSES);
+      await filesystem.remount({ snapshot: true });
+      await measure(round, `${sample}-cold`, dataset.files, epoch);
+      await filesystem.remount({ snapshot: true, cacheOnDisk: true });
+      await measure(round, `${sample}-staging`, dataset.files, async () => await filesystem.stage?.(sample));
+      await measure(round, `${sample}-staged`, dataset.files, epoch);
+      await filesystem.remount({ snapshot: true });
+    },
+  };
+}
+
+const create: Scenario = {
+  rows: rowsFor("us/file", "create-110k"),
+  async round(round) {
+    const dataset = datasetOf(round, "110k", round.number);
+    await measure(round, "create-110k", dataset.files, async () => {
+      await onDataset("create", dataset, PROCESSES);
+      await shell('sync "$1"', round.filesystem.path);
+    });
+    await shell('rm -r "$1"', dataset.path);
+    await round.filesystem.remount();
+  },
+};
+
+const stream: Scenario = {
+  rows: rowsFor("us/MiB", "stream-write", "stream-cold"),
+  async round(round) {
+    const { filesystem, number, scaled } = round;
+    const mib = scaled(STREAM_MIB);
+    const file = { path: join(filesystem.path, "stream"), seed: number, bytes: mib * MIB };
+    await measure(round, "stream-write", mib, () => onFile("write", file));
+    await filesystem.remount();
+    await measure(round, "stream-cold", mib, () => onFile("stream", file));
+    await shell('rm "$1"', file.path);
+    await filesystem.remount();
+  },
+};
+
+export const MOUNT_CPU: Table = {
+  name: "mount-cpu",
+  subjects: [kisekiSubject(`${WORKERS} workers`, { mount: [`transfer_workers=${WORKERS}`] })],
+  scenarios: [epochs("6k"), epochs("110k"), epochs("323k"), create, stream],
+};
