@@ -347,7 +347,8 @@ export class Manifest {
     for (let at = from; ; ) {
       const step = Math.min(RANGE_STEP, limit + 1 - records.length);
       const rows = this.#tables.all<KeyedRow>(
-        "SELECT key, version, link, crc, value FROM record WHERE key >= ? AND key < ? ORDER BY key LIMIT ?",
+        // SQLite compiles a statement with a bare LIMIT parameter again for each call.
+        "SELECT key, version, link, crc, value FROM record WHERE key >= ? AND key < ? ORDER BY key LIMIT +?",
         at,
         to,
         step,
