@@ -78,7 +78,8 @@ export class TestMount implements AsyncDisposable {
     ];
     const cacheDir = options.cacheDir ?? join(directory, "cache");
     const files = ["--cache-dir", cacheDir, "--log-file", logFile];
-    const args = ["--foreground", ...MORE_OPTIONS, ...(options.args ?? [])];
+    // An earlier release may not know the options under test.
+    const args = ["--foreground", ...((options.binary ?? KISEKI) === KISEKI ? MORE_OPTIONS : []), ...(options.args ?? [])];
     const child = Bun.spawn([...(options.host?.via ?? []), options.binary ?? KISEKI, "mount", path, ...where, ...files, ...args], {
       env: cleanEnvironment(options.env),
       stdio: ["ignore", out, out],
