@@ -40,6 +40,8 @@ export class NamespaceRanges implements WriteOrder {
   #connectedAt = 0;
   /** Files under an exclusive lease that does not allow write-behind. */
   #whole = new WeakSet<Inode>();
+  /** Files whose exclusive lease was recalled, as by a node that shuts down, and which no other mount has written since. */
+  #formerlyWhole = new WeakSet<Inode>();
   /** Files with buffered writes of which other mounts may cache older bytes. */
   readonly #unannounced = new WeakSet<Inode>();
 
@@ -83,7 +85,7 @@ export class NamespaceRanges implements WriteOrder {
   }
 
   changed(numbers: readonly number[]): void {
-    this.#endExclusive(numbers);
+    for (const inode of this.#endExclusive(numbers)) this.#formerlyWhole.delete(inode);
     for (const number of numbers) {
       const file = this.#files.get(number);
       if (file !== undefined) file.changedAt = this.#recalls.now;
@@ -92,6 +94,7 @@ export class NamespaceRanges implements WriteOrder {
 
   async share(numbers: readonly number[]): Promise<void> {
     const inodes = this.#endExclusive(numbers);
+    for (const inode of inodes) if (inode.isLeased) this.#formerlyWhole.add(inode);
     // The recall may have overtaken the grant of the whole file, which has replaced the ranges at the node.
     for (const number of numbers) this.#files.get(number)?.held.yieldTo(WHOLE_FILE, false);
     await this.#session.declared();
@@ -118,6 +121,7 @@ export class NamespaceRanges implements WriteOrder {
     this.#recalls.addAll();
     this.#connectedAt = this.#recalls.now;
     this.#whole = new WeakSet();
+    this.#formerlyWhole = new WeakSet();
     for (const file of this.#files.values()) file.dropRanges();
     for (const [inode, { namespace }] of this.#writer.space.dirtyFiles) if (namespace === this.#namespace) this.#willDeclare(inode);
   }
@@ -205,6 +209,8 @@ export class NamespaceRanges implements WriteOrder {
 
   mayBuffer(inode: Inode, range: ByteRange): boolean {
     if (!this.isOn || inode.isGone) return true;
+    // Only one mount can be in this state, so no two buffer writes without a range.
+    if (this.#formerlyWhole.has(inode) && this.#namespace.isInOutage) return true;
     if (!this.#holds(inode, range, true) || this.#session.doubtOf(inode)?.isLate === true) return false;
     if (this.#lacksEnd(inode, range)) return false;
     // If the range is lost, this write shares the fate of those that are buffered already.
@@ -217,8 +223,14 @@ export class NamespaceRanges implements WriteOrder {
   }
 
   async beforeWrite(inode: Inode, range: ByteRange): Promise<boolean> {
-    await this.#namespace.unlessOutage(() => this.#session.declared());
-    if (this.mayBuffer(inode, range)) return true;
+    const leasing = this.#leaseForWrite(inode, range);
+    // The write may go ahead without it.
+    leasing.catch(() => undefined);
+    await this.#namespace.unlessOutage(async () => void (await leasing));
+    return this.mayBuffer(inode, range) || (await leasing);
+  }
+
+  async #leaseForWrite(inode: Inode, range: ByteRange): Promise<boolean> {
     await this.#session.declared();
     if (this.#session.doubtOf(inode)?.isLate === true) await this.#writer.writeOut(this.#namespace, inode, false);
     if (!(await this.#lease(inode, range, true))) return false;
