@@ -140,6 +140,8 @@ test("POSIX order costs a file's only user no request, except one to write an ex
   };
   expect(await requestsOf(closeToOpen, "cto")).toEqual([0, 0, 0, 0]);
   expect(await requestsOf(posix, "posix")).toEqual([0, 0, 0, 1]);
+  // A killed mount would keep its leases, and be cut off during a later test.
+  for (const mount of [posix, closeToOpen]) await mount.unmount();
 });
 
 test("mounts that write their own 64 MiB of one file need at most 4 requests for each 4 MiB", async () => {
