@@ -1,4 +1,4 @@
-/** Generates docs/COMMANDS.md from the command table. */
+/** Generates docs/reference/COMMANDS.md from the command table. */
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { Command, type Option } from "commander";
@@ -13,7 +13,7 @@ import { withStoreOptions } from "../src/cli/shared/options/store-options.ts";
 import { summaryOf } from "../src/cli/shared/summary.ts";
 import { MOUNT_OPTIONS } from "../src/config/mount-options.ts";
 
-export const REFERENCE_PATH = join(import.meta.dir, "../docs/COMMANDS.md");
+export const REFERENCE_PATH = join(import.meta.dir, "../docs/reference/COMMANDS.md");
 export const REGENERATE = "node_modules/.bin/bun scripts/command-reference.ts";
 
 type Row = readonly string[];

@@ -15,7 +15,7 @@ TEST_PACKAGES=(libfuse3-dev libfabric-dev libibverbs-dev gcc libc6-dev git sqlit
   "${PACKAGE_PACKAGES[@]}" logrotate qemu-user-static
   # promtool, which checks the metrics, and a browser, which looks at the page.
   prometheus chromium
-  # The recipe for other clouds in docs/DATASETS.md.
+  # The recipe for other clouds in docs/use/DATASETS.md.
   rclone
   # The headers of aarch64, for the tests of constants and structs.
   gcc-aarch64-linux-gnu libc6-dev-arm64-cross

@@ -1,4 +1,4 @@
-# docs/KUBERNETES.md says how to use this chart, and what was tested.
+# docs/use/KUBERNETES.md says how to use this chart, and what was tested.
 apiVersion: v2
 name: kiseki
 description: The CSI driver of kiseki, an encrypted distributed filesystem, and an optional storage node

@@ -1,4 +1,4 @@
-# Alerts for Prometheus (rule_files). docs/MONITORING.md, "Alerts", has the remedy for each. Mounts and nodes are scraped at
+# Alerts for Prometheus (rule_files). docs/operate/MONITORING.md, "Alerts", has the remedy for each. Mounts and nodes are scraped at
 # http://HOST:PORT/metrics: kiseki mount -o http=PORT, kiseki serve --http PORT.
 groups:
   - name: kiseki-mounts

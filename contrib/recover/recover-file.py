@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Recovers one file from the data directory of a stopped kiseki node, following docs/FORMATS.md. It shares no code with kiseki."""
+"""Recovers one file from the data directory of a stopped kiseki node, following docs/internals/FORMATS.md. It shares no code with kiseki."""
 
 import argparse
 import base64
@@ -134,7 +134,7 @@ def main() -> None:
         if "grant" in credentials:
             sys.exit(f"{args.credentials}: this is a grant; use the tenant's master credentials")
         if "kek" not in credentials:
-            sys.exit(f"{args.credentials}: protected by a passphrase; decrypt sealedKek as docs/FORMATS.md describes")
+            sys.exit(f"{args.credentials}: protected by a passphrase; decrypt sealedKek as docs/internals/FORMATS.md describes")
         Namespace(Path(args.data_dir), credentials, args.namespace).recover(os.fsencode(args.path), Path(args.output))
     except (InvalidTag, InvalidUnwrap):
         sys.exit("decryption failed: the credentials are another tenant's, or the data is corrupt")

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Issues and revokes the grants of Slurm jobs, on the one host that has an issuer's credentials. See docs/SLURM.md.
+# Issues and revokes the grants of Slurm jobs, on the one host that has an issuer's credentials. See docs/use/SLURM.md.
 #
 #     grant.sh NODE issue JOB_ID      prints a grant for a job that runs on NODE, or nothing if its user gets none; again to renew it
 #     grant.sh NODE revoke JOB_ID     revokes the job's grants

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Slurm's Prolog: gets a job's grant, stages the datasets that it asks for, and mounts for it outside its cgroup. See docs/SLURM.md.
+# Slurm's Prolog: gets a job's grant, stages the datasets that it asks for, and mounts for it outside its cgroup. See docs/use/SLURM.md.
 #
 #     sbatch --comment 'kiseki:/datasets/imagenet,/models/base' job.sh
 #     sbatch --comment 'kiseki:/datasets/imagenet kiseki-snapshot:v1' job.sh

@@ -35,7 +35,7 @@ while IFS='=' read -r name value; do
   [ "$name" != KISEKI_CACHE_DIR ] || cache=$value
   # The job would write into the bare directory, which the Epilog deletes.
   if [ "$name" = KISEKI_MOUNTPOINT ] && ! findmnt --nocanonicalize --mountpoint "$value" >/dev/null; then
-    printf 'print kiseki: %s is not mounted for job %s: it was unmounted, or is outside its mount namespace; see docs/SLURM.md\n' "$value" "$SLURM_JOB_ID"
+    printf 'print kiseki: %s is not mounted for job %s: it was unmounted, or is outside its mount namespace; see docs/use/SLURM.md\n' "$value" "$SLURM_JOB_ID"
     exit 1
   fi
   # The first mount adopts the staged pool and deletes it when it ends. A later step starts with an empty cache.

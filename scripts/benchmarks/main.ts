@@ -24,10 +24,10 @@ import { TRAINING } from "./tables/training.ts";
 import { WORKLOADS } from "./tables/workloads.ts";
 
 const REPO = join(import.meta.dir, "../..");
-/** Those of docs/PERFORMANCE.md, which a run without words measures. */
+/** Those of docs/reference/PERFORMANCE.md, which a run without words measures. */
 const PUBLISHED = [WORKLOADS, TRAINING, STREAMS];
 const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, PARALLEL, MOUNT_CPU];
-/** The figures of docs/SCALING.md, whose text calculates with them. Each returns Markdown. */
+/** The figures of docs/reference/SCALING.md, whose text calculates with them. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {
   "scaling-bandwidth": benchBandwidth,
   "scaling-cpu": benchServerCost,
@@ -66,7 +66,8 @@ const scalingOf = (words: readonly string[]): (() => Promise<string>)[] =>
 
 async function binaryOf(name: string): Promise<string> {
   if (isRelease(name)) return await releaseBinary(name);
-  if (!existsSync(name)) throw new Error(`--against ${name}: give a release's commit from docs/UPGRADES.md, or the path of a binary`);
+  if (!existsSync(name))
+    throw new Error(`--against ${name}: give a release's commit from docs/operate/UPGRADES.md, or the path of a binary`);
   return resolve(name);
 }
 
@@ -79,15 +80,15 @@ async function publish(results: readonly Measured[], rounds: number): Promise<vo
   const withPeers = results.filter(({ subjects }) => subjects.includes(KISEKI_DEFAULT.name));
   for (const result of results) sections[result.name] = tableOf(result);
   for (const result of withPeers) sections[result.name] += `\n\n${summaryOf(result, KISEKI_DEFAULT.name)}`;
-  const document = join(REPO, "docs/PERFORMANCE.md");
+  const document = join(REPO, "docs/reference/PERFORMANCE.md");
   writeFileSync(document, withSections(readFileSync(document, "utf8"), sections));
   writeFileSync(join(REPO, "docs/pictures/performance.svg"), chartOf(withPeers));
-  console.log("wrote docs/PERFORMANCE.md and docs/pictures/performance.svg");
+  console.log("wrote docs/reference/PERFORMANCE.md and docs/pictures/performance.svg");
 }
 
 async function bench(words: readonly string[], { rounds, size, peers, against }: Options): Promise<void> {
   const unknown = words.find((word) => select([word]).length + scalingOf([word]).length === 0);
-  if (unknown !== undefined) throw new Error(`${unknown}: no such table or row; see docs/PERFORMANCE.md`);
+  if (unknown !== undefined) throw new Error(`${unknown}: no such table or row; see docs/reference/PERFORMANCE.md`);
   const plan = { rounds, size, hasPeers: peers, against: against === undefined ? null : await binaryOf(against) };
   const results: Measured[] = [];
   for (const table of words.length === 0 ? PUBLISHED : select(words)) {
@@ -103,7 +104,7 @@ async function bench(words: readonly string[], { rounds, size, peers, against }:
 
 await new Command("scripts/bench")
   .description(
-    "Measures kiseki and its peers on this machine. A run of everything at full size rewrites the figures of docs/PERFORMANCE.md.",
+    "Measures kiseki and its peers on this machine. A run of everything at full size rewrites the figures of docs/reference/PERFORMANCE.md.",
   )
   .argument(
     "[words...]",

@@ -5,8 +5,8 @@
  * program.ts parses the command line, runs the action, and turns a failure into one line and an exit status. An action reaches a
  * node through shared/connect, and a running mount through shared/mounts.
  *
- * The manual pages, shell completion (manual/) and docs/COMMANDS.md are generated from this table. The first sentence of a description is
- * the command's summary.
+ * The manual pages, shell completion (manual/) and docs/reference/COMMANDS.md are generated from this table. The first sentence of a
+ * description is the command's summary.
  */
 import type { Command } from "commander";
 import { registerBackup } from "./backup/command.ts";

@@ -1,4 +1,4 @@
-/** config.toml: defaults for a mount's options and for the connection options of every command. See docs/CONFIGURATION.md. */
+/** config.toml: defaults for a mount's options and for the connection options of every command. See docs/reference/CONFIGURATION.md. */
 
 import { existsSync, statSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";

@@ -58,8 +58,8 @@ test("environment variables of the table are read, empty ones are not", () => {
   ]);
 });
 
-test("docs/COMMANDS.md lists every option, its variable and its default", async () => {
-  const [, section = ""] = (await Bun.file("docs/COMMANDS.md").text()).split("### Mount options");
+test("docs/reference/COMMANDS.md lists every option, its variable and its default", async () => {
+  const [, section = ""] = (await Bun.file("docs/reference/COMMANDS.md").text()).split("### Mount options");
   for (const option of MOUNT_OPTIONS) {
     const flag = new RegExp(`^\\| \`--${option.name.replaceAll("_", "-")}[ \`]`);
     const row = section.split("\n").find((line) => flag.test(line));

@@ -1,7 +1,7 @@
 /** How a command fails: a line on standard error, with the remedy, and an exit status. */
 import { printable } from "./printable.ts";
 
-/** Exit statuses, documented in docs/COMMANDS.md. */
+/** Exit statuses, documented in docs/reference/COMMANDS.md. */
 export const ExitStatus = { ok: 0, failure: 1, usage: 2, unreachable: 3, notAuthorized: 4 } as const;
 export type ExitStatus = (typeof ExitStatus)[keyof typeof ExitStatus];
 

@@ -147,8 +147,8 @@ test("remount changes only the named options, through mount(8) with and without 
 });
 
 /**
- * The options of mount(8), "FILESYSTEM-INDEPENDENT MOUNT OPTIONS", and of docs/MOUNT.md. Each has the text that mountinfo must show, and
- * the text that it must not.
+ * The options of mount(8), "FILESYSTEM-INDEPENDENT MOUNT OPTIONS", and of docs/use/MOUNT.md. Each has the text that mountinfo must show,
+ * and the text that it must not.
  */
 const WORDS: readonly (readonly [word: string, shows: string | null, hides: string | null])[] = [
   ["async", null, null],

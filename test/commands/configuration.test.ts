@@ -104,8 +104,8 @@ test("a bad value names the file and the key", async () => {
   });
 });
 
-test("the example of docs/CONFIGURATION.md mounts", async () => {
-  const page = readFileSync(join(import.meta.dir, "../../docs/CONFIGURATION.md"), "utf8");
+test("the example of docs/reference/CONFIGURATION.md mounts", async () => {
+  const page = readFileSync(join(import.meta.dir, "../../docs/reference/CONFIGURATION.md"), "utf8");
   const [file = "", command = ""] = [/```toml\n(.*?)```/s, /```sh\n(.*?)```/s].map((block) => block.exec(page)?.[1]);
   writeFileSync(siteFile(), file.replace("node1:9100", node.addr).replace("/nvme", root));
   const { status, stdout, stderr } = await shell(`

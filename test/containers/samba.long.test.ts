@@ -1,4 +1,4 @@
-/** The recipe for Samba in docs/MOUNT.md, with a real smbd on the loopback of a private network namespace. */
+/** The recipe for Samba in docs/use/MOUNT.md, with a real smbd on the loopback of a private network namespace. */
 import { afterAll, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -14,7 +14,7 @@ test("Samba serves a mount, and shows its snapshots as Previous Versions", async
   await runOkAs(ROOT, path, "mkdir dir; echo old > dir/report; echo gone > deleted; kiseki snapshot create . --prefix daily-; rm deleted");
 
   const directory = tempDirectory("samba-");
-  const [, share = ""] = /```ini\n(\[data\][^`]*)```/.exec(readFileSync(join(import.meta.dir, "../../docs/MOUNT.md"), "utf8")) ?? [];
+  const [, share = ""] = /```ini\n(\[data\][^`]*)```/.exec(readFileSync(join(import.meta.dir, "../../docs/use/MOUNT.md"), "utf8")) ?? [];
   const own = DIRECTORIES.map((name) => `${name} = ${directory}/state\n`).join("");
   const global = `[global]\ninterfaces = lo\nbind interfaces only = yes\nlog file = ${directory}/log\n${own}`;
   writeFileSync(join(directory, "smb.conf"), global + share.replaceAll("/mnt/data", path));

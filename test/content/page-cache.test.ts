@@ -1,6 +1,6 @@
 /**
- * Applications of one mount read what was written, whichever descriptors read and write (docs/KERNELS.md). Each case runs with this kernel's
- * features, and again with the fallbacks for the oldest kernel. The virtual machines run them on real old kernels.
+ * Applications of one mount read what was written, whichever descriptors read and write (docs/reference/KERNELS.md). Each case runs with
+ * this kernel's features, and again with the fallbacks for the oldest kernel. The virtual machines run them on real old kernels.
  */
 import { describe, expect, test } from "bun:test";
 import { existsSync, writeFileSync } from "node:fs";

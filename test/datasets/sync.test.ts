@@ -204,10 +204,10 @@ test("--json has an object for each change and failure, with names that are not 
   expect(objects.at(-1)).toMatchObject({ action: "summary", copied: 1, failures: 1 });
 });
 
-test("[SYNC-3] the commands of docs/DATASETS.md work, and the tasks of its array import the whole tree", async () => {
+test("[SYNC-3] the commands of docs/use/DATASETS.md work, and the tasks of its array import the whole tree", async () => {
   const cwd = await directoryWith(`mkdir bin lustre; cp -a ${tree} lustre/imagenet; ln -s ${KISEKI} bin/kiseki`);
   const blocks = Array.from(
-    readFileSync(join(import.meta.dir, "../../docs/DATASETS.md"), "utf8").matchAll(/^```sh\n(.*?)^```/gms),
+    readFileSync(join(import.meta.dir, "../../docs/use/DATASETS.md"), "utf8").matchAll(/^```sh\n(.*?)^```/gms),
     ([, text]) => text.replaceAll(/ \/(lustre|nvme)\//g, " $1/"),
   );
   const array = blocks.find((text) => text.includes("#SBATCH"));

@@ -1,11 +1,11 @@
-/** docs/COMMANDS.md and the command lists of the help, both generated from the command table. */
+/** docs/reference/COMMANDS.md and the command lists of the help, both generated from the command table. */
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { commandReference, REFERENCE_PATH, REGENERATE } from "../../scripts/command-reference.ts";
 import { commandTable } from "../../src/cli/commands.ts";
 
-test("docs/COMMANDS.md matches the command table", () => {
-  expect(readFileSync(REFERENCE_PATH, "utf8"), `docs/COMMANDS.md is outdated; run: ${REGENERATE}`).toBe(commandReference());
+test("docs/reference/COMMANDS.md matches the command table", () => {
+  expect(readFileSync(REFERENCE_PATH, "utf8"), `docs/reference/COMMANDS.md is outdated; run: ${REGENERATE}`).toBe(commandReference());
 });
 
 test("each command's summary fits on one line of an 80-column terminal", () => {

@@ -17,8 +17,10 @@ afterAll(cleanUp);
 const REPO = join(import.meta.dir, "../..");
 const DOCUMENTS = [
   "README.md",
-  ...readdirSync(join(REPO, "docs"), { encoding: "utf8" }).flatMap((name) => (name.endsWith(".md") ? [`docs/${name}`] : [])),
-].filter((path) => path !== "docs/KUBERNETES.md"); // Needs a cluster: test/kubernetes runs all of its commands.
+  ...readdirSync(join(REPO, "docs"), { encoding: "utf8", recursive: true }).flatMap((name) =>
+    name.endsWith(".md") ? [`docs/${name}`] : [],
+  ),
+].filter((path) => path !== "docs/use/KUBERNETES.md"); // Needs a cluster: test/kubernetes runs all of its commands.
 const COMMAND_TIMEOUT_MS = 60_000;
 
 interface How {
@@ -164,7 +166,7 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
         "kiseki cat kiseki://default/imagenet/f --data-addr node1:9100 --credentials acme.json | cmp - /nvme/imagenet/f; rm -r /nvme/imagenet",
     },
   ],
-  // docs/SNAPSHOTS.md
+  // docs/use/SNAPSHOTS.md
   ["kiseki snapshot create /mnt/data v1", { before: MOUNTED }],
   ["kiseki snapshot list /mnt/data", PLAIN],
   [
@@ -193,7 +195,7 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
   ],
   ["kiseki snapshot delete /mnt/data nightly", PLAIN],
   ["kiseki snapshot create /mnt/data --prefix daily- --keep 7", { after: UMOUNT }],
-  // docs/CACHE.md
+  // docs/use/CACHE.md
   ["kiseki scrub", PLAIN],
   ["kiseki policy set max_cache_bytes=100G metadata_ttl_ms=1s --data-dir /srv/kiseki", PLAIN],
   ["kiseki policy set allowed_modes=organic,bypass --data-dir /srv/kiseki --tenant acme", PLAIN],
@@ -211,7 +213,7 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
     "kiseki mount /mnt/data -o pool_id=$pool --data-addr node1:9100 --tenant acme",
     { after: `diff <(seq 1000) /mnt/data/train/f; ${UMOUNT}` },
   ],
-  // docs/PROJECTS.md
+  // docs/operate/PROJECTS.md
   ["kiseki namespace create datasets --data-addr node1:9100 --credentials acme.json", PLAIN],
   [
     "kiseki namespace create climate --owner alice:climate --mode 2770 --bytes 5T --data-addr node1:9100 --credentials acme.json --ca /srv/kiseki/pki",

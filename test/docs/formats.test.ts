@@ -1,4 +1,6 @@
-/** docs/FORMATS.md is complete: a script that follows it, and shares no code with kiseki, recovers files from a data directory. */
+/**
+ * docs/internals/FORMATS.md is complete: a script that follows it, and shares no code with kiseki, recovers files from a data directory.
+ */
 import { Database } from "bun:sqlite";
 import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";

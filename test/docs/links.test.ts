@@ -4,7 +4,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 
 const REPO = join(import.meta.dir, "../..");
-const PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", ...new Bun.Glob("docs/*.md").scanSync({ cwd: REPO })];
+const PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", ...new Bun.Glob("docs/**/*.md").scanSync({ cwd: REPO })];
 const read = (path: string): string => readFileSync(join(REPO, path), "utf8");
 
 /** The anchors that GitHub gives to a page's headings. */

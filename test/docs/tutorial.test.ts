@@ -26,7 +26,7 @@ function stepsOf(page) {
 test(
   "each command of the tutorial prints what the page shows",
   async () => {
-    const steps = stepsOf(readFileSync(join(import.meta.dir, "../../docs/TUTORIAL.md"), "utf8"));
+    const steps = stepsOf(readFileSync(join(import.meta.dir, "../../docs/start/TUTORIAL.md"), "utf8"));
     expect(steps.length).toBeGreaterThan(10);
     const script = [FORGET_MOUNTS, "ip link set lo up", "mount -t tmpfs tmpfs /run", "exec 2>&1"];
     script.push(...steps.map(({ command }) => `${command}\nprintf '${SEPARATOR}'`));

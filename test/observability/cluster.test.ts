@@ -92,7 +92,7 @@ test("alerts and the dashboard use only existing metrics, and each alert has a r
   expect(used.size).toBeGreaterThan(20);
   expect([...used].filter((name) => !known.has(name))).toEqual([]);
 
-  const monitoring = readFileSync(join(REPO, "docs/MONITORING.md"), "utf8");
+  const monitoring = readFileSync(join(REPO, "docs/operate/MONITORING.md"), "utf8");
   const alarms = rules.match(/(?<=alert: ).*/g) ?? [];
   expect(alarms.length).toBeGreaterThan(0);
   expect(alarms.filter((alarm) => !monitoring.includes(`\n### ${alarm}\n`))).toEqual([]);

@@ -1,4 +1,4 @@
-/** The two npm routes of docs/INSTALL.md, from a copy of this working tree into scratch prefixes. */
+/** The two npm routes of docs/start/INSTALL.md, from a copy of this working tree into scratch prefixes. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync, lstatSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -11,7 +11,7 @@ afterAll(cleanUp);
 
 const REPO = join(import.meta.dir, "../..");
 const [FROM_GIT = "", FROM_TARBALL = "", ...UNTESTED] = [
-  ...readFileSync(join(REPO, "docs/INSTALL.md"), "utf8").matchAll(/^```sh\n(.*?)^```$/gms),
+  ...readFileSync(join(REPO, "docs/start/INSTALL.md"), "utf8").matchAll(/^```sh\n(.*?)^```$/gms),
 ].map(([, code]) => code);
 
 /** In its own mount, network and process namespaces, with nothing on the PATH but the prefix and the system's directories. */

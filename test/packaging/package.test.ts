@@ -40,7 +40,7 @@ test.each([
   });
   const named = ["slurm/prolog.sh", "slurm/kiseki.conf", "prometheus/kiseki.rules.yml", "grafana/kiseki.json"];
   expect(wanted).toEqual(
-    expect.arrayContaining([...named.map((path) => join(root, "usr/share/kiseki", path)), join(manual, "docs/SLURM.md")]),
+    expect.arrayContaining([...named.map((path) => join(root, "usr/share/kiseki", path)), join(manual, "docs/use/SLURM.md")]),
   );
   expect(wanted.filter((path) => !existsSync(path))).toEqual([]);
   for (const script of ["prolog.sh", "task-prolog.sh", "epilog.sh"]) {

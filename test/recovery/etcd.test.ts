@@ -1,4 +1,7 @@
-/** A cluster whose etcd or node disks are lost, restored or copied deletes nothing, and comes back by the procedures of docs/RECOVERY.md. */
+/**
+ * A cluster whose etcd or node disks are lost, restored or copied deletes nothing, and comes back by the procedures of
+ * docs/operate/RECOVERY.md.
+ */
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";

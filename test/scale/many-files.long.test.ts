@@ -1,12 +1,14 @@
-/** The mount process's resource use with many locked files, written files and extended attributes: the figures of docs/SCALING.md. */
+/**
+ * The mount process's resource use with many locked files, written files and extended attributes: the figures of docs/reference/SCALING.md.
+ */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 
 const TIMEOUT_MS = 900_000;
-/** cache_l1_max and the 150 MiB of docs/MOUNT.md. */
+/** cache_l1_max and the 150 MiB of docs/use/MOUNT.md. */
 const MEMORY_MIB = 256 + 150;
-/** For each open file: docs/MOUNT.md. */
+/** For each open file: docs/use/MOUNT.md. */
 const FILE_MIB = 8 / 1_024;
 
 let node: TestNode;

@@ -1,4 +1,4 @@
-/** The set-up of docs/PROJECTS.md on real mounts: projects with quotas, a job with a grant, and the trash. */
+/** The set-up of docs/operate/PROJECTS.md on real mounts: projects with quotas, a job with a grant, and the trash. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";

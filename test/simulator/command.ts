@@ -16,7 +16,7 @@ import type { World } from "./world.ts";
 
 const USAGE = `usage: bun test/simulator/main.ts --seed N [--count N | --seconds N] [--topology NAME] [--s3]
          [--workloads NAME,...] [--faults NAME,...] [--keep-going] [--history] [--digests]
-Runs the seeds from N on, one by default. docs/SIMULATOR.md has the details.`;
+Runs the seeds from N on, one by default. docs/internals/SIMULATOR.md has the details.`;
 const TOPOLOGIES: Record<string, new (world: World, isOnS3?: boolean) => Topology> = { node: SingleNode, cluster: Cluster };
 /** Lines of the history that are printed before a finding. */
 const CONTEXT_LINES = 60;

@@ -19,7 +19,7 @@ export class History {
   readonly lines: string[] = [];
   /** The first of each rule. */
   readonly findings: Finding[] = [];
-  /** Mounts that have logged a conflict (docs/CONFLICTS.md). */
+  /** Mounts that have logged a conflict (docs/use/CONFLICTS.md). */
   readonly conflicted = new Set<string>();
   readonly #directory: string;
 

@@ -1,4 +1,4 @@
-/** The simulator's entry point: docs/SIMULATOR.md. */
+/** The simulator's entry point: docs/internals/SIMULATOR.md. */
 import "./runtime/install.ts";
 
 const { command } = await import("./command.ts");

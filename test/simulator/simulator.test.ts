@@ -1,4 +1,4 @@
-/** Runs the simulator (docs/SIMULATOR.md). It needs a process of its own, because it replaces the timers and node:fs. */
+/** Runs the simulator (docs/internals/SIMULATOR.md). It needs a process of its own, because it replaces the timers and node:fs. */
 import { expect, test } from "bun:test";
 import { fileURLToPath } from "node:url";
 import { SEED, SIMULATOR_S } from "../random/settings.ts";

@@ -1,4 +1,4 @@
-/** A real Slurm cluster (boot.sh), configured with the lines that docs/SLURM.md gives. */
+/** A real Slurm cluster (boot.sh), configured with the lines that docs/use/SLURM.md gives. */
 import { copyFileSync, cpSync, existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { DeadlineError } from "../support/deadline.ts";
@@ -12,8 +12,8 @@ const POLL_MS = 100;
 const TIMEOUT_MS = 150_000;
 const FINAL_STATES = ["COMPLETED", "FAILED", "CANCELLED", "TIMEOUT"];
 
-/** The fenced code blocks of docs/SLURM.md, in order. */
-export const DOCUMENTED = [...readFileSync(join(REPO, "docs/SLURM.md"), "utf8").matchAll(/^```\w+\n(.*?)^```$/gms)].map(
+/** The fenced code blocks of docs/use/SLURM.md, in order. */
+export const DOCUMENTED = [...readFileSync(join(REPO, "docs/use/SLURM.md"), "utf8").matchAll(/^```\w+\n(.*?)^```$/gms)].map(
   ([, code = ""]) => code,
 );
 

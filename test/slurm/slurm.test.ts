@@ -1,4 +1,4 @@
-/** docs/SLURM.md and contrib/slurm on a real Slurm, whose proctrack/cgroup signals, freezes and kills the jobs' processes. */
+/** docs/use/SLURM.md and contrib/slurm on a real Slurm, whose proctrack/cgroup signals, freezes and kills the jobs' processes. */
 import { afterAll, afterEach, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";

@@ -1,4 +1,4 @@
-/** Runs the commands for rclone, ls and cat in docs/DATASETS.md, as they are written, against a real S3 server. */
+/** Runs the commands for rclone, ls and cat in docs/use/DATASETS.md, as they are written, against a real S3 server. */
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -33,7 +33,7 @@ test("rclone imports a bucket through a mount, skips it the next time, and expor
     RCLONE_MULTI_THREAD_CUTOFF: CUTOFF,
   };
   const bash = (script: string) => runOk("bash", ["-ec", script], { cwd: directory, env });
-  const document = readFileSync(join(import.meta.dir, "../../docs/DATASETS.md"), "utf8");
+  const document = readFileSync(join(import.meta.dir, "../../docs/use/DATASETS.md"), "utf8");
   const lines = document.match(/^ {4}.* -- rclone .*$/gm) ?? [];
   const [copy = "", check = "", exportSnapshot = ""] = lines.map((line) =>
     line.replaceAll("/mnt/data", point).replaceAll("s3:bucket", `s3:${s3.bucket}`),

@@ -1,4 +1,4 @@
-/** The procedures of docs/UPGRADES.md, from the real binaries of earlier releases to this one, while applications write. */
+/** The procedures of docs/operate/UPGRADES.md, from the real binaries of earlier releases to this one, while applications write. */
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { VERSION } from "../../src/version.ts";

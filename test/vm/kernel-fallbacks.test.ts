@@ -1,4 +1,4 @@
-/** The fallbacks of docs/KERNELS.md that are not about the page cache, with the features of the oldest supported kernel. */
+/** The fallbacks of docs/reference/KERNELS.md that are not about the page cache, with the features of the oldest supported kernel. */
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { OLDEST_KERNEL } from "../../src/process/system/kernel-features.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";

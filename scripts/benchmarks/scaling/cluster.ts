@@ -1,7 +1,7 @@
 /**
  * Compares a cluster with a single node, on this machine: creates, fsyncs and stats per second, and their CPU time by process.
- * The cluster has three nodes and three etcd members, which sync to disk. Chunks are in a directory. docs/SCALING.md interprets the
- * numbers.
+ * The cluster has three nodes and three etcd members, which sync to disk. Chunks are in a directory. docs/reference/SCALING.md interprets
+ * the numbers.
  *
  * It then measures etcd alone, which is the upper bound, and how long a create waits when the owner is killed or drained.
  */

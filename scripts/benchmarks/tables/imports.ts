@@ -1,4 +1,4 @@
-/** Imports a local tree with kiseki sync, and with cp -a through a mount: the figures of docs/DATASETS.md. */
+/** Imports a local tree with kiseki sync, and with cp -a through a mount: the figures of docs/use/DATASETS.md. */
 import { join } from "node:path";
 import { MIB } from "../../../src/protocol/limits.ts";
 import { tempDirectory } from "../../../test/support/harness.ts";

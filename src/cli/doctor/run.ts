@@ -66,6 +66,6 @@ async function storageNode(options: DoctorOptions & { readonly dataAddr: string 
     return { name, state: "well", found: `${options.dataAddr} responds in ${tookMs.toFixed(1)} ms`, cure: null };
   } catch (error) {
     const [found, ...cure] = failureOf(error).message.split("; ");
-    return { name, state: "lacks", found: found ?? "", cure: cure.join("; ") || "see docs/TROUBLESHOOTING.md" };
+    return { name, state: "lacks", found: found ?? "", cure: cure.join("; ") || "see docs/operate/TROUBLESHOOTING.md" };
   }
 }

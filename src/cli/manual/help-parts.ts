@@ -1,4 +1,4 @@
-/** The parts of the help that both the manual pages and docs/COMMANDS.md show. */
+/** The parts of the help that both the manual pages and docs/reference/COMMANDS.md show. */
 import type { Argument, Command } from "commander";
 import { defaultCacheDir } from "../../config/cache-dir.ts";
 import { commandsOf } from "./complete.ts";

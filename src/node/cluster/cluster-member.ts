@@ -1,5 +1,5 @@
 /**
- * This node's part in a cluster. docs/CLUSTER.md describes the behaviour.
+ * This node's part in a cluster. docs/operate/CLUSTER.md describes the behaviour.
  *
  *   etcd/          the etcd client; layout/ has the keys, their format and etcd's quota
  *   state/         a watched copy of etcd (cluster-state.ts), and what follows from it: replicas, releases and the format

@@ -65,8 +65,8 @@ test("exactly the features that the oldest kernel lacks have a fallback", () => 
   expect(new Kernel(null, OLDEST_KERNEL, "").missing).toEqual(withFallback);
 });
 
-test("docs/KERNELS.md has the list", () => {
-  const page = readFileSync(join(import.meta.dir, "../../../docs/KERNELS.md"), "utf8");
+test("docs/reference/KERNELS.md has the list", () => {
+  const page = readFileSync(join(import.meta.dir, "../../../docs/reference/KERNELS.md"), "utf8");
   const rows = Object.values(KERNEL_FEATURES).flatMap(({ name, since, fallback }) =>
     fallback === null ? [] : `| ${since} | ${name} | ${fallback} |`,
   );

@@ -1,6 +1,6 @@
 /**
  * Everything that kiseki asks of Linux beyond POSIX: the version that introduced it, and what kiseki does without it. The mount consults this
- * list, `kiseki doctor` prints from it, and a test keeps the table in docs/KERNELS.md equal to it.
+ * list, `kiseki doctor` prints from it, and a test keeps the table in docs/reference/KERNELS.md equal to it.
  */
 import { version as buildText, release } from "node:os";
 import { fuse_in_header, fuse_init_in } from "../../../ffi/libfuse3/kernel.ts";

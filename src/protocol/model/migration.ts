@@ -1,4 +1,4 @@
-/** Definitions that node and client share during a migration from data format 1: docs/UPGRADES.md. */
+/** Definitions that node and client share during a migration from data format 1: docs/operate/UPGRADES.md. */
 import { createHash } from "node:crypto";
 import { NodeError } from "../errors.ts";
 

@@ -1,4 +1,4 @@
-/** Runs the simulator on an S3 store that misbehaves (docs/SIMULATOR.md). */
+/** Runs the simulator on an S3 store that misbehaves (docs/internals/SIMULATOR.md). */
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
 import { SEED, SIMULATOR_S } from "../../random/settings.ts";

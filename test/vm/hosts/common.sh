@@ -17,7 +17,7 @@ await() {
 }
 
 # recipe PATTERN: the example of MOUNT.md that matches, with a short idle timeout.
-recipe() { grep -E "^    .*$1" /repo/docs/MOUNT.md | sed -E 's/^ +//; s/timeout=[0-9]+/timeout=10/'; }
+recipe() { grep -E "^    .*$1" /repo/docs/use/MOUNT.md | sed -E 's/^ +//; s/timeout=[0-9]+/timeout=10/'; }
 
 install_kiseki() {
   mkdir -p /opt/bin /etc/kiseki

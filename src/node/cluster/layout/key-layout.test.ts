@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { Key, logKey, parseLogKey } from "./key-layout.ts";
 
 test("FORMATS.md lists exactly the keys of the table", () => {
-  const formats = readFileSync(join(import.meta.dir, "../../../../docs/FORMATS.md"), "utf8");
+  const formats = readFileSync(join(import.meta.dir, "../../../../docs/internals/FORMATS.md"), "utf8");
   const section = formats.split(/^## /m).find((text) => text.startsWith("The keys in etcd")) ?? "";
   const listed = [...section.matchAll(/^\| `([^`]+)` \|/gm)].map(([, key]) => key);
   expect(listed).toEqual(Object.values(Key).map(({ kind, parts }) => [kind, ...parts].join("/")));

@@ -1,6 +1,6 @@
 /**
- * The table of a cluster's keys in etcd, all below one prefix. "The keys in etcd" in docs/FORMATS.md says what each holds. Keys name
- * tenants, namespaces and nodes in clear. The log's values are encrypted records.
+ * The table of a cluster's keys in etcd, all below one prefix. "The keys in etcd" in docs/internals/FORMATS.md says what each holds. Keys
+ * name tenants, namespaces and nodes in clear. The log's values are encrypted records.
  */
 import type { Change } from "../etcd/messages.ts";
 
