@@ -424,6 +424,11 @@ export class Filesystem implements Vfs {
     return this.#handles.open(handle).inode.size;
   }
 
+  mayBeMapped(handle: HandleId): boolean {
+    const { volume, inode } = this.#handles.open(handle);
+    return volume.mayBeMapped(inode);
+  }
+
   flush(_caller: Caller, _ino: number, handle: HandleId, lockOwner: string): MaybePromise<void> {
     const file = this.#handles.open(handle);
     const flushed = file.volume.flush(file, lockOwner);

@@ -183,6 +183,11 @@ export class Volume {
     else if (isMappable && this.#mergesPages) content.countMappable(change);
   }
 
+  /** Mappable handles are counted only where pages are merged. */
+  mayBeMapped(inode: Inode): boolean {
+    return !this.#mergesPages || inode.content.isMappable;
+  }
+
   /** The staged image of a current inode, if it has one. A file with uncommitted writes has none. */
   imageOf(inode: Inode): BackingFile | null {
     if (this.#images === null || !inode.isRegular || inode.needsWriteOut) return null;

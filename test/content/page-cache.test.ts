@@ -168,6 +168,24 @@ for (const [form, env] of FORMS) {
       2 * HOOK_TIMEOUT_MS,
     );
 
+    lab.prints(
+      "copy_file_range into a part of a page discards no concurrent store of a mapping to its other bytes",
+      py`
+        put("source", b"s" * 8192); source = os.open("source", os.O_RDONLY)
+        for at, length, counter in [(0, 512, 4000), (512, 3584, 0)]:
+            put("f", bytes(4096)); fd = os.open("f", os.O_RDWR); shared = mmap.mmap(fd, 4096); sys.stdout.flush(); child = os.fork()
+            if child == 0:
+                for _ in range(${ROUNDS} // 5): os.copy_file_range(source, fd, length, 0, at)
+                os._exit(0)
+            stores = 0
+            while os.waitpid(child, os.WNOHANG)[0] == 0:
+                shared[counter:counter + 8] = (int.from_bytes(shared[counter:counter + 8], "little") + 1).to_bytes(8, "little"); stores += 1
+            shared.flush(); data = get("f")
+            show("lost stores", stores - int.from_bytes(data[counter:counter + 8], "little")); show("copied", data[at:at + length] == b"s" * length)
+      `,
+      ["lost stores: 0", "copied: True", "lost stores: 0", "copied: True"],
+    );
+
     lab.same(
       "an append, a write and O_TRUNC by another user clear set-id bits",
       py`

@@ -8,16 +8,17 @@ const lab = new PosixLab({ node: { args: ["--gc-grace", "1h"] } });
 lab.same(
   "ranges of small and large files, aligned and not, inside and beyond the end",
   py`
-    for size in [100, 50_000, 5_000_000]:
+    # The kernel copies a partial page itself if the target can be mapped.
+    for size, flags in [(size, flags) for size in [100, 50_000, 5_000_000] for flags in [os.O_RDWR, os.O_WRONLY]]:
         put("from", pattern(size))
         for begin, length, at in [(0, size, 0), (0, size, 10), (7, size // 2, 0), (size // 3, size // 3, 4096), (0, size, 10 * size),
                                   (size - 1, 100, 5), (size, 10, 0), (size + 5, 10, 0), (0, 0, 0)]:
             put("to", pattern(size // 2, 2))
-            source = os.open("from", os.O_RDONLY); target = os.open("to", os.O_RDWR)
+            source = os.open("from", os.O_RDONLY); target = os.open("to", flags); reader = os.open("to", os.O_RDONLY)
             do(f"{size}: {length} from {begin} to {at}", os.copy_file_range, source, target, length, begin, at)
-            show("  through the handle", digest(os.pread(target, 10**8, 0)))
+            show("  through the handle", digest(os.pread(reader, 10**8, 0)))
             os.pwrite(target, b"after", at); os.pwrite(target, b"end", os.fstat(target).st_size)
-            os.close(source); os.close(target)
+            os.close(source); os.close(target); os.close(reader)
             show("  closed", digest(get("to")))
         show("source", digest(get("from")))
   `,

@@ -269,6 +269,8 @@ export interface Vfs {
   cachedContent?(handle: HandleId, maxBytes: number): ReadResult | null;
   /** The cached size of an open file. Sends no request. */
   knownSize?(handle: HandleId): Offset;
+  /** Whether a shared mapping on this mount may dirty the pages of an open file. */
+  mayBeMapped?(handle: HandleId): boolean;
   /** Runs on each close(2): makes the data visible to other mounts or fails, and releases the process's POSIX locks on the file. */
   flush(caller: Caller, ino: number, handle: HandleId, lockOwner: string): MaybePromise<void>;
   release(ino: number, handle: HandleId): MaybePromise<void>;

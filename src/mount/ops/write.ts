@@ -1,5 +1,7 @@
 /** Requests that replace content: writes through the page cache or past it, the writeback of dirty pages, copies and holes. */
+import { pageBytes } from "../../../ffi/libc/libc.ts";
 import * as k from "../../../ffi/libfuse3/kernel.ts";
+import { FsError } from "../../fs/posix/errno.ts";
 import { addOffset } from "../../fs/posix/offsets.ts";
 import { after, type Caller, FallocateMode, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
@@ -80,12 +82,23 @@ function replaced({ pages }: OperationContext, ino: number, handle: HandleId, of
   return pages.bypassed(ino, offset, bytes, { bytes, caller: { hasEffect: true } });
 }
 
+/** Whether the range begins or ends within a page whose other bytes a mapping may change. */
+function sharesMappedPage({ vfs }: OperationContext, handle: HandleId, offset: Offset, bytes: number): boolean {
+  if (vfs.mayBeMapped?.(handle) !== true) return false;
+  const page = BigInt(pageBytes());
+  const end = BigInt(offset) + BigInt(bytes);
+  return BigInt(offset) % page !== 0n || (end % page !== 0n && end < (vfs.knownSize?.(handle) ?? end));
+}
+
 export function copyFileRange(context: OperationContext): MaybePromise<number> {
   const { vfs, request, caller } = context;
   const at = k.fuse_copy_file_range_in;
   const from = { ino: request.ino, handle: request.u64(BODY + at.fh_in), offset: request.offset(BODY + at.off_in) };
   const to = { ino: request.inoAt(BODY + at.nodeid_out), handle: request.u64(BODY + at.fh_out), offset: request.offset(BODY + at.off_out) };
-  const copied = vfs.copyFileRange(caller(), from, to, Math.min(request.u64(BODY + at.len), MAX_COPY_BYTES));
+  const length = Math.min(request.u64(BODY + at.len), MAX_COPY_BYTES);
+  // After the reply, the kernel discards every page that the copy touches, even a dirty one. This error makes it copy through its pages.
+  if (sharesMappedPage(context, to.handle, to.offset, length)) throw new FsError("EOPNOTSUPP");
+  const copied = vfs.copyFileRange(caller(), from, to, length);
   return after(copied, (bytes) => (bytes === 0 ? 0 : replaced(context, to.ino, to.handle, to.offset, bytes)));
 }
 
