@@ -2,6 +2,7 @@
  * Hands a mount's open files, and the state that exists only in this process, to the next process. Everything else is on the node by then,
  * and the new process fetches it under its own session.
  */
+import { forEachConcurrently } from "../async/concurrently.ts";
 import type { Counters } from "../protocol/messages.ts";
 import type { Inode } from "./inodes/inode.ts";
 import type { HandedLosses, Losses } from "./journal/losses.ts";
@@ -150,21 +151,17 @@ async function reopenHandles(handed: HandedFiles, handles: OpenHandles, volumes:
     else if (handle.ino === 0) open.push([handle.id, { kind: "lost", ino: 0, error: new FsError("ESTALE") }]);
     else byInode.set(handle.ino, [...(byInode.get(handle.ino) ?? []), handle]);
   }
-  const left = [...handed.inodes];
-  const work = async (): Promise<void> => {
-    for (let known = left.pop(); known !== undefined; known = left.pop()) {
-      const volume = volumes.of(known.ino);
-      const inode = await find(volume, known);
-      for (const handle of byInode.get(known.ino) ?? []) open.push([handle.id, reopen(volume, inode, handle)]);
-      if (inode instanceof FsError) continue;
-      if (known.isWriteLost) inode.fenceWrites();
-      else inode.liftFence();
-      // Unlike a handover, a crash syncs nothing: the file's last change may be this mount's, and the node may still lose it.
-      if (hasCrashed && byInode.get(known.ino)?.some(({ isWritable }) => isWritable)) inode.setCommittedSeq(inode.version);
-      await volume.writes.reserveAgain(inode, known.reserved);
-    }
-  };
-  await Promise.all(Array.from({ length: FETCH_CONCURRENCY }, work));
+  await forEachConcurrently(handed.inodes.toReversed(), FETCH_CONCURRENCY, async (known) => {
+    const volume = volumes.of(known.ino);
+    const inode = await find(volume, known);
+    for (const handle of byInode.get(known.ino) ?? []) open.push([handle.id, reopen(volume, inode, handle)]);
+    if (inode instanceof FsError) return;
+    if (known.isWriteLost) inode.fenceWrites();
+    else inode.liftFence();
+    // Unlike a handover, a crash syncs nothing: the file's last change may be this mount's, and the node may still lose it.
+    if (hasCrashed && byInode.get(known.ino)?.some(({ isWritable }) => isWritable)) inode.setCommittedSeq(inode.version);
+    await volume.writes.reserveAgain(inode, known.reserved);
+  });
   handles.restore(open, handed.nextHandle);
 }
 

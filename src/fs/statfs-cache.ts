@@ -2,6 +2,7 @@
  * statfs(2) for a mount. Caches the node's response briefly, and falls back to the last one while the node is unreachable. A volume
  * requests its first figures when it is attached. Without any, the call fails: applications would take zeros for a full disk.
  */
+import { withTimeout } from "../async/timeout.ts";
 import type { ResponseOf } from "../protocol/messages.ts";
 import { FsError } from "./posix/errno.ts";
 import type { StatFs } from "./posix/vfs.ts";
@@ -44,11 +45,9 @@ export class StatfsCache {
     const isRecent = known !== undefined && performance.now() - known.atMs < STATFS_TTL_MS && known.refusals === volume.space.refusals;
     if (isRecent) return known.result;
     const fetching = this.#fetch(volume);
-    // It may fail after the timeout, when nothing awaits it.
-    fetching.catch(() => {});
     const { namespace } = volume;
     do {
-      const fetched = await Promise.race([fetching, Bun.sleep(namespace.isConnected ? STATFS_TIMEOUT_MS : STATFS_DISCONNECTED_MS)]);
+      const fetched = await withTimeout(fetching, namespace.isConnected ? STATFS_TIMEOUT_MS : STATFS_DISCONNECTED_MS);
       if (fetched !== undefined) return fetched;
       if (namespace.shard.lastStatfs !== null) return toStatFs(namespace.shard.lastStatfs, volume);
     } while (namespace.isConnected);

@@ -2,6 +2,7 @@
  * The first pass over a namespace: regions with their chunks, extended attributes, and attributes. An inode's attributes summarize its other records, so
  * they are written last. The pass holds one batch in memory, and the node holds one batch of chunks twice.
  */
+import { forEachConcurrently } from "../async/concurrently.ts";
 import type { ChunkRef } from "../crypto/chunk-seal.ts";
 import type { Name } from "../fs/posix/vfs.ts";
 import { chunkSource, decodeRegion, encodeRegion, inlineBytes, type StoredMap } from "../fs/records/composition.ts";
@@ -170,17 +171,11 @@ export class InodePass {
   async #convertChunks(chunks: Batch["chunks"]): Promise<Set<string>> {
     const { context, name } = this.#records;
     const lost = new Set<string>();
-    const queue = [...chunks];
-    const work = async (): Promise<void> => {
-      for (let next = queue.shift(); next !== undefined; next = queue.shift()) {
-        const [key, { ref, ino }] = next;
-        const outcome = await convertChunk(context.session, context.ring, ref, (what) => context.onCorrupt(name, ino, what));
-        if (outcome === "lost") lost.add(key);
-        if (outcome === "stored") this.#events.onChunk(ref.bytes);
-      }
-    };
-    // After a failure, the other workers take no further chunks.
-    await Promise.all(Array.from({ length: CHUNKS_IN_FLIGHT }, work)).finally(() => queue.splice(0));
+    await forEachConcurrently(chunks, CHUNKS_IN_FLIGHT, async ([key, { ref, ino }]) => {
+      const outcome = await convertChunk(context.session, context.ring, ref, (what) => context.onCorrupt(name, ino, what));
+      if (outcome === "lost") lost.add(key);
+      if (outcome === "stored") this.#events.onChunk(ref.bytes);
+    });
     return lost;
   }
 }

@@ -17,6 +17,8 @@
 import { MNT_DETACH } from "../../ffi/libc/constants.ts";
 import { FUSE_LOG_ERR } from "../../ffi/libfuse3/layout.ts";
 import type { Libfuse } from "../../ffi/libfuse3/libfuse3.ts";
+import { pollUntil } from "../async/poll.ts";
+import { withTimeout } from "../async/timeout.ts";
 import type { KernelCache, Vfs } from "../fs/posix/vfs.ts";
 import type { Logger } from "../log.ts";
 import { passedDeviceOf } from "../process/lifecycle/passed-device.ts";
@@ -136,10 +138,8 @@ async function serveUntilEnd(session: FuseSession, mountpoint: string, { stop, l
 async function stopServing(session: FuseSession, mountpoint: string, log: Logger): Promise<void> {
   const asRoot = process.geteuid?.() === 0;
   const detaching = (asRoot ? session.context.notifier.unmount(mountpoint, MNT_DETACH) : detachAsUser(mountpoint)).catch(() => false);
-  if (await Promise.race([detaching, Bun.sleep(STOP_TIMEOUT_MS).then(() => false)])) session.device.detached();
-  const deadline = performance.now() + STOP_TIMEOUT_MS;
-  while (!session.ended && performance.now() < deadline) await Bun.sleep(DRAIN_POLL_MS);
-  if (session.ended) return;
+  if (await withTimeout(detaching, STOP_TIMEOUT_MS, () => false)) session.device.detached();
+  if (await pollUntil(() => session.ended, { everyMs: DRAIN_POLL_MS, timeoutMs: STOP_TIMEOUT_MS })) return;
   log.warn({ mountpoint }, "processes still have files open in the mount; disconnecting them");
   session.end();
 }
@@ -148,17 +148,16 @@ async function stopServing(session: FuseSession, mountpoint: string, log: Logger
 async function stopUnmounted(session: FuseSession, watch: MountOptions["watch"]): Promise<void> {
   session.device.detached();
   let usedAtMs = performance.now();
-  const deadline = usedAtMs + STOP_TIMEOUT_MS;
   watch?.watchers.add(() => {
     usedAtMs = performance.now();
   });
-  while (!session.ended && performance.now() < Math.min(deadline, usedAtMs + STOP_IDLE_MS)) await Bun.sleep(DRAIN_POLL_MS);
+  const isIdle = (): boolean => session.ended || performance.now() >= usedAtMs + STOP_IDLE_MS;
+  await pollUntil(isIdle, { everyMs: DRAIN_POLL_MS, timeoutMs: STOP_TIMEOUT_MS });
   session.end();
 }
 
 async function drained(session: FuseSession, log: Logger): Promise<void> {
-  const deadline = performance.now() + DRAIN_MS;
-  while (session.inFlight > 0 && performance.now() < deadline) await Bun.sleep(DRAIN_POLL_MS);
+  await pollUntil(() => session.inFlight === 0, { everyMs: DRAIN_POLL_MS, timeoutMs: DRAIN_MS });
   if (session.inFlight > 0) log.warn({ requests: session.inFlight }, "the mount ended with requests still in progress");
 }
 

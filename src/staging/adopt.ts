@@ -4,6 +4,7 @@
  * owner still uses it.
  */
 
+import { withTimeout } from "../async/timeout.ts";
 import { warnAtStartup } from "../process/lifecycle/startup-warnings.ts";
 import { printable } from "../process/printable.ts";
 import { namespaceOf } from "../protocol/model/snapshots.ts";
@@ -57,7 +58,7 @@ function warnOfOtherTree(datasets: readonly Dataset[], namespaces: Namespaces): 
 
 /** Waits a short time for the verification, and warns of what it has found by then. */
 export async function warnOfCorrupt(datasets: readonly Dataset[]): Promise<void> {
-  await Promise.race([Promise.all(datasets.map(({ verified }) => verified)), Bun.sleep(VERIFY_WAIT_MS)]);
+  await withTimeout(Promise.all(datasets.map(({ verified }) => verified)), VERIFY_WAIT_MS);
   for (const { name, manifest } of datasets)
     if (manifest?.isIntact === false)
       warnAtStartup(`staged dataset ${printable(name.path)} is incomplete, and the rest is read from the node; run kiseki stage again`);

@@ -4,6 +4,7 @@
  * copied and then authenticated, and an upload is checked by its MAC. After a fabric failure, the caller repeats the request over TLS.
  */
 
+import { withTimeout } from "../async/timeout.ts";
 import { backoffMs } from "../backoff.ts";
 import { messageOf } from "../message-of.ts";
 import { NodeError, TransportError } from "../protocol/errors.ts";
@@ -159,11 +160,7 @@ export class RdmaPath {
     void this.open();
     const { opening } = this.#connection;
     const waitMs = Math.min(untilMs, this.#awaitedUntilMs) - performance.now();
-    if (opening === null || waitMs <= 0) return;
-    const late = Promise.withResolvers<void>();
-    const timer = setTimeout(late.resolve, waitMs);
-    await Promise.race([opening, late.promise]);
-    clearTimeout(timer);
+    if (opening !== null && waitMs > 0) await withTimeout(opening, waitMs);
   }
 
   #carried({ path, slot }: Transfer, bytes: number): void {

@@ -1,5 +1,6 @@
 /** TransferPool's handle on one chunk Worker. It sends jobs, collects results, and reports the thread's death. */
 
+import { withTimeout } from "../async/timeout.ts";
 import { type KeyMaterial, wipeMaterial } from "../crypto/key-ring.ts";
 import { TransportError } from "../protocol/errors.ts";
 import { workerUrl } from "../worker-url.ts";
@@ -147,7 +148,7 @@ export class WorkerThread {
     if (this.#state === "gone") return;
     this.#state = "closing";
     this.#post({ kind: "close" });
-    await within(this.#closed.promise, CLOSE_WAIT_MS);
+    await withTimeout(this.#closed.promise, CLOSE_WAIT_MS);
     await this.#end("the transfer pool was closed");
   }
 
@@ -200,7 +201,7 @@ export class WorkerThread {
     this.#worker.terminate();
     // Wipe any keys that it has not copied.
     for (const keys of this.#sentKeys.splice(0)) wipeMaterial(keys);
-    await within(this.#ended.promise, TERMINATE_WAIT_MS);
+    await withTimeout(this.#ended.promise, TERMINATE_WAIT_MS);
     this.#state = "gone";
     this.#ready.reject(new TransportError("closed", `chunk worker: ${reason}`));
     const jobs = [...this.#jobs.values()];
@@ -212,13 +213,4 @@ export class WorkerThread {
 /** Bun puts an excerpt of the source before the message of an uncaught error. */
 function firstLine(message: string): string {
   return /^(?:\w*[eE]rror): .*$/m.exec(message)?.[0] ?? "uncaught error";
-}
-
-async function within(promise: Promise<void>, timeoutMs: number): Promise<void> {
-  let timer: ReturnType<typeof setTimeout> | undefined;
-  const timeout = new Promise<void>((resolve) => {
-    timer = setTimeout(resolve, timeoutMs);
-  });
-  await Promise.race([promise, timeout]);
-  clearTimeout(timer);
 }

@@ -1,6 +1,7 @@
 import { closeSync, constants, openSync } from "node:fs";
 import { EAGAIN } from "../../../ffi/libc/constants.ts";
 import { takeWriteLease } from "../../../ffi/libc/libc.ts";
+import { pollUntil } from "../../async/poll.ts";
 import type { BackingFile } from "./backing-file.ts";
 
 /** Polling interval of whenUnused. Each poll tries to take a file lease. */
@@ -40,11 +41,7 @@ export class ImageFile implements BackingFile {
 
   /** Resolves to true once the image is unused, or to false if `signal` is aborted first. Stop handing it out before calling this. */
   async whenUnused(signal?: AbortSignal): Promise<boolean> {
-    while (!this.isUnused) {
-      if (signal?.aborted === true) return false;
-      await Bun.sleep(UNUSED_POLL_MS);
-    }
-    return true;
+    return await pollUntil(() => this.isUnused, { everyMs: UNUSED_POLL_MS, stop: signal });
   }
 }
 

@@ -6,10 +6,12 @@
  *
  * Old bytes can survive on copy-on-write filesystems (btrfs, ZFS) and in an SSD's spare blocks.
  */
+
 import { constants } from "node:fs";
 import { type FileHandle, lstat, open, unlink } from "node:fs/promises";
 import { ENXIO, SEEK_DATA, SEEK_HOLE } from "../../../ffi/libc/constants.ts";
 import { seek } from "../../../ffi/libc/flock.ts";
+import { forEachConcurrently } from "../../async/concurrently.ts";
 import { KIB, MIB } from "../../protocol/limits.ts";
 
 /** Written at once: large enough for a disk's full speed. */
@@ -67,11 +69,7 @@ export function addFault(report: ZeroizeReport, path: string, reason: string): v
  * @param report accumulates the results
  */
 export async function zeroizeFiles(paths: readonly string[], options: ZeroizeOptions = {}, report = emptyReport()): Promise<ZeroizeReport> {
-  let next = 0;
-  const worker = async (): Promise<void> => {
-    for (let path = paths[next++]; path !== undefined; path = paths[next++]) await zeroize(path, options, report);
-  };
-  await Promise.all(Array.from({ length: Math.min(FILES_AT_ONCE, paths.length) }, worker));
+  await forEachConcurrently(paths, FILES_AT_ONCE, (path) => zeroize(path, options, report));
   return report;
 }
 

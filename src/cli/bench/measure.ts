@@ -1,6 +1,8 @@
 /** The timed workloads of `kiseki bench`. */
+
 import { type FileHandle, mkdir, open, readdir, readFile, rename, rm, stat, unlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { forEachConcurrently } from "../../async/concurrently.ts";
 
 const MIB = 1024 ** 2;
 const SMALL_BYTES = 4_096;
@@ -84,14 +86,11 @@ async function smallFiles(directory: string, { files, stop, onMeasure }: Work): 
   await mkdir(place);
   const content = Buffer.alloc(SMALL_BYTES, "kiseki");
   const each = async (what: string, step: (path: string, i: number) => Promise<unknown>): Promise<void> => {
-    let next = 0;
-    const run = async (): Promise<void> => {
-      for (let i = next++; i < files; i = next++) {
-        stop.throwIfAborted();
-        await step(join(place, `file-${i}`), i);
-      }
+    const run = (i: number): Promise<unknown> => {
+      stop.throwIfAborted();
+      return step(join(place, `file-${i}`), i);
     };
-    const seconds = await timed(async () => void (await Promise.all(Array.from({ length: AT_ONCE }, run))));
+    const seconds = await timed(() => forEachConcurrently(Array(files).keys(), AT_ONCE, run));
     onMeasure({ what, unit: "/s", value: files / seconds });
   };
   await each("make small files", (path, i) => {

@@ -1,5 +1,6 @@
 /** Implements `kiseki cluster status`, `drain` and `remove`. They talk to etcd, and need only the cluster file. */
 
+import { pollUntil } from "../../async/poll.ts";
 import type { EtcdClient } from "../../node/cluster/etcd/client.ts";
 import { endOfPrefix } from "../../node/cluster/etcd/messages.ts";
 import { Key } from "../../node/cluster/layout/key-layout.ts";
@@ -71,17 +72,16 @@ export async function clusterDrain(node: string, options: ClusterOptions): Promi
         `node ${node} cannot be drained: no other node is available for its tenants; start one first`,
       );
     await etcd.txn([], [{ put: prefix + Key.drain(node), value: "" }]);
-    for (const deadline = performance.now() + DRAIN_TIMEOUT_MS; ; await Bun.sleep(DRAIN_POLL_MS)) {
+    let waiting = 0;
+    const isDrained = async (): Promise<boolean> => {
       const owned = (await etcd.list(prefix + Key.owner.below())).values.filter(({ value }) => Buffer.from(value).toString() === node);
       const tenants = (await etcd.list(prefix + Key.tenant.below())).values.length;
       const served = (await etcd.list(prefix + Key.owner.below())).values.length;
-      if (owned.length === 0 && served === tenants) break;
-      if (performance.now() > deadline)
-        throw new CommandError(
-          ExitStatus.failure,
-          `${tenants - served + owned.length} tenants have no new owner yet; see: kiseki cluster status`,
-        );
-    }
+      waiting = tenants - served + owned.length;
+      return owned.length === 0 && served === tenants;
+    };
+    if (!(await pollUntil(isDrained, { everyMs: DRAIN_POLL_MS, timeoutMs: DRAIN_TIMEOUT_MS })))
+      throw new CommandError(ExitStatus.failure, `${waiting} tenants have no new owner yet; see: kiseki cluster status`);
     process.stdout.write(`kiseki: node ${node} is drained and can be stopped; it rejoins the cluster when it restarts\n`);
   });
 }

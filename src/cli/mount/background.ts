@@ -2,6 +2,7 @@
 
 import { stat } from "node:fs/promises";
 import { startSession } from "../../../ffi/libc/session.ts";
+import { withTimeout } from "../../async/timeout.ts";
 import { failureOf } from "../../client/error-messages.ts";
 import { decodeCredentials, encodeCredentials } from "../../client/keys/credential-handover.ts";
 import { receiveDeadProcess } from "../../client/upgrade/dead-process.ts";
@@ -56,13 +57,12 @@ export async function startMountProcess(config: MountProcessConfig, credentials:
 
 /** Stats the mount's root, as an application would. */
 async function confirm(mountpoint: string, logFile: string): Promise<void> {
-  const late = Bun.sleep(READY_STAT_TIMEOUT_MS).then(() => {
+  await withTimeout(stat(mountpoint), READY_STAT_TIMEOUT_MS, () => {
     throw new CommandError(
       ExitStatus.failure,
       `${mountpoint} is mounted but does not respond; see ${logFile}, or unmount it with: kiseki umount --lazy ${mountpoint}`,
     );
   });
-  await Promise.race([stat(mountpoint), late]);
   if (!isKisekiMount(mountpoint)) throw new CommandError(ExitStatus.failure, `${mountpoint} was unmounted at once; see ${logFile}`);
 }
 

@@ -5,6 +5,7 @@
  */
 
 import { existsSync } from "node:fs";
+import { pollUntil } from "../../async/poll.ts";
 import type { PoolPlace } from "../../cache/pool/cache-directory.ts";
 import { publicPath } from "../../cache/pool/directory-handle.ts";
 import { lockPath, readPoolRecord } from "../../cache/pool/pool-record.ts";
@@ -171,7 +172,7 @@ async function poolHolding({ path, mount }: NamedDataset, choice: PoolChoice): P
 
 /** Resolves when the pool is deleted, or its process has exited. */
 async function deleted(pool: string, pid: number): Promise<void> {
-  while (existsSync(pool) && startTicksOf(pid) !== null) await Bun.sleep(DELETE_POLL_MS);
+  await pollUntil(() => !existsSync(pool) || startTicksOf(pid) === null, { everyMs: DELETE_POLL_MS });
 }
 
 async function releaseAll(cacheDir: string, filter: PoolFilter): Promise<void> {

@@ -1,6 +1,8 @@
 /** Creates, adopts and closes the L2 pool of a mount or staging daemon. */
+
 import { closeSync, existsSync } from "node:fs";
 import { join } from "node:path";
+import { pollUntil } from "../../async/poll.ts";
 import type { CacheSettings } from "../../cache/policy.ts";
 import { CacheDirectory } from "../../cache/pool/cache-directory.ts";
 import { PoolError } from "../../cache/pool/cache-error.ts";
@@ -137,11 +139,13 @@ export async function closePool(pool: Pool, log: Logger): Promise<void> {
 /** So that the command after a failed mount finds the daemon, whose control socket the mount may have replaced. */
 async function untilDaemonResumes(poolPath: string): Promise<void> {
   const socket = join(poolPath, CONTROL_SOCKET);
-  for (const deadline = performance.now() + RESUME_TIMEOUT_MS; !existsSync(socket) && performance.now() < deadline; ) {
+  const hasResumedOrEnded = (): boolean => {
+    if (existsSync(socket)) return true;
     const unowned = lockIfFree(poolPath);
-    if (unowned !== null) return closeSync(unowned);
-    await Bun.sleep(RESUME_POLL_MS);
-  }
+    if (unowned !== null) closeSync(unowned);
+    return unowned !== null;
+  };
+  await pollUntil(hasResumedOrEnded, { everyMs: RESUME_POLL_MS, timeoutMs: RESUME_TIMEOUT_MS });
 }
 
 /** Asks a staging daemon to hand its pool over through the socket `socketName` in the pool's directory. */

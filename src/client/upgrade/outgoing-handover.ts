@@ -4,6 +4,7 @@
  */
 
 import { sendDescriptor } from "../../../ffi/libc/fd-passing.ts";
+import { withTimeout } from "../../async/timeout.ts";
 import { publicPath } from "../../cache/pool/directory-handle.ts";
 import { ControlError } from "../../control/control.ts";
 import type { KernelCache } from "../../fs/posix/vfs.ts";
@@ -258,9 +259,9 @@ export class OutgoingHandover {
       }
       if (!(await handable.drain(isWanted, locks))) throw new Error("its requests in progress do not finish");
       this.#pausedAtMs = performance.now();
-      const late = Promise.withResolvers<never>();
-      const timer = setTimeout(() => late.reject(new Error("buffered writes do not reach the storage node")), SYNC_TIMEOUT_MS);
-      await Promise.race([filesystem.syncAll(), late.promise]).finally(() => clearTimeout(timer));
+      await withTimeout(filesystem.syncAll(), SYNC_TIMEOUT_MS, () => {
+        throw new Error("buffered writes do not reach the storage node");
+      });
       if (!isWanted()) break;
       if (!isKeptByLocks() && (tries >= ONLY_HERE_TRIES || !filesystem.hasFilesOnlyHere)) return;
       this.#resumeServing();
@@ -291,7 +292,7 @@ export class OutgoingHandover {
     const given = this.#parts
       .onTaken()
       .catch((error) => this.#parts.log.warn({ err: error }, "cannot release all resources to the new process"));
-    await Promise.race([given, Bun.sleep(GIVE_UP_TIMEOUT_MS)]);
+    await withTimeout(given, GIVE_UP_TIMEOUT_MS);
     const pausedMs = Math.round(performance.now() - this.#pausedAtMs);
     this.#parts.log.info({ by: newProcess.pid, pausedMs }, "the mount was handed over to the new process");
   }

@@ -1,4 +1,5 @@
 /** The context and helpers that the parts of fsck share. check-namespace.ts has the overview. */
+import { forEachConcurrently } from "../../async/concurrently.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import type { StoredRecord } from "../../protocol/messages.ts";
 import type { FileRef } from "../shard/loaded.ts";
@@ -21,11 +22,9 @@ const CALLS_AT_ONCE = 16;
 
 /** Runs `work` on all items, several at a time. @throws the first error */
 export async function forEach<T>(items: Iterable<T>, stop: AbortSignal, work: (item: T) => Promise<void>): Promise<void> {
-  const iterator = items[Symbol.iterator]();
-  const run = async (): Promise<void> => {
-    for (let next = iterator.next(); !next.done && !stop.aborted; next = iterator.next()) await work(next.value);
-  };
-  await Promise.all(Array.from({ length: CALLS_AT_ONCE }, run));
+  await forEachConcurrently(items, CALLS_AT_ONCE, async (item) => {
+    if (!stop.aborted) await work(item);
+  });
 }
 
 export async function getRecords(

@@ -3,6 +3,7 @@
  * connection is lost, or the node rolls back.
  */
 
+import { withTimeout } from "../../async/timeout.ts";
 import { ROOT_INO } from "../../protocol/limits.ts";
 import { FsError } from "../posix/errno.ts";
 import type { KernelCache } from "../posix/vfs.ts";
@@ -78,7 +79,7 @@ export class LeaseRecall {
     for (let recall = blocking(); recall !== undefined; recall = blocking()) {
       if (this.#cache.kernel?.yieldTo(inos, mayFail) === true) throw MUST_YIELD;
       // Not the timer alone: the request loop lets timers be some milliseconds late (mount/loop/reactor.ts).
-      await Promise.race([recall, Bun.sleep(RECALL_POLL_MS)]);
+      await withTimeout(recall, RECALL_POLL_MS);
     }
   }
 

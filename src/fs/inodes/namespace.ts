@@ -20,6 +20,7 @@
  * A miss goes to ../shard, and absorb() caches the response. ../names, ../write and ../file change the cached inodes.
  */
 
+import { withTimeout } from "../../async/timeout.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import type { Logger } from "../../log.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
@@ -291,15 +292,11 @@ export class NamespaceCache {
   /** Serves a stale root while the node is unreachable, so that umount(8) can stat the mountpoint. */
   async #rootOrStale(root: Inode): Promise<Inode> {
     if (!this.#calls.connected) return root;
-    const { promise, resolve } = Promise.withResolvers<Inode>();
-    const timer = setTimeout(() => resolve(root), ROOT_TIMEOUT_MS);
     try {
-      return await Promise.race([this.fetch(root.number), promise]);
+      return await withTimeout(this.fetch(root.number), ROOT_TIMEOUT_MS, () => root);
     } catch (error) {
       if (error instanceof FsError && error.code === "EIO") return root;
       throw error;
-    } finally {
-      clearTimeout(timer);
     }
   }
 
@@ -501,7 +498,7 @@ export class NamespaceCache {
     if (zeroed === null) return undefined;
     inode.pagesUnknown();
     const invalidated = this.kernel.invalidateRange(inode.ino, zeroed.start, zeroed.end);
-    return zeroed.isCached ? Promise.race([invalidated, Bun.sleep(ZEROED_PAGE_TIMEOUT_MS)]) : undefined;
+    return zeroed.isCached ? withTimeout(invalidated, ZEROED_PAGE_TIMEOUT_MS) : undefined;
   }
 }
 

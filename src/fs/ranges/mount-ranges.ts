@@ -1,4 +1,5 @@
 /** Passes the events of a mount's session to the ranges of its namespaces. */
+import { withTimeout } from "../../async/timeout.ts";
 import type { RequestOf, ResponseOf } from "../../protocol/messages.ts";
 import { type ByteRange, WHOLE_FILE } from "../../protocol/model/byte-ranges.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
@@ -56,9 +57,7 @@ export class MountRanges {
       await this.#session.declared();
       return (await this.#namespaces.get(recall.ns)?.recall(recall)) ?? WHOLE_FILE;
     });
-    const slow = Promise.withResolvers<null>();
-    const timer = setTimeout(() => slow.resolve(null), INTERIM_RESPONSE_MS);
-    const yielded = await Promise.race([yielding, slow.promise]).finally(() => clearTimeout(timer));
+    const yielded = await withTimeout(yielding, INTERIM_RESPONSE_MS, () => null);
     if (yielded !== null) recalls.delete(recall.id);
     return { yielded };
   }

@@ -6,6 +6,7 @@
  * - A day appears flat: it shows the entries of its groups and buckets (trash-layout.ts). Only root's mount shows other users' entries.
  * - The owners and permissions of the entries cannot change, because they decide who may restore them.
  */
+import { withTimeout } from "../../async/timeout.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
 import { ROOT_INO } from "../../protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -102,14 +103,10 @@ export class ReservedDirectories {
     if (held !== undefined) this.#rootState = { bumps, hasTop: held.type === FileType.DIRECTORY };
     // A stat of the mountpoint must not wait for a node: umount(8) needs it.
     if (held !== undefined || !namespace.isConnected || !namespace.leasesHold()) return show();
-    const { promise, resolve } = Promise.withResolvers<void>();
-    const timer = setTimeout(resolve, LOOKUP_TIMEOUT_MS);
     const note = (found: { inode: Inode } | null): void => {
       this.#rootState = { bumps, hasTop: found?.inode.isDirectory === true };
-      resolve();
     };
-    namespace.directories.lookupNow(root, RESERVED_NAME).then(note, () => resolve());
-    return promise.finally(() => clearTimeout(timer)).then(show);
+    return withTimeout(namespace.directories.lookupNow(root, RESERVED_NAME).then(note), LOOKUP_TIMEOUT_MS).then(show, show);
   }
 
   /** Sends no request. False: isFixed() is false. */

@@ -5,6 +5,7 @@
  * With POSIX order an append holds the whole file, so only a close-to-open mount or an expired lease can move it.
  */
 
+import { withTimeout } from "../../async/timeout.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
 import { KIB } from "../../protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -82,10 +83,7 @@ export async function commitBeforeRead(
   offset: Offset,
   size: number,
 ): Promise<number> {
-  const { promise, resolve } = Promise.withResolvers<boolean>();
-  const timer = setTimeout(() => resolve(false), READ_WAIT_MAX_MS);
-  const isCommitted = await Promise.race([commit(namespace, writer, inode), promise]);
-  clearTimeout(timer);
+  const isCommitted = await withTimeout(commit(namespace, writer, inode), READ_WAIT_MAX_MS, () => false);
   const from = inode.content.appendedFrom;
   return isCommitted && from !== null ? distance(offset, from, size) : size;
 }

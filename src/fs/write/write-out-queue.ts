@@ -1,4 +1,5 @@
 /** Flushes many files a few at a time. Each running write-out holds its records in memory, so thousands at once take gigabytes. */
+import { forEachConcurrently } from "../../async/concurrently.ts";
 import { TransportError } from "../../protocol/errors.ts";
 import type { Inode } from "../inodes/inode.ts";
 
@@ -28,15 +29,13 @@ export class WriteOutQueue {
 /** Throws the first failure after trying all files. Stops early if the node is unreachable, as each further file would time out too. */
 export async function writeOutEach<File>(files: readonly File[], writeOut: (file: File) => Promise<void>): Promise<void> {
   const failures: unknown[] = [];
-  let next = 0;
-  const work = async (): Promise<void> => {
-    while (next < files.length) {
-      await writeOut(files[next++] as File).catch((error: unknown) => {
-        failures.push(error);
-        if (error instanceof Error && error.cause instanceof TransportError) next = files.length;
-      });
-    }
-  };
-  await Promise.all(Array.from({ length: Math.min(RUNNING_MAX, files.length) }, work));
+  let isUnreachable = false;
+  await forEachConcurrently(files, RUNNING_MAX, async (file) => {
+    if (isUnreachable) return;
+    await writeOut(file).catch((error: unknown) => {
+      failures.push(error);
+      isUnreachable ||= error instanceof Error && error.cause instanceof TransportError;
+    });
+  });
   if (failures.length > 0) throw failures[0];
 }

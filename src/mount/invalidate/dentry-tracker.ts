@@ -5,6 +5,7 @@
  *   enter    a call that changes a directory holds its kernel lock until the reply, which blocks expiry
  *   yieldTo  breaks the deadlock when that call waits for another mount, which in turn waits for the expiry
  */
+import { withTimeout } from "../../async/timeout.ts";
 import { type Name, UNSEEN_PID } from "../../fs/posix/vfs.ts";
 import { requestNowMs } from "../../process/request-clock.ts";
 import type { ImmutableCache } from "./immutable-cache.ts";
@@ -229,6 +230,6 @@ export class KernelNames {
    */
   endingFor(pid: number, directory: number): Promise<unknown> | null {
     const ending = this.#repeating.has(pid) ? this.#endings.get(directory) : undefined;
-    return ending === undefined ? null : Promise.race([ending.done, Bun.sleep(REPEATED_WAIT_MS)]);
+    return ending === undefined ? null : withTimeout(ending.done, REPEATED_WAIT_MS);
   }
 }

@@ -2,6 +2,7 @@
 
 import { readFileSync } from "node:fs";
 import { addresses } from "../../../ffi/libc/libc.ts";
+import { withTimeout } from "../../async/timeout.ts";
 import type { Logger } from "../../log.ts";
 import { workerUrl } from "../../worker-url.ts";
 import type { PageSpan } from "./locked-pages.ts";
@@ -184,7 +185,7 @@ export class NotifierThread {
     if (this.#closed) return;
     this.#closed = true;
     this.#resolveQueue();
-    await Promise.race([this.#tail, Bun.sleep(CLOSE_TIMEOUT_MS)]);
+    await withTimeout(this.#tail, CLOSE_TIMEOUT_MS);
     this.#worker.terminate();
   }
 }

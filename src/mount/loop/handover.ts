@@ -3,6 +3,7 @@
  * /dev/fuse descriptor. The old process drains its requests. The new one receives the descriptor and the negotiated state, and continues
  * reading. The old process can resume until the new one confirms.
  */
+import { pollUntil } from "../../async/poll.ts";
 import type { BackingFile } from "../../cache/images/backing-file.ts";
 import type { FuseSession, HandedSession } from "./session.ts";
 
@@ -78,8 +79,7 @@ export class Handable {
     for (let tries = 0; tries < DRAIN_TRIES && !this.#session.ended && isWanted(); tries++) {
       this.#session.isPaused = true;
       waiters.suspend();
-      const deadline = performance.now() + DRAIN_MS;
-      while (this.#session.inFlight > waiters.waiterCount && performance.now() < deadline) await Bun.sleep(POLL_MS);
+      await pollUntil(() => this.#session.inFlight <= waiters.waiterCount, { everyMs: POLL_MS, timeoutMs: DRAIN_MS });
       if (this.#session.inFlight === waiters.waiterCount) return !this.#session.ended;
       waiters.resume();
       this.resumeServing();

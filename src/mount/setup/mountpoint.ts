@@ -5,6 +5,7 @@ import { readdir, realpath, stat, statfs } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
 import { MNT_DETACH } from "../../../ffi/libc/constants.ts";
 import { umount2 } from "../../../ffi/libc/libc.ts";
+import { withTimeout } from "../../async/timeout.ts";
 import { mountAt } from "../../process/system/mountinfo.ts";
 import { MountError } from "./mount-error.ts";
 import { CONTAINER_FLAGS } from "./mount-failure.ts";
@@ -115,9 +116,7 @@ export async function statError(path: string): Promise<string | null> {
     () => null,
     (error: NodeJS.ErrnoException) => error.code ?? null,
   );
-  const timeout = Promise.withResolvers<string>();
-  const timer = setTimeout(timeout.resolve, STAT_TIMEOUT_MS, "ETIMEDOUT");
-  return await Promise.race([failure, timeout.promise]).finally(() => clearTimeout(timer));
+  return await withTimeout(failure, STAT_TIMEOUT_MS, () => "ETIMEDOUT");
 }
 
 async function existingDirectory(path: string): Promise<string> {

@@ -5,6 +5,7 @@
 
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
+import { pollUntil } from "../../async/poll.ts";
 import { issueNode } from "../../pki/certificates.ts";
 import { adoptCluster } from "../../pki/cluster.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
@@ -194,13 +195,15 @@ async function movedTenant(etcd: EtcdClient, prefix: string, sources: ReadonlyMa
 
 /** The tenant's owner. @throws Error if it has none */
 async function ownerOf(tenant: string, read: () => Promise<Known>): Promise<{ node: string; address: string }> {
-  for (const deadline = performance.now() + OWNER_TIMEOUT_MS; ; await Bun.sleep(OWNER_POLL_MS)) {
+  const findOwner = async (): Promise<{ node: string; address: string } | null> => {
     const known = await read();
     const node = known.text(Key.owner(tenant));
     const address = node === null ? null : known.text(Key.node(node));
-    if (node !== null && address !== null) return { node, address };
-    if (performance.now() > deadline) throw new Error(`no node serves tenant ${tenant}; see: kiseki cluster status`);
-  }
+    return node === null || address === null ? null : { node, address };
+  };
+  const owner = await pollUntil(findOwner, { everyMs: OWNER_POLL_MS, timeoutMs: OWNER_TIMEOUT_MS });
+  if (owner === null) throw new Error(`no node serves tenant ${tenant}; see: kiseki cluster status`);
+  return owner;
 }
 
 export interface ClusterChunks extends StoredChunks {

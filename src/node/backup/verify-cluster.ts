@@ -1,6 +1,8 @@
 /** Verifies every record and chunk of a running cluster from a backup snapshot, during which the owners delete nothing. */
+
 import { existsSync, mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { forEachConcurrently } from "../../async/concurrently.ts";
 import { trailerFits } from "../chunks/trailer.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
@@ -98,16 +100,11 @@ async function verifyChunks(
     report.unreferenced += ids.filter((id) => !referred.has(Uint8Array.fromHex(id))).length;
   }
   const read = chunks.of(tenant);
-  // A generator, so that the failure of one reader ends the others.
-  const waiting = referred[Symbol.iterator]();
-  const reader = async (): Promise<void> => {
-    for (const chunk of waiting) {
-      ended.throwIfAborted();
-      const id = chunk.toHex();
-      const stored = await read(id);
-      if (stored === null) onCorruption(`chunk ${id} is missing, but a record refers to it`);
-      else if (!trailerFits(stored)) onCorruption(`chunk ${id} fails its checksum`);
-    }
-  };
-  await Promise.all(Array.from({ length: CHUNKS_AT_ONCE }, reader));
+  await forEachConcurrently(referred, CHUNKS_AT_ONCE, async (chunk) => {
+    ended.throwIfAborted();
+    const id = chunk.toHex();
+    const stored = await read(id);
+    if (stored === null) onCorruption(`chunk ${id} is missing, but a record refers to it`);
+    else if (!trailerFits(stored)) onCorruption(`chunk ${id} fails its checksum`);
+  });
 }

@@ -5,6 +5,7 @@
  *
  * A turn only schedules: the checks of a delta keep it correct. So a turn can be revoked at any time, and the queues need not survive a restart.
  */
+import { withTimeout } from "../../async/timeout.ts";
 import type { Delta } from "../../protocol/messages.ts";
 import { inodeOfKey, isAttrKey } from "../../protocol/model/record-keys.ts";
 
@@ -122,12 +123,10 @@ export class WriteQueues<Who extends Contender> {
     if (queue.places[0] === place) return false;
     const { promise, resolve } = Promise.withResolvers<boolean>();
     const wake = (): void => resolve(false);
-    const timer = setTimeout(() => resolve(true), WAIT_MAX_MS);
     place.waiters.add(wake);
     try {
-      return await promise;
+      return await withTimeout(promise, WAIT_MAX_MS, () => true);
     } finally {
-      clearTimeout(timer);
       place.waiters.delete(wake);
     }
   }

@@ -8,6 +8,7 @@
  *   live upgrade of a mount     the new process's session inherits the old one's locks atomically
  *   restart or failover         each session declares the locks that it holds (lock-reclaim.ts)
  */
+import { withTimeout } from "../../async/timeout.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "../../protocol/limits.ts";
 import type { DeclaredLocks, LockOutcome, LockTables, RequestOf, ResponseOf } from "../../protocol/messages.ts";
@@ -321,7 +322,7 @@ export class TenantLocks {
       let locks: LockTables | null | undefined;
       // Silence ends the lease, even if the connection is still open.
       while (locks === undefined && this.#leaseLeftMs(from) > 0) {
-        locks = await Promise.race([asked, Bun.sleep(Math.max(RETRY_MS, this.#leaseLeftMs(from))).then(() => undefined)]);
+        locks = await withTimeout(asked, Math.max(RETRY_MS, this.#leaseLeftMs(from)));
       }
       if (locks === undefined) {
         if (file.delegate === from) this.#revoke(file, from);

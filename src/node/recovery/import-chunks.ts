@@ -1,6 +1,8 @@
 /** Copies a single node's chunks into a cluster's store, and reads back each copy. */
+
 import { mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { forEachConcurrently } from "../../async/concurrently.ts";
 import { parseChunksPlace } from "../../config/chunks-place.ts";
 import { openStored } from "../backup/stored-chunks.ts";
 import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
@@ -53,14 +55,10 @@ export async function copyFromDirectory(job: ImportedChunks): Promise<{ chunks: 
         }
         onProgress(++progress.done, total, progress.copiedBytes);
       };
-      const waiting = ids[Symbol.iterator]();
-      const work = async (): Promise<void> => {
-        for (const id of waiting) {
-          stop.throwIfAborted();
-          await copyChunk(id);
-        }
-      };
-      await Promise.all(Array.from({ length: CHUNKS_AT_ONCE }, work));
+      await forEachConcurrently(ids, CHUNKS_AT_ONCE, (id) => {
+        stop.throwIfAborted();
+        return copyChunk(id);
+      });
     }
   } finally {
     await target.stores.close();

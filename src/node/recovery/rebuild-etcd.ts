@@ -3,6 +3,9 @@
  * changes neither of them, so it can be repeated. The cluster comes back as a guest of its store (../timeline/store-claim.ts), under a new instance id,
  * which makes earlier mounts and node disks unusable.
  */
+
+import { forEachConcurrently } from "../../async/concurrently.ts";
+import { pollUntil } from "../../async/poll.ts";
 import { parseChunksPlace } from "../../config/chunks-place.ts";
 import { INSTANCE_ID_BYTES } from "../../protocol/limits.ts";
 import { buildDirectory, type RestoredMetadata, restoreMetadata } from "../backup/restore-metadata.ts";
@@ -97,11 +100,13 @@ export async function recoverCluster(job: RecoverJob): Promise<RecoverReport> {
 
 async function requireStopped(file: ClusterFile, etcd: EtcdClient): Promise<void> {
   const start = prefixOf(file) + Key.node.below();
-  for (const deadline = performance.now() + file.leaseSeconds * 1_000 + LEASE_SLACK_MS; ; await Bun.sleep(LEASE_POLL_MS)) {
-    const running = (await etcd.list(start, { keysOnly: true })).values.map(({ key }) => key.slice(start.length));
-    if (running.length === 0) return;
-    if (performance.now() > deadline) throw new Error(`node ${running.join(", ")} is running; stop all nodes first`);
-  }
+  let running: string[] = [];
+  const areStopped = async (): Promise<boolean> => {
+    running = (await etcd.list(start, { keysOnly: true })).values.map(({ key }) => key.slice(start.length));
+    return running.length === 0;
+  };
+  if (!(await pollUntil(areStopped, { everyMs: LEASE_POLL_MS, timeoutMs: file.leaseSeconds * 1_000 + LEASE_SLACK_MS })))
+    throw new Error(`node ${running.join(", ")} is running; stop all nodes first`);
 }
 
 async function requireUsefulDisks([newest]: readonly NodeDisk[], timeline: EtcdTimeline, records: StoreRecords): Promise<void> {
@@ -139,15 +144,11 @@ async function findInPlace(wanted: ImportedChunks, node: string): Promise<{ chun
   try {
     for (const [tenant, ids] of needed) {
       const store = await wanted.storeOf(stores, tenant);
-      const waiting = ids[Symbol.iterator]();
-      const work = async (): Promise<void> => {
-        for (const id of waiting) {
-          stop.throwIfAborted();
-          if (!(await store.exists(id))) missing++;
-          onProgress(++done, chunks, 0);
-        }
-      };
-      await Promise.all(Array.from({ length: LOOKUPS_AT_ONCE }, work));
+      await forEachConcurrently(ids, LOOKUPS_AT_ONCE, async (id) => {
+        stop.throwIfAborted();
+        if (!(await store.exists(id))) missing++;
+        onProgress(++done, chunks, 0);
+      });
     }
     return { chunks, missing };
   } finally {

@@ -4,6 +4,8 @@
  * FREE_MS, and the holder may serve its cache until it handles the recall.
  */
 
+import { withTimeout } from "../../async/timeout.ts";
+
 /** A round trip and the invalidation of the kernel's caches. */
 const FREE_MS = 20;
 /** Covers a pause of a busy compute node. */
@@ -37,10 +39,7 @@ export class RecallBudget {
   /** Resolves with `acknowledged`, or when the budget is spent. */
   async limit(acknowledged: Promise<void>): Promise<void> {
     const dueMs = this.#now() + FREE_MS;
-    const late = Promise.withResolvers<void>();
-    const timer = setTimeout(late.resolve, FREE_MS + this.#refill());
-    await Promise.race([acknowledged, late.promise]);
-    clearTimeout(timer);
+    await withTimeout(acknowledged, FREE_MS + this.#refill());
     const nowMs = this.#now();
     this.#leftMs = Math.max(0, this.#refill() - Math.max(0, nowMs - Math.max(dueMs, this.#chargedUntilMs)));
     if (nowMs > dueMs) this.#chargedUntilMs = nowMs;

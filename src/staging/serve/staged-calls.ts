@@ -5,6 +5,7 @@
  * A manifest has only those entries of a dataset's ancestors that lead to the dataset. Without a node it can resolve these names, but never
  * list an ancestor: an application would take the part for the whole.
  */
+import { withTimeout } from "../../async/timeout.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import { RESPONSE_TARGET_BYTES } from "../../protocol/limits.ts";
 import type { Counters, Delta, InodeBundle, InodeWant, ListEntry, RequestOf, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
@@ -280,7 +281,10 @@ export class StagedCalls implements AnyCalls {
     for (;;) {
       const result = this.connected ? null : offline();
       if (result !== null) return result;
-      const first = await Promise.race([asked.then((response) => ({ response })), Bun.sleep(LOOK_EVERY_MS)]);
+      const first = await withTimeout(
+        asked.then((response) => ({ response })),
+        LOOK_EVERY_MS,
+      );
       if (first !== undefined) return first.response;
     }
   }

@@ -2,7 +2,9 @@
  * Unary and streaming gRPC calls over one node:http2 connection. Each message has a five-byte prefix, and the status is in the trailers:
  * github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md.
  */
+
 import { type ClientHttp2Session, type ClientHttp2Stream, connect } from "node:http2";
+import { withTimeout } from "../../../async/timeout.ts";
 import { messageOf } from "../../../message-of.ts";
 import type { TlsIdentity } from "../../../transport/transport.ts";
 
@@ -128,14 +130,11 @@ export async function callOnce(channel: GrpcChannel, { path, request, timeoutMs,
     response ??= message;
   };
   const { done, cancel } = channel.stream(path, request, onMessage, { token });
-  let timer: ReturnType<typeof setTimeout> | undefined;
-  const late = new Promise<never>((_, reject) => {
-    timer = setTimeout(() => reject(new GrpcError(DEADLINE_EXCEEDED, `etcd did not respond within ${timeoutMs} ms`)), timeoutMs);
-  });
   try {
-    await Promise.race([done, late]);
+    await withTimeout(done, timeoutMs, () => {
+      throw new GrpcError(DEADLINE_EXCEEDED, `etcd did not respond within ${timeoutMs} ms`);
+    });
   } finally {
-    clearTimeout(timer);
     cancel();
   }
   if (response === null) throw new GrpcError(UNAVAILABLE, "etcd's response is empty");
