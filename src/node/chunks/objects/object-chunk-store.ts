@@ -219,7 +219,8 @@ export class ObjectChunkStore implements ChunkStore {
     const result = await deleteObjects(this.#objects, [...idsByName.keys()], async (name) => !(await isKept(idOf(name))), this.#pace);
     const byId = <T>(byName: ReadonlyMap<string, T>): Map<string, T> => new Map([...byName].map(([name, value]) => [idOf(name), value]));
     const [deleted, unsettled] = [new Set([...result.deleted].map(idOf)), byId(result.unsettled)];
-    for (const id of ids) this.#known.delete(id);
+    // A refused chunk keeps its exact time. By the store's whole seconds it could seem older than this node, and be kept for its sessions.
+    for (const id of ids) if (deleted.has(id) || unsettled.has(id)) this.#known.delete(id);
     return { deleted, unsettled, failures: byId(result.failures) };
   }
 
