@@ -25,8 +25,8 @@ import { WORKLOADS } from "./tables/workloads.ts";
 
 const REPO = join(import.meta.dir, "../..");
 /** Those of docs/reference/PERFORMANCE.md, which a run without words measures. */
-const PUBLISHED = [WORKLOADS, TRAINING, STREAMS];
-const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, PARALLEL, MOUNT_CPU];
+const PUBLISHED = [WORKLOADS, TRAINING, STREAMS, PARALLEL];
+const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, MOUNT_CPU];
 /** The figures of docs/reference/SCALING.md, whose text calculates with them. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {
   "scaling-bandwidth": benchBandwidth,
@@ -82,7 +82,7 @@ async function publish(results: readonly Measured[], rounds: number): Promise<vo
   for (const result of withPeers) sections[result.name] += `\n\n${summaryOf(result, KISEKI_DEFAULT.name)}`;
   const document = join(REPO, "docs/reference/PERFORMANCE.md");
   writeFileSync(document, withSections(readFileSync(document, "utf8"), sections));
-  writeFileSync(join(REPO, "docs/pictures/performance.svg"), chartOf(withPeers));
+  writeFileSync(join(REPO, "docs/pictures/performance.svg"), chartOf(withPeers.filter(({ name }) => name !== PARALLEL.name)));
   console.log("wrote docs/reference/PERFORMANCE.md and docs/pictures/performance.svg");
 }
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { chartOf } from "./chart.ts";
 import { comparisonOf, summaryOf, tableOf, withSections } from "./report.ts";
-import { median, pairedRatio } from "./results.ts";
+import { pairedRatio } from "./results.ts";
 
 const MEASURED = {
   name: "table",
@@ -14,25 +14,30 @@ const MEASURED = {
 };
 
 test("a ratio pairs the values of each round", () => {
-  expect([median([3, 1, 2]), median([4, 1, 2, 3]), median([])]).toEqual([2, 2.5, Number.NaN]);
-  // The ratio of the medians would be 2.
-  expect(pairedRatio([1, 20, 30], [10, 2, 30])).toBe(1);
+  expect(pairedRatio([1, 20, 30], [10, 2, 30])).toBeCloseTo(1);
+  expect(pairedRatio([2, 80], [1, 10])).toBeCloseTo(4);
   expect(pairedRatio([1, 2], undefined)).toBeNaN();
 });
 
-test("a table has medians and ratios to its first subject, and no figure for a subject that did not run", () => {
+test("a table has means and ratios to its first subject, and no figure for a subject that did not run", () => {
   expect(tableOf(MEASURED).split("\n")).toEqual([
     "| row | unit | disk | ours | peer | spread |",
     "|---|---|--:|--:|--:|--:|",
-    "| read | MiB/s | 1,500 | 750 (0.50) | 188 (0.13) | 67 % |",
+    "| read | MiB/s | 1,400 | 710 (0.51) | 180 (0.13) | 71 % |",
     "| write | MiB/s | 100 | 5 (0.050) | 10 (0.10) | 0 % |",
     "| stage | files/s |  | 12,300 |  | 0 % |",
   ]);
 });
 
+test("a ratio is the quotient of the figures next to it, whatever the order of the rounds", () => {
+  const values = { disk: [264, 380, 250], ours: [304, 315, 190] };
+  const table = tableOf({ name: "table", subjects: ["disk", "ours"], rows: [{ name: "stat", unit: "/s", values, against: {} }] });
+  expect(table).toEndWith("| stat | /s | 290 | 260 (0.90) | 48 % |");
+});
+
 test("the summary counts losses, and the comparison names the other binary", () => {
-  expect(summaryOf(MEASURED, "ours").split("\n").slice(2)).toEqual(["| disk | 0.16 | 0 | 0 | 2 |", "| peer | 1.41 | 1 | 0 | 1 |"]);
-  expect(comparisonOf(MEASURED, "old")).toEndWith("| old | ratio |\n|---|---|---|--:|--:|--:|\n| read | ours | MiB/s | 750 | 600 | 1.25 |");
+  expect(summaryOf(MEASURED, "ours").split("\n").slice(2)).toEqual(["| disk | 0.16 | 0 | 0 | 2 |", "| peer | 1.4 | 1 | 0 | 1 |"]);
+  expect(comparisonOf(MEASURED, "old")).toEndWith("| read | ours | MiB/s | 570 | 710 | 1.2 | 71 % |\n\ngeometric mean: 1.25");
 });
 
 test("the chart has a mark for each ratio, and one for each entry of its legend", () => {

@@ -1,16 +1,36 @@
 /** Results as Markdown. */
-import { geometricMean, type Measured, median, pairedRatio, spread } from "./results.ts";
+import { geometricMean, type Measured, pairedRatio, spread } from "./results.ts";
 
 /** A ratio between this and its inverse is within the noise of a shared machine, so the summary calls it neither a win nor a loss. */
 const EVEN_RATIO = 0.9;
 
-/** Three significant digits; nothing for a value that was not measured. */
-export function figure(value: number): string {
-  return Number.isFinite(value) ? value.toLocaleString("en", { maximumSignificantDigits: 3 }) : "";
+/** Below this spread, a third digit means something. */
+const PRECISE_SPREAD = 0.02;
+
+/** Nothing for a value that was not measured. */
+export function figure(value: number, digits = 2): string {
+  return Number.isFinite(value) ? value.toLocaleString("en", { maximumSignificantDigits: digits }) : "";
 }
 
 function ratio(value: number): string {
-  return value.toFixed(value < 0.1 ? 3 : 2);
+  return value >= 100 ? figure(value) : value.toPrecision(2);
+}
+
+/** The figures of one row, each with the quotient of the printed numbers, and their widest spread. */
+export function comparedFigures(samples: readonly (readonly number[] | undefined)[]): {
+  figures: string[];
+  ratios: string[];
+  spread: string;
+} {
+  const widest = Math.max(...samples.flatMap((values) => (values === undefined ? [] : [spread(values)])));
+  const digits = widest < PRECISE_SPREAD ? 3 : 2;
+  const rounded = samples.map((values) => Number(geometricMean(values).toPrecision(digits)));
+  const quotients = rounded.map((value) => value / (rounded[0] ?? Number.NaN));
+  return {
+    figures: rounded.map((value) => figure(value, digits)),
+    ratios: quotients.map((value) => (Number.isFinite(value) ? ratio(value) : "")),
+    spread: `${Math.round(100 * widest)} %`,
+  };
 }
 
 /** The first `textColumns` are aligned to the left. */
@@ -21,14 +41,9 @@ export function markdownTable(head: readonly string[], lines: readonly (readonly
 }
 
 export function tableOf({ subjects, rows }: Measured): string {
-  const [first = ""] = subjects;
   const lines = rows.map(({ name, unit, values }) => {
-    const cells = subjects.map((subject) => {
-      const toFirst = subject === first ? Number.NaN : pairedRatio(values[subject], values[first]);
-      return figure(median(values[subject])) + (Number.isNaN(toFirst) ? "" : ` (${ratio(toFirst)})`);
-    });
-    const widest = Math.max(...Object.values(values).map((each) => spread(each)));
-    return [name, unit, ...cells, `${Math.round(100 * widest)} %`];
+    const { figures, ratios, spread } = comparedFigures(subjects.map((subject) => values[subject]));
+    return [name, unit, ...figures.map((text, i) => (i === 0 || ratios[i] === "" ? text : `${text} (${ratios[i]})`)), spread];
   });
   return markdownTable(["row", "unit", ...subjects, "spread"], lines, 2);
 }
@@ -50,17 +65,15 @@ export function summaryOf({ subjects, rows }: Measured, subject: string): string
 
 /** The binary under test next to the one that --against names. */
 export function comparisonOf({ rows }: Measured, other: string): string {
-  const lines = rows.flatMap(({ name, unit, values, against }) =>
-    Object.entries(against).map(([subject, those]) => [
-      name,
-      subject,
-      unit,
-      figure(median(values[subject])),
-      figure(median(those)),
-      ratio(pairedRatio(values[subject], those)),
-    ]),
+  const pairs = rows.flatMap(({ name, unit, values, against }) =>
+    Object.entries(against).map(([subject, those]) => ({ names: [name, subject, unit], these: values[subject], those })),
   );
-  return markdownTable(["row", "subject", "unit", "this build", other, "ratio"], lines, 3);
+  const lines = pairs.map(({ names, these, those }) => {
+    const { figures, ratios, spread } = comparedFigures([those, these]);
+    return [...names, ...figures, ratios[1] ?? "", spread];
+  });
+  const mean = geometricMean(pairs.map(({ these, those }) => pairedRatio(these, those)));
+  return `${markdownTable(["row", "subject", "unit", other, "this build", "ratio", "spread"], lines, 3)}\n\ngeometric mean: ${mean.toFixed(2)}`;
 }
 
 /** Replaces the text between `<!-- NAME -->` and `<!-- end -->` for each name. @throws Error if the document lacks one */

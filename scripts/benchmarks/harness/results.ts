@@ -17,22 +17,17 @@ export interface Measured {
   readonly rows: readonly RowResult[];
 }
 
-/** NaN without values. */
-export function median(values: readonly number[] = []): number {
-  const sorted = values.toSorted((a, b) => a - b);
-  return ((sorted[(sorted.length - 1) >> 1] ?? Number.NaN) + (sorted[sorted.length >> 1] ?? Number.NaN)) / 2;
+/** NaN without values. Unlike a median, the mean of the ratios within each round equals the ratio of the means. */
+export function geometricMean(values: readonly number[] = []): number {
+  return Math.exp(values.reduce((sum, value) => sum + Math.log(value), 0) / values.length);
 }
 
-/** The median of the ratios within each round. NaN if either did not run. */
+/** The mean of the ratios within each round. NaN if either did not run. */
 export function pairedRatio(these: readonly number[] = [], those: readonly number[] = []): number {
-  return median(these.map((value, round) => value / (those[round] ?? Number.NaN)));
+  return geometricMean(these) / geometricMean(those);
 }
 
-/** From the lowest to the highest value, as a part of the median. */
+/** From the lowest to the highest value, as a part of the mean. */
 export function spread(values: readonly number[] = []): number {
-  return (Math.max(...values) - Math.min(...values)) / median(values);
-}
-
-export function geometricMean(ratios: readonly number[]): number {
-  return Math.exp(ratios.reduce((sum, ratio) => sum + Math.log(ratio), 0) / ratios.length);
+  return (Math.max(...values) - Math.min(...values)) / geometricMean(values);
 }

@@ -6,8 +6,7 @@ import { TestCluster } from "../../../test/support/cluster/test-cluster.ts";
 import { TestNetwork } from "../../../test/support/cluster/test-network.ts";
 import { KISEKI, runOk, TestMount } from "../../../test/support/harness.ts";
 import { issueGrantFile } from "../../../test/support/node/grants.ts";
-import { figure, markdownTable } from "../harness/report.ts";
-import { median, pairedRatio } from "../harness/results.ts";
+import { comparedFigures, markdownTable } from "../harness/report.ts";
 import { alternating } from "../harness/rounds.ts";
 import { moveFiles, SMALL_FILE_BYTES, SMALL_FILE_THREADS } from "./move-files.ts";
 
@@ -80,8 +79,8 @@ export async function benchBandwidth(): Promise<string> {
       for (const mode of ["w", "r"] as const)
         for (const sample of alternating(samples, round)) sample[mode].push(await rate(sample.site, workload, mode, `${number}-${round}`));
     for (const mode of ["r", "w"] as const) {
-      const [one, many] = samples.map((sample) => sample[mode]);
-      lines.push([workload.name, mode === "r" ? "read" : "write", ...[median(one), median(many), pairedRatio(many, one)].map(figure)]);
+      const { figures, ratios } = comparedFigures(samples.map((sample) => sample[mode]));
+      lines.push([workload.name, mode === "r" ? "read" : "write", ...figures, ratios[1] ?? ""]);
     }
   }
   return markdownTable([`links of ${LINK_MBIT} Mbit/s`, "", "1 node, MiB/s", `${NODES} nodes, MiB/s`, "ratio"], lines, 2);

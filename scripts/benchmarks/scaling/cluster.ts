@@ -115,7 +115,14 @@ export async function benchCluster(): Promise<string> {
     return { owner: [cluster.node(owner).pid], replica: replicas, "etcd's leader": pids(true), "etcd's follower": pids(false) };
   });
   const cellsOf = (of: Figures | undefined): string[] =>
-    of === undefined ? [] : [figure(of.perSecond), Object.values(of.cpu).map(figure).join("; ")];
+    of === undefined
+      ? []
+      : [
+          figure(of.perSecond),
+          Object.values(of.cpu)
+            .map((value) => figure(value))
+            .join("; "),
+        ];
   const lines = PHASES.map(({ name }) => [name, ...cellsOf(alone.get(name)), ...cellsOf(together.get(name))]);
   const head = ["", "one node /s", "CPU us: client; node", "cluster /s", "CPU us: client; owner; replica; etcd's leader; follower"];
   const report = [markdownTable(head, lines), ""];
