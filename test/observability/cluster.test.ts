@@ -1,7 +1,4 @@
-/**
- * Monitoring of a cluster, while it is healthy and while parts of it fail. KISEKI_TEST_PICTURES=DIRECTORY saves a screenshot of the
- * dashboard.
- */
+/** Monitoring of a cluster, while it is healthy and while parts of it fail. */
 
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync, renameSync } from "node:fs";
@@ -17,9 +14,6 @@ import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 setDefaultTimeout(180_000);
 const REPO = join(import.meta.dir, "../..");
 const RULES = join(REPO, "contrib/prometheus/kiseki.rules.yml");
-const PICTURES = process.env.KISEKI_TEST_PICTURES;
-/** Enough activity for a useful screenshot. */
-const PICTURED_WRITES = 55;
 
 const ports = new Map<string, number>();
 let cluster: TestCluster;
@@ -130,10 +124,6 @@ test("the dashboard lists nodes and owners; it and the metrics show a failover a
   expect(text).toContain(`${killed} ${cluster.node(killed).addr} down unknown - 0`);
   expect(text).toContain(`${owner} (this one) ${cluster.node(owner).addr} up reachable 1`);
   expect(text).toMatch(new RegExp(`replicas t ${owner} \\d+ [abc]`, "i"));
-  if (PICTURES !== undefined) {
-    for (let i = 0; i < PICTURED_WRITES; i++) await Promise.all([write(), Bun.sleep(Math.random() * 2_000)]);
-    await page.picture(join(PICTURES, "page-cluster.png"));
-  }
   await page.resize({ width: 400, height: 900 });
   await page.until("document.documentElement.scrollWidth <= innerWidth");
   const metrics = await metricsOf(owner);

@@ -1,4 +1,4 @@
-/** The dashboards of a mount and a node, in a browser. KISEKI_TEST_PICTURES=DIRECTORY saves screenshots. */
+/** The dashboards of a mount and a node, in a browser. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -8,9 +8,6 @@ import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirect
 import { BrowserPage } from "../support/monitoring/browser.ts";
 
 setDefaultTimeout(180_000);
-const PICTURES = process.env.KISEKI_TEST_PICTURES;
-/** Long enough for a useful screenshot. */
-const PICTURED_SECONDS = 40;
 const WIDE = { width: 1180, height: 1260 };
 const NARROW = { width: 400, height: 900 };
 const SECRET_NAME = "name-that-nobody-may-see";
@@ -22,23 +19,17 @@ let mountPort = 0;
 beforeAll(async () => {
   [nodePort, mountPort] = [await freePort(), await freePort()];
   node = await TestNode.start({ args: ["--http", String(nodePort)] });
-  const place = PICTURES === undefined ? {} : { path: "/mnt/data" };
-  mount = await TestMount.mount(node, { ...place, args: ["-o", `http=${mountPort},cache_l1_max=64M`] });
+  mount = await TestMount.mount(node, { args: ["-o", `http=${mountPort},cache_l1_max=64M`] });
 });
 afterAll(cleanUp);
 
 async function work(): Promise<void> {
   const file = join(mount.path, SECRET_NAME, "file");
   await runOk("mkdir", ["-p", join(mount.path, SECRET_NAME)]);
-  const megabytes = PICTURES === undefined ? 4 : 16 + Math.floor(Math.random() * 48);
-  await runOk("dd", ["if=/dev/urandom", `of=${file}`, "bs=1M", `count=${megabytes}`, "conv=fsync"]);
+  await runOk("dd", ["if=/dev/urandom", `of=${file}`, "bs=1M", "count=4", "conv=fsync"]);
   // Drops the file from the page cache (dd(1)).
   await runOk("dd", [`if=${file}`, "iflag=nocache", "count=0"]);
   await runOk("dd", [`if=${file}`, "of=/dev/null", "bs=1M"]);
-}
-
-async function picture(page: BrowserPage, name: string): Promise<void> {
-  if (PICTURES !== undefined) await page.picture(join(PICTURES, name));
 }
 
 /** The layout fits a phone: the page is never wider than the window. */
@@ -60,9 +51,7 @@ test("a mount's dashboard draws its charts, names no file, fits a phone, and can
   await page.until(`${LINES} === 4`);
   await page.value(RECORD_TIME_LABELS);
   expect(await page.value("document.getElementById('health').textContent")).toBe("All is well.");
-  const until = performance.now() + (PICTURES === undefined ? 0 : PICTURED_SECONDS * 1_000);
-  do await work();
-  while (performance.now() < until);
+  await work();
   // Rates need two samples.
   await page.until("/written:?\\s*[\\d.]+ \\S+\\/s/.test(document.querySelector('.u-legend').textContent)");
   const text = String(await page.value("document.body.innerText"));
@@ -73,7 +62,6 @@ test("a mount's dashboard draws its charts, names no file, fits a phone, and can
   expect(text).not.toMatch(/commit|keyList/);
   await page.until("drawings.filter((labels) => labels.length > 1).length >= 8");
   expect(await page.value("drawings.filter((labels) => new Set(labels).size < labels.length)")).toEqual([]);
-  await picture(page, "page-mount.png");
 
   await page.resize(NARROW);
   await page.until(FITS);
@@ -100,14 +88,11 @@ test("a node's dashboard lists tenants, namespaces and clients, follows the syst
   await page.prefer("dark");
   await page.until(`${LINES} === 4`);
   await page.until("document.documentElement.dataset.theme === 'dark'");
-  const until = performance.now() + (PICTURES === undefined ? 0 : PICTURED_SECONDS * 1_000);
-  while (performance.now() < until) await work();
   expect(await page.value("[...document.querySelectorAll('#tables h2')].map((title) => title.textContent).join()")).toBe(
     "Tenants,Namespaces,Clients",
   );
   expect(await page.value("document.querySelector('#tables td').textContent")).toBe("t");
   expect(await page.value("document.querySelector('#tables .bad').parentElement.innerText")).toMatch(/^t\s+climate\s+95 %, nearly full\s/);
-  await picture(page, "page-node.png");
   expect(page.complaints).toEqual([]);
   await page.value("document.getElementById('theme').click()");
   await page.until("document.documentElement.dataset.theme === 'light'");

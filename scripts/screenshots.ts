@@ -1,0 +1,76 @@
+/** Takes the screenshots of the dashboards, while a training job reads its dataset and writes checkpoints. Run by scripts/screenshots. */
+import { join } from "node:path";
+import { MIB } from "../src/protocol/limits.ts";
+import { TestCluster } from "../test/support/cluster/test-cluster.ts";
+import { freePort } from "../test/support/free-port.ts";
+import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../test/support/harness.ts";
+import { BrowserPage } from "../test/support/monitoring/browser.ts";
+import { emptyPageCache } from "./benchmarks/harness/machine.ts";
+import { onDataset, onFile, shell } from "./benchmarks/harness/workload.ts";
+
+const PICTURES = join(import.meta.dir, "../docs/pictures");
+const TENANT = "acme";
+const WIDTH = 1_180;
+/** The charts show at least a minute. */
+const JOB_MS = 62_000;
+const LOADERS = 4;
+/** Pictures as in ImageNet. They exceed L1. */
+const DATASET = { seed: 0, files: 12_000, fileBytes: 110_000, filesPerDirectory: 1_000 };
+const CHECKPOINT_BYTES = 256 * MIB;
+
+async function mountWithDataset(node: Pick<TestNode, "addr" | "credentials">, port: number): Promise<TestMount> {
+  const mount = await TestMount.mount(node, { tenant: TENANT, path: "/mnt/data", args: ["-o", `http=${port}`] });
+  await onDataset("create", { ...DATASET, path: join(mount.path, "train") }, LOADERS);
+  await emptyPageCache();
+  return mount;
+}
+
+/** Ends within an epoch, so that the newest values are those of a running job. */
+async function train({ path }: TestMount, takePictures: () => Promise<void>): Promise<void> {
+  let isOver = false;
+  const job = async (): Promise<void> => {
+    for (let epoch = 1; !isOver; epoch++) {
+      await onDataset("epoch", { ...DATASET, path: join(path, "train") }, LOADERS);
+      await onFile("write", { path: join(path, `checkpoint-${epoch}`), seed: epoch, bytes: CHECKPOINT_BYTES });
+      // As if the dataset were larger than the machine's memory.
+      await shell('rm -f "$1"; echo 1 >/proc/sys/vm/drop_caches', join(path, `checkpoint-${epoch - 1}`));
+    }
+  };
+  const pictures = Bun.sleep(JOB_MS).then(takePictures);
+  await Promise.all([job(), pictures.finally(() => (isOver = true))]);
+}
+
+function dashboard(port: number, height: number): Promise<BrowserPage> {
+  return BrowserPage.open(`http://127.0.0.1:${port}/`, { width: WIDTH, height });
+}
+
+async function pictureSingleNode(): Promise<void> {
+  const [nodePort, mountPort] = [await freePort(), await freePort()];
+  const node = await TestNode.start({ args: ["--http", String(nodePort)] });
+  const admin = ["--data-addr", node.addr, "--credentials", await node.credentials(TENANT), "--ca", join(node.dataDir, "pki")];
+  await runOk(KISEKI, ["namespace", "create", "climate", "--bytes", "10T", "--inodes", "2M", ...admin]);
+  await runOk(KISEKI, ["namespace", "create", "genomics", "--bytes", "50T", "--inodes", "5M", ...admin]);
+  const mount = await mountWithDataset(node, mountPort);
+  const [ofMount, ofNode] = [await dashboard(mountPort, 860), await dashboard(nodePort, 1_260)];
+  await ofNode.prefer("dark");
+  await train(mount, async () => {
+    await ofMount.picture(join(PICTURES, "page-mount.png"));
+    await ofNode.picture(join(PICTURES, "page-node.png"));
+  });
+}
+
+async function pictureFailover(): Promise<void> {
+  const ports = new Map<string, number>();
+  for (const name of ["a", "b", "c"]) ports.set(name, await freePort());
+  const cluster = await TestCluster.start({ serve: (name) => ["--http", String(ports.get(name))] });
+  const mount = await mountWithDataset(cluster, await freePort());
+  await cluster.node(await cluster.owner(TENANT)).kill();
+  await shell('touch "$1/failover" && sync "$1"', mount.path);
+  const page = await dashboard(ports.get(await cluster.owner(TENANT)) ?? 0, 1_840);
+  await train(mount, () => page.picture(join(PICTURES, "page-cluster.png")));
+}
+
+await pictureSingleNode().finally(cleanUp);
+await pictureFailover().finally(cleanUp);
+// Stopping a test's node leaves a timer behind.
+process.exit();
