@@ -7,7 +7,12 @@ import { plan, testFiles } from "../test/runner/plan.ts";
 import { runJobs } from "../test/runner/schedule.ts";
 
 const { values, positionals: words } = parseArgs({
-  options: { quick: { type: "boolean" }, long: { type: "boolean" }, "keep-going": { type: "boolean" } },
+  options: {
+    quick: { type: "boolean" },
+    long: { type: "boolean" },
+    "keep-going": { type: "boolean" },
+    "pause-servers": { type: "boolean" },
+  },
   allowPositionals: true,
 });
 const size = values.quick ? "quick" : values.long ? "long" : "default";
@@ -29,8 +34,9 @@ for (const check of words.length === 0 ? [...STATIC_CHECKS, BUILD] : [BUILD]) {
   if (interrupt.signal.aborted) break;
   const result = await runCheck(check);
   log.record(result);
-  if (result.verdict !== "passed" && (check === BUILD || !keepGoing)) mayStart = false;
+  if (!result.hasPassed && (check === BUILD || !keepGoing)) mayStart = false;
 }
-if (mayStart) await runJobs(jobs, { seed: SEED, keepGoing, interrupt: interrupt.signal }, log);
+if (mayStart)
+  await runJobs(jobs, { seed: SEED, pausesServers: values["pause-servers"] ?? false, keepGoing, interrupt: interrupt.signal }, log);
 else log.notRun(jobs.length);
 process.exit(log.finish() ? 0 : 1);

@@ -27,7 +27,7 @@ export async function runCheck({ name, command }: Check): Promise<Result> {
   const failed = status === 0 ? 0 : 1;
   return {
     name,
-    verdict: failed === 0 ? "passed" : "failed",
+    hasPassed: failed === 0,
     counts: { passed: 1 - failed, failed, skipped: 0 },
     notes: [],
     seconds: (performance.now() - begin) / 1000,

@@ -5,19 +5,9 @@ test("totals come from the root element, not from the suites in it", () => {
   const xml =
     '<?xml version="1.0"?>\n<testsuites name="bun test" tests="7" assertions="9" failures="2" skipped="1" time="0.1">\n' +
     '<testsuite name="a" tests="3" failures="3" skipped="0">';
-  expect(parseJunit(xml)).toEqual({ passed: 4, failed: 2, skipped: 1, failures: [] });
+  expect(parseJunit(xml)).toEqual({ passed: 4, failed: 2, skipped: 1 });
 });
 
 test("no report is not zero failures", () => {
   expect(parseJunit("")).toBeNull();
-});
-
-test("each failure has its error's type and message", () => {
-  const xml = `<testsuites tests="2" failures="2">
-    <testcase name="a"><failure type="TimeoutError" message="test timed out" /></testcase>
-    <testcase name="b"><failure type="Error" message="&lt;failure type=&quot;DeadlineError&quot;&gt;">at b.ts:1</failure></testcase>`;
-  expect(parseJunit(xml)?.failures).toEqual([
-    { type: "TimeoutError", message: "test timed out" },
-    { type: "Error", message: "&lt;failure type=&quot;DeadlineError&quot;&gt;" },
-  ]);
 });

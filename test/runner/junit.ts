@@ -7,31 +7,16 @@ export interface Counts {
   readonly skipped: number;
 }
 
-export interface Failure {
-  /** The `name` of the error that failed the test. */
-  readonly type: string;
-  /** As in the report: XML entities are not decoded. */
-  readonly message: string;
-}
-
-export interface Report extends Counts {
-  readonly failures: readonly Failure[];
-}
-
 function attribute(element: string, name: string): string | undefined {
   return new RegExp(`\\s${name}="([^"]*)"`).exec(element)?.[1];
 }
 
 /** Returns null when `xml` holds no report. */
-export function parseJunit(xml: string): Report | null {
+export function parseJunit(xml: string): Counts | null {
   const root = /<testsuites\b[^>]*>/.exec(xml)?.[0];
   if (root === undefined) return null;
   const count = (name: string): number => Number(attribute(root, name) ?? 0);
   const failed = count("failures") + count("errors");
   const skipped = count("skipped");
-  const failures = [...xml.matchAll(/<(?:failure|error)\b[^>]*>/g)].map(([element]) => ({
-    type: attribute(element, "type") ?? "",
-    message: attribute(element, "message") ?? "",
-  }));
-  return { passed: count("tests") - failed - skipped, failed, skipped, failures };
+  return { passed: count("tests") - failed - skipped, failed, skipped };
 }

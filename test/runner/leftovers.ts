@@ -8,7 +8,7 @@ const EXIT_GRACE_MS = 5_000;
 const POLL_MS = 50;
 
 /** Returns "" for a process that has exited or belongs to another user. */
-function readProc(pid: number, file: string): string {
+export function readProc(pid: number, file: string): string {
   try {
     return readFileSync(`/proc/${pid}/${file}`, "latin1");
   } catch {
@@ -16,7 +16,7 @@ function readProc(pid: number, file: string): string {
   }
 }
 
-function markedProcesses(directory: string): number[] {
+export function markedProcesses(directory: string): number[] {
   return readdirSync("/proc")
     .filter((name) => /^\d+$/.test(name))
     .map(Number)

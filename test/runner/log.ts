@@ -14,7 +14,6 @@ export class RunLog {
   readonly #seed: number;
   readonly #print: (line: string) => void;
   readonly #results: Result[] = [];
-  readonly #timeouts: Result[] = [];
   #notRun = 0;
 
   constructor(seed: number, print: (line: string) => void) {
@@ -23,19 +22,10 @@ export class RunLog {
     print(`KISEKI_TEST_SEED=${seed}`);
   }
 
-  /** A result that counts. */
   record(result: Result): void {
     this.#results.push(result);
-    const isOk = result.verdict === "passed";
-    if (!isOk) this.#printOutput(result);
-    this.#print(`${isOk ? "ok  " : "FAIL"} ${result.name}  (${result.counts.passed} passed, ${result.seconds.toFixed(1)} s)`);
-  }
-
-  /** A timeout. The result of the repeat will count instead. */
-  postpone(result: Result): void {
-    this.#timeouts.push(result);
-    this.#printOutput(result);
-    this.#print(`TIME ${result.name}  (${result.seconds.toFixed(1)} s; will be repeated alone)`);
+    if (!result.hasPassed) this.#printOutput(result);
+    this.#print(`${result.hasPassed ? "ok  " : "FAIL"} ${result.name}  (${result.counts.passed} passed, ${result.seconds.toFixed(1)} s)`);
   }
 
   /** The run stopped before `count` files had a result. */
@@ -50,16 +40,11 @@ export class RunLog {
     for (const { name, seconds } of slowest) this.#print(`${seconds.toFixed(0).padStart(6)} s  ${name}`);
     this.#print(`\nKISEKI_TEST_SEED=${this.#seed} repeats this run's random choices`);
 
-    const failures = this.#results.filter(({ verdict }) => verdict !== "passed");
+    const failures = this.#results.filter(({ hasPassed }) => !hasPassed);
     for (const result of failures) {
       this.#print([`${result.name}: ${result.counts.failed} failed, ${result.counts.skipped} skipped`, ...why(result)].join("\n"));
     }
     if (this.#notRun > 0) this.#print(`stopped early; test files without a result: ${this.#notRun}`);
-    for (const timeout of this.#timeouts) {
-      const repeat = this.#results.find(({ name }) => name === timeout.name);
-      const outcome = repeat === undefined ? "not repeated" : `${repeat.verdict === "passed" ? "passed" : "failed"} when repeated alone`;
-      this.#print([`${timeout.name}: timed out, ${outcome}`, ...why(timeout)].join("\n"));
-    }
 
     const passed = this.#results.reduce((sum, { counts }) => sum + counts.passed, 0);
     // A skipped test counts as failed, and so does a run that was interrupted.

@@ -1,9 +1,11 @@
-/** Loaded by bunfig.toml before every test file: derives all random choices of the test process from the run's seed. */
+/** Loaded by bunfig.toml before every test file: sets its time limit, and derives its random choices from the run's seed. */
+import { setDefaultTimeout } from "bun:test";
 import { relative } from "node:path";
 import fc from "fast-check";
 import { Chance, SEED } from "../random/settings.ts";
-import { watchLateFailures } from "./late-failures.ts";
 
+/** For a test that sets no limit. It outlasts a wait's deadline, whose message says more. */
+const TEST_TIMEOUT_MS = 300_000;
 const UINT32_VALUES = 2 ** 32;
 
 // Child processes inherit the seed. Python iterates over sets of strings in an order that depends on PYTHONHASHSEED.
@@ -11,7 +13,7 @@ process.env.KISEKI_TEST_SEED = String(SEED);
 process.env.PYTHONHASHSEED = String(SEED % UINT32_VALUES);
 
 fc.configureGlobal({ seed: SEED });
-watchLateFailures();
+setDefaultTimeout(TEST_TIMEOUT_MS);
 
 // Each file has its own sequence, so files that run concurrently do not draw the same names or ports.
 const chance = new Chance(Bun.hash.crc32(`${SEED} ${relative(import.meta.dir, Bun.main)}`));

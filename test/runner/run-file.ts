@@ -4,14 +4,18 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { parseJunit } from "./junit.ts";
 import { killLeftProcesses, MARK, mountsBelow, unmountBelow } from "./leftovers.ts";
+import { pauseServers } from "./pause-servers.ts";
 import type { Job } from "./plan.ts";
 import { REPO } from "./repo.ts";
 import { type Judgement, judge } from "./verdict.ts";
 
-/** For a test that sets no limit. Bun's default of 5 s is too short on a loaded machine. */
-const TEST_TIMEOUT_MS = 60_000;
 /** From SIGTERM to SIGKILL: time to delete network namespaces and loop devices. */
 const STOP_GRACE_MS = 15_000;
+
+export interface RunOptions {
+  readonly seed: number;
+  readonly pausesServers?: boolean;
+}
 
 export interface Result extends Judgement {
   readonly name: string;
@@ -20,7 +24,7 @@ export interface Result extends Judgement {
 }
 
 /** Returns null when `abort` stopped the file. Its mounts and processes are gone in either case. */
-export async function runFile(job: Job, seed: number, abort: AbortSignal): Promise<Result | null> {
+export async function runFile(job: Job, { seed, pausesServers = false }: RunOptions, abort: AbortSignal): Promise<Result | null> {
   const begin = performance.now();
   const directory = mkdtempSync(join(tmpdir(), "kiseki-test-"));
   // Some tests switch to another user, who must reach their mounts.
@@ -28,7 +32,7 @@ export async function runFile(job: Job, seed: number, abort: AbortSignal): Promi
   const [reportPath, outputPath] = [join(directory, "report.xml"), join(directory, "output")];
   const outputFd = openSync(outputPath, "a");
   const reporter = ["--reporter=junit", `--reporter-outfile=${reportPath}`];
-  const child = Bun.spawn([process.execPath, "test", `--timeout=${TEST_TIMEOUT_MS}`, ...reporter, resolve(REPO, job.path)], {
+  const child = Bun.spawn([process.execPath, "test", ...reporter, resolve(REPO, job.path)], {
     cwd: REPO,
     env: { ...job.env, KISEKI_TEST_SEED: String(seed), TMPDIR: directory, [MARK]: directory, NO_COLOR: "1" },
     stdio: ["ignore", outputFd, outputFd],
@@ -44,7 +48,11 @@ export async function runFile(job: Job, seed: number, abort: AbortSignal): Promi
   };
   const limitTimer = setTimeout(stop, job.timeoutMs);
   abort.addEventListener("abort", stop);
+  const ended = new AbortController();
+  const pausing = pausesServers ? pauseServers(directory, seed, ended.signal) : undefined;
   const status = await child.exited;
+  ended.abort();
+  await pausing;
   abort.removeEventListener("abort", stop);
   clearTimeout(limitTimer);
   clearTimeout(killTimer);

@@ -7,14 +7,14 @@ import { run } from "../support/run.ts";
 import { RunLog } from "./log.ts";
 import type { Job } from "./plan.ts";
 import { REPO } from "./repo.ts";
-import { runJobs, type Schedule } from "./schedule.ts";
+import { concurrencyFor, runJobs, type Schedule } from "./schedule.ts";
 
 afterAll(cleanUp);
 
 const PASSES = 'test("passes", () => expect(1).toBe(1));';
 const WRONG = 'test("wrong", () => expect(1).toBe(2));';
 const HANGS = 'test("hangs", () => Bun.sleep(600_000), 700_000);';
-const DEADLINE_ONCE = 'test("waits", () => until(() => !isFirstRun, "the repeat", 0));';
+const DEADLINE_ONCE = 'test("waits", () => until(() => !isFirstRun, "a second run", 0));';
 const DRAWS =
   "note(JSON.stringify([Math.random(), fc.sample(fc.integer(), 5), process.env.KISEKI_TEST_SEED, process.env.PYTHONHASHSEED]));";
 
@@ -55,6 +55,7 @@ async function runAll(jobs: Job[], more: Partial<Schedule> = {}): Promise<{ ok: 
   const schedule = {
     seed: 42,
     keepGoing: false,
+    concurrency: { always: 2, whileIdle: 3 },
     interrupt: new AbortController().signal,
     hasCapacity: () => Bun.sleep(50).then(() => false),
     ...more,
@@ -109,18 +110,11 @@ test("an interrupted run fails", async () => {
   expect(await result).toMatchObject({ ok: false, last: "0 passed, 1 failed" });
 });
 
-const TIMES_OUT = 'test("slow", () => Bun.sleep(600_000), 1);';
-const THEN_WAITS = 'test("next", () => until(() => globalThis.thrown).then(() => Bun.sleep(50)));';
-/** A test that times out, and whose body runs `code` during the next test. */
-const outlivesTimeout = (code: string): string =>
-  `test("slow", async () => { if (isFirstRun) await Bun.sleep(1_500); globalThis.thrown = true; if (isFirstRun) ${code}; }, isFirstRun ? 1 : 60_000); ${THEN_WAITS}`;
-
 test.each([
+  ["a wait's deadline", DEADLINE_ONCE, "waited 0 ms for a second run"],
+  ["a test's time limit", 'test("slow", () => Bun.sleep(600_000), 1);', "(fail) slow"],
   ["a wrong result", WRONG, "(fail) wrong"],
-  ["a wrong result and a timeout", TIMES_OUT + WRONG, "(fail) wrong"],
-  ["a wrong result after its test timed out", outlivesTimeout("expect(1).toBe(2)"), "outside any test"],
-  ["an error whose text mentions a timeout", 'test("t", () => { throw new Error("DeadlineError: test timed out"); });', "(fail) t"],
-  ["a timeout inside the product", 'test("t", () => { throw new DOMException("request", "TimeoutError"); });', "(fail) t"],
+  ["an error outside a test", `${PASSES} throw new Error("lost");`, "outside any test"],
   ["a crash", 'test("t", () => process.kill(process.pid, "SIGKILL"));', "killed by SIGKILL"],
   ["an early exit", `${PASSES} test("t", () => process.exit(0));`, "no test is reported"],
   ["a skipped test", `${PASSES} test.skip("t", () => {});`, "0 failed, 1 skipped"],
@@ -146,32 +140,33 @@ test("a leaked mount and a leaked process fail the run and are removed", async (
   expect((await run("cat", [`/proc/${pid}/cmdline`])).stdout).toBe("");
 });
 
-test.each([
-  ["a wait helper's deadline", DEADLINE_ONCE],
-  ["a test's time limit", outlivesTimeout('throw new Error("its child process was killed")')],
-])("%s is repeated once with the same seed, and named in the summary", async (_, body) => {
-  const file = fixture("slow", DRAWS + body);
-  const { ok, text } = await runAll([file]);
-  expect(text).toMatch(/\nslow: timed out, passed when repeated alone\n( {4}.*\n)+\d passed, 0 failed$/);
-  expect({ ok, runs: file.runs(), draws: new Set(file.notes()).size }).toEqual({ ok: true, runs: 2, draws: 1 });
-});
-
-test("a repeat starts after all other files have ended", async () => {
-  const slow = fixture("slow", `note("ran"); ${DEADLINE_ONCE}`);
-  const { text } = await runAll([slow, fixture("other", `${waitsFor(slow)} test("takes time", () => Bun.sleep(1_000));`)]);
-  expect(text.match(/^ok +\w+/gm)).toEqual(["ok   other", "ok   slow"]);
-});
-
-test("a file that exceeds its time limit twice fails", async () => {
+test("a file that exceeds its time limit fails", async () => {
   const { ok, last, text } = await runAll([fixture("hangs", HANGS, { timeoutMs: 300 })]);
-  expect(text).toContain("hangs: timed out, failed when repeated alone");
+  expect(text).toContain("hangs: stopped at the time limit for one file");
   expect({ ok, last }).toEqual({ ok: false, last: "0 passed, 1 failed" });
 });
 
-test("the third timeout of a run fails it", async () => {
-  const files = ["a", "b", "c"].map((name) => fixture(name, DEADLINE_ONCE));
-  expect(await runAll(files, { keepGoing: true })).toMatchObject({ ok: false, last: "2 passed, 1 failed" });
-  expect(files.map((file) => file.runs()).sort()).toEqual([1, 2, 2]);
+test("a test may take longer than Bun's own limit of 5 s", async () => {
+  expect(await runAll([fixture("slow", 'test("slow", () => Bun.sleep(5_100));')])).toMatchObject({ ok: true });
+});
+
+test("--pause-servers stops and continues a file's server", async () => {
+  const watches = `test("is paused", async () => {
+    await Bun.write(process.env.TMPDIR + "/serve", "read -r _");
+    const server = Bun.spawn(["sh", "serve"], { cwd: process.env.TMPDIR, stdin: "pipe" });
+    const isStopped = async () => /^State:\\s+T/m.test(await Bun.file("/proc/" + server.pid + "/status").text());
+    await until(isStopped);
+    await until(async () => !(await isStopped()));
+    server.kill("SIGKILL");
+  });`;
+  expect(await runAll([fixture("paused", watches)], { pausesServers: true })).toMatchObject({ ok: true, last: "1 passed, 0 failed" });
+});
+
+test("the concurrency grows with the cores, as far as the memory allows", () => {
+  const GIB = 2 ** 30;
+  expect(concurrencyFor(2, 24 * GIB)).toEqual({ always: 2, whileIdle: 3 });
+  expect(concurrencyFor(64, 512 * GIB)).toEqual({ always: 32, whileIdle: 48 });
+  expect(concurrencyFor(64, 32 * GIB)).toEqual({ always: 8, whileIdle: 12 });
 });
 
 test.each([

@@ -1,57 +1,65 @@
-/** Runs test files concurrently, stops at the first failure, and repeats the few that only timed out. */
+/** Runs test files concurrently, and stops at the first failure. */
+import { availableParallelism, totalmem } from "node:os";
 import { hasIdleCore } from "./idle-cpu.ts";
 import type { RunLog } from "./log.ts";
 import type { Job } from "./plan.ts";
-import { runFile } from "./run-file.ts";
+import { type RunOptions, runFile } from "./run-file.ts";
 
-/** Files that always run at once. CI has two cores. */
-const CONCURRENT_FILES_MIN = 2;
-/** Many files mostly wait for a timeout, so a third starts while a core is idle. With more, clusters miss their leases when all wake at once. */
-const CONCURRENT_FILES_MAX = 3;
-/** More timeouts than this in one run are not an accident of a loaded machine. */
-const REPEATS_MAX = 2;
+/** A file keeps a node and a mount busy. CI has two cores, and two files there still finish sooner than one. */
+const CORES_PER_FILE = 2;
+const FILES_MIN = 2;
+/** The memory of a test guest. */
+const BYTES_PER_FILE = 4 * 2 ** 30;
+/** Many files mostly wait for a timeout. With more than this, clusters miss their leases when all wake at once. */
+const IDLE_FACTOR = 1.5;
 
-export interface Schedule {
-  readonly seed: number;
+export interface Concurrency {
+  /** Files that always run at once. */
+  readonly always: number;
+  /** The same while a core is idle. */
+  readonly whileIdle: number;
+}
+
+export interface Schedule extends RunOptions {
   readonly keepGoing: boolean;
   /** Stops the run from outside. */
   readonly interrupt: AbortSignal;
+  readonly concurrency?: Concurrency;
   /** Watches the machine for a while, and tells whether it could run another file. */
   readonly hasCapacity?: () => Promise<boolean>;
 }
 
+export function concurrencyFor(cores: number, memoryBytes: number): Concurrency {
+  const always = Math.max(FILES_MIN, Math.floor(Math.min(cores / CORES_PER_FILE, memoryBytes / BYTES_PER_FILE)));
+  return { always, whileIdle: Math.floor(always * IDLE_FACTOR) };
+}
+
 /** Starts `jobs` in their order. */
 export async function runJobs(jobs: readonly Job[], schedule: Schedule, log: RunLog): Promise<void> {
-  const { seed, keepGoing, interrupt, hasCapacity = hasIdleCore } = schedule;
+  const { keepGoing, interrupt, hasCapacity = hasIdleCore } = schedule;
+  const { always, whileIdle } = schedule.concurrency ?? concurrencyFor(availableParallelism(), totalmem());
   const failure = new AbortController();
   const abort = AbortSignal.any([interrupt, failure.signal]);
-  const unfinished = new Set(jobs);
-  const timedOut: Job[] = [];
+  let unfinished = jobs.length;
 
-  async function runOne(job: Job, mayRepeat: boolean): Promise<void> {
-    const result = await runFile(job, seed, abort);
+  async function runOne(job: Job): Promise<void> {
+    const result = await runFile(job, schedule, abort);
     if (result === null) return;
-    if (result.verdict === "timeout" && mayRepeat && timedOut.length < REPEATS_MAX) {
-      timedOut.push(job);
-      log.postpone(result);
-      return;
-    }
-    unfinished.delete(job);
+    unfinished--;
     log.record(result);
-    if (result.verdict !== "passed" && !keepGoing) failure.abort();
+    if (!result.hasPassed && !keepGoing) failure.abort();
   }
 
   const running = new Set<Promise<void>>();
   for (const job of jobs) {
-    while (running.size >= CONCURRENT_FILES_MIN) {
+    while (running.size >= always) {
       // A file that ends settles with undefined: the measurement then starts again.
-      if ((await Promise.race([...running, hasCapacity()])) === true && running.size < CONCURRENT_FILES_MAX) break;
+      if ((await Promise.race([...running, hasCapacity()])) === true && running.size < whileIdle) break;
     }
     if (abort.aborted) break;
-    const started: Promise<void> = runOne(job, true).finally(() => running.delete(started));
+    const started: Promise<void> = runOne(job).finally(() => running.delete(started));
     running.add(started);
   }
   await Promise.all(running);
-  for (const job of timedOut) if (!abort.aborted) await runOne(job, false);
-  log.notRun(unfinished.size);
+  log.notRun(unfinished);
 }
