@@ -4,13 +4,13 @@
  */
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { cleanUp } from "../support/harness.ts";
-import { MACHINE_TIMEOUT_MS, runInOneGuest } from "../vm/rdma/machines.ts";
+import { MACHINE_TIMEOUT_MS, runInGuest } from "../vm/rdma/machines.ts";
 
 setDefaultTimeout(MACHINE_TIMEOUT_MS);
 afterAll(cleanUp);
 
 test("a mount's content goes over RDMA verbs, and falls back to TLS when the fabric is down", async () => {
-  expect(await runInOneGuest("guest.sh")).toEqual([
+  expect(await runInGuest("guest.sh")).toEqual([
     0,
     "PASS writes from 1 byte to 4 MiB, aligned or not",
     "PASS reads from 1 byte to 4 MiB",

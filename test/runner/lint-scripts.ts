@@ -29,7 +29,6 @@ const EXEMPT = new Set([
   "test/systemd/boot.sh",
   "test/systemd/rpm.sh",
   "test/systemd/units.sh",
-  "test/vm/rdma/guest-loss.sh",
   "test/vm/rdma/guest.sh",
 ]);
 

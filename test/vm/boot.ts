@@ -32,13 +32,8 @@ export interface BootOptions {
   timeoutMs: number;
   /** A directory whose files the guest finds in /tmp. That is much faster than copying them out of /exchange. */
   files?: string;
-  /**
-   * Under emulation, advance the guest's clock by 1 ns per instruction. Timeouts in the guest then do not depend on the host's load.
-   * Not for guests that talk to each other: their clocks would drift apart.
-   */
+  /** Under emulation, advance the guest's clock by 1 ns per instruction. Timeouts in the guest then do not depend on the host's load. */
   instructionClock?: boolean;
-  kernelArgs?: readonly string[];
-  qemuArgs?: readonly string[];
   /** Receives the console's output as it appears. */
   onOutput?: (text: string) => void;
 }
@@ -76,13 +71,12 @@ function commandLine({ architecture, bootDirectory, root }: Guest, disk: string,
     ...(architecture === "amd64" && hasKvm() ? ["-accel", "kvm", "-cpu", "host"] : emulation),
     ...["-display", "none", "-serial", "stdio", "-device", "virtio-rng-pci"],
     ...["-kernel", join(bootDirectory, "vmlinuz"), "-initrd", join(bootDirectory, "initrd")],
-    ...["-append", [`console=${console}`, ...KERNEL_ARGS, ...(options.kernelArgs ?? [])].join(" ")],
+    ...["-append", [`console=${console}`, ...KERNEL_ARGS].join(" ")],
     ...["-drive", `file=${quoted(disk)},format=raw,if=virtio,cache=unsafe`],
     ...share("usr", join(root, "usr"), "ro"),
     ...share("etc", join(root, "etc"), "ro"),
     ...share("repo", REPO, "ro"),
     ...share("exchange", options.exchange, "rw"),
-    ...(options.qemuArgs ?? []),
   ];
 }
 
