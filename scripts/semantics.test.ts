@@ -1,19 +1,15 @@
-/**
- * Every promise of docs/reference/SEMANTICS.md and docs/reference/ADMIN-SEMANTICS.md has a test. A test names its promises in brackets at
- * the start of its title.
- */
+/** Every numbered promise of the manual has a test. A test names its promises in brackets at the start of its title. */
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 
 const REPO = join(import.meta.dir, "..");
+const PAGES = ["SEMANTICS.md", "ADMIN-SEMANTICS.md", "COMPATIBILITY.md"];
 /** A page in a format that this test cannot read would have no promises, and pass. */
 const PROMISES_MIN = 30;
 
 const read = (path: string): string => readFileSync(join(REPO, path), "utf8");
-const promises = [
-  ...(read("docs/reference/SEMANTICS.md") + read("docs/reference/ADMIN-SEMANTICS.md")).matchAll(/^- \*\*([A-Z]+-\d+)\*\*/gm),
-].map(([, id]) => id);
+const promises = PAGES.flatMap((page) => [...read(`docs/reference/${page}`).matchAll(/^- \*\*([A-Z]+-\d+)\*\*/gm)]).map(([, id]) => id);
 const tested = new Set(
   [...new Bun.Glob("{src,ffi,test}/**/*.test.ts").scanSync({ cwd: REPO })]
     .filter((path) => !path.endsWith(".long.test.ts"))

@@ -67,7 +67,7 @@ const scalingOf = (words: readonly string[]): (() => Promise<string>)[] =>
 async function binaryOf(name: string): Promise<string> {
   if (isRelease(name)) return await releaseBinary(name);
   if (!existsSync(name))
-    throw new Error(`--against ${name}: give a release's commit from docs/operate/UPGRADES.md, or the path of a binary`);
+    throw new Error(`--against ${name}: give a release's commit from docs/reference/COMPATIBILITY.md, or the path of a binary`);
   return resolve(name);
 }
 

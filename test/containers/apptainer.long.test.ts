@@ -1,4 +1,4 @@
-/** The recipe for Apptainer in docs/use/MOUNT.md, with conda-forge's unprivileged build. Needs micromamba. */
+/** The recipe for Apptainer in docs/use/CONTAINERS.md, with conda-forge's unprivileged build. Needs micromamba. */
 import { afterAll, expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { cleanUp, runOk, TestNode } from "../support/harness.ts";

@@ -1,4 +1,4 @@
-"""A holder, written from docs/use/MOUNT.md alone. Usage: holder.py SOCKET. It prints one line for each line of input.
+"""A holder, written from docs/internals/HOLDERS.md alone. Usage: holder.py SOCKET. It prints one line for each line of input.
 
 receive   waits for a mount's message, and prints it
 resume    runs kiseki mount --resume; prints its message and exit status when it ends

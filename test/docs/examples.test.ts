@@ -1,26 +1,34 @@
 /**
  * Runs every example of the README and docs verbatim, with its own paths, names and port. They run in private mount and network namespaces,
- * where the directories that they name are empty. An example that is not listed here fails the test.
+ * where the directories that they name are empty. An example that is not listed here fails the test, and so does a line of a console
+ * block that its command does not print.
  */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
+import { appendFileSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { DeadlineError } from "../support/deadline.ts";
 import { FORGET_MOUNTS } from "../support/mount/test-mount.ts";
 import { cleanUp, KISEKI, onCleanUp, tempDirectory } from "../support/resources.ts";
 import { run } from "../support/run.ts";
+import { linesNotPrinted, stepsOf } from "./console-blocks.ts";
 import { quickstartInOwnCheckout } from "./own-checkout.ts";
 
-setDefaultTimeout(300_000);
+setDefaultTimeout(600_000);
 afterAll(cleanUp);
 
 const REPO = join(import.meta.dir, "../..");
+/** test/kubernetes and tutorial.test.ts run all commands of these. */
+const RUN_ELSEWHERE = ["docs/use/KUBERNETES.md", "docs/start/TUTORIAL.md"];
 const DOCUMENTS = [
   "README.md",
   ...readdirSync(join(REPO, "docs"), { encoding: "utf8", recursive: true }).flatMap((name) =>
     name.endsWith(".md") ? [`docs/${name}`] : [],
   ),
-].filter((path) => path !== "docs/use/KUBERNETES.md"); // Needs a cluster: test/kubernetes runs all of its commands.
+].filter((path) => !RUN_ELSEWHERE.includes(path));
+const PAGES = DOCUMENTS.map((path) => readFileSync(join(REPO, path), "utf8"));
+const STEPS = PAGES.flatMap(stepsOf);
+/** A file that gets each command with its whole output, from which to copy into a page. */
+const TRANSCRIPT = process.env.KISEKI_TEST_TRANSCRIPT;
 const COMMAND_TIMEOUT_MS = 60_000;
 
 interface How {
@@ -43,7 +51,7 @@ const UMOUNT = "kiseki umount /mnt/data";
 const NEW_TENANT =
   "stop_node; rm -rf /srv/kiseki acme.json; start_node; kiseki tenant create acme --ca /srv/kiseki/pki --out acme.json; cp acme.json /etc/kiseki/";
 const MOUNTED =
-  "kiseki mount /mnt/data --cache-dir /nvme/kiseki --data-addr node1:9100 --tenant acme; mkdir -p /mnt/data/train; seq 1000 > /mnt/data/train/f; sync /mnt/data/train/f";
+  "kiseki mount /mnt/data --cache-dir /nvme/kiseki --data-addr node1:9100 --tenant acme; create_dataset /mnt/data/train; sync /mnt/data";
 const NO_POLICY = "rm -f /srv/kiseki/policy.json; sleep 1";
 
 /** In execution order. The text matches the document's, up to a comment. */
@@ -60,7 +68,7 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
     },
   ],
   ["kiseki tenant list --ca /srv/kiseki/pki", PLAIN],
-  ["kiseki tenant renew  acme --ca /srv/kiseki/pki --credentials acme.json", { after: "cp acme.json /etc/kiseki/" }],
+  ["kiseki tenant renew acme --ca /srv/kiseki/pki --credentials acme.json", { after: "cp acme.json /etc/kiseki/" }],
   ["kiseki tenant revoke acme --ca /srv/kiseki/pki --serial 5c3f...", { instead: ["5c3f...", "$(earlier_serial)"] }],
   [
     "kiseki tenant rotate acme --data-addr node1:9100 --credentials acme.json",
@@ -74,7 +82,7 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
   ["kiseki tenant limit acme --bytes 10T --inodes 50M --namespaces 100 --data-dir /srv/kiseki", PLAIN],
   ["kiseki tenant limit acme --data-addr node1:9100 --ca /srv/kiseki/pki", PLAIN],
   ["kiseki namespace create photos --data-addr node1:9100 --credentials acme.json", PLAIN],
-  ["kiseki namespace list          --data-addr node1:9100 --credentials acme.json", PLAIN],
+  ["kiseki namespace list --data-addr node1:9100 --credentials acme.json", PLAIN],
   [
     "kiseki namespace rename photos pictures --data-addr node1:9100 --credentials acme.json",
     { after: "kiseki namespace rename pictures photos --data-addr node1:9100 --credentials acme.json" },
@@ -92,6 +100,8 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
   ["kiseki gc --data-dir /srv/kiseki --force", PLAIN],
   ["kiseki gc --data-dir /srv/kiseki --take-store", PLAIN],
   ["kiseki backup --data-dir /srv/kiseki --to /mnt/backup/kiseki --keep 14", PLAIN],
+  ["kiseki restore --from /mnt/backup/kiseki --check", PLAIN],
+  ["kiseki restore --from /mnt/backup/kiseki --list", PLAIN],
   ["kiseki restore --from /mnt/backup/kiseki --data-dir /srv/kiseki", { before: "stop_node; rm -rf /srv/kiseki", after: "start_node" }],
   [
     "kiseki restore --from /mnt/backup/kiseki --data-dir /srv/kiseki --revocations-from /srv/kiseki.old",
@@ -102,15 +112,16 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
   ["kiseki migrate --data-addr node1:9100 --credentials acme.json", PLAIN],
   ["kiseki mount /mnt/data --data-addr node1:9100 --tenant acme --credentials acme.json", { after: UMOUNT }],
   [
-    "kiseki mount /mnt/all  --data-addr node1:9100 --tenant acme --namespace all",
+    "kiseki mount /mnt/all --data-addr node1:9100 --tenant acme --namespace all",
     { after: "test -d /mnt/all/photos; kiseki umount /mnt/all" },
   ],
   ["kiseki mount /mnt/data --data-addr node1:9100 --tenant acme --foreground", { until: "mountpoint -q /mnt/data && sleep 1" }],
   ["kiseki umount /mnt/data", { before: MOUNTED }],
+  ["kiseki --version", PLAIN],
   ["kiseki status", { before: MOUNTED }],
   ["kiseki stats /mnt/data", { until: "sleep 3" }],
   ["kiseki profile /mnt/data", PLAIN],
-  ["kiseki info /mnt/data/file", { before: "cp /mnt/data/train/f /mnt/data/file" }],
+  ["kiseki info /mnt/data/file", { before: "head -c 10M /dev/urandom > /mnt/data/file; sync /mnt/data/file" }],
   ["kiseki du -h -d 1 /mnt/data", PLAIN],
   ["kiseki du --by-owner -h /mnt/data", PLAIN],
   ["kiseki quota /mnt/data", PLAIN],
@@ -132,8 +143,8 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
   ],
   ["openssl pkcs12 -export -in alice.pem -out alice.p12", { types: ["secret", "secret"] }],
   ["kiseki mount /mnt/data --cache-mode pinned --cache-dir /nvme/kiseki --cache-l2-max 500G --data-addr node1:9100 --tenant acme", PLAIN],
-  ["kiseki stage --dataset /train --cache-dir /nvme/kiseki", { after: "diff <(seq 1000) /mnt/data/train/f" }],
-  ["kiseki cache stats /mnt/data", PLAIN],
+  ["kiseki stage --dataset /train --cache-dir /nvme/kiseki", { after: "diff <(seq 1000) /mnt/data/train/labels.csv" }],
+  ["kiseki cache stats /mnt/data", { before: "cat /mnt/data/train/* > /dev/null" }],
   ["kiseki fsck /mnt/data --data", PLAIN],
   ["kiseki warmup /mnt/data/train", PLAIN],
   ["kiseki doctor", PLAIN],
@@ -161,26 +172,33 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
   [
     "kiseki sync /nvme/imagenet kiseki://default/imagenet --data-addr node1:9100 --credentials acme.json",
     {
-      before: "mkdir /nvme/imagenet; seq 1000 > /nvme/imagenet/f",
+      before: "create_dataset /nvme/imagenet",
       after:
-        "kiseki cat kiseki://default/imagenet/f --data-addr node1:9100 --credentials acme.json | cmp - /nvme/imagenet/f; rm -r /nvme/imagenet",
+        "kiseki cat kiseki://default/imagenet/labels.csv --data-addr node1:9100 --credentials acme.json | cmp - /nvme/imagenet/labels.csv",
     },
+  ],
+  [
+    "kiseki sync /nvme/imagenet kiseki://default/imagenet --data-addr node1:9100 --credentials acme.json --delete --dry-run",
+    { before: "rm /nvme/imagenet/17.jpg; echo 1001 >> /nvme/imagenet/labels.csv", after: "rm -r /nvme/imagenet" },
   ],
   // docs/use/SNAPSHOTS.md
   ["kiseki snapshot create /mnt/data v1", { before: MOUNTED }],
   ["kiseki snapshot list /mnt/data", PLAIN],
   [
     "kiseki mount /mnt/v1 --data-addr node1:9100 --tenant acme -o snapshot=v1,subdir=/train",
-    { before: "mkdir /mnt/v1; rm /mnt/data/train/f", after: "diff <(seq 1000) /mnt/v1/f; kiseki umount /mnt/v1" },
+    { before: "mkdir /mnt/v1; rm /mnt/data/train/labels.csv", after: "diff <(seq 1000) /mnt/v1/labels.csv; kiseki umount /mnt/v1" },
   ],
   ["ls /mnt/data/.kiseki/snapshots", PLAIN],
-  ["cp -a /mnt/data/.kiseki/snapshots/v1/train/. /mnt/data/train", { after: "diff <(seq 1000) /mnt/data/train/f" }],
-  ["kiseki snapshot diff /mnt/data v1", { before: "rm /mnt/data/train/f" }],
-  ["kiseki snapshot restore /mnt/data/train v1", { after: "diff <(seq 1000) /mnt/data/train/f" }],
+  ["cp -a /mnt/data/.kiseki/snapshots/v1/train/. /mnt/data/train", { after: "diff <(seq 1000) /mnt/data/train/labels.csv" }],
+  [
+    "kiseki snapshot diff /mnt/data v1",
+    { before: "(cd /mnt/data/train; rm 17.jpg; echo 1001 >> labels.csv; echo todo > notes.txt; mv 3.jpg cat.jpg)" },
+  ],
+  ["kiseki snapshot restore /mnt/data/train v1", { after: "diff <(seq 1000) /mnt/data/train/labels.csv" }],
   ["kiseki snapshot create v2 --namespace default --data-addr node1:9100 --tenant acme", PLAIN],
   [
     "kiseki snapshot restore kiseki://default/train v2 --data-addr node1:9100 --tenant acme",
-    { before: "rm -r /mnt/data/train", after: "diff <(seq 1000) /mnt/data/train/f" },
+    { before: "rm -r /mnt/data/train", after: "diff <(seq 1000) /mnt/data/train/labels.csv" },
   ],
   ["kiseki snapshot hold /mnt/data v1 --tag paper-2026", { after: "! kiseki snapshot delete /mnt/data v1" }],
   ["kiseki snapshot release /mnt/data v1 --tag paper-2026", PLAIN],
@@ -190,7 +208,7 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
     "restic backup /mnt/data/.kiseki/snapshots/nightly",
     {
       before: "export RESTIC_REPOSITORY=/srv/restic RESTIC_CACHE_DIR=/srv/restic-cache RESTIC_PASSWORD=test; restic init",
-      after: "restic dump latest /mnt/data/.kiseki/snapshots/nightly/train/f | diff <(seq 1000) -",
+      after: "restic dump latest /mnt/data/.kiseki/snapshots/nightly/train/labels.csv | diff <(seq 1000) -",
     },
   ],
   ["kiseki snapshot delete /mnt/data nightly", PLAIN],
@@ -211,9 +229,9 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
   ["pool=$(kiseki stage --dataset /train --daemon --timeout 10m --data-addr node1:9100 --tenant acme)", PLAIN],
   [
     "kiseki mount /mnt/data -o pool_id=$pool --data-addr node1:9100 --tenant acme",
-    { after: `diff <(seq 1000) /mnt/data/train/f; ${UMOUNT}` },
+    { after: `diff <(seq 1000) /mnt/data/train/labels.csv; ${UMOUNT}` },
   ],
-  // docs/operate/PROJECTS.md
+  // docs/operate/PROJECTS.md, QUOTAS.md and docs/use/TRASH.md
   ["kiseki namespace create datasets --data-addr node1:9100 --credentials acme.json", PLAIN],
   [
     "kiseki namespace create climate --owner alice:climate --mode 2770 --bytes 5T --data-addr node1:9100 --credentials acme.json --ca /srv/kiseki/pki",
@@ -232,37 +250,49 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
     { after: "touch /mnt/all/climate/x; ! touch /mnt/all/datasets/x; kiseki umount /mnt/all" },
   ],
   ["kiseki tenant grants acme --ca /srv/kiseki/pki", PLAIN],
-  ["kiseki tenant revoke acme --ca /srv/kiseki/pki --serial 7a41...", { instead: ["7a41...", "$(newest_grant)"] }],
+  ["kiseki tenant revoke acme --ca /srv/kiseki/pki --serial 7ca8...", { instead: ["7ca8...", "$(newest_grant)"] }],
   ["kiseki tenant limit acme --namespace climate --bytes 10T --inodes 5M --data-addr node1:9100 --ca /srv/kiseki/pki", PLAIN],
   ["kiseki tenant issuer acme --ca /srv/kiseki/pki --credentials acme.json --label slurm --out issuer.json", PLAIN],
   ["kiseki tenant grant acme --data-addr node1:9100 --credentials issuer.json --namespace climate --expires 2h --out run.json", PLAIN],
   ["kiseki tenant grants acme --data-addr node1:9100 --credentials issuer.json", PLAIN],
   [
-    "kiseki tenant revoke acme --data-addr node1:9100 --credentials issuer.json --serial 7a41...",
-    { instead: ["7a41...", "$(newest_grant)"] },
+    "kiseki tenant revoke acme --data-addr node1:9100 --credentials issuer.json --serial 7ca8...",
+    { instead: ["7ca8...", "$(newest_grant)"] },
   ],
   ["kiseki tenant limit acme --data-addr node1:9100 --credentials issuer.json --namespace climate --bytes 20T", PLAIN],
   [
     "kiseki mount /mnt/data --data-addr node1:9100 --tenant acme -o allow_other,acl,trash_days=7",
-    { after: "(cd /mnt/data; mkdir results; echo 1 | tee results/f notes.txt; rm -r results notes.txt)" },
+    { after: "(cd /mnt/data; mkdir results; echo 1 | tee results/loss.csv notes.txt; rm -r results notes.txt)" },
   ],
   ["kiseki trash list /mnt/data", PLAIN],
   ["kiseki trash restore /mnt/data/results --since 1h", PLAIN],
   [
     "kiseki trash restore /mnt/data/notes.txt --to /mnt/data/notes.old",
-    { after: "cmp /mnt/data/results/f /mnt/data/notes.old; rm -r /mnt/data/results" },
+    { after: "cmp /mnt/data/results/loss.csv /mnt/data/notes.old; rm -r /mnt/data/results" },
   ],
   ["kiseki trash empty /mnt/data/results", { after: `test -z "$(kiseki trash list /mnt/data --json)"; ${UMOUNT}` }],
   // Shredding a tenant.
   ["kiseki tenant shred acme --data-addr node1:9100 --ca /srv/kiseki/pki", { types: ["acme"] }],
   ["kiseki tenant shred acme --data-addr node1:9100 --credentials acme.json", { before: NEW_TENANT, types: ["acme"], after: "stop_node" }],
+  // A cluster of three nodes.
+  [
+    "kiseki mount /mnt/data --data-addr n1:9100,n2:9100,n3:9100 --tenant acme",
+    {
+      before: "start_cluster; rm /etc/kiseki/acme.json; kiseki tenant create acme --ca /srv/a/pki --out /etc/kiseki/acme.json",
+      after: `touch /mnt/data/x; ${UMOUNT}`,
+    },
+  ],
+  ["kiseki cluster status --cluster cluster.json", { before: "await_cluster" }],
+  ["kiseki cluster drain a --cluster cluster.json", PLAIN],
+  ["kiseki cluster upgrade --cluster cluster.json --dry-run", PLAIN],
+  ["kiseki cluster upgrade --cluster cluster.json", PLAIN],
 ];
 
 /** Lines that are formatted like examples but are not run here, each with the reason. */
 const OTHERS: readonly (readonly [RegExp, string])[] = [
   [/^(scripts\/|with --cache)/, "quickstart is run below, scripts/test is what runs this; benchmarks take minutes and are run by hand"],
   [/^(ffi\/|src\/|scripts\/ test\/)/, "where things are"],
-  [/^kiseki cluster | --cluster |n1:9100,n2:9100/, "needs etcd and several nodes: test/cluster/cluster.test.ts"],
+  [/^kiseki cluster | --cluster /, "needs etcd and several nodes: test/cluster/cluster.test.ts"],
   [/^kiseki (ls|cat) | -- rclone /, "needs an imported dataset: test/stores/rclone.test.ts reads these lines"],
   [/^kiseki restore --in-place /, "needs an object store: test/recovery/single-node.test.ts"],
   [/ --chunks (s3|rados):/, "needs an object store: test/stores/object-stores.test.ts"],
@@ -336,12 +366,24 @@ for directory in /srv /mnt /run /var/log /tmp/kiseki-cache /usr/local/bin; do mk
 chmod 700 /tmp/kiseki-cache && mkdir -p /nvme /etc/kiseki /srv/kiseki /mnt/data /mnt/all && chmod 700 /srv/kiseki && rmdir /srv/kiseki &&
 mount -t tmpfs tmpfs /nvme && mount -t tmpfs tmpfs /etc/kiseki && chmod 755 /nvme &&
 mkdir /run/sbin && cp -a /usr/sbin/. /run/sbin/ && mount --bind /run/sbin /usr/sbin &&
-printf '127.0.0.1 localhost node1\\n' > /run/hosts && mount --bind /run/hosts /etc/hosts &&
+printf '127.0.0.1 localhost node1\\n127.0.0.11 n1\\n127.0.0.12 n2\\n127.0.0.13 n3\\n' > /run/hosts && mount --bind /run/hosts /etc/hosts &&
 : > /run/fstab && { [ -e /etc/fstab ] || : > /etc/fstab; } && mount --bind /run/fstab /etc/fstab &&
 start_node() {
   kiseki serve --data-dir /srv/kiseki --listen 0.0.0.0:9100 "$@" >> /run/node.log 2>&1 & node=$!
   until [ -s /srv/kiseki/listen ]; do kill -0 $node || return 1; sleep 0.1; done
 } &&
+create_dataset() { mkdir -p $1 && seq 1000 > $1/labels.csv && for i in $(seq 20); do [ -e $1/$i.jpg ] || head -c 110K /dev/urandom > $1/$i.jpg; done; } &&
+start_cluster() {
+  etcd --data-dir /srv/etcd >> /run/etcd.log 2>&1 &
+  mkdir /srv/chunks || return 1
+  until kiseki cluster init --etcd http://127.0.0.1:2379 --chunks /srv/chunks --out cluster.json; do sleep 0.1; done
+  for member in a:n1 b:n2 c:n3; do
+    id=\${member%:*}
+    kiseki serve --cluster cluster.json --node-id $id --data-dir /srv/$id --chunk-servers 0 --listen \${member#*:}:9100 >> /run/node.log 2>&1 &
+    until [ -s /srv/$id/listen ]; do kill -0 $! || return 1; sleep 0.1; done
+  done
+} &&
+await_cluster() { until kiseki cluster status --cluster cluster.json; do sleep 0.1; done; } &&
 stop_node() { kill $node && wait $node; } &&
 newest_grant() { kiseki tenant grants acme --ca /srv/kiseki/pki | awk 'END { print $2 }'; } &&
 earlier_serial() { kiseki tenant list --ca /srv/kiseki/pki | grep -o '[0-9a-f]\\{32\\}' | head -n 1; }
@@ -366,23 +408,27 @@ beforeAll(async () => {
 });
 
 test("every example of the documents is known here, and each one here is in a document", () => {
-  const found = DOCUMENTS.flatMap((path) =>
-    readFileSync(join(REPO, path), "utf8")
-      .split("\n")
-      .flatMap((line) => exampleIn(line) ?? []),
-  );
+  const lines = PAGES.flatMap((page) => page.replace(/^```.*?^```$/gms, "").split("\n"));
+  const shown = STEPS.map(({ command }) => command);
+  const found = [...lines.flatMap((line) => exampleIn(line) ?? []), ...shown];
   const known = new Set(EXAMPLES.map(([text]) => text));
+  expect(shown.filter((text) => !known.has(text))).toEqual([]);
   expect(found.filter((text) => !known.has(text) && !OTHERS.some(([pattern]) => pattern.test(text)))).toEqual([]);
   expect([...known].filter((text) => !found.includes(text))).toEqual([]);
 });
 
 test("each example does what it says, as it is written", async () => {
+  const wrong: string[] = [];
   for (const [text, how] of EXAMPLES) {
     if (how.before !== undefined) await machine.ok(how.before, text);
     const { status, text: output } = await machine.run(commandOf(text, how));
     if (status !== 0) throw new Error(`${text}\n  exit status ${status}\n${output}`);
+    if (TRANSCRIPT !== undefined) appendFileSync(TRANSCRIPT, `$ ${text}\n${output}`);
+    const missing = STEPS.flatMap((step) => (step.command === text ? linesNotPrinted(step.output, output) : []));
+    if (missing.length > 0) wrong.push(`${text}\n  did not print:\n${missing.join("\n")}\n  but:\n${output}`);
     if (how.after !== undefined) await machine.ok(how.after, text);
   }
+  expect(wrong.join("\n")).toBe("");
 });
 
 test("scripts/quickstart installs, mounts, copies a tree and finds it again", async () => {

@@ -4,24 +4,12 @@ import { readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { cleanUp, FORGET_MOUNTS, KISEKI, run, tempDirectory } from "../support/harness.ts";
 import { withoutProgress } from "../support/progress.ts";
+import { stepsOf } from "./console-blocks.ts";
 
 afterAll(cleanUp);
 
 const TIMEOUT_MS = 120_000;
 const SEPARATOR = "@@ next command\n";
-
-/** In a console block, "$ " starts a command, "> " continues it, and the other lines are its output. */
-function stepsOf(page) {
-  const steps = [];
-  for (const [, block] of page.matchAll(/^```console\n(.*?)^```$/gms)) {
-    for (const line of block.trimEnd().split("\n")) {
-      if (line.startsWith("$ ")) steps.push({ command: line.slice(2), output: "" });
-      else if (line.startsWith("> ")) steps.at(-1).command += `\n${line.slice(2)}`;
-      else steps.at(-1).output += `${line}\n`;
-    }
-  }
-  return steps;
-}
 
 test(
   "each command of the tutorial prints what the page shows",

@@ -1,7 +1,7 @@
 /**
  * The mount's side of the option `holder`. A holder is a process outside the mount's container or service. It keeps the supervisor's
  * descriptors open, so that `kiseki mount --resume` can continue the mount after both of its processes were killed.
- * docs/use/MOUNT.md specifies the message, which holders of other releases and authors read.
+ * docs/internals/HOLDERS.md specifies the message, which holders of other releases and authors read.
  */
 import { openSync, statSync } from "node:fs";
 import { EAGAIN } from "../../../ffi/libc/constants.ts";
