@@ -1,0 +1,40 @@
+# The whole suite and the long tests, which are too slow for each push.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { name: whole suite, size: "", minutes: 120 }
+          # The most that a hosted runner allows.
+          - { name: long tests, size: --long, minutes: 360 }
+    runs-on: ubuntu-latest
+    timeout-minutes: ${{ matrix.minutes }}
+    # The scripts install Debian 12's packages, and the tests mount as root.
+    container:
+      image: node:20-bookworm
+      options: --privileged --init --device /dev/fuse
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # Some tests build earlier releases from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      # The runner's user owns the checkout.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Tests take MinIO, Kubernetes, Apptainer and other programs from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: scripts/test --keep-going ${{ matrix.size }}
