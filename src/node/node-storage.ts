@@ -1,9 +1,7 @@
 /** What a storage node stands on: its data directory, databases, chunk store and tenants, and its place in a cluster. Nothing here serves. */
 
-import { existsSync, writeFileSync } from "node:fs";
-import { hostname } from "node:os";
+import { existsSync } from "node:fs";
 import type { Logger } from "../log.ts";
-import { adoptCluster, ensureCluster } from "../pki/cluster.ts";
 import { GrantRecords } from "../pki/grant-records.ts";
 import { RevokedList } from "../pki/revoked.ts";
 import { FairScheduler } from "../transport/rpc-server/fair-scheduler.ts";
@@ -16,6 +14,8 @@ import type { ClusterFile } from "./cluster/cluster-file.ts";
 import { ClusterMember } from "./cluster/cluster-member.ts";
 import { waitForEtcd } from "./cluster/etcd/wait-for-etcd.ts";
 import { Hosting, type HostingParts } from "./cluster/hosting.ts";
+import type { Member } from "./cluster/member.ts";
+import { singleNode } from "./cluster/single-node.ts";
 import type { PartialLimits } from "./connections/admission.ts";
 import { DataDirectory } from "./datadir/data-directory.ts";
 import { GRANTS_DATA_FORMAT } from "./datadir/data-format.ts";
@@ -23,7 +23,6 @@ import type { DescriptorBudget } from "./datadir/descriptors.ts";
 import { NodeDatabase } from "./datadir/node-database.ts";
 import { DiskShare } from "./disk/disk-share.ts";
 import type { ProviderStart } from "./fabric/messages.ts";
-import { Findings } from "./health/findings.ts";
 import { Safeguards } from "./maintenance/safeguards.ts";
 import { SqliteEngine } from "./metadata/sqlite/engine.ts";
 import { unlessCorrupt } from "./metadata/tables/errors.ts";
@@ -71,8 +70,7 @@ export interface NodeStorage {
   readonly database: NodeDatabase;
   readonly revoked: RevokedList;
   readonly records: GrantRecords;
-  /** null outside a cluster. */
-  readonly member: ClusterMember | null;
+  readonly member: Member;
   readonly engine: SqliteEngine;
   readonly chunks: NodeStores;
   /** Unused in a cluster, and with chunks in the data directory. */
@@ -81,7 +79,6 @@ export interface NodeStorage {
   readonly scheduler: FairScheduler;
   readonly limits: LimitsStore;
   readonly safeguards: Safeguards;
-  readonly findings: Findings;
 }
 
 /**
@@ -89,6 +86,7 @@ export interface NodeStorage {
  * @throws Error if the directory is in use or not kiseki's
  */
 export async function openStorage(options: StorageNodeOptions, node: () => HostingParts | null): Promise<NodeStorage> {
+  const { logger } = options;
   const directory = new DataDirectory(
     options.dataDir,
     options.cluster?.file.chunks.startsWith("/") === true ? options.cluster.file.chunks : null,
@@ -105,69 +103,63 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
   );
   const records = new GrantRecords(directory.pki, () => database.raiseFormat(GRANTS_DATA_FORMAT));
   const ownLedger = new OwnLedger(directory.chunkNames, database);
-  const safeguards = new Safeguards({ directory, cluster: options.cluster, logger: options.logger });
-  const member =
+  const safeguards = new Safeguards({ directory, cluster: options.cluster, logger });
+  const tenants = new Map<string, Tenant>();
+  const member: Member =
     options.cluster === undefined
-      ? null
+      ? singleNode({ directory, database, ledgers: ownLedger, tenants, announce: () => node()?.announceMembers(), logger })
       : new ClusterMember(
-          { ...options.cluster, directory: options.dataDir, logger: options.logger, witness: safeguards.witness, revoked, records },
+          { ...options.cluster, directory: options.dataDir, logger, witness: safeguards.witness, revoked, records },
           database,
           new Hosting(node),
         );
   let chunks: NodeStores | null = null;
   const scheduler = new FairScheduler();
-  const limits = new LimitsStore(directory.limits, (problem) => options.logger.error({ path: directory.limits }, problem));
+  const limits = new LimitsStore(directory.limits, (problem) => logger.error({ path: directory.limits }, problem));
   const disk = new DiskShare();
-  const findings = member?.findings ?? new Findings(options.logger);
   const engine = new SqliteEngine(directory.tenants, {
     disk: (tenant) => disk.tenant(tenant),
-    shared: member?.logs,
+    shared: member.logs,
     tenantQueue: (tenant) => scheduler.tenantQueue(tenant),
-    onCorrupt: (tenant, namespace, found) => findings.addShard(tenant, namespace, found),
+    onCorrupt: (tenant, namespace, found) => member.findings.addShard(tenant, namespace, found),
     openShardsMax: options.descriptors?.shards,
     onFirstOpen: (tenant, namespace, shard, recoveredSeq) => {
       // A cluster keeps its sessions in etcd.
-      if (member !== null) return;
+      if (options.cluster !== undefined) return;
       // A new shard has no earlier clients and no orphans.
       if (recoveredSeq === null) return;
       database.recordRecovered(tenant, namespace, recoveredSeq);
       node()
         ?.sessions.adopt(tenant, namespace, shard)
         .catch((error: unknown) => {
-          options.logger.error({ err: error, tenant, namespace }, "scanning a namespace for the state of earlier sessions failed");
+          logger.error({ err: error, tenant, namespace }, "scanning a namespace for the state of earlier sessions failed");
         });
     },
   });
-  const withEtcd = (step: () => Promise<void> | undefined): Promise<void> => waitForEtcd(step, options.logger, options.stop);
   try {
-    if (options.cluster !== undefined) {
-      if (!existsSync(directory.member) && directory.tenantNames().length > 0) await withEtcd(() => member?.requireOwnDirectory());
-      adoptCluster(directory.pki, options.cluster.file);
-      writeFileSync(directory.member, options.cluster.node);
-    }
-    const { cluster, tls } = await ensureCluster(directory.pki, hostname());
-    await withEtcd(() => member?.requireFreeId(tls));
+    const { cluster, tls } = await member.identify(options.stop);
     chunks = await openChunkStores(
       directory,
       cluster,
-      { ...options.chunks, node: member?.node, logger: options.logger },
+      { ...options.chunks, node: options.cluster?.node, logger },
       options.descriptors?.chunkFiles,
       disk,
     );
     const stores = chunks;
-    await withEtcd(() => safeguards.admit(stores, isRestored));
+    await waitForEtcd(() => safeguards.admit(stores, isRestored), logger, options.stop);
     for (const tenant of database.shreddedTenants) void chunks.cacheIndex?.forget(tenant);
     if (chunks.cacheIndex === undefined && options.chunks?.cacheDisks?.length)
-      options.logger.warn({}, "--chunk-cache-dir has no effect: the cache needs an object store, and a --chunk-cache-max above 0");
-    const settingsOf = (tenant: string): TenantSettings => ({ limits: () => limits.of(tenant), logger: options.logger });
-    if (member === null && (isRestored || !safeguards.mayDelete)) {
-      const names = directory.tenantNames().filter((name) => !database.isShredded(name));
-      await recoverOwnNames(ownLedger, chunks, names, isRestored ? "restored" : "copied");
+      logger.warn({}, "--chunk-cache-dir has no effect: the cache needs an object store, and a --chunk-cache-max above 0");
+    const settingsOf = (tenant: string): TenantSettings => ({ limits: () => limits.of(tenant), logger });
+    // A cluster's node opens a tenant when it becomes its owner.
+    if (options.cluster === undefined) {
+      if (isRestored || !safeguards.mayDelete) {
+        const names = directory.tenantNames().filter((name) => !database.isShredded(name));
+        await recoverOwnNames(ownLedger, chunks, names, isRestored ? "restored" : "copied");
+      }
+      const opened = await openTenants(directory, engine, database, { chunks, ledgers: ownLedger }, settingsOf);
+      for (const [name, tenant] of opened) tenants.set(name, tenant);
     }
-    const tenants =
-      member === null
-        ? await openTenants(directory, engine, database, { chunks, ledgers: ownLedger }, settingsOf)
-        : new Map<string, Tenant>();
     if (isRestored) await skipNumbers(tenants);
     return {
       directory,
@@ -185,7 +177,6 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
       scheduler,
       limits,
       safeguards,
-      findings,
     };
   } catch (error) {
     await chunks?.close();

@@ -10,7 +10,7 @@
  *   connections/    admission control and authorization, for nodes and chunk servers alike
  *   maintenance/    garbage collection, the safeguards that decide whether deleting is safe, scrubbing, and the control socket
  *   grants/         certificates with a scope
- *   cluster/        ownership, replication and failover through etcd
+ *   cluster/        the node's place among others (member.ts): alone, or with replication and failover through etcd
  *   tenant/         one tenant's commit path and chunks, and the table of sessions; tenant-registry.ts holds all tenants
  *   quota/          usage and reservations, of namespaces/ with their open-files/; references/ keeps uncommitted chunks
  *   timeline/       tells current metadata from a restored or copied state; fabric/ moves chunks by RDMA
@@ -30,7 +30,7 @@ import type { Logger } from "../log.ts";
 import type { MaybePromise } from "../maybe-promise.ts";
 import { recordShredded } from "../pki/cluster.ts";
 import { SESSION_TIMEOUT_MS } from "../protocol/limits.ts";
-import type { ChunkServer as ListedChunkServer, RequestOf } from "../protocol/messages.ts";
+import type { RequestOf } from "../protocol/messages.ts";
 import type { FairScheduler } from "../transport/rpc-server/fair-scheduler.ts";
 import type { TlsIdentity } from "../transport/transport.ts";
 import { AuditLog } from "./audit/audit-log.ts";
@@ -40,9 +40,9 @@ import type { ChunkServices } from "./chunk-server/chunk-connection.ts";
 import { ChunkServer } from "./chunk-server/chunk-server.ts";
 import { NodeAuthority } from "./chunk-server/node-authority.ts";
 import { readPlace } from "./chunks/place-file.ts";
-import { Receipts } from "./cluster/chunks/receipts.ts";
-import type { ClusterMember } from "./cluster/cluster-member.ts";
+import type { Receipts } from "./cluster/chunks/receipts.ts";
 import type { HostingParts } from "./cluster/hosting.ts";
+import type { Member } from "./cluster/member.ts";
 import type { SnapshotFeature } from "./cluster/state/format-upgrade.ts";
 import { AdmissionControl } from "./connections/admission.ts";
 import { HOLDS_DATA_FORMAT, SNAPSHOT_DATA_FORMAT } from "./datadir/data-format.ts";
@@ -54,7 +54,6 @@ import { Grants } from "./grants/grants.ts";
 import { ProvenTime } from "./grants/proven-time.ts";
 import { type NodeControl, serveNodeControl } from "./maintenance/control-socket.ts";
 import { GarbageCollector, GC_GRACE_DEFAULT_MS, returningAtStart } from "./maintenance/gc.ts";
-import { localShards } from "./maintenance/local-shards.ts";
 import { Migrations } from "./maintenance/migrations.ts";
 import { removeShredded } from "./maintenance/remove-shredded.ts";
 import { Scrubber } from "./maintenance/scrubber.ts";
@@ -92,7 +91,7 @@ export class StorageNode implements NodeServices {
   readonly audit: AuditLog;
   readonly scheduler: FairScheduler;
   readonly keys: KeyStore;
-  readonly member: ClusterMember | null;
+  readonly member: Member;
   readonly database: NodeDatabase;
   readonly policy: PolicyStore;
   readonly collector: GarbageCollector;
@@ -122,8 +121,8 @@ export class StorageNode implements NodeServices {
   readonly #endLimitsWatch: () => void;
 
   private constructor(options: StorageNodeOptions, storage: NodeStorage) {
-    const { directory, cluster, database, revoked, records, member, engine, chunks, tenants, scheduler, limits, safeguards, findings } =
-      storage;
+    const { directory, cluster, database, revoked, records, member, engine, chunks, tenants, scheduler, limits, safeguards } = storage;
+    const { keys, ledgers, findings, receipts } = member;
     this.#storage = storage;
     this.#trustedCa = storage.tls.ca;
     this.limits = limits;
@@ -139,18 +138,17 @@ export class StorageNode implements NodeServices {
       ...options.admission,
     });
     this.reserve = new DiskReserve(directory.path);
-    const ledgers = member ?? storage.ownLedger;
     this.#tenants = new TenantRegistry(tenants, { engine, chunks, ledgers, limits, member, logger: options.logger });
     this.scheduler = scheduler;
     this.database = database;
     this.member = member;
-    this.keys = member?.keys ?? database;
-    this.receipts = new Receipts(member?.file ?? null);
+    this.keys = keys;
+    this.receipts = receipts;
     this.policy = new PolicyStore(directory.policy, options.logger);
-    this.sessions = new Sessions(member?.sessions ?? database, tenants, options.logger, options.sessionTimeoutMs ?? SESSION_TIMEOUT_MS);
+    this.sessions = new Sessions(member.sessions, tenants, options.logger, options.sessionTimeoutMs ?? SESSION_TIMEOUT_MS);
     this.#scrubber = new Scrubber({
       tenants,
-      shards: localShards(engine, tenants, member),
+      shards: member.tenants.localShards(engine),
       findings,
       path: directory.scrub,
       bytesPerSecond: options.scrubBytesPerSecond,
@@ -163,12 +161,12 @@ export class StorageNode implements NodeServices {
       options.gcGraceMs ?? GC_GRACE_DEFAULT_MS,
       database.hasSessions ? returningAtStart() : null,
       options.logger,
-      member,
+      member.routing,
       safeguards,
     );
     const { logger, metadataBackupIntervalMs: backupIntervalMs } = options;
-    const shared = member?.grants ?? null;
-    const grants = { revoked, records, loaded: shared?.loaded };
+    const shared = member.grants;
+    const grants = { revoked, records, loaded: shared.loaded };
     this.protection = new Protection({
       safeguards,
       findings,
@@ -186,10 +184,10 @@ export class StorageNode implements NodeServices {
     this.grants = new Grants({ revoked, sessions, trustedCa: () => this.#trustedCa, audit, logger });
     this.#grantCounts = new GrantCounts({ records, revoked, logger });
     this.grantRegistry = new GrantRegistry({ records, revoked, shared, time: new ProvenTime(directory.provenTime), logger });
-    const { version, keys, receipts } = this;
+    const { version } = this;
     const parts = { engine, tenants, scheduler, sessions, grants: this.grants };
-    this.authority = new NodeAuthority({ ...parts, ledgers, cluster, version, keys, limits, receipts, member });
-    const replicaReads = member && new ReplicaReads(engine, member);
+    this.authority = new NodeAuthority({ ...parts, cluster, version, keys, limits, receipts, member });
+    const replicaReads = options.cluster === undefined ? null : new ReplicaReads(engine, member.tenants);
     this.chunkServices = replicaReads && {
       server: new ChunkServer({ authority: this.authority.open(), stores: chunks }),
       scheduler,
@@ -245,10 +243,10 @@ export class StorageNode implements NodeServices {
     rmSync(directory.restored, { force: true });
     if (fabrics.length > 0) this.#rdma = await RdmaService.start(fabrics, logger);
     await this.#listener.listen(port, tls);
-    if (member?.file.chunks.startsWith("/") === true) removeServersFiles(member.file.chunks, member.node);
+    if (cluster?.file.chunks.startsWith("/") === true) removeServersFiles(cluster.file.chunks, cluster.node);
     this.#children = this.#createChildren(tls);
     await this.#children?.start();
-    await member?.start(
+    await member.start(
       tls,
       cluster?.address ?? this.address,
       () => this.#rdma?.offers.map(({ provider }) => provider) ?? [],
@@ -272,8 +270,8 @@ export class StorageNode implements NodeServices {
       collector: this.collector,
       share: async (kind) => {
         if (kind === "files") return await this.shareSettings();
-        if (kind === "revocations") return await member?.grants.shareRevocations();
-        await member?.grants.catchUp();
+        if (kind === "revocations") return await member.grants.shareRevocations();
+        await member.grants.catchUp();
         // The command reads the names of renamed namespaces from the catalog.
         await safeguards.witness?.save();
       },
@@ -308,12 +306,8 @@ export class StorageNode implements NodeServices {
       revoked: this.#storage.revoked,
       cache: this.#storage.chunks.cacheIndex ?? null,
       advertised: this.#options.cluster?.address ?? this.address,
-      announce: () => this.#listener.announceMembers(),
+      membership: this.#options.cluster,
     });
-  }
-
-  chunkServers(): ListedChunkServer[] {
-    return this.member?.chunkServers.map((address) => ({ address, takesUploads: true })) ?? this.#children?.listed ?? [];
   }
 
   /** After a renewal of the node's certificate. */
@@ -336,7 +330,7 @@ export class StorageNode implements NodeServices {
 
   /** Aborts, with an Error of one line, when the node must stop serving. */
   get failed(): AbortSignal {
-    return AbortSignal.any([this.protection.failed, ...(this.member === null ? [] : [this.member.displaced])]);
+    return AbortSignal.any([this.protection.failed, this.member.displaced]);
   }
 
   /** The listening HOST:PORT. */
@@ -362,7 +356,7 @@ export class StorageNode implements NodeServices {
       limits: (tenant) => this.limits.of(tenant),
       fileProblems: () => [this.limits.problem, this.policy.problem, this.#storage.revoked.problem].filter((problem) => problem !== null),
       protection: this.protection,
-      monitor: this.member?.monitor ?? null,
+      monitor: this.member.monitor,
       probe: this.#probe,
     };
   }
@@ -373,7 +367,7 @@ export class StorageNode implements NodeServices {
 
   #watch(): void {
     void this.#probe?.run(this.#stopping.signal);
-    this.member?.monitor.start(() => this.#probe?.failure ?? null, this.#stopping.signal);
+    this.member.monitor.start(() => this.#probe?.failure ?? null, this.#stopping.signal);
     const certificates = new CertificateWatch(this.#storage.directory.pki, this.#storage.revoked, this.#listener, this, this.#logger);
     this.audit.start(this.#stopping.signal);
     const who = { role: "local", uid: process.getuid?.() ?? 0 } as const;
@@ -409,17 +403,17 @@ export class StorageNode implements NodeServices {
   }
 
   async shareSettings(): Promise<void> {
-    await this.member?.files.flush();
+    await this.member.shareSettings();
   }
 
   async enableSnapshots(feature: SnapshotFeature): Promise<void> {
-    await this.member?.enableSnapshots(feature);
+    await this.member.enableSnapshots(feature);
     this.database.raiseFormat(feature === "holds" ? HOLDS_DATA_FORMAT : SNAPSHOT_DATA_FORMAT);
   }
 
   shred(name: string): MaybePromise<number> {
     const count = this.#shredHere(name);
-    const elsewhere = [this.member?.keys.shredEverywhere(name), this.protection.eraseKeys(name)].filter((step) => step instanceof Promise);
+    const elsewhere = [this.member.shredElsewhere(name), this.protection.eraseKeys(name)].filter((step) => step instanceof Promise);
     return elsewhere.length === 0 ? count : Promise.all(elsewhere).then(() => count);
   }
 
@@ -446,11 +440,11 @@ export class StorageNode implements NodeServices {
   /** Stops accepting, drains requests in flight for a bounded time, and flushes everything. */
   async stop(): Promise<void> {
     this.#listener.stopAccepting();
-    // A copy of a stopped node's directory must contain every file that was closed before the stop.
-    if (this.member === null) await waitAtMost(this.#tenants.recallBuffered(), LAST_RECALL_MS);
+    // A copy of a stopped single node's directory must contain every file that was closed before the stop.
+    if (this.#options.cluster === undefined) await waitAtMost(this.#tenants.recallBuffered(), LAST_RECALL_MS);
     await this.protection.stop();
     // Hands the tenants to other nodes, so that no client waits for the drain.
-    await this.member?.stop();
+    await this.member.stop();
     try {
       this.#storage.directory.announce(null);
     } catch (error) {

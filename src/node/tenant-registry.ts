@@ -5,19 +5,17 @@
 
 import type { Logger } from "../log.ts";
 import { NodeError } from "../protocol/errors.ts";
-import type { ClusterMember } from "./cluster/cluster-member.ts";
-import { ClusterTenant } from "./cluster/namespaces/cluster-tenant.ts";
+import type { Member } from "./cluster/member.ts";
 import { DEFAULT_NAMESPACE } from "./metadata/engine.ts";
 import type { SqliteEngine } from "./metadata/sqlite/engine.ts";
 import type { LimitsStore } from "./policy/limits.ts";
 import { type FencedStores, openTenant } from "./tenant/open-tenants.ts";
-import { Tenant } from "./tenant/tenant.ts";
+import type { Tenant } from "./tenant/tenant.ts";
 
 interface RegistryParts extends FencedStores {
   readonly engine: SqliteEngine;
   readonly limits: LimitsStore;
-  /** null outside a cluster. */
-  readonly member: ClusterMember | null;
+  readonly member: Pick<Member, "tenants">;
   readonly logger: Logger;
 }
 
@@ -47,14 +45,12 @@ export class TenantRegistry {
   /** Returns a Tenant that is neither loaded nor registered. */
   instantiate(name: string): Promise<Tenant> {
     const { engine, limits, member, logger } = this.#parts;
-    return openTenant(name, this.#parts, (store) => {
-      const parts = [name, engine, store, { limits: () => limits.of(name), logger }] as const;
-      return member === null ? new Tenant(...parts) : new ClusterTenant(...parts, member.keeping);
-    });
+    const settings = { limits: () => limits.of(name), logger };
+    return openTenant(name, this.#parts, (store) => member.tenants.instantiate(name, engine, store, settings));
   }
 
   async #create(name: string): Promise<Tenant> {
-    if (this.#parts.member !== null) throw new NodeError("moved", "");
+    if (!this.#parts.member.tenants.areCreatedOnContact) throw new NodeError("moved", "");
     const tenant = await this.instantiate(name);
     await tenant.createNamespace(DEFAULT_NAMESPACE);
     this.byName.set(name, tenant);

@@ -92,7 +92,7 @@ export class Members implements AsyncDisposable {
   }
 
   get serving(): string[] {
-    return [...this.#members].filter(([, member]) => member.serves(TENANT)).map(([node]) => node);
+    return [...this.#members].filter(([, member]) => member.routing.serves(TENANT)).map(([node]) => node);
   }
 
   /** Lets virtual time pass. @throws Error as soon as two nodes serve the tenant, or one serves it without its key */

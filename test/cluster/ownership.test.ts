@@ -67,7 +67,7 @@ test("a node whose watch is at a lagging member of etcd moves to another", async
     await cluster.write("any");
     const { revision } = cluster.model.store;
     await cluster.pass(15_000);
-    expect(NODES.filter((node) => cluster.member(node).revision < revision)).toEqual([]);
+    expect(NODES.filter((node) => cluster.member(node).ledgers.revision < revision)).toEqual([]);
     cluster.heal();
   }
 });
@@ -75,11 +75,11 @@ test("a node whose watch is at a lagging member of etcd moves to another", async
 test("an owner that reloads a tenant first learns of its own changes, however late its watch is", async () => {
   await using cluster = new Members(ETCD_3_4_23);
   const owner = await cluster.start();
-  const { logs, keeping } = cluster.member(owner);
+  const { logs, ownership } = cluster.member(owner);
   cluster.network.route(owner).events.hold();
   logs.log(TENANT, "new");
   await cluster.pass(100);
-  keeping.ownership.lose(TENANT);
+  ownership.lose(TENANT);
   expect(await cluster.untilServed()).toBe(owner);
   expect(logs.namespaces(TENANT)).toEqual(["new"]);
 });

@@ -71,7 +71,7 @@ test("[CLUSTER-12] a node joins after a pause that outlasts its lease, and whose
     await cluster.start();
     await cluster.until(() => Bun.peek.status(paused) !== "pending");
     await cluster.pass(3_000);
-    expect(cluster.member(NODES[1]).addresses).toHaveLength(NODES.length);
+    expect(cluster.member(NODES[1]).nodes.addresses).toHaveLength(NODES.length);
   }
 });
 

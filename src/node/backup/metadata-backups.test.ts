@@ -38,7 +38,7 @@ async function setUp(beforePut: (name: string) => Promise<void>) {
     { mayDelete: true, confirm: nothing },
     { info: nothing, error: nothing },
   ];
-  const grants = { revoked: new RevokedList(directory.pki), records: new GrantRecords(directory.pki), loaded: undefined };
+  const grants = { revoked: new RevokedList(directory.pki), records: new GrantRecords(directory.pki), loaded: Promise.resolve() };
   const backups = new MetadataBackups({
     objects,
     grants,

@@ -25,7 +25,7 @@ export interface GrantSources {
   readonly revoked: RevokedList;
   readonly records: GrantRecords;
   /** Resolves when the records are complete. Until then they must not replace a backup. */
-  readonly loaded: Promise<void> | undefined;
+  readonly loaded: Promise<void>;
 }
 
 type SiteShare = Pick<Site, "files" | "parts">;

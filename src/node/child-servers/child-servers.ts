@@ -13,15 +13,14 @@ import { readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import type { Logger } from "../../log.ts";
 import type { RevokedList } from "../../pki/revoked.ts";
-import { formatAddress, requireAddress } from "../../protocol/address.ts";
 import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
-import type { ChunkServer } from "../../protocol/messages.ts";
 import type { TlsIdentity } from "../../transport/transport.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import type { NodeAuthority } from "../chunk-server/node-authority.ts";
 import type { CacheIndex } from "../chunks/disk-cache/cache-index.ts";
 import { readPlace } from "../chunks/place-file.ts";
-import type { ClusterMember } from "../cluster/cluster-member.ts";
+import type { ClusterFile } from "../cluster/cluster-file.ts";
+import type { Member } from "../cluster/member.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { Sessions } from "../tenant/sessions.ts";
 import { waitAtMost } from "../wait-at-most.ts";
@@ -52,8 +51,9 @@ export interface ChildServerOptions {
 
 interface NodeParts extends Pick<ServerSettings, "cluster" | "host" | "fabrics" | "descriptors"> {
   readonly directory: DataDirectory;
-  /** null outside a cluster. */
-  readonly member: Pick<ClusterMember, "file" | "node" | "leaseMs" | "setServers"> | null;
+  readonly member: Pick<Member, "lease" | "setServers">;
+  /** undefined outside a cluster. */
+  readonly membership: { readonly file: ClusterFile; readonly node: string } | undefined;
   readonly authority: Pick<NodeAuthority, "open">;
   readonly cache: CacheIndex | null;
   readonly revoked: RevokedList;
@@ -62,14 +62,10 @@ interface NodeParts extends Pick<ServerSettings, "cluster" | "host" | "fabrics" 
   readonly logger: Logger;
   /** The node's HOST:PORT for clients. */
   readonly advertised: string;
-  /** Tells the clients of a single node that `listed` has changed. */
-  readonly announce: () => void;
 }
 
 export class ChildServers implements ViewedServers {
   readonly tenantBytes = new Map<string, number>();
-  /** On a single node. They have no host, because only a client knows by which it reaches the node. */
-  listed: ChunkServer[] = [];
   /** False if the chunks are on the node's own disk, which only the node writes. */
   readonly #takesUploads: boolean;
   readonly #options: ChildServerOptions;
@@ -111,7 +107,7 @@ export class ChildServers implements ViewedServers {
 
   #settings(index: number, store: ServedStore, lastPort: number | null): ServerSettings {
     const { ports, tcpDirectPorts, isRequired, logsDebug = false } = this.#options;
-    const { cluster, member, directory, host, fabrics, descriptors } = this.#parts;
+    const { cluster, membership, directory, host, fabrics, descriptors } = this.#parts;
     const wanted = ports[index] ?? 0;
     const others = isRequired && wanted !== 0 ? [] : [lastPort ?? 0, 0];
     return {
@@ -123,7 +119,7 @@ export class ChildServers implements ViewedServers {
       tls: this.#tls,
       fabrics: fabrics.map((fabric) => (fabric.name === TCP_DIRECT ? { ...fabric, port: tcpDirectPorts?.[index] ?? 0 } : fabric)),
       descriptors,
-      isInCluster: member !== null,
+      isInCluster: membership !== undefined,
       logsDebug,
     };
   }
@@ -139,16 +135,11 @@ export class ChildServers implements ViewedServers {
   }
 
   #changed(): void {
-    const { member, advertised, announce } = this.#parts;
+    const { member, advertised } = this.#parts;
+    const takesUploads = this.#takesUploads;
     // A server stays listed while it restarts, so that it keeps its share of the chunks.
-    const servers = this.#servers.flatMap(({ port, pid }) => (port === null ? [] : [{ port, isUp: pid !== null }]));
-    if (member !== null) {
-      member.setServers(servers.map(({ port, isUp }) => ({ address: formatAddress({ ...requireAddress(advertised), port }), isUp })));
-      return;
-    }
-    const before = this.listed;
-    this.listed = servers.map(({ port }) => ({ address: `:${port}`, takesUploads: this.#takesUploads }));
-    if (!Bun.deepEquals(before, this.listed)) announce();
+    const servers = this.#servers.flatMap(({ port, pid }) => (port === null ? [] : [{ port, isUp: pid !== null, takesUploads }]));
+    member.setServers(servers, advertised);
   }
 
   get all(): readonly ViewedServer[] {
@@ -169,7 +160,7 @@ export class ChildServers implements ViewedServers {
   }
 
   #check(): void {
-    const hasLease = (this.#parts.member?.leaseMs ?? 1) > 0;
+    const hasLease = this.#parts.member.lease.remainingMs > 0;
     for (const server of this.#servers) {
       server.check();
       // They have refused the requests of grants since the lease's end.
@@ -201,10 +192,11 @@ export class ChildServers implements ViewedServers {
   }
 }
 
-function storeOf({ directory, member, cache }: NodeParts, index: number): ServedStore {
+function storeOf({ directory, membership, cache }: NodeParts, index: number): ServedStore {
   const place = readPlace(directory.chunksPlace);
   if (place !== null) return { kind: "objects", place, cacheDirectories: cache?.layout.directories ?? [] };
-  return member === null ? { kind: "own disk" } : { kind: "shared", path: member.file.chunks, writer: writerPrefix(member.node) + index };
+  if (membership === undefined) return { kind: "own disk" };
+  return { kind: "shared", path: membership.file.chunks, writer: writerPrefix(membership.node) + index };
 }
 
 /** No node's name has a plus sign. */

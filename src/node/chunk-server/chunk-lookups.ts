@@ -5,7 +5,7 @@
 
 import type { ChunkLookup, LookupResult } from "../../protocol/messages.ts";
 import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
-import type { ClusterMember } from "../cluster/cluster-member.ts";
+import type { Member } from "../cluster/member.ts";
 import { UNTIL_COLLECTED } from "../grants/grant-access.ts";
 import type { MetadataEngine, Shard } from "../metadata/engine.ts";
 import type { Tenant } from "../tenant/tenant.ts";
@@ -13,8 +13,7 @@ import type { Tenant } from "../tenant/tenant.ts";
 interface LookupParts {
   readonly engine: Pick<MetadataEngine, "open">;
   readonly scheduler: FairScheduler;
-  /** null outside a cluster. */
-  readonly member: Pick<ClusterMember, "follows" | "keeping" | "peers" | "routeOf"> | null;
+  readonly member: Pick<Member, "nodes" | "peers" | "tenants">;
   /** undefined: this node is not its owner. */
   owned(tenant: string): Tenant | undefined;
 }
@@ -29,10 +28,9 @@ export class ChunkLookups {
 
   /** Asks no other node. */
   async here({ tenant, namespaces, isCurrent, ids }: ChunkLookup): Promise<LookupResult> {
-    const { member, owned, scheduler } = this.#parts;
+    const { member, scheduler } = this.#parts;
     const queue = scheduler.tenantQueue(tenant);
-    const allNames = (): string[] => member?.keeping.logs.namespaces(tenant) ?? owned(tenant)?.names() ?? [];
-    const entries = namespaces.length > 0 ? namespaces : allNames().map((ns) => ({ ns, id: null }));
+    const entries = namespaces.length > 0 ? namespaces : member.tenants.namespaces(tenant).map((ns) => ({ ns, id: null }));
     let found = ids.map(() => false);
     let isComplete = entries.length > 0;
     for (const entry of entries) {
@@ -55,7 +53,7 @@ export class ChunkLookups {
 
   async #shardOf(tenant: string, ns: string): Promise<Shard | null> {
     const { member, engine, owned } = this.#parts;
-    if (member?.follows(tenant, ns) === true) return await engine.open(tenant, ns);
+    if (member.tenants.follows(tenant, ns)) return await engine.open(tenant, ns);
     return owned(tenant)?.find(ns)?.shard ?? null;
   }
 
@@ -67,8 +65,8 @@ export class ChunkLookups {
     const { member, owned } = this.#parts;
     const local = await this.here(lookup);
     const results = local.found.map((isFound) => isFound || (local.isComplete ? false : null));
-    if (member === null || owned(lookup.tenant) !== undefined) return results;
-    const { owner, replicas } = member.routeOf(lookup.tenant);
+    if (owned(lookup.tenant) !== undefined) return results;
+    const { owner, replicas } = member.nodes.routeOf(lookup.tenant);
     const first = this.#turn++ % Math.max(1, replicas.length);
     let hasCopy = local.isComplete;
     for (const address of [...replicas.slice(first), ...replicas.slice(0, first), ...(owner === null ? [] : [owner])]) {

@@ -34,7 +34,7 @@ beforeAll(async () => {
   etcd = process;
   file = await testClusterFile(url, directory, 2);
   for (const node of ["a", "b", "c", "d"]) nodes.push(await TestNode.start({ cluster: { file, node, address: null } }));
-  await until(() => nodes.every(({ node }) => node.member?.addresses.length === nodes.length), "all nodes to know each other");
+  await until(() => nodes.every(({ node }) => node.member.nodes.addresses.length === nodes.length), "all nodes to know each other");
 });
 afterAll(async () => {
   for (const node of nodes) await node.stop();
@@ -68,8 +68,11 @@ async function project(limits: { tenant?: number; out?: number } = {}) {
   await owner.node.shareSettings();
   const id = (await own.call("namespaceState", { ns: "out" })).response.state.id.toHex();
   const hasLimits = ({ node }: TestNode): boolean => Bun.deepEquals(node.limits.of(name), owner.node.limits.of(name));
-  await until(() => nodes.every((node) => hasLimits(node) && node.node.member?.isLive(name, "out", id)), "all nodes to know the tenant");
-  await until(() => ["default", "out", "secret"].every((ns) => replica.node.member?.follows(name, ns)), "the replica to follow");
+  await until(
+    () => nodes.every((node) => hasLimits(node) && node.node.member.tenants.isLive(name, "out", id)),
+    "all nodes to know the tenant",
+  );
+  await until(() => ["default", "out", "secret"].every((ns) => replica.node.member.tenants.follows(name, ns)), "the replica to follow");
   const namespaces = [{ ns: "out", id, isWritable: true, snapshot: null }];
   const tls = { ca: file.ca.cert, ...(await issueGrant(file.ca, { cluster: "test", tenant: name, label: "", namespaces }, 3_600_000)) };
   const sessionId = randomSessionId();
@@ -115,7 +118,7 @@ test("[GRANT-1] every node serves the chunks of a grant's namespace and no other
   await own.call("namespaceCreate", { name: "out" });
   await refer(own, "out", ...ids);
   const { id } = (await own.call("namespaceState", { ns: "out" })).response.state;
-  await until(() => nodes.every(({ node }) => node.member?.isLive(name, "out", id.toHex())), "all nodes to know");
+  await until(() => nodes.every(({ node }) => node.member.tenants.isLive(name, "out", id.toHex())), "all nodes to know");
   for (const node of [replica, ...others]) {
     const again = await at(node);
     expect([await get(again, ids[0] as Uint8Array), await codeOf(put(again, newId()))]).toEqual(["not_found", "not_found"]);
@@ -126,10 +129,10 @@ test("[GRANT-1] a replica that is behind asks the owner, and a node that gets no
   const { own, owner, replica, others, at } = await project();
   const [known, unknown] = [newId(), newId()];
   for (const id of [known, unknown]) await put(own, id);
-  using _behind = spyOn(replica.node.member as NonNullable<typeof replica.node.member>, "follows").mockReturnValue(false);
+  using _behind = spyOn(replica.node.member.tenants, "follows").mockReturnValue(false);
   await refer(own, "out", known, unknown);
   for (const node of [replica, others[0]]) expect(await get(await at(node), known)).toBe("done");
-  using _silent = spyOn(owner.node.member as NonNullable<typeof owner.node.member>, "serves").mockReturnValue(false);
+  using _silent = spyOn(owner.node.member.routing, "serves").mockReturnValue(false);
   for (const node of [replica, others[0]]) {
     const server = await at(node);
     expect([await get(server, unknown), await codeOf(put(server, newId()))]).toEqual(["not_found", "not_found"]);

@@ -2,15 +2,14 @@
 import { urisOfScope } from "../../pki/grant-scope.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import type { AllowanceRenewal, RequestOf, ResponseOf } from "../../protocol/messages.ts";
-import type { ClusterMember } from "../cluster/cluster-member.ts";
+import type { Member } from "../cluster/member.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import type { ChunkClient } from "./chunk-authority.ts";
 import { HeldAllowance } from "./held-allowance.ts";
 import { type RenewalParts, renewAllowance } from "./renew-allowance.ts";
 
 interface AllowanceParts extends RenewalParts {
-  /** null outside a cluster. */
-  readonly member: Pick<ClusterMember, "address" | "addresses" | "leaseId" | "leaseMs" | "peers" | "routeOf"> | null;
+  readonly member: Pick<Member, "lease" | "nodes" | "peers">;
   /** undefined: this node is not its owner. */
   owned(tenant: string): Tenant | undefined;
 }
@@ -25,18 +24,14 @@ export class NodeAllowances {
     this.#parts = parts;
   }
 
-  get #address(): string {
-    return this.#parts.member?.address ?? "";
-  }
-
   #keyOf(tenant: string, serial: string): string {
-    return `${tenant} ${serial} ${this.#parts.member?.routeOf(tenant).epoch}`;
+    return `${tenant} ${serial} ${this.#parts.member.nodes.routeOf(tenant).epoch}`;
   }
 
   /** null while this node is cut off from etcd: the owner then takes its allowances back without asking. */
   of({ tenant, grant }: ChunkClient): HeldAllowance | null {
-    const { member } = this.#parts;
-    if (this.#isStopped || (member !== null && member.leaseMs <= 0)) return null;
+    const { lease, nodes, peers } = this.#parts.member;
+    if (this.#isStopped || lease.remainingMs <= 0) return null;
     const serial = grant?.serial ?? "";
     const key = this.#keyOf(tenant, serial);
     const known = this.#held.get(key);
@@ -45,13 +40,13 @@ export class NodeAllowances {
     const isCurrent = (): boolean => !this.#isStopped && this.#keyOf(tenant, serial) === key;
     const held = new HeldAllowance({
       isCurrent,
-      leaseId: () => member?.leaseId ?? 0n,
+      leaseId: () => lease.id,
       forget: () => void this.#held.delete(key),
       renew: async (request) => {
         if (!isCurrent()) throw new NodeError("not_found", `tenant ${tenant} has another owner`);
-        const owner = member?.routeOf(tenant).owner ?? null;
-        const renewal = { ...sender, ...request, holder: this.#address };
-        return await (member === null || owner === null ? this.renew(renewal) : member.peers.call(owner, "allowanceRenew", renewal));
+        const { owner } = nodes.routeOf(tenant);
+        const renewal = { ...sender, ...request, holder: nodes.address };
+        return await (owner === null ? this.renew(renewal) : peers.call(owner, "allowanceRenew", renewal));
       },
     });
     this.#held.set(key, held);
@@ -72,16 +67,17 @@ export class NodeAllowances {
     const { holder } = request;
     const recalled = { tenant: tenant.name, serial: request.grant?.serial ?? "" };
     const recall = (): Promise<boolean> => this.#recall(holder, recalled);
-    return await renewAllowance(this.#parts, tenant, request, { nodes: member?.addresses.length ?? 1, recall });
+    return await renewAllowance(this.#parts, tenant, request, { nodes: member.nodes.count, recall });
   }
 
   async #recall(holder: string, request: RequestOf<"allowanceRecall">): Promise<boolean> {
-    const { member } = this.#parts;
+    const { nodes, peers } = this.#parts.member;
+    const isHere = holder === nodes.address;
     try {
-      await (member === null || holder === this.#address ? this.giveBack(request) : member.peers.call(holder, "allowanceRecall", request));
+      await (isHere ? this.giveBack(request) : peers.call(holder, "allowanceRecall", request));
       return true;
     } catch {
-      return this.#isStopped || member?.addresses.includes(holder) === false;
+      return this.#isStopped || !(isHere || nodes.addresses.includes(holder));
     }
   }
 

@@ -7,9 +7,8 @@ import type { OpName, ResponseOf } from "../../protocol/messages.ts";
 import { isMarked, isMarkedFor } from "../../protocol/model/chunk-ids.ts";
 import { isNamespaceEpoch } from "../../protocol/model/namespace-epochs.ts";
 import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
-import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
 import { TRAILER_BYTES } from "../chunks/trailer.ts";
-import type { ClusterMember } from "../cluster/cluster-member.ts";
+import type { Member } from "../cluster/member.ts";
 import type { KeyStore } from "../datadir/node-database.ts";
 import type { MetadataEngine } from "../metadata/engine.ts";
 import { CHUNK_CHARGE_MIN_BYTES } from "../metadata/tables/chunk-charges.ts";
@@ -34,12 +33,10 @@ export interface NodeAuthorityParts extends RenewalParts {
   readonly keys: KeyStore;
   readonly limits: Pick<LimitsStore, "of">;
   readonly scheduler: FairScheduler;
-  readonly ledgers: Pick<FenceLedgers, "revision" | "renamedChunks">;
   readonly engine: Pick<MetadataEngine, "open">;
   /** The tenants that this node owns. */
   readonly tenants: ReadonlyMap<string, Tenant>;
-  /** null outside a cluster. */
-  readonly member: ClusterMember | null;
+  readonly member: Member;
 }
 
 /** An upload between its admission and its result. */
@@ -73,7 +70,7 @@ export class NodeAuthority {
     const owned = (tenant: string): Tenant | undefined => this.#owned(tenant);
     this.#lookups = new ChunkLookups({ ...parts, owned });
     this.#allowances = new NodeAllowances({ ...parts, owned });
-    parts.member?.serveChunks({
+    parts.member.peers.serveChunks({
       changed: (tenant) => this.changed(tenant),
       lookUp: (lookup) => this.#timed(lookup.tenant, "chunkLookup", () => this.#lookups.here(lookup)),
       renew: (request) => this.#timed(request.tenant, "allowanceRenew", () => this.#allowances.renew(request)),
@@ -132,16 +129,16 @@ export class NodeAuthority {
   }
 
   #hello(tenant: string): ResponseOf<"hello"> {
-    const { member, tenants, keys, cluster, version } = this.#parts;
-    if (!(member?.knows(tenant) ?? tenants.has(tenant))) throw new NodeError("not_found", `this node does not know tenant ${tenant} yet`);
+    const { member, keys, cluster, version } = this.#parts;
+    if (!member.tenants.knows(tenant)) throw new NodeError("not_found", `this node does not know tenant ${tenant} yet`);
     const { instance, start } = keys;
     const store = { instance, start: start.number, startId: start.id, knowsLastStart: true, namespaces: [] };
-    return { nodeVersion: version, cluster, tenant, leaseMs: LEASE_MS, resumed: false, store, members: member?.addresses ?? [] };
+    return { nodeVersion: version, cluster, tenant, leaseMs: LEASE_MS, resumed: false, store, members: member.nodes.addresses };
   }
 
   #facts(tenant: string): TenantFacts {
     const { member, keys } = this.#parts;
-    const leaseMs = member?.leaseMs ?? Number.POSITIVE_INFINITY;
+    const leaseMs = member.lease.remainingMs;
     return {
       validMs: leaseMs > 0 ? Math.min(leaseMs, FACTS_VALID_MS) : NO_LEASE_MS,
       isShredded: keys.isShredded(tenant),
@@ -152,19 +149,19 @@ export class NodeAuthority {
   }
 
   #renamedOf(tenant: string): ReadonlyMap<string, number> {
-    const renamed = this.#renamed.get(tenant) ?? this.#parts.ledgers.renamedChunks(tenant);
+    const renamed = this.#renamed.get(tenant) ?? this.#parts.member.ledgers.renamedChunks(tenant);
     this.#renamed.set(tenant, renamed);
     return renamed;
   }
 
   #owned(tenant: string): Tenant | undefined {
     const { member, tenants } = this.#parts;
-    return member?.serves(tenant) === false ? undefined : tenants.get(tenant);
+    return member.routing.serves(tenant) ? tenants.get(tenant) : undefined;
   }
 
   /** A replica that is behind may still have a namespace that this node knows to be deleted. */
   #liveEntries({ scope }: GrantFacts): GrantedNamespace[] {
-    return scope.namespaces.filter(({ ns, id }) => this.#parts.member?.isLive(scope.tenant, ns, id) ?? true);
+    return scope.namespaces.filter(({ ns, id }) => this.#parts.member.tenants.isLive(scope.tenant, ns, id));
   }
 
   async #readable(grant: GrantFacts, ids: readonly Uint8Array[]): Promise<boolean[]> {
@@ -209,7 +206,7 @@ export class NodeAuthority {
       const referral = (await allowance?.admit(chargeOf(upload))) ?? null;
       if (referral !== null) return referral;
       const ticket = ++this.#lastTicket;
-      open.byTicket.set(ticket, { ...upload, tenant, revision: this.#parts.ledgers.revision, allowance });
+      open.byTicket.set(ticket, { ...upload, tenant, revision: this.#parts.member.ledgers.revision, allowance });
       if (open.isClosed) this.#finish({ ticket, outcome: "failed" }, open);
       return { ticket, nameNumber: this.#renamedOf(tenant).get(upload.id.toHex()) ?? 0, isReferenced, needsExclusiveCreate };
     };
@@ -217,12 +214,9 @@ export class NodeAuthority {
   }
 
   /** Without deleted namespaces, which have no limits any more. */
-  async #writableEntries(grant: GrantFacts): Promise<GrantedNamespace[]> {
-    const writable = this.#liveEntries(grant).filter(({ isWritable }) => isWritable);
-    if (this.#parts.member !== null) return writable;
-    const tenant = this.#owned(grant.scope.tenant);
-    const states = await Promise.all(writable.map(({ ns }) => tenant?.find(ns)?.shard.state()));
-    return writable.filter(({ id }, at) => states[at]?.id.toHex() === id);
+  #writableEntries({ scope }: GrantFacts): Promise<GrantedNamespace[]> {
+    const writable = scope.namespaces.filter(({ isWritable }) => isWritable);
+    return this.#parts.member.tenants.existing(scope.tenant, writable);
   }
 
   #finish({ ticket, outcome }: UploadResult, open: OpenUploads): Uint8Array {

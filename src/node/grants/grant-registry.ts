@@ -11,7 +11,7 @@ import { grantName, type StoredGrant, type TenantGrant, withCurrentNames, withOr
 import { NodeError } from "../../protocol/errors.ts";
 import { GRANTS_LISTED_MAX, GRANTS_PAGE_MAX } from "../../protocol/messages/grants.ts";
 import type { GrantRecord, ListedGrant, RequestOf, ResponseOf } from "../../protocol/messages.ts";
-import type { SharedGrants } from "../cluster/grants/shared-grants.ts";
+import type { GrantSharing } from "../cluster/member.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import { beyondIssuer, type Issuer, signGrant } from "./issuer.ts";
 import type { ProvenTime } from "./proven-time.ts";
@@ -33,8 +33,7 @@ interface RegistryParts {
   readonly records: GrantRecords;
   readonly revoked: RevokedList;
   readonly time: Pick<ProvenTime, "advance">;
-  /** null outside a cluster. */
-  readonly shared: SharedGrants | null;
+  readonly shared: GrantSharing;
   readonly logger: Logger;
 }
 
@@ -73,7 +72,7 @@ export class GrantRegistry {
     }
     await this.#store([{ tenant: tenant.name, record }]);
     // An issuer is revoked before its grants are looked up. So either that lookup finds this record, or this check finds the revocation.
-    await shared?.catchUpRevocations();
+    await shared.catchUpRevocations();
     revoked.refresh();
     this.#requireValid(issuer);
     return { grant: withCurrentNames(record, tenant.renamed), certificate };
@@ -87,7 +86,7 @@ export class GrantRegistry {
 
   async #store(grants: readonly TenantGrant[]): Promise<void> {
     this.#parts.records.add(grants);
-    await this.#parts.shared?.shareGrants(grants);
+    await this.#parts.shared.shareGrants(grants);
   }
 
   /** Call before a rename, after which the names in the records of 0.3.0 could mean other namespaces. Never rejects. */
@@ -118,7 +117,7 @@ export class GrantRegistry {
     isListed: (record: StoredGrant) => boolean,
   ): Promise<ResponseOf<"grantPage">> {
     const { records, revoked, shared } = this.#parts;
-    await shared?.catchUp();
+    await shared.catchUp();
     // Finishes a move that has failed, because pages need the records in order.
     records.migrate();
     const { name, renamed } = tenant;
@@ -140,7 +139,7 @@ export class GrantRegistry {
     // Another node may have recorded a grant or a certificate a moment ago.
     const isUnknown = others().length > 0;
     // An outage of etcd must not keep this node from honouring the revocation of a certificate that it knows.
-    const outage = isUnknown || all ? await shared?.catchUp().catch((error: unknown) => error) : undefined;
+    const outage = isUnknown || all ? await shared.catchUp().catch((error: unknown) => error) : undefined;
     let own: string[];
     let lines: Revocations;
     try {
@@ -157,7 +156,7 @@ export class GrantRegistry {
   async #revokeIssuedBy(tenant: string, serials: ReadonlySet<string>): Promise<number> {
     if (serials.size === 0) return 0;
     const { records, revoked, shared } = this.#parts;
-    await shared?.catchUp();
+    await shared.catchUp();
     const lines = new Map<string, string>();
     let valid = 0;
     for (const batch of batchesOf(records.all({ tenant }), STEP_RECORDS)) {
@@ -177,7 +176,7 @@ export class GrantRegistry {
     const { records, shared } = this.#parts;
     this.#requireValid(issuer);
     if (force || all) throw beyondIssuer("revoke anything but the grants of its tenant", "the CA");
-    if (serials.some((serial) => records.get(tenant, serial) === null)) await shared?.catchUp();
+    if (serials.some((serial) => records.get(tenant, serial) === null)) await shared.catchUp();
     const lineOf = (serial: string): [string, string] => {
       const grant = records.get(tenant, serial);
       if (grant !== null) return [serial, revocationLine(serial, tenant, grant.expiresMs)];
@@ -192,10 +191,8 @@ export class GrantRegistry {
   /** @throws NodeError "io" */
   async #enforce(lines: Revocations): Promise<void> {
     const { revoked, shared } = this.#parts;
-    const failure = revoked.add(lines);
-    if (shared !== null) await shared.shareRevocations();
-    else if (failure !== null)
-      throw new NodeError("io", `the revocation is in force, but a restart of the node would lose it: pki/revoked: ${failure}`);
+    const fileFailure = revoked.add(lines);
+    await shared.shareRevocations(fileFailure);
   }
 
   /** The median time of issue, which a few issuers with wrong clocks cannot move far. null: there is no grant. */
@@ -208,17 +205,17 @@ export class GrantRegistry {
   async prune(): Promise<void> {
     const { records, revoked, time, shared, logger } = this.#parts;
     try {
-      await shared?.loaded;
+      await shared.loaded;
       const expiredMs = (await time.advance(() => this.#pastMs())) - KEPT_AFTER_EXPIRY_MS;
       const superseded = revoked.advanceHorizon(expiredMs);
       if (superseded.length > 0) {
-        await shared?.deleteRevocations(superseded);
+        await shared.deleteRevocations(superseded);
         revoked.prune();
       }
       using _recount = { [Symbol.dispose]: () => this.#counts.clear() };
       for (const batch of batchesOf(records.all({ expiredMs: Math.max(expiredMs, revoked.horizonMs) }), STEP_RECORDS)) {
         const names = batch.map(({ tenant, record }) => grantName(tenant, record.serial));
-        await shared?.deleteGrants(names);
+        await shared.deleteGrants(names);
         records.remove(names);
         await nextTurn();
       }

@@ -2,7 +2,7 @@
 import type { NodeError } from "../../protocol/errors.ts";
 import { FailedDeletions } from "../chunks/chunk-locks.ts";
 import { BATCH_CHUNKS_MAX, type ChunkStore, type DeletionCandidate, type KeepChunk } from "../chunks/chunk-store.ts";
-import type { ClusterMember } from "../cluster/cluster-member.ts";
+import type { Routing } from "../cluster/member.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 
@@ -44,8 +44,7 @@ export interface DisposalOptions {
 
 export interface DisposalParts {
   readonly tenants: ReadonlyMap<string, Tenant>;
-  /** null for a single node. */
-  readonly cluster: Pick<ClusterMember, "serves" | "settled"> | null;
+  readonly routing: Pick<Routing, "serves" | "settled">;
   readonly permit: DeletionPermit;
   /** A backup runs, or the node is stopping. */
   readonly isSuspended: () => boolean;
@@ -62,7 +61,7 @@ export class Disposal {
 
   /** After a failover and back, a Tenant object no longer knows the current holds and commits. */
   serves(tenant: Tenant): boolean {
-    return this.#parts.cluster?.serves(tenant.name) !== false && this.#parts.tenants.get(tenant.name) === tenant;
+    return this.#parts.routing.serves(tenant.name) && this.#parts.tenants.get(tenant.name) === tenant;
   }
 
   /** Deletes the unneeded ones of these distinct chunks, except in a dry run. Each namespace is queried once for all of them. */
@@ -74,7 +73,7 @@ export class Disposal {
     const ids = chunks.map(({ id }) => id);
     const { referenced, recent } = await tenant.references(ids, graceMs);
     // etcd may still refuse the delta that removed the last reference.
-    await this.#parts.cluster?.settled(tenant.name);
+    await this.#parts.routing.settled(tenant.name);
     const judgeUse = (id: Uint8Array): Outcome | null => {
       const name = chunkName(id);
       if (referenced.has(name) || added.has(name)) return "referenced";

@@ -16,7 +16,7 @@ import { CHUNK_PARTS } from "../../protocol/limits.ts";
 import type { GcReport } from "../../protocol/messages.ts";
 import type { ChunkInfo } from "../chunks/chunk-store.ts";
 import { joinPages, pagesOfParts } from "../chunks/listing.ts";
-import type { ClusterMember } from "../cluster/cluster-member.ts";
+import { SOLE_OWNER } from "../cluster/single-node.ts";
 import { nodeCounts } from "../health/node-counts.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import { Collection } from "./collection.ts";
@@ -99,17 +99,16 @@ export class GarbageCollector {
   #hasBacklog = false;
   #sweepDueMs = performance.now() + RETURN_MS;
 
-  /** `cluster` is null for a single node. */
   constructor(
     tenants: ReadonlyMap<string, Tenant>,
     graceMs: number,
     returning: Returning | null,
     logger: Logger,
-    cluster: Pick<ClusterMember, "serves" | "settled"> | null = null,
+    routing = SOLE_OWNER,
     permit = ALWAYS,
   ) {
     this.#permit = permit;
-    this.#disposal = new Disposal({ tenants, cluster, permit, isSuspended: () => this.#holds.size > 0 || this.#isStopped }, returning);
+    this.#disposal = new Disposal({ tenants, routing, permit, isSuspended: () => this.#holds.size > 0 || this.#isStopped }, returning);
     this.#tenants = tenants;
     this.#graceMs = graceMs;
     this.#logger = logger;

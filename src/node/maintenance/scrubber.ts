@@ -10,11 +10,11 @@ import { replaceFile } from "../../process/replace-file.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { CHUNK_PARTS, KIB, MIB } from "../../protocol/limits.ts";
 import { Serial } from "../../serial.ts";
+import type { LocalShards } from "../cluster/member.ts";
 import { type Findings, type ShardName, savedFindingsSchema } from "../health/findings.ts";
 import { nodeCounts } from "../health/node-counts.ts";
 import type { ScrubPosition, ScrubStep } from "../metadata/engine.ts";
 import type { Tenant } from "../tenant/tenant.ts";
-import type { LocalShards } from "./local-shards.ts";
 
 const RATE_DEFAULT_BYTES = 10 * MIB;
 const ROUND_INTERVAL_MS = 7 * 24 * 3_600_000;

@@ -146,7 +146,8 @@ export async function nodeMetrics(node: ViewedNode): Promise<string> {
   page.gauge("kiseki_node_clients", "Connected clients.", by("kind", kinds));
   addStoreMetrics(page, node);
   addServerMetrics(page, node.servers);
-  if (node.monitor !== null) addClusterMetrics(page, node.monitor.view(), new Set(tenants.map(({ tenant }) => tenant)));
+  const view = node.monitor.view();
+  if (view !== null) addClusterMetrics(page, view, new Set(tenants.map(({ tenant }) => tenant)));
   return await page.text();
 }
 

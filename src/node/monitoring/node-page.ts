@@ -23,7 +23,7 @@ export async function nodePage(node: ViewedNode): Promise<PageData> {
   const { counts, requests } = withServers(node.servers);
   const disk = diskOf(node);
   const clients = lastingClients(node);
-  const cluster = node.monitor?.view() ?? null;
+  const cluster = node.monitor.view();
   return {
     kind: "node",
     name: cluster === null ? node.cluster : `${cluster.node} of ${node.cluster}`,

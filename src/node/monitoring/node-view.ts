@@ -11,7 +11,8 @@ import { TEXT_MAX_LENGTH } from "../../protocol/messages/common.ts";
 import { PROBLEMS_MAX } from "../../protocol/messages/session.ts";
 import type { ClientInfo, ResponseOf } from "../../protocol/messages.ts";
 import { serverProblems, type ViewedServers } from "../child-servers/server-view.ts";
-import type { ClusterMonitor, ClusterView } from "../cluster/status/monitor.ts";
+import type { Monitor } from "../cluster/member.ts";
+import type { ClusterView } from "../cluster/status/monitor.ts";
 import { nodeCounts } from "../health/node-counts.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import type { TenantLimits } from "../policy/limits.ts";
@@ -44,8 +45,7 @@ export interface ViewedNode {
   /** The limits, policy and revocation files that are not in force, with the reasons. */
   readonly fileProblems: () => string[];
   readonly protection: Pick<Protection, "problems" | "stoppedSweeps" | "corruptNamespaces" | "holdsStore" | "backupTimesMs">;
-  /** null outside a cluster. */
-  readonly monitor: Pick<ClusterMonitor, "view"> | null;
+  readonly monitor: Pick<Monitor, "view">;
   /** null: the chunks are on its own disk. */
   readonly probe: Pick<StoreProbe, "failure"> | null;
 }
@@ -188,7 +188,7 @@ export async function statusOf(node: ViewedNode, tenant: string | null): Promise
     .map((client) => (named.has(client.tenant) ? client.tenant : OTHERS));
   return {
     upMs: Math.round(process.uptime() * 1_000),
-    problems: problemsOf(node, tenant === null ? (node.monitor?.view() ?? null) : null, tenant !== null),
+    problems: problemsOf(node, tenant === null ? node.monitor.view() : null, tenant !== null),
     totalBytes,
     freeBytes,
     tenants: numbers.map(({ tenant: name, usage, limitBytes, namespaces }) => ({
@@ -210,8 +210,9 @@ export interface Membership {
 
 /** For kiseki status on the node's host; null outside a cluster. */
 export function membershipOf({ monitor }: ViewedNode): Membership | null {
-  if (monitor === null) return null;
-  const { node, report } = monitor.view();
+  const cluster = monitor.view();
+  if (cluster === null) return null;
+  const { node, report } = cluster;
   return { node, owners: report.tenants.map(({ name, owner }) => ({ tenant: name, owner })) };
 }
 

@@ -2,6 +2,7 @@
 import { readCluster } from "../../pki/cluster.ts";
 import { METADATA_BACKUP_INTERVAL_DEFAULT_MS, MetadataBackups, type MetadataBackupsOptions } from "../backup/metadata-backups.ts";
 import { MetadataObjects } from "../backup/metadata-objects.ts";
+import type { Member } from "../cluster/member.ts";
 import type { Findings } from "../health/findings.ts";
 import { type GarbageCollector, GC_GRACE_SHORT_MS } from "../maintenance/gc.ts";
 import { type OperatorGc, sweepForOperator, type TenantSwept } from "../maintenance/operator-gc.ts";
@@ -13,8 +14,7 @@ export interface ProtectionOptions extends Pick<MetadataBackupsOptions, "directo
   readonly findings: Findings;
   readonly collector: GarbageCollector;
   readonly backupIntervalMs: number | undefined;
-  /** null outside a cluster. */
-  readonly member: { readonly problems: readonly string[] } | null;
+  readonly member: Pick<Member, "problems">;
 }
 
 export class Protection {
@@ -40,13 +40,7 @@ export class Protection {
 
   get problems(): string[] {
     const { safeguards, findings, collector, member } = this.#options;
-    return [
-      ...safeguards.problems,
-      ...findings.problems,
-      ...collector.objections,
-      ...(this.#backups?.problems ?? []),
-      ...(member?.problems ?? []),
-    ];
+    return [...safeguards.problems, ...findings.problems, ...collector.objections, ...(this.#backups?.problems ?? []), ...member.problems];
   }
 
   get stoppedSweeps(): number {

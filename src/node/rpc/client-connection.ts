@@ -112,16 +112,14 @@ export class ClientConnection implements FrameHandler {
     if (ending !== null) throw new ScopeError("not_authorized", ending);
     if (services.keys.isShredded(tenantName))
       throw new NodeError("key_revoked", `tenant ${tenantName} was shredded: its keys are destroyed`);
-    const { member } = services;
     if (op !== "hello") {
       if (greeted === null) throw new NodeError("session_lost", "the first request must be hello");
       greeted.session?.heard(frames);
       services.migrations.admit(greeted.tenant, greeted.session, op);
     }
     // Before any redirection: an older client would follow it until its timeout, and report only that.
-    if (op === "hello" && member !== null) requireKeySupport(services, tenantName, request as RequestOf<"hello">);
-    if (member === null) return this.#serve(op, request, body, requestId);
-    return member.response(tenantName, () => this.#serve(op, request, body, requestId));
+    if (op === "hello") requireKeySupport(services, tenantName, request as RequestOf<"hello">);
+    return services.member.routing.response(tenantName, () => this.#serve(op, request, body, requestId));
   }
 
   #serve<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array, requestId: number): MaybePromise<Reply<O>> {
@@ -163,7 +161,7 @@ export class ClientConnection implements FrameHandler {
   announceMembers(): void {
     const { services, greeted, frames, isClosed } = this.#state;
     if (greeted === null || isClosed) return;
-    const news = { members: services.member?.members(greeted.tenant.name) ?? [], ttlMs: DISCOVER_TTL_MS };
+    const news = { members: services.member.nodes.members(greeted.tenant.name), ttlMs: DISCOVER_TTL_MS };
     frames?.call("discovered", news, LEASE_MS).catch(() => undefined);
   }
 

@@ -47,7 +47,7 @@ export async function hello(connection: ConnectionState, request: RequestOf<"hel
       leaseMs: LEASE_MS,
       resumed,
       store: await (access?.whenReady(inScope) ?? inScope()),
-      members: services.member?.addresses ?? [],
+      members: services.member.nodes.addresses,
     },
   };
 }

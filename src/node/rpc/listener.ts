@@ -1,10 +1,9 @@
-/** The node's own listener. A connection from another node of the cluster is handed to ClusterMember. */
+/** The node's own listener. A connection from another node of the cluster is handed to the member's peers. */
 
 import type { Logger } from "../../log.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { serveFrames } from "../../transport/rpc-server/frame-server.ts";
 import type { Connection } from "../../transport/transport.ts";
-import type { ClusterMember } from "../cluster/cluster-member.ts";
 import type { AdmissionControl } from "../connections/admission.ts";
 import { ClientListener, type ListenerParts } from "../connections/client-listener.ts";
 import { ClientConnection } from "./client-connection.ts";
@@ -12,7 +11,6 @@ import type { NodeServices } from "./node-services.ts";
 
 type ListeningNode = NodeServices & {
   readonly admission: AdmissionControl;
-  readonly member: Pick<ClusterMember, "peer"> | null;
   isRevoked(serial: string): boolean;
 };
 
@@ -32,7 +30,7 @@ export class NodeListener extends ClientListener<ClientConnection> {
 
   #accept(connection: Connection): void {
     const node = this.#node;
-    const peer = node.member?.peer(connection, node.version) ?? null;
+    const peer = node.member.peers.accept(connection, node.version);
     if (peer !== null) {
       const frames = serveFrames(connection, peer, this.#logger);
       peer.attach(frames);

@@ -1,11 +1,11 @@
 /** The interface between the RPC layer and the rest of the node. StorageNode implements it. */
 import type { MaybePromise } from "../../maybe-promise.ts";
-import type { ChunkServer, RequestOf } from "../../protocol/messages.ts";
+import type { RequestOf } from "../../protocol/messages.ts";
 import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import type { ChunkServices } from "../chunk-server/chunk-connection.ts";
 import type { Receipts } from "../cluster/chunks/receipts.ts";
-import type { ClusterMember } from "../cluster/cluster-member.ts";
+import type { Member } from "../cluster/member.ts";
 import type { SnapshotFeature } from "../cluster/state/format-upgrade.ts";
 import type { AdmissionControl } from "../connections/admission.ts";
 import type { DiskReserve } from "../datadir/disk-reserve.ts";
@@ -39,13 +39,10 @@ export interface NodeServices {
   /** Creates the tenant on its first contact. */
   tenant(name: string): Promise<Tenant>;
   readonly keys: KeyStore;
-  /** null outside a cluster. */
-  readonly member: Pick<ClusterMember, "monitor" | "response" | "addresses" | "members"> | null;
+  readonly member: Pick<Member, "nodes" | "peers" | "routing">;
   /** Serves chunk-only connections; null outside a cluster. */
   readonly chunkServices: ChunkServices | null;
   readonly receipts: Receipts;
-  /** Those of all nodes. */
-  chunkServers(): ChunkServer[];
   /** Tells the chunk servers that a namespace of the tenant is gone. */
   readonly authority: { changed(tenant: string): void };
   /** null: no fabric. */

@@ -9,7 +9,7 @@ import type { RequestOf } from "../../protocol/messages.ts";
 import { parseSnapshotAddress, type SnapshotReadOp } from "../../protocol/model/snapshots.ts";
 import type { HandlerTable, Reply } from "../../transport/rpc-server/frame-server.ts";
 import type { ChunkClient } from "../chunk-server/chunk-authority.ts";
-import type { ClusterMember } from "../cluster/cluster-member.ts";
+import type { Tenants } from "../cluster/member.ts";
 import { ScopeError } from "../grants/grant-access.ts";
 import { nodeCounts } from "../health/node-counts.ts";
 import type { MetadataEngine } from "../metadata/engine.ts";
@@ -21,13 +21,13 @@ const NO_BODY = new Uint8Array(0);
 
 export class ReplicaReads {
   readonly #engine: Pick<MetadataEngine, "open">;
-  readonly #member: Pick<ClusterMember, "follows">;
+  readonly #tenants: Pick<Tenants, "follows">;
   /** By tenant. */
   readonly #handlers = new Map<string, Handlers>();
 
-  constructor(engine: Pick<MetadataEngine, "open">, member: Pick<ClusterMember, "follows">) {
+  constructor(engine: Pick<MetadataEngine, "open">, tenants: Pick<Tenants, "follows">) {
     this.#engine = engine;
-    this.#member = member;
+    this.#tenants = tenants;
   }
 
   /** @throws NodeError */
@@ -42,18 +42,18 @@ export class ReplicaReads {
     const address = parseSnapshotAddress(text);
     const entry = namespaces.find(({ ns, snapshot }) => ns === address?.ns && (snapshot === null || snapshot === address.id));
     if (entry === undefined) throw new ScopeError("not_found", `no namespace ${text}`);
-    const copy = this.#member.follows(tenant, entry.ns) ? await this.#engine.open(tenant, entry.ns) : null;
+    const copy = this.#tenants.follows(tenant, entry.ns) ? await this.#engine.open(tenant, entry.ns) : null;
     if (copy === null || (await copy.state()).id.toHex() !== entry.id) throw new NodeError("not_found", `this node has no copy of ${text}`);
   }
 
   #handlersOf(tenant: string): Handlers {
     const handlers = snapshotReadHandlers(async (text, read) => {
       const address = parseSnapshotAddress(text);
-      if (address === null || !this.#member.follows(tenant, address.ns))
+      if (address === null || !this.#tenants.follows(tenant, address.ns))
         throw new NodeError("not_found", `this node has no copy of ${text}`);
       const reply = await (await this.#engine.open(tenant, address.ns)).inSnapshot(address.id, read);
       // This read may have been the first to meet a corrupt record.
-      if (!this.#member.follows(tenant, address.ns)) throw new NodeError("not_found", `this node has no intact copy of ${text}`);
+      if (!this.#tenants.follows(tenant, address.ns)) throw new NodeError("not_found", `this node has no intact copy of ${text}`);
       nodeCounts.replicaReads++;
       return reply;
     });

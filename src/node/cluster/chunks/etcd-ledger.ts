@@ -3,10 +3,11 @@
  * through the owner's log, so a former owner can add no mark that its successor misses.
  */
 import { NodeError } from "../../../protocol/errors.ts";
-import type { FenceLedger } from "../../chunks/fence/deletion-fence.ts";
+import type { FenceLedger, FenceLedgers } from "../../chunks/fence/deletion-fence.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { Change } from "../etcd/messages.ts";
 import { Key } from "../layout/key-layout.ts";
+import type { Ownership } from "../membership/ownership.ts";
 import type { TenantLog } from "../replication/tenant-log.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
 
@@ -20,6 +21,21 @@ interface EtcdLedgerParts {
   readonly tenant: string;
   /** Of this term of ownership; null if it has ended already. */
   readonly log: Pick<TenantLog, "requireSpace" | "pushAll" | "barrier" | "ended" | "revision"> | null;
+}
+
+interface EtcdLedgersParts extends Pick<EtcdLedgerParts, "etcd" | "prefix"> {
+  readonly state: ClusterState;
+  readonly ownership: Pick<Ownership, "logOf">;
+}
+
+export function etcdLedgers({ etcd, prefix, state, ownership }: EtcdLedgersParts): FenceLedgers {
+  return {
+    get revision() {
+      return state.revision;
+    },
+    renamedChunks: (tenant) => new Map([...state.below(Key.renamed.below(tenant))].map(([id, number]) => [id, Number(number)])),
+    ledgerOf: (tenant) => etcdLedger({ etcd, prefix, state, tenant, log: ownership.logOf(tenant) }),
+  };
 }
 
 export function etcdLedger({ etcd, prefix, state, tenant, log }: EtcdLedgerParts): FenceLedger {

@@ -19,7 +19,7 @@ function mayPass(error: unknown): error is GrpcError {
  * before it writes, and write under a condition.
  * @throws the step's other errors; the reason of `stop`
  */
-export async function waitForEtcd(step: () => Promise<void> | undefined, logger: Logger, stop?: AbortSignal): Promise<void> {
+export async function waitForEtcd(step: () => Promise<void>, logger: Logger, stop?: AbortSignal): Promise<void> {
   for (let loggedMs = Number.NEGATIVE_INFINITY; ; await Bun.sleep(RETRY_MS)) {
     try {
       return await step();

@@ -16,6 +16,7 @@ import { VERSION } from "../../../version.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { RECORDS_CLUSTER_FORMAT } from "../layout/cluster-format.ts";
 import { Key } from "../layout/key-layout.ts";
+import type { GrantSharing } from "../member.ts";
 import { Publisher } from "../replication/publisher.ts";
 import type { SharedFiles } from "../replication/shared-files.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
@@ -47,7 +48,7 @@ export function grantRecord({ tenant, record }: TenantGrant): NamedRecord {
   return [grantName(tenant, record.serial), grantText(record)];
 }
 
-export class SharedGrants {
+export class SharedGrants implements GrantSharing {
   readonly #parts: SharedGrantsParts;
   readonly #revocations: EtcdRecords;
   readonly #grants: EtcdRecords;
@@ -99,7 +100,6 @@ export class SharedGrants {
     await Promise.all([this.#revocationPublisher, this.#grantPublisher, this.#revocations, this.#grants].map((part) => part.stop()));
   }
 
-  /** Resolves when this node has read the records of all grants once. */
   get loaded(): Promise<void> {
     return this.#grants.loaded;
   }
@@ -115,12 +115,10 @@ export class SharedGrants {
     this.#mirror.changed(key);
   }
 
-  /** Resolves when this node honours every revocation that etcd had at the call. @throws NodeError "io"; GrpcError */
   catchUpRevocations(): Promise<void> {
     return this.#revocations.catchUp();
   }
 
-  /** The same for revocations, grants and certificates. @throws NodeError "io" */
   async catchUp(): Promise<void> {
     try {
       await Promise.all([this.#revocations.catchUp(), this.#grants.catchUp(), this.#parts.files.catchUp()]);
@@ -130,12 +128,10 @@ export class SharedGrants {
     }
   }
 
-  /** Resolves when etcd has all of this node's revocations, in every form that a member reads. @throws NodeError "io" */
   shareRevocations(): Promise<void> {
     return this.#revocationPublisher.flush();
   }
 
-  /** Resolves when etcd has the records, which this node has stored. @throws GrpcError */
   async shareGrants(grants: readonly TenantGrant[]): Promise<void> {
     const named = grants.map(grantRecord);
     for (const [name] of named) this.#grants.unshared.add(name);
@@ -143,13 +139,12 @@ export class SharedGrants {
     await this.#grants.put(named);
   }
 
-  /** The horizon that supersedes them reaches etcd first. @throws NodeError "io"; GrpcError */
+  /** The horizon that supersedes them reaches etcd first. */
   async deleteRevocations(names: readonly string[]): Promise<void> {
     await this.#putUnsharedRevocations();
     await this.#revocations.delete(names);
   }
 
-  /** @throws GrpcError */
   async deleteGrants(names: readonly string[]): Promise<void> {
     await this.#mirror.deleteGrants(names);
     await this.#grants.delete(names);

@@ -10,7 +10,7 @@
 import type { Logger } from "../../../log.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import type { EtcdClient } from "../etcd/client.ts";
-import { isAccessDenied } from "../etcd/grpc.ts";
+import { isAccessDenied, isOutOfSpace } from "../etcd/grpc.ts";
 
 /** Longest wait of a write for free space. Applications can fail after 30 s without a response. */
 const MAKING_MS = 8_000;
@@ -51,6 +51,14 @@ export class EtcdQuota {
   /** Call when etcd has refused a write because of its quota. */
   refused(): void {
     if (this.#state === "free") void this.#make();
+  }
+
+  /** Returns the result of a request that may write, and notes a refusal because of the quota. */
+  observe<T>(request: Promise<T>): Promise<T> {
+    return request.catch((error: unknown) => {
+      if (isOutOfSpace(error)) this.refused();
+      throw error;
+    });
   }
 
   async #make(): Promise<void> {

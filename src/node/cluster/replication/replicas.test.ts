@@ -43,7 +43,10 @@ test(
       void nodes.set(name, await TestNode.start({ cluster: { file, node: name, address: null } }));
     for (const name of NAMES) await add(name);
     // A node that has not heard of the last one would choose other replicas.
-    await until(() => nodes.values().every(({ node }) => node.member?.addresses.length === NAMES.length), "all nodes to know each other");
+    await until(
+      () => nodes.values().every(({ node }) => node.member.nodes.addresses.length === NAMES.length),
+      "all nodes to know each other",
+    );
     const addrs = [...nodes.values()].map(({ address }) => address);
     const mount = await (nodes.get("a") as TestNode).client(TENANT, { addrs });
     let written = 0;

@@ -1,4 +1,6 @@
 /** Ranks a tenant's replicas by rendezvous hashing, so that adding or removing a node moves only that node's tenants. */
+import { Key } from "../layout/key-layout.ts";
+import type { ClusterState } from "./cluster-state.ts";
 
 function weight(tenant: string, node: string): bigint {
   return Bun.hash.xxHash64(`${tenant}/${node}`);
@@ -10,4 +12,31 @@ export function ranked(tenant: string, nodes: Iterable<string>): string[] {
   return weights
     .sort((a, b) => (a.weight === b.weight ? (a.node < b.node ? -1 : 1) : a.weight > b.weight ? -1 : 1))
     .map(({ node }) => node);
+}
+
+/** Remembers each tenant's replicas, because finding them takes a pass over all keys of the cluster. */
+export class Placement {
+  readonly #state: Pick<ClusterState, "below">;
+  readonly #replicaCount: number;
+  readonly #replicas = new Map<string, readonly string[]>();
+
+  constructor(state: Pick<ClusterState, "below">, replicaCount: number) {
+    this.#state = state;
+    this.#replicaCount = replicaCount;
+  }
+
+  /** Whether they are live or not. */
+  replicasOf(tenant: string): string[] {
+    let replicas = this.#replicas.get(tenant);
+    if (replicas === undefined) {
+      const members = [...this.#state.below(Key.member.below())].map(([node]) => node);
+      replicas = ranked(tenant, members).slice(0, this.#replicaCount);
+      this.#replicas.set(tenant, replicas);
+    }
+    return [...replicas];
+  }
+
+  membersChanged(): void {
+    this.#replicas.clear();
+  }
 }

@@ -102,11 +102,6 @@ export class ClusterMonitor {
     this.#awaited = awaited;
   }
 
-  /** Whether this node has reached etcd within the time of its lease. */
-  get hasLease(): boolean {
-    return this.#options.lease.isValid;
-  }
-
   /** Sends no requests, and never fails. */
   view(): ClusterView {
     const { file, node, state, lease, etcdQuota, ownership, replicasOf } = this.#options;

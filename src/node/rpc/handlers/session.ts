@@ -30,10 +30,10 @@ export function sessionHandlers(connection: ConnectionState): Pick<HandlerTable,
       await services.sessions.end(connection.session);
       return DONE;
     },
-    chunkServers: () => ({ response: { servers: services.chunkServers() } }),
+    chunkServers: () => ({ response: { servers: services.member.nodes.chunkServers } }),
     discover: () => {
       const { rdma, member, cluster } = services;
-      const members = member?.members(connection.tenant.name) ?? [];
+      const members = member.nodes.members(connection.tenant.name);
       return { response: { fabrics: [...(rdma?.offers ?? [])], cluster, members, ttlMs: DISCOVER_TTL_MS } };
     },
   };

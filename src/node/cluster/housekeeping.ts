@@ -1,0 +1,90 @@
+/** A cluster node's periodic work: it retries failed steps, reports its progress, truncates the logs and compacts etcd. */
+import { batchesOf } from "../../batches.ts";
+import type { Logger } from "../../log.ts";
+import type { EtcdClient } from "./etcd/client.ts";
+import { EtcdCompactor } from "./layout/etcd-compactor.ts";
+import type { EtcdWriter } from "./layout/etcd-writer.ts";
+import { Key } from "./layout/key-layout.ts";
+import type { Ownership } from "./membership/ownership.ts";
+import type { Presence } from "./membership/presence.ts";
+import type { Copies } from "./replication/copies.ts";
+import type { CorruptCopies } from "./replication/corrupt-copies.ts";
+import type { ShardLogs } from "./replication/shard-logs.ts";
+import type { ClusterState } from "./state/cluster-state.ts";
+import type { LiveNodes } from "./state/live-nodes.ts";
+
+const INTERVAL_MS = 2_000;
+/** etcd takes 128 operations in a transaction by default. */
+const REPORTS_AT_ONCE = 100;
+
+export interface HousekeepingOptions {
+  readonly etcd: EtcdClient;
+  readonly writer: EtcdWriter;
+  readonly state: ClusterState;
+  readonly nodes: LiveNodes;
+  readonly presence: Presence;
+  readonly ownership: Ownership;
+  readonly logs: ShardLogs;
+  readonly copies: Copies;
+  readonly corrupt: CorruptCopies;
+  readonly replicasOf: (tenant: string) => string[];
+  /** Lets each part act on each tenant's current state. */
+  readonly considerAll: () => void;
+  readonly logger: Logger;
+}
+
+export class Housekeeping {
+  readonly #options: HousekeepingOptions;
+  readonly #compactor: EtcdCompactor;
+  #timer: ReturnType<typeof setInterval> | undefined;
+  #isBusy = false;
+  /** The last round has failed. */
+  #isFailing = false;
+
+  constructor(options: HousekeepingOptions) {
+    this.#options = options;
+    this.#compactor = new EtcdCompactor(options.etcd, options.logger);
+  }
+
+  start(): void {
+    this.#timer = setInterval(() => void this.#tick(), INTERVAL_MS);
+    this.#timer.unref();
+  }
+
+  stop(): void {
+    clearInterval(this.#timer);
+  }
+
+  async #tick(): Promise<void> {
+    if (this.#isBusy) return;
+    this.#isBusy = true;
+    try {
+      await this.#round();
+      this.#isFailing = false;
+    } catch (error) {
+      // Logged once for each outage.
+      if (!this.#isFailing) this.#options.logger.warn({ err: error }, "cluster housekeeping failed; retrying");
+      this.#isFailing = true;
+    } finally {
+      this.#isBusy = false;
+    }
+  }
+
+  async #round(): Promise<void> {
+    const { etcd, writer, state, nodes, presence, ownership, logs, copies, corrupt, replicasOf, considerAll } = this.#options;
+    considerAll();
+    presence.publishServers();
+    // Not awaited: a copy can take minutes, and the log must be truncated meanwhile.
+    void copies.fetch();
+    const reports = presence.isJoined ? [...logs.reports(), ...corrupt.reports(), ...presence.fabricReports()] : [];
+    for (const batch of batchesOf(reports, REPORTS_AT_ONCE)) await writer.write(batch);
+    for (const tenant of ownership.tenants) {
+      const replicas = replicasOf(tenant);
+      const living = replicas.filter((node) => state.text(Key.node(node)) !== null);
+      logs.cut(tenant, replicas, living);
+    }
+    await copies.drop();
+    await etcd.findLeader();
+    await this.#compactor.tick(state.revision, nodes.isFirst);
+  }
+}

@@ -1,0 +1,182 @@
+/**
+ * A node's place among its nodes. A node of a cluster (cluster-member.ts) shares the tenants with others through etcd. A single node
+ * (single-node.ts) owns every tenant. ../node-storage.ts chooses one, and the rest of the node uses this interface.
+ */
+
+import type { MaybePromise } from "../../maybe-promise.ts";
+import type { GrantedNamespace } from "../../pki/grant-scope.ts";
+import type { TenantGrant } from "../../pki/stored-grant.ts";
+import type { ChunkServer, Member as ListedMember } from "../../protocol/messages.ts";
+import type { Connection, TlsIdentity } from "../../transport/transport.ts";
+import type { ChunkStore } from "../chunks/chunk-store.ts";
+import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
+import type { KeyStore } from "../datadir/node-database.ts";
+import type { Findings, ShardName } from "../health/findings.ts";
+import type { MetadataEngine, Shard } from "../metadata/engine.ts";
+import type { SharedLogs, SqliteEngine } from "../metadata/sqlite/engine.ts";
+import type { SessionStore } from "../tenant/sessions.ts";
+import type { Tenant, TenantSettings } from "../tenant/tenant.ts";
+import type { Receipts } from "./chunks/receipts.ts";
+import type { ChunkPeerServices, PeerConnection } from "./replication/peer-connection.ts";
+import type { PeerLinks } from "./replication/peer-links.ts";
+import type { SnapshotFeature } from "./state/format-upgrade.ts";
+import type { ClusterMonitor, ClusterView } from "./status/monitor.ts";
+
+export interface Member {
+  readonly keys: KeyStore;
+  readonly sessions: SessionStore;
+  readonly ledgers: FenceLedgers;
+  /** undefined: each shard has a journal of its own. */
+  readonly logs: SharedLogs | undefined;
+  readonly findings: Findings;
+  readonly receipts: Receipts;
+  readonly lease: Lease;
+  readonly nodes: Nodes;
+  readonly peers: Peers;
+  readonly routing: Routing;
+  readonly tenants: Tenants;
+  readonly grants: GrantSharing;
+  readonly monitor: Monitor;
+  /** Local changes that have not reached the other nodes. */
+  readonly problems: readonly string[];
+  /** Aborts when another process has taken this node's id. The node must stop. */
+  readonly displaced: AbortSignal;
+
+  /**
+   * Gives the data directory its CA and the node's certificate. Call it before anything that is shared changes under this node's id.
+   * Like `start`, it waits for etcd until `stop` aborts. @throws Error, one line, if the directory or the id is another's; GrpcError
+   */
+  identify(stop?: AbortSignal): Promise<{ cluster: string; tls: TlsIdentity }>;
+  /**
+   * `address` is the advertised HOST:PORT, and `fabrics` returns the providers that the node offers now.
+   * @throws GrpcError; Error if etcd holds the format of another kiseki version
+   */
+  start(tls: TlsIdentity, address: string, fabrics: () => readonly string[], stop?: AbortSignal): Promise<void>;
+  /** Publishes the servers in this node's child processes, now or when it starts. `advertised` is the node's own HOST:PORT. */
+  setServers(servers: readonly OwnServer[], advertised: string): void;
+  /** Resolves when etcd has the changes of the policy, the limits and the other shared files. @throws NodeError "io" */
+  shareSettings(): Promise<void>;
+  /** Raises the cluster format. @throws NodeError */
+  enableSnapshots(feature: SnapshotFeature): Promise<void>;
+  /** Call after the local keys are destroyed. null: no other node has them. @throws NodeError "io" */
+  shredElsewhere(tenant: string): Promise<void> | null;
+  /** Hands the tenants to other nodes. */
+  stop(): Promise<void>;
+}
+
+/** The node's right to serve. */
+export interface Lease {
+  readonly id: bigint;
+  /** How long it is certain to last; 0 or less: the node is cut off from etcd. */
+  readonly remainingMs: number;
+}
+
+/** A chunk server in a child process. */
+export interface OwnServer {
+  readonly port: number;
+  readonly isUp: boolean;
+  readonly takesUploads: boolean;
+}
+
+/** The live nodes. A single node lists none, because only a client knows by which address it reaches the node. */
+export interface Nodes {
+  /** With this one. */
+  readonly count: number;
+  /** This node's advertised HOST:PORT. */
+  readonly address: string;
+  /** This node's is the first. */
+  readonly addresses: string[];
+  /** Those of all nodes. */
+  readonly chunkServers: ChunkServer[];
+  /** With their roles for the tenant. */
+  members(tenant: string): ListedMember[];
+  routeOf(tenant: string): TenantRoute;
+}
+
+/** The addresses of the other live nodes that have a tenant's metadata. */
+export interface TenantRoute {
+  /** null: it has none, or this node is the owner. */
+  readonly owner: string | null;
+  /** Without the owner. */
+  readonly replicas: readonly string[];
+  /** Changes with each failover. */
+  readonly epoch: number;
+}
+
+/** Requests to and from other nodes. */
+export interface Peers extends Pick<PeerLinks, "call"> {
+  /** Returns a handler if the connection is from another node; otherwise null. */
+  accept(connection: Connection, version: string): PeerConnection | null;
+  /** Call before the member starts. */
+  serveChunks(host: ChunkHost): void;
+}
+
+/** The part of the node that its chunk servers consult. */
+export interface ChunkHost extends ChunkPeerServices {
+  /** The tenant's namespaces or chunk names have changed, it was shredded, or this node has lost its lease. */
+  changed(tenant: string): void;
+}
+
+/** Lets only a tenant's owner act for it. */
+export interface Routing {
+  /** True while this node is certain to be the tenant's owner. */
+  serves(tenant: string): boolean;
+  /** Resolves when etcd has all of the tenant's local changes, or ownership is lost; null if there is nothing to wait for. */
+  settled(tenant: string): Promise<void> | null;
+  /**
+   * Runs a client's request if this node owns the tenant. The result, even an error, is released only after etcd has every change that it
+   * could reveal, and only while ownership is still certain. @throws NodeError "moved"
+   */
+  response<T>(tenant: string, work: () => MaybePromise<T>): MaybePromise<T>;
+}
+
+/** The tenants and their namespaces, on whichever node they are served. */
+export interface Tenants {
+  /** False: a replica creates a tenant when it becomes its first owner. */
+  readonly areCreatedOnContact: boolean;
+  /** Whether some node has served the tenant. */
+  knows(tenant: string): boolean;
+  namespaces(tenant: string): string[];
+  /** False if the namespace with this id (hexadecimal) is known to be deleted, or not to exist. It reads no shard. */
+  isLive(tenant: string, namespace: string, id: string): boolean;
+  /** Those that are certain to exist. @throws NodeError */
+  existing(tenant: string, namespaces: readonly GrantedNamespace[]): Promise<GrantedNamespace[]>;
+  /** Whether this node is a replica with an intact copy of the namespace, which is not deleted. */
+  follows(tenant: string, namespace: string): boolean;
+  /** Returns a Tenant that is not loaded yet. */
+  instantiate(name: string, engine: MetadataEngine, chunks: ChunkStore, settings: TenantSettings): Tenant;
+  localShards(engine: SqliteEngine): LocalShards;
+}
+
+/** The shards on this node's disk: a single node's namespaces, deleted ones included, or a cluster node's copies. */
+export interface LocalShards {
+  list(): ShardName[];
+  /** Call it before each read. null: the shard is gone, or waits for a copy from another node. @throws NodeError */
+  open(name: ShardName): Promise<Shard | null>;
+}
+
+/** Gives every node all revocations and all records of grants. */
+export interface GrantSharing {
+  /** Resolves when this node has read the records of all grants once. */
+  readonly loaded: Promise<void>;
+  /** Resolves when this node honours every revocation that etcd had at the call. @throws NodeError "io"; GrpcError */
+  catchUpRevocations(): Promise<void>;
+  /** The same for revocations, grants and certificates. @throws NodeError "io" */
+  catchUp(): Promise<void>;
+  /**
+   * Resolves when this node's revocations are durable, in every form that a member reads. `fileFailure` says why pki/revoked lacks some,
+   * which matters only without etcd. @throws NodeError "io"
+   */
+  shareRevocations(fileFailure?: string | null): Promise<void>;
+  /** Resolves when etcd has the records, which this node has stored. @throws GrpcError */
+  shareGrants(grants: readonly TenantGrant[]): Promise<void>;
+  /** @throws NodeError "io"; GrpcError */
+  deleteRevocations(names: readonly string[]): Promise<void>;
+  /** @throws GrpcError */
+  deleteGrants(names: readonly string[]): Promise<void>;
+}
+
+export interface Monitor extends Pick<ClusterMonitor, "start"> {
+  /** null: there is no cluster to show. */
+  view(): ClusterView | null;
+}

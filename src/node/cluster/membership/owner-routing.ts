@@ -1,0 +1,80 @@
+/**
+ * Each client request passes through response(). A node that does not own the tenant redirects it. The owner handles it locally, and holds
+ * the response until etcd's quorum has every change that it could reveal.
+ */
+import type { MaybePromise } from "../../../maybe-promise.ts";
+import { NodeError } from "../../../protocol/errors.ts";
+import type { EtcdWriter } from "../layout/etcd-writer.ts";
+import { Key } from "../layout/key-layout.ts";
+import type { Routing } from "../member.ts";
+import type { ClusterState } from "../state/cluster-state.ts";
+import type { Ownership } from "./ownership.ts";
+
+export interface OwnerRoutingOptions {
+  readonly node: string;
+  readonly state: ClusterState;
+  readonly writer: EtcdWriter;
+  readonly ownership: Ownership;
+  readonly replicasOf: (tenant: string) => string[];
+}
+
+export class OwnerRouting implements Routing {
+  readonly #options: OwnerRoutingOptions;
+
+  constructor(options: OwnerRoutingOptions) {
+    this.#options = options;
+  }
+
+  serves(tenant: string): boolean {
+    return this.#options.ownership.serving(tenant) !== null;
+  }
+
+  settled(tenant: string): Promise<void> | null {
+    return this.#options.ownership.serving(tenant)?.barrier() ?? null;
+  }
+
+  response<T>(tenant: string, work: () => MaybePromise<T>): MaybePromise<T> {
+    const { state, ownership } = this.#options;
+    const log = ownership.serving(tenant);
+    if (log === null) {
+      if (state.text(Key.owner(tenant)) === null) this.#findOwner(tenant).catch(() => undefined);
+      throw this.#moved(tenant);
+    }
+    let result: MaybePromise<T>;
+    try {
+      result = work();
+    } catch (error) {
+      result = Promise.reject(error);
+    }
+    if (!(result instanceof Promise) && log.barrier() === null && ownership.serving(tenant) === log) return result;
+    const confirm = async (): Promise<void> => {
+      await log.barrier();
+      if (ownership.serving(tenant) !== log) throw this.#moved(tenant);
+    };
+    return Promise.resolve(result).then(
+      async (value) => {
+        await confirm();
+        return value;
+      },
+      async (error: unknown) => {
+        await confirm();
+        throw error;
+      },
+    );
+  }
+
+  #moved(tenant: string): NodeError {
+    const { node, state } = this.#options;
+    const owner = state.text(Key.owner(tenant));
+    const isOther = owner !== null && owner !== node;
+    return new NodeError("moved", (isOther ? state.text(Key.node(owner)) : null) ?? "");
+  }
+
+  /** For a tenant without an owner: claims it if this node is a replica, or else announces it to its replicas. @throws GrpcError */
+  async #findOwner(tenant: string): Promise<void> {
+    const { node, state, writer, ownership, replicasOf } = this.#options;
+    const key = Key.tenant(tenant);
+    if (replicasOf(tenant).includes(node)) await ownership.claim(tenant);
+    else if (state.text(key) === null) await writer.write([{ put: key, value: "" }]);
+  }
+}

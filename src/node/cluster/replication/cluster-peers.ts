@@ -1,0 +1,70 @@
+/** This node's connections to other nodes (peer-links.ts), and theirs to it (peer-connection.ts). */
+import { NodeError } from "../../../protocol/errors.ts";
+import type { Connection, TlsIdentity } from "../../../transport/transport.ts";
+import type { ChunkHost, Peers } from "../member.ts";
+import type { ClusterKeys } from "./cluster-keys.ts";
+import { PeerConnection, type PeerServices } from "./peer-connection.ts";
+import { PeerLinks } from "./peer-links.ts";
+import type { ShardLogs } from "./shard-logs.ts";
+
+export interface ClusterPeersOptions extends Pick<PeerServices, "cluster" | "directory"> {
+  readonly keys: ClusterKeys;
+  readonly logs: ShardLogs;
+  readonly host: Pick<PeerServices, "copy" | "hold">;
+}
+
+export class ClusterPeers implements Peers {
+  readonly #options: ClusterPeersOptions;
+  readonly #links = new PeerLinks(() => this.identity);
+  #tls: TlsIdentity | null = null;
+  #chunkHost: ChunkHost | null = null;
+  #stopped = false;
+
+  readonly call: Peers["call"] = (address, op, request) => this.#links.call(address, op, request);
+
+  constructor(options: ClusterPeersOptions) {
+    this.#options = options;
+  }
+
+  start(tls: TlsIdentity): void {
+    this.#tls = tls;
+  }
+
+  get identity(): TlsIdentity {
+    if (this.#tls === null) throw new Error("the node has not started");
+    return this.#tls;
+  }
+
+  serveChunks(host: ChunkHost): void {
+    this.#chunkHost = host;
+  }
+
+  /** See ChunkHost.changed. */
+  tenantChanged(tenant: string): void {
+    this.#chunkHost?.changed(tenant);
+  }
+
+  accept(connection: Connection, version: string): PeerConnection | null {
+    const { cluster, directory, keys, logs, host } = this.#options;
+    if (!connection.peer.sanUris.some((uri) => uri.startsWith(`spiffe://${cluster}/node/`))) return null;
+    return new PeerConnection({
+      cluster,
+      version,
+      instance: keys.instance,
+      directory,
+      chunks: () => (this.#stopped ? null : this.#chunkHost),
+      keys: (tenant) => keys.keysHere(tenant),
+      copy: async (tenant, namespace, path) => {
+        // The owner would create it by opening it.
+        if (!logs.namespaces(tenant).includes(namespace)) throw new NodeError("not_found", `no namespace ${namespace}`);
+        return await host.copy(tenant, namespace, path);
+      },
+      hold: (onBroken) => host.hold(onBroken),
+    });
+  }
+
+  stop(): void {
+    this.#stopped = true;
+    this.#links.close();
+  }
+}

@@ -1,0 +1,112 @@
+/** The Member of a node outside a cluster. It owns every tenant for as long as it runs, and keeps everything in its data directory. */
+
+import { hostname } from "node:os";
+import type { Logger } from "../../log.ts";
+import { ensureCluster } from "../../pki/cluster.ts";
+import { NodeError, TransportError } from "../../protocol/errors.ts";
+import type { ChunkServer } from "../../protocol/messages.ts";
+import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
+import type { DataDirectory } from "../datadir/data-directory.ts";
+import type { NodeDatabase } from "../datadir/node-database.ts";
+import { Findings } from "../health/findings.ts";
+import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
+import { Tenant } from "../tenant/tenant.ts";
+import { Receipts } from "./chunks/receipts.ts";
+import type { GrantSharing, LocalShards, Member, Peers, Routing, Tenants } from "./member.ts";
+
+export interface SingleNodeParts {
+  readonly directory: DataDirectory;
+  readonly database: NodeDatabase;
+  readonly ledgers: FenceLedgers;
+  readonly tenants: ReadonlyMap<string, Tenant>;
+  /** Tells the clients that the chunk servers have changed. */
+  readonly announce: () => void;
+  readonly logger: Logger;
+}
+
+const nothing = async (): Promise<void> => undefined;
+
+export const SOLE_OWNER: Routing = { serves: () => true, settled: () => null, response: (_tenant, work) => work() };
+
+const NO_PEERS: Peers = {
+  call: (address) => Promise.reject(new TransportError("unreachable", `node ${address}: this node is in no cluster`)),
+  accept: () => null,
+  serveChunks: () => undefined,
+};
+
+const OWN_GRANTS: GrantSharing = {
+  loaded: Promise.resolve(),
+  catchUpRevocations: nothing,
+  catchUp: nothing,
+  shareRevocations: async (fileFailure = null) => {
+    if (fileFailure !== null)
+      throw new NodeError("io", `the revocation is in force, but a restart of the node would lose it: pki/revoked: ${fileFailure}`);
+  },
+  shareGrants: nothing,
+  deleteRevocations: nothing,
+  deleteGrants: nothing,
+};
+
+export function singleNode({ directory, database, ledgers, tenants, announce, logger }: SingleNodeParts): Member {
+  const nodes = {
+    count: 1,
+    address: "",
+    addresses: [],
+    chunkServers: [] as ChunkServer[],
+    members: () => [],
+    routeOf: () => ({ owner: null, replicas: [], epoch: 0 }),
+  };
+  return {
+    keys: database,
+    sessions: database,
+    ledgers,
+    logs: undefined,
+    findings: new Findings(logger),
+    receipts: new Receipts(null),
+    lease: { id: 0n, remainingMs: Number.POSITIVE_INFINITY },
+    nodes,
+    peers: NO_PEERS,
+    routing: SOLE_OWNER,
+    tenants: ownTenants(tenants),
+    grants: OWN_GRANTS,
+    monitor: { start: () => undefined, view: () => null },
+    problems: [],
+    displaced: new AbortController().signal,
+    identify: () => ensureCluster(directory.pki, hostname()),
+    start: nothing,
+    setServers: (servers) => {
+      const before = nodes.chunkServers;
+      nodes.chunkServers = servers.map(({ port, takesUploads }) => ({ address: `:${port}`, takesUploads }));
+      if (!Bun.deepEquals(before, nodes.chunkServers)) announce();
+    },
+    shareSettings: nothing,
+    enableSnapshots: nothing,
+    shredElsewhere: () => null,
+    stop: nothing,
+  };
+}
+
+function ownTenants(tenants: ReadonlyMap<string, Tenant>): Tenants {
+  return {
+    areCreatedOnContact: true,
+    knows: (tenant) => tenants.has(tenant),
+    namespaces: (tenant) => tenants.get(tenant)?.names() ?? [],
+    // Only its shard knows a namespace's id.
+    isLive: () => true,
+    existing: async (tenant, namespaces) => {
+      const states = await Promise.all(namespaces.map(({ ns }) => tenants.get(tenant)?.find(ns)?.shard.state()));
+      return namespaces.filter(({ id }, at) => states[at]?.id.toHex() === id);
+    },
+    follows: () => false,
+    instantiate: (...parts) => new Tenant(...parts),
+    localShards: (engine) => shardsOf(engine, tenants),
+  };
+}
+
+function shardsOf(engine: SqliteEngine, tenants: ReadonlyMap<string, Tenant>): LocalShards {
+  const namespacesOf = (tenant: string): string[] => [...engine.list(tenant), ...engine.retired(tenant).map(({ id }) => id)];
+  return {
+    list: () => [...tenants.keys()].flatMap((tenant) => namespacesOf(tenant).map((namespace) => ({ tenant, namespace }))),
+    open: async ({ tenant, namespace }) => engine.find(tenant, namespace),
+  };
+}
