@@ -7,6 +7,9 @@
  *
  * A command with a `job` may respond with its progress instead of a result. It then pauses until the same request is sent again.
  *
+ * The kernel forwards ioctls from read-only mounts too. So a job that changes something first pauses with the directories concerned in
+ * `prove`, and its sender sets WRITE_PROOF_XATTR on each. Entries in any other directory fail with EROFS.
+ *
  * Paths start at the directory: "" is the directory itself, and "/a/b" lies below it. They have one character for each byte.
  */
 import { z } from "zod";
@@ -19,12 +22,20 @@ export const FRAME_HEADER_BYTES = 8;
 const IOCTL_BASE = 0xc000_b900 + FRAME_BYTES * 0x1_0000;
 export const CommandIoctl = { SEND: IOCTL_BASE + 0x6b, FETCH: IOCTL_BASE + 0x6c } as const;
 
+/**
+ * Set to a job's id; nothing is stored. For a name in `system`, the kernel checks that the mount is writable, and no permission of the
+ * directory (xattr_permission() in fs/xattr.c).
+ */
+export const WRITE_PROOF_XATTR = "system.kiseki.write_proof";
+
 const path = z.string().refine((text) => {
   const [first, ...names] = text.split("/");
   return first === "" && names.every((name) => name !== "." && name !== ".." && /^[^\0\u0100-\uffff]{1,255}$/.test(name));
 });
 
 const job = z.uuid().optional();
+/** The sender understands `prove`. Absent before release 0.5.0. */
+const proves = z.boolean().optional();
 
 export const userCommandSchema = z.discriminatedUnion("command", [
   z.object({ command: z.literal("quota") }),
@@ -32,8 +43,8 @@ export const userCommandSchema = z.discriminatedUnion("command", [
   /** `treePath`: the same file's path as a dataset would have it. */
   z.object({ command: z.literal("info"), path, treePath: z.string() }),
   z.object({ command: z.literal("trash-list"), path, sinceMs: z.number(), job }),
-  z.object({ command: z.literal("trash-restore"), path, to: path, sinceMs: z.number(), job }),
-  z.object({ command: z.literal("trash-empty"), path, allUsers: z.boolean(), job }),
+  z.object({ command: z.literal("trash-restore"), path, to: path, sinceMs: z.number(), job, proves }),
+  z.object({ command: z.literal("trash-empty"), path, allUsers: z.boolean(), job, proves }),
 ]);
 export type UserCommand = z.infer<typeof userCommandSchema>;
 
@@ -46,6 +57,7 @@ export const userResponseSchema = z.object({
   result: z.unknown().optional(),
   error: z.string().optional(),
   progress: progressSchema.optional(),
+  prove: z.array(path).optional(),
 });
 export type UserResponse = z.infer<typeof userResponseSchema>;
 

@@ -105,7 +105,9 @@ export async function runMount(vfs: Vfs, options: MountOptions): Promise<void> {
     options.onReady?.({ mountpoint, kernelCache: session.context.notifier, handable: new Handable(session) });
   };
   const passed = isPassed ? { readOnly: options.readOnly === true, isNew: handed === null } : null;
-  await using session: FuseSession = new FuseSession({ device, vfs, lister, isAdopted: handed !== null, passed, onStarted }, options);
+  const deviceNumber = mountAt(mountpoint)?.device ?? null;
+  const parts = { device, vfs, lister, isAdopted: handed !== null, passed, deviceNumber, onStarted };
+  await using session: FuseSession = new FuseSession(parts, options);
   if (incomingHandover !== null && handed !== null) {
     session.adopt(handed, incomingHandover.backingFile);
     await incomingHandover.taken();

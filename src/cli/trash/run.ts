@@ -19,7 +19,10 @@ import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import type { TrashEmptyOptions, TrashListOptions, TrashRestoreOptions } from "./options.ts";
 
+const READ_ONLY = "its directory is read-only here, or covered by another mount; use a writable mount of it";
+
 const REASONS: Readonly<Record<string, string>> = {
+  EROFS: READ_ONLY,
   EEXIST: "exists; restore the deleted version under another path with --to",
   EACCES: "permission denied; restore it into a directory that you may write with --to",
   EPERM: "belongs to another user, or its directory is immutable; ask the owner to restore it, or use --to",
@@ -66,7 +69,7 @@ export function restoreTrash(text: string, options: TrashRestoreOptions): void {
   const to = options.to === undefined ? from : formerPath(options.to);
   requireWritable(to);
   using channel = new CommandChannel(from, to);
-  const command = { command: "trash-restore", path: channel.relative(from), to: channel.relative(to), sinceMs } as const;
+  const command = { command: "trash-restore", path: channel.relative(from), to: channel.relative(to), sinceMs, proves: true } as const;
   const { files, directories, failures } = runJob(channel, command, trashRestoredSchema, options);
   if (files + directories + failures.length === 0)
     throw new CommandError(ExitStatus.failure, `${from.path}: nothing of yours is in the trash at this path; see: kiseki trash list`);
@@ -84,10 +87,11 @@ export function emptyTrash(text: string, options: TrashEmptyOptions): void {
   const top = formerPath(text);
   requireWritable(top);
   using channel = new CommandChannel(top);
-  const command = { command: "trash-empty", path: channel.relative(top), allUsers: options.allUsers === true } as const;
+  const command = { command: "trash-empty", path: channel.relative(top), allUsers: options.allUsers === true, proves: true } as const;
   const { entries, bytes, others, failures } = runJob(channel, command, trashEmptiedSchema, options);
   for (const { path, code } of failures) {
-    const message = `${channel.absolute(path)}: cannot be deleted from the trash (${code}); see the mount's log`;
+    const reason = code === "EROFS" ? READ_ONLY : `cannot be deleted from the trash (${code}); see the mount's log`;
+    const message = `${channel.absolute(path)}: ${reason}`;
     process.exitCode = reportFailure({ exitStatus: ExitStatus.failure, message });
   }
   const deleted = `deleted ${countedEntries(entries)} (${humanBytes(bytes)}) from the trash`;
@@ -113,7 +117,7 @@ function runJob<S extends z.ZodType>(
   return channel.send({ ...command, job: crypto.randomUUID() }, schema, show);
 }
 
-/** The kernel lets an ioctl pass on a mount that was remounted or bound read-only. */
+/** Gives one error instead of one for each entry. A mount before release 0.5.0 also relies on it. */
 function requireWritable({ path }: LocatedPath): void {
   if (mountOf(path, readMounts())?.options.split(",").includes("ro") === true)
     throw new CommandError(ExitStatus.failure, `${path}: the mount is read-only; use one that is writable`);

@@ -145,7 +145,7 @@ class MountProcess {
       notes: supervision.kept,
       lineage: async (ino) => JSON.stringify(await lineageOf(opened, ino)),
       report: async (uid) => JSON.stringify(await this.#control?.report(uid)),
-      command: (caller, ino, request) => this.#control?.command(caller, ino, request) ?? Promise.reject(new FsError("ENOTTY")),
+      command: (...args) => this.#control?.command(...args) ?? Promise.reject(new FsError("ENOTTY")),
       log: job.log,
       stop: job.stop,
       incomingHandover:

@@ -14,6 +14,11 @@ const PAUSE_MAX_MS = 60_000;
 /** `beforePause` runs before each pause, which may be the job's end. */
 export type ReportProgress = (done: number, total: number | null, beforePause?: () => Promise<void>) => Promise<void>;
 
+/** Pauses the job with this response, until its sender asks again. */
+export type Pause = (response: UserResponse) => Promise<void>;
+
+type Work = (onProgress: ReportProgress, pause: Pause) => Promise<unknown>;
+
 /** Continues a job for one slice, on behalf of a new request. */
 type Resume = (view: UserView) => Promise<UserResponse>;
 
@@ -21,17 +26,16 @@ export class CommandJobs {
   readonly #paused = new Map<string, Resume>();
 
   /** Continues the sender's job with this id, or starts `work`. Without an id it runs to its end. */
-  advance(id: string | undefined, view: UserView, work: (onProgress: ReportProgress) => Promise<unknown>): Promise<UserResponse> {
+  advance(id: string | undefined, view: UserView, work: Work): Promise<UserResponse> {
     const key = `${view.caller.uid} ${id}`;
     return this.#paused.get(key)?.(view) ?? this.#start(id === undefined ? null : key, view, work);
   }
 
-  #start(key: string | null, view: UserView, work: (onProgress: ReportProgress) => Promise<unknown>): Promise<UserResponse> {
+  #start(key: string | null, view: UserView, work: Work): Promise<UserResponse> {
     let response = Promise.withResolvers<UserResponse>();
     let sliceEndMs = performance.now() + SLICE_MS;
-    const onProgress: ReportProgress = async (done, total, beforePause) => {
-      if (key === null || performance.now() < sliceEndMs) return;
-      await beforePause?.();
+    const pause: Pause = async (interim) => {
+      if (key === null) return;
       const resumed = Promise.withResolvers<void>();
       const timer = setTimeout(() => {
         this.#paused.delete(key);
@@ -46,10 +50,15 @@ export class CommandJobs {
         resumed.resolve();
         return response.promise;
       });
-      response.resolve({ progress: { done, total } });
+      response.resolve(interim);
       await resumed.promise;
     };
-    work(onProgress).then(
+    const onProgress: ReportProgress = async (done, total, beforePause) => {
+      if (key === null || performance.now() < sliceEndMs) return;
+      await beforePause?.();
+      await pause({ progress: { done, total } });
+    };
+    work(onProgress, pause).then(
       (result) => response.resolve({ result }),
       (error: unknown) => response.reject(error),
     );

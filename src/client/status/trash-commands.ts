@@ -3,11 +3,12 @@ import { ControlError } from "../../control/control.ts";
 import type { TrashList, UserCommand } from "../../control/user-commands.ts";
 import type { UserView } from "../../fs/names/user-view.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
-import { emptyTrash } from "../../fs/trash/trash-empty.ts";
+import { emptyTrash, isToEmpty } from "../../fs/trash/trash-empty.ts";
 import { TrashRestore } from "../../fs/trash/trash-restore.ts";
 import { type DeletedPath, selectTrash, stillDeleted, visibleSince } from "../../fs/trash/trash-selection.ts";
 import type { Volume } from "../../fs/volume.ts";
 import type { ReportProgress } from "./command-jobs.ts";
+import { type FindWritable, writableEntries } from "./writable-entries.ts";
 
 const TYPE_NAMES: Readonly<Record<number, string>> = {
   [FileType.REGULAR]: "file",
@@ -20,18 +21,26 @@ export async function executeTrash(
   volume: Volume,
   command: Extract<UserCommand, { command: `trash-${string}` }>,
   onProgress: ReportProgress,
+  findWritable: FindWritable,
 ): Promise<unknown> {
   const { path } = command;
   if (command.command === "trash-empty") {
     if (command.allUsers && view.caller.uid !== 0)
       throw new ControlError("bad_request", "--all-users needs root; omit it to delete your own entries");
-    return await emptyTrash(view, volume, await selectTrash(view, path, onProgress), command.allUsers, onProgress);
+    const selection = await selectTrash(view, path, onProgress);
+    const changedBy = (deleted: DeletedPath): string[] => (isToEmpty(view, deleted.entry.uid, command.allUsers) ? [deleted.path] : []);
+    const { found, failures } = await writableEntries(view, selection.found, changedBy, findWritable);
+    const report = await emptyTrash(view, volume, { ...selection, found }, command.allUsers, onProgress);
+    return { ...report, failures: [...failures, ...report.failures] };
   }
   const to = command.command === "trash-restore" ? command.to : path;
   const selection = await visibleSince(view, await selectTrash(view, path, onProgress, to), command.sinceMs);
   if (command.command === "trash-list") return (await stillDeleted(view, selection)).map(describe);
-  const restore = new TrashRestore(view, volume.tree, selection, path, to);
-  return await restore.run((done, total) => onProgress(done, total, () => restore.invalidateKernel()));
+  const changedBy = (deleted: DeletedPath): string[] => [to + deleted.path.slice(path.length), deleted.path];
+  const { found, failures } = await writableEntries(view, selection.found, changedBy, findWritable);
+  const restore = new TrashRestore(view, volume.tree, { ...selection, found }, path, to);
+  const report = await restore.run((done, total) => onProgress(done, total, () => restore.invalidateKernel()));
+  return { ...report, failures: [...failures, ...report.failures] };
 }
 
 function describe({ path, entry: { type, bytes, uid, deletedMs, expiresMs } }: DeletedPath): TrashList[number] {

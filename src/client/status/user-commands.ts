@@ -10,20 +10,22 @@ import { Permission } from "../../fs/posix/acl.ts";
 import { FsError } from "../../fs/posix/errno.ts";
 import type { Caller } from "../../fs/posix/vfs.ts";
 import { UNKNOWN_ID } from "../../fs/posix/vfs.ts";
-import type { CommandHandler } from "../../mount/ops/operation-context.ts";
+import type { CommandHandler, SenderAccess } from "../../mount/ops/operation-context.ts";
 import { NodeError, TransportError } from "../../protocol/errors.ts";
 import { failureOf } from "../error-messages.ts";
 import { leadsTo } from "../filesystem/subdirectory.ts";
-import { CommandJobs } from "./command-jobs.ts";
+import { CommandJobs, type Pause } from "./command-jobs.ts";
 import { executeTrash } from "./trash-commands.ts";
+import type { FindWritable } from "./writable-entries.ts";
 
 type Command<C extends UserCommand["command"]> = Extract<UserCommand, { command: C }>;
 
 const UNKNOWN_USER = "a mount with allow_idmap cannot identify a user in another pid namespace; run the command in the mount's container";
+const UNPROVEN = "the mount is read-only, or this command cannot prove that it is not; use a writable mount and kiseki 0.5.0 or later";
 
 export function userCommands(filesystem: Filesystem, mount: MountView, config: MountConfig): CommandHandler {
   const jobs = new CommandJobs();
-  const execute = async (caller: Caller, ino: number, command: UserCommand): Promise<UserResponse> => {
+  const execute = async (caller: Caller, ino: number, command: UserCommand, access: SenderAccess): Promise<UserResponse> => {
     if (command.command === "quota") return { result: await mount.quota() };
     if (command.command === "subdir") return { result: { isMoved: !(await leadsTo(filesystem, config.subdir, filesystem.rootIno)) } };
     if (caller.uid === UNKNOWN_ID) return { error: UNKNOWN_USER };
@@ -31,15 +33,28 @@ export function userCommands(filesystem: Filesystem, mount: MountView, config: M
     const view = new UserView(volume.namespace, await volume.namespace.getDirectory(number), caller, config);
     if (command.command === "info") return { result: await info(mount, view, command) };
     if (command.command !== "trash-list" && (config.readOnly || volume.isReadOnly)) throw new FsError("EROFS");
-    return await jobs.advance(command.job, view, (onProgress) => executeTrash(view, volume, command, onProgress));
+    return await jobs.advance(command.job, view, async (onProgress, pause) => {
+      const job = command.command !== "trash-list" && command.proves === true ? command.job : undefined;
+      if (job !== undefined) return await executeTrash(view, volume, command, onProgress, byProofs(job, access, pause));
+      if (command.command !== "trash-list" && !(await access.isOpenWritably(caller.pid, ino, { isTree: true })))
+        throw new ControlError("conflict", UNPROVEN);
+      return await executeTrash(view, volume, command, onProgress, async (directories) => directories);
+    });
   };
-  return async (caller, ino, request) => {
+  return async (caller, ino, request, access) => {
     try {
-      return JSON.stringify(await execute(caller, ino, parse(request)));
+      return JSON.stringify(await execute(caller, ino, parse(request), access));
     } catch (error) {
       if (!(error instanceof ControlError || error instanceof NodeError || error instanceof TransportError)) throw error;
       return JSON.stringify({ error: failureOf(error).message });
     }
+  };
+}
+
+function byProofs(job: string, access: SenderAccess, pause: Pause): FindWritable {
+  return async (directories) => {
+    await pause({ prove: directories.map(({ path }) => path) });
+    return directories.filter(({ ino }) => access.takeProof(ino, job));
   };
 }
 

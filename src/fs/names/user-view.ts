@@ -76,6 +76,12 @@ export class UserView {
     return directory === null ? null : await this.namespace.directories.lookup(await this.namespace.getDirectory(directory), name);
   }
 
+  /** The deepest directory at or above the path that exists, and that the user may search. */
+  async deepestDirectory(path: Name): Promise<{ path: Name; ino: number }> {
+    const number = path === "" ? this.top.number : await this.#search(path);
+    return typeof number === "number" ? { path, ino: this.namespace.mountIno(number) } : await this.deepestDirectory(splitPath(path)[0]);
+  }
+
   async #search(path: Name): Promise<number | null | "denied"> {
     let found = this.#directories.get(path);
     if (found !== undefined) return found;

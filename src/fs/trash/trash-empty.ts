@@ -16,7 +16,12 @@ export interface EmptyReport {
   readonly failures: { readonly path: Name; readonly code: ErrnoName }[];
 }
 
-/** Deletes the user's own entries of the selection, or with `allUsers` those of everyone for whom the user acts. */
+/** The user's own entries are, or with `allUsers` those of everyone for whom the user acts. */
+export function isToEmpty(view: UserView, owner: number, allUsers: boolean): boolean {
+  return allUsers ? view.actsFor(owner) : view.owns(owner);
+}
+
+/** Deletes the entries of the selection that `isToEmpty` accepts. */
 export async function emptyTrash(
   view: UserView,
   volume: Volume,
@@ -25,7 +30,7 @@ export async function emptyTrash(
   onProgress: OnProgress,
 ): Promise<EmptyReport> {
   const { namespace, tree } = volume;
-  const isChosen = (uid: number): boolean => (allUsers ? view.actsFor(uid) : view.owns(uid));
+  const isChosen = (uid: number): boolean => isToEmpty(view, uid, allUsers);
   const chosen = found.filter(({ entry }) => isChosen(entry.uid));
   const others = found.filter(({ entry }) => view.actsFor(entry.uid)).length - chosen.length;
   const report: EmptyReport = { entries: 0, bytes: 0, others, failures: [] };

@@ -11,6 +11,7 @@ import { Lookahead } from "../lookahead/lookahead.ts";
 import { DirectoryBufferPool } from "../ops/directory-buffer.ts";
 import type { OperationContext } from "../ops/operation-context.ts";
 import type { PassedDevice } from "../ops/passed-operations.ts";
+import { WriteAccess } from "../ops/write-access.ts";
 import { BackingTable } from "../passthrough/backing-table.ts";
 import { IoModes } from "../passthrough/io-modes.ts";
 import { timeout } from "../wire/attributes.ts";
@@ -32,6 +33,8 @@ export interface ContextParts {
   readonly isAdopted: boolean;
   /** null: kiseki has mounted the device itself. */
   readonly passed: PassedDevice | null;
+  /** See MountEntry.device. null: the mount is not in this process's mount table. */
+  readonly deviceNumber: string | null;
 }
 
 export class SessionContext implements OperationContext {
@@ -51,6 +54,8 @@ export class SessionContext implements OperationContext {
   readonly lineage: OperationContext["lineage"];
   readonly report: OperationContext["report"];
   readonly command: OperationContext["command"];
+  readonly writeAccess: WriteAccess;
+  kernelChecksFlags = false;
   readonly hasAcls: boolean;
   readonly passed: PassedDevice | null;
   modes: IoModes | null = null;
@@ -64,7 +69,7 @@ export class SessionContext implements OperationContext {
   #hasDirectIoMappings = false;
   #kernelFlagsKillPriv = false;
 
-  constructor({ device, vfs, lister, isAdopted, passed }: ContextParts, settings: SessionSettings) {
+  constructor({ device, vfs, lister, isAdopted, passed, deviceNumber }: ContextParts, settings: SessionSettings) {
     const { isImmutable = false, writebackCache = false, sharedMappings = false, notes = null } = settings;
     const { fd } = device;
     this.vfs = vfs;
@@ -81,6 +86,7 @@ export class SessionContext implements OperationContext {
     const nodeIds = new NodeIdTable(notes);
     const immutable = isImmutable ? new ImmutableCache(vfs, notes?.knownInodes) : null;
     const replySettings = replySettingsOf(settings, vfs, nodeIds, immutable);
+    this.writeAccess = new WriteAccess(deviceNumber, (ino) => vfs.shownIno?.(ino) ?? ino);
     this.nodeIds = nodeIds;
     this.immutable = immutable;
     this.writer = new ReplyWriter(fd);
@@ -124,6 +130,7 @@ export class SessionContext implements OperationContext {
     this.request.rootIno = this.nodeIds.rootIno = this.vfs.rootIno;
     this.#hasDirectIoMappings = kernel.has("directIoMappings");
     this.#kernelFlagsKillPriv = kernel.has("killPrivileges");
+    this.kernelChecksFlags = kernel.has("fileAttributes");
     if (!kernel.has("expireOnly")) this.names.disable();
     const missing = kernel.missing.map(({ name }) => name);
     if (missing.length > 0) log.info({ kernel: kernel.release, missing }, "using fallbacks for this kernel; see kiseki doctor");

@@ -20,7 +20,7 @@ function responseKey(request: RequestReader): HandleId {
   return request.u64(BODY + fuse_ioctl_in.fh) || -1 - ((request.uid % USERS) * PIDS + request.pid);
 }
 
-export async function sendCommand({ command, request, caller, responses }: OperationContext): Promise<Uint8Array> {
+export async function sendCommand({ command, request, caller, responses, writeAccess }: OperationContext): Promise<Uint8Array> {
   const isDirectory = (request.u32(BODY + fuse_ioctl_in.flags) & FUSE_IOCTL_DIR) !== 0;
   if (command === null || !isDirectory) throw new FsError("ENOTTY");
   const frameAt = BODY + fuse_ioctl_in.SIZE;
@@ -33,7 +33,7 @@ export async function sendCommand({ command, request, caller, responses }: Opera
   // Only a descriptor that is still open when the command ends keeps its response.
   responses.set(handle, Buffer.alloc(0));
   try {
-    return nextPart(responses, handle, Buffer.from(await command(caller().identify(), request.ino, text)));
+    return nextPart(responses, handle, Buffer.from(await command(caller().identify(), request.ino, text, writeAccess)));
   } catch (error) {
     responses.delete(handle);
     throw error;

@@ -62,8 +62,13 @@ export function ioctl(context: OperationContext): MaybePromise<Uint8Array> {
   }
 }
 
-async function setFlags({ vfs, request: { ino }, caller, notifier }: OperationContext, flags: number): Promise<Uint8Array> {
-  await vfs.setFlags(caller(), ino, flags);
+async function setFlags(context: OperationContext, flags: number): Promise<Uint8Array> {
+  const { vfs, notifier, writeAccess } = context;
+  const { ino, pid } = context.request;
+  const caller = context.caller();
+  if (!context.kernelChecksFlags && !(await writeAccess.isOpenWritably(pid, ino, { isTree: false })))
+    throw new FsError(pid === 0 ? "EPERM" : "EROFS");
+  await vfs.setFlags(caller, ino, flags);
   // The kernel does not expect the new ctime.
   await notifier.invalidateAttributes(ino);
   return NOTHING;

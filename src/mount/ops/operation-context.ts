@@ -9,12 +9,15 @@ import type { IoModes } from "../passthrough/io-modes.ts";
 import type { Replies } from "../wire/replies.ts";
 import type { RequestCaller, RequestReader } from "../wire/requests.ts";
 import type { DirectoryBufferPool } from "./directory-buffer.ts";
+import type { WriteAccess } from "./write-access.ts";
+
+export type SenderAccess = Pick<WriteAccess, "takeProof" | "isOpenWritably">;
 
 /**
  * Executes a user's command (control/user-commands.ts) that was sent to the directory `ino`. The kernel resends it after a crash of the mount
  * process, so it must be repeatable: a restore continues with the entries that are still in the trash.
  */
-export type CommandHandler = (caller: Caller, ino: number, request: string) => Promise<string>;
+export type CommandHandler = (caller: Caller, ino: number, request: string, access: SenderAccess) => Promise<string>;
 
 export interface OperationContext {
   readonly vfs: Vfs;
@@ -35,6 +38,9 @@ export interface OperationContext {
   /** The value of REPORT_XATTR for this user; null: the mount has none. */
   readonly report: ((uid: number) => Promise<string>) | null;
   readonly command: CommandHandler | null;
+  readonly writeAccess: WriteAccess;
+  /** The kernel refuses chattr on a read-only mount. */
+  readonly kernelChecksFlags: boolean;
   /** The kernel enforces POSIX ACLs. */
   readonly hasAcls: boolean;
   /** Whether a descriptor that is opened with these flags gets FOPEN_DIRECT_IO. */

@@ -31,7 +31,17 @@ import { type CreateReply, createFile, type OpendirReply, type OpenReply, openDi
 import type { OperationContext } from "./operation-context.ts";
 import { bytesOf, read } from "./read.ts";
 import { copyFileRange, fallocate, write } from "./write.ts";
-import { checkNameToRead, checkXattrName, isExtendedSetxattr, listReply, setxattrNameAt, valueReply, type XattrReply } from "./xattrs.ts";
+import {
+  checkNameToRead,
+  checkXattrName,
+  isExtendedSetxattr,
+  isWriteProof,
+  listReply,
+  setxattrNameAt,
+  setxattrValue,
+  valueReply,
+  type XattrReply,
+} from "./xattrs.ts";
 
 /** A table entry. Its result type is erased, because the session only passes results from `call` to `reply`. */
 export interface Operation {
@@ -162,10 +172,9 @@ const replyDirectory: Reply<DirectoryBuffer> = ({ replies, directories }, req, b
 };
 
 function setxattr({ vfs, request, caller, hasAcls }: OperationContext): MaybePromise<void> {
-  const nameAt = setxattrNameAt(request);
-  const name = checkXattrName(request.name(nameAt), hasAcls);
+  const name = checkXattrName(request.name(setxattrNameAt(request)), hasAcls);
   // A copy: unlike write, a Vfs may keep the value.
-  const value = new Uint8Array(request.data(request.endOfString(nameAt) + 1, request.u32(BODY + k.fuse_setxattr_in.size)));
+  const value = new Uint8Array(setxattrValue(request));
   const who = caller();
   if (name === ACCESS_ACL && isExtendedSetxattr(request)) {
     who.isInInodeGroup = (request.u32(BODY + k.fuse_setxattr_in.setxattr_flags) & k.FUSE_SETXATTR_ACL_KILL_SGID) === 0;
@@ -298,7 +307,12 @@ export const OPERATIONS: readonly Operation[] = [
     call: ({ vfs, request }) => vfs.statfs(request.ino),
     reply: ({ replies }, req, stat) => replies.statfs(req, stat),
   }),
-  empty("setxattr", (context) => changing(context, [context.request.ino], setxattr, false)),
+  empty("setxattr", (context) => {
+    const { request, writeAccess } = context;
+    return isWriteProof(request)
+      ? writeAccess.addProof(request.ino, setxattrValue(request))
+      : changing(context, [request.ino], setxattr, false);
+  }),
   operation<XattrReply>({
     name: "getxattr",
     call: ({ vfs, request, hasAcls, report, lineage }) => {

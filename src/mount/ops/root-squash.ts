@@ -14,7 +14,7 @@ import { type Account, BODY, type RequestReader } from "../wire/requests.ts";
 import { isChangingIoctl } from "./ioctls.ts";
 import type { OperationContext } from "./operation-context.ts";
 import type { Operation } from "./operations.ts";
-import { setxattrNameAt } from "./xattrs.ts";
+import { isWriteProof, setxattrNameAt } from "./xattrs.ts";
 
 const READ = 0o4;
 const WRITE = 0o2;
@@ -71,7 +71,7 @@ export class RootSquash {
       case "getxattr":
         return request.lastName(BODY + k.fuse_getxattr_in.SIZE).startsWith("user.") ? this.#requireAccess(ino, READ) : undefined;
       case "setxattr":
-        return this.#requireMayChangeXattr(ino, request.name(setxattrNameAt(request)));
+        return isWriteProof(request) ? undefined : this.#requireMayChangeXattr(ino, request.name(setxattrNameAt(request)));
       case "removexattr":
         return this.#requireMayChangeXattr(ino, request.lastName(BODY));
       case "ioctl":

@@ -1,4 +1,5 @@
 import { FUSE_COMPAT_SETXATTR_IN_SIZE, fuse_setxattr_in } from "../../../ffi/libfuse3/kernel.ts";
+import { WRITE_PROOF_XATTR } from "../../control/user-commands.ts";
 import { isAclName } from "../../fs/posix/acl.ts";
 import { FsError } from "../../fs/posix/errno.ts";
 import type { Name } from "../../fs/posix/vfs.ts";
@@ -39,6 +40,16 @@ export function isExtendedSetxattr(request: RequestReader): boolean {
 /** Where the name of a SETXATTR starts. */
 export function setxattrNameAt(request: RequestReader): number {
   return BODY + (isExtendedSetxattr(request) ? fuse_setxattr_in.SIZE : FUSE_COMPAT_SETXATTR_IN_SIZE);
+}
+
+/** Whether a SETXATTR only proves write access. */
+export function isWriteProof(request: RequestReader): boolean {
+  return request.name(setxattrNameAt(request)) === WRITE_PROOF_XATTR;
+}
+
+/** The value of a SETXATTR, in the request's memory. */
+export function setxattrValue(request: RequestReader): Uint8Array {
+  return request.data(request.endOfString(setxattrNameAt(request)) + 1, request.u32(BODY + fuse_setxattr_in.size));
 }
 
 /** `size`: the caller's buffer size, or 0 for a size query. Throws FsError ERANGE if the value is larger. */

@@ -86,6 +86,12 @@ export const KERNEL_FEATURES = {
     initBit: 29,
     fallback: "A caller in another pid namespace loses the set-group-ID bit with setfacl, unless the file's group is its primary one.",
   },
+  fileAttributes: {
+    name: "FUSE_IOCTL after the checks of FS_IOC_SETFLAGS",
+    since: "5.13",
+    fallback:
+      "The mount checks in /proc that chattr runs on a writable mount. It refuses chattr from another pid namespace, and through a bind mount of a subdirectory.",
+  },
   zeroRange: {
     name: "FUSE_FALLOCATE with FALLOC_FL_ZERO_RANGE",
     since: "5.14",

@@ -12,6 +12,7 @@ test("fields are found whatever number of optional ones there is", () => {
   const entries = parseMountinfo(TEXT);
   expect(entries.length).toBe(5);
   expect(entries[1]).toEqual({
+    id: "36",
     device: "98:0",
     root: "/mnt1",
     mountpoint: "/mnt2",

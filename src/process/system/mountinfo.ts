@@ -9,6 +9,8 @@ export const MARKING_MAX_READ = 0x6b69_736b;
 
 /** One line of /proc/self/mountinfo (proc(5)). */
 export interface MountEntry {
+  /** As mnt_id in /proc/PID/fdinfo. */
+  readonly id: string;
   /** The filesystem's major:minor, as in st_dev. */
   readonly device: string;
   /** The directory of the filesystem that is mounted: / except for a bind mount. */
@@ -32,11 +34,12 @@ export function parseMountinfo(text: string): MountEntry[] {
   const entries: MountEntry[] = [];
   for (const line of text.split("\n")) {
     const fields = line.split(" ");
-    const [, , device, root = "/", mountpoint, options] = fields;
+    const [id = "", , device, root = "/", mountpoint, options] = fields;
     const [type, source, superOptions = ""] = fields.slice(fields.indexOf("-", 6) + 1);
     if (device === undefined || mountpoint === undefined || options === undefined || type === undefined || source === undefined) continue;
     const isMarked = type.startsWith("fuse.") && superOptions.split(",").includes(`max_read=${MARKING_MAX_READ}`);
     entries.push({
+      id,
       device,
       root: unescapeOctal(root),
       mountpoint: unescapeOctal(mountpoint),

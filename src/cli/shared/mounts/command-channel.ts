@@ -3,6 +3,7 @@ import { closeSync, constants, openSync } from "node:fs";
 import { getSystemErrorName } from "node:util";
 import type { z } from "zod";
 import { ioctl } from "../../../../ffi/libc/libc.ts";
+import { lsetxattr } from "../../../../ffi/libc/xattr.ts";
 import { understood } from "../../../control/client.ts";
 import {
   CommandIoctl,
@@ -12,6 +13,7 @@ import {
   type UserCommand,
   type UserResponse,
   userResponseSchema,
+  WRITE_PROOF_XATTR,
 } from "../../../control/user-commands.ts";
 import { CommandError, ExitStatus } from "../../../process/failure.ts";
 import { mountOf, readMounts } from "../../../process/system/mountinfo.ts";
@@ -80,11 +82,17 @@ export class CommandChannel implements Disposable {
   /** Blocks until the command has ended. `onProgress` is for a command with a job. @throws CommandError */
   send<S extends z.ZodType>(command: UserCommand, schema: S, onProgress?: (progress: CommandProgress) => void): z.output<S> {
     for (;;) {
-      const { result, error, progress } = this.#exchange(command);
+      const { result, error, progress, prove } = this.#exchange(command);
       if (error !== undefined) throw new CommandError(ExitStatus.failure, `${this.#subject}: ${error}`);
-      if (progress === undefined) return understood(schema, result);
-      onProgress?.(progress);
+      if (prove !== undefined && "job" in command && command.job !== undefined) this.#prove(prove, command.job);
+      else if (progress === undefined) return understood(schema, result);
+      else onProgress?.(progress);
     }
+  }
+
+  /** The mount reports the entries of a directory for which this fails. */
+  #prove(directories: readonly string[], job: string): void {
+    for (const path of directories) lsetxattr(pathBytes(this.absolute(path) || "/"), WRITE_PROOF_XATTR, Buffer.from(job));
   }
 
   #exchange(command: UserCommand): UserResponse {
