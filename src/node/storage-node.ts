@@ -80,6 +80,8 @@ import { waitAtMost } from "./wait-at-most.ts";
 const DRAIN_MS = 10_000;
 /** Before the drain, mounts get this long to flush their batches. A late mount flushes after the restart. */
 const LAST_RECALL_MS = 2_000;
+/** They then get this long to sync. A late mount needs a node again before it can be unmounted. */
+const LAST_SYNC_MS = 2_000;
 
 export class StorageNode implements NodeServices {
   readonly cluster: string;
@@ -442,6 +444,7 @@ export class StorageNode implements NodeServices {
     this.#listener.stopAccepting();
     // A copy of a stopped single node's directory must contain every file that was closed before the stop.
     if (this.#options.cluster === undefined) await waitAtMost(this.#tenants.recallBuffered(), LAST_RECALL_MS);
+    await this.#listener.announceStop(LAST_SYNC_MS);
     await this.protection.stop();
     // Hands the tenants to other nodes, so that no client waits for the drain.
     await this.member.stop();

@@ -45,5 +45,6 @@ export const FEATURES: FeatureTable = {
     since: "0.5.0",
     description: "POSIX order between mounts",
   },
+  "stop-notice": { ops: ["stopping"], since: "0.5.0", description: "syncing before the node stops" },
   "lock-handover": { ops: ["lockInherit"], since: "0.2.0", description: "handing over locks in a live upgrade" },
 };

@@ -20,6 +20,7 @@ import { type Client, openClient } from "../core/open-client.ts";
 import type { KeptMemory } from "../supervisor/kept-memory.ts";
 import type { FilesystemJob } from "./filesystem-job.ts";
 import { finalFlush } from "./final-flush.ts";
+import { syncWhenIdle } from "./idle-sync.ts";
 import { watchLeaseExpiry } from "./lease-expiry.ts";
 import { openTree } from "./open-tree.ts";
 import { type EarlyState, volumeHooks } from "./volume-hooks.ts";
@@ -144,6 +145,7 @@ function startFilesystem(
     () => calls.leaseValidUntilMs,
     () => filesystem.leaseExpired(),
   );
+  const stopSyncing = syncWhenIdle(volumes);
   lifecycle.onWipe((reason) => {
     if (reason === "revoked") journal?.wipe();
     else journal?.forget();
@@ -164,6 +166,7 @@ function startFilesystem(
     attach: (kernel) => set.attach(kernel),
     close: async () => {
       stopWatchingLease();
+      stopSyncing();
       for (const { trash } of volumes.values()) trash?.stop();
       try {
         if (writer.dirtyCount > 0) await finalFlush(writer.writeOutAll(), lifecycle.wait, stop);

@@ -28,6 +28,9 @@ export function volumeHooks(early: EarlyState, replayed: Promise<void>, log: Log
     },
     onRangeRecall: (recall) => replayed.then(() => early.ranges?.recall(recall) ?? { yielded: recall.wanted }),
     onState: (state) => log.info({ state }, "node connection"),
+    onStopping: async () => {
+      await Promise.all([...volumes.values()].map((volume) => volume.sync()));
+    },
     onTailLost: (namespaces) => {
       for (const { name, recoveredSeq } of namespaces) {
         log.warn(

@@ -165,6 +165,12 @@ export class ClientConnection implements FrameHandler {
     frames?.call("discovered", news, LEASE_MS).catch(() => undefined);
   }
 
+  /** Resolves when the client has synced its changes, or cannot. Only a session's metadata connection has any. */
+  async announceStop(timeoutMs: number): Promise<void> {
+    const { greeted, frames } = this.#state;
+    if (frames !== null && greeted?.session?.meta === frames) await frames.call("stopping", {}, timeoutMs).catch(() => undefined);
+  }
+
   onClose(): void {
     this.#chunks?.onClose();
     this.#state.close();

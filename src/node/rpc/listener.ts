@@ -51,6 +51,11 @@ export class NodeListener extends ClientListener<ClientConnection> {
     for (const client of this.handlers) client.announceMembers();
   }
 
+  /** Lets every client sync before the node stops. Resolves within `timeoutMs`. */
+  async announceStop(timeoutMs: number): Promise<void> {
+    await Promise.all(this.handlers.map((client) => client.announceStop(timeoutMs)));
+  }
+
   closeTenant(tenant: string, reason: string): void {
     for (const client of this.handlers) client.closeIfOf(tenant, reason);
   }

@@ -133,6 +133,8 @@ export const SESSION_OPS = {
   ),
   ping: operation(2, {}, {}),
   bye: operation(3, {}, {}),
+  /** Node to client: the node is about to stop. The client responds once it has synced its changes, so it can then end without a node. */
+  stopping: operation(210, {}, {}),
   /** The namespace's current position. `recoveredSeq` equals `seq`. */
   namespaceState: operation(26, { ns: namespace }, { state: namespaceState }),
   /** Describes the client for clientList; it is not verified. `namespaces`: those that it exposes, or empty for all. */

@@ -30,6 +30,8 @@ export interface NodeClientOptions {
   readonly onRangeRecall?: (recall: RequestOf<"rangeRecall">) => Promise<ResponseOf<"rangeRecall">>;
   /** Hands over any locally granted locks, and requests the awaited ones again. */
   readonly onLockRecall?: (ns: string, ino: number) => Promise<LockTables>;
+  /** The node is about to stop, and serves requests until this settles, for a few seconds at most. */
+  readonly onStopping?: () => Promise<void>;
   /** Called when the cluster's members or the connected node change; see NodeClient.members. */
   readonly onMembers?: () => void;
   readonly onState?: (state: "connected" | "disconnected", detail: StateDetail) => void;

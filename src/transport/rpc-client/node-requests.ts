@@ -1,4 +1,4 @@
-/** Serves the requests that a node sends to its client: recalls of leases, ranges and locks, and changes of the cluster's members. */
+/** Serves the requests that a node sends to its client: recalls of leases, ranges and locks, changes of the cluster's members, and its stop. */
 import { decodeRequest, encodeErrorFrame, encodeResponseFrame } from "../../protocol/codec/codec.ts";
 import type { Frame } from "../../protocol/frame.ts";
 import type { NodeClientOptions } from "./node-client-options.ts";
@@ -24,6 +24,11 @@ export function serveNodeRequest(frame: Frame, link: NodeLink, options: NodeClie
       const recall = decodeRequest("rangeRecall", frame.header);
       const yielding = options.onRangeRecall?.(recall) ?? Promise.resolve({ yielded: recall.wanted });
       yielding.then((yielded) => reply(encodeResponseFrame("rangeRecall", frame.requestId, yielded))).catch(failed);
+      return;
+    }
+    if (frame.op === "stopping") {
+      const synced = options.onStopping?.() ?? Promise.resolve();
+      synced.then(() => reply(encodeResponseFrame("stopping", frame.requestId, {}))).catch(failed);
       return;
     }
     if (frame.op === "discovered") {
