@@ -1,5 +1,6 @@
 /** The client of the control socket, by which commands query a running mount or staging daemon. */
 import { z } from "zod";
+import type { Yielded } from "../cache/disk/space-sharing.ts";
 import { withSocketPath } from "../process/socket-path.ts";
 import {
   ControlError,
@@ -15,6 +16,7 @@ import {
   UNKNOWN_ROUTE,
   type WipeReport,
   wipeReportSchema,
+  yieldedSchema,
 } from "./control.ts";
 import { type MountReport, mountReportSchema } from "./mount-report.ts";
 import {
@@ -34,6 +36,9 @@ const RESPONSE_TIMEOUT_MS = 10_000;
 
 /** A staging daemon first stops its current work. */
 const HAND_OVER_TIMEOUT_MS = 30_000;
+
+/** The process evicts for 2 s. Staging waits this long for each round in which another pool's process hangs. */
+const YIELD_TIMEOUT_MS = 5_000;
 
 const errorSchema = z.object({ error: z.object({ code: z.string(), message: z.string() }) });
 
@@ -115,6 +120,10 @@ export class ControlClient {
     return await this.#read(releaseReportSchema, this.#post("/release", what, signal));
   }
 
+  async yieldSpace(bytes: number): Promise<Yielded> {
+    return await this.#read(yieldedSchema, this.#post("/yield", { bytes }, AbortSignal.timeout(YIELD_TIMEOUT_MS)));
+  }
+
   async settings(): Promise<MountSettings> {
     return await this.#read(mountSettingsSchema, this.#get("/settings"));
   }
@@ -175,7 +184,8 @@ export class ControlClient {
   async #request(path: string, init: BunFetchRequestInit): Promise<Response> {
     let response: Response;
     try {
-      response = await withSocketPath(this.#path, (unix) => fetch(`http://kiseki${path}`, { ...init, unix }));
+      // The short path names another socket next time, so its connection must not be reused.
+      response = await withSocketPath(this.#path, (unix) => fetch(`http://kiseki${path}`, { ...init, unix, keepalive: false }));
     } catch (error) {
       if (init.signal?.aborted === true && init.signal.reason?.name !== "TimeoutError") throw error;
       throw new ControlUnreachable(`${this.#path}: no response on the control socket`, { cause: error });

@@ -7,6 +7,7 @@
  *     POST /wipe      {}                        -> WipeReport
  *     POST /stage     {path, timeoutSeconds?}   -> lines of JSON: StageEvent, the last one "done" or "failed"
  *     POST /release   {path} or {all: true}     -> ReleaseReport
+ *     POST /yield     {bytes}                   -> Yielded: frees unpinned disk space for another pool
  *     GET  /activity, /profile, /file, /quota   of a mount: mount-view.ts
  *     GET  /report    MountReport
  *     POST /handover  {socket}                  -> {} when the lock has been sent
@@ -19,6 +20,7 @@
  * schemas.
  */
 import { z } from "zod";
+import type { Yielded } from "../cache/disk/space-sharing.ts";
 import type { StagedDataset, StageProgress, UnstagedLink } from "../staging/reports.ts";
 import type { MountReport } from "./mount-report.ts";
 import type { MountView } from "./mount-view.ts";
@@ -40,6 +42,8 @@ const treePath = z
 
 export const stageRequestSchema = z.object({ path: treePath, timeoutSeconds: z.number().positive().optional() });
 export const releaseRequestSchema = z.union([z.object({ path: treePath }), z.object({ all: z.literal(true) })]);
+export const yieldRequestSchema = z.object({ bytes: z.int().nonnegative() });
+export const yieldedSchema = z.object({ freedBytes: z.number(), spareBytes: z.number() });
 export const handOverRequestSchema = z.object({ socket: z.string().regex(/^adopt-\d{1,10}\.sock$/) });
 
 const unstagedLinkSchema = z.object({
@@ -136,6 +140,7 @@ export interface ControlledCaches {
   readonly pool: CacheStats["pool"];
   readonly stats: StatsSource;
   wipe(): Promise<WipeReport>;
+  yieldSpace(bytes: number): Promise<Yielded>;
   /** @throws ControlError conflict: this process stages nothing (no pool, or the policy forbids it) */
   staging(): StagingControl;
 }
@@ -156,6 +161,8 @@ export interface ControlTarget {
   stats(): CacheStats;
   /** Empties and zeroizes both tiers, including staged data. */
   wipe(): Promise<WipeReport>;
+  /** Evicts up to `bytes` of unpinned data from the disk. Takes a few seconds at most. */
+  yieldSpace(bytes: number): Promise<Yielded>;
   /** @throws ControlError conflict: this process stages nothing (no pool, or the policy forbids it) */
   staging(): StagingControl;
   /** Absent: this is a staging daemon, on which nothing is mounted. */

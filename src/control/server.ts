@@ -23,6 +23,7 @@ import {
   type StagingControl,
   stageRequestSchema,
   UNKNOWN_ROUTE,
+  yieldRequestSchema,
 } from "./control.ts";
 import { type MountView, PROFILE_MAX_MS } from "./mount-view.ts";
 
@@ -122,6 +123,7 @@ function routesOf(target: ControlTarget, describe: ControlServerOptions["describ
     "/release": {
       POST: withoutTimeout(async (request) => Response.json(await release(target, await bodyOf(request, releaseRequestSchema)))),
     },
+    "/yield": { POST: async (request) => Response.json(await target.yieldSpace((await bodyOf(request, yieldRequestSchema)).bytes)) },
     "/stage": { POST: withoutTimeout(async (request) => stage(target, request, describe)) },
     "/handover": {
       POST: async (request) => {

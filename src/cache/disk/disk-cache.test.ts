@@ -12,6 +12,7 @@ import { CacheDirectory } from "../pool/cache-directory.ts";
 import { Pool, type PoolOwner } from "../pool/pool.ts";
 import { DiskCache } from "./disk-cache.ts";
 import { DiskError, DiskWriter } from "./disk-writer.ts";
+import { NOTHING_YIELDED } from "./space-sharing.ts";
 import type { StagedChunk } from "./staging-disk.ts";
 
 const OWNER: PoolOwner = { tenant: "t", cluster: "c", mode: "organic", kind: "mount", mountpoint: null };
@@ -22,6 +23,7 @@ let arena: BlockArena;
 let disk: DiskCache;
 const warnings: string[] = [];
 const log = { warn: (_: object, message: string) => void warnings.push(message) };
+const askPool = async () => NOTHING_YIELDED;
 
 beforeEach(async () => {
   path = mkdtempSync(join(tmpdir(), "kiseki-disk-cache-"));
@@ -38,7 +40,7 @@ afterEach(async () => {
 
 async function open(maxBytes: number, mode: "organic" | "pinned"): Promise<void> {
   pool = await Pool.create(CacheDirectory.open(path), OWNER, { maxBytes });
-  disk = new DiskCache({ pool, index: new ChunkIndex(), mode, arena, log });
+  disk = new DiskCache({ pool, index: new ChunkIndex(), mode, arena, askPool, log });
 }
 
 async function reopen(maxBytes: number, mode: "organic" | "pinned"): Promise<void> {
@@ -51,7 +53,7 @@ async function adopt() {
   await disk.close();
   await pool.close({ wipe: false });
   pool = await Pool.adopt(CacheDirectory.open(path), pool.id, OWNER, { maxBytes: 256 * MIB });
-  disk = new DiskCache({ pool, index: new ChunkIndex(), mode: "organic", arena, log });
+  disk = new DiskCache({ pool, index: new ChunkIndex(), mode: "organic", arena, askPool, log });
   await disk.adopt();
 }
 

@@ -19,15 +19,14 @@ import { decodeChunks, encodeChunks } from "../index/chunk-list.ts";
 import { NO_PACK } from "../index/pack-members.ts";
 import type { BlockArena } from "../memory/block-arena.ts";
 import type { Pool } from "../pool/pool.ts";
-import { bytesOnDisk } from "../pool/space.ts";
 import type { WipeProgress, WipeReport } from "../pool/wipe.ts";
 import { ChunkFiles, type FileKey, type HeldFile } from "./chunk-files.ts";
-import { TRAILER_BYTES } from "./chunk-trailer.ts";
 import { adoptChunks } from "./disk-adoption.ts";
 import { DiskChunks } from "./disk-chunks.ts";
 import { DiskFaults, type FaultKind, faultKind } from "./disk-faults.ts";
 import { DiskWriter } from "./disk-writer.ts";
 import { InsertQueue } from "./insert-queue.ts";
+import { type AskPool, SpaceSharing } from "./space-sharing.ts";
 import { crcAt, padded, type StagedChunk, type StagedChunkSource, type StagingDisk } from "./staging-disk.ts";
 
 export interface DiskCacheOptions {
@@ -35,6 +34,7 @@ export interface DiskCacheOptions {
   readonly index: ChunkIndex;
   readonly mode: Exclude<CacheMode, "bypass">;
   readonly arena: BlockArena;
+  readonly askPool: AskPool;
   readonly log: Logger;
 }
 
@@ -77,6 +77,7 @@ export interface DiskTierStats {
 }
 
 export class DiskCache implements StagingDisk {
+  readonly sharing: SpaceSharing;
   readonly #pool: Pool;
   readonly #index: ChunkIndex;
   readonly #arena: BlockArena;
@@ -98,7 +99,7 @@ export class DiskCache implements StagingDisk {
   #isFrozen = false;
   #wiping: Promise<WipeReport> | null = null;
 
-  constructor({ pool, index, mode, arena, log }: DiskCacheOptions) {
+  constructor({ pool, index, mode, arena, askPool, log }: DiskCacheOptions) {
     this.#pool = pool;
     this.#index = index;
     this.#arena = arena;
@@ -123,14 +124,23 @@ export class DiskCache implements StagingDisk {
       faults: this.#faults,
       onSpace: () => this.#queue.resume(),
     });
+    const canWrite = (): boolean => this.#state === "open" && !this.#isFrozen && this.#faults.canWrite;
+    this.sharing = new SpaceSharing({
+      space: pool.space,
+      index,
+      chunks: this.#chunks,
+      ask: askPool,
+      canWrite: () => pool.isOwn && canWrite(),
+    });
     this.#queue = new InsertQueue({
       arena,
       index,
       chunks: this.#chunks,
       space: pool.space,
       pinned: mode === "pinned",
-      canWrite: () => this.#state === "open" && !this.#isFrozen && this.#faults.canWrite,
+      canWrite,
       admits: (id, bytes) => this.#eviction.admits(id, bytes),
+      onFull: (bytes) => this.sharing.claimShare(bytes),
     });
   }
 
@@ -343,14 +353,14 @@ export class DiskCache implements StagingDisk {
     return true;
   }
 
-  /** Reserves space, and evicts unpinned chunks if needed. */
+  /** Reserves space, and evicts unpinned chunks if needed: first this pool's, then those of the others. */
   async #reserve(bytes: number): Promise<boolean> {
     const { space } = this.#pool;
     while (!(await space.reserveSoon(bytes))) {
-      // A file takes up to a page more than its blocks.
-      const evictable = this.#index.totalBytes - this.#index.pinnedBytes + this.#index.size * bytesOnDisk(TRAILER_BYTES);
-      if (space.usedBytes - evictable + bytes > space.maxBytes) return false;
-      if (!this.#chunks.isEvicting && !this.#chunks.evict(bytes) && !this.#chunks.isEvicting) return false;
+      if (space.usedBytes - this.sharing.evictableBytes + bytes > space.maxBytes) return false;
+      const isFreeing = this.#chunks.isEvicting || this.#chunks.evict(bytes) || this.#chunks.isEvicting;
+      const mayAsk = this.#state === "open" && space.usedBytes + bytes <= space.maxBytes;
+      if (!isFreeing && !(mayAsk && (await this.sharing.takeForStaging(bytes)))) return await space.reserveSoon(bytes);
       while (this.#chunks.isEvicting) await Bun.sleep(IDLE_POLL_MS);
     }
     return true;

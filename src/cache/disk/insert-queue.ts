@@ -68,6 +68,8 @@ export interface InsertQueueParts {
   readonly canWrite: () => boolean;
   /** Whether a full cache should evict other chunks for these bytes. */
   readonly admits: (id: Uint8Array, bytes: number) => boolean;
+  /** Called when these bytes find no free space, unless the mode is pinned. */
+  readonly onFull: (bytes: number) => void;
 }
 
 export class InsertQueue {
@@ -269,8 +271,10 @@ export class InsertQueue {
   }
 
   #freesSpace(ref: ChunkRef, bytes: number): boolean {
-    const { chunks, pinned, admits } = this.#parts;
-    return !pinned && admits(ref.id, bytes) && chunks.evict(bytes);
+    const { chunks, pinned, admits, onFull } = this.#parts;
+    if (pinned) return false;
+    onFull(bytes);
+    return admits(ref.id, bytes) && chunks.evict(bytes);
   }
 
   /** Unpins the cells afterwards. */

@@ -56,7 +56,7 @@ export interface StagingDisk {
   pin(ref: ChunkRef): boolean;
   /** Zeroizes a chunk that pin() has pinned. */
   unpinChunk(ref: ChunkRef): Promise<void>;
-  /** Evicts unpinned chunks until `bytes` are free. Returns false if that is impossible. */
+  /** Evicts unpinned chunks, also of other pools, until `bytes` are free. Returns false if that is impossible. */
   freeSpace(bytes: number): Promise<boolean>;
   /** Staged data was found corrupt. */
   onFault(kind: FaultKind, detail: string): void;

@@ -73,6 +73,10 @@ interface Reserved {
   unwrittenBytes: number;
 }
 
+interface OtherPool extends Reserved {
+  readonly path: string;
+}
+
 /** Rounds `bytes` up to whole filesystem blocks. */
 export function bytesOnDisk(bytes: number): number {
   return Math.ceil(bytes / DISK_BLOCK_BYTES) * DISK_BLOCK_BYTES;
@@ -136,6 +140,8 @@ export class Space implements Disposable {
   /** Not created yet. */
   #layout: Layout | null;
   #refusedUntil = 0;
+  /** See holdAt(). */
+  #hold = { bytes: 0, untilMs: 0 };
   #closed = false;
 
   /** Opens or creates the file `reserved`, and continues from its content. For pool.ts. */
@@ -188,10 +194,10 @@ export class Space implements Disposable {
       if (this.#free > 0) {
         const wasRecycled = this.#isRecycled;
         this.#isRecycled = false;
-        const ofOthers = wasRecycled ? (await this.#otherPoolsInBackground()).unwrittenBytes : 0;
+        const ofOthers = wasRecycled ? sumOf(await this.#otherPoolsInBackground()).unwrittenBytes : 0;
         if (this.#shrinkTo(filesystemOf(await statfs(this.#directory.path)), ofOthers)) await this.#writeInBackground();
       }
-      if (bytes <= this.#free || !this.#couldGrow(bytes) || performance.now() < this.#refusedUntil) return;
+      if (bytes <= this.#free || !this.mayInsert(bytes) || performance.now() < this.#refusedUntil) return;
       for (let tries = 0; tries < LOCK_TRIES_MAX; tries++) {
         if (tries > 0) await Bun.sleep(LOCK_RETRY_MS);
         const grown = await this.#directory.tryWithNodeLockInBackground(() => this.#growInBackground(bytes));
@@ -205,6 +211,24 @@ export class Space implements Disposable {
     } finally {
       this.#isReplenishing = false;
     }
+  }
+
+  /** Whether the pool's own limits admit an insertion of `bytes`. */
+  mayInsert(bytes: number): boolean {
+    const isHeld = performance.now() < this.#hold.untilMs && this.usedBytes + bytes > this.#hold.bytes;
+    return this.#couldGrow(bytes) && !isHeld;
+  }
+
+  /** For `ms`, insertions do not grow the pool beyond `bytes`. Staging still does. */
+  holdAt(bytes: number, ms: number): void {
+    this.#hold = { bytes, untilMs: performance.now() + ms };
+  }
+
+  /** What the other pools must free before `bytes` can be reserved. @throws a system error */
+  async shortage(bytes: number): Promise<{ missingBytes: number; others: OtherPool[] }> {
+    const others = await this.#otherPoolsInBackground();
+    const headroom = this.#sharedHeadroom(sumOf(others), filesystemOf(await statfs(this.#directory.path)));
+    return { missingBytes: bytes - this.#free - headroom, others };
   }
 
   /** A system call runs in the background. */
@@ -272,6 +296,13 @@ export class Space implements Disposable {
     this.#write();
   }
 
+  /** As trim(), but keeps up to `keptBytes` of the slab. @throws a system error */
+  trimInBackground(keptBytes: number): Promise<void> {
+    this.#free = Math.min(this.#free, keptBytes);
+    this.#unwrittenMax = this.#pending + this.#free;
+    return this.#writeInBackground();
+  }
+
   /** Refuses further reservations. The file stays unchanged for an adopter. */
   close(): void {
     if (this.#closed) return;
@@ -324,9 +355,10 @@ export class Space implements Disposable {
     return sumOf(this.#directory.pools().flatMap(({ path }) => (path === this.#poolPath ? [] : readReserved(path))));
   }
 
-  async #otherPoolsInBackground(): Promise<Reserved> {
+  async #otherPoolsInBackground(): Promise<OtherPool[]> {
     const others = (await this.#directory.poolPaths()).filter((path) => path !== this.#poolPath);
-    return sumOf(await Promise.all(others.map((path) => readFile(join(path, RESERVED_FILE)).then(decodeReserved, noneIfMissing))));
+    const read = (path: string): Promise<Reserved> => readFile(join(path, RESERVED_FILE)).then(decodeReserved, noneIfMissing);
+    return await Promise.all(others.map(async (path) => ({ path, ...(await read(path)) })));
   }
 
   /** Under node.lock. Returns whether the layout exists. */
@@ -369,7 +401,7 @@ export class Space implements Disposable {
   async #growInBackground(bytes: number): Promise<boolean> {
     // Bytes that are written during the statfs are in neither count, so they are taken as unwritten.
     const settled = this.#settled;
-    const others = await this.#otherPoolsInBackground();
+    const others = sumOf(await this.#otherPoolsInBackground());
     const filesystem = filesystemOf(await statfs(this.#directory.path));
     // Only a pool that began on a full disk has no layout. Its creation waits until there is space.
     if (this.#layout !== null) return writableBytes(filesystem) >= this.#layout.bytes && this.#grow(bytes);
@@ -379,11 +411,17 @@ export class Space implements Disposable {
     return true;
   }
 
+  /** What the limits of the cache directory and its filesystem leave beyond the slab. */
+  #sharedHeadroom(others: Reserved, filesystem: Filesystem): number {
+    const reserved = others.reservedBytes + this.usedBytes + this.#free;
+    const unwritten = others.unwrittenBytes + this.#pending + this.#free;
+    return Math.min(this.#nodeLimitBytes(filesystem.totalBytes) - reserved, writableBytes(filesystem) - unwritten);
+  }
+
   #growWithin(bytes: number, others: Reserved, filesystem: Filesystem): boolean {
     const own = this.#settled + this.#pending + this.#free;
     const nodeLimit = this.#nodeLimitBytes(filesystem.totalBytes);
-    const unwritten = others.unwrittenBytes + this.#pending + this.#free;
-    const headroom = Math.min(this.maxBytes - own, nodeLimit - others.reservedBytes - own, writableBytes(filesystem) - unwritten);
+    const headroom = Math.min(this.maxBytes - own, this.#sharedHeadroom(others, filesystem));
     const slab = Math.min(Math.max(own, SLAB_MIN_BYTES), SLAB_MAX_BYTES, Math.floor(Math.min(this.maxBytes, nodeLimit) / SLAB_FRACTION));
     const missing = bytes - this.#free;
     if (missing <= 0) return true;

@@ -1,4 +1,5 @@
 /** The caches of a client, as the control socket shows them. */
+import { NOTHING_YIELDED } from "../../cache/disk/space-sharing.ts";
 import { publicPath } from "../../cache/pool/directory-handle.ts";
 import { ControlError, type ControlledCaches } from "../../control/control.ts";
 import type { StatsSource } from "../../control/stats.ts";
@@ -56,6 +57,10 @@ export function controlledCaches(
       const before = { l1Bytes: stats.l1().bytes, l2Bytes: stats.l2()?.bytes ?? 0, datasets: stats.datasets().length };
       await lifecycle.wipe();
       return before;
+    },
+    yieldSpace: async (bytes) => {
+      const isStaging = stats.datasets().some(({ state }) => state === "staging");
+      return (await disk?.sharing.yield(bytes, isStaging)) ?? NOTHING_YIELDED;
     },
     staging: () => {
       if (staging !== null) return staging;

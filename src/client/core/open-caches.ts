@@ -13,6 +13,7 @@ import type { EffectivePolicy } from "../../protocol/model/policy.ts";
 import { StagingArea } from "../../staging/staging-area.ts";
 import type { StagingHooks } from "../../staging/staging-options.ts";
 import { keyedTransfer } from "../keys/keyed-transfer.ts";
+import { askPool } from "./ask-pool.ts";
 import type { ClientJob } from "./client-job.ts";
 import type { NamespaceNames } from "./namespace-names.ts";
 import type { NodeSession } from "./node-session.ts";
@@ -93,7 +94,7 @@ async function openDisk(
   opened: AsyncDisposableStack,
 ): Promise<DiskCache | null> {
   if (pool === null || mode === "bypass") return null;
-  const disk = new DiskCache({ pool, index: new ChunkIndex(), mode, arena, log });
+  const disk = new DiskCache({ pool, index: new ChunkIndex(), mode, arena, askPool, log });
   opened.defer(() => disk.close());
   if (session.adoptedPool !== null) await disk.adopt();
   if (former != null && !pool.isOwn) disk.restore(former.chunks);

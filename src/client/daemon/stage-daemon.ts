@@ -181,6 +181,7 @@ export async function stageDaemonMain({
       snapshot: config.snapshot,
       stats: () => collectStats({ ...identity, mode: caches.mode, pool: caches.pool }, caches.stats),
       wipe: () => caches.wipe(),
+      yieldSpace: (bytes) => caches.yieldSpace(bytes),
       staging: () => staging,
       end: () => endSoon("released"),
       handOver: async (name) => {

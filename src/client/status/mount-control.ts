@@ -57,6 +57,7 @@ export function openMountControl(
     snapshot: config.snapshot,
     stats: () => collectStats({ ...identity, kind: "mount", mode, pool }, caches.stats),
     wipe: () => caches.wipe(),
+    yieldSpace: (bytes) => caches.yieldSpace(bytes),
     staging: () => caches.staging(),
     mount: viewOf({ ...mount, identity }),
     settings: { given: [...config.given], kernelFlags: [...config.kernelFlags] },

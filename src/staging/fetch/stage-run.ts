@@ -79,7 +79,7 @@ export class StageRun {
     const { manifest, space } = this.#options;
     const need = missingBytes === 0 ? "" : ` for ${missingBytes} more bytes`;
     return new CacheCapacityExceeded(
-      `${manifest.name.path}: CacheCapacityExceeded: not enough free space${need} in the cache, which has ${space.usedBytes} of ${space.maxBytes} bytes in use; release another dataset, or raise cache_l2_max`,
+      `${manifest.name.path}: CacheCapacityExceeded: not enough free space${need} in the cache, which has ${space.usedBytes} of ${space.maxBytes} bytes in use; release another dataset, or raise cache_l2_max or cache_dir_max`,
     );
   }
 
