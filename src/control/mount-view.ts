@@ -123,7 +123,16 @@ export const quotaSchema = z.object({
     .optional(),
   /** The namespaces that have a quota; absent if none has. Bytes are counted only under a limit. */
   perNamespace: z
-    .array(z.object({ namespace: z.string(), bytes: limitSchema.nullable(), inodes: limitSchema, snapshots: snapshotsSchema }))
+    .array(
+      z.object({
+        namespace: z.string(),
+        bytes: limitSchema.nullable(),
+        inodes: limitSchema,
+        snapshots: snapshotsSchema,
+        /** Of a Kubernetes volume: `snapshots` is no part of `bytes`. */
+        excludesSnapshots: z.boolean().optional(),
+      }),
+    )
     .optional(),
 });
 export type Quota = z.infer<typeof quotaSchema>;

@@ -24,6 +24,8 @@ export const FEATURES: FeatureTable = {
   snapshots: { ops: ["snapshotCreate", "snapshotList", "snapshotDelete"], since: "0.3.0", description: "snapshots" },
   "snapshot-usage": { ops: ["snapshotUsage"], since: "0.4.0", description: "counting the bytes of snapshots" },
   "snapshot-holds": { ops: ["snapshotHold", "snapshotExpire", "snapshotUse"], since: "0.4.0", description: "holds on snapshots" },
+  "held-namespaces": { ops: ["snapshotHeld"], since: "0.5.0", description: "listing the namespaces with held snapshots" },
+  "live-bytes": { ops: [], since: "0.5.0", description: "counting live data without snapshots" },
   "policy-unset": { ops: [], since: "0.2.0", description: "distinguishing defaults from limits in the cache policy" },
   "many-locks": { ops: [], since: "0.3.0", description: "more than 16,384 locks of a mount" },
   "namespace-keys": { ops: [], since: "0.3.0", description: "a data key for each namespace" },

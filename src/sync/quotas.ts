@@ -1,4 +1,5 @@
 /** The space that is left below the quotas of a namespace and of its tenant. */
+import { excludesSnapshots } from "../client/admin/namespace-limits.ts";
 import type { ResponseOf } from "../protocol/messages.ts";
 import type { NodeClient } from "../transport/rpc-client/node-client.ts";
 
@@ -11,6 +12,8 @@ export interface Space {
 export interface QuotasLeft {
   readonly tenant: Space;
   readonly namespace: Space;
+  /** The namespace's quota does not count the chunks of its snapshots, until they are restored. */
+  readonly excludesSnapshots: boolean;
 }
 
 /** `ns`: the original name. @throws TransportError, NodeError */
@@ -19,7 +22,7 @@ export async function quotasLeft(node: Pick<NodeClient, "call" | "terms">, ns: s
   const tenant = await node.call("tenantLimit", { ...unchanged, namespaces: undefined });
   const namespace =
     node.terms?.features.includes("namespace-quota") === true ? await node.call("namespaceLimit", { ...unchanged, ns }) : null;
-  return { tenant: leftOf(tenant.response), namespace: leftOf(namespace?.response) };
+  return { tenant: leftOf(tenant.response), namespace: leftOf(namespace?.response), excludesSnapshots: excludesSnapshots(node, ns) };
 }
 
 export function isLimited({ tenant, namespace }: QuotasLeft): boolean {

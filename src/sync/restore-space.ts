@@ -1,4 +1,4 @@
-/** Estimates whether a restore fits the quotas. It shares the snapshot's chunks, so it needs space only for records. */
+/** Estimates whether a restore fits the quotas. It shares the snapshot's chunks, so it needs space only for records, except in a volume. */
 import { INLINE_FILE_MAX_BYTES } from "../fs/read/small-files.ts";
 import { KIB } from "../protocol/limits.ts";
 import type { QuotasLeft, Space } from "./quotas.ts";
@@ -17,6 +17,8 @@ const NAMESPACE_MARGIN_BYTES = 2 * KIB;
 export interface RestorePlan {
   readonly created: Space;
   readonly deleted: Space;
+  /** Of the created files, in chunks. */
+  readonly sharedBytes: number;
 }
 
 function writableBytes({ tenant, namespace }: QuotasLeft): number {
@@ -42,7 +44,8 @@ export function fitsInAddition({ bytes, inodes }: Space, left: QuotasLeft): bool
 }
 
 /** The trash needs directories: some for its first entry, and later at most one for each. */
-export function fitsWithTrash({ created, deleted }: RestorePlan, left: QuotasLeft): boolean {
+export function fitsWithTrash({ created, deleted, sharedBytes }: RestorePlan, left: QuotasLeft): boolean {
+  if (left.excludesSnapshots && created.bytes + sharedBytes + created.inodes * RECORDS_MAX_BYTES > left.namespace.bytes) return false;
   const directories = Math.min(TRASH_DIRECTORIES_MIN + deleted.inodes, TRASH_DIRECTORIES_MAX);
   return fitsInAddition(created, left) && created.inodes + directories <= freeInodes(left);
 }

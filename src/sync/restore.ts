@@ -55,12 +55,13 @@ export class Restore {
   /** Changes nothing. null: some entries fail. */
   async plan(): Promise<RestorePlan | null> {
     const [namespaces, live] = [this.#namespaces, this.#liveParent];
-    const plan = { created: { bytes: 0, inodes: 0 }, deleted: { bytes: 0, inodes: 0 } };
+    const plan = { created: { bytes: 0, inodes: 0 }, deleted: { bytes: 0, inodes: 0 }, sharedBytes: 0 };
     const namesLeft = new Map<number, number>();
     const onChange = async ({ action, path, bytes }: SyncChange): Promise<void> => {
       if (action === "update" || path === "") return;
       if (action === "copy") plan.created.inodes++;
       plan.created.bytes += inlineBytes(bytes);
+      plan.sharedBytes += bytes - inlineBytes(bytes);
       const old = await attrAt(namespaces, { ...live, path: [...live.path, ...path.split("/")] });
       // A replaced directory is also reported as deleted.
       if (old === null || (typeOf(old) === FileType.DIRECTORY && action !== "delete")) return;

@@ -37,13 +37,13 @@ function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, perNames
     limit === null ? "-" : humanShare(used, limit),
   ];
   const partRows = (where: string, kept: Quota["snapshots"]): Row[] =>
-    kept === undefined ? [] : [[`  in ${where}`, kept.bytes === null ? "counting" : humanBytes(kept.bytes), "-", "-"]];
+    kept === undefined ? [] : [[`  ${where}`, kept.bytes === null ? "counting" : humanBytes(kept.bytes), "-", "-"]];
   const trashOf = (name: string): Quota["snapshots"] => trash?.perNamespace.find(({ namespace }) => namespace === name);
   return columns([
     [`tenant ${tenant}`, "USED", "LIMIT", "SHARE"],
     row("bytes", bytes, humanBytes),
-    ...partRows("snapshots", snapshots),
-    ...partRows("the trash", trash),
+    ...partRows("in snapshots", snapshots),
+    ...partRows("in the trash", trash),
     row("files and directories", inodes, humanCount),
     row("namespaces", namespaces, humanCount),
     ...perNamespace.flatMap((of): Row[] => [
@@ -51,8 +51,8 @@ function tableOf({ tenant, bytes, inodes, namespaces, snapshots, trash, perNames
         ? []
         : [
             row(`${of.namespace}: bytes`, of.bytes, humanBytes),
-            ...partRows("snapshots", of.snapshots),
-            ...partRows("the trash", trashOf(of.namespace)),
+            ...partRows(of.excludesSnapshots === true ? "plus snapshots" : "in snapshots", of.snapshots),
+            ...partRows("in the trash", trashOf(of.namespace)),
           ]),
       row(`${of.namespace}: files and directories`, of.inodes, humanCount),
     ]),

@@ -141,7 +141,7 @@ interface Described extends Pick<Snapshot, "name" | "id" | "inodes" | "holds"> {
   readonly held: boolean;
 }
 
-function describe({ name, id, createdMs, inodes, holds }: Snapshot): Described {
+function describe({ name, id, createdMs, inodes, holds }: Omit<Snapshot, "bytes">): Described {
   return { name, id, created: new Date(createdMs).toISOString(), inodes, held: holds.length > 0, holds };
 }
 

@@ -3,7 +3,13 @@ import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { printable } from "../../process/printable.ts";
 import type { RenamedNamespaces, RequestOf, ResponseOf } from "../../protocol/messages.ts";
 import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
+import { isVolume } from "../../protocol/model/volumes.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+
+/** Whether this node leaves snapshots out of the namespace's used bytes. `ns`: the original name. */
+export function excludesSnapshots({ terms }: Pick<NodeClient, "terms">, ns: string): boolean {
+  return isVolume(ns) && terms?.features.includes("live-bytes") === true;
+}
 
 /** Limits follow a renamed namespace, so they are stored under its original name. @throws CommandError */
 export function originalName(tenant: string, name: string, candidates: readonly string[], renamed: RenamedNamespaces | null): string {

@@ -4,6 +4,7 @@ import { NodeError } from "../../protocol/errors.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
 import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { excludesSnapshots } from "./namespace-limits.ts";
 
 /** @throws TransportError, NodeError */
 export async function fetchQuota(node: Pick<NodeClient, "call" | "terms">, tenant: string): Promise<Quota> {
@@ -39,7 +40,8 @@ async function namespaceQuotas(
     if (limits.bytes === null && limits.inodes === null) continue;
     const bytes = used.bytes === null ? null : { used: used.bytes, limit: limits.bytes };
     const inodes = { used: used.inodes, limit: limits.inodes };
-    quotas.push({ namespace: calledNow(renamed, ns), bytes, inodes, snapshots: snapshotsOf(kept, ns) });
+    const quota = { namespace: calledNow(renamed, ns), bytes, inodes, snapshots: snapshotsOf(kept, ns) };
+    quotas.push(excludesSnapshots(node, ns) ? { ...quota, excludesSnapshots: true } : quota);
   }
   return quotas;
 }

@@ -10,6 +10,7 @@ import { CHUNK_RELEASE_MAX, MIB } from "../../protocol/limits.ts";
 import { listSnapshots } from "../core/find-snapshot.ts";
 import type { Client } from "../core/open-client.ts";
 import { openToolClient, type ToolClientOptions } from "../core/open-tool-client.ts";
+import { excludesSnapshots } from "./namespace-limits.ts";
 
 /** Buffers for a few chunks. Nothing is cached. */
 const MEMORY_BYTES = 64 * MIB;
@@ -181,8 +182,9 @@ class TenantRewrite {
     return skipped;
   }
 
-  /** The bytes below the limit of a namespace that has snapshots. Infinity without a limit, or without a snapshot. */
+  /** The bytes below the limit of a namespace that has snapshots. Infinity without a limit, or if no snapshot counts towards it. */
   async #freeUnderSnapshots(ns: string): Promise<number> {
+    if (excludesSnapshots(this.#client.node, ns)) return Number.POSITIVE_INFINITY;
     if ((await listSnapshots(this.#client.node, ns)).length === 0) return Number.POSITIVE_INFINITY;
     const { limits, used } = (await this.#calls.call("namespaceLimit", { ns, bytes: undefined, inodes: undefined })).response;
     return (limits.bytes ?? Number.POSITIVE_INFINITY) - (used.bytes ?? 0);

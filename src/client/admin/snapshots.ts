@@ -13,13 +13,19 @@ type Node = Pick<NodeClient, "call" | "terms">;
 export interface Snapshot extends SnapshotInfo {
   /** The tags of its holds, sorted. */
   readonly holds: readonly string[];
+  /** Its data, as a quota counts it. null: unknown, as on a node before 0.5.0, and for the snapshots that such a node has created. */
+  readonly bytes: number | null;
 }
 
 /** Oldest first. */
 export async function snapshotsOf(node: Node, ns: string): Promise<Snapshot[]> {
-  const { snapshots, holds = [] } = (await node.call("snapshotList", { ns })).response;
+  const { snapshots, holds = [], sizes = [] } = (await node.call("snapshotList", { ns })).response;
   const byId = Map.groupBy(holds, ({ id }) => id);
-  return snapshots.map((snapshot) => ({ ...snapshot, holds: byId.get(snapshot.id)?.map(({ tag }) => tag) ?? [] }));
+  return snapshots.map((snapshot, i) => ({
+    ...snapshot,
+    holds: byId.get(snapshot.id)?.map(({ tag }) => tag) ?? [],
+    bytes: sizes[i] ?? null,
+  }));
 }
 
 /** Fails with "exists" if the name is taken. */

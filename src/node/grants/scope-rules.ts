@@ -213,6 +213,7 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   snapshotCreate: denied,
   snapshotDelete: denied,
   snapshotHold: denied,
+  snapshotHeld: denied,
   snapshotExpire: denied,
   gc: denied,
   migrate: denied,

@@ -90,9 +90,9 @@ export interface CommitRequest extends SizeChanges {
   delta: Delta;
   /**
    * Called when the checks hold, just before the delta is applied, and perhaps more than once. An error refuses the delta.
-   * `charge` measures what it adds to ChunkSums.chargedBytes.
+   * `charge` measures what it adds to ChunkSums.chargedBytes; with `isLive`, also the chunks that it takes out of Shard.keptBytes.
    */
-  admit?: ((growth: Growth, charge: () => number) => NodeError | null) | undefined;
+  admit?: ((growth: Growth, charge: (isLive: boolean) => number) => NodeError | null) | undefined;
   /**
    * Called in the same turn in which the delta became visible to reads, before it is durable. Not called when a check failed.
    * `isReplay`: a delta with this id was applied earlier, and this one changed nothing.
@@ -131,6 +131,8 @@ export interface StoredSnapshot extends SnapshotInfo {
   token: number;
   /** The tags of its holds, sorted. */
   holds: readonly string[];
+  /** The namespace's live data at its creation, as a quota counts it. null: unknown, as for a snapshot of a release before 0.5.0. */
+  bytes: number | null;
 }
 
 /** The chunk ids (32 bytes each) that puts introduce. Neither list has duplicates. */
@@ -159,7 +161,10 @@ export interface ShardUsage {
 export interface ShardTotals {
   readonly usage: ShardUsage;
   readonly sums: ChunkSums;
+  readonly keptBytes: number;
   readonly snapshots: number;
+  /** One of its snapshots has a hold. */
+  readonly isHeld: boolean;
 }
 
 /** The part of a shard that only its snapshots keep. */
@@ -192,6 +197,7 @@ export interface RowPosition {
 export interface PartSums {
   readonly charged: number;
   readonly counted: number;
+  readonly kept: number;
   readonly changes: number;
 }
 
@@ -244,6 +250,8 @@ export interface Shard extends ShardReader {
   /** Inode numbers that were never granted before, even before a crash. */
   grantInos(count: number): Promise<{ first: number; count: number }>;
   usage(): MaybePromise<ShardUsage>;
+  /** The part of ShardUsage.bytes and ChunkSums.chargedBytes that only snapshots keep. See history/kept-bytes.ts. */
+  keptBytes(): MaybePromise<number>;
   /** Never opens the shard. null: it has not been open since the node started, or cannot be read. */
   totals(): ShardTotals | null;
   /** If the delta were applied now. */

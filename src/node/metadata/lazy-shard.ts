@@ -119,7 +119,13 @@ function hasLoose(shard: ClosableShard): boolean {
   }
 }
 
-const EMPTY: ShardTotals = { usage: { inodes: 0, bytes: 0 }, sums: { chargedBytes: 0, countedBytes: 0, isSized: true }, snapshots: 0 };
+const EMPTY: ShardTotals = {
+  usage: { inodes: 0, bytes: 0 },
+  sums: { chargedBytes: 0, countedBytes: 0, isSized: true },
+  keptBytes: 0,
+  snapshots: 0,
+  isHeld: false,
+};
 
 export class LazyShard implements Shard {
   readonly #shards: OpenShards;
@@ -313,6 +319,9 @@ export class LazyShard implements Shard {
   /** Like chunkSums, it does not count as a use: each scrape of the metrics asks all shards, and none would ever be idle. */
   usage(): MaybePromise<ShardUsage> {
     return this.#shard?.usage() ?? this.#totals?.usage ?? this.#use((shard) => shard.usage());
+  }
+  keptBytes(): MaybePromise<number> {
+    return this.#shard?.keptBytes() ?? this.#totals?.keptBytes ?? this.#use((shard) => shard.keptBytes());
   }
   growth(delta: Delta): ReturnType<Shard["growth"]> {
     return this.#use((shard) => shard.growth(delta));

@@ -2,6 +2,7 @@
  * The numbers of each namespace, for the metrics and the dashboard. They come from memory: no shard is opened, or kept open, for them.
  * In a cluster, only a tenant's owner has them.
  */
+import { isVolume } from "../../protocol/model/volumes.ts";
 import { limitsOfNamespace } from "../policy/limits.ts";
 import type { Session } from "../sessions/session.ts";
 import { OTHERS, type ViewedNode } from "./node-view.ts";
@@ -58,7 +59,8 @@ function storedOf({ tenants, limits }: Viewed): Stored[] {
     const ofTenant = limits(tenant.name);
     return tenant.namespaces().map(({ name: ns, shard }): Stored => {
       const totals = shard.totals();
-      const bytes = totals?.sums.isSized === true ? totals.usage.bytes + totals.sums.chargedBytes : null;
+      const unchargedBytes = isVolume(ns) ? (totals?.keptBytes ?? 0) : 0;
+      const bytes = totals?.sums.isSized === true ? totals.usage.bytes + totals.sums.chargedBytes - unchargedBytes : null;
       const inodes = totals?.usage.inodes ?? null;
       const { bytes: limitBytes = null, inodes: limitInodes = null } = limitsOfNamespace(ofTenant, ns);
       const fill = Math.max(shareOf(bytes, limitBytes), shareOf(inodes, limitInodes));

@@ -5,6 +5,7 @@
  */
 import { NodeError } from "../../protocol/errors.ts";
 import type { CommitResult, Delta } from "../../protocol/messages.ts";
+import { isVolume } from "../../protocol/model/volumes.ts";
 import type { CommitRequest, Growth } from "../metadata/engine.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import type { Session } from "../sessions/session.ts";
@@ -38,10 +39,10 @@ export async function commitWithinQuotas(
   for (;;) {
     let inNamespace: Reservation | undefined;
     let inTenant: Reservation | undefined;
-    const admit = (measured: Growth, measureCharge: () => number): NodeError | null => {
+    const admit = (measured: Growth, measureCharge: (isLive: boolean) => number): NodeError | null => {
       if (measured.hasStrayCounters && session.grant !== null)
         return new NodeError("bad_request", "expected counters only for directories that exist");
-      const charge = chunkCharge === null ? 0 : measureCharge();
+      const charge = chunkCharge === null ? 0 : measureCharge(isVolume(namespace.name));
       if (covers(growth, measured) && charge <= uploadedBytes) return null;
       [growth, uploadedBytes] = [measured, charge];
       return OUTDATED;

@@ -2,10 +2,13 @@
  * Enforces the quotas of a tenant's namespaces. A namespace uses its records, and each chunk that it or one of its snapshots references.
  * Its shard keeps both sums. An upload names no namespace, so a chunk is charged by the commit that first references it. Mounts reserve
  * that space beforehand, with a credit for each namespace, and so can fail the write(2) that exceeds the limit.
+ *
+ * A volume (protocol/model/volumes.ts) is not charged for what only its snapshots keep.
  */
 import { minOf } from "../../arrays.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
+import { isVolume } from "../../protocol/model/volumes.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import { limitsOfNamespace, type NamespaceLimits, type TenantLimits } from "../policy/limits.ts";
 import type { Session } from "../sessions/session.ts";
@@ -63,8 +66,10 @@ export class NamespaceQuotas {
     if (this.limits(namespace).bytes === undefined) return records;
     const chunks = namespace.shard.chunkSums();
     if (chunks instanceof Promise) return chunks.then(again);
+    const keptBytes = isVolume(namespace.name) ? namespace.shard.keptBytes() : 0;
+    if (keptBytes instanceof Promise) return keptBytes.then(again);
     const sizing = chunks.isSized ? null : this.#parts.recount.sizeForWrites();
-    return sizing?.then(again) ?? { inodes: records.inodes, bytes: records.bytes + chunks.chargedBytes };
+    return sizing?.then(again) ?? { inodes: records.inodes, bytes: Math.max(0, records.bytes + chunks.chargedBytes - keptBytes) };
   }
 
   /** Resolves when knownUsage is complete. @throws NodeError */

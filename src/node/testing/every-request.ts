@@ -42,6 +42,7 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
     snapshotExpire: { ns, ids: [1] },
     snapshotUse: { ns: `${ns}@1` },
     snapshotUsage: {},
+    snapshotHeld: {},
     statfs: { ns },
     tenantLimit: { bytes: null, inodes: 1, namespaces: undefined },
     policyGet: { namespaces: [ns], workload: "" },

@@ -169,9 +169,12 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
   snapshotCreate: { request: fc.record({ ns, name: snapshotName, token: count }), response: fc.record({ snapshot }) },
   snapshotList: {
     request: fc.record({ ns }),
-    response: fc.record(
-      { snapshots: few(snapshot), holds: few(fc.record({ id: count, tag: snapshotName })) },
-      { requiredKeys: ["snapshots"] },
+    response: fc.oneof(
+      fc.record({ snapshots: few(snapshot) }),
+      fc.record(
+        { snapshots: few(snapshot), holds: few(fc.record({ id: count, tag: snapshotName })), sizes: few(fc.option(count)) },
+        { requiredKeys: ["snapshots", "holds"] },
+      ),
     ),
   },
   snapshotHold: { request: fc.record({ ns, id: count, tag: snapshotName, isHeld: fc.boolean() }), response: nothing },
@@ -180,6 +183,7 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     response: fc.record({ keptBy: few(fc.subarray(["held", "mounted", "granted"])) }),
   },
   snapshotUse: { request: fc.record({ ns }), response: nothing },
+  snapshotHeld: { request: nothing, response: fc.record({ names: few(ns) }) },
   snapshotUsage: { request: nothing, response: fc.record({ bytes: fc.option(count), namespaces: few(fc.record({ ns, bytes: count })) }) },
   snapshotDelete: { request: fc.record({ ns, id: count }), response: nothing },
   keyShred: { request: nothing, response: fc.record({ keys: count }) },

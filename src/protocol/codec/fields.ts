@@ -165,7 +165,7 @@ export function struct<S extends Shape>(shape: S, { ignoresMore = false } = {}):
       return values;
     },
     decode(input, what) {
-      if (!Array.isArray(input) || !(input.length === length || input.length === requiredLength || (ignoresMore && input.length > length)))
+      if (!Array.isArray(input) || input.length < requiredLength || (input.length > length && !ignoresMore))
         throw bad(what, input, `array of ${length}`);
       const object: Record<string, unknown> = {};
       for (let i = 0, at = 0; i < fields.length && at < input.length; i++) {

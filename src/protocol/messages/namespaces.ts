@@ -62,8 +62,12 @@ const hold = struct({ id: count, tag: snapshotName });
 export const SNAPSHOT_OPS = {
   /** Flushes the write-behind of all mounts first. "exists" if the name is taken, unless by a request with the same random `token`. */
   snapshotCreate: operation(130, { ns: namespace, name: snapshotName, token: count }, { snapshot }),
-  /** Oldest first. `holds` only with the flag "snapshot-holds". */
-  snapshotList: operation(131, { ns: namespace }, { snapshots: list(snapshot, SNAPSHOTS_MAX), holds: optional(list(hold, HOLDS_MAX)) }),
+  /** Oldest first. `holds` only with the flag "snapshot-holds". `sizes` only with "live-bytes" too: the bytes of each, if known. */
+  snapshotList: operation(
+    131,
+    { ns: namespace },
+    { snapshots: list(snapshot, SNAPSHOTS_MAX), holds: optional(list(hold, HOLDS_MAX)), sizes: optional(list(countOrNone, SNAPSHOTS_MAX)) },
+  ),
   /** Succeeds if the snapshot does not exist, and fails if it is held. Its space is freed after the response. */
   snapshotDelete: operation(132, { ns: namespace, id: count }, {}),
   /** Adds or releases a hold. While a snapshot has one, neither it nor its namespace can be deleted. Repeating it changes nothing. */
@@ -76,8 +80,10 @@ export const SNAPSHOT_OPS = {
   ),
   /** The snapshot with this address counts as mounted until the session ends. */
   snapshotUse: operation(135, { ns: namespace }, {}),
+  /** The namespaces that may have a held snapshot. It opens none, and so includes those that were not open since the node started. */
+  snapshotHeld: operation(136, {}, { names: list(namespace, NAMESPACES_MAX) }),
   /**
-   * The bytes that deleting all snapshots would free: of the tenant's quota, and of each namespace whose snapshots keep any.
+   * The bytes that deleting all snapshots would free: of the tenant's quota, and in each namespace whose snapshots keep any.
    * null: the node is still counting, and a later request gets the result.
    */
   snapshotUsage: operation(155, {}, { bytes: countOrNone, namespaces: list(struct({ ns: namespace, bytes: count }), NAMESPACES_MAX) }),

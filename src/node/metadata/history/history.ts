@@ -3,10 +3,11 @@
  * row. Before a delta overwrites or deletes a row that a snapshot sees, the row is copied into the history, and its chunk references go
  * with it.
  *
- *   tables.ts    the schema
- *   commands.ts  creation, holds and deletion as deltas
- *   reader.ts    reads a snapshot
- *   purge.ts     frees the rows of deleted snapshots
+ *   tables.ts      the schema
+ *   commands.ts    creation, holds and deletion as deltas
+ *   reader.ts      reads a snapshot
+ *   purge.ts       frees the rows of deleted snapshots
+ *   kept-bytes.ts  counts the bytes that only snapshots keep
  *
  * All changes stand inside a transaction of the shard.
  */
@@ -14,8 +15,10 @@ import type { Database } from "bun:sqlite";
 import { NodeError } from "../../../protocol/errors.ts";
 import type { Counters } from "../../../protocol/messages.ts";
 import type { StoredSnapshot } from "../engine.ts";
+import type { ChunkSizes } from "../tables/chunk-sizes.ts";
 import type { RecordTotal, Statements } from "../tables/database.ts";
 import type { SnapshotCommand } from "./commands.ts";
+import { countSlice } from "./kept-bytes.ts";
 import { purgeSlice } from "./purge.ts";
 import {
   createHistoryTables,
@@ -35,13 +38,17 @@ export class History {
   readonly #db: Database;
   readonly #total: RecordTotal;
   readonly #live: Statements;
+  readonly #sizes: ChunkSizes;
   /** null until the shard has the tables. */
   #statements: HistoryStatements | null = null;
   /** Oldest first. */
   #snapshots: readonly StoredSnapshot[] = [];
   #isPurging = false;
+  #isCounting = false;
+  #keptBytes: number | null = null;
 
-  constructor(db: Database, live: Statements, total: RecordTotal) {
+  constructor(db: Database, live: Statements, sizes: ChunkSizes, total: RecordTotal) {
+    this.#sizes = sizes;
     this.#total = total;
     this.#db = db;
     this.#live = live;
@@ -53,6 +60,24 @@ export class History {
     this.#statements = hasHistoryTables(this.#db) ? prepareHistoryStatements(this.#db) : null;
     this.#snapshots = this.#statements === null ? [] : readSnapshots(this.#db);
     this.#isPurging = this.#statements !== null && this.#statements.firstPurge.get() !== null;
+    this.#isCounting = (this.#statements?.uncounted.get()?.uncounted ?? 0) > 0;
+    this.invalidate();
+  }
+
+  /** Call before each change of the shard. */
+  invalidate(): void {
+    this.#keptBytes = null;
+  }
+
+  /** See Shard.keptBytes. */
+  get keptBytes(): number {
+    this.#keptBytes ??= this.#statements?.keptBytes.get()?.bytes ?? 0;
+    return this.#keptBytes;
+  }
+
+  /** Whether the chunk counts in keptBytes, if it is referenced. */
+  keepsAlone(id: Uint8Array): boolean {
+    return this.#statements !== null && this.#statements.isKeptOnly.get(id) !== null;
   }
 
   close(): void {
@@ -94,8 +119,18 @@ export class History {
     }
     const id = Math.max(at.timeMs, (this.#live.getMeta.get(LAST_ID)?.value ?? 0) + 1);
     this.#live.setMeta.run(LAST_ID, id);
-    this.sql.addSnapshot.run(id, command.create, at.seq, at.timeMs, at.inodes, command.token);
+    this.sql.addSnapshot.run(id, command.create, at.seq, at.timeMs, at.inodes, command.token, this.#liveBytes());
     this.#snapshots = readSnapshots(this.#db);
+  }
+
+  /** See StoredSnapshot.bytes. It includes the records whose deferred delete is still running. */
+  #liveBytes(): number | null {
+    // The live chunks of a half released row would count as kept.
+    while ((this.sql.firstPurge.get()?.done ?? 0) > 0) this.#purge();
+    const { chargedBytes, isSized } = this.#sizes.sums;
+    // More deltas can follow in the same batch.
+    this.#sizes.invalidate();
+    return isSized && !this.#isCounting ? Math.max(0, this.#total.bytes + chargedBytes - (this.sql.keptBytes.get()?.bytes ?? 0)) : null;
   }
 
   #delete(id: number, seq: number): void {
@@ -152,13 +187,18 @@ export class History {
     this.#statements?.removeDropSeq.run(prefix);
   }
 
-  /** Rows of a deleted snapshot may remain. */
-  get isPurging(): boolean {
-    return this.#isPurging;
+  /** Rows of a deleted snapshot may remain, or rows that keptBytes lacks. */
+  get hasWork(): boolean {
+    return this.#isPurging || this.#isCounting;
   }
 
-  /** One slice. @throws SQLite's errors */
-  purge(): void {
+  /** One slice of that work. @throws SQLite's errors */
+  work(): void {
+    if (this.#isPurging) this.#purge();
+    else if (this.#isCounting) this.#isCounting = countSlice(this.sql);
+  }
+
+  #purge(): void {
     const purge = this.sql.firstPurge.get();
     this.#isPurging = purge !== null;
     if (purge !== null) this.#total.bytes -= purgeSlice(this.sql, this.#live, purge, (version, died) => this.sees(version, died));

@@ -10,7 +10,8 @@
  */
 import type { Database, Statement } from "bun:sqlite";
 import type { StoredSnapshot } from "../engine.ts";
-import { HISTORY_SCHEMA_VERSION, HOLDS_SCHEMA_VERSION, type KeyedRecordRow, RECORD_BYTES, type RecordRow } from "../tables/database.ts";
+import { HISTORY_SCHEMA_VERSION, HOLDS_SCHEMA_VERSION, type KeyedRecordRow, type RecordRow } from "../tables/database.ts";
+import { addKeptCounts, deadBytesOf, hasKeptCounts, type KeptStatements, prepareKeptStatements } from "./kept-bytes.ts";
 
 const SCHEMA = `
 CREATE TABLE snapshots(id INTEGER PRIMARY KEY, name TEXT NOT NULL, seq INTEGER NOT NULL, createdMs INTEGER NOT NULL, inodes INTEGER NOT NULL,
@@ -24,8 +25,7 @@ CREATE TABLE purges(seq INTEGER PRIMARY KEY, until INTEGER NOT NULL, died INTEGE
 `;
 const HOLDS_SCHEMA = "CREATE TABLE IF NOT EXISTS holds(id INTEGER NOT NULL, tag TEXT NOT NULL, PRIMARY KEY(id, tag)) WITHOUT ROWID";
 
-/** A directory's counters count with their value only. */
-const DEAD_BYTES = `iif(typeof(key) = 'integer', length(value), ${RECORD_BYTES})`;
+const DEAD_BYTES = deadBytesOf("history");
 
 /** A purge examines the rows from (died, row) on, in the order of history_by_death, up to those that died at `until`. */
 export interface PurgeRow {
@@ -46,8 +46,8 @@ export interface DeadRow {
 
 type Blob = Uint8Array;
 
-export interface HistoryStatements {
-  addSnapshot: Statement<unknown, [number, string, number, number, number, number]>;
+export interface HistoryStatements extends KeptStatements {
+  addSnapshot: Statement<unknown, [number, string, number, number, number, number, number | null]>;
   removeSnapshot: Statement<unknown, [number]>;
   keepRecord: Statement<unknown, [number, Blob]>;
   keepCounters: Statement<unknown, [number, number, number, Blob]>;
@@ -80,13 +80,25 @@ export function hasHistoryTables(db: Database): boolean {
 /** Call it in a transaction. Releases without snapshots refuse the shard from then on. */
 export function createHistoryTables(db: Database): void {
   db.run(SCHEMA);
+  addHistorySizes(db);
   db.run(`PRAGMA user_version=${HISTORY_SCHEMA_VERSION}`);
+}
+
+/** A release before 0.5.0 has created the tables. */
+export function lacksHistorySizes(db: Database): boolean {
+  return hasHistoryTables(db) && !hasKeptCounts(db);
+}
+
+/** Call it in a transaction. Earlier releases still open the shard, and give their snapshots no size. */
+export function addHistorySizes(db: Database): void {
+  db.run("ALTER TABLE snapshots ADD COLUMN bytes INTEGER");
+  addKeptCounts(db);
 }
 
 /** Oldest first. */
 export function readSnapshots(db: Database): StoredSnapshot[] {
   using snapshots = db.prepare<Omit<StoredSnapshot, "holds">, []>(
-    "SELECT id, name, seq, createdMs, inodes, token FROM snapshots ORDER BY id",
+    "SELECT id, name, seq, createdMs, inodes, token, bytes FROM snapshots ORDER BY id",
   );
   using holds = hasTable(db, "holds") ? db.prepare<{ id: number; tag: string }, []>("SELECT id, tag FROM holds ORDER BY id, tag") : null;
   const byId = Map.groupBy(holds?.all() ?? [], ({ id }) => id);
@@ -102,7 +114,8 @@ export function storeHold(db: Database, id: number, tag: string, isHeld: boolean
 
 export function prepareHistoryStatements(db: Database): HistoryStatements {
   return {
-    addSnapshot: db.prepare("INSERT INTO snapshots(id, name, seq, createdMs, inodes, token) VALUES(?, ?, ?, ?, ?, ?)"),
+    ...prepareKeptStatements(db),
+    addSnapshot: db.prepare("INSERT INTO snapshots(id, name, seq, createdMs, inodes, token, bytes) VALUES(?, ?, ?, ?, ?, ?, ?)"),
     removeSnapshot: db.prepare("DELETE FROM snapshots WHERE id = ?"),
     keepRecord: db.prepare(`INSERT INTO history(key, died, version, link, crc, chunks, value)
       SELECT key, ?, version, link, crc, chunks, value FROM records WHERE key = ?`),

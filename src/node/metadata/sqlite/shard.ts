@@ -146,20 +146,20 @@ export class SqliteShard implements Shard {
     this.#dropLater();
   }
 
-  /** A deferred delete, the purge of a deleted snapshot, or a backup is in progress. */
+  /** A deferred delete, background work on the history, or a backup is in progress. */
   get isBusy(): boolean {
     return this.#isDropping || this.#writer.copies.isFrozen;
   }
 
   get #isDropping(): boolean {
-    return !this.#writer.drops.isEmpty || this.#writer.history.isPurging;
+    return !this.#writer.drops.isEmpty || this.#writer.history.hasWork;
   }
 
-  /** One slice of the deferred deletes, or else of the purges. @throws NodeError */
+  /** One slice of the deferred deletes, or else of the history's work. @throws NodeError */
   #freeSome(): void {
     const { drops, history } = this.#writer;
     this.#writer.run(() => {
-      if (!drops.slice() && history.isPurging) history.purge();
+      if (!drops.slice() && history.hasWork) history.work();
     });
   }
 
@@ -297,9 +297,14 @@ export class SqliteShard implements Shard {
   usage(): ShardUsage {
     return this.#read(() => this.#writer.usage);
   }
+  keptBytes(): number {
+    return this.#read(() => this.#writer.history.keptBytes);
+  }
   totals(): ShardTotals | null {
     try {
-      return { usage: this.usage(), sums: this.chunkSums(), snapshots: this.#writer.history.snapshots.length };
+      const counts = { usage: this.usage(), sums: this.chunkSums(), keptBytes: this.keptBytes() };
+      const { snapshots } = this.#writer.history;
+      return { ...counts, snapshots: snapshots.length, isHeld: snapshots.some(({ holds }) => holds.length > 0) };
     } catch {
       return null;
     }

@@ -9,6 +9,7 @@ import { NodeError } from "../../../protocol/errors.ts";
 import type { CommitPace } from "../checkpoint/commit-pace.ts";
 import type { ShardWal } from "../checkpoint/wal.ts";
 import type { History } from "../history/history.ts";
+import { addHistorySizes, lacksHistorySizes } from "../history/tables.ts";
 import type { DeltaLog } from "../journal/delta-log.ts";
 import type { JournalEntry } from "../journal/journal-entry.ts";
 import { AppliedDeltas } from "../tables/applied-deltas.ts";
@@ -108,6 +109,7 @@ export class ShardTransaction {
   /** Call before each change. It continues an open transaction. */
   begin(): void {
     this.#sizes.invalidate();
+    this.#history.invalidate();
     if (this.#isOpen) return;
     this.#wasBegun = true;
     this.sql.begin.run();
@@ -175,6 +177,10 @@ export class ShardTransaction {
     if (!hasChunkSizes(this.#db)) {
       this.begin();
       addChunkSizes(this.#db);
+    }
+    if (lacksHistorySizes(this.#db)) {
+      this.begin();
+      addHistorySizes(this.#db);
     }
     this.#history.reload();
     this.drops.reload();

@@ -1,7 +1,7 @@
 /** Checks a whole shard for corruption: `kiseki serve --verify`. */
 import type { Database } from "bun:sqlite";
 import { inodeOfKey } from "../../../protocol/model/record-keys.ts";
-import type { SumsPosition } from "../engine.ts";
+import type { PartSums, SumsPosition } from "../engine.ts";
 import { hasHistoryTables } from "../history/tables.ts";
 import { ChunkIdSet } from "../tables/chunk-id-set.ts";
 import { chunkIdOf, decodeChunkList } from "../tables/chunk-list.ts";
@@ -21,11 +21,15 @@ export async function* verifyShard(db: Database, onChunk: (id: Uint8Array) => vo
   for (let at: SumsPosition | null = FIRST_SUMS; at !== null; ) {
     const { wrong, next } = sumsStep(db, at);
     for (const { part, stored, found } of wrong) {
-      const sums = `are ${stored.charged} and ${stored.counted} bytes, their rows give ${found.charged} and ${found.counted}`;
+      const sums = `are ${listed(stored)} bytes, their rows give ${listed(found)}`;
       yield `the sums of chunks ${Uint8Array.of(part).toHex()}* ${sums}; the node's next scrub corrects them`;
     }
     at = next;
   }
+}
+
+function listed({ charged, counted, kept }: PartSums): string {
+  return `${charged}, ${counted} and ${kept}`;
 }
 
 /** Checks all records, and compares their chunk references with the counts. */

@@ -128,7 +128,7 @@ export class ShardWriter {
       statements = prepareStatements(this.db);
       this.sql = statements;
       const total = { bytes: 0 };
-      history = new History(this.db, statements, total);
+      history = new History(this.db, statements, this.sizes, total);
       this.history = history;
       this.mark = journalMark(this.sql, log?.mark);
       this.#entries = new EntryWriter(this.mark);
@@ -304,7 +304,8 @@ export class ShardWriter {
       if (error instanceof NodeError && (error.code === "bad_request" || error.code === "not_empty")) return error;
       throw error;
     }
-    const refusal = admit?.(this.meter.measure(delta), () => this.sizes.chargeOf(delta.puts, sizes ?? [])) ?? null;
+    const charge = (isLive: boolean): number => this.sizes.chargeOf(delta.puts, sizes ?? [], (id) => isLive && this.history.keepsAlone(id));
+    const refusal = admit?.(this.meter.measure(delta), charge) ?? null;
     if (refusal !== null) return refusal;
     const seq = this.#transaction.numbers.next();
     const previousSeq = this.#transaction.lastSeq;

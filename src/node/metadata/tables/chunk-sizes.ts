@@ -168,13 +168,13 @@ export class ChunkSizes {
     this.#sql.addRef.run(id, size?.bytes ?? null, size?.isCounted === true ? 1 : 0);
   }
 
-  /** What the puts would add to ChunkSums.chargedBytes. */
-  chargeOf(puts: Delta["puts"], sizes: readonly ChunkSize[]): number {
+  /** What the puts would add to ChunkSums.chargedBytes, and the referenced chunks for which `isChargedAgain` holds. */
+  chargeOf(puts: Delta["puts"], sizes: readonly ChunkSize[], isChargedAgain: (id: Uint8Array) => boolean): number {
     const given = sizesByName(sizes);
     let bytes = 0;
     for (const [name, id] of new Map(puts.flatMap(({ chunks }) => chunks.map((id) => [chunkName(id), id] as const)))) {
       const row = this.row(id);
-      if (row?.isReferenced !== true) bytes += chargedBytes(given.get(name)?.bytes ?? row?.bytes ?? 0);
+      if (row?.isReferenced !== true || isChargedAgain(id)) bytes += chargedBytes(given.get(name)?.bytes ?? row?.bytes ?? 0);
     }
     return bytes;
   }

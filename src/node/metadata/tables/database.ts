@@ -42,7 +42,7 @@ export function recordBytes(key: Uint8Array, valueBytes: number, listBytes: numb
   return Math.max(valueBytes, key.length + listBytes);
 }
 /** The same in SQL. length() of a blob does not read it. */
-export const RECORD_BYTES = "max(length(value), length(key) + ifnull(length(chunks), 0))";
+const RECORD_BYTES = "max(length(value), length(key) + ifnull(length(chunks), 0))";
 
 export interface RecordRow {
   version: number;

@@ -3,6 +3,7 @@ import { NodeError } from "../../../protocol/errors.ts";
 import type { SNAPSHOT_OPS } from "../../../protocol/messages/namespaces.ts";
 import type { SnapshotInfo } from "../../../protocol/messages.ts";
 import { type KeepReason, namespaceOf, parseSnapshotAddress } from "../../../protocol/model/snapshots.ts";
+import { isVolume } from "../../../protocol/model/volumes.ts";
 import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
 import type { Shard } from "../../metadata/engine.ts";
 import { isCommand } from "../../metadata/history/commands.ts";
@@ -36,7 +37,9 @@ export function withSnapshots(connection: ConnectionState, live: LiveHandlers): 
     snapshotList: async ({ ns }) => {
       const snapshots = [...(await connection.tenant.namespace(ns).shard.snapshots())];
       if (!connection.features.includes("snapshot-holds")) return { response: { snapshots } };
-      return { response: { snapshots, holds: snapshots.flatMap(({ id, holds }) => holds.map((tag) => ({ id, tag }))) } };
+      const holds = snapshots.flatMap(({ id, holds }) => holds.map((tag) => ({ id, tag })));
+      if (!connection.features.includes("live-bytes")) return { response: { snapshots, holds } };
+      return { response: { snapshots, holds, sizes: snapshots.map(({ bytes }) => bytes) } };
     },
     snapshotDelete: async ({ ns, id }) => {
       await connection.services.reserve.use(() => connection.tenant.namespace(ns).snapshots.delete(id));
@@ -53,6 +56,10 @@ export function withSnapshots(connection: ConnectionState, live: LiveHandlers): 
       const { tenant, services } = connection;
       await services.reserve.use(() => tenant.namespace(ns).snapshots.hold(id, tag, isHeld, () => services.enableSnapshots("holds")));
       return DONE;
+    },
+    snapshotHeld: () => {
+      const held = connection.tenant.namespaces().filter(({ shard }) => shard.totals()?.isHeld !== false);
+      return { response: { names: held.map(({ name }) => name) } };
     },
     snapshotUse: ({ ns }) => markAsMount(connection, ns).then(() => DONE),
     snapshotUsage: async () => ({ response: await connection.tenant.snapshotUsage.report() }),
@@ -101,6 +108,7 @@ async function requireWithinQuota({ tenant, services }: ConnectionState, ns: str
     new NodeError("over_quota", `${what} exceeds its quota of bytes; delete snapshots or files first`);
   const { bytes: limit } = services.limits.of(tenant.name);
   if (limit !== undefined && (await tenant.knownUsage()).bytes > limit) throw refusal(`tenant ${tenant.name}`);
+  if (isVolume(ns)) return;
   const namespace = tenant.namespace(ns);
   const { bytes: ownLimit } = tenant.quotas.limits(namespace);
   if (ownLimit !== undefined && (await tenant.quotas.knownUsage(namespace)).bytes > ownLimit)
