@@ -96,6 +96,56 @@ test("[VOLUME-1] a volume is a namespace with a quota, which concurrent and repe
   expect(await limitsOf("pvc-one")).toMatchObject({ bytes: Number(3n * GIB), inodes: 5_000 });
 });
 
+test("[VOLUME-1] a repeated request with another source or other parameters is refused, and changes nothing", async () => {
+  await asAdmin(node, "namespace", "create", "sets");
+  await write("sets", "labels", "cat");
+  for (const name of ["v1", "v2"]) await asAdmin(node, "snapshot", "create", name, "--namespace", "sets");
+  const view = (snapshotId: string, parameters = {}) => ({ ...from(snapshotId), volumeCapabilities: [READER], parameters });
+  const requests = [
+    ...[{}, { inodes: "5K" }, { owner: "1:1" }, { mode: "700" }, { fsGroup: "never" }].map((parameters) => ({ parameters })),
+    ...[from("sets@v1"), from("sets@v2"), view("sets@v1"), view("sets@v2"), view("datasets@v1"), view("sets@v1", { stage: "/" })],
+  ];
+  for (const first of [0, 1, 5, 7, 10]) {
+    const name = `pvc-${crypto.randomUUID()}`;
+    const { volume } = await csi.createVolume(request(name, requests[first]));
+    for (const other of requests.toSpliced(first, 1))
+      await expect(csi.createVolume(request(name, other))).rejects.toMatchObject(failure(Code.alreadyExists, name));
+    expect((await csi.createVolume(request(name, requests[first]))).volume).toEqual(volume);
+    await csi.deleteVolume({ volumeId: volume?.volumeId });
+    expect(await namespacesLike(name)).toEqual([]);
+  }
+  // Neither has a hold left.
+  for (const name of ["v1", "v2"]) await asAdmin(node, "snapshot", "delete", name, "--namespace", "sets");
+});
+
+test("[VOLUME-9] no id or token has more than 128 bytes", async () => {
+  const names = [`pvc-${crypto.randomUUID()}`, "v".repeat(44), "v".repeat(128)];
+  for (const [i, name] of [`snapshot-${crypto.randomUUID()}`, "s".repeat(62), "s".repeat(124)].entries()) {
+    const sourceVolumeId = (await csi.createVolume(request(names[i] as string))).volume?.volumeId;
+    const { snapshotId = "" } = (await csi.createSnapshot({ sourceVolumeId, name })).snapshot ?? {};
+    const view = request(`pvc-${crypto.randomUUID()}`, { ...from(snapshotId), volumeCapabilities: [READER] });
+    const { volumeId = "" } = (await csi.createVolume(view)).volume ?? {};
+    expect(volumeId).toStartWith(`${snapshotId}#`);
+    expect(volumeId.length).toBeLessThanOrEqual(128);
+    expect((await csi.createVolume(view)).volume?.volumeId).toBe(volumeId);
+    await expect(csi.deleteSnapshot({ snapshotId })).rejects.toMatchObject(failure(Code.failedPrecondition, "held"));
+    await csi.deleteVolume({ volumeId });
+    await csi.deleteSnapshot({ snapshotId });
+    await csi.deleteVolume({ volumeId: sourceVolumeId });
+  }
+
+  await asAdmin(node, "namespace", "create", "long");
+  const snapshots = ["a".repeat(123), "b", "c".repeat(124)];
+  for (const name of snapshots) await asAdmin(node, "snapshot", "create", name, "--namespace", "long");
+  const { nextToken } = await csi.listSnapshots({ sourceVolumeId: "long", maxEntries: 1 });
+  expect(nextToken.length).toBeWithin(1, 129);
+  const rest = await csi.listSnapshots({ sourceVolumeId: "long", startingToken: nextToken });
+  expect(rest.entries).toMatchObject([{ snapshot: { snapshotId: "long@b" } }]);
+  const view = request("pvc-long", { ...from(`long@${snapshots[0]}`), volumeCapabilities: [READER] });
+  await expect(csi.createVolume(view)).rejects.toMatchObject(failure(Code.invalidArgument, "shorter name"));
+  for (const name of snapshots) await asAdmin(node, "snapshot", "delete", name, "--namespace", "long");
+});
+
 test("a request that cannot be met names its cause, and creates nothing", async () => {
   const cases: [object, Code, string][] = [
     [{ name: "" }, Code.invalidArgument, "name"],

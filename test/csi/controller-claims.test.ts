@@ -31,6 +31,9 @@ beforeAll(async () => {
   createClass("kiseki", { mountOptions: ["acl"], parameters: { datasets: "datasets", datasetReaders: "ml, other", stage: "/" } });
   createClass("kept", { reclaimPolicy: "Retain" });
   createClass("wrong", { mountOptions: ["passphrase_command=id"] });
+  createClass("misspelt", { parameters: { "csi.storage.k8s.io/fs-type": "kiseki" } });
+  const allowedTopologies = [{ matchLabelExpressions: [{ key: "zone", values: ["a", "b"] }] }];
+  createClass("zoned", { allowedTopologies, parameters: { "csi.storage.k8s.io/fstype": "kiseki" } });
   const dataset = tempDirectory("dataset-");
   writeFileSync(join(dataset, "samples"), randomBytes(8 * MIB));
   writeFileSync(join(dataset, "labels"), "cat");
@@ -123,10 +126,52 @@ test("[VOLUME-2] a retained or static volume keeps its namespace and its quota",
   expect(await asAdmin(node, "namespace", "list")).toContain("default\n");
 });
 
+test("[VOLUME-10] a volume that may be written does not start with ReadOnlyMany, which the kubelet would mount read-only", async () => {
+  const [ROX, RWO, RWX] = ["ReadOnlyMany", "ReadWriteOnce", "ReadWriteMany"];
+  const cases = [
+    { given: [ROX], expected: [ROX] },
+    { given: [ROX, RWX], expected: [RWX, ROX] },
+    { given: [ROX, RWO, RWX], expected: [RWO, RWX, ROX] },
+    { given: [RWO, ROX], expected: [RWO, ROX] },
+  ];
+  // The PersistentVolume must be right from the start.
+  api.fails = (method, resource) => method === "PATCH" && resource === VOLUMES;
+  for (const { given, expected } of cases)
+    expect((await provisioned(`ml/modes-${given.length}-${given[0]}`, { spec: { accessModes: given } })).spec.accessModes).toEqual(
+      expected,
+    );
+  api.fails = () => false;
+
+  const name = api.createStaticVolume("ml/unordered", "default", { accessModes: [ROX, RWX] });
+  expect(await event(name, "VolumeReadOnly")).toEndWith("list ReadWriteMany first");
+  expect(api.get(VOLUMES, name).spec.accessModes).toEqual([ROX, RWX]);
+  // As csi-provisioner creates it.
+  api.patch(VOLUMES, name, { metadata: { annotations: { "pv.kubernetes.io/provisioned-by": "kiseki.csi" } } });
+  await until(() => api.get(VOLUMES, name).spec.accessModes[0] === RWX, "the new order");
+});
+
+test("[VOLUME-10] a class's topology and type reach the volume, and a request that the driver leaves alone gets an event", async () => {
+  const { metadata, spec } = await provisioned("ml/zoned", { spec: { storageClassName: "zoned" } });
+  const nodeSelectorTerms = [{ matchExpressions: [{ key: "zone", operator: "In", values: ["a", "b"] }] }];
+  expect(spec).toMatchObject({ nodeAffinity: { required: { nodeSelectorTerms } }, csi: { fsType: "kiseki" } });
+  api.patch(VOLUMES, metadata.name, { metadata: { finalizers: [] } });
+  await until(() => api.get(VOLUMES, metadata.name).metadata.finalizers.length === 1, "the finalizer");
+
+  api.patch(CLAIMS, "ml/zoned", { spec: { volumeAttributesClassName: "gold" } });
+  expect(await event("zoned", "VolumeModifyFailed")).toContain('"gold"');
+  api.createClaim("ml/populated", { spec: { dataSourceRef: { apiGroup: "example.org", kind: "Archive", name: "a" } } });
+  expect(await event("populated", "Provisioning")).toContain("populator of Archive.example.org");
+  const name = api.createStaticVolume("ml/released", "default", { persistentVolumeReclaimPolicy: "Delete" });
+  api.delete(CLAIMS, "ml/released");
+  expect(await event(name, "VolumeFailedDelete")).toContain("no static volume");
+});
+
 test("a claim that cannot be met gets the cause as an event", async () => {
   const cases: [Json, string][] = [
     [{ spec: { volumeMode: "Block" } }, "no block device"],
     [{ spec: { selector: { matchLabels: {} } } }, "remove the selector"],
+    [{ spec: { volumeAttributesClassName: "gold" } }, 'VolumeAttributesClass "gold"'],
+    [{ spec: { storageClassName: "misspelt" } }, "fs-type: unknown"],
     [{ spec: { storageClassName: "absent" } }, 'no StorageClass "absent"'],
     [{ spec: { storageClassName: "wrong" } }, "passphrase_command"],
     [{ spec: { resources: { requests: { storage: "1Ei" } } } }, "smaller than 8Pi"],
@@ -180,6 +225,15 @@ test("[VOLUME-5] a VolumeSnapshot gives its content only if that content names i
   const { name } = (await volumeOf("lab/restored")).metadata;
   expect(await asAdmin(node, "cat", `kiseki://${name}/labels`)).toBe("cat");
   expect(await event("restored", "Copying")).toEndWith("datasets@v1: 2 files, 8.0 MiB");
+  api.createClaim("lab/small", { spec: { dataSourceRef, resources: { requests: { storage: "8Mi" } } } });
+  expect(await event("small", "ProvisioningFailed")).toContain("at least 9Mi");
+  api.delete(CLAIMS, "lab/small");
+  await gone(CLAIMS, "lab/small");
+
+  api.patch("volumesnapshots", "lab/v1", { metadata: { finalizers: ["in-use"] } });
+  api.delete("volumesnapshots", "lab/v1");
+  expect(await refusal("lab", { spec: { dataSourceRef } })).toContain("is being deleted");
+  await provisioned("lab/started", { metadata: { finalizers: ["kiseki.csi/provisioning"] }, spec: { dataSourceRef } });
 });
 
 test("[VOLUME-4] after a kill, a copy is completed before its claim is bound, and a deleted claim's copy is removed", async () => {

@@ -116,7 +116,7 @@ function joinCluster(
     servers.use(serveHttps(address, machineApi, (request) => respondToMachine(parts, request), log));
   }
   const lead = (termEnd: AbortSignal): void => {
-    if (provisions) void provision({ api, events, volumes, log, measure }, termEnd);
+    void provision({ api, events, volumes, log, measure }, provisions, termEnd);
     void grants?.sweep(termEnd);
   };
   return { election: new Election(api, LEASE_NAME, identity, log), grants, lead };

@@ -9,7 +9,7 @@ import { allowedOptions } from "../volumes/mount-options.ts";
 import { InvalidVolume, quoted } from "../volumes/volume-error.ts";
 import { volumeNameFor } from "./storage/names.ts";
 import { parseParameters, SIDECAR_PREFIX } from "./storage/parameters.ts";
-import { type FoundSnapshot, idOf, type Snapshots } from "./storage/snapshots.ts";
+import { type FoundSnapshot, idOf, positionOf, type Snapshots } from "./storage/snapshots.ts";
 import { capacityOf, type Volume, type Volumes, type WantedVolume } from "./storage/volumes.ts";
 
 const CALLS = [
@@ -23,7 +23,7 @@ const CALLS = [
 const DEFAULT_BYTES = 2n ** 30n;
 /** Keeps a response below gRPC's 4 MiB. */
 const SNAPSHOTS_LISTED_MAX = 8_192;
-/** A page's token is this and the last id, so it stays valid when snapshots are deleted. */
+/** A page's token is this and the last position, so it stays valid when snapshots are deleted. */
 const TOKEN_PREFIX = "after:";
 /** After these codes, csi-provisioner repeats the call even if the claim is deleted. After any other, it assumes that nothing is left. */
 const RESUMED_CODES: readonly Code[] = [Code.unavailable, Code.aborted];
@@ -83,11 +83,11 @@ export function controllerService(volumes: Volumes, snapshots: Snapshots, stop: 
       if (startingToken !== "" && !startingToken.startsWith(TOKEN_PREFIX))
         throw new StatusError(Code.aborted, `starting_token ${quoted(startingToken)} is not from this driver; list from the start`);
       const all = await snapshots.list({ volumeId: sourceVolumeId, id: snapshotId });
-      const rest = all.filter((snapshot) => TOKEN_PREFIX + idOf(snapshot) > startingToken);
+      const rest = all.filter((snapshot) => TOKEN_PREFIX + positionOf(snapshot) > startingToken);
       const page = rest.slice(0, Math.min(maxEntries || SNAPSHOTS_LISTED_MAX, SNAPSHOTS_LISTED_MAX));
       const last = page.length < rest.length ? page.at(-1) : undefined;
       const entries = page.map((snapshot) => ({ snapshot: describe(snapshot) }));
-      return { entries, nextToken: last === undefined ? "" : TOKEN_PREFIX + idOf(last) };
+      return { entries, nextToken: last === undefined ? "" : TOKEN_PREFIX + positionOf(last) };
     },
   };
 }
@@ -147,9 +147,9 @@ function checkCapabilities(capabilities: readonly VolumeCapability[]): boolean {
   return modes.every((mode) => mode === AccessMode.SINGLE_NODE_READER_ONLY || mode === AccessMode.MULTI_NODE_READER_ONLY);
 }
 
-/** Its size is unknown, which CSI writes as 0. */
+/** CSI writes an unknown size as 0. */
 function describe(snapshot: FoundSnapshot) {
-  const { namespace, createdMs } = snapshot;
+  const { namespace, createdMs, bytes } = snapshot;
   const creationTime = { seconds: BigInt(Math.floor(createdMs / 1_000)), nanos: (createdMs % 1_000) * 1_000_000 };
-  return { snapshotId: idOf(snapshot), sourceVolumeId: namespace, creationTime, readyToUse: true };
+  return { snapshotId: idOf(snapshot), sourceVolumeId: namespace, sizeBytes: BigInt(bytes ?? 0), creationTime, readyToUse: true };
 }

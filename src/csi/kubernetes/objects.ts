@@ -43,11 +43,16 @@ export interface Claim extends Namespaced {
     readonly storageClassName?: string;
     readonly volumeName?: string;
     readonly volumeMode?: string;
+    readonly volumeAttributesClassName?: string;
     readonly selector?: object;
     readonly dataSource?: DataSource;
     readonly dataSourceRef?: DataSource;
   };
-  readonly status?: { readonly phase?: string; readonly capacity?: { readonly storage: string } };
+  readonly status?: {
+    readonly phase?: string;
+    readonly capacity?: { readonly storage: string };
+    readonly currentVolumeAttributesClassName?: string;
+  };
 }
 
 export interface PersistentVolume extends KubernetesObject {
@@ -72,6 +77,9 @@ export interface StorageClass extends KubernetesObject {
   readonly provisioner: string;
   readonly parameters?: Texts;
   readonly reclaimPolicy?: string;
+  readonly allowedTopologies?: readonly {
+    readonly matchLabelExpressions?: readonly { readonly key: string; readonly values: readonly string[] }[];
+  }[];
   readonly mountOptions?: readonly string[];
 }
 

@@ -44,6 +44,7 @@ interface ControllerOptions {
   /** Default: the node's. */
   readonly dataAddr?: string;
   readonly podName?: string;
+  readonly binary?: string;
 }
 
 export class TestController {
@@ -54,7 +55,10 @@ export class TestController {
   #metricsUrl = "";
   #process!: Bun.Subprocess;
 
-  static async start(node: TestNode, { api, args = [], dataAddr = node.addr, podName }: ControllerOptions = {}): Promise<TestController> {
+  static async start(
+    node: TestNode,
+    { api, args = [], dataAddr = node.addr, podName, binary = KISEKI }: ControllerOptions = {},
+  ): Promise<TestController> {
     const controller = new TestController();
     const path = (name: string): string => join(controller.#directory, name);
     const [listen, metrics] = [`127.0.0.1:${await freePort()}`, `127.0.0.1:${await freePort()}`];
@@ -63,7 +67,7 @@ export class TestController {
     const tls = ["--tls-cert", path("tls.crt"), "--tls-key", path("tls.key"), "--plugin-account", "kiseki/plugin"];
     const inCluster = api === undefined ? [] : ["--listen", listen, ...tls, "--service-account-dir", api.accountDirectory];
     const storage = ["--data-addr", dataAddr, "--credentials", await issuerFileOf(node)];
-    const command = [KISEKI, "csi", "controller", ...storage, "--socket", path("csi.sock"), "--metrics", metrics, ...inCluster, ...args];
+    const command = [binary, "csi", "controller", ...storage, "--socket", path("csi.sock"), "--metrics", metrics, ...inCluster, ...args];
     const child = Bun.spawn(command, {
       env: cleanEnvironment({ ...api?.environment, ...(podName === undefined ? {} : { POD_NAME: podName }) }),
       stdio: ["ignore", "ignore", openSync(path("log"), "a")],

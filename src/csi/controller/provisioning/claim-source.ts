@@ -18,6 +18,7 @@ import { parseAttributes } from "../../volumes/attributes.ts";
 import { parseHandle } from "../../volumes/handle.ts";
 import { InvalidVolume, quoted } from "../../volumes/volume-error.ts";
 import { ALL_READERS, type ClassParameters } from "../storage/parameters.ts";
+import { CLAIM_FINALIZER, hasFinalizer } from "./step.ts";
 
 export const SNAPSHOT_ANNOTATION = `${DRIVER_NAME}/snapshot`;
 const OF_CLAIM = /^pvc\/([a-z0-9][a-z0-9.-]{0,252})@([^#]+)$/;
@@ -30,17 +31,17 @@ function isVolumeSnapshot({ apiGroup, kind }: DataSource): boolean {
   return apiGroup === SNAPSHOT_GROUP && kind === "VolumeSnapshot";
 }
 
-/** Its source is a custom resource. That resource's populator creates the volume, through a claim of its own. */
-export function isForPopulator(claim: Claim): boolean {
+/** The kind of its source, if that is a custom resource. That resource's populator creates the volume, through a claim of its own. */
+export function populatorKindOf(claim: Claim): string | null {
   const source = dataSourceOf(claim);
-  return source !== undefined && !isVolumeSnapshot(source) && (source.apiGroup ?? "") !== "";
+  return source?.apiGroup && !isVolumeSnapshot(source) ? `${source.kind}.${source.apiGroup}` : null;
 }
 
 /** The snapshot's id, or "" for an empty volume. @throws InvalidVolume, StatusError, ApiError */
 export async function sourceOf(api: KubernetesApi, claim: Claim, parameters: ClassParameters): Promise<string> {
   const { namespace, annotations } = claim.metadata;
   const [source, named] = [dataSourceOf(claim), annotations?.[SNAPSHOT_ANNOTATION]?.trim()];
-  if (named === undefined) return source === undefined ? "" : await ofDataSource(api, namespace, source);
+  if (named === undefined) return source === undefined ? "" : await ofDataSource(api, claim, source);
   if (source !== undefined) throw new InvalidVolume(`the claim has a dataSource and the annotation ${SNAPSHOT_ANNOTATION}; remove one`);
   const [, claimName, snapshot] = OF_CLAIM.exec(named) ?? [];
   if (claimName !== undefined) return `${await namespaceOfClaim(api, namespace, claimName)}@${snapshot}`;
@@ -53,14 +54,15 @@ export async function sourceOf(api: KubernetesApi, claim: Claim, parameters: Cla
   throw new StatusError(Code.permissionDenied, `the StorageClass does not share ${handle.namespace} with ${namespace}; ${remedy}`);
 }
 
-async function ofDataSource(api: KubernetesApi, namespace: string, source: DataSource): Promise<string> {
-  const { name } = source;
+async function ofDataSource(api: KubernetesApi, claim: Claim, source: DataSource): Promise<string> {
+  const [{ namespace }, { name }] = [claim.metadata, source];
   if (!isVolumeSnapshot(source))
     throw new InvalidVolume(`a claim cannot be cloned; use a VolumeSnapshot, or the annotation ${SNAPSHOT_ANNOTATION}: pvc/CLAIM@SNAPSHOT`);
   if ((source.namespace ?? namespace) !== namespace)
     throw new StatusError(Code.permissionDenied, `VolumeSnapshot ${name} is in another Kubernetes namespace; use one in ${namespace}`);
   const snapshot = await api.get<VolumeSnapshot>(pathOf("volumesnapshots", { namespace, name }));
-  if (snapshot === null || snapshot.metadata.deletionTimestamp !== undefined)
+  // The deletion of a VolumeSnapshot waits for its pending claims, so a copy that has started must go on.
+  if (snapshot === null || (snapshot.metadata.deletionTimestamp !== undefined && !hasFinalizer(claim, CLAIM_FINALIZER)))
     throw new StatusError(Code.notFound, `VolumeSnapshot ${quoted(name)} does not exist in ${namespace}, or is being deleted; create it`);
   const { boundVolumeSnapshotContentName: contentName, readyToUse } = snapshot.status ?? {};
   const content =

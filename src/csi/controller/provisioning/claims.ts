@@ -5,17 +5,18 @@
 import { DRIVER_NAME } from "../../grpc/identity.ts";
 import { Code, StatusError } from "../../grpc/status.ts";
 import { isConflict } from "../../kubernetes/api.ts";
-import { type Claim, type PersistentVolume, pathOf, type StorageClass } from "../../kubernetes/objects.ts";
+import { type Claim, type PersistentVolume, pathOf, SNAPSHOT_GROUP, type StorageClass } from "../../kubernetes/objects.ts";
 import { bytesOfQuantity } from "../../kubernetes/quantity.ts";
 import { allowedOptions } from "../../volumes/mount-options.ts";
 import { InvalidVolume, quoted } from "../../volumes/volume-error.ts";
 import { parseParameters, SIDECAR_PREFIX } from "../storage/parameters.ts";
-import { capacityOf, type Volume, type WantedVolume } from "../storage/volumes.ts";
-import { isForPopulator, SNAPSHOT_ANNOTATION, sourceOf } from "./claim-source.ts";
-import { hasFinalizer, PROVISIONED_BY, type ProvisioningParts, type Step, setFinalizer, VOLUME_FINALIZER } from "./step.ts";
+import { capacityOf, type WantedVolume } from "../storage/volumes.ts";
+import { READ_ONLY_MODE } from "./access-modes.ts";
+import { populatorKindOf, SNAPSHOT_ANNOTATION, sourceOf } from "./claim-source.ts";
+import { FS_TYPE_PARAMETER, persistentVolumeOf, volumeNameOf } from "./persistent-volume.ts";
+import { CLAIM_FINALIZER, hasFinalizer, noticeStep, type ProvisioningParts, type Step, setFinalizer } from "./step.ts";
 import type { Turn } from "./work-queue.ts";
 
-const CLAIM_FINALIZER = `${DRIVER_NAME}/provisioning`;
 const STAGE_ANNOTATION = `${DRIVER_NAME}/stage`;
 /** Kubernetes sets it when no existing volume fits, and with WaitForFirstConsumer only once a pod is scheduled. */
 const PROVISIONER_ANNOTATION = "volume.kubernetes.io/storage-provisioner";
@@ -25,21 +26,42 @@ const CLASS_ANNOTATION = "volume.beta.kubernetes.io/storage-class";
 export function claimStep(claim: Claim): Step | null {
   const { metadata, spec, status } = claim;
   const isOurs = metadata.annotations?.[PROVISIONER_ANNOTATION] === DRIVER_NAME;
-  if (isOurs && (spec.volumeName ?? "") === "" && metadata.deletionTimestamp === undefined && !isForPopulator(claim))
-    return { operation: "provision", failureReason: "ProvisioningFailed", run: (parts, turn) => provision(parts, claim, turn) };
+  if (isOurs && (spec.volumeName ?? "") === "" && metadata.deletionTimestamp === undefined) {
+    const kind = populatorKindOf(claim);
+    if (kind === null)
+      return { operation: "provision", failureReason: "ProvisioningFailed", run: (parts, turn) => provision(parts, claim, turn) };
+    const message = `waiting for a volume populator of ${kind}; without one, use a VolumeSnapshot of ${SNAPSHOT_GROUP}`;
+    return noticeStep("PersistentVolumeClaim", metadata, { type: "Normal", reason: "Provisioning", message });
+  }
   if (hasFinalizer(claim, CLAIM_FINALIZER))
     return { operation: "settle", failureReason: "ProvisioningCleanupFailed", run: (parts) => settle(parts, claim) };
-  if (status?.phase !== "Bound" || bytesOf(spec.resources.requests.storage) <= bytesOf(status.capacity?.storage ?? "0")) return null;
-  return { operation: "expand", failureReason: "VolumeResizeFailed", run: (parts) => expand(parts, claim) };
+  if (status?.phase !== "Bound") return null;
+  if (bytesOf(spec.resources.requests.storage) > bytesOf(status.capacity?.storage ?? "0"))
+    return { operation: "expand", failureReason: "VolumeResizeFailed", run: (parts) => expand(parts, claim) };
+  const { volumeAttributesClassName: attributesClass = "" } = spec;
+  if (attributesClass === "" || attributesClass === status.currentVolumeAttributesClassName) return null;
+  return { operation: "notify", failureReason: "VolumeModifyFailed", run: (parts) => refuseModification(parts, claim, attributesClass) };
+}
+
+function noAttributesClass(name: string): string {
+  return `VolumeAttributesClass ${quoted(name)}: ${DRIVER_NAME} supports none; use a claim without one, and a StorageClass's parameters`;
+}
+
+/** null: the claim is bound to a volume of another driver, or to none. */
+async function boundVolumeOf({ api }: ProvisioningParts, { metadata, spec }: Claim): Promise<PersistentVolume | null> {
+  const volume = await api.get<PersistentVolume>(pathOf("persistentvolumes", { name: spec.volumeName ?? "" }));
+  return volume?.spec.csi?.driver === DRIVER_NAME && volume.spec.claimRef?.uid === metadata.uid ? volume : null;
+}
+
+async function refuseModification(parts: ProvisioningParts, claim: Claim, attributesClass: string): Promise<void> {
+  if ((await boundVolumeOf(parts, claim)) === null) return;
+  const message = noAttributesClass(attributesClass);
+  await parts.events.record("PersistentVolumeClaim", claim.metadata, { type: "Warning", reason: "VolumeModifyFailed", message });
 }
 
 /** The API server stores only valid sizes. */
 function bytesOf(quantity: string): bigint {
   return bytesOfQuantity(quantity) ?? 0n;
-}
-
-function volumeNameOf({ metadata }: Claim): string {
-  return `pvc-${metadata.uid}`;
 }
 
 function claimPath({ metadata }: Claim): string {
@@ -53,6 +75,8 @@ async function hasPersistentVolume({ api }: ProvisioningParts, claim: Claim): Pr
 /** Kubernetes then binds the claim, which leads to `settle`. */
 async function provision(parts: ProvisioningParts, claim: Claim, { stop, freeSlot }: Turn): Promise<void> {
   const { api, events, volumes } = parts;
+  // First, because 0.4.0 has created PersistentVolumes for such claims, which Kubernetes never binds.
+  if (claim.spec.volumeAttributesClassName) throw new InvalidVolume(noAttributesClass(claim.spec.volumeAttributesClassName));
   if (await hasPersistentVolume(parts, claim)) return;
   const report = (reason: string, message: string): Promise<void> =>
     events.record("PersistentVolumeClaim", claim.metadata, { type: "Normal", reason, message });
@@ -94,40 +118,27 @@ async function wantedBy({ api }: ProvisioningParts, claim: Claim, storageClass: 
   const known = [SNAPSHOT_ANNOTATION, STAGE_ANNOTATION];
   const unknown = Object.keys(metadata.annotations ?? {}).find((key) => key.startsWith(`${DRIVER_NAME}/`) && !known.includes(key));
   if (unknown !== undefined) throw new InvalidVolume(`annotation ${quoted(unknown)}: unknown; use ${known.join(" or ")}`);
-  const secret = Object.keys(storageClass.parameters ?? {}).find((key) => key.startsWith(SIDECAR_PREFIX) && key.includes("secret"));
-  if (secret !== undefined) throw new InvalidVolume(`StorageClass parameter ${secret}: dynamic volumes need no Secret; remove it`);
+  const reserved = Object.keys(storageClass.parameters ?? {}).find((key) => key.startsWith(SIDECAR_PREFIX) && key !== FS_TYPE_PARAMETER);
+  if (reserved !== undefined) {
+    const cause = reserved.includes("secret") ? "dynamic volumes need no Secret" : "unknown";
+    throw new InvalidVolume(`StorageClass parameter ${reserved}: ${cause}; remove it`);
+  }
   allowedOptions(storageClass.mountOptions ?? []);
   const stage = metadata.annotations?.[STAGE_ANNOTATION];
   const parameters = parseParameters({ ...storageClass.parameters, ...(stage === undefined ? {} : { stage }) });
   const source = await sourceOf(api, claim, parameters);
-  const isReadOnly = spec.accessModes.every((mode) => mode === "ReadOnlyMany");
+  const isReadOnly = spec.accessModes.every((mode) => mode === READ_ONLY_MODE);
   if (stage !== undefined && (source === "" || !isReadOnly))
     throw new InvalidVolume(`annotation ${STAGE_ANNOTATION}: only a ReadOnlyMany claim of a snapshot is staged; remove it`);
   return { name: volumeNameOf(claim), capacity: capacityOf(bytesOf(spec.resources.requests.storage)), source, isReadOnly, parameters };
 }
 
-function persistentVolumeOf(claim: Claim, storageClass: StorageClass, { id, attributes }: Volume): object {
-  const { namespace, name, uid } = claim.metadata;
-  return {
-    metadata: { name: volumeNameOf(claim), annotations: { [PROVISIONED_BY]: DRIVER_NAME }, finalizers: [VOLUME_FINALIZER] },
-    spec: {
-      capacity: { storage: claim.spec.resources.requests.storage },
-      accessModes: claim.spec.accessModes,
-      volumeMode: "Filesystem",
-      storageClassName: storageClass.metadata.name,
-      persistentVolumeReclaimPolicy: storageClass.reclaimPolicy ?? "Delete",
-      mountOptions: storageClass.mountOptions,
-      claimRef: { apiVersion: "v1", kind: "PersistentVolumeClaim", namespace, name, uid },
-      csi: { driver: DRIVER_NAME, volumeHandle: id, volumeAttributes: attributes },
-    },
-  };
-}
-
 /** The quota first, so that Kubernetes never shows space that a pod cannot use. */
-async function expand({ api, events, volumes }: ProvisioningParts, claim: Claim): Promise<void> {
-  const path = pathOf("persistentvolumes", { name: claim.spec.volumeName ?? "" });
-  const volume = await api.get<PersistentVolume>(path);
-  if (volume?.spec.csi?.driver !== DRIVER_NAME || volume.spec.claimRef?.uid !== claim.metadata.uid) return;
+async function expand(parts: ProvisioningParts, claim: Claim): Promise<void> {
+  const { api, events, volumes } = parts;
+  const volume = await boundVolumeOf(parts, claim);
+  if (volume?.spec.csi === undefined) return;
+  const path = pathOf("persistentvolumes", volume.metadata);
   const [requested, present] = [claim.spec.resources.requests.storage, volume.spec.capacity.storage];
   const capacity = { storage: bytesOf(requested) > bytesOf(present) ? requested : present };
   await volumes.expand(volume.spec.csi.volumeHandle, capacityOf(bytesOf(capacity.storage)));

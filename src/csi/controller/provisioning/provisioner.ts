@@ -2,15 +2,18 @@
  * Built-in provisioning, expansion and deletion: the work of csi-provisioner and csi-resizer, and the entry to this directory.
  * A watch only says which object to look at. Each job reads it again, and changes it on condition of that version.
  *
- *   claims.ts        creates and expands the volume of a claim
- *   claim-source.ts  which snapshot a claim may start from
- *   reclaim.ts       deletes the volume of a released PersistentVolume
+ *   claims.ts             creates and expands the volume of a claim
+ *   claim-source.ts       which snapshot a claim may start from
+ *   persistent-volume.ts  the object that describes a new volume
+ *   access-modes.ts       keeps a writable volume from being mounted read-only
+ *   reclaim.ts            deletes the volume of a released PersistentVolume
  */
 import type { Logger } from "../../../log.ts";
 import { statusOf } from "../../grpc/status.ts";
 import { isConflict } from "../../kubernetes/api.ts";
 import { follow } from "../../kubernetes/follow.ts";
 import { type Claim, type PersistentVolume, pathOf } from "../../kubernetes/objects.ts";
+import { accessModesStep } from "./access-modes.ts";
 import { claimStep } from "./claims.ts";
 import { reclaimStep } from "./reclaim.ts";
 import type { ProvisioningParts, Step } from "./step.ts";
@@ -25,8 +28,8 @@ export interface ProvisionerParts extends ProvisioningParts {
   measure<T>(operation: string, work: () => Promise<T>): Promise<T>;
 }
 
-/** Resolves after `stop`, and never rejects. */
-export async function provision(parts: ProvisionerParts, stop: AbortSignal): Promise<void> {
+/** Resolves after `stop`, and never rejects. `isBuiltIn` is false if the sidecars provision, which leaves only the access modes. */
+export async function provision(parts: ProvisionerParts, isBuiltIn: boolean, stop: AbortSignal): Promise<void> {
   const queue = new WorkQueue(stop);
   const watch = <T extends Claim | PersistentVolume>(
     resource: "persistentvolumeclaims" | "persistentvolumes",
@@ -40,7 +43,9 @@ export async function provision(parts: ProvisionerParts, stop: AbortSignal): Pro
     };
     return follow<T>(parts.api, pathOf(resource), { isWanted: (object) => stepOf(object) !== null, onObject }, parts.log, stop);
   };
-  await Promise.all([watch("persistentvolumeclaims", claimStep), watch("persistentvolumes", reclaimStep)]);
+  if (!isBuiltIn) return await watch("persistentvolumes", accessModesStep);
+  const volumeStep = (volume: PersistentVolume): Step | null => reclaimStep(volume) ?? accessModesStep(volume);
+  await Promise.all([watch("persistentvolumeclaims", claimStep), watch("persistentvolumes", volumeStep)]);
 }
 
 /** A Job. */

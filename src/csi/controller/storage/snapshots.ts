@@ -6,7 +6,7 @@ import { KeyedSerial } from "../../../serial.ts";
 import { Code, StatusError } from "../../grpc/status.ts";
 import { parseHandle } from "../../volumes/handle.ts";
 import { quoted } from "../../volumes/volume-error.ts";
-import { isDraftOf, isDriversSnapshot, snapshotNameFor } from "./names.ts";
+import { ID_MAX_BYTES, isDraftOf, isDriversSnapshot, snapshotNamesFor } from "./names.ts";
 import { ignoreNotFound, namespacesOf, type Session, type Tenant } from "./tenant.ts";
 
 /** Requests in flight during a scan of all namespaces. */
@@ -22,6 +22,11 @@ export interface FoundSnapshot extends Snapshot {
 
 export function idOf({ namespace, name }: FoundSnapshot): string {
   return `${namespace}@${name}`;
+}
+
+/** Its place in a listing. Unlike its id, this is always short enough for a page's token. */
+export function positionOf({ namespace, id }: FoundSnapshot): string {
+  return `${namespace}@${id}`;
 }
 
 /**
@@ -81,12 +86,12 @@ export class Snapshots {
   }
 
   create(volumeId: string, requestedName: string): Promise<FoundSnapshot> {
-    const name = snapshotNameFor(requestedName);
-    const inSession = (): Promise<FoundSnapshot> => this.#tenant.use((session) => this.#create(session, volumeId, name));
+    const [name, formerName] = snapshotNamesFor(requestedName);
+    const inSession = (): Promise<FoundSnapshot> => this.#tenant.use((session) => this.#create(session, volumeId, name, formerName));
     return this.#creations.run(name, () => this.#queue.run(volumeId, inSession));
   }
 
-  async #create(session: Session, volumeId: string, name: string): Promise<FoundSnapshot> {
+  async #create(session: Session, volumeId: string, name: string, formerName: string): Promise<FoundSnapshot> {
     const namespace = parseHandle(volumeId)?.namespace ?? "";
     const ns = (await namespacesOf(session)).get(namespace);
     if (ns === undefined) throw noSuchVolume(volumeId);
@@ -97,7 +102,7 @@ export class Snapshots {
     }
     const isCandidate = (current: string, original: string): boolean =>
       current === namespace || (!UNIQUE_NAME.test(name) && isDraftOf(original, current));
-    const namesake = (await readableSnapshots(session, isCandidate)).find((snapshot) => snapshot.name === name);
+    const namesake = (await readableSnapshots(session, isCandidate)).find((snapshot) => [name, formerName].includes(snapshot.name));
     if (namesake?.namespace === namespace) return namesake;
     if (namesake !== undefined)
       throw new StatusError(Code.alreadyExists, `snapshot ${name} exists for volume ${namesake.namespace}; choose another name`);
@@ -126,11 +131,13 @@ export class Snapshots {
     await deleteSnapshot(session.node, snapshot.ns, snapshot.id);
   }
 
-  /** Sorted by id. An empty filter selects all. */
+  /** Sorted by position. An empty filter selects all, except an administrator's snapshots whose ids are too long for CSI. */
   async list(filter: { readonly volumeId: string; readonly id: string }): Promise<FoundSnapshot[]> {
     const isWanted = (namespace: string): boolean =>
       (filter.volumeId === "" || filter.volumeId === namespace) && (filter.id === "" || filter.id.startsWith(`${namespace}@`));
     const found = await this.#tenant.use((session) => scanSnapshots(session, isWanted));
-    return found.filter((snapshot) => filter.id === "" || idOf(snapshot) === filter.id).sort((a, b) => (idOf(a) < idOf(b) ? -1 : 1));
+    const isListed = (snapshot: FoundSnapshot): boolean =>
+      filter.id === "" ? idOf(snapshot).length <= ID_MAX_BYTES || isDriversSnapshot(snapshot.name) : idOf(snapshot) === filter.id;
+    return found.filter(isListed).sort((a, b) => (positionOf(a) < positionOf(b) ? -1 : 1));
   }
 }

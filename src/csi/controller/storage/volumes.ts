@@ -3,24 +3,33 @@
  * or a *view*: a held snapshot that is mounted as it is. Any step can be repeated after a crash, also by two controllers at once.
  *
  *   names.ts       why a half-made or foreign namespace is never taken for a volume
+ *   views.ts       the read-only volumes of snapshots
  *   copies.ts      fills a draft from a snapshot
  *   snapshots.ts   the snapshot calls
  *   parameters.ts  the StorageClass
  */
 import { ensureNamespace } from "../../../client/admin/create-namespace.ts";
 import { listVerified, renameNamed } from "../../../client/admin/namespace-table.ts";
-import { holdSnapshot, releaseSnapshot, snapshotsOf } from "../../../client/admin/snapshots.ts";
+import { snapshotsOf } from "../../../client/admin/snapshots.ts";
 import type { Logger } from "../../../log.ts";
 import { NodeError } from "../../../protocol/errors.ts";
-import { RETIRED_MAX } from "../../../protocol/limits.ts";
+import { MIB, RETIRED_MAX } from "../../../protocol/limits.ts";
 import { type KeyedSerial, Serial } from "../../../serial.ts";
 import { Code, StatusError } from "../../grpc/status.ts";
-import { formatHandle, parseHandle } from "../../volumes/handle.ts";
+import { parseHandle } from "../../volumes/handle.ts";
 import type { Copies, CopyHooks } from "./copies.ts";
-import { draftName, holdTag, isDraftFrom, isDraftOf } from "./names.ts";
+import { draftName, holdTag, isDraftFrom, isDraftOf, viewSuffixesOf } from "./names.ts";
 import type { ClassParameters } from "./parameters.ts";
-import { type FoundSnapshot, findSnapshot, noSuchSnapshot, noSuchVolume, readableSnapshots } from "./snapshots.ts";
+import { type FoundSnapshot, findSnapshot, idOf, noSuchSnapshot, noSuchVolume, readableSnapshots } from "./snapshots.ts";
 import { ignoreNotFound, namespacesOf, type Session, type Tenant } from "./tenant.ts";
+import { createView, findView, releaseView, viewExists } from "./views.ts";
+
+/**
+ * A snapshot must fit a volume of its reported size. But writes reserve more than they store, and a copy may share fewer chunks than
+ * its source. So the copy may exceed the volume's size by this much, plus COPY_SLACK_PART of that size.
+ */
+const COPY_SLACK_BYTES = 16 * MIB;
+const COPY_SLACK_PART = 1 / 16;
 
 export interface Capacity {
   readonly bytes: number;
@@ -78,10 +87,11 @@ export class Volumes {
     const { tenant, queue, copies, log } = this.#parts;
     const { name, source, isReadOnly } = wanted;
     return queue.run(name, async () => {
-      if (source !== "" && isReadOnly) return await tenant.use((session) => createView(session, wanted));
+      if (source !== "" && isReadOnly) return await tenant.use((session) => ensureView(session, wanted));
       const draft = await tenant.use((session) => prepareDraft(session, wanted));
       if (draft?.snapshot != null) await copies.fill(name, draft.name, draft.snapshot, hooks);
       return await tenant.use(async (session) => {
+        if (draft !== null) await removeSlack(session, draft, wanted.capacity);
         if (draft !== null) await this.#renames.run(() => completeDraft(session, draft.name, name));
         const volume = await describeExisting(session, wanted);
         if (source !== "") await copies.fence(session, name);
@@ -100,7 +110,7 @@ export class Volumes {
   abandon(name: string): Promise<void> {
     return this.#inTurn(name, async (session) => {
       await this.#discardDrafts(session, name);
-      await releaseView(session, name, await readableSnapshots(session));
+      await releaseView(session, viewSuffixesOf(name), await readableSnapshots(session));
       const ns = (await namespacesOf(session)).get(name);
       if (ns !== undefined && isDraftOf(ns, name)) await this.#deleteNamespace(session, name, ns);
     });
@@ -120,7 +130,7 @@ export class Volumes {
         const found = await findSnapshot(session, id);
         // A held snapshot cannot have been deleted, but its namespace can have another name.
         const isHeld = found?.holds.includes(holdTag(suffix)) === true;
-        await releaseView(session, suffix, isHeld ? [found] : await readableSnapshots(session));
+        await releaseView(session, [suffix], isHeld ? [found] : await readableSnapshots(session));
       });
     }
     await this.#inTurn(namespace, async (session) => {
@@ -200,48 +210,60 @@ async function limitBytes({ node }: Session, ns: string, bytes?: number): Promis
   return (await node.call("namespaceLimit", { ns, bytes, inodes: undefined })).response.limits.bytes;
 }
 
-async function createView(session: Session, { name, source, capacity, parameters: { stage } }: WantedVolume): Promise<Volume> {
+async function ensureView(session: Session, { name, source, capacity, parameters: { stage } }: WantedVolume): Promise<Volume> {
   if ((await namespacesOf(session)).has(name)) throw alreadyExists(name, "is writable, or not the driver's");
-  const snapshot = await findSnapshot(session, source);
-  if (snapshot === null || (await holdSnapshot(session.node, snapshot.ns, snapshot.id, holdTag(name)).catch(ignoreNotFound)) === null)
-    throw noSuchSnapshot(source);
-  const id = formatHandle({ namespace: snapshot.namespace, snapshot: snapshot.name, suffix: name });
-  return { id, bytes: capacity.bytes, attributes: stage === "" ? {} : { stage } };
-}
-
-async function releaseView({ node }: Session, name: string, candidates: readonly FoundSnapshot[]): Promise<void> {
-  for (const { ns, id, holds } of candidates)
-    if (holds.includes(holdTag(name))) await releaseSnapshot(node, ns, id, holdTag(name)).catch(ignoreNotFound);
+  return { id: await createView(session, name, source, stage), bytes: capacity.bytes, attributes: stage === "" ? {} : { stage } };
 }
 
 interface Draft {
   readonly name: string;
   /** To copy into it. */
   readonly snapshot: FoundSnapshot | null;
+  /** Its limit until it is complete. */
+  readonly bytes: number;
 }
 
 /** null: a namespace has the volume's name already. */
 async function prepareDraft(session: Session, { name, source, capacity, parameters }: WantedVolume): Promise<Draft | null> {
   const { node, credentials } = session;
   if ((await namespacesOf(session)).has(name)) return null;
+  if ((await findView(session, name)) !== null) throw viewExists(name, "is a read-only snapshot");
   const snapshot = source === "" ? null : await findSnapshot(session, source);
   if (source !== "" && snapshot === null) throw noSuchSnapshot(source);
+  const bytes = draftBytes(capacity, snapshot);
   // A deleted or renamed volume of the same name has used up its draft's name.
   const used = new Set((await listVerified(node, credentials.kek)).renamed?.names.map(({ ns }) => ns));
   // A draft is continued only for the same request.
-  const request = JSON.stringify([snapshot?.id, capacity.bytes, parameters.inodes, parameters.root]);
-  let draft = draftName(name, source, request);
-  for (let generation = 1; used.has(draft); generation++) draft = draftName(name, source, request + generation);
+  const request = JSON.stringify([snapshot?.id, capacity.bytes]);
+  let draft = draftName(name, source, parameters, request);
+  for (let generation = 1; used.has(draft); generation++) draft = draftName(name, source, parameters, request + generation);
   await deleteDrafts(session, name, draft);
-  const limits = { node, bytes: capacity.bytes, inodes: parameters.inodes };
+  const limits = { node, bytes, inodes: parameters.inodes };
   const made = await ensureNamespace(node, credentials.kek, draft, { root: parameters.root, limits }).catch(async (error: unknown) => {
     if (!(await namespacesOf(session)).has(name)) throw error;
     return null;
   });
-  if (made?.ns === draft) return { name: draft, snapshot };
+  if (made?.ns === draft) return { name: draft, snapshot, bytes };
   // Another controller has just completed the draft. This call may have created a second namespace of its name.
   await deleteDrafts(session, name, null);
   return null;
+}
+
+/** @throws StatusError */
+function draftBytes({ bytes }: Capacity, snapshot: FoundSnapshot | null): number {
+  if (snapshot?.bytes == null) return bytes;
+  if (snapshot.bytes <= bytes) return Math.min(Number.MAX_SAFE_INTEGER, bytes + COPY_SLACK_BYTES + Math.ceil(bytes * COPY_SLACK_PART));
+  const remedy = `request at least ${Math.ceil(snapshot.bytes / MIB)}Mi`;
+  throw new StatusError(
+    Code.outOfRange,
+    `snapshot ${idOf(snapshot)} has ${snapshot.bytes} bytes, and does not fit into ${bytes}; ${remedy}`,
+  );
+}
+
+/** Another controller may have completed the draft, and then expanded or deleted the volume. */
+async function removeSlack(session: Session, draft: Draft, { bytes }: Capacity): Promise<void> {
+  if (draft.bytes > bytes && (await limitBytes(session, draft.name).catch(ignoreNotFound)) === draft.bytes)
+    await limitBytes(session, draft.name, bytes);
 }
 
 /** Returns their number. A deletion goes by the current name, so it cannot hit a draft that was completed meanwhile. */
@@ -265,9 +287,9 @@ async function describeExisting(session: Session, { name, source, capacity, para
   const ns = (await namespacesOf(session)).get(name);
   if (ns === undefined) throw new StatusError(Code.aborted, `volume ${name} was deleted while it was created; try again`);
   if (!isDraftOf(ns, name)) throw alreadyExists(name, "the driver did not create it");
-  if (!isDraftFrom(ns, source)) throw alreadyExists(name, "has another source");
   const bytes = (await limitBytes(session, ns)) ?? capacity.bytes;
   if (bytes < capacity.bytes || bytes > capacity.maxBytes) throw alreadyExists(name, `has ${bytes} bytes`);
+  if (!isDraftFrom(ns, source, parameters)) throw alreadyExists(name, "has another source or other parameters");
   return { id: name, bytes, attributes: { fsGroup: parameters.fsGroup } };
 }
 
