@@ -187,18 +187,22 @@ test("[NODE-7, SPACE-6] a deleted namespace's garbage stops counting, and the ch
 
 test("[NODE-7] usage equals the stored bytes after random work with crashes", async () => {
   const pick = (count: number): number => Math.floor(Math.random() * count);
-  const some = (): number[] => [...new Set(range(0, 1 + pick(4)).map(() => pick(60)))];
+  const some = (): number[] => [...new Set(range(0, 2 + pick(8)).map(() => pick(60)))];
+  // A release or a commit uses up the session's hold, so they avoid the chunks that the writes of their batch need.
+  let batches = 0;
+  const toWrite = (): number[] => some().filter((n) => n % 2 === batches % 2);
+  const others = (): number[] => some().filter((n) => n % 2 !== batches % 2);
   const ns = (): string => NAMESPACES[pick(NAMESPACES.length)] ?? "";
   const steps = [
-    () => write(ns(), 5 + pick(8), some()),
-    () => write(ns(), 5 + pick(8), some()),
-    () => refer(ns(), 5 + pick(8), some()).catch((error) => expect(error.code).toBe("missing_chunk")),
+    () => write(ns(), 5 + pick(8), toWrite()),
+    () => write(ns(), 5 + pick(8), toWrite()),
+    () => refer(ns(), 5 + pick(8), others()).catch((error) => expect(error.code).toBe("missing_chunk")),
     () => remove(ns(), 5 + pick(8)),
     () => upload(...some()),
-    async () => tenant.holds.settle(SESSION, some().map(idOf)),
+    async () => tenant.holds.settle(SESSION, others().map(idOf)),
   ];
   for (let round = 0; round < 4; round++) {
-    for (let batch = 0; batch < 25; batch++)
+    for (let batch = 0; batch < 25; batch++, batches++)
       await Promise.all([collector.collect(NO_GRACE_MS), ...range(0, 6).map(() => steps[pick(steps.length)]?.())]);
     // Without a crash, no sweep is needed.
     await expectStoredBytes();
