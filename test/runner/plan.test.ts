@@ -41,8 +41,8 @@ test("a long run has every test file, and every variant names a file that exists
   expect(paths.filter((path) => !existsSync(join(REPO, path)))).toEqual([]);
 });
 
-test("no file of the quick run imports the helpers for Ceph, etcd, a VM or the browser", () => {
-  const heavy = /from "[^"]*(\/ceph|\/browser|\/rdma-machine|\/test-etcd|\/test-cluster|\/vm\/[^"]*)\.ts"/;
+test("no file of the quick run imports the helpers for Ceph, a VM or the browser", () => {
+  const heavy = /from "[^"]*(\/ceph|\/browser|\/rdma-machine|\/vm\/[^"]*)\.ts"/;
   const paths = plan(testFiles(), "quick", [], {}).map(({ path }) => path);
   expect(paths.filter((path) => heavy.test(readFileSync(join(REPO, path), "utf8")))).toEqual([]);
 });

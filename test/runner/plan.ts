@@ -19,7 +19,7 @@ const FILE_TIMEOUT_MS: Record<Size, number> = { quick: 4 * MINUTE_MS, default: 1
 
 /** Defaults of each size. The caller's environment overrides them. */
 const VARIABLES: Record<Size, Variables> = {
-  quick: { KISEKI_TEST_OPS: "2000" },
+  quick: { KISEKI_TEST_OPS: "2000", KISEKI_TEST_CRASHES: "3", KISEKI_TEST_CLUSTER_KILLS: "3", KISEKI_TEST_SIMULATOR_S: "15" },
   // 11 kills: each kind of process once.
   default: { KISEKI_TEST_CLUSTER_KILLS: "11", KISEKI_TEST_OPS: "6000", KISEKI_TEST_LIES: "50" },
   long: {
@@ -121,11 +121,17 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
 /** Variants are shorter than the first run of their suite, except in a long run. */
 const SHORTER_VARIANT: Variables = { KISEKI_TEST_OPS: "2000", KISEKI_TEST_CRASHES: "3" };
 
-/** The quick run: unit tests, and the basic suites on a real mount. */
+/** The quick run: unit tests, the basic suites on a real mount, and a short one of each other kind. */
 const QUICK = [
   "{src,ffi,scripts}/**",
   "test/posix/{attributes,links,names,read-write,rename}.test.ts",
   "test/consistency/{model,two-mounts}.test.ts",
+  "test/crash/crash.test.ts",
+  "test/cluster/cluster-crash.test.ts",
+  "test/datasets/staging.test.ts",
+  "test/grants/immutable-chunks.test.ts",
+  "test/upgrade/stored-projects.test.ts",
+  "test/simulator/simulator.test.ts",
 ];
 /** Unit tests that need Ceph, etcd, a fabric library or a cross compiler, or that take long. */
 const NOT_QUICK = [
@@ -144,7 +150,7 @@ const NOT_QUICK = [
 const LONGEST = [
   "**/*.long.test.ts",
   "test/vm/linux*",
-  "test/simulator/simulator.test.ts",
+  "test/simulator/*.test.ts",
   "test/rdma/rdma*",
   "test/*/{cluster-crash,object-store-faults,object-stores,package,systemd-units,supervisor}.test.ts",
   "test/upgrade/**",
