@@ -155,3 +155,19 @@ test("[HOLDER-3] a killed mount that was unmounted meanwhile is flushed and rele
   await until(() => heldBy(holder) === 0);
   expect(await runOk("cat", [join(other.path, "unflushed")])).toBe("saved");
 });
+
+test("[HOLDER-4, POD-7] mounts that hang keep no other from moving to a new plugin", async () => {
+  await machine.holder();
+  const old = await machine.plugin();
+  const paths: string[] = [];
+  for (let index = 0; index < 6; index++) paths.push(await machine.stage(`v${index}`));
+  const frozen = paths.slice(1).flatMap((path) => old.pids(`mount-process ${path}`));
+  expect(frozen).toHaveLength(5);
+  for (const pid of frozen) process.kill(pid, "SIGSTOP");
+  const next = await machine.startPlugin();
+  await next.untilLogged("taken over from another process");
+  expect(existsSync(next.readyFile)).toBe(false);
+  for (const pid of frozen) process.kill(pid, "SIGCONT");
+  await next.untilLogged("the plugin is ready");
+  expect(await old.stop()).toBe(0);
+});

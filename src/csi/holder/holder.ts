@@ -14,8 +14,10 @@ import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { withSocketPath } from "../../process/socket-path.ts";
 import { HeldMount, parseMessage, requestSchema, send, temporarySocketPath } from "./held-mount.ts";
 
-/** The kernel keeps a queued message's descriptors open, so this delays only responses, and the release of a mount that is over. */
+/** The kernel keeps a queued message's descriptors open, so this delays only responses. */
 const POLL_MS = 100;
+/** How often each mount's memory is read, to release those that are over. */
+const RELEASE_MS = 1_000;
 /** A new process's memory is dropped if the old one's is not over after this. The last step of a live upgrade has at most 30 s. */
 const HANDOVER_TIMEOUT_MS = 60_000;
 
@@ -33,6 +35,7 @@ export class Holder {
   /** The identity of this holder's socket, and of the latest one that has all of its mounts. */
   readonly #identity: string;
   #supplied: string;
+  #releasedAtMs = 0;
 
   /** Takes the socket over from any earlier holder. @throws CommandError */
   constructor(path: string, log: Logger) {
@@ -62,6 +65,8 @@ export class Holder {
     for (; ; await Bun.sleep(POLL_MS)) {
       for (let received = this.#socket.receiveMessage(); received !== null; received = this.#socket.receiveMessage())
         await this.#handle(received);
+      if (!stop.aborted && performance.now() - this.#releasedAtMs < RELEASE_MS) continue;
+      this.#releasedAtMs = performance.now();
       this.#releaseEnded();
       const hasSuccessor = await this.#supplySuccessor();
       if (stop.aborted && (hasSuccessor || this.#entries.size === 0)) break;

@@ -27,6 +27,10 @@ import { isInThisContainer, Takeover, type TakeoverSettings } from "./takeover.t
 
 /** The time between rounds. It is short while a mount is moving, or the plugin is starting or stopping. */
 const ROUND_MS = { busy: 100, idle: 1_000 };
+/** Examining every mount is most of an idle plugin's work. So it does that at this interval, and in each round for this long after a change. */
+const EXAMINE_MS = 15_000;
+/** The kubelet finds a new socket within seconds. */
+const REGISTRATION_MS = 60_000;
 /** For a flush, and for mount processes to exit. Both follow the stop timeout, and must fit into the pod's grace period. */
 const FLUSH_TIMEOUT_MS = 5_000;
 const EXIT_TIMEOUT_MS = 60_000;
@@ -46,6 +50,9 @@ export class Survival {
   /** The mount processes in this container, by pid. After a live upgrade, the old one still has locks to pass on. */
   readonly #processes = new Map<number, RuntimeEntry>();
   #failure: string | null = null;
+  /** The performance.now() of the last change among the mounts, and of their last examination. */
+  #changedAtMs = performance.now();
+  #examinedAtMs = Number.NEGATIVE_INFINITY;
   /** False while another plugin on this machine has the sockets. */
   isActive = true;
   /** Kubernetes stops the old pod once the new one is ready. This never becomes false again. */
@@ -59,8 +66,9 @@ export class Survival {
   }
 
   /** Runs `kiseki mount` so that the mount can survive, and logs to this process's standard error. @throws CommandError */
-  mount(mountpoint: string, options: readonly string[]): Promise<void> {
-    return this.#takeover.mount(mountpoint, options);
+  async mount(mountpoint: string, options: readonly string[]): Promise<void> {
+    await this.#takeover.mount(mountpoint, options);
+    this.#changedAtMs = performance.now();
   }
 
   /** Resumes the mount if it was killed. False: no process serves it, and none will. @throws StatusError while that is not known */
@@ -74,8 +82,14 @@ export class Survival {
     if (readyFile !== null) rmSync(readyFile, { force: true });
     const sockets = new KubeletSockets(kubeletDirectory, [...identityRoutes(() => this.isReady), ...routes], this.#log, onCall);
     await sockets.take();
+    setTimeout(() => {
+      const remedy = "set the chart's plugin.kubeletDir (--kubelet-dir) to its --root-dir";
+      if (!sockets.isRegistered && this.isActive)
+        this.#log.warn({ kubeletDirectory }, `the kubelet has not registered the plugin; ${remedy}`);
+    }, REGISTRATION_MS).unref();
     while (!stop.aborted) {
       const isSettled = await this.#round(sockets, stop);
+      if (!isSettled) this.#changedAtMs = performance.now();
       // A plugin that is not active takes over when the other one stops, so it must not hold up the update.
       if (!this.isReady && isSettled && (sockets.isRegistered || !this.isActive)) this.#becomeReady();
       await sleepUnless(stop, isSettled && this.isReady ? ROUND_MS.idle : ROUND_MS.busy);
@@ -110,12 +124,15 @@ export class Survival {
   /** Returns false while a mount is in another container. Never rejects: the exit of this process would kill the mounts. */
   async #round(sockets: KubeletSockets, stop: AbortSignal): Promise<boolean> {
     try {
-      this.#ownProcesses();
+      const isDue = stop.aborted || this.#isExaminationDue();
+      if (isDue) this.#ownProcesses();
       const wasActive = this.isActive;
       this.isActive = this.#election.claim(stop.aborted);
       if (wasActive !== this.isActive) this.#log.info({}, this.isActive ? "this plugin is active again" : "another plugin is active");
       if (!this.isActive) return true;
       await sockets.take();
+      if (!isDue && wasActive) return true;
+      this.#examinedAtMs = performance.now();
       if (!stop.aborted) this.#takeover.upgradeRunning();
       await this.#takeover.resumeKilled();
       this.#failure = null;
@@ -126,6 +143,12 @@ export class Survival {
       this.#failure = why;
       return false;
     }
+  }
+
+  #isExaminationDue(): boolean {
+    const nowMs = performance.now();
+    if (!this.#processes.values().every(isRunning)) this.#changedAtMs = nowMs;
+    return nowMs - this.#changedAtMs < EXAMINE_MS || nowMs - this.#examinedAtMs >= EXAMINE_MS;
   }
 
   get #hasMounts(): boolean {

@@ -1,7 +1,8 @@
 /** Moves mounts into this plugin's container: those of another container by a live upgrade, and killed ones from the holder. */
-import { readlinkSync, statSync } from "node:fs";
+import { existsSync, readlinkSync, realpathSync, statSync } from "node:fs";
 import { backoffMs } from "../../backoff.ts";
 import { discardMemory, isAbandoned, isOver, isServed } from "../../client/supervisor/memory-header.ts";
+import { ControlClient } from "../../control/client.ts";
 import type { Logger } from "../../log.ts";
 import { messageOf } from "../../message-of.ts";
 import { servingEnvironment } from "../../process/lifecycle/own-command.ts";
@@ -14,6 +15,8 @@ import { forwardLog, runMount } from "./run-kiseki.ts";
 
 /** Each live upgrade runs two processes for a moment, and pauses its mount. */
 const CONCURRENT_UPGRADES = 4;
+/** A mount that hangs must not keep the others waiting, so an upgrade counts only this long: until the mount responds, and from then on. */
+const COUNTS_FOR_MS = { asking: 1_000, moving: 30_000 };
 const RETRY = { firstMs: 1_000, maxMs: 30_000 };
 /** Well within the kubelet's two minutes for a call. */
 const REVIVE_TIMEOUT_MS = 30_000;
@@ -49,8 +52,10 @@ function runsThisBinary(pid: number): boolean {
 export class Takeover {
   readonly #settings: TakeoverSettings;
   readonly #log: Logger;
-  /** These two are by mountpoint. */
-  readonly #upgrading = new Set<string>();
+  /** As the mount table shows it. */
+  readonly #kubeletDirectory: string;
+  /** These two are by mountpoint. The first has the performance.now() until which the upgrade counts. */
+  readonly #upgrading = new Map<string, number>();
   readonly #failures = new Map<string, { readonly count: number; readonly retryAtMs: number }>();
   /** These two have ids of held mounts: those with a supervisor from here, and the unmounted ones that have had one. */
   readonly #supervised = new Set<string>();
@@ -58,12 +63,14 @@ export class Takeover {
   #sweptAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(settings: TakeoverSettings, log: Logger) {
+    const { kubeletDirectory } = settings;
     this.#settings = settings;
+    this.#kubeletDirectory = existsSync(kubeletDirectory) ? realpathSync(kubeletDirectory) : kubeletDirectory;
     this.#log = log;
   }
 
   #isOurs({ mountpoint }: { readonly mountpoint: string }): boolean {
-    return mountpoint.startsWith(`${this.#settings.kubeletDirectory}/`);
+    return mountpoint.startsWith(`${this.#kubeletDirectory}/`);
   }
 
   /** The mounts that have a process, in any container. */
@@ -94,20 +101,26 @@ export class Takeover {
 
   /** Starts the live upgrades that are due. A mount whose upgrade fails keeps running, and is tried again. */
   upgradeRunning(): void {
-    const due = this.running().flatMap(({ pid, mountpoint }) => (isInThisContainer(pid) && runsThisBinary(pid) ? [] : mountpoint));
-    for (const mountpoint of this.#failures.keys()) if (!due.includes(mountpoint)) this.#failures.delete(mountpoint);
-    for (const mountpoint of due) {
-      if (this.#upgrading.size >= CONCURRENT_UPGRADES) return;
+    const due = this.running().filter(({ pid }) => !(isInThisContainer(pid) && runsThisBinary(pid)));
+    for (const path of this.#failures.keys()) if (!due.some(({ mountpoint }) => mountpoint === path)) this.#failures.delete(path);
+    for (const { mountpoint, control } of due) {
+      if ([...this.#upgrading.values()].filter((untilMs) => performance.now() < untilMs).length >= CONCURRENT_UPGRADES) return;
       const { count, retryAtMs } = this.#failures.get(mountpoint) ?? { count: 0, retryAtMs: 0 };
       if (this.#upgrading.has(mountpoint) || performance.now() < retryAtMs) continue;
-      this.#upgrading.add(mountpoint);
-      void this.mount(mountpoint, ["--replace", "--no-join-cgroup"])
+      void this.#upgrade(mountpoint, control)
         .catch((error: unknown) => {
           this.#failures.set(mountpoint, { count: count + 1, retryAtMs: performance.now() + backoffMs(RETRY, count) });
           this.#log.warn({ mountpoint, why: messageOf(error) }, "cannot take over a mount yet; trying again");
         })
         .finally(() => this.#upgrading.delete(mountpoint));
     }
+  }
+
+  async #upgrade(mountpoint: string, control: string | null): Promise<void> {
+    this.#upgrading.set(mountpoint, performance.now() + COUNTS_FOR_MS.asking);
+    if (control !== null) await new ControlClient(control).activity();
+    this.#upgrading.set(mountpoint, performance.now() + COUNTS_FOR_MS.moving);
+    await this.mount(mountpoint, ["--replace", "--no-join-cgroup"]);
   }
 
   /** Starts a supervisor for each killed mount. @throws Error if the holder does not respond */
