@@ -15,6 +15,7 @@ const SOCK_STREAM = 1;
 const SOL_SOCKET = 1;
 const SO_REUSEADDR = 2;
 const SO_ERROR = 4;
+const SO_PEERCRED = 17;
 const IPPROTO_TCP = 6;
 const TCP_NODELAY = 1;
 const MSG_NOSIGNAL = 0x4000;
@@ -130,6 +131,14 @@ export function socketError(fd: number): number {
   const error = new Int32Array(1);
   check("getsockopt", libc().getsockopt(fd, SOL_SOCKET, SO_ERROR, error, Uint32Array.of(error.byteLength)));
   return error[0] as number;
+}
+
+/** The process that has connected this Unix socket. null: it is outside this pid namespace. */
+export function peerPid(fd: number): number | null {
+  // struct ucred: pid, uid, gid.
+  const peer = new Int32Array(3);
+  check("getsockopt", libc().getsockopt(fd, SOL_SOCKET, SO_PEERCRED, peer, Uint32Array.of(peer.byteLength)));
+  return peer[0] === 0 ? null : (peer[0] as number);
 }
 
 /** send(2). `hasMore`: further bytes follow at once, so these need no packet of their own. Returns the bytes sent, or -errno. */

@@ -3,8 +3,10 @@ import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { Code } from "../../src/csi/grpc/status.ts";
 import { until } from "../support/deadline.ts";
+import { freePort } from "../support/free-port.ts";
 import { cleanUp, Dialog, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
-import { mountProcesses } from "../support/mount/mount-processes.ts";
+import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
+import { killClient, mountProcesses, untilDead } from "../support/mount/mount-processes.ts";
 import { poolsIn } from "../support/mount/staging.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import { isRunning } from "../support/node/test-node.ts";
@@ -14,6 +16,7 @@ import { status, TestMachine } from "./support/plugin.ts";
 
 const TEST_TIMEOUT_MS = 600_000;
 const KILL_ROUNDS = 4;
+const FROZEN_MOUNTS = 5;
 
 let node: TestNode;
 let job: TestMount;
@@ -95,6 +98,40 @@ test(
     expect(await calls).toMatchObject([status(Code.unavailable, "does not respond"), { volumeCondition: { abnormal: true } }]);
     process.kill(pid, "SIGCONT");
     await volume.end("a", "b");
+  },
+  TEST_TIMEOUT_MS,
+);
+
+test(
+  "[POD-7] more mounts hang than the plugin has threads, and every call, the metrics and the upkeep of another volume work",
+  async () => {
+    const port = await freePort();
+    const crowded = new TestMachine(node, "--metrics", `127.0.0.1:${port}`);
+    await crowded.startPlugin(["env", "UV_THREADPOOL_SIZE=2"]);
+    const frozen = await Promise.all(
+      Array.from({ length: FROZEN_MOUNTS }, (_, i) => crowded.volume(`default#${i}`, { grantFile }).stage()),
+    );
+    await Promise.all(frozen.map((volume) => volume.publish("a")));
+    const pids = frozen.flatMap(({ stagingPath }) => mountProcesses(stagingPath));
+    for (const pid of pids) process.kill(pid, "SIGSTOP");
+    for (const stats of await Promise.all(frozen.map((volume) => volume.stats("a"))))
+      expect(stats).toMatchObject({ usage: [], volumeCondition: { abnormal: true } });
+    const waiting = Promise.allSettled(frozen.map((volume) => volume.unpublish("a")));
+
+    const healthy = await crowded.volume("default#healthy", { grantFile, attributes: { subdir: "train", fsGroup: "always" } }).stage();
+    expect(await sh(await healthy.publish("b", { fsGroup: 2_000 }), "stat -c %g .")).toBe("2000\n");
+    expect(await healthy.stats("b")).toMatchObject({ usage: [{}, {}], volumeCondition: { abnormal: false } });
+    const metrics = await scrape(port);
+    expect(["0", "healthy"].map((name) => sampleOf(metrics, `kiseki_csi_volume_healthy{volume="default#${name}"}`))).toEqual([0, 1]);
+    await untilDead(killClient(healthy.stagingPath));
+    await until(() => crowded.log().includes('"reason":"MountLost"'), "the upkeep to notice");
+    await expect(healthy.unpublish("b")).rejects.toMatchObject({ code: Code.internal });
+    await healthy.end("b");
+
+    for (const pid of pids) process.kill(pid, "SIGCONT");
+    await waiting;
+    await Promise.all(frozen.map((volume) => volume.end("a")));
+    expect(crowded.mounts()).toEqual([]);
   },
   TEST_TIMEOUT_MS,
 );

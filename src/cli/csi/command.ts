@@ -19,4 +19,12 @@ export function registerCsi(program: Command): void {
       await runHolder(socket);
     });
   registerSetup(csi);
+  csi
+    .command("root-call", { hidden: true })
+    .argument("<root>")
+    .argument("<call>")
+    .action(async (root: string, call: string) => {
+      const { printRootCall } = await import("../../csi/node/root-calls.ts");
+      printRootCall(root, call);
+    });
 }

@@ -18,7 +18,14 @@ export function registerNode(csi: Command): void {
     .option("--state-dir <dir>", "directory for the volumes' grants and records; it must be on tmpfs", "/run/kiseki/csi")
     .option("--cache-dir <dir>", "directory of the volumes' disk caches", "/var/cache/kiseki/pools")
     .option("--cache-max <size>", "size limit of all disk caches together; a volume without datasets gets a quarter by default", "50G")
-    .option("--memory-cache-max <size>", "largest cache_l1_max that a volume may ask for", "1G")
+    .option("--memory-cache-max <size>", "largest cache_l1_max of a volume, and of a pod's inline volumes together", "1G")
+    .option("--max-volumes <count>", "most volumes that this machine mounts at one time", "100")
+    .option("--max-inline-volumes <count>", "most inline volumes of one Kubernetes namespace on this machine", "32")
+    .option(
+      "--inline-cache-max <size>",
+      "largest disk cache of an inline volume, and most that those of one Kubernetes namespace pin together (default: half of --cache-max)",
+    )
+    .option("--no-inline-volumes", "refuse new inline volumes")
     .option("-o <options>", "mount options for every volume, comma-separated; they override a volume's own", collect)
     .option("--metrics <address>", "serve Prometheus metrics at http://HOST:PORT/metrics")
     .option("--log-level <level>", "minimum level to log: trace, debug, info, warn, error or fatal", "info");

@@ -11,6 +11,10 @@ export interface NodePluginOptions extends SurvivalOptions {
   readonly cacheDir: string;
   readonly cacheMax: string;
   readonly memoryCacheMax: string;
+  readonly maxVolumes: string;
+  readonly maxInlineVolumes: string;
+  readonly inlineCacheMax?: string;
+  readonly inlineVolumes: boolean;
   readonly o?: string[];
   readonly metrics?: string;
   readonly logLevel: string;

@@ -10,6 +10,7 @@ import { runPlugin } from "../../csi/node/plugin.ts";
 import { createLogger } from "../../log.ts";
 import { untilStopped } from "../../process/lifecycle/stop-signal.ts";
 import { formatAddress } from "../../protocol/address.ts";
+import { parseCount } from "../shared/options/interval.ts";
 import { progressText, RateMeter } from "../stage/progress.ts";
 import type { NodePluginOptions } from "./node-options.ts";
 import { survivalSettings } from "./survival-options.ts";
@@ -56,6 +57,9 @@ export async function runNode(options: NodePluginOptions): Promise<never> {
       { name: "cache_dir_max", text: options.cacheMax, source: "--cache-max" },
       { name: "cache_l1_max", text: options.memoryCacheMax, source: "--memory-cache-max" },
       { name: "log_level", text: options.logLevel, source: "--log-level" },
+      ...(options.inlineCacheMax === undefined
+        ? []
+        : [{ name: "cache_l2_max", text: options.inlineCacheMax, source: "--inline-cache-max" } as const]),
       ...(options.metrics === undefined ? [] : [{ name: "metrics", text: options.metrics, source: "--metrics" } as const]),
     ],
   ]);
@@ -71,8 +75,15 @@ export async function runNode(options: NodePluginOptions): Promise<never> {
       dataAddresses: given.require("data_addr").map(formatAddress).join(),
       cacheDirectory: given.require("cache_dir"),
       cacheMaxBytes: given.require("cache_dir_max"),
-      memoryCacheMaxBytes: given.require("cache_l1_max"),
       options: options.o ?? [],
+    },
+    limits: {
+      volumesMax: parseCount("--max-volumes", options.maxVolumes),
+      allowsInline: options.inlineVolumes,
+      inlineVolumesMax: parseCount("--max-inline-volumes", options.maxInlineVolumes),
+      cacheMaxBytes: given.require("cache_dir_max"),
+      inlineCacheMaxBytes: given.read("cache_l2_max"),
+      memoryCacheMaxBytes: given.require("cache_l1_max"),
     },
     controller: controllerOf(options),
     survival: new Survival({ ...settings, log }),

@@ -15,6 +15,7 @@ import {
   type MessageShape,
   toBinary,
 } from "@bufbuild/protobuf";
+import { peerPid } from "../../../ffi/libc/sockets.ts";
 import { failureOf } from "../../client/error-messages.ts";
 import type { Logger } from "../../log.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
@@ -31,10 +32,11 @@ const REQUEST_MAX_BYTES = 4 * MIB;
 const MESSAGE_MAX_CHARACTERS = 1_024;
 const RESPONSE_HEADERS = { ":status": 200, "content-type": "application/grpc" } as const;
 
-/** `signal` aborts when the caller gives up. */
+/** `signal` aborts when the caller gives up. `callerPid` is null if this pid namespace does not have the caller. */
 type Handler<I extends DescMessage, O extends DescMessage> = (
   request: MessageShape<I>,
   signal: AbortSignal,
+  callerPid: number | null,
 ) => MaybePromise<MessageInitShape<O>>;
 
 /** A method without a handler responds that it is not implemented. */
@@ -46,7 +48,7 @@ export interface Route {
   /** /PACKAGE.SERVICE/METHOD */
   readonly path: string;
   readonly method: string;
-  call(request: Uint8Array, signal: AbortSignal): Promise<Uint8Array>;
+  call(request: Uint8Array, signal: AbortSignal, callerPid: number | null): Promise<Uint8Array>;
 }
 
 /** Called after each call of a known method. */
@@ -64,7 +66,8 @@ export function routesOf<S extends DescService>(service: S, handlers: Handlers<S
   return service.methods.flatMap(({ name, localName, input, output }) => {
     const handler = byName[localName]?.bind(handlers);
     if (handler === undefined) return [];
-    const call: Route["call"] = async (request, signal) => toBinary(output, create(output, await handler(decode(input, request), signal)));
+    const call: Route["call"] = async (request, signal, callerPid) =>
+      toBinary(output, create(output, await handler(decode(input, request), signal, callerPid)));
     return [{ path: `/${service.typeName}/${name}`, method: name, call }];
   });
 }
@@ -126,6 +129,12 @@ async function listenAt(server: Http2Server, path: string): Promise<bigint> {
   }
 }
 
+function callerOf({ session }: ServerHttp2Stream): number | null {
+  // node:net has no public way to a socket's descriptor.
+  const fd = (session?.socket as { _handle?: { fd?: number } } | undefined)?._handle?.fd ?? -1;
+  return fd < 0 ? null : peerPid(fd);
+}
+
 /** Never rejects. Requests contain secrets, and are never logged. */
 async function respond(
   stream: ServerHttp2Stream,
@@ -142,9 +151,10 @@ async function respond(
   stream.on("close", () => isDone || canceled.abort(new StatusError(Code.canceled, "the caller has given up")));
   let outcome: Uint8Array | StatusError;
   try {
+    const callerPid = callerOf(stream);
     const request = await readRequest(stream, canceled.signal);
     if (route === undefined) throw new StatusError(Code.unimplemented, `${path} is not implemented`);
-    outcome = await route.call(request, canceled.signal);
+    outcome = await route.call(request, canceled.signal, callerPid);
   } catch (error) {
     outcome = statusOf(error);
     const isUnexpected = outcome !== error && failureOf(error).stack !== undefined;

@@ -8,9 +8,10 @@ const PREFIX = "kiseki: ";
 /** After a failure, how long to wait for the command's message if a mount process keeps the pipe open. */
 const MESSAGE_TIMEOUT_MS = 1_000;
 
-/** Resolves to the standard output. @throws CommandError with the command's message and exit status */
-export async function runKiseki(args: readonly string[]): Promise<string> {
-  const child = Bun.spawn([...ownCommand(), ...args], { cwd: "/", stdio: ["ignore", "pipe", "pipe"] });
+/** Resolves to the standard output. Kills the command after any `timeoutMs`. @throws CommandError with its message and exit status */
+export async function runKiseki(args: readonly string[], timeoutMs?: number): Promise<string> {
+  const limit = timeoutMs === undefined ? {} : ({ timeout: timeoutMs, killSignal: "SIGKILL" } as const);
+  const child = Bun.spawn([...ownCommand(), ...args], { cwd: "/", stdio: ["ignore", "pipe", "pipe"], ...limit });
   const [stdout, stderr, status] = await Promise.all([new Response(child.stdout).text(), new Response(child.stderr).text(), child.exited]);
   if (status !== 0) throw failureOf(args, status, stderr.split("\n"));
   return stdout;

@@ -1,9 +1,9 @@
 /** The bind mounts that give a volume to pods. They send no request to the volume's mount, so they cannot hang. */
-import { mkdirSync } from "node:fs";
 import { MNT_DETACH, MS_BIND, MS_NODEV, MS_NOEXEC, MS_NOSUID, MS_RDONLY } from "../../../ffi/libc/constants.ts";
 import { bindMount, remount, umount2 } from "../../../ffi/libc/libc.ts";
 import { type MountEntry, mountAt } from "../../process/system/mountinfo.ts";
 import { Code, StatusError } from "../grpc/status.ts";
+import { createDirectory } from "./records.ts";
 
 export function hasFlag({ options }: MountEntry, flag: "ro" | "noexec"): boolean {
   return options.split(",").includes(flag);
@@ -23,7 +23,7 @@ export function detach(path: string): void {
 
 /** The bind mount inherits nosuid and nodev. @throws StatusError if `source` is no longer mounted; LibcError */
 export function bind(source: MountEntry, target: string, from = source.mountpoint): void {
-  mkdirSync(target, { recursive: true, mode: 0o750 });
+  createDirectory(target);
   bindMount(from, target);
   if (mountAt(target)?.device === source.device) return;
   // The pod would write to the machine's own disk.

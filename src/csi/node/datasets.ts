@@ -30,7 +30,10 @@ interface Job {
 /** A failure of the staging, with a code that tells whether a later attempt can resume it. */
 function failureOf({ reason, message, exitStatus }: Extract<StageEvent, { type: "failed" }>["error"]): StatusError {
   if (reason === "capacity")
-    return new StatusError(Code.resourceExhausted, `${message}; the plugin's --cache-max also limits all volumes together`);
+    return new StatusError(
+      Code.resourceExhausted,
+      `${message}; the chart's plugin.cacheMax (--cache-max) also limits all volumes together, and plugin.inlineCacheMax an inline volume`,
+    );
   if (reason === "not_found") return new StatusError(Code.notFound, `attribute stage: ${message}`);
   const isPassing = reason === "busy" || reason === "cancelled" || exitStatus === ExitStatus.unreachable;
   return new StatusError(isPassing ? Code.unavailable : Code.failedPrecondition, message);

@@ -2,7 +2,7 @@
  * A pod's fsGroup. The kubelet would change the group of every file at each start of a pod. Only the root directory gets it here, with the
  * setgid bit, so that new files and directories inherit it.
  */
-import { chmod, chown, stat } from "node:fs/promises";
+import { chmodSync, chownSync, statSync } from "node:fs";
 import { ID_MAX } from "../../config/syntax/accounts.ts";
 import type { FsGroupPolicy } from "../volumes/attributes.ts";
 import { InvalidVolume, quoted } from "../volumes/volume-error.ts";
@@ -21,15 +21,15 @@ export function parseFsGroup(text: string): number | null {
   throw new InvalidVolume(`fsGroup: expected a number from 0 to ${ID_MAX}, got ${quoted(text)}`);
 }
 
-/** Resolves to the reason why the pod may be unable to write, or null. */
-export async function applyFsGroup(root: string, group: number, policy: Exclude<FsGroupPolicy, "never">): Promise<string | null> {
-  const { gid, mode } = await stat(root);
+/** Returns the reason why the pod may be unable to write, or null. It waits for the mount, so the plugin calls it through root-calls.ts. */
+export function applyFsGroup(root: string, group: number, policy: Exclude<FsGroupPolicy, "never">): string | null {
+  const { gid, mode } = statSync(root);
   if (policy === "unowned" && gid !== 0) {
     if (gid === group || (mode & OTHERS_WRITE) !== 0) return null;
     return `the volume's root keeps its group ${gid}; add ${gid} to the pod's supplementalGroups, or give the volume the attribute fsGroup: always`;
   }
   // The mode first: after a kill in between, the root still counts as unowned.
-  if ((mode & GROUP_BITS) !== GROUP_BITS) await chmod(root, (mode & PERMISSION_BITS) | GROUP_BITS);
-  if (gid !== group) await chown(root, UNCHANGED, group);
+  if ((mode & GROUP_BITS) !== GROUP_BITS) chmodSync(root, (mode & PERMISSION_BITS) | GROUP_BITS);
+  if (gid !== group) chownSync(root, UNCHANGED, group);
   return null;
 }

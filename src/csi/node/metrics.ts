@@ -1,18 +1,19 @@
 /** The plugin's page for Prometheus. The kubelet has the usage of each volume. */
 
+import { withTimeout } from "../../async/timeout.ts";
 import type { ReportedStats } from "../../control/stats.ts";
 import { messageOf } from "../../message-of.ts";
 import { OperationTimes } from "../../metrics/operation-times.ts";
 import { METRICS_CONTENT_TYPE, PrometheusPage, processNumbers, type Sample } from "../../metrics/prometheus-page.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { mountAt } from "../../process/system/mountinfo.ts";
+import { type MountEntry, readMounts } from "../../process/system/mountinfo.ts";
 import { type Address, formatAddress } from "../../protocol/address.ts";
 import type { CallListener } from "../grpc/server.ts";
 import { errorName } from "../grpc/status.ts";
 import { problemOf } from "./health.ts";
 import { servedAt } from "./mounts.ts";
 import type { Records, VolumeRecord } from "./records.ts";
-import { boundTargets } from "./volumes.ts";
+import { isInUse } from "./volumes.ts";
 
 /** Prometheus gives a scrape 10 s. A mount that takes longer than this counts as unhealthy. */
 const VOLUME_TIMEOUT_MS = 5_000;
@@ -24,14 +25,14 @@ interface VolumeNumbers {
   readonly stats: ReportedStats | null;
 }
 
-async function numbersOf(volume: VolumeRecord): Promise<VolumeNumbers> {
-  const { id, mountpoint } = volume;
+async function numbersOf({ id, mountpoint }: VolumeRecord, table: readonly MountEntry[]): Promise<VolumeNumbers> {
   const silent = { id, isHealthy: false, stats: null };
-  const asked = Promise.all([problemOf(volume, mountpoint), servedAt(mountpoint)?.control.stats() ?? null]).then(
-    ([problem, stats]) => ({ id, isHealthy: problem === null, stats }),
-    () => silent,
-  );
-  return await Promise.race([asked, Bun.sleep(VOLUME_TIMEOUT_MS).then(() => silent)]);
+  const ask = async (): Promise<VolumeNumbers> => {
+    const served = servedAt(mountpoint, table);
+    const report = (await served?.report()) ?? null;
+    return served === null || report === null ? silent : { id, isHealthy: problemOf(report) === null, stats: await served.control.stats() };
+  };
+  return await withTimeout(ask(), VOLUME_TIMEOUT_MS, () => silent).catch(() => silent);
 }
 
 export class PluginMetrics {
@@ -60,8 +61,9 @@ export class PluginMetrics {
   }
 
   async #text(): Promise<string> {
-    const inUse = this.#records.volumes().filter((volume) => mountAt(volume.mountpoint) !== null || boundTargets(volume).length > 0);
-    const volumes = await Promise.all(inUse.map(numbersOf));
+    const table = readMounts();
+    const inUse = this.#records.volumes().filter((volume) => isInUse(volume, table));
+    const volumes = await Promise.all(inUse.map((volume) => numbersOf(volume, table)));
     const page = new PrometheusPage();
     const each = (name: string, help: string, read: (volume: VolumeNumbers) => number | undefined): void => {
       const samples = volumes.flatMap((volume): Sample[] => {

@@ -1,22 +1,16 @@
 /** The kiseki mount of each volume. Child processes mount, flush and unmount it, so a mount that hangs blocks no other volume. */
-import { mkdirSync } from "node:fs";
-import { formatSize } from "../../config/syntax/units.ts";
 import { ControlClient } from "../../control/client.ts";
+import type { MountReport } from "../../control/mount-report.ts";
 import type { Logger } from "../../log.ts";
 import { findRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
-import { type MountEntry, mountAt } from "../../process/system/mountinfo.ts";
-import { MIB } from "../../protocol/limits.ts";
+import { type MountEntry, mountAt, readMounts } from "../../process/system/mountinfo.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { runKiseki } from "../holder/run-kiseki.ts";
 import type { Survival } from "../holder/survival.ts";
-import { valuesOf } from "../volumes/mount-options.ts";
-import { InvalidVolume } from "../volumes/volume-error.ts";
 import { detach } from "./binds.ts";
-import type { VolumeRecord } from "./records.ts";
+import { createDirectory, type VolumeRecord } from "./records.ts";
 
 const MOUNT_TYPE = "fuse.kiseki";
-/** Pools do not evict each other's data, so a volume without datasets leaves most of the machine's cache to others. */
-const CACHE_SHARE = 1 / 4;
 /** A restart or live upgrade of a mount's process takes about a second. */
 const RESTART_TIMEOUT_MS = 20_000;
 const RESTART_POLL_MS = 50;
@@ -29,8 +23,6 @@ export interface MountSettings {
   readonly cacheDirectory: string;
   /** Of all volumes together. */
   readonly cacheMaxBytes: number;
-  /** The largest cache_l1_max that a volume may ask for. */
-  readonly memoryCacheMaxBytes: number;
   /** The administrator's options for every mount. They override a volume's, which a pod's author may have chosen. */
   readonly options: readonly string[];
 }
@@ -39,6 +31,8 @@ export interface MountSettings {
 export interface ServedMount {
   readonly mount: MountEntry;
   readonly control: ControlClient;
+  /** null: it does not respond. */
+  readonly report: () => Promise<MountReport | null>;
 }
 
 /** The kiseki mount at `path`, dead or alive. @throws StatusError if another filesystem is mounted there */
@@ -48,12 +42,28 @@ export function volumeAt(path: string): MountEntry | null {
   throw new StatusError(Code.failedPrecondition, `${path}: a filesystem of type ${mount.type} is mounted there; unmount it`);
 }
 
+/** By control socket. The runtime has 256 HTTP requests in flight at most, so all who ask a mount that hangs share one. */
+const reports = new Map<string, Promise<MountReport | null>>();
+
+function reportOf(socket: string): Promise<MountReport | null> {
+  return reports.getOrInsertComputed(socket, () =>
+    new ControlClient(socket)
+      .report()
+      .catch(() => null)
+      .finally(() => reports.delete(socket)),
+  );
+}
+
 /** Never waits. null: nothing is mounted there, or no process serves it at this moment. */
-export function servedAt(mountpoint: string): ServedMount | null {
-  const [mount, entry] = [mountAt(mountpoint), findRuntimeEntry(mountpoint)];
-  return mount !== null && entry?.device === mount.device && entry.control !== null
-    ? { mount, control: new ControlClient(entry.control) }
-    : null;
+export function servedAt(mountpoint: string, table: readonly MountEntry[] = readMounts()): ServedMount | null {
+  const [mount, entry] = [mountAt(mountpoint, table), findRuntimeEntry(mountpoint)];
+  const socket = entry?.control ?? null;
+  if (mount === null || entry?.device !== mount.device || socket === null) return null;
+  return { mount, control: new ControlClient(socket), report: () => reportOf(socket) };
+}
+
+export function unresponsive(id: string): StatusError {
+  return new StatusError(Code.unavailable, `the mount of volume ${id} has ended or does not respond; see the plugin's log`);
 }
 
 export class Mounts {
@@ -81,26 +91,14 @@ export class Mounts {
     );
   }
 
-  /** @throws InvalidVolume if the volume asks for more memory than the machine gives */
-  requireWithinLimits({ options }: VolumeRecord): void {
-    const asked = options.filter((word) => word.startsWith("cache_l1_max="));
-    const { memoryCacheMaxBytes } = this.#settings;
-    if (asked.length > 0 && valuesOf(asked).require("cache_l1_max") > memoryCacheMaxBytes) {
-      const limit = formatSize(memoryCacheMaxBytes);
-      throw new InvalidVolume(
-        `mount option ${asked.at(-1)}: this machine allows at most ${limit}; lower it, or raise the plugin's --memory-cache-max`,
-      );
-    }
-  }
-
   /** Replaces a dead mount. @throws CommandError with the cause and the remedy of `kiseki mount` */
-  async mount(volume: VolumeRecord, credentialsPath: string): Promise<ServedMount> {
+  async mount(volume: VolumeRecord, credentialsPath: string, diskCacheBytes: number): Promise<ServedMount> {
     const { id, mountpoint } = volume;
     detach(mountpoint);
     // A killed mount that was unmounted from outside still stores its journal. It would replace the new one's runtime file.
     await this.#survival.revive(mountpoint);
-    mkdirSync(mountpoint, { recursive: true, mode: 0o750 });
-    await this.#survival.mount(mountpoint, this.#argumentsOf(volume, credentialsPath));
+    createDirectory(mountpoint);
+    await this.#survival.mount(mountpoint, this.#argumentsOf(volume, credentialsPath, diskCacheBytes));
     const served = await this.find(mountpoint);
     if (served === null) throw new StatusError(Code.unavailable, `the mount of volume ${id} ended at once; see the plugin's log`);
     this.#log.info({ volume: id, mountpoint }, "mounted");
@@ -108,10 +106,13 @@ export class Mounts {
   }
 
   /** A long option overrides any -o word, and is one argument whatever its value contains. A later word overrides an earlier one. */
-  #argumentsOf({ namespace, snapshot, subdir, options, isReadOnly, hasDatasets }: VolumeRecord, credentialsPath: string): string[] {
+  #argumentsOf(
+    { namespace, snapshot, subdir, options, isReadOnly }: VolumeRecord,
+    credentialsPath: string,
+    diskCacheBytes: number,
+  ): string[] {
     const { dataAddresses, cacheDirectory, cacheMaxBytes, options: ofMachine } = this.#settings;
-    const ownBytes = hasDatasets ? cacheMaxBytes : Math.floor((cacheMaxBytes * CACHE_SHARE) / MIB) * MIB;
-    const words = [`cache_l2_max=${ownBytes}`, `connect_timeout=${CONNECT_TIMEOUT}`, ...options, ...ofMachine, "nosuid,nodev"];
+    const words = [`connect_timeout=${CONNECT_TIMEOUT}`, ...options, `cache_l2_max=${diskCacheBytes}`, ...ofMachine, "nosuid,nodev"];
     return [
       `--data-addr=${dataAddresses}`,
       `--credentials=${credentialsPath}`,

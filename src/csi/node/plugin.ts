@@ -3,16 +3,20 @@
  *
  *   service.ts    the kubelet's calls, checked
  *   volumes.ts    their steps, each in the volume's queue (locks.ts) and recorded in files (records.ts)
+ *   sharing.ts, limits.ts, kubelet-view.ts   their guards: whose mount a pod gets, how much it may take, and that the kubelet sees it
  *   mounts.ts     one kiseki mount for each volume, with its grant (grants.ts) and its datasets (datasets.ts)
- *   binds.ts      one bind mount for each pod, with its group (fs-group.ts)
+ *   binds.ts      one bind mount for each pod, with its group (fs-group.ts, through root-calls.ts)
  *   upkeep.ts     the work between calls
  *   health.ts, metrics.ts, events.ts   what the kubelet, Prometheus and the pods' owners are told
  *
  * ../holder/survival.ts serves the sockets, and keeps the mounts alive across updates and kills.
  */
+import { mkdirSync, realpathSync } from "node:fs";
 import { join } from "node:path";
 import { CacheDirectory } from "../../cache/pool/cache-directory.ts";
 import type { Logger } from "../../log.ts";
+import { messageOf } from "../../message-of.ts";
+import { CommandError, ExitStatus } from "../../process/failure.ts";
 import type { Address } from "../../protocol/address.ts";
 import { Node } from "../grpc/csi_pb.ts";
 import { routesOf } from "../grpc/server.ts";
@@ -22,6 +26,7 @@ import type { ControllerClient } from "../machine-api/client.ts";
 import { Datasets, type ProgressFormat } from "./datasets.ts";
 import { Events } from "./events.ts";
 import { Grants } from "./grants.ts";
+import { type LimitSettings, Limits } from "./limits.ts";
 import { Locks } from "./locks.ts";
 import { PluginMetrics } from "./metrics.ts";
 import { type MountSettings, Mounts } from "./mounts.ts";
@@ -36,6 +41,7 @@ export interface PluginJob {
   readonly kubeletDirectory: string;
   readonly stateDirectory: string;
   readonly mounts: MountSettings;
+  readonly limits: LimitSettings;
   /** null: only volumes with a Secret can be mounted, and events are only logged. */
   readonly controller: ControllerClient | null;
   readonly survival: Survival;
@@ -43,6 +49,19 @@ export interface PluginJob {
   readonly progressFormat: ProgressFormat;
   readonly log: Logger;
   readonly stop: AbortSignal;
+}
+
+/** Only mounts below the kubelet's directory propagate to the host. @throws CommandError */
+function createInlineDirectory(kubeletDirectory: string): string {
+  const path = join(pluginDirectory(kubeletDirectory), "inline");
+  try {
+    mkdirSync(path, { recursive: true, mode: 0o750 });
+    return realpathSync(path);
+  } catch (cause) {
+    throw new CommandError(ExitStatus.failure, `--kubelet-dir ${kubeletDirectory}: ${messageOf(cause)}; give the kubelet's --root-dir`, {
+      cause,
+    });
+  }
 }
 
 /** Resolves after `stop`, when the mounts have ended or moved to another plugin. @throws CommandError, CacheDirectoryError */
@@ -55,13 +74,15 @@ export async function runPlugin(job: PluginJob): Promise<void> {
   const grants = new Grants({ records, locks, controller, events, log });
   const mounts = new Mounts(job.mounts, survival, log);
   const datasets = new Datasets(events, job.progressFormat);
-  const volumes = new Volumes({ records, locks, mounts, grants, datasets, events, onUnmounted: () => upkeep.scrubSoon(), log });
+  const limits = new Limits(job.limits, log);
+  const inlineDirectory = createInlineDirectory(job.kubeletDirectory);
+  const onUnmounted = (): void => upkeep.scrubSoon();
+  const volumes = new Volumes({ inlineDirectory, records, limits, locks, mounts, grants, datasets, events, onUnmounted, log });
   const upkeep = new Upkeep({ records, volumes, mounts, grants, events, cache, isActive: () => survival.isActive, log });
   const metrics = new PluginMetrics(records, job.mounts.cacheMaxBytes);
   using _page = job.metricsAddress === null ? null : metrics.serve(job.metricsAddress);
   // A mount cannot be resumed with a grant that expired while no plugin ran.
   void upkeep.run();
-  // Only mounts below the kubelet's directory propagate to the host.
-  const inlineDirectory = join(pluginDirectory(job.kubeletDirectory), "inline");
-  await survival.run(routesOf(Node, nodeService({ nodeName, inlineDirectory, volumes, records })), job.stop, metrics.onCall);
+  const service = nodeService({ nodeName, volumesMax: job.limits.volumesMax, inlineDirectory, volumes, records });
+  await survival.run(routesOf(Node, service), job.stop, metrics.onCall);
 }

@@ -24,9 +24,13 @@ const CREDENTIALS_FILE = "credentials.json";
 const podSchema = z.object({ namespace: z.string(), name: z.string() });
 export type Pod = z.infer<typeof podSchema>;
 
+/** As the calls for its pods show it. `namespace` is theirs, and `hasSecret` means a nodePublishSecretRef. */
+const persistentVolumeSchema = z.object({ name: z.string(), namespace: z.string().nullable(), hasSecret: z.boolean() });
+export type PersistentVolume = z.infer<typeof persistentVolumeSchema>;
+
 /** The plugin of the previous release reads these during an update or rollback, so a new field needs a default. */
 const volumeSchema = z.object({
-  /** As the kubelet names it: the handle, or a name of its own for an inline volume. */
+  /** As the kubelet names it: the handle, or a name of its own for an inline volume. Or a separateId of sharing.ts. */
   id: z.string(),
   mountpoint: z.string(),
   /** null: the only one of the grant. */
@@ -38,9 +42,12 @@ const volumeSchema = z.object({
   hasDatasets: z.boolean(),
   /** The grant is from a Secret, not from the controller. */
   hasOwnGrant: z.boolean(),
+  /** The mount is for one pod, and ends with its bind mount: an inline volume's, or a separate one (sharing.ts). */
   isInline: z.boolean(),
-  /** The pod of an inline volume. */
+  /** That pod. */
   pod: podSchema.nullable(),
+  /** That of the mount's first pod. null: an inline volume, no pod yet, or a record of release 0.4.0. */
+  persistentVolume: persistentVolumeSchema.nullable().default(null),
   /** The directories of pods where the volume is bound, or about to be. */
   targets: z.array(z.string()),
 });
@@ -68,6 +75,15 @@ function readText(path: string): string | null {
 function readJson<T>(path: string, schema: z.ZodType<T>): T | null {
   const text = readText(path);
   return text === null ? null : schema.parse(JSON.parse(text));
+}
+
+/** Never its parents: where those are missing, the kubelet would not see a mount. */
+export function createDirectory(path: string): void {
+  try {
+    mkdirSync(path, { mode: 0o750 });
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code !== "EEXIST") throw error;
+  }
 }
 
 /** Unlike a recursive removal, this cannot reach the files of a volume that is still mounted there. */

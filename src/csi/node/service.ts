@@ -11,7 +11,9 @@ import { InvalidVolume, quoted } from "../volumes/volume-error.ts";
 import { parseFsGroup } from "./fs-group.ts";
 import { ownGrantOf } from "./grants.ts";
 import { healthOf } from "./health.ts";
+import type { KubeletPath } from "./kubelet-view.ts";
 import { keyOf, type Pod, type Records } from "./records.ts";
+import { persistentVolumeName, separateId } from "./sharing.ts";
 import type { Publication, Staging, Volumes } from "./volumes.ts";
 
 /** VOLUME_MOUNT_GROUP keeps the kubelet from changing the group of every file. */
@@ -24,7 +26,9 @@ const POD_NAMESPACE = "csi.storage.k8s.io/pod.namespace";
 
 export interface NodeServiceOptions {
   readonly nodeName: string;
-  /** The directory for the mounts of inline volumes. */
+  /** For the scheduler. */
+  readonly volumesMax: number;
+  /** The directory for the mounts of inline volumes, without symbolic links. */
   readonly inlineDirectory: string;
   readonly volumes: Volumes;
   readonly records: Records;
@@ -44,6 +48,10 @@ function realPath(path: string): string {
 function pathOf(text: string, field: string): string {
   if (isAbsolute(required(text, field)) && !text.includes("\0")) return realPath(resolve(text));
   throw new StatusError(Code.invalidArgument, `${field}: expected an absolute path, got ${quoted(text)}`);
+}
+
+function kubeletPathOf(text: string, real: string, callerPid: number | null): KubeletPath {
+  return { given: resolve(text), real, callerPid };
 }
 
 type Request = Pick<NodeStageVolumeRequest, "volumeId" | "volumeCapability" | "secrets">;
@@ -71,11 +79,8 @@ function stagingOf(request: Request, mountpoint: string, handle: VolumeHandle | 
   const { namespace = null, snapshot = null } = handle ?? {};
   const isReadOnly = access.isReadOnly || snapshot !== null || options.findLast((word) => word === "ro" || word === "rw") === "ro";
   const settings = { options, isReadOnly, hasDatasets: datasets.length > 0, hasOwnGrant: ownGrant !== null };
-  return {
-    volume: { id: request.volumeId, mountpoint, namespace, snapshot, subdir, ...settings, isInline: false, pod: null, targets: [] },
-    datasets,
-    ownGrant,
-  };
+  const users = { isInline: false, pod: null, persistentVolume: null, targets: [] };
+  return { volume: { id: request.volumeId, mountpoint, namespace, snapshot, subdir, ...settings, ...users }, datasets, ownGrant };
 }
 
 function podOf({ [POD_NAMESPACE]: namespace, [POD_NAME]: name }: NodePublishVolumeRequest["volumeContext"]): Pod | null {
@@ -106,25 +111,29 @@ function persistentStagingOf(request: NodeStageVolumeRequest | NodePublishVolume
 function publicationOf(request: NodePublishVolumeRequest, inlineDirectory: string): Publication {
   const id = required(request.volumeId, "volume_id");
   const target = pathOf(request.targetPath, "target_path");
-  const { isReadOnly, fsGroup } = accessOf(request);
+  const { fsGroup } = accessOf(request);
   const isInline = request.volumeContext[EPHEMERAL] === "true";
   if (!isInline && request.stagingTargetPath === "") {
     const remedy = "for inline volumes, set podInfoOnMount in the CSIDriver object";
     throw new StatusError(Code.failedPrecondition, `volume ${quoted(id)} was not staged; ${remedy}`);
   }
-  const staging = isInline ? inlineStagingOf(request, realPath(join(inlineDirectory, keyOf(id)))) : persistentStagingOf(request);
+  const staging = isInline ? inlineStagingOf(request, join(inlineDirectory, keyOf(id))) : persistentStagingOf(request);
   const pod = podOf(request.volumeContext);
-  return { ...staging, target, isReadOnly: isReadOnly || request.readonly, pod, fsGroup, fsGroupPolicy: staging.fsGroup };
+  const hasSecret = staging.ownGrant !== null;
+  const persistentVolume = isInline ? null : { name: persistentVolumeName(target), namespace: pod?.namespace ?? null, hasSecret };
+  const isReadOnly = staging.volume.isReadOnly || request.readonly;
+  return { ...staging, target, isReadOnly, pod, persistentVolume, fsGroup, fsGroupPolicy: staging.fsGroup };
 }
 
-export function nodeService({ nodeName, inlineDirectory, volumes, records }: NodeServiceOptions): Handlers<typeof Node> {
+export function nodeService({ nodeName, volumesMax, inlineDirectory, volumes, records }: NodeServiceOptions): Handlers<typeof Node> {
   return {
-    nodeGetInfo: () => ({ nodeId: nodeName }),
+    nodeGetInfo: () => ({ nodeId: nodeName, maxVolumesPerNode: BigInt(volumesMax) }),
     nodeGetCapabilities: () => ({ capabilities: CALLS.map((type) => ({ rpc: { type } })) }),
 
-    async nodeStageVolume(request, signal) {
+    async nodeStageVolume(request, signal, callerPid) {
       required(request.volumeId, "volume_id");
-      await volumes.stage(persistentStagingOf(request), signal);
+      const staging = persistentStagingOf(request);
+      await volumes.stage(staging, kubeletPathOf(request.stagingTargetPath, staging.volume.mountpoint, callerPid), signal);
       return {};
     },
 
@@ -133,8 +142,9 @@ export function nodeService({ nodeName, inlineDirectory, volumes, records }: Nod
       return {};
     },
 
-    async nodePublishVolume(request, signal) {
-      await volumes.publish(publicationOf(request, inlineDirectory), signal);
+    async nodePublishVolume(request, signal, callerPid) {
+      const publication = publicationOf(request, inlineDirectory);
+      await volumes.publish(publication, kubeletPathOf(request.targetPath, publication.target, callerPid), signal);
       return {};
     },
 
@@ -144,8 +154,9 @@ export function nodeService({ nodeName, inlineDirectory, volumes, records }: Nod
     },
 
     async nodeGetVolumeStats({ volumeId, volumePath }) {
-      const volume = records.volume(required(volumeId, "volume_id"));
+      required(volumeId, "volume_id");
       const path = isAbsolute(required(volumePath, "volume_path")) ? pathOf(volumePath, "volume_path") : volumePath;
+      const volume = records.volume(separateId(volumeId, path)) ?? records.volume(volumeId);
       if (volume === null || ![volume.mountpoint, ...volume.targets].includes(path))
         throw new StatusError(Code.notFound, `volume ${quoted(volumeId)} is not at ${volumePath}`);
       const { usage, problem } = await healthOf(volume, path);

@@ -10,8 +10,10 @@ import { type Mounts, servedAt } from "./mounts.ts";
 import type { Records, VolumeRecord } from "./records.ts";
 import { boundTargets, type Volumes } from "./volumes.ts";
 
-/** A round reads two small files for each volume, and asks its mount for its statistics. */
+/** A round reads up to two small files for each volume, to find the grants that are due. */
 const ROUND_MS = 2_000;
+/** It examines this many mounts, in turn. That costs the plugin and the mount milliseconds, so it must not grow with their number. */
+const MOUNTS_PER_ROUND = 3;
 
 export interface UpkeepOptions {
   readonly records: Records;
@@ -33,6 +35,8 @@ export class Upkeep {
   readonly #lost = new Set<string>();
   /** True at the start, for the caches from before a reboot. */
   #isScrubDue = true;
+  /** The index of the volume whose mount is examined next. */
+  #next = 0;
 
   constructor(options: UpkeepOptions) {
     this.#options = options;
@@ -59,21 +63,29 @@ export class Upkeep {
 
   #round(): void {
     const volumes = this.#options.records.volumes();
-    for (const volume of volumes) {
-      this.#start(`the grant of volume ${volume.id}`, () => this.#renew(volume));
+    if (this.#next >= volumes.length) this.#next = 0;
+    const examined = volumes.slice(this.#next, this.#next + MOUNTS_PER_ROUND);
+    this.#next += MOUNTS_PER_ROUND;
+    for (const volume of volumes)
+      if (!volume.hasOwnGrant) this.#start(`the grant of volume ${volume.id}`, () => this.#renew(volume, false));
+    for (const volume of examined) {
       this.#start(`the mount of volume ${volume.id}`, () => this.#watch(volume));
+      if (!volume.hasOwnGrant) this.#start(`the credentials of volume ${volume.id}`, () => this.#replaceIfRefused(volume));
     }
     for (const id of this.#lost) if (!volumes.some((volume) => volume.id === id)) this.#lost.delete(id);
     if (this.#isScrubDue) this.#start("the disk cache", () => this.#scrub(volumes));
   }
 
-  async #renew(volume: VolumeRecord): Promise<void> {
-    const { grants, volumes } = this.#options;
-    if (volume.hasOwnGrant) return;
+  async #replaceIfRefused(volume: VolumeRecord): Promise<void> {
     const stats = await servedAt(volume.mountpoint)
       ?.control.stats()
       .catch(() => undefined);
-    const isWanted = await grants.renew(volume, stats?.node?.credentialsState === "refused");
+    if (stats?.node?.credentialsState === "refused") await this.#renew(volume, true);
+  }
+
+  async #renew(volume: VolumeRecord, isRefused: boolean): Promise<void> {
+    const { grants, volumes } = this.#options;
+    const isWanted = await grants.renew(volume, isRefused);
     // A kubelet that restarts forgets a volume whose pod was deleted before it started.
     if (!isWanted) await volumes.abandon(volume.id);
   }

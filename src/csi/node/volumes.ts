@@ -4,21 +4,23 @@
  *
  * Each step runs in the volume's queue, and starts from the records and the mount table. So it can be repeated after a kill at any point.
  */
+import { join } from "node:path";
 import type { Logger } from "../../log.ts";
 import { messageOf } from "../../message-of.ts";
-import { statError } from "../../mount/setup/mountpoint.ts";
-import { mountAt } from "../../process/system/mountinfo.ts";
+import { type MountEntry, mountAt, readMounts } from "../../process/system/mountinfo.ts";
 import { Code, StatusError, statusOf } from "../grpc/status.ts";
 import type { FsGroupPolicy } from "../volumes/attributes.ts";
-import { InvalidVolume } from "../volumes/volume-error.ts";
 import { bind, bindReadOnly, detach, hasFlag } from "./binds.ts";
 import type { Datasets } from "./datasets.ts";
 import type { Events } from "./events.ts";
-import { applyFsGroup } from "./fs-group.ts";
 import type { Grants } from "./grants.ts";
+import { type KubeletPath, requireParent, requireSeen } from "./kubelet-view.ts";
+import type { Limits } from "./limits.ts";
 import type { Locks } from "./locks.ts";
-import { type Mounts, type ServedMount, volumeAt } from "./mounts.ts";
-import { type Pod, type Records, removeEmptyDirectory, type VolumeRecord } from "./records.ts";
+import { type Mounts, type ServedMount, unresponsive, volumeAt } from "./mounts.ts";
+import { keyOf, type PersistentVolume, type Pod, type Records, removeEmptyDirectory, type VolumeRecord } from "./records.ts";
+import { setFsGroup, statfsOf } from "./root-calls.ts";
+import { changesGrant, isStagedFor, mayShareWithSecret, requireSameTree, requireShareable, separateId, usesGrant } from "./sharing.ts";
 
 /** After any other error the kubelet assumes that nothing is mounted, and never asks to unmount. */
 const PASSING_CODES: readonly Code[] = [Code.canceled, Code.deadlineExceeded, Code.unavailable];
@@ -36,12 +38,17 @@ export interface Publication extends Staging {
   readonly target: string;
   readonly isReadOnly: boolean;
   readonly pod: Pod | null;
+  /** null: an inline volume. */
+  readonly persistentVolume: PersistentVolume | null;
   readonly fsGroup: number | null;
   readonly fsGroupPolicy: FsGroupPolicy;
 }
 
 export interface VolumesOptions {
+  /** For the mounts that are not staged. */
+  readonly inlineDirectory: string;
   readonly records: Records;
+  readonly limits: Limits;
   readonly locks: Locks;
   readonly mounts: Mounts;
   readonly grants: Grants;
@@ -57,15 +64,19 @@ export function boundTargets({ targets }: VolumeRecord): string[] {
   return targets.filter((target) => mountAt(target) !== null);
 }
 
-/** @throws StatusError if a pod would get other files than it asks for */
-function requireSameTree(mounted: VolumeRecord, wanted: VolumeRecord): void {
-  if (mounted.subdir === wanted.subdir && mounted.namespace === wanted.namespace && mounted.snapshot === wanted.snapshot) return;
-  const remedy = "give each PersistentVolume a volumeHandle of its own, by appending #TEXT";
-  throw new StatusError(Code.alreadyExists, `volume ${wanted.id} is mounted on this machine with other attributes; ${remedy}`);
+export function isInUse({ mountpoint, targets }: VolumeRecord, table: readonly MountEntry[] = readMounts()): boolean {
+  return [mountpoint, ...targets].some((path) => mountAt(path, table) !== null);
+}
+
+interface Mounted {
+  readonly volume: VolumeRecord;
+  readonly served: ServedMount;
 }
 
 export class Volumes {
   readonly #options: VolumesOptions;
+  /** The volumes whose mounts are being started. */
+  readonly #starting = new Set<string>();
 
   constructor(options: VolumesOptions) {
     this.#options = options;
@@ -76,13 +87,17 @@ export class Volumes {
   }
 
   /** Mounts the volume, and stages its datasets. */
-  async stage(staging: Staging, signal: AbortSignal): Promise<void> {
+  async stage(staging: Staging, path: KubeletPath, signal: AbortSignal): Promise<void> {
     const { id } = staging.volume;
+    requireParent(path);
     const { volume, served } = await this.#inTurn(id, () => this.#mountNew(staging), signal);
     // A kubelet that has restarted repeats the call for running pods.
     if (boundTargets(volume).length > 0) return;
     // Outside the queue, so that a deleted pod need not wait for its dataset.
-    await this.#orUndo(id, () => this.#options.datasets.untilStaged(volume, staging.datasets, served.control, signal));
+    await this.#orUndo(id, async () => {
+      requireSeen(path);
+      await this.#options.datasets.untilStaged(volume, staging.datasets, served.control, signal);
+    });
   }
 
   async unstage(id: string, mountpoint: string, signal: AbortSignal): Promise<void> {
@@ -102,12 +117,28 @@ export class Volumes {
   }
 
   /** Gives the volume to a pod. The kubelet repeats this for running pods, which repairs a Secret's grant, the datasets and the mount. */
-  async publish(publication: Publication, signal: AbortSignal): Promise<void> {
+  async publish(publication: Publication, path: KubeletPath, signal: AbortSignal): Promise<void> {
+    const { persistentVolume } = publication;
+    const { id } = publication.volume;
+    requireParent(path);
+    const isSeparate = persistentVolume !== null && !(await this.#inTurn(id, () => this.#join(publication, persistentVolume), signal));
+    await this.#give(isSeparate ? this.#separate(publication) : publication, signal);
+    try {
+      requireSeen(path);
+    } catch (error) {
+      await this.unpublish(id, publication.target, signal);
+      throw error;
+    }
+  }
+
+  async #give(publication: Publication, signal: AbortSignal): Promise<void> {
+    const { datasets, limits } = this.#options;
     const { id } = publication.volume;
     const pending = await this.#inTurn(id, () => this.#prepare(publication), signal);
     if (pending === null) return;
     const finish = async (): Promise<void> => {
-      await this.#options.datasets.untilStaged(pending.volume, publication.datasets, pending.served.control, signal);
+      await datasets.untilStaged(pending.volume, publication.datasets, pending.served.control, signal);
+      await limits.requirePinsWithinShare(pending.volume, this.#others(id));
       await this.#inTurn(id, () => this.#bind(publication), signal);
     };
     await (publication.volume.isInline ? this.#orUndo(id, finish) : finish());
@@ -115,6 +146,12 @@ export class Volumes {
 
   /** Flushes, and takes the volume from a pod. */
   async unpublish(id: string, target: string, signal: AbortSignal): Promise<void> {
+    const separate = this.#options.records.volume(separateId(id, target));
+    if (separate !== null) await this.#take(separate.id, target, signal);
+    await this.#take(id, target, signal);
+  }
+
+  async #take(id: string, target: string, signal: AbortSignal): Promise<void> {
     const { records, events } = this.#options;
     const work = async (): Promise<void> => {
       const known = records.volume(id);
@@ -150,45 +187,68 @@ export class Volumes {
       throw new StatusError(Code.alreadyExists, `${path} is in use for volume ${other.id}`);
   }
 
-  async #mountNew({ volume: wanted, ownGrant }: Staging): Promise<{ volume: VolumeRecord; served: ServedMount }> {
-    const { records, mounts, grants } = this.#options;
+  /** The other volumes that are mounted, or about to be. */
+  #others(id: string): VolumeRecord[] {
+    const table = readMounts();
+    return this.#options.records.volumes().filter((other) => other.id !== id && (this.#starting.has(other.id) || isInUse(other, table)));
+  }
+
+  async #mountNew({ volume: wanted, ownGrant }: Staging): Promise<Mounted> {
+    const { records, grants, limits } = this.#options;
     const { id, mountpoint } = wanted;
     const known = records.volume(id);
-    const isInUse = known !== null && (mountAt(known.mountpoint) !== null || boundTargets(known).length > 0);
-    if (isInUse) {
+    const hasPods = known !== null && boundTargets(known).length > 0;
+    if (known !== null && isInUse(known)) {
       requireSameTree(known, wanted);
       if (known.mountpoint !== mountpoint || known.isReadOnly !== wanted.isReadOnly)
         throw new StatusError(
           Code.alreadyExists,
           `volume ${id} is staged at ${known.mountpoint}, ${known.isReadOnly ? "read-only" : "writable"}`,
         );
-    } else {
-      mounts.requireWithinLimits(wanted);
-      this.#requireUnknown(mountpoint);
-      if (known !== null && known.hasOwnGrant !== wanted.hasOwnGrant) await grants.end(id);
-      records.saveVolume(wanted);
     }
-    const volume = isInUse ? known : wanted;
-    grants.useOwn(volume, ownGrant);
+    // The call may be for another PersistentVolume with this handle, whose pod must not get the earlier grant.
+    if (known !== null && !known.isInline && !hasPods && !(await this.#hasGrant(known, ownGrant))) await this.#unmount(known);
+    const isKept = known !== null && isInUse(known);
+    const volume = isKept ? known : limits.admit(wanted, this.#others(id));
+    if (!isKept) {
+      this.#requireUnknown(mountpoint);
+      records.saveVolume(volume);
+    }
+    // For the same reason, only its own pods renew the grant of a staged mount that has pods.
+    if (!isKept || volume.isInline) grants.useOwn(volume, ownGrant);
+    this.#starting.add(id);
     try {
       return { volume, served: await this.#mounted(volume) };
     } catch (error) {
       if (mountAt(mountpoint) === null) await this.#undo(id);
       throw error;
+    } finally {
+      this.#starting.delete(id);
     }
+  }
+
+  /** Gives the grant to a mount without pods, which keeps the datasets that it has staged so far. False: it cannot use that grant. */
+  async #hasGrant(volume: VolumeRecord, ownGrant: string | null): Promise<boolean> {
+    const { records, mounts, grants } = this.#options;
+    if (ownGrant === null || !volume.hasOwnGrant) return ownGrant === null && !volume.hasOwnGrant;
+    const [before, served] = [records.credentials(volume.id), await mounts.find(volume.mountpoint)];
+    if (before === null || served === null) return false;
+    if (before === ownGrant) return await usesGrant(volume, served, ownGrant);
+    grants.useOwn(volume, ownGrant);
+    return await changesGrant(volume, served, before, ownGrant);
   }
 
   /** Mounts the volume unless its mount lives. */
   async #mounted(volume: VolumeRecord): Promise<ServedMount> {
-    const { records, mounts, grants } = this.#options;
+    const { records, mounts, grants, limits } = this.#options;
     const served = await mounts.find(volume.mountpoint);
     if (served !== null) return served;
     await grants.obtain(volume);
-    return await mounts.mount(volume, records.credentialsPath(volume.id));
+    return await mounts.mount(volume, records.credentialsPath(volume.id), limits.diskCacheBytes(volume));
   }
 
   /** The first step of publishing. null: the pod has the volume already. */
-  async #prepare(publication: Publication): Promise<{ volume: VolumeRecord; served: ServedMount } | null> {
+  async #prepare(publication: Publication): Promise<Mounted | null> {
     const { records, datasets, events } = this.#options;
     const { target, pod } = publication;
     const { volume, served } = publication.volume.isInline ? await this.#mountNew(publication) : await this.#mountStaged(publication);
@@ -198,7 +258,7 @@ export class Volumes {
       records.saveVolume({ ...volume, targets: [...volume.targets, target] });
     }
     if (bound === null) return { volume, served };
-    if (bound.device !== served.mount.device && (await statError(target)) === "ENOTCONN") {
+    if (bound.device !== served.mount.device && (await statfsOf(target)) === "dead") {
       const message = `the mount of volume ${volume.id} had ended, and its unflushed data is lost. It is mounted again for containers that start from now on`;
       events.send(volume, "MountLost", message, pod);
       detach(target);
@@ -211,15 +271,51 @@ export class Volumes {
     return null;
   }
 
-  async #mountStaged({ volume: wanted, ownGrant }: Staging): Promise<{ volume: VolumeRecord; served: ServedMount }> {
-    const volume = this.#options.records.volume(wanted.id);
-    if (volume?.mountpoint !== wanted.mountpoint)
-      throw new StatusError(Code.failedPrecondition, `volume ${wanted.id} is not staged at ${wanted.mountpoint}; stage it first`);
-    requireSameTree(volume, wanted);
-    // The pod would get the access of the controller's grant, which may be wider.
-    if (ownGrant !== null && !volume.hasOwnGrant)
-      throw new InvalidVolume(`volume ${volume.id} has a nodePublishSecretRef only; name its Secret in nodeStageSecretRef too`);
-    this.#options.grants.useOwn(volume, ownGrant);
+  /** @throws StatusError */
+  #staged({ id, mountpoint }: VolumeRecord): VolumeRecord {
+    const volume = this.#options.records.volume(id);
+    if (volume?.mountpoint === mountpoint) return volume;
+    throw new StatusError(Code.failedPrecondition, `volume ${id} is not staged at ${mountpoint}; stage it first`);
+  }
+
+  /** Enters the pod into the record of the staged mount. False: it needs a separate one. @throws StatusError, InvalidVolume */
+  async #join({ volume: wanted, target, isReadOnly, ownGrant }: Publication, persistentVolume: PersistentVolume): Promise<boolean> {
+    const { records, mounts, grants } = this.#options;
+    if (records.volume(separateId(wanted.id, target)) !== null) return false;
+    const staged = this.#staged(wanted);
+    const isOwner = isStagedFor(staged, persistentVolume);
+    const isNew = !staged.targets.includes(target);
+    const newcomer = { volume: wanted, persistentVolume, isReadOnly };
+    if (!isNew) {
+      requireSameTree(staged, wanted);
+      if (isOwner) grants.useOwn(staged, ownGrant);
+    } else if (ownGrant === null) requireShareable(staged, newcomer);
+    else {
+      if (staged.hasOwnGrant && ownGrant !== records.credentials(staged.id)) return false;
+      if (!mayShareWithSecret(staged, newcomer)) return false;
+      const served = await mounts.find(staged.mountpoint);
+      if (served !== null && !(await usesGrant(staged, served, ownGrant))) return false;
+    }
+    const bound = volumeAt(target);
+    if (isNew && bound !== null && bound.device !== mountAt(staged.mountpoint)?.device)
+      throw new StatusError(Code.alreadyExists, `${target} has another volume`);
+    const owner = staged.persistentVolume ?? (isOwner ? persistentVolume : null);
+    if (isNew || owner !== staged.persistentVolume)
+      records.saveVolume({ ...staged, persistentVolume: owner, targets: isNew ? [...staged.targets, target] : staged.targets });
+    return true;
+  }
+
+  /** The pod gets a mount with its own grant and options, as for an inline volume. */
+  #separate(publication: Publication): Publication {
+    const { volume, target, isReadOnly, pod, persistentVolume } = publication;
+    const id = separateId(volume.id, target);
+    const mountpoint = join(this.#options.inlineDirectory, keyOf(id));
+    return { ...publication, volume: { ...volume, id, mountpoint, isReadOnly, isInline: true, pod, persistentVolume } };
+  }
+
+  async #mountStaged({ volume: wanted, target }: Publication): Promise<Mounted> {
+    const volume = this.#staged(wanted);
+    if (!volume.targets.includes(target)) throw new StatusError(Code.aborted, `volume ${volume.id} was unpublished meanwhile`);
     return { volume, served: await this.#mounted(volume) };
   }
 
@@ -230,9 +326,8 @@ export class Volumes {
     // A concurrent call has bound it.
     if (mountAt(target) !== null) return;
     const served = await mounts.find(volume.mountpoint);
-    const report = await served?.control.report().catch(() => undefined);
-    if (served === null || report === undefined)
-      throw new StatusError(Code.unavailable, `the mount of volume ${id} has ended or does not respond; see the plugin's log`);
+    const report = (await served?.report()) ?? null;
+    if (served === null || report === null) throw unresponsive(id);
     if (report.unserved !== null) throw new StatusError(Code.failedPrecondition, `volume ${id}: ${report.unserved}`);
     const isWritable = !isReadOnly && !hasFlag(served.mount, "ro");
     // With the option gid, every file shows that group, whatever is stored.
@@ -240,7 +335,7 @@ export class Volumes {
       // The calls would wait for the end of the outage, and hold the queue meanwhile.
       if (report.lostSince !== null)
         throw new StatusError(Code.unavailable, `volume ${id}: cannot apply fsGroup: ${report.problems.join("; ")}`);
-      const warning = await applyFsGroup(volume.mountpoint, fsGroup, fsGroupPolicy);
+      const warning = await setFsGroup(volume.mountpoint, fsGroup, fsGroupPolicy);
       if (warning !== null) events.send(volume, "FsGroupNotApplied", warning, pod);
     }
     if (isWritable) bind(served.mount, target);

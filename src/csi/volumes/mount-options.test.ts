@@ -1,9 +1,14 @@
 import { expect, test } from "bun:test";
 import { MOUNT_OPTIONS } from "../../config/mount-options.ts";
-import { allowedOptions } from "./mount-options.ts";
+import { allowedOptions, isSameEffect } from "./mount-options.ts";
 
 test("lists are split at commas and line ends", () => {
   expect(allowedOptions(["acl, cache_l1_max=64M\r\nsoft", "", "timeo=1m,"])).toEqual(["acl", "cache_l1_max=64M", "soft", "timeo=1m"]);
+});
+
+test("allow_other and _netdev are allowed, and one mount serves lists that differ only in those or in ro", () => {
+  expect(isSameEffect(allowedOptions(["allow_other,acl,_netdev,ro"]), ["acl"])).toBe(true);
+  expect(isSameEffect(["acl", "noexec"], ["acl"])).toBe(false);
 });
 
 test("no option that takes a path, command, address or name is allowed", () => {

@@ -4,9 +4,12 @@ import { GivenOptions } from "../../config/mount-config.ts";
 import { parseMountWords } from "../../config/mount-options.ts";
 import { InvalidVolume, quoted } from "./volume-error.ts";
 
+/** Every volume has the first three anyway, and the last is for fstab. */
+const WITHOUT_EFFECT = ["nosuid", "nodev", "allow_other", "_netdev"];
 const FLAGS = [
-  ...["ro", "rw", "exec", "noexec", "nosuid", "nodev", "noatime", "relatime", "sync", "dirsync"],
+  ...["ro", "rw", "exec", "noexec", "noatime", "relatime", "sync", "dirsync"],
   ...["acl", "noacl", "wsync", "nowsync", "hard", "soft", "writeback_cache", "nopassthrough", "allow_idmap"],
+  ...WITHOUT_EFFECT,
 ];
 const SETTINGS = [
   ...["cache_mode", "cache_l1_max", "cache_l2_max", "meta_ttl_ms", "attr_timeout", "entry_timeout"],
@@ -20,6 +23,12 @@ const OPTIONS_MAX = 64;
 /** The values of options that allowedOptions() has returned. @throws ConfigError */
 export function valuesOf(words: readonly string[]): GivenOptions {
   return new GivenOptions([parseMountWords(words).given]);
+}
+
+/** Whether one mount serves both lists. A bind mount can be read-only by itself, so ro and rw do not count. */
+export function isSameEffect(first: readonly string[], second: readonly string[]): boolean {
+  const effectOf = (words: readonly string[]): string => words.filter((word) => !["ro", "rw", ...WITHOUT_EFFECT].includes(word)).join();
+  return effectOf(first) === effectOf(second);
 }
 
 function check(word: string): void {

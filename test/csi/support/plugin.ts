@@ -16,11 +16,19 @@ export interface VolumeOptions {
   readonly mode?: AccessMode;
   /** The file of a grant, as the volume's Secret. */
   readonly grantFile?: string;
+  /** Of the PersistentVolume. Default: one for each handle. */
+  readonly name?: string;
+  /** The kubelet's path to its directory, if that is another than the machine's. */
+  readonly kubelet?: string;
 }
 
 export interface PodOptions extends VolumeOptions {
   readonly fsGroup?: number | string;
   readonly readOnly?: boolean;
+  /** In Kubernetes. Default: ml. */
+  readonly namespace?: string;
+  /** False: the parent of the pod's directory is not created. */
+  readonly hasParent?: boolean;
   readonly signal?: AbortSignal;
 }
 
@@ -43,11 +51,11 @@ export class TestMachine {
     onCleanUp({ end: () => this.reboot().then(() => this.#remove()), endNow: () => void this.#killAll() });
   }
 
-  /** Starts a plugin, also while another runs, and waits until it has the socket. */
-  async startPlugin(): Promise<Bun.Subprocess> {
+  /** Starts a plugin, also while another runs, and waits until it has the socket. `wrapper` must execute its arguments. */
+  async startPlugin(wrapper: readonly string[] = []): Promise<Bun.Subprocess> {
     const inode = (): number | undefined => statSync(this.socket, { throwIfNoEntry: false })?.ino;
     const before = inode();
-    const plugin = Bun.spawn([KISEKI, "csi", "node", ...this.args], {
+    const plugin = Bun.spawn([...wrapper, KISEKI, "csi", "node", ...this.args], {
       env: cleanEnvironment(),
       stdio: ["ignore", "ignore", openSync(join(this.directory, "log"), "a")],
     });
@@ -110,19 +118,22 @@ export class TestVolume {
   readonly #options: VolumeOptions;
   readonly #isInline: boolean;
   readonly #name: string;
+  readonly #kubelet: string;
 
   constructor(machine: TestMachine, id: string, options: VolumeOptions, isInline: boolean) {
     this.#machine = machine;
     this.id = id;
     this.#options = options;
     this.#isInline = isInline;
-    this.#name = Bun.hash(id).toString(16);
-    this.stagingPath = join(machine.kubelet, "plugins/kubernetes.io/csi/kiseki.csi", this.#name, "globalmount");
+    const hash = Bun.hash(id).toString(16);
+    this.#name = options.name ?? hash;
+    this.#kubelet = options.kubelet ?? machine.kubelet;
+    this.stagingPath = join(this.#kubelet, "plugins/kubernetes.io/csi/kiseki.csi", hash, "globalmount");
   }
 
   /** The volume's directory for a pod. */
   pathFor(pod: string): string {
-    return join(this.#machine.kubelet, "pods", pod, "volumes/kubernetes.io~csi", this.#name, "mount");
+    return join(this.#kubelet, "pods", pod, "volumes/kubernetes.io~csi", this.#name, "mount");
   }
 
   #request(options: PodOptions) {
@@ -152,12 +163,12 @@ export class TestVolume {
     await this.#machine.csi.nodeUnstageVolume({ volumeId: this.id, stagingTargetPath: this.stagingPath });
   }
 
-  /** For a pod in the Kubernetes namespace ml. Returns its directory. */
+  /** Returns the pod's directory. */
   async publish(pod: string, options: PodOptions = {}): Promise<string> {
     const targetPath = this.pathFor(pod);
-    mkdirSync(join(targetPath, ".."), { recursive: true });
+    if (options.hasParent !== false) mkdirSync(join(targetPath, ".."), { recursive: true });
     const request = this.#request(options);
-    const info = { "pod.name": pod, "pod.namespace": "ml", ephemeral: String(this.#isInline) };
+    const info = { "pod.name": pod, "pod.namespace": options.namespace ?? "ml", ephemeral: String(this.#isInline) };
     const added = Object.fromEntries(Object.entries(info).map(([key, value]) => [`csi.storage.k8s.io/${key}`, value]));
     const volumeContext = { ...request.volumeContext, ...added };
     await this.#machine.csi.nodePublishVolume({ ...request, volumeContext, targetPath, readonly: options.readOnly }, options.signal);
