@@ -27,6 +27,7 @@ storageClasses:
 
 # The node plugin runs the mounts of a machine.
 plugin:
+  # The kubelet's --root-dir, as the kubelet spells it, also if that is a symbolic link. MicroK8s: /var/snap/microk8s/common/var/lib/kubelet
   kubeletDir: /var/lib/kubelet
   # On the machine's tmpfs: grants and the state of the mounts. Change it only while no volume is mounted.
   runtimeDir: /run/kiseki-csi
@@ -34,8 +35,16 @@ plugin:
   cacheDir: /var/cache/kiseki-csi
   # One limit for the disk caches of all volumes of a machine. A volume without `stage` gets a quarter by default.
   cacheMax: 50G
-  # The largest cache_l1_max that a volume may ask for.
+  # The largest cache_l1_max of a volume, and of a pod's inline volumes together.
   memoryCacheMax: 1G
+  # The most volumes that a machine mounts at one time. The scheduler respects it for claims.
+  maxVolumes: 100
+  # false refuses new inline volumes, which any pod's author can declare.
+  inlineVolumes: true
+  # For the inline volumes of one Kubernetes namespace on a machine: their number, and the disk cache that they may pin together.
+  # That is also the largest disk cache of each. Default: half of cacheMax.
+  maxInlineVolumes: 32
+  inlineCacheMax: ""
   # Options of every new mount, such as cache_l1_max=512M. They override a volume's own.
   mountOptions: []
   # A port of the machine, without authentication. 0 disables it.
@@ -47,11 +56,19 @@ plugin:
   priorityClassName: system-node-critical
   nodeSelector: { kubernetes.io/os: linux }
   tolerations: [{ operator: Exists }]
+  # Added to the pods, and to their main container. The controller and the storage node have the same five.
+  podLabels: {}
+  podAnnotations: {}
+  env: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # The holder keeps each mount's /dev/fuse and journal, so that a killed plugin can resume it.
 holder:
   resources:
     requests: { cpu: 10m, memory: 64Mi }
+  podLabels: {}
+  podAnnotations: {}
 
 # The controller provisions volumes and issues grants. No other pod has the credentials.
 controller:
@@ -75,6 +92,11 @@ controller:
   nodeSelector: { kubernetes.io/os: linux }
   tolerations: []
   affinity: {}
+  podLabels: {}
+  podAnnotations: {}
+  env: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # One storage node, without replicas.
 storage:
@@ -96,7 +118,14 @@ storage:
     requests: { cpu: 200m, memory: 1Gi }
   priorityClassName: system-cluster-critical
   nodeSelector: { kubernetes.io/os: linux }
+  # With `machine`, the pod also tolerates node.kubernetes.io/unschedulable, so that its machine can be drained.
+  # Add that yourself if the volumes of storageClass are local to a machine.
   tolerations: []
+  podLabels: {}
+  podAnnotations: {}
+  # Such as an object store's private CA, which NODE_EXTRA_CA_CERTS in `env` then names.
+  extraVolumes: []
+  extraVolumeMounts: []
 
 metrics:
   # Creates a ServiceMonitor for the Prometheus Operator, with these labels.

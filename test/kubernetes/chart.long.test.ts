@@ -39,6 +39,7 @@ test.each([
   ["dataAddr=store1", "dataAddr"],
   [`${EXTERNAL},plugin.cachemax=1G`, "cachemax"],
   [`${EXTERNAL},plugin.kubeletDir=kubelet`, "kubeletDir"],
+  [`${EXTERNAL},plugin.maxVolumes=0`, "maxVolumes"],
 ])("%s is refused", async (values, message) => {
   expect(await helm(["template", "site"], values)).toMatchObject({ status: 1, stderr: expect.stringContaining(message) });
 });
@@ -61,4 +62,49 @@ test("the snapshotter, the ServiceMonitor, a registry and another kubelet direct
   const args = expect.arrayContaining(["--kubelet-dir=/k", "--controller=https://site-controller.storage.svc:9443"]);
   const volumes = expect.arrayContaining([{ name: "kubelet", hostPath: { path: "/k", type: "Directory" } }]);
   expect(objects["DaemonSet/site-plugin"]).toMatchObject(pod({ containers: [{ args }], volumes }));
+});
+
+test("the limits of a machine reach its plugin", async () => {
+  const argsWith = async (values: string): Promise<string> => JSON.stringify((await render(values))["DaemonSet/site-plugin"]);
+  expect(await argsWith(EXTERNAL)).toContain('"--max-volumes=100","--max-inline-volumes=32","--log-level');
+  const limits = "plugin.maxVolumes=7,plugin.maxInlineVolumes=2,plugin.inlineCacheMax=1G,plugin.inlineVolumes=false";
+  expect(await argsWith(`${EXTERNAL},${limits}`)).toContain(
+    '"--max-volumes=7","--max-inline-volumes=2","--inline-cache-max=1G","--no-inline-volumes"',
+  );
+});
+
+test.each([
+  ["plugin", "DaemonSet"],
+  ["controller", "Deployment"],
+  ["storage", "StatefulSet"],
+])("the %s gets labels, annotations, variables and volumes, but keeps the labels that select it", async (part, kind) => {
+  const values = [
+    ...[
+      "podLabels.team=a",
+      "podLabels.app\\.kubernetes\\.io/component=other",
+      "podAnnotations.note=b",
+      "env[0].name=CA",
+      "env[0].value=/ca",
+    ],
+    ...[
+      "extraVolumes[0].name=ca",
+      "extraVolumes[0].configMap.name=c",
+      "extraVolumeMounts[0].name=ca",
+      "extraVolumeMounts[0].mountPath=/ca",
+    ],
+  ];
+  const objects = await render(`storage.enabled=true,storage.machine=m,holder.podLabels.team=h,${values.map((it) => `${part}.${it}`)}`);
+  const having = (item: object): unknown => expect.arrayContaining([item]);
+  const metadata = { labels: { team: "a", "app.kubernetes.io/component": part }, annotations: { note: "b" } };
+  const container = { env: having({ name: "CA", value: "/ca" }), volumeMounts: having({ name: "ca", mountPath: "/ca" }) };
+  const spec = { containers: [container], volumes: having({ name: "ca", configMap: { name: "c" } }) };
+  expect(objects[`${kind}/site-${part}`]).toMatchObject({ spec: { template: { metadata, spec } } });
+  expect(objects["DaemonSet/site-holder"]).toMatchObject({ spec: { template: { metadata: { labels: { team: "h" } } } } });
+});
+
+test("only a storage node that cannot move returns to a cordoned machine", async () => {
+  const storageWith = async (values: string): Promise<string> =>
+    JSON.stringify((await render(`storage.enabled=true,${values}`))["StatefulSet/site-storage"]);
+  expect(await storageWith("storage.machine=m,storage.tolerations[0].key=own")).toMatch(/"own".*node.kubernetes.io\/unschedulable/);
+  expect(await storageWith("storage.storageClass=other")).not.toContain("tolerations");
 });

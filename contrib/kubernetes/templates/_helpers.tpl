@@ -19,6 +19,22 @@ namespace: {{ (first .).Release.Namespace | quote }}
 labels: {{- include "kiseki.labels" . | nindent 2 }}
 {{- end }}
 
+{{/* The metadata of a part's pods. Takes a list of the root context, the chart's own annotations, and the part's name. */}}
+{{- define "kiseki.podMetadata" -}}
+{{- $values := get (first .).Values (last .) -}}
+labels: {{ merge (include "kiseki.labels" . | fromYaml) ($values.podLabels | default dict) | toJson }}
+{{- with merge (dict) ($values.podAnnotations | default dict) (index . 1) }}
+annotations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* Further items of a list, from a value that is a list. */}}
+{{- define "kiseki.items" -}}
+{{- range . }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+
 {{- define "kiseki.image" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}

@@ -16,9 +16,7 @@ spec:
   selector:
     matchLabels: {{- include "kiseki.selector" $part | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "kiseki.labels" $part | nindent 8 }}
-      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9403" }
+    metadata: {{- include "kiseki.podMetadata" (list . (dict "prometheus.io/scrape" "true" "prometheus.io/port" "9403") "controller") | nindent 6 }}
     spec:
       {{- include "kiseki.pod" (list . $controller) | nindent 6 }}
       serviceAccountName: {{ .Release.Name }}-controller
@@ -52,6 +50,7 @@ spec:
             {{- end }}
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            {{- include "kiseki.items" $controller.env | indent 12 }}
           ports:
             - { name: grants, containerPort: 9443 }
             - { name: metrics, containerPort: 9403 }
@@ -71,6 +70,7 @@ spec:
             - { name: credentials, mountPath: /etc/kiseki/credentials, readOnly: true }
             - { name: tls, mountPath: /etc/kiseki/tls, readOnly: true }
             - { name: tmp, mountPath: /tmp }
+            {{- include "kiseki.items" $controller.extraVolumeMounts | indent 12 }}
         {{- with $controller.snapshotterImage }}
         - name: snapshotter
           image: {{ quote . }}
@@ -92,3 +92,4 @@ spec:
             secretName: {{ $controller.tls.secret | default (printf "%s-controller" .Release.Name) | quote }}
             defaultMode: 0440
         - { name: tmp, emptyDir: { medium: Memory } }
+        {{- include "kiseki.items" $controller.extraVolumes | indent 8 }}

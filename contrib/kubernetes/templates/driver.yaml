@@ -10,6 +10,7 @@ spec:
   fsGroupPolicy: File
   # Gives the plugin an inline volume's renewed Secret.
   requiresRepublish: true
+  # This field cannot be changed, so the plugin enforces plugin.inlineVolumes.
   volumeLifecycleModes: [Persistent, Ephemeral]
 {{- range $name, $class := .Values.storageClasses }}
 ---

@@ -11,8 +11,7 @@ spec:
   # Time for a new holder to get the descriptors before the old one ends.
   minReadySeconds: 5
   template:
-    metadata:
-      labels: {{- include "kiseki.labels" $part | nindent 8 }}
+    metadata: {{- include "kiseki.podMetadata" (list . (dict) "holder") | nindent 6 }}
     spec:
       {{- include "kiseki.pod" (list . .Values.plugin) | nindent 6 }}
       automountServiceAccountToken: false

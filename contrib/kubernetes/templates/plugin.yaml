@@ -1,5 +1,6 @@
 {{- $part := list . "plugin" }}
 {{- $plugin := .Values.plugin }}
+{{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" (toString $plugin.metricsPort) }}
 # It has no rights in the API. Its token tells the controller which machine asks for a grant.
 apiVersion: v1
 kind: ServiceAccount
@@ -16,11 +17,7 @@ spec:
   updateStrategy:
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:
-    metadata:
-      labels: {{- include "kiseki.labels" $part | nindent 8 }}
-      {{- if $plugin.metricsPort }}
-      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "{{ $plugin.metricsPort }}" }
-      {{- end }}
+    metadata: {{- include "kiseki.podMetadata" (list . (ternary $scrape (dict) (not (empty $plugin.metricsPort))) "plugin") | nindent 6 }}
     spec:
       {{- include "kiseki.pod" (list . $plugin) | nindent 6 }}
       serviceAccountName: {{ .Release.Name }}-plugin
@@ -46,6 +43,18 @@ spec:
             - --ready-file=/tmp/ready
             - --cache-max={{ $plugin.cacheMax }}
             - --memory-cache-max={{ $plugin.memoryCacheMax }}
+            {{- with $plugin.maxVolumes }}
+            - --max-volumes={{ int . }}
+            {{- end }}
+            {{- with $plugin.maxInlineVolumes }}
+            - --max-inline-volumes={{ int . }}
+            {{- end }}
+            {{- with $plugin.inlineCacheMax }}
+            - --inline-cache-max={{ . }}
+            {{- end }}
+            {{- if eq (toString $plugin.inlineVolumes) "false" }}
+            - --no-inline-volumes
+            {{- end }}
             - --log-level={{ .Values.logLevel }}
             {{- with $plugin.mountOptions }}
             - -o
@@ -56,13 +65,16 @@ spec:
             {{- end }}
           env:
             - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+            {{- include "kiseki.items" $plugin.env | indent 12 }}
           # Kubernetes requires this for Bidirectional propagation.
           securityContext: { privileged: true }
-          # No liveness probe: a failed one would kill the machine's mounts.
-          readinessProbe:
+          # A plugin stays ready, so a probe that ends saves starting a process every few seconds. It must never fail for good, and there is
+          # no liveness probe: either would kill the machine's mounts.
+          startupProbe:
             exec: { command: [cat, /tmp/ready] }
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 10
+            failureThreshold: 2147483647
           resources: {{ toJson $plugin.resources }}
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
@@ -70,6 +82,7 @@ spec:
             - { name: runtime, mountPath: /run/kiseki }
             - { name: cache, mountPath: /var/cache/kiseki }
             - { name: controller, mountPath: /etc/kiseki/controller, readOnly: true }
+            {{- include "kiseki.items" $plugin.extraVolumeMounts | indent 12 }}
       volumes:
         - { name: kubelet, hostPath: { path: {{ quote $plugin.kubeletDir }}, type: Directory } }
         - { name: runtime, hostPath: { path: {{ quote $plugin.runtimeDir }}, type: DirectoryOrCreate } }
@@ -79,3 +92,4 @@ spec:
             sources:
               - serviceAccountToken: { path: token, audience: kiseki.csi }
               - configMap: { name: {{ .Release.Name }}-controller }
+        {{- include "kiseki.items" $plugin.extraVolumes | indent 8 }}

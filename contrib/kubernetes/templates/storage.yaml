@@ -29,10 +29,14 @@ spec:
   # Otherwise an upgrade could not replace a pod that fails to start.
   podManagementPolicy: Parallel
   template:
-    metadata:
-      labels: {{- include "kiseki.labels" $part | nindent 8 }}
+    metadata: {{- include "kiseki.podMetadata" (list . (dict) "storage") | nindent 6 }}
     spec:
-      {{- include "kiseki.pod" (list . $storage) | nindent 6 }}
+      {{- $tolerations := $storage.tolerations | default list }}
+      {{- if $storage.machine }}
+      {{- /* It can run nowhere else, and a drain ends only when the machine's pods have flushed to it. So it returns after its eviction. */}}
+      {{- $tolerations = append $tolerations (dict "key" "node.kubernetes.io/unschedulable" "operator" "Exists" "effect" "NoSchedule") }}
+      {{- end }}
+      {{- include "kiseki.pod" (list . (set (deepCopy $storage) "tolerations" $tolerations)) | nindent 6 }}
       {{- with $storage.machine }}
       affinity:
         nodeAffinity:
@@ -99,6 +103,7 @@ spec:
             - { name: data, mountPath: /data }
             - { name: http, mountPath: /etc/kiseki/http, readOnly: true }
             - { name: tmp, mountPath: /tmp }
+            {{- include "kiseki.items" $storage.extraVolumeMounts | indent 12 }}
       volumes:
         {{- if $storage.machine }}
         - { name: data, hostPath: { path: {{ quote $storage.hostPath }}, type: DirectoryOrCreate } }
@@ -111,6 +116,7 @@ spec:
               - serviceAccountToken: { path: token }
               - configMap: { name: kube-root-ca.crt }
               - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
+        {{- include "kiseki.items" $storage.extraVolumes | indent 8 }}
   {{- with $storage.storageClass }}
   # Kubernetes keeps this claim when the StatefulSet is deleted.
   volumeClaimTemplates:
