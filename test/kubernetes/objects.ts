@@ -10,22 +10,29 @@ export interface PodSettings {
   /** Default: it sleeps. */
   readonly command?: readonly string[];
   readonly securityContext?: object;
+  readonly subPath?: string;
+  /** Default: default. */
+  readonly namespace?: string;
 }
 
 /** A pod with one volume at /data: a claim's name, or a volume source. */
-export function pod(name: string, volume: string | object, { on = "node1", command, securityContext }: PodSettings = {}): object {
+export function pod(
+  name: string,
+  volume: string | object,
+  { on = "node1", command, securityContext, subPath, namespace }: PodSettings = {},
+): object {
   const source = typeof volume === "string" ? { persistentVolumeClaim: { claimName: volume } } : volume;
   return {
     apiVersion: "v1",
     kind: "Pod",
-    metadata: { name },
+    metadata: { name, namespace },
     spec: {
       nodeSelector: { "kubernetes.io/hostname": on },
       restartPolicy: "Never",
       // Process 1 of the workload ignores SIGTERM.
       terminationGracePeriodSeconds: 1,
       securityContext,
-      containers: [{ name: "main", image: WORKLOAD_IMAGE, command, volumeMounts: [{ name: "data", mountPath: "/data" }] }],
+      containers: [{ name: "main", image: WORKLOAD_IMAGE, command, volumeMounts: [{ name: "data", mountPath: "/data", subPath }] }],
       volumes: [{ name: "data", ...source }],
     },
   };

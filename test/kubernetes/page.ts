@@ -1,21 +1,31 @@
-/** Runs the commands of docs/use/KUBERNETES.md as they are written. */
+/** Runs the commands of docs/use/KUBERNETES.md as they are written, and compares the output that it shows. */
+import { expect } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { VERSION } from "../../src/version.ts";
+import { linesNotPrinted, stepsOf } from "../docs/console-blocks.ts";
 import { REPO } from "../runner/repo.ts";
 import { WORKLOAD_IMAGE } from "./cluster/images.ts";
 import type { Machine } from "./cluster/machine.ts";
 
 const sections = readFileSync(join(REPO, "docs/use/KUBERNETES.md"), "utf8").split(/^#+ /m);
-const scripts = new Map(
-  sections.map((text) => [text.split("\n", 1)[0], [...text.matchAll(/^```sh\n(.*?)^```$/gms)].map(([, block]) => block).join("")]),
-);
-const notRun = new Set(scripts.keys().filter((heading) => scripts.get(heading) !== ""));
 
-export async function runSection(machine: Machine, heading: string, version = VERSION): Promise<void> {
-  const script = scripts.get(heading);
-  if (!script) throw new Error(`docs/use/KUBERNETES.md has no commands under the heading ${heading}`);
-  await machine.shell(`VERSION=${version} TRAINING_IMAGE=${WORKLOAD_IMAGE}\n${script}`);
+/** A section's console blocks follow its sh blocks. */
+function blocksOf(text: string): { script: string; shown: string } {
+  const steps = stepsOf(text);
+  const commands = [...[...text.matchAll(/^```sh\n(.*?)^```$/gms)].map(([, block]) => block), ...steps.map(({ command }) => command)];
+  return { script: commands.join("\n"), shown: steps.map(({ output }) => output).join("") };
+}
+
+const examples = new Map(sections.map((text) => [text.split("\n", 1)[0], blocksOf(text)]));
+const notRun = new Set(examples.keys().filter((heading) => examples.get(heading)?.script !== ""));
+
+/** `prelude` has the commands of an earlier section that this one depends on. */
+export async function runSection(machine: Machine, heading: string, { version = VERSION, prelude = "" } = {}): Promise<void> {
+  const { script = "", shown = "" } = examples.get(heading) ?? {};
+  if (script === "") throw new Error(`docs/use/KUBERNETES.md has no commands under the heading ${heading}`);
+  const output = await machine.shell(`VERSION=${version} TRAINING_IMAGE=${WORKLOAD_IMAGE}\n${prelude}\n${script}`);
+  expect(linesNotPrinted(shown, output), output).toEqual([]);
   notRun.delete(heading);
 }
 

@@ -11,14 +11,19 @@ const BUILD_TIMEOUT_MS = 600_000;
 export interface Release {
   readonly binary: string;
   readonly version: string;
+  /** The commit with its chart. Default: this source has it. */
+  readonly commit?: string;
 }
 
 /** Replaces the earlier release in the cluster's `shared` directory. */
-export async function provideRelease(shared: string, { binary, version }: Release): Promise<void> {
+export async function provideRelease(shared: string, { binary, version, commit }: Release): Promise<void> {
   rmSync(join(shared, "bin/kiseki"), { force: true });
   cpSync(binary, join(shared, "bin/kiseki"));
   const chart = join(shared, "recipes/kubernetes");
-  cpSync(join(REPO, "contrib/kubernetes"), chart, { recursive: true });
+  rmSync(chart, { recursive: true, force: true });
+  mkdirSync(chart);
+  if (commit === undefined) cpSync(join(REPO, "contrib/kubernetes"), chart, { recursive: true });
+  else await runOk("sh", ["-c", 'git -C "$0" archive "$1:contrib/kubernetes" | tar -x -C "$2"', REPO, commit, chart]);
   const description = join(chart, "Chart.yaml");
   writeFileSync(description, readFileSync(description, "utf8").replace(/^(version|appVersion): .*/gm, `$1: ${version}`));
   const layer = join(tempDirectory("layer-"), "root.tar");

@@ -53,17 +53,15 @@ export async function remove(...objects: string[]): Promise<void> {
 }
 
 /** A line of "REASON: MESSAGE" for each event of an object. */
-export function eventsOf(name: string): Promise<string> {
+export function eventsOf(name: string, namespace = "default"): Promise<string> {
   const format = '--output=jsonpath={range .items[*]}{.reason}: {.message}{"\\n"}{end}';
-  return cluster.kubectl("get", "events", `--field-selector=involvedObject.name=${name}`, format);
+  return cluster.kubectl("get", "events", `--namespace=${namespace}`, `--field-selector=involvedObject.name=${name}`, format);
 }
 
-/** Runs a script on node1, in which `kiseki` has the address of the chart's storage node and the issuer file. */
-export async function asAdministrator(script: string): Promise<string> {
-  return await cluster.workers.node1.shell(
-    `export KISEKI_DATA_ADDR=kiseki-storage.kiseki.svc.cluster.local:9100 KISEKI_CREDENTIALS=$PWD/issuer.json\n${script}`,
-  );
-}
+/** Gives `kiseki` the address of the chart's storage node, and the issuer file. */
+export const ADMINISTRATOR = "export KISEKI_DATA_ADDR=kiseki-storage.kiseki.svc.cluster.local:9100 KISEKI_CREDENTIALS=$PWD/issuer.json";
+/** Runs a script on node1. */
+export const asAdministrator = (script: string): Promise<string> => cluster.workers.node1.shell(`${ADMINISTRATOR}\n${script}`);
 
 /** The names of the driver's pods of one kind on a machine. */
 export async function driverPods(component: "plugin" | "holder", machine: WorkerName): Promise<string[]> {

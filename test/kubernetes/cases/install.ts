@@ -13,7 +13,7 @@ export function installCases(): void {
     await provideRelease(cluster.shared, { binary: KISEKI, version: VERSION });
     for (const worker of Object.values(cluster.workers)) await runSection(worker, "Install");
     await runSection(cluster.control, "With a storage node in the cluster");
-    await runSection(cluster.control, "Volumes");
+    await runSection(cluster.control, "Create a volume");
     expect(await field("csinodes", ".items[*].spec.drivers[*].name")).toBe(`${DRIVER} ${DRIVER}`);
     await start(pod("first", "results"), pod("second", "results", { on: "node2" }));
     await inPod("first", "grep -q '/data fuse.kiseki' /proc/mounts; echo hello >/data/greeting");

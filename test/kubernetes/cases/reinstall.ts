@@ -74,7 +74,7 @@ export function reinstallCases(): void {
     await eventually("the storage node", () => control.ok(["cat", "/srv/kiseki/listen"]));
     await control.shell("kiseki tenant create acme --ca /srv/kiseki/pki --out acme.json");
     await runSection(control, "With your own storage nodes");
-    await runSection(control, "Volumes");
+    await runSection(control, "Create a volume");
     await start(pod("outside", "results"));
     await inPod("outside", "echo outside >/data/file");
     const read = "kiseki cat kiseki://$(kubectl get pvc/results --output=jsonpath={.spec.volumeName})/file";

@@ -82,7 +82,7 @@ export function survivalCases(): void {
     const before = await keys();
     expect(await versions()).toEqual(new Set([VERSION]));
     await provideRelease(cluster.shared, await buildRelease(NEXT_VERSION));
-    for (const worker of Object.values(cluster.workers)) await runSection(worker, "Install", NEXT_VERSION);
+    for (const worker of Object.values(cluster.workers)) await runSection(worker, "Install", { version: NEXT_VERSION });
     await runSection(cluster.control, "Upgrade");
     await driverSettled();
     expect(await versions()).toEqual(new Set([NEXT_VERSION]));

@@ -22,6 +22,17 @@ export function volumeCases(): void {
     await remove("pod/root");
   });
 
+  clusterTest("a subPath shows one directory, which the kubelet creates, also where its own directory is a symbolic link", async () => {
+    await start(
+      pod("part", "scratch", { subPath: "d" }),
+      pod("new-part", "scratch", { on: "node2", subPath: "runs/1", securityContext: USER }),
+    );
+    expect(await inPod("part", "grep -c '/data fuse.kiseki' /proc/mounts; ls /data")).toBe("1\nnew");
+    await inPod("new-part", "echo result >/data/out");
+    await remove("pod/part", "pod/new-part");
+    expect(await inPod("user", "cat /data/runs/1/out")).toBe("result");
+  });
+
   clusterTest("a full quota gives EDQUOT, and an expansion reaches the running pod", async () => {
     expect(await inPod("user", SIZE_MIB)).toBe("8");
     expect(await inPod("user", `! ${WRITE_12_MIB}`)).toContain("Disk quota exceeded");

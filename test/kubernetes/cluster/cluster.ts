@@ -10,6 +10,9 @@ import { startWorker } from "./worker.ts";
 
 const WORKERS = ["node1", "node2"] as const;
 export type WorkerName = (typeof WORKERS)[number];
+/** The kubelet's --root-dir, and another path to it. On node1 the second is a symbolic link, and on node2 the first. */
+export const KUBELET_DIRECTORY = "/var/lib/kubelet";
+export const KUBELET_ALIAS = "/srv/kubelet";
 /** Where the packages install contrib/. It shows the shared directory's recipes/. */
 const RECIPES = "/usr/share/kiseki";
 
@@ -37,6 +40,9 @@ export class Cluster {
     const workers = { node1: await boot("node1"), node2: await boot("node2") };
     await connect(control, Object.values(workers));
     await writeWorkloadImage(join(shared, "workload.tar"));
+    // Sites move the kubelet's directory to another disk, and distributions such as MicroK8s give it a second name.
+    await workers.node1.shell(`mkdir /srv ${KUBELET_DIRECTORY}; ln -s ${KUBELET_DIRECTORY} ${KUBELET_ALIAS}`);
+    await workers.node2.shell(`mkdir /srv ${KUBELET_ALIAS}; ln -s ${KUBELET_ALIAS} ${KUBELET_DIRECTORY}`);
     await startControlPlane(control);
     startDns(control);
     await Promise.all(
