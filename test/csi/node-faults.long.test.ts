@@ -2,6 +2,7 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { Code } from "../../src/csi/grpc/status.ts";
+import { mountAt } from "../../src/process/system/mountinfo.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, Dialog, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
@@ -12,6 +13,7 @@ import { issueGrantFile } from "../support/node/grants.ts";
 import { isRunning } from "../support/node/test-node.ts";
 import { Locker } from "../support/posix/locker.ts";
 import { ROOT, runOkAs } from "../support/posix/users.ts";
+import { releaseBinary } from "../support/releases.ts";
 import { status, TestMachine } from "./support/plugin.ts";
 
 const TEST_TIMEOUT_MS = 600_000;
@@ -229,6 +231,28 @@ test(
       await interrupted("unstage", () => persistent.unstage());
       expect(machine.mounts()).toEqual([]);
     }
+  },
+  TEST_TIMEOUT_MS,
+);
+
+test(
+  "[POD-1, POD-10] a volume that the plugin of release 0.4.0 has staged with a Secret keeps its owner, who renews its grant",
+  async () => {
+    const upgraded = new TestMachine(node);
+    const old = await upgraded.startPlugin([], await releaseBinary("01afa83"));
+    const volume = await upgraded.volume("default", { grantFile, name: "a" }).stage();
+    const path = await volume.publish("a");
+    old.kill("SIGKILL");
+    await upgraded.startPlugin();
+    await until(() => upgraded.log().includes("taken over from another process"), "the live upgrade");
+    const other = upgraded.volume("default", { name: "b" });
+    await expect(other.publish("b")).rejects.toMatchObject(status(Code.alreadyExists, "another PersistentVolume"));
+    const renewed = { grantFile: (await issueGrantFile(node, await node.credentials("t"), "--expires", "2d")).file };
+    await volume.publish("a", renewed);
+    await until(() => upgraded.log().includes("the credentials were renewed"), "the renewal");
+    expect(mountAt(await volume.publish("c", renewed))?.device).toBe(mountAt(path)?.device);
+    await volume.end("a", "c");
+    expect({ mounts: upgraded.mounts(), files: upgraded.stateFiles() }).toEqual({ mounts: [], files: [] });
   },
   TEST_TIMEOUT_MS,
 );

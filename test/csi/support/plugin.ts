@@ -52,10 +52,10 @@ export class TestMachine {
   }
 
   /** Starts a plugin, also while another runs, and waits until it has the socket. `wrapper` must execute its arguments. */
-  async startPlugin(wrapper: readonly string[] = []): Promise<Bun.Subprocess> {
+  async startPlugin(wrapper: readonly string[] = [], binary = KISEKI): Promise<Bun.Subprocess> {
     const inode = (): number | undefined => statSync(this.socket, { throwIfNoEntry: false })?.ino;
     const before = inode();
-    const plugin = Bun.spawn([...wrapper, KISEKI, "csi", "node", ...this.args], {
+    const plugin = Bun.spawn([...wrapper, binary, "csi", "node", ...this.args], {
       env: cleanEnvironment(),
       stdio: ["ignore", "ignore", openSync(join(this.directory, "log"), "a")],
     });
