@@ -79,9 +79,13 @@ test("[POD-10] a Secret for staging only serves the pods of its own PersistentVo
 
 test("[POD-10] a pod that may write gets no mount that was staged read-only", async () => {
   const volume = await machine.volume("default", { grantFile }).stage({ mountOptions: ["ro"] });
-  await expect(machine.volume("default").publish("a")).rejects.toMatchObject(status(Code.alreadyExists, "read-only"));
+  const withoutSecret = machine.volume("default");
+  await withoutSecret.publish("reader", { readOnly: true });
+  // As a kubelet that restarts after the PersistentVolume has become writable.
+  await volume.stage();
+  await expect(withoutSecret.publish("a")).rejects.toMatchObject(status(Code.alreadyExists, "read-only; end its other pods"));
   await sh(await volume.publish("a"), "touch writable");
-  await volume.end("a");
+  await volume.end("reader", "a");
 });
 
 test("[POD-11] the number of a machine's mounts, and of a namespace's inline volumes, is limited also for concurrent calls", async () => {

@@ -28,8 +28,8 @@ export function separateId(handle: string, target: string): string {
 const isSameTree = (mounted: VolumeRecord, wanted: VolumeRecord): boolean =>
   mounted.subdir === wanted.subdir && mounted.namespace === wanted.namespace && mounted.snapshot === wanted.snapshot;
 
-const conflict = ({ id }: VolumeRecord, how: string): StatusError =>
-  new StatusError(Code.alreadyExists, `volume ${id} is mounted on this machine ${how}; ${OWN_HANDLE}`);
+const conflict = ({ id }: VolumeRecord, how: string, remedy = OWN_HANDLE): StatusError =>
+  new StatusError(Code.alreadyExists, `volume ${id} is mounted on this machine ${how}; ${remedy}`);
 
 /** @throws StatusError if a pod would get other files than it asks for */
 export function requireSameTree(mounted: VolumeRecord, wanted: VolumeRecord): void {
@@ -82,7 +82,7 @@ export function requireShareable(staged: VolumeRecord, { volume, persistentVolum
   // A PersistentVolume has one claim, so its pods are of one Kubernetes namespace.
   const isSame = isStagedFor(staged, persistentVolume) && namespace === persistentVolume.namespace && !hasSecret;
   if (staged.hasOwnGrant && !isSame) throw conflict(volume, "with the Secret of another PersistentVolume");
-  if (staged.isReadOnly && !isReadOnly) throw conflict(volume, "read-only");
+  if (staged.isReadOnly && !isReadOnly) throw conflict(volume, "read-only", isSame ? "end its other pods here" : OWN_HANDLE);
   // The mountOptions of one PersistentVolume can be edited. They apply to its next mount.
   if (!isSame && !isSameEffect(staged.options, volume.options)) throw conflict(volume, "with other mount options");
 }

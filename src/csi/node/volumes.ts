@@ -200,7 +200,9 @@ export class Volumes {
     const hasPods = known !== null && boundTargets(known).length > 0;
     if (known !== null && isInUse(known)) {
       requireSameTree(known, wanted);
-      if (known.mountpoint !== mountpoint || known.isReadOnly !== wanted.isReadOnly)
+      // A PersistentVolume can become writable under running pods, whose containers could not restart while this call fails.
+      const isModeRight = known.isReadOnly === wanted.isReadOnly || (known.isReadOnly && hasPods);
+      if (known.mountpoint !== mountpoint || !isModeRight)
         throw new StatusError(
           Code.alreadyExists,
           `volume ${id} is staged at ${known.mountpoint}, ${known.isReadOnly ? "read-only" : "writable"}`,
