@@ -8,7 +8,7 @@
  *   chunk-server/   transfers chunks for any tenant, without its metadata
  *   backup/         backups into a directory or a bucket, and of the metadata into the chunk store
  *   connections/    admission control and authorization, for nodes and chunk servers alike
- *   maintenance/    garbage collection, the safeguards that decide whether deleting is safe, scrubbing, and the control socket
+ *   maintenance/    garbage collection, the safeguards that decide whether deleting is safe, scrubbing, settings and the control socket
  *   grants/         certificates with a scope
  *   cluster/        the node's place among others (member.ts): alone, or with replication and failover through etcd
  *   tenant/         one tenant's commit path and chunks, and the table of sessions; tenant-registry.ts holds all tenants
@@ -57,6 +57,7 @@ import { GarbageCollector, GC_GRACE_DEFAULT_MS, returningAtStart } from "./maint
 import { Migrations } from "./maintenance/migrations.ts";
 import { removeShredded } from "./maintenance/remove-shredded.ts";
 import { Scrubber } from "./maintenance/scrubber.ts";
+import type { SettingsHost } from "./maintenance/settings.ts";
 import { unlessCorrupt } from "./metadata/tables/errors.ts";
 import { GrantCounts } from "./monitoring/grant-counts.ts";
 import { membershipOf, statusOf, type ViewedNode } from "./monitoring/node-view.ts";
@@ -89,6 +90,7 @@ export class StorageNode implements NodeServices {
   readonly sessions: Sessions;
   readonly grants: Grants;
   readonly grantRegistry: GrantRegistry;
+  readonly settings: SettingsHost;
   readonly #grantCounts: GrantCounts;
   readonly audit: AuditLog;
   readonly scheduler: FairScheduler;
@@ -186,6 +188,15 @@ export class StorageNode implements NodeServices {
     this.grants = new Grants({ revoked, sessions, trustedCa: () => this.#trustedCa, audit, logger });
     this.#grantCounts = new GrantCounts({ records, revoked, logger });
     this.grantRegistry = new GrantRegistry({ records, revoked, shared, time: new ProvenTime(directory.provenTime), logger });
+    this.settings = {
+      directory,
+      tenants,
+      records,
+      reloadLimits: () => limits.reload(),
+      share: () => member.shareSettings(),
+      catchUp: () => this.grantRegistry.catchUp(),
+      enforce: (lines) => this.grantRegistry.enforce(lines),
+    };
     const { version } = this;
     const parts = { engine, tenants, scheduler, sessions, grants: this.grants };
     this.authority = new NodeAuthority({ ...parts, cluster, version, keys, limits, receipts, member });
@@ -270,8 +281,9 @@ export class StorageNode implements NodeServices {
       engine,
       database,
       collector: this.collector,
+      settings: this.settings,
       share: async (kind) => {
-        if (kind === "files") return await this.shareSettings();
+        if (kind === "files") return await member.shareSettings();
         if (kind === "revocations") return await member.grants.shareRevocations();
         await member.grants.catchUp();
         // The command reads the names of renamed namespaces from the catalog.
@@ -402,10 +414,6 @@ export class StorageNode implements NodeServices {
         "updating policy.json failed: the policies of the renamed namespaces remain under their old names",
       );
     });
-  }
-
-  async shareSettings(): Promise<void> {
-    await this.member.shareSettings();
   }
 
   async enableSnapshots(feature: SnapshotFeature): Promise<void> {

@@ -2,14 +2,14 @@
 import { writeFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { resolve } from "node:path";
+import { revokeOfOperator } from "../../node/maintenance/settings.ts";
 import { describeCertificate } from "../../pki/certificates.ts";
 import { issueForPages, listTenants } from "../../pki/cluster.ts";
-import { parseSerial, revocationLine } from "../../pki/revocation-lines.ts";
-import { appendRevoked } from "../../pki/revoked.ts";
+import { parseSerial } from "../../pki/revocation-lines.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import type { TlsIdentity } from "../../transport/transport.ts";
-import { dataDirectoryOf } from "../shared/connect/own-node.ts";
-import { shareRevocations } from "../shared/connect/share-changes.ts";
+import { changeRevocations } from "../shared/connect/change-settings.ts";
+import { UnconfirmedRevocation } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { parseDays } from "../shared/options/days.ts";
 import type { CertificateOptions } from "./options.ts";
@@ -58,15 +58,14 @@ function writePem(path: string, { key, cert, ca }: TlsIdentity): void {
 export async function revokeCertificateCommand(text: string, ca: string): Promise<void> {
   const serial = parseSerial(text);
   if (serial === null) throw new CommandError(ExitStatus.usage, `${text}: expected a serial number in hexadecimal digits`);
+  const pki = resolve(ca);
   try {
     // Check that this is a pki directory first: a mistyped path must not get its own revocation list.
-    listTenants(resolve(ca));
-    appendRevoked(resolve(ca), new Map([[serial, revocationLine(serial, "operator")]]));
+    listTenants(pki);
+    await changeRevocations(pki, revokeOfOperator, { serial }, "in the pki directory of a running node");
   } catch (error) {
-    withPki(error);
+    if (error instanceof UnconfirmedRevocation) process.stderr.write(`kiseki: warning: ${error.message}\n`);
+    else withPki(error);
   }
-  const pki = resolve(ca);
-  if (!(await shareRevocations(pki, dataDirectoryOf(pki), "in the pki directory of a running node")))
-    process.stderr.write("kiseki: warning: the node runs an older release, which cannot confirm that the other nodes got the revocation\n");
   process.stdout.write(`kiseki: serial ${serial} is revoked; dashboards of running nodes reject it within seconds\n`);
 }

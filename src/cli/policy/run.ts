@@ -5,27 +5,20 @@ import { join, resolve } from "node:path";
 import { maxOf } from "../../arrays.ts";
 import { optionLayers } from "../../config/config-file.ts";
 import { ALL_NAMESPACES, GivenOptions } from "../../config/mount-config.ts";
-import { describeEffective, formatPolicyValue, parsePolicyKey, parsePolicyWords } from "../../config/policy-values.ts";
+import { describeEffective, parsePolicyKey, parsePolicyWords } from "../../config/policy-values.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
+import { setPolicy } from "../../node/maintenance/settings.ts";
 import { SqliteEngine } from "../../node/metadata/sqlite/engine.ts";
-import { levelPath, levelsDownTo, type PolicyDocument, type PolicyScope, policyOfLevels } from "../../node/policy/policy-document.ts";
-import { changePolicyFile, policyPathOf, withLevel } from "../../node/policy/policy-file.ts";
+import { levelPath, levelsDownTo, type PolicyScope, policyOfLevels } from "../../node/policy/policy-document.ts";
+import { policyPathOf } from "../../node/policy/policy-file.ts";
+import { nameOf, originsOf, said } from "../../node/policy/policy-levels.ts";
 import { readPolicyDocument } from "../../node/policy/policy-store.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { TransportError } from "../../protocol/errors.ts";
 import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN, WORKLOAD_NAME_PATTERN } from "../../protocol/limits.ts";
-import {
-  clusterPolicy,
-  DEFAULT_POLICY,
-  type EffectivePolicy,
-  narrow,
-  POLICY_KEYS,
-  type PolicyKey,
-  type PolicyLevel,
-  widenings,
-} from "../../protocol/model/policy.ts";
+import { type EffectivePolicy, POLICY_KEYS, type PolicyKey } from "../../protocol/model/policy.ts";
 import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
-import { shareSettings } from "../shared/connect/share-changes.ts";
+import { changeSettings } from "../shared/connect/change-settings.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import type { LevelOptions, PolicyOptions, ShowEffectiveOptions } from "./options.ts";
 
@@ -46,52 +39,6 @@ function scopeOf(options: LevelOptions): PolicyScope {
   if (namespace !== null && tenant === null) throw new CommandError(ExitStatus.usage, "--namespace needs --tenant");
   if (workload !== null && namespace === null) throw new CommandError(ExitStatus.usage, "--workload needs --tenant and --namespace");
   return { tenant, namespace, workload };
-}
-
-/** "cluster", "acme", "acme/default". */
-function nameOf(scope: PolicyScope): string {
-  return scope.tenant === null ? "cluster" : levelPath(scope).slice(1);
-}
-
-function said(level: PolicyLevel): [PolicyKey, string][] {
-  return POLICY_KEYS.flatMap((key) => (level[key] === undefined ? [] : [[key, formatPolicyValue(key, level[key])] as [PolicyKey, string]]));
-}
-
-/** @throws CommandError if `change` allows more than the levels above `scope` */
-function checkChange(document: PolicyDocument, scope: PolicyScope, change: PolicyLevel): void {
-  const above = levelsDownTo(scope).slice(0, -1);
-  const level = { ...document.levels[levelPath(scope)], ...change };
-  const upper = above.length === 0 ? null : policyOfLevels(document, above);
-  const wide = upper === null ? [] : widenings(upper, change);
-  if (upper !== null && wide.length > 0) {
-    const texts = said(change).flatMap(([key, text]) => (wide.includes(key) ? [wideText(document, above, upper, key, text)] : []));
-    throw new CommandError(ExitStatus.failure, `${texts.join("; ")}: a level may only narrow those above it`);
-  }
-  const result = upper === null ? clusterPolicy(level) : narrow(upper, level);
-  if ((change.mode !== undefined || change.allowed_modes !== undefined) && level.mode !== undefined) {
-    if (!result.allowed_modes.includes(level.mode)) {
-      const allowed = formatPolicyValue("allowed_modes", result.allowed_modes);
-      throw new CommandError(ExitStatus.failure, `mode=${level.mode} is not among allowed_modes=${allowed}; set both, so that they agree`);
-    }
-  }
-}
-
-function wideText(document: PolicyDocument, above: PolicyScope[], upper: EffectivePolicy, key: PolicyKey, text: string): string {
-  const shown = key === "mode" ? "allowed_modes" : key;
-  return `${key}=${text} is wider than ${shown}=${describeEffective(upper, shown)} (${originsOf(document, above)[shown]})`;
-}
-
-/** For each key, the name of the level that decides it, or "default". */
-function originsOf(document: PolicyDocument, levels: readonly PolicyScope[]): Record<PolicyKey, string> {
-  const origins = Object.fromEntries(POLICY_KEYS.map((key) => [key, "default"])) as Record<PolicyKey, string>;
-  let above = DEFAULT_POLICY;
-  for (const [depth, scope] of levels.entries()) {
-    const policy = policyOfLevels(document, levels.slice(0, depth + 1));
-    const own = depth === 0 ? document.levels[levelPath(scope)] : undefined;
-    for (const key of POLICY_KEYS) if (own?.[key] !== undefined || String(policy[key]) !== String(above[key])) origins[key] = nameOf(scope);
-    above = policy;
-  }
-  return origins;
 }
 
 /** The current names of the tenant's namespaces. */
@@ -118,11 +65,7 @@ export async function setPolicyCommand(words: readonly string[], options: Policy
   const scope = scopeOf(options);
   const change = parsePolicyWords(words);
   const dataDir = resolve(options.dataDir);
-  await changePolicyFile(dataDir, (document) => {
-    checkChange(document, scope, change);
-    return withLevel(document, scope, { ...document.levels[levelPath(scope)], ...change });
-  });
-  await shareSettings(new DataDirectory(dataDir));
+  await changeSettings(new DataDirectory(dataDir), setPolicy, { scope, set: change, unset: [] });
   warnOfUnknown(dataDir, scope);
   const keys = said(change).map(([key, text]) => `${key}=${text}`);
   process.stdout.write(`kiseki: set ${keys.join(" ")} at level ${nameOf(scope)}, for mounts that start from now on\n`);
@@ -132,12 +75,7 @@ export async function setPolicyCommand(words: readonly string[], options: Policy
 export async function unsetPolicyCommand(words: readonly string[], options: PolicyOptions): Promise<void> {
   const scope = scopeOf(options);
   const keys = words.map(parsePolicyKey);
-  await changePolicyFile(resolve(options.dataDir), (document) => {
-    const level = { ...document.levels[levelPath(scope)] };
-    for (const key of keys) delete level[key];
-    return withLevel(document, scope, level);
-  });
-  await shareSettings(new DataDirectory(resolve(options.dataDir)));
+  await changeSettings(new DataDirectory(resolve(options.dataDir)), setPolicy, { scope, set: {}, unset: keys });
   process.stdout.write(`kiseki: unset ${keys.join(" ")} at level ${nameOf(scope)}, for mounts that start from now on\n`);
 }
 

@@ -40,7 +40,7 @@ function renamedIn(directory: DataDirectory, tenant: string): RenamedNamespaces 
 
 async function grantsOfDirectory(directory: DataDirectory, tenant: string): Promise<ListedGrant[]> {
   const { pki } = directory;
-  await shareChanges(directory, "grants").catch((error: CommandError) => {
+  await shareChanges(directory, "grants").catch((error: Error) => {
     process.stderr.write(`kiseki: warning: the list may be incomplete: ${error.message}\n`);
   });
   tenantRecord(pki, tenant);

@@ -6,13 +6,14 @@ import { limitNamespace } from "../../client/admin/namespace-limits.ts";
 import { withClient } from "../../client/core/with-client.ts";
 import { formatSize } from "../../config/syntax/units.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
-import { changeLimits, type LimitsChange, limitsOfNamespace, readLimits, type TenantLimits } from "../../node/policy/limits.ts";
+import { setLimits } from "../../node/maintenance/settings.ts";
+import { type LimitsChange, limitsOfNamespace, readLimits, type TenantLimits } from "../../node/policy/limits.ts";
 import { issueForTenant } from "../../pki/cluster.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { COUNTED } from "../../protocol/messages/space.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
-import { shareSettings } from "../shared/connect/share-changes.ts";
+import { changeSettings } from "../shared/connect/change-settings.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses, withNode } from "../shared/connect/with-node.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
@@ -66,9 +67,7 @@ function directoryOf(name: string, dataDir: string): DataDirectory {
 async function changeHere(directory: DataDirectory, name: string, change: LimitsChange, ns?: string): Promise<TenantLimits> {
   try {
     if (!isChange(change)) return readLimits(directory.limits)[name] ?? {};
-    const limits = await changeLimits(directory.limits, name, ns === undefined ? change : { ...change, ns });
-    await shareSettings(directory);
-    return limits;
+    return await changeSettings(directory, setLimits, { ...change, tenant: name, ns });
   } catch (error) {
     throw new CommandError(ExitStatus.failure, (error as Error).message, { cause: error });
   }

@@ -6,8 +6,9 @@ import { formatChunksPlace } from "../../config/chunks-place.ts";
 import { messageOf } from "../../message-of.ts";
 import { placeTenant, storeOfTenant } from "../../node/chunks/placement/place-tenant.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
+import { setStoreAccess } from "../../node/maintenance/settings.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { shareSettings } from "../shared/connect/share-changes.ts";
+import { changeSettings } from "../shared/connect/change-settings.ts";
 import { accessOf, chunksOf } from "../shared/options/chunks-options.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
 import type { TenantPlaceOptions } from "./options.ts";
@@ -23,7 +24,7 @@ export async function placeTenantCommand(name: string, options: TenantPlaceOptio
     const chunks = place === undefined ? await storeOfTenant(directory, name) : formatChunksPlace(place);
     if (place !== undefined) {
       await placeTenant(directory, name, chunks, access);
-      await shareSettings(directory);
+      await changeSettings(directory, setStoreAccess, { tenant: name, access });
     }
     process.stdout.write(`${name}\t${chunks}\n`);
   } catch (error) {

@@ -1,38 +1,27 @@
-/** Implements `kiseki tenant revoke`. It writes a node's own pki directory directly, and from elsewhere asks a running node. */
+/** Implements `kiseki tenant revoke`. On a node's host the node may be stopped. From elsewhere it asks a running node. */
 import { resolve } from "node:path";
 import { batchesOf } from "../../batches.ts";
 import { listGrants, revokeGrants } from "../../client/admin/grants.ts";
 import { withClient } from "../../client/core/with-client.ts";
+import { type Selection, selectsGrants, unknownLabel } from "../../node/grants/revoke.ts";
+import { revokeOfTenant } from "../../node/maintenance/settings.ts";
 import { issueForTenant, tenantRecord } from "../../pki/cluster.ts";
-import { GrantRecords } from "../../pki/grant-records.ts";
 import { parseSerial } from "../../pki/revocation-lines.ts";
-import { revocationsOf, serialsOfTenant } from "../../pki/revoke.ts";
-import { appendRevoked } from "../../pki/revoked.ts";
+import { serialsOfTenant } from "../../pki/revoke.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { NodeError, UnsupportedError } from "../../protocol/errors.ts";
 import { ISSUERS_FEATURE, REVOKED_AT_ONCE_MAX } from "../../protocol/messages/grants.ts";
 import type { GrantRecord } from "../../protocol/messages.ts";
 import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
-import { dataDirectoryOf, ownNodeAddress } from "../shared/connect/own-node.ts";
-import { shareChanges, shareRevocations } from "../shared/connect/share-changes.ts";
+import { changeRevocations } from "../shared/connect/change-settings.ts";
+import { ownNodeAddress } from "../shared/connect/own-node.ts";
+import { UnconfirmedRevocation } from "../shared/connect/share-changes.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses } from "../shared/connect/with-node.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
 import { checkLabel } from "./grant-scope-options.ts";
 import { remoteAddress } from "./grants.ts";
 import type { TenantRevokeOptions } from "./options.ts";
-
-interface Request {
-  readonly tenant: string;
-  /** Those that are revoked in any case. */
-  readonly serials: readonly string[];
-  readonly all: boolean;
-  /** Selects grants, unless `all` does. */
-  readonly label: string | undefined;
-  readonly force: boolean;
-  /** The grants of a revoked issuer stay valid. */
-  readonly keepsGrants: boolean;
-}
 
 /** @throws CommandError, PkiError, TransportError, NodeError */
 export async function revokeTenantCommand(name: string, options: TenantRevokeOptions, isAddressTyped: boolean): Promise<void> {
@@ -60,23 +49,18 @@ export async function revokeTenantCommand(name: string, options: TenantRevokeOpt
   );
 }
 
-function selectsGrants({ all, label }: Request): boolean {
-  return all || label !== undefined;
-}
-
-/** Grants that seem expired are revoked too, because this host's clock may be wrong. They are not counted. @throws CommandError */
-function choose({ tenant, serials, label }: Request, grants: readonly GrantRecord[]): { serials: string[]; count: number } {
-  if (label !== undefined && grants.length === 0)
-    throw new CommandError(ExitStatus.failure, `tenant ${tenant} has no grant with the label ${label}; see: kiseki tenant grants`);
+/** Grants that seem expired are revoked too, because this host's clock may be wrong. They are not counted. @throws PkiError */
+function choose({ tenant, serials, label }: Selection, grants: readonly GrantRecord[]): { serials: string[]; count: number } {
+  if (label !== undefined && grants.length === 0) throw unknownLabel(tenant, label);
   const withGrants = (chosen: readonly GrantRecord[]): Set<string> => new Set([...serials, ...chosen.map(({ serial }) => serial)]);
   return { serials: [...withGrants(grants)], count: withGrants(grants.filter(({ expiresMs }) => expiresMs > Date.now())).size };
 }
 
-async function chooseAt(node: NodeClient, request: Request): Promise<{ serials: string[]; count: number }> {
+async function chooseAt(node: NodeClient, request: Selection): Promise<{ serials: string[]; count: number }> {
   return choose(request, selectsGrants(request) ? await listGrants(node, request.label) : []);
 }
 
-async function revokeAsIssuer(request: Request, options: TenantRevokeOptions): Promise<number> {
+async function revokeAsIssuer(request: Selection, options: TenantRevokeOptions): Promise<number> {
   if (request.all || request.force || request.keepsGrants)
     throw new CommandError(
       ExitStatus.usage,
@@ -89,62 +73,24 @@ async function revokeAsIssuer(request: Request, options: TenantRevokeOptions): P
   });
 }
 
-/** `all` includes the tenant's own certificates. @throws PkiError for an unknown tenant */
-function withCertificates(pki: string, request: Request): Request {
-  const own = serialsOfTenant(pki, request.tenant);
-  return request.all ? { ...request, serials: own } : request;
-}
-
-async function revokeWithCa(pki: string, request: Request, address: string | undefined, isAddressTyped: boolean): Promise<number> {
+async function revokeWithCa(pki: string, request: Selection, address: string | undefined, isAddressTyped: boolean): Promise<number> {
   const dataAddr = remoteAddress(pki, address, isAddressTyped);
-  return await (dataAddr === undefined ? revokeHere(pki, request) : revokeThere(pki, withCertificates(pki, request), dataAddr));
+  if (dataAddr !== undefined) return await revokeThere(pki, request, dataAddr);
+  try {
+    return await changeRevocations(pki, revokeOfTenant, request, "on a running node, or give --data-addr HOST:PORT");
+  } catch (error) {
+    if (!(error instanceof UnconfirmedRevocation)) throw error;
+    // A node of 0.3.0 confirms only a request.
+    return await revokeThere(pki, request, ownNodeAddress(pki) ?? "");
+  }
 }
 
-async function revokeHere(pki: string, named: Request): Promise<number> {
-  const { tenant, label, force } = named;
-  const directory = dataDirectoryOf(pki);
-  const share = (): Promise<boolean> => shareRevocations(pki, directory, "on a running node, or give --data-addr HOST:PORT");
-  // Another node may have recorded a grant or a certificate a moment ago. If this one cannot tell, it still revokes those that it knows.
-  const failure = await (directory &&
-    shareChanges(directory, "grants").then(
-      () => null,
-      (error: unknown) => error,
-    ));
-  const request = withCertificates(pki, named);
-  using records = new GrantRecords(pki);
-  const grants = selectsGrants(request) ? Array.from(records.all({ tenant, label }), ({ record }) => record) : [];
-  const { serials, count } = choose(request, grants);
-  appendRevoked(pki, revocationsOf(records, tenant, serials, force));
-  // A node of 0.3.0 confirms only a request.
-  if (!(await share())) return await revokeThere(pki, request, ownNodeAddress(pki) ?? "");
-  if (failure !== null && selectsGrants(request)) throw failure;
-
-  // Looked up only now, when no node signs for a revoked issuer any more.
-  const issuers = new Set(request.keepsGrants ? [] : request.serials.filter((serial) => records.get(tenant, serial) === null));
-  if (issuers.size === 0 || directory === null) return count;
-  await shareChanges(directory, "grants");
-  const issued = [...records.all({ tenant }).filter(({ record }) => issuers.has(record.issuer ?? ""))].map(({ record }) => record);
-  if (issued.length === 0) return count;
-  const added = new Set(
-    appendRevoked(
-      pki,
-      revocationsOf(
-        records,
-        tenant,
-        issued.map(({ serial }) => serial),
-        false,
-      ),
-    ),
-  );
-  await share();
-  return count + issued.filter(({ serial, expiresMs }) => added.has(serial) && expiresMs > Date.now()).length;
-}
-
-async function revokeThere(pki: string, request: Request, dataAddr: string): Promise<number> {
+async function revokeThere(pki: string, request: Selection, dataAddr: string): Promise<number> {
   const { tenant, force, all, keepsGrants } = request;
+  const own = serialsOfTenant(pki, tenant);
   return await withClient(nodeAddresses(dataAddr), await issueForTenant(pki, tenant), async (node) => {
     const knowsIssuers = node.terms?.features.includes(ISSUERS_FEATURE) === true;
-    let { serials, count } = await chooseAt(node, request);
+    let { serials, count } = await chooseAt(node, all ? { ...request, serials: own } : request);
     for (const batch of batchesOf(serials, REVOKED_AT_ONCE_MAX)) {
       const { response } = await node.call("certificateRevoke", { serials: batch, force, all, ...(knowsIssuers ? { keepsGrants } : {}) });
       // With `all`, they are counted already.

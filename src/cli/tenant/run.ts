@@ -42,7 +42,7 @@ export async function createTenantCommand(name: string, options: TenantCreateOpt
   const directory = dataDirectoryOf(resolve(options.ca));
   if (directory === null) return;
   // The tenant exists, and its credentials work on every node. A failure would invite the operator to delete them and start again.
-  await shareSettings(directory).catch((error: CommandError) => process.stderr.write(`kiseki: warning: ${error.message}\n`));
+  await shareSettings(directory).catch((error: Error) => process.stderr.write(`kiseki: warning: ${error.message}\n`));
 }
 
 /** @throws CommandError */

@@ -15,6 +15,7 @@ import { codeOf } from "../chunks/testing/conformance.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import { PeerConnection } from "../cluster/replication/peer-connection.ts";
 import { startEtcd, testClusterFile } from "../cluster/testing/etcd.ts";
+import { setLimits } from "../maintenance/settings.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";
 import { randomSessionId, TestNode } from "../testing/node.ts";
 
@@ -63,9 +64,8 @@ async function project(limits: { tenant?: number; out?: number } = {}) {
   const { members } = (await own.call("discover", {})).response;
   const withRole = (role: string) => nodes.filter((node) => members.some((one) => one.address === node.address && one.role === role));
   const [[owner], [replica], others] = ["owner", "replica", "other"].map(withRole) as [[TestNode], [TestNode], [TestNode, TestNode]];
-  await owner.node.limits.change(name, { bytes: limits.tenant });
-  await owner.node.limits.change(name, { ns: "out", bytes: limits.out });
-  await owner.node.shareSettings();
+  await setLimits.apply(owner.node.settings, { tenant: name, bytes: limits.tenant });
+  await setLimits.apply(owner.node.settings, { tenant: name, ns: "out", bytes: limits.out });
   const id = (await own.call("namespaceState", { ns: "out" })).response.state.id.toHex();
   const hasLimits = ({ node }: TestNode): boolean => Bun.deepEquals(node.limits.of(name), owner.node.limits.of(name));
   await until(

@@ -5,7 +5,7 @@ import type { Logger } from "../../log.ts";
 import { PkiError } from "../../pki/cluster.ts";
 import type { GrantFilter, GrantRecords } from "../../pki/grant-records.ts";
 import { type Revocations, revocationLine } from "../../pki/revocation-lines.ts";
-import { revocationsOf, serialsOfTenant } from "../../pki/revoke.ts";
+import { serialsOfTenant } from "../../pki/revoke.ts";
 import type { RevokedList } from "../../pki/revoked.ts";
 import { grantName, type StoredGrant, type TenantGrant, withCurrentNames, withOriginalNames } from "../../pki/stored-grant.ts";
 import { NodeError } from "../../protocol/errors.ts";
@@ -15,6 +15,7 @@ import type { GrantSharing } from "../cluster/member.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import { beyondIssuer, type Issuer, signGrant } from "./issuer.ts";
 import type { ProvenTime } from "./proven-time.ts";
+import { type RevocationHost, revokeSerials, STEP_RECORDS } from "./revoke.ts";
 
 /** A grant's record and revocation outlast its expiry by this much, for the clocks of its issuer and of other nodes. */
 const KEPT_AFTER_EXPIRY_MS = 3_600_000;
@@ -22,8 +23,6 @@ const KEPT_AFTER_EXPIRY_MS = 3_600_000;
 const PAGE_NAMESPACES = 8_192;
 /** Serial numbers are random, so the first records are a fair sample. */
 const SAMPLE_RECORDS = 1_000;
-/** Records that are handled between other requests. */
-const STEP_RECORDS = 2_048;
 /** All tenants share the records and revocations, so one tenant's issuers must not fill them. Nodes are tested with 300,000. */
 const ISSUED_RECORDS_MAX = 250_000;
 
@@ -37,7 +36,7 @@ interface RegistryParts {
   readonly logger: Logger;
 }
 
-export class GrantRegistry {
+export class GrantRegistry implements RevocationHost {
   readonly #parts: RegistryParts;
   /** The number of records of each tenant with an active issuer. Counting reads all records, so it is repeated only after pruning. */
   readonly #counts = new Map<string, number>();
@@ -134,41 +133,17 @@ export class GrantRegistry {
 
   /** For the CA's holder. @returns how many valid grants were revoked with their issuers @throws NodeError "not_found", "io" */
   async revoke(tenant: string, { serials, force, all, keepsGrants = false }: RequestOf<"certificateRevoke">): Promise<number> {
-    const { records, revoked, shared } = this.#parts;
-    const others = (): string[] => serials.filter((serial) => records.get(tenant, serial) === null);
+    const { records, revoked } = this.#parts;
     // Another node may have recorded a grant or a certificate a moment ago.
-    const isUnknown = others().length > 0;
+    const isUnknown = serials.some((serial) => records.get(tenant, serial) === null);
     // An outage of etcd must not keep this node from honouring the revocation of a certificate that it knows.
-    const outage = isUnknown || all ? await shared.catchUp().catch((error: unknown) => error) : undefined;
-    let own: string[];
-    let lines: Revocations;
+    const outage = isUnknown || all ? await this.catchUp().catch((error: unknown) => error) : undefined;
     try {
-      own = all ? serialsOfTenant(records.pki, tenant).filter((serial) => !revoked.has(serial)) : [];
-      lines = revocationsOf(records, tenant, [...serials, ...own], force);
+      const own = all ? serialsOfTenant(records.pki, tenant).filter((serial) => !revoked.has(serial)) : [];
+      return await revokeSerials(this, { tenant, serials: [...serials, ...own], force, keepsGrants });
     } catch (error) {
       throw error instanceof PkiError ? (outage ?? new NodeError("not_found", error.message)) : error;
     }
-    await this.#enforce(lines);
-    return keepsGrants ? 0 : await this.#revokeIssuedBy(tenant, new Set([...own, ...(isUnknown ? others() : [])]));
-  }
-
-  /** `serials` are revoked, and may be issuers: only the records of grants can tell, because a restore may have lost an issuer's. */
-  async #revokeIssuedBy(tenant: string, serials: ReadonlySet<string>): Promise<number> {
-    if (serials.size === 0) return 0;
-    const { records, revoked, shared } = this.#parts;
-    await shared.catchUp();
-    const lines = new Map<string, string>();
-    let valid = 0;
-    for (const batch of batchesOf(records.all({ tenant }), STEP_RECORDS)) {
-      for (const { serial, issuer = "", expiresMs } of batch.map(({ record }) => record)) {
-        if (!serials.has(issuer)) continue;
-        lines.set(serial, revocationLine(serial, tenant, expiresMs));
-        if (expiresMs > Date.now() && !revoked.has(serial)) valid++;
-      }
-      await nextTurn();
-    }
-    if (lines.size > 0) await this.#enforce(lines);
-    return valid;
   }
 
   /** For an issuer. Only a record proves that a serial number is this tenant's. @throws NodeError */
@@ -185,14 +160,27 @@ export class GrantRegistry {
         `tenant ${tenant} has no grant with serial ${serial}, and an issuer revokes only grants; see: kiseki tenant grants`,
       );
     };
-    await this.#enforce(new Map(serials.map(lineOf)));
+    await this.enforce(new Map(serials.map(lineOf)));
+  }
+
+  get records(): GrantRecords {
+    return this.#parts.records;
   }
 
   /** @throws NodeError "io" */
-  async #enforce(lines: Revocations): Promise<void> {
+  catchUp(): Promise<void> {
+    return this.#parts.shared.catchUp();
+  }
+
+  /** @throws NodeError "io" */
+  async enforce(lines: Revocations): Promise<string[]> {
     const { revoked, shared } = this.#parts;
+    // A line that was just deleted by hand would otherwise count as written.
+    revoked.refresh();
+    const added = [...lines.keys()].filter((name) => !revoked.has(name));
     const fileFailure = revoked.add(lines);
     await shared.shareRevocations(fileFailure);
+    return added;
   }
 
   /** The median time of issue, which a few issuers with wrong clocks cannot move far. null: there is no grant. */

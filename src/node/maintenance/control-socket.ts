@@ -4,19 +4,23 @@
  *     POST /backup          -> JSON lines: the snapshot's files, then a heartbeat each second. Nothing is deleted while it is open
  *     POST /backup/copied   -> {isWhole}: unfreezes the snapshot's files; false if they have already changed
  *     POST /gc?request=JSON -> sweeps the tenants that the node serves: see operator-gc.ts
+ *     GET  /settings        -> {}: the node responds, and takes changes
+ *     POST /settings/NAME   -> {result} of the change in settings.ts with this name, whose request is the body; 404 if the node lacks it
  *     POST /share/KIND      -> responds when a cluster's etcd has the node's "files" or "revocations", or the node has all "grants"
  *     GET  /status          -> nodeStatus of all tenants, with the node's address and version
  *
- * A failure is {error: message} with status 409 (another backup is running) or 500.
+ * A failure is {error: message} with status 400 (a refused change, with the system's `code`), 409 (another backup is running) or 500.
  */
 import { chmodSync, rmSync } from "node:fs";
 import { z } from "zod";
 import type { Logger } from "../../log.ts";
 import { withSocketPath } from "../../process/socket-path.ts";
+import { NodeError } from "../../protocol/errors.ts";
 import { removeCopy, removeSnapshot, type SnapshotSource, takeSnapshot } from "../datadir/snapshot.ts";
 import type { FrozenShards } from "../metadata/sqlite/engine.ts";
 import type { GarbageCollector } from "./gc.ts";
 import { type OperatorGc, operatorGcSchema, type TenantSwept } from "./operator-gc.ts";
+import { CHANGES, type SettingsHost } from "./settings.ts";
 
 /** A snapshot of many namespaces exceeds Bun 1.4.5's request timeout of 10 s. Bun's types declare this option only for TCP. */
 const NO_IDLE_TIMEOUT: object = { idleTimeout: 0 };
@@ -35,6 +39,7 @@ const sharedKindSchema = z.enum(["files", "revocations", "grants"]);
 export type SharedKind = z.infer<typeof sharedKindSchema>;
 
 export interface ControlledNode extends SnapshotSource {
+  readonly settings: SettingsHost;
   readonly share: (kind: SharedKind) => Promise<void>;
   readonly collector: Pick<GarbageCollector, "hold">;
   /** Resolves when all mounts have flushed their batches. */
@@ -62,7 +67,6 @@ export function serveNodeControl(node: ControlledNode): NodeControl {
     Bun.serve({
       unix,
       ...NO_IDLE_TIMEOUT,
-      maxRequestBodySize: 0,
       development: false,
       routes: {
         "/status": { GET: async () => Response.json(await node.status()) },
@@ -70,6 +74,8 @@ export function serveNodeControl(node: ControlledNode): NodeControl {
           POST: async ({ url }) =>
             Response.json(await node.gc(operatorGcSchema.parse(JSON.parse(new URL(url).searchParams.get("request") ?? "")))),
         },
+        "/settings": { GET: () => Response.json({}) },
+        "/settings/:name": { POST: async (request) => await applyChange(node.settings, request.params.name, await request.json()) },
         "/share/:kind": {
           POST: async ({ params }) => {
             await node.share(sharedKindSchema.parse(params.kind));
@@ -79,7 +85,7 @@ export function serveNodeControl(node: ControlledNode): NodeControl {
         "/backup": { POST: (request) => backup.begin(request) },
         "/backup/copied": { POST: () => Response.json({ isWhole: backup.copied() }) },
       },
-      fetch: () => Response.json({ error: "no such request" }, { status: 404 }),
+      fetch: unknownRequest,
       error: (error) => {
         logger.error({ err: error }, "a request on the control socket failed");
         return Response.json({ error: error.message }, { status: 500 });
@@ -103,6 +109,23 @@ export function serveNodeControl(node: ControlledNode): NodeControl {
       }
     },
   };
+}
+
+function unknownRequest(): Response {
+  return Response.json({ error: "no such request" }, { status: 404 });
+}
+
+/** @throws NodeError if the change is in force on this node, but not durable or not shared */
+async function applyChange(host: SettingsHost, name: string, body: unknown): Promise<Response> {
+  const change = CHANGES.find((one) => one.name === name);
+  const request = change?.schema.safeParse(body);
+  if (change === undefined || request?.success !== true) return unknownRequest();
+  try {
+    return Response.json({ result: await change.apply(host, request.data) });
+  } catch (error) {
+    if (error instanceof NodeError || !(error instanceof Error)) throw error;
+    return Response.json({ error: error.message, code: (error as NodeJS.ErrnoException).code }, { status: 400 });
+  }
 }
 
 /** A killed backup to an object store leaves its copy of the metadata behind, including the wrapped keys. */

@@ -1,8 +1,6 @@
 /** `kiseki gc --data-dir`: sweeps the tenants of a data directory. */
 
 import { existsSync } from "node:fs";
-import { z } from "zod";
-import { withSocketPath } from "../../process/socket-path.ts";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
 import { OwnLedger } from "../chunks/fence/own-ledger.ts";
 import { recoverOwnNames } from "../chunks/fence/recover-names.ts";
@@ -14,6 +12,7 @@ import { SqliteEngine } from "../metadata/sqlite/engine.ts";
 import { openTenants } from "../tenant/open-tenants.ts";
 import { DirectoryTimeline } from "../timeline/directory-timeline.ts";
 import { guestProblem, StoreClaim } from "../timeline/store-claim.ts";
+import { askNode, errorOf } from "./control-client.ts";
 import type { Returning } from "./disposal.ts";
 import { GarbageCollector } from "./gc.ts";
 import { type OperatorGc, sweepForOperator, type TenantSwept } from "./operator-gc.ts";
@@ -29,14 +28,10 @@ export async function gcDataDirectory(dataDir: string, request: OperatorGc): Pro
 
 /** null: no node runs. */
 async function gcRunningNode(directory: DataDirectory, request: OperatorGc): Promise<TenantSwept[] | null> {
-  if (!existsSync(directory.control)) return null;
-  const url = `http://kiseki/gc?request=${encodeURIComponent(JSON.stringify(request))}`;
-  const init: BunFetchRequestInit = { method: "POST", timeout: false };
-  // A node that was killed leaves its socket behind.
-  const response = await withSocketPath(directory.control, (unix) => fetch(url, { ...init, unix })).catch(() => null);
+  const response = await askNode(directory, `/gc?request=${encodeURIComponent(JSON.stringify(request))}`);
   if (response === null) return null;
   if (response.ok) return (await response.json()) as TenantSwept[];
-  throw new Error(`${directory.path}: ${z.object({ error: z.string() }).parse(await response.json()).error}`);
+  throw await errorOf(directory, response);
 }
 
 /** The uploads that a client may return to commit. */

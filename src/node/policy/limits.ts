@@ -1,6 +1,6 @@
 /**
  * Quotas in DIR/limits.json: { "<tenant>": { bytes, inodes, namespaces, perNamespace: { "<original name>": { bytes, inodes } } } }, each
- * optional. `kiseki tenant limit` writes the file, and a running node reloads it. If it is unreadable, the previous limits stay in force.
+ * optional. A running node reloads the file when it is edited. If it is unreadable, the previous limits stay in force.
  * If there were none since the node started, every limit is 0: tenants can read and delete, but not add.
  */
 import { z } from "zod";
@@ -8,7 +8,6 @@ import { type FileFormat, loadFile, ReloadedFile } from "../../config/reloaded-f
 import { parseJson, reasonOf } from "../../config/syntax/text-file.ts";
 import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../../protocol/limits.ts";
 import { COUNTED } from "../../protocol/messages/space.ts";
-import type { Counted } from "../../protocol/messages.ts";
 import { changeFile } from "../datadir/change-file.ts";
 
 const count = z.int().nonnegative();
@@ -44,11 +43,17 @@ export function limitsOfNamespace({ perNamespace }: TenantLimits, ns: string): N
   return perNamespace !== undefined && Object.hasOwn(perNamespace, ns) ? (perNamespace[ns] ?? NONE) : NONE;
 }
 
+const changedCount = count.nullable().optional();
 /** For each limit, null removes it and undefined leaves it unchanged. With `ns`, the limits are those of that namespace. */
-export type LimitsChange = { readonly [What in Counted]?: number | null | undefined } & {
-  readonly ns?: string;
+export const limitsChangeSchema = z.strictObject({
+  bytes: changedCount,
+  inodes: changedCount,
+  namespaces: changedCount,
+  ns: z.string().regex(NAMESPACE_NAME_PATTERN).optional(),
+});
+export type LimitsChange = Readonly<z.infer<typeof limitsChangeSchema>> & {
   /** The tenant's namespaces, with the deleted ones that can be restored. Only a running node knows them. */
-  readonly existing?: () => ReadonlySet<string>;
+  readonly existing?: (() => ReadonlySet<string>) | undefined;
 };
 
 function changed<T extends TenantLimits>(limits: T, change: LimitsChange): T {
@@ -87,14 +92,12 @@ export async function changeLimits(path: string, tenant: string, change: LimitsC
 }
 
 export class LimitsStore {
-  readonly #path: string;
   readonly #onProblem: (problem: string) => void;
   readonly #file: ReloadedFile<Record<string, TenantLimits>>;
   #lookedMs = Number.NEGATIVE_INFINITY;
   #onChange: () => void = () => {};
 
   constructor(path: string, onProblem: (problem: string) => void) {
-    this.#path = path;
     this.#onProblem = onProblem;
     this.#file = new ReloadedFile(path, FORMAT);
   }
@@ -121,9 +124,8 @@ export class LimitsStore {
     return this.#file.value === null ? CLOSED : (this.#file.value[tenant] ?? NONE);
   }
 
-  /** Written and in force when it resolves. @throws as changeLimits */
-  async change(tenant: string, change: LimitsChange): Promise<void> {
-    await changeLimits(this.#path, tenant, change);
+  /** Reads the file at once, if it has changed. */
+  reload(): void {
     this.#lookedMs = Number.NEGATIVE_INFINITY;
     this.#look();
   }

@@ -20,16 +20,17 @@ import {
 } from "../../protocol/model/policy.ts";
 
 /** Identifies a level. The names below that level are null, so all null means the cluster. */
-export interface PolicyScope {
-  readonly tenant: string | null;
-  readonly namespace: string | null;
-  readonly workload: string | null;
-}
+export const scopeSchema = z.strictObject({
+  tenant: z.string().regex(TENANT_NAME_PATTERN).nullable(),
+  namespace: z.string().regex(NAMESPACE_NAME_PATTERN).nullable(),
+  workload: z.string().regex(WORKLOAD_NAME_PATTERN).nullable(),
+});
+export type PolicyScope = Readonly<z.infer<typeof scopeSchema>>;
 const CLUSTER_SCOPE: PolicyScope = { tenant: null, namespace: null, workload: null };
 
 const number = (key: PolicyNumber) => z.int().min(POLICY_RANGES[key].min).max(POLICY_RANGES[key].max).optional();
 
-const levelSchema = z.strictObject({
+export const levelSchema = z.strictObject({
   cache_enabled: z.boolean().optional(),
   allowed_modes: z.array(z.enum(CACHE_MODES)).optional(),
   max_cache_bytes: number("max_cache_bytes"),

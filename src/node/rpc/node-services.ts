@@ -15,6 +15,7 @@ import type { GrantRegistry } from "../grants/grant-registry.ts";
 import type { Grants } from "../grants/grants.ts";
 import type { GarbageCollector } from "../maintenance/gc.ts";
 import type { Migrations } from "../maintenance/migrations.ts";
+import type { FileHost } from "../maintenance/settings.ts";
 import type { ViewedNode } from "../monitoring/node-view.ts";
 import type { LimitsStore } from "../policy/limits.ts";
 import type { PolicyStore } from "../policy/policy-store.ts";
@@ -28,8 +29,7 @@ export interface NodeServices {
   readonly sessions: Sessions;
   readonly grants: Grants;
   readonly grantRegistry: GrantRegistry;
-  /** Resolves when a cluster's etcd has the changes of the policy and the limits. @throws NodeError "io" */
-  shareSettings(): Promise<void>;
+  readonly settings: FileHost;
   readonly audit: AuditLog;
   readonly scheduler: FairScheduler;
   readonly admission: Pick<AdmissionControl, "greeted" | "tenantLeft">;
@@ -47,7 +47,7 @@ export interface NodeServices {
   readonly authority: { changed(tenant: string): void };
   /** null: no fabric. */
   readonly rdma: Fabrics | null;
-  readonly limits: Pick<LimitsStore, "of" | "change">;
+  readonly limits: Pick<LimitsStore, "of">;
   readonly reserve: Omit<DiskReserve, "close">;
   readonly view: ViewedNode;
   /** Records a session's description of itself. */

@@ -38,7 +38,7 @@ export function storeOfTenant(directory: DataDirectory, tenant: string): Promise
 }
 
 /**
- * Permanently assigns an unused tenant to the store `chunks`. Calling it again for the same store changes the access settings.
+ * Permanently assigns an unused tenant to the store `chunks`. It may be repeated for the same store. The caller then records `access`.
  * @throws Error, one line; NodeError
  */
 export function placeTenant(directory: DataDirectory, tenant: string, chunks: string, access: StoredAccess): Promise<void> {
@@ -56,7 +56,6 @@ export function placeTenant(directory: DataDirectory, tenant: string, chunks: st
       if (record.store?.chunks !== chunks) throw fixed(record);
       await requireToken(target, tenant, record.store);
     });
-    await writeAccess(directory.stores, tenant, access);
   });
 }
 

@@ -7,6 +7,7 @@ import { FIRST_NAMESPACE_EPOCH } from "../../../protocol/model/namespace-epochs.
 import type { HandlerTable, Reply } from "../../../transport/rpc-server/frame-server.ts";
 import { beyondIssuer } from "../../grants/issuer.ts";
 import { GC_GRACE_SHORT_MS } from "../../maintenance/gc.ts";
+import { setLimits } from "../../maintenance/settings.ts";
 import { statusOf } from "../../monitoring/node-view.ts";
 import type { LimitsChange } from "../../policy/limits.ts";
 import { DONE } from "../../replies.ts";
@@ -92,10 +93,7 @@ async function changeLimits(connection: ConnectionState, change: LimitsChange, n
   const { services, tenant, issuer, isOperator } = connection;
   if (issuer !== null && ns === undefined) throw beyondIssuer("change the limits of the whole tenant", "the CA");
   if (issuer === null && !isOperator) throw new NodeError("not_authorized", "only the holder of the CA can change a tenant's limits");
-  const existing = (): Set<string> => new Set(tenant.originalNames());
-  await services.limits.change(tenant.name, ns === undefined ? change : { ...change, ns, existing });
-  await tenant.limitsChanged();
-  await services.shareSettings();
+  await setLimits.apply(services.settings, { ...change, tenant: tenant.name, ns });
 }
 
 async function tenantLimit(connection: ConnectionState, change: RequestOf<"tenantLimit">): Promise<Reply<"tenantLimit">> {

@@ -1,0 +1,65 @@
+/**
+ * Applies a change of the settings (node/maintenance/settings.ts) on a node's host. The running node applies it. This process does if
+ * no node runs, the node hangs, or its release lacks the change. Such a node finds the changed file when it next reads it.
+ */
+import type { DataDirectory } from "../../../node/datadir/data-directory.ts";
+import type { RevocationHost } from "../../../node/grants/revoke.ts";
+import { askNode, errorOf } from "../../../node/maintenance/control-client.ts";
+import type { Change, FileHost } from "../../../node/maintenance/settings.ts";
+import { GrantRecords } from "../../../pki/grant-records.ts";
+import type { Revocations } from "../../../pki/revocation-lines.ts";
+import { appendRevoked } from "../../../pki/revoked.ts";
+import { dataDirectoryOf } from "./own-node.ts";
+import { NODE_TIMEOUT_MS, shareChanges, shareRevocations, shareSettings } from "./share-changes.ts";
+
+/** A node responds within milliseconds, unless it hangs. It then gets no change, which it could apply after a later one. */
+const PROBE_TIMEOUT_MS = 5_000;
+
+/** null: this process must apply it. @throws Error, one line */
+async function changeAtNode<Host, Request, Result>(
+  directory: DataDirectory,
+  { name }: Change<Host, Request, Result>,
+  request: Request,
+): Promise<{ result: Result } | null> {
+  const probe = await askNode(directory, "/settings", { method: "GET", signal: AbortSignal.timeout(PROBE_TIMEOUT_MS) });
+  if (probe?.ok !== true) return null;
+  const init = { body: JSON.stringify(request), signal: AbortSignal.timeout(NODE_TIMEOUT_MS) };
+  const response = await askNode(directory, `/settings/${name}`, init);
+  if (response === null || response.status === 404) return null;
+  if (!response.ok) throw await errorOf(directory, response);
+  return (await response.json()) as { result: Result };
+}
+
+/** @throws Error, one line; the system's error */
+export async function changeSettings<Request, Result>(
+  directory: DataDirectory,
+  change: Change<FileHost, Request, Result>,
+  request: NoInfer<Request>,
+): Promise<Result> {
+  const atNode = await changeAtNode(directory, change, request);
+  if (atNode !== null) return atNode.result;
+  const share = (): Promise<void> => shareSettings(directory);
+  return await change.apply({ directory, tenants: new Map(), reloadLimits: () => undefined, share }, request);
+}
+
+/** `pki` may be a copy outside a data directory. `remedy` completes "revoke it ...". @throws as shareRevocations; PkiError */
+export async function changeRevocations<Request, Result>(
+  pki: string,
+  change: Change<RevocationHost, Request, Result>,
+  request: NoInfer<Request>,
+  remedy: string,
+): Promise<Result> {
+  const directory = dataDirectoryOf(pki);
+  const atNode = directory && (await changeAtNode(directory, change, request));
+  if (atNode !== null) return atNode.result;
+  using records = new GrantRecords(pki);
+  const catchUp = async (): Promise<void> => {
+    if (directory !== null) await shareChanges(directory, "grants");
+  };
+  const enforce = async (lines: Revocations): Promise<string[]> => {
+    const added = appendRevoked(pki, lines);
+    await shareRevocations(pki, directory, remedy);
+    return added;
+  };
+  return await change.apply({ records, catchUp, enforce }, request);
+}
