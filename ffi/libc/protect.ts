@@ -10,6 +10,7 @@ const RLIMIT_CORE = 4;
 const PR_SET_PDEATHSIG = 1;
 const PR_SET_DUMPABLE = 4;
 const SIGKILL = 9;
+const SIGCHLD = 17;
 
 function load() {
   return dlopen("libc.so.6", {
@@ -39,4 +40,10 @@ export function lockMemory(bytes: Uint8Array): boolean {
 export function dieWithParent(): void {
   libc ??= load();
   libc.prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0);
+}
+
+/** This process gets SIGCHLD when the thread that started it ends. Returns false if the system refuses. */
+export function signalParentsEnd(): boolean {
+  libc ??= load();
+  return libc.prctl(PR_SET_PDEATHSIG, SIGCHLD, 0, 0, 0) === 0;
 }

@@ -1,4 +1,4 @@
-import { readFileSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 
 /** USER_HZ is 100 on every supported architecture. */
 const TICK_MICROSECONDS = 10_000;
@@ -12,6 +12,12 @@ export function cpuMicroseconds(pid: number): number {
 
 export function mainThreadMicroseconds(pid: number): number {
   return microsecondsIn(`/proc/${pid}/task/${pid}/stat`);
+}
+
+/** Exact to the nanosecond, for times below a tick. The time of a thread that exits between two calls is lost. */
+export function livingThreadsMicroseconds(pid: number): number {
+  const nanosecondsOf = (thread: string): number => Number.parseInt(readFileSync(`/proc/${pid}/task/${thread}/schedstat`, "utf8"), 10);
+  return readdirSync(`/proc/${pid}/task`).reduce((sum, thread) => sum + nanosecondsOf(thread), 0) / 1_000;
 }
 
 function microsecondsIn(path: string): number {

@@ -6,13 +6,17 @@
  *
  * A node that is only slow causes neither: requests wait for it. Heartbeats (transport/rpc-client/heartbeat.ts) cover idle periods.
  */
+
 import { uptime } from "node:os";
+import { Ticker } from "../../async/ticker.ts";
 
 /** A restarting node is back by then, so requests wait that long. The 5-second leases have also expired, so others may change files. */
 const OUTAGE_AFTER_MS = 5_000;
 /** The outage starts after this fraction of max_disconnect, if that is sooner. */
 const OUTAGE_AFTER_PART = 0.5;
 const TICK_MAX_MS = 500;
+/** While connected, no outage is about to begin. */
+const CONNECTED_TICK_MAX_MS = 1_000;
 const TICKS_PER_LIMIT = 10;
 /** Extra pings. Heartbeats, every second or two, are too rare for the shortest limits. */
 const PINGS_PER_LIMIT = 3;
@@ -42,7 +46,7 @@ export interface ConnectionWatchOptions {
 
 export class ConnectionWatch implements Disposable {
   readonly #options: ConnectionWatchOptions;
-  readonly #timer: ReturnType<typeof setInterval>;
+  readonly #ticker: Ticker;
   readonly #outageAfterMs: number;
   readonly #listeners = new Set<() => void>();
   readonly #startedAtMs = performance.now();
@@ -60,9 +64,9 @@ export class ConnectionWatch implements Disposable {
     const { maxDisconnectMs } = options;
     this.#outageAfterMs = Math.min(OUTAGE_AFTER_MS, maxDisconnectMs * OUTAGE_AFTER_PART);
     this.#seen = { responseAtMs: this.#responseAtMs, uptimeMs: uptime() * 1_000 };
-    this.#timer = setInterval(() => this.#tick(), Math.min(TICK_MAX_MS, maxDisconnectMs / TICKS_PER_LIMIT));
-    // The timer must not keep the process alive.
-    this.#timer.unref();
+    const periodMs = (): number =>
+      Math.min(options.node.connected ? CONNECTED_TICK_MAX_MS : TICK_MAX_MS, maxDisconnectMs / TICKS_PER_LIMIT);
+    this.#ticker = new Ticker(periodMs, () => this.#tick());
   }
 
   get #responseAtMs(): number {
@@ -96,7 +100,7 @@ export class ConnectionWatch implements Disposable {
   }
 
   stop(): void {
-    clearInterval(this.#timer);
+    this.#ticker.stop();
     this.#listeners.clear();
   }
 
@@ -111,13 +115,13 @@ export class ConnectionWatch implements Disposable {
     if (Math.max(ticked.atMs - this.#ticked.atMs, ticked.uptimeMs - this.#ticked.uptimeMs) > FROZEN_AFTER_MS)
       this.#thawedAtMs = ticked.atMs;
     this.#ticked = ticked;
-    if (responseAtMs !== this.#seen.responseAtMs) this.#seen = { responseAtMs, uptimeMs: uptime() * 1_000 };
+    if (responseAtMs !== this.#seen.responseAtMs) this.#seen = { responseAtMs, uptimeMs: ticked.uptimeMs };
     if (this.#expiredSince !== null && this.#expiredSince !== responseAtMs) {
       this.#expiredSince = null;
       onBack();
     }
     const awakeMs = performance.now() - responseAtMs;
-    const silentMs = Math.max(awakeMs, uptime() * 1_000 - this.#seen.uptimeMs - CLOCK_SLACK_MS);
+    const silentMs = Math.max(awakeMs, ticked.uptimeMs - this.#seen.uptimeMs - CLOCK_SLACK_MS);
     if (silentMs > maxDisconnectMs / PINGS_PER_LIMIT) this.#ping();
     if (this.isOn) {
       for (const listener of [...this.#listeners]) listener();

@@ -80,6 +80,7 @@ export class NodeSession {
       onState: (state, detail) => {
         // Commits that are noted from now on must not be compared with an earlier start of the node.
         if (state === "connected" && this.node.knownStore !== null) kept?.keepKnownStore(this.node.knownStore);
+        if (state === "disconnected") this.renewal.disconnected();
         for (const listener of this.#listeners) listener.onState?.(state, detail);
       },
       onMembers: () => {

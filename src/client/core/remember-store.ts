@@ -1,4 +1,6 @@
 /** Persists the client's knowledge of the node's store for the next process, in the pool or in the kept memory. */
+
+import { Ticker } from "../../async/ticker.ts";
 import type { KnownStoreFile } from "../../cache/pool/known-store.ts";
 import type { Logger } from "../../log.ts";
 
@@ -24,10 +26,9 @@ export function rememberStore(
     }
   };
   void write();
-  const timer = setInterval(write, WRITE_MS);
-  timer.unref();
+  const ticker = new Ticker(WRITE_MS, write);
   return () => {
-    clearInterval(timer);
+    ticker.stop();
     void write();
   };
 }

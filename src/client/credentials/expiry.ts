@@ -104,7 +104,7 @@ export class CredentialsExpiry {
     return Math.min(maxMs, Math.max(minMs, this.lifetimeMs * part));
   }
 
-  /** Call several times a second. Calls `flush` each time from the state "flushing" on. */
+  /** Call every second, and several times a second near the end. Calls `flush` each time from the state "flushing" on. */
   check(flush?: () => void): void {
     if (this.#wasFrozen) this.#thawsUntilMs = performance.now() + THAW_MS;
     this.#writableAtMs = this.leftMs > this.#marginMs(CLOSING) ? performance.now() : Number.POSITIVE_INFINITY;

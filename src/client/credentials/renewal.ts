@@ -9,6 +9,7 @@
  * same keys in every grant.
  */
 
+import { Ticker } from "../../async/ticker.ts";
 import { backoffMs } from "../../backoff.ts";
 import { CredentialsError, type TenantIdentity } from "../../crypto/credentials.ts";
 import type { Logger } from "../../log.ts";
@@ -25,6 +26,9 @@ import { offerSuccessor, type SessionLink } from "./offer-successor.ts";
 
 /** Well within the second for which a node keeps the session of a revoked grant. */
 const CHECK_MS = 250;
+/** While the node accepts the credentials, and they last longer than CALM_LEFT_MS: twice the earliest margin at which expiry.ts flushes. */
+const CALM_CHECK_MS = 1_000;
+const CALM_LEFT_MS = 120_000;
 /** The delay after an attempt doubles from the first value to the second. It is shorter close to the expiry. */
 const RETRY_MIN_MS = 500;
 const RETRY_MAX_MS = 60_000;
@@ -53,7 +57,7 @@ export class CredentialsRenewal {
   #identity: TenantIdentity;
   /** Valid as far as is known, and waiting for the node. A command need not issue others meanwhile. */
   #waiting: TenantIdentity | null = null;
-  #timer: Timer | undefined;
+  #ticker: Ticker | null = null;
   #isChecking = false;
   #isPaused = false;
   #switching: Promise<unknown> = Promise.resolve();
@@ -84,14 +88,21 @@ export class CredentialsRenewal {
   /** `flush`: see CredentialsExpiry.check. */
   start(flush?: () => void): void {
     if (this.#stopped.signal.aborted) return;
-    this.#timer = setInterval(() => {
-      this.#options.expiry.check(flush);
+    const { node, expiry } = this.#options;
+    const periodMs = (): number => (node.connected && !node.isUnauthorized && expiry.leftMs > CALM_LEFT_MS ? CALM_CHECK_MS : CHECK_MS);
+    this.#ticker = new Ticker(periodMs, () => {
+      expiry.check(flush);
       if (this.#isChecking || this.#isPaused) return;
       this.#isChecking = true;
       void this.#check().finally(() => {
         this.#isChecking = false;
       });
-    }, CHECK_MS).unref();
+    });
+  }
+
+  /** Call it when the connection is lost, which is how a revocation shows. */
+  disconnected(): void {
+    this.#ticker?.reschedule();
   }
 
   /** Resolves when the credentials cannot change before resume(). */
@@ -105,7 +116,7 @@ export class CredentialsRenewal {
   }
 
   stop(): void {
-    clearInterval(this.#timer);
+    this.#ticker?.stop();
     this.#stopped.abort();
   }
 

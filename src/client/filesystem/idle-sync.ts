@@ -2,6 +2,8 @@
  * Confirms that a quiet mount's changes are durable. Only a response to `sync` proves that, and without the proof an unmount has to wait
  * for a node.
  */
+
+import { Ticker } from "../../async/ticker.ts";
 import type { Volume } from "../../fs/volume.ts";
 
 /** A namespace is synced after one to two of these without a commit. A busy one never is, so no workload waits for it. */
@@ -21,8 +23,8 @@ export function syncWhenIdle(volumes: ReadonlyMap<string, Volume>): () => void {
     const done = (): void => void syncing.delete(volume);
     shard.sync().then(done, done);
   };
-  const timer = setInterval(() => {
+  const ticker = new Ticker(QUIET_MS, () => {
     for (const volume of volumes.values()) check(volume);
-  }, QUIET_MS).unref();
-  return () => clearInterval(timer);
+  });
+  return () => ticker.stop();
 }

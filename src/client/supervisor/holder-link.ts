@@ -3,10 +3,12 @@
  * descriptors open, so that `kiseki mount --resume` can continue the mount after both of its processes were killed.
  * docs/internals/HOLDERS.md specifies the message, which holders of other releases and authors read.
  */
+
 import { openSync, statSync } from "node:fs";
 import { EAGAIN } from "../../../ffi/libc/constants.ts";
 import { LibcError } from "../../../ffi/libc/errors.ts";
 import { sendDescriptors } from "../../../ffi/libc/fd-passing.ts";
+import { Ticker } from "../../async/ticker.ts";
 import type { Logger } from "../../log.ts";
 import { messageOf } from "../../message-of.ts";
 import { withSocketPath } from "../../process/socket-path.ts";
@@ -54,7 +56,7 @@ export class HolderLink {
   readonly #message: HolderMessage;
   readonly #fds: readonly number[];
   readonly #log: Logger;
-  readonly #timer: Timer;
+  readonly #ticker: Ticker;
   /** The identity of the socket that has the descriptors. */
   #holder: string | null = null;
   #failure: string | null = null;
@@ -67,7 +69,7 @@ export class HolderLink {
     this.#fds = [fds.device, fds.memory, openSync("/proc/self/exe", O_PATH)];
     this.#log = log;
     this.#send(FULL_TIMEOUT_MS);
-    this.#timer = setInterval(() => this.#send(0), WATCH_MS).unref();
+    this.#ticker = new Ticker(WATCH_MS, () => this.#send(0));
   }
 
   #send(timeoutMs: number): void {
@@ -92,6 +94,6 @@ export class HolderLink {
 
   /** Call it before the device is closed, whose number may then be reused. The holder learns of the mount's end from the memory. */
   stop(): void {
-    clearInterval(this.#timer);
+    this.#ticker.stop();
   }
 }

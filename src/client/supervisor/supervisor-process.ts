@@ -4,6 +4,7 @@
  *
  * To a service manager or a foreground shell, the supervisor represents the mount: it lives as long, and terminating it unmounts.
  */
+import { signalParentsEnd } from "../../../ffi/libc/protect.ts";
 import { backoffMs } from "../../backoff.ts";
 import { ExitStatus } from "../../process/failure.ts";
 import { sameProgram } from "../../process/lifecycle/own-command.ts";
@@ -21,6 +22,8 @@ const RESTART = { firstMs: 100, maxMs: 5_000 };
 const LOOK_MS = 20;
 /** Polling interval for a dead main thread; see untilDead(). */
 const MAIN_THREAD_POLL_MS = 500;
+/** Once the main thread is known to be dead, the others get this long to exit and release the process's files. */
+const OTHER_THREADS_MS = 250;
 /** How long to fail requests for dead processes that do not exit. One that waits for a hung disk never does. */
 const RELEASE_MS = 10_000;
 
@@ -201,15 +204,28 @@ export async function untilEnded(pid: number): Promise<void> {
   while (startTicks !== null && startTicksOf(pid) === startTicks) await Bun.sleep(LOOK_MS);
 }
 
+/** For a child that this process has inherited through execve(2), and that Bun does not know. */
+export async function untilChildDies(pid: number): Promise<void> {
+  const startTicks = startTicksOf(pid);
+  const exited = Promise.withResolvers<void>();
+  const check = (): void => {
+    if (startTicks === null || startTicksOf(pid) !== startTicks) exited.resolve();
+  };
+  process.on("SIGCHLD", check);
+  check();
+  await untilDead(pid, exited.promise);
+  process.off("SIGCHLD", check);
+}
+
 /**
  * Resolves when `exited` does, or when the process's main thread is dead. A killed process cannot exit while one of its threads is inside an
  * invalidation that waits for a locked page, and only the next process can send the reply that unlocks the page.
  */
-async function untilDead(pid: number, exited: Promise<unknown>): Promise<void> {
+async function untilDead(pid: number, exited: Promise<unknown>, pollMs = MAIN_THREAD_POLL_MS): Promise<void> {
   const dead = Promise.withResolvers<void>();
   const timer = setInterval(() => {
     if (isZombie(pid)) dead.resolve();
-  }, MAIN_THREAD_POLL_MS);
+  }, pollMs);
   await Promise.race([exited, dead.promise]);
   clearInterval(timer);
 }
@@ -219,6 +235,13 @@ async function untilInputEnds(): Promise<void> {
   for await (const _ of Bun.stdin.stream());
 }
 
-export function untilParentDies(): Promise<void> {
-  return untilDead(process.ppid, untilInputEnds());
+/** The parent's main thread has started this process, so the kernel announces its end, and nothing is polled until then. */
+export async function untilParentDies(): Promise<void> {
+  const [pid, exited] = [process.ppid, untilInputEnds()];
+  const { promise: signalled, resolve } = Promise.withResolvers<unknown>();
+  process.on("SIGCHLD", resolve);
+  if (signalParentsEnd() && !isZombie(pid)) await Promise.race([exited, signalled]);
+  // Without pidfds, Bun needs the signal for the next process.
+  process.off("SIGCHLD", resolve);
+  await untilDead(pid, exited, OTHER_THREADS_MS);
 }

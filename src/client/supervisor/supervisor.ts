@@ -2,7 +2,9 @@
  * The mount process's handle on its supervisor (supervisor-process.ts). It starts one with the mount, replaces it if it dies, and stops it
  * at the end. For a foreground mount, or after a crash, the supervisor is the parent process.
  */
+
 import { sendDescriptor } from "../../../ffi/libc/fd-passing.ts";
+import { Ticker } from "../../async/ticker.ts";
 import type { Logger } from "../../log.ts";
 import { sameProgram } from "../../process/lifecycle/own-command.ts";
 import { findRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
@@ -32,6 +34,7 @@ export class Supervisor {
   readonly #log: Logger;
   #pid = 0;
   #isChild = false;
+  #watching: Ticker | null = null;
   #timer: Timer | null = null;
   #isEnding = false;
 
@@ -78,14 +81,13 @@ export class Supervisor {
 
   #watch(pid: number): void {
     this.#pid = pid;
-    this.#timer = setInterval(() => {
+    this.#watching = new Ticker(WATCH_MS, () => {
       if (process.ppid !== pid) this.#died();
-    }, WATCH_MS);
-    this.#timer.unref();
+    });
   }
 
   #died(): void {
-    if (this.#timer !== null) clearInterval(this.#timer);
+    this.#watching?.stop();
     if (this.#isEnding) return;
     this.#log.warn({ pid: this.#pid }, "the supervisor of this mount has died: starting a new one");
     this.#timer = setTimeout(() => this.#start(), RESTART_MS);
@@ -95,7 +97,8 @@ export class Supervisor {
   /** Stops a child supervisor and waits for it, unless the mount lives on. Any other supervisor exits after this process. Never rejects. */
   async end(): Promise<void> {
     this.#isEnding = true;
-    if (this.#timer !== null) clearInterval(this.#timer);
+    this.#watching?.stop();
+    if (this.#timer !== null) clearTimeout(this.#timer);
     // After a live upgrade, systemd rereads the pid file only if it reaps the old supervisor itself. So that one must outlive this process.
     if ((findRuntimeEntry(this.#mount.mountpoint)?.pid ?? process.pid) !== process.pid) return;
     const startTicks = this.#isChild ? startTicksOf(this.#pid) : null;

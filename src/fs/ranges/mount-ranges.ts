@@ -1,4 +1,6 @@
 /** Passes the events of a mount's session to the ranges of its namespaces. */
+
+import { Ticker } from "../../async/ticker.ts";
 import { withTimeout } from "../../async/timeout.ts";
 import type { RequestOf, ResponseOf } from "../../protocol/messages.ts";
 import { type ByteRange, WHOLE_FILE } from "../../protocol/model/byte-ranges.ts";
@@ -18,15 +20,15 @@ export class MountRanges {
   readonly #namespaces = new Map<string, NamespaceRanges>();
   /** Recalls without a final response, by id. */
   #recalls = new Map<number, Promise<ByteRange>>();
-  readonly #timer: Timer;
+  readonly #ticker: Ticker;
 
   constructor(node: NodeClient, writer: Flusher) {
     this.#session = new RangeSession(node, writer);
     this.#writer = writer;
-    this.#timer = setInterval(() => {
+    this.#ticker = new Ticker(CHECK_MS, () => {
       this.#session.settle();
       for (const ranges of this.#namespaces.values()) ranges.releaseUnused();
-    }, CHECK_MS);
+    });
   }
 
   open(namespace: NamespaceCache): NamespaceRanges {
@@ -63,6 +65,6 @@ export class MountRanges {
   }
 
   close(): void {
-    clearInterval(this.#timer);
+    this.#ticker.stop();
   }
 }

@@ -9,6 +9,8 @@
  *   compaction.ts, page-merge.ts       before a commit: defragment regions, and merge mapped pages
  *   appends.ts                         O_APPEND across mounts
  */
+
+import { Ticker } from "../../async/ticker.ts";
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { Logger } from "../../log.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
@@ -65,7 +67,7 @@ export class FileWriter {
   readonly #log: Logger;
   readonly #losses: Losses;
   readonly #journal: JournalSpace;
-  readonly #timer: Timer;
+  readonly #ticker: Ticker;
   #runningWriteOuts = 0;
   #writeOutsOfMany = 0;
   #relief: Promise<void> | null = null;
@@ -80,11 +82,12 @@ export class FileWriter {
       return dirty === undefined ? null : this.#writeOutOrGiveUp(dirty.namespace, inode);
     });
     const aged = new AgedWriteOuts(this, this.space.dirtyFiles, log);
-    this.#timer = setInterval(() => {
+    const check = (): void => {
       aged.start();
       this.#checkCounts();
       this.space.rest();
-    }, DIRTY_CHECK_MS);
+    };
+    this.#ticker = new Ticker(DIRTY_CHECK_MS, check, { keepsAlive: true });
   }
 
   /**
@@ -341,7 +344,7 @@ export class FileWriter {
   }
 
   close(): void {
-    clearInterval(this.#timer);
+    this.#ticker.stop();
   }
 
   /** Writes out the files with the most dirty data. Concurrent callers share the work. Throws if a write-out fails. */

@@ -1,6 +1,6 @@
 /**
  * The main thread's loop over both the FUSE device and Bun's event loop. Bun cannot watch a device, so the pump runs from setImmediate and,
- * when idle, blocks in poll(2) on both.
+ * when idle, blocks in poll(2) on both. After a longer pause it stops until the next request (idle-sleep.ts).
  */
 import { POLLIN } from "../../../ffi/libc/constants.ts";
 import { poll } from "../../../ffi/libc/libc.ts";
@@ -8,6 +8,7 @@ import { MappedMemory } from "../../../ffi/libc/memory.ts";
 import { pollfd } from "../../../ffi/libfuse3/layout.ts";
 import { findEventLoopFd } from "../../process/system/event-loop-fd.ts";
 import { AdaptiveSpin } from "./adaptive-spin.ts";
+import { IdleSleep } from "./idle-sleep.ts";
 
 /** Requests handled before yielding to sockets, timers and promises. */
 const BURST_REQUESTS = 64;
@@ -17,12 +18,13 @@ const BURST_REQUESTS = 64;
  */
 const IDLE_ROUNDS = 1;
 /**
- * Timeouts of poll(2). Bun keeps timers out of its epoll set, so these also bound how late a timer fires. Fifty wake-ups a second cost
- * under 1% of a core. The timeout is shorter while a request is in flight, as it may wait for a timer. 1 ms is too short: on busy CPUs, the
- * extra wake-ups took a quarter of the CPU time of appends with fsync.
+ * Timeouts of poll(2). Bun keeps timers out of its epoll set, so these also bound how late a timer fires. The timeout is shorter while a
+ * request is in flight, as it may wait for a timer. 1 ms is too short: on busy CPUs, the extra wake-ups took a quarter of the CPU time of appends with fsync.
  */
 const WAIT_MS = 20;
 const WAIT_FOR_RESPONSE_MS = 5;
+/** The pump stops after this time without a request. Its fifty wake-ups a second cost 0.3% of a core, and waking it about 0.2 ms. */
+const SLEEP_AFTER_MS = 2_000;
 /**
  * How long to busy-poll before blocking, if that helps (adaptive-spin.ts). The next request or the node's response then finds the CPU
  * awake. A halted virtual core takes 25 us to wake, and a create causes eight wake-ups.
@@ -53,6 +55,8 @@ export interface RequestSource {
   readonly ended: boolean;
   /** While paused, queued requests do not wake the loop. */
   readonly isPaused: boolean;
+  /** Set by the loop. The source calls it when it is paused or ended from outside. */
+  onStateChange: () => void;
 }
 
 /** Serves until the source has ended. Rejects if `handleOne` throws. */
@@ -62,6 +66,8 @@ export function serve(source: RequestSource): Promise<void> {
   let idleRounds = 0;
   /** Requests came since the last wait. */
   let active = true;
+  /** When the first wait since the last request began; null: there was none yet. */
+  let quietSinceMs: number | null = null;
 
   const spins = new AdaptiveSpin();
   /** Busy-polls the device alone, unless something waits for the event loop. Returns whether it has handled a request. */
@@ -85,6 +91,7 @@ export function serve(source: RequestSource): Promise<void> {
       // Most such results settle at the end of this tick, and their application sends nothing before the reply.
       if (wasIdle && source.inFlight > 0) break;
     }
+    if (handled > 0) quietSinceMs = null;
     return handled > 0;
   };
 
@@ -111,12 +118,26 @@ export function serve(source: RequestSource): Promise<void> {
     burst();
   };
 
+  const sleep = new IdleSleep(source.fd, () => {
+    quietSinceMs = null;
+    pump();
+  });
+  // Not at once: the caller is in the middle of its own work.
+  source.onStateChange = () => void setImmediate(sleep.wake);
+
+  const fallsAsleep = (): boolean => {
+    if (source.inFlight > 0 || source.isPaused) return false;
+    quietSinceMs ??= performance.now();
+    return performance.now() - quietSinceMs > SLEEP_AFTER_MS && sleep.begin();
+  };
+
   const pump = (): void => {
     try {
       if (burst()) {
         active = true;
         idleRounds = 0;
       } else if (!source.ended && ++idleRounds > IDLE_ROUNDS) {
+        if (!active && fallsAsleep()) return;
         wait();
       }
     } catch (error) {

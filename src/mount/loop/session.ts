@@ -41,8 +41,7 @@ export class FuseSession implements RequestSource, AsyncDisposable {
   readonly device: FuseDevice;
   readonly fd: number;
   readonly context: SessionContext;
-  /** Requests stay queued in the kernel during a handover. */
-  isPaused = false;
+  onStateChange = (): void => {};
   /** Another process serves the mount. */
   isHandedOver = false;
   readonly #settings: SessionSettings;
@@ -53,6 +52,7 @@ export class FuseSession implements RequestSource, AsyncDisposable {
   /** Requests that the previous process had read: handled before any from the device. */
   #inherited: Uint8Array[] = [];
   #ended = false;
+  #isPaused = false;
 
   constructor(parts: SessionParts, settings: SessionSettings) {
     const { watch = new RequestWatch() } = settings;
@@ -110,11 +110,22 @@ export class FuseSession implements RequestSource, AsyncDisposable {
   /** No further request is read. */
   end(): void {
     this.#ended = true;
+    this.onStateChange();
+  }
+
+  /** Requests stay queued in the kernel during a handover. */
+  get isPaused(): boolean {
+    return this.#isPaused;
+  }
+
+  set isPaused(isPaused: boolean) {
+    this.#isPaused = isPaused;
+    this.onStateChange();
   }
 
   handleOne(): boolean {
     this.#responder.workerReplies?.collect();
-    if (this.#ended || this.isPaused) return false;
+    if (this.#ended || this.#isPaused) return false;
     const memory = this.#request.memory;
     const inherited = this.#inherited.shift();
     if (inherited !== undefined) memory.bytes.set(inherited);

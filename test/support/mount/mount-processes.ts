@@ -13,13 +13,17 @@ export function mountProcesses(path: string): number[] {
   return processesOf(path, (command) => command !== SUPERVISOR && command !== LISTER);
 }
 
+export function supervisorProcesses(path: string): number[] {
+  return processesOf(path, (command) => command === SUPERVISOR);
+}
+
 export function listerProcesses(path: string): number[] {
   return processesOf(path, (command) => command === LISTER);
 }
 
 /** kill -9 of both the mount process and its supervisor, as in a crash of the whole client. Returns their pids. */
 export function killClient(path: string): number[] {
-  const pids = [...processesOf(path, (command) => command === SUPERVISOR), ...mountProcesses(path)];
+  const pids = [...supervisorProcesses(path), ...mountProcesses(path)];
   for (const pid of pids)
     try {
       process.kill(pid, "SIGKILL");
