@@ -201,3 +201,12 @@ test("over_quota pauses uploads to a server only if the owner disagrees, and at 
   expect(times(asked, server)).toBeLessThan(12);
   expect(log).toEqual([]);
 });
+
+test("a server's failure after the deadline is a timeout, which a waiting mount retries", async () => {
+  start(3);
+  const frozen = router.run(null, TIMEOUT_MS, async () => {
+    await pass(TIMEOUT_MS);
+    throw new TransportError("unreachable", "the node is silent");
+  });
+  expect(await frozen.catch(({ kind, message }) => [kind, message])).toEqual(["timeout", "the node is silent"]);
+});

@@ -113,7 +113,9 @@ export class ChunkRouter {
         if (server?.state !== first?.state) this.#options.counts.wentRound();
         return result;
       } catch (error) {
-        if (server === null || route.server === null || !isOfServer(error) || performance.now() >= deadlineMs) throw error;
+        if (server === null || route.server === null || !isOfServer(error)) throw error;
+        // Another server could have succeeded, as after this process was frozen. A mount that still waits retries a timeout.
+        if (performance.now() >= deadlineMs) throw new TransportError("timeout", error.message);
         if (error instanceof NodeError && error.code === "over_quota") overQuota = server;
         server = this.#after(error, server, id, tried);
       }
