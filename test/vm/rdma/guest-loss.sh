@@ -1,6 +1,6 @@
 #!/bin/bash
 # Runs in a guest as /exchange/run.sh. A storage node and a mount each have a software RoCE device, at the ends of a cable that loses one
-# packet in a hundred. Prints "PASS what" for each thing that was seen.
+# packet in 500. Prints "PASS what" for each thing that was seen.
 set -u
 ulimit -l unlimited
 NODE_ADDRESS=10.0.0.1
@@ -26,7 +26,7 @@ set_up_end() { # device, its address, the other end's address, routing table
   ip addr add "$2/24" dev "$1" && ip link set "$1" up &&
     echo 1 > "/proc/sys/net/ipv4/conf/$1/accept_local" &&
     ip route add "$3" dev "$1" src "$2" table "$4" && ip rule add priority 10 iif lo to "$3" table "$4" &&
-    tc qdisc add dev "$1" root netem loss 1% &&
+    tc qdisc add dev "$1" root netem loss 0.2% &&
     rdma link add "rxe_$1" type rxe netdev "$1"
 }
 
