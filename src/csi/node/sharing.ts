@@ -11,7 +11,7 @@ import { InvalidVolume } from "../volumes/volume-error.ts";
 import { type ServedMount, unresponsive } from "./mounts.ts";
 import type { PersistentVolume, VolumeRecord } from "./records.ts";
 
-/** A mount looks at its credentials file four times a second, and then asks the node. */
+/** A mount looks at its credentials file every second, and then asks the node. */
 const CHANGE = { timeoutMs: 5_000, everyMs: 250 };
 const OWN_HANDLE = "give each PersistentVolume a volumeHandle of its own, by appending #TEXT";
 
