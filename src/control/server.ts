@@ -3,10 +3,12 @@
  * microseconds or be asynchronous. The kernel enforces access: connecting needs write permission on the socket and access to its directory,
  * which only the owner and root have.
  */
+
 import { chmodSync, rmSync, statSync } from "node:fs";
 import { rm, stat } from "node:fs/promises";
 import type { Server } from "bun";
 import { z } from "zod";
+import { withTimeout } from "../async/timeout.ts";
 import { StagingError } from "../cache/disk/staging-error.ts";
 import type { Logger } from "../log.ts";
 import { withSocketPath } from "../process/socket-path.ts";
@@ -72,10 +74,10 @@ export function serveControl(path: string, target: ControlTarget, { log, describ
       // After a handover, the path is the new process's socket.
       const removal = stat(path).then((found) => (found.ino === ino ? rm(path, { force: true }) : undefined));
       // The socket may be on a cache disk that hangs, and the mount has yet to flush.
-      const { promise: timeout, resolve } = Promise.withResolvers<void>();
-      const timer = setTimeout(resolve, REMOVAL_TIMEOUT_MS);
-      await Promise.race([removal.catch(() => undefined), timeout]);
-      clearTimeout(timer);
+      await withTimeout(
+        removal.catch(() => undefined),
+        REMOVAL_TIMEOUT_MS,
+      );
       await server.stop(true);
     },
   };

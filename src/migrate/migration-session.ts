@@ -1,4 +1,5 @@
 /** The session in which `kiseki migrate` talks to the node. It continues across a restart of the node. */
+import { pollUntil } from "../async/poll.ts";
 import { NodeError } from "../protocol/errors.ts";
 import { CHUNK_RELEASE_MAX } from "../protocol/limits.ts";
 import type { Delta, RequestOf } from "../protocol/messages.ts";
@@ -33,13 +34,19 @@ export class MigrationSession {
   async begin(): Promise<boolean> {
     // A node without the feature serves no directory with format 1 data.
     if (this.#node.terms?.features.includes("migrate") === false) return false;
-    for (const deadlineMs = performance.now() + BEGIN_TIMEOUT_MS; ; await Bun.sleep(PAUSE_MS)) {
+    let refusal: unknown;
+    const tryBegin = async (): Promise<string | null> => {
       try {
-        return (await this.call("migrate", { step: "begin", chunks: [] })).response.state !== "migrated";
+        return (await this.call("migrate", { step: "begin", chunks: [] })).response.state;
       } catch (error) {
-        if (!(error instanceof NodeError && error.code === "exists") || performance.now() > deadlineMs) throw error;
+        if (!(error instanceof NodeError && error.code === "exists")) throw error;
+        refusal = error;
+        return null;
       }
-    }
+    };
+    const state = await pollUntil(tryBegin, { everyMs: PAUSE_MS, timeoutMs: BEGIN_TIMEOUT_MS });
+    if (state === null) throw refusal;
+    return state !== "migrated";
   }
 
   /** @throws NodeError, TransportError */

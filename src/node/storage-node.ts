@@ -26,6 +26,7 @@
 
 import { rmSync } from "node:fs";
 import { hostname } from "node:os";
+import { withTimeout } from "../async/timeout.ts";
 import type { Logger } from "../log.ts";
 import type { MaybePromise } from "../maybe-promise.ts";
 import { recordShredded } from "../pki/cluster.ts";
@@ -75,7 +76,6 @@ import type { Session } from "./sessions/session.ts";
 import { Sessions } from "./tenant/sessions.ts";
 import type { Tenant } from "./tenant/tenant.ts";
 import { TenantRegistry } from "./tenant-registry.ts";
-import { waitAtMost } from "./wait-at-most.ts";
 
 /** Time that requests in flight get to finish at shutdown. */
 const DRAIN_MS = 10_000;
@@ -451,7 +451,7 @@ export class StorageNode implements NodeServices {
   async stop(): Promise<void> {
     this.#listener.stopAccepting();
     // A copy of a stopped single node's directory must contain every file that was closed before the stop.
-    if (this.#options.cluster === undefined) await waitAtMost(this.#tenants.recallBuffered(), LAST_RECALL_MS);
+    if (this.#options.cluster === undefined) await withTimeout(this.#tenants.recallBuffered(), LAST_RECALL_MS);
     await this.#listener.announceStop(LAST_SYNC_MS);
     await this.protection.stop();
     // Hands the tenants to other nodes, so that no client waits for the drain.
@@ -462,7 +462,7 @@ export class StorageNode implements NodeServices {
       // The disk refuses writes. Connected clients must still get their responses.
       this.#logger.warn({ err: error }, "the node's address could not be removed from the data directory at shutdown");
     }
-    await Promise.all([waitAtMost(this.#listener.drain(), DRAIN_MS), this.#children?.stop()]);
+    await Promise.all([withTimeout(this.#listener.drain(), DRAIN_MS), this.#children?.stop()]);
     this.#stopping.abort();
     await this.#control?.close();
     await this.#removal;

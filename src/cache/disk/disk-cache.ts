@@ -6,6 +6,7 @@
  * space, and disk-chunks.ts then writes them through the disk Worker. Staged chunks are found through staging-disk.ts.
  */
 
+import { pollUntil } from "../../async/poll.ts";
 import { blockBytes, type ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { Logger } from "../../log.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
@@ -58,6 +59,7 @@ interface Location {
 const QUIET_WAIT_MS = 10_000;
 /** Polling interval while waiting for reads and writes to finish. */
 const IDLE_POLL_MS = 5;
+const UNTIL_QUIET = { everyMs: IDLE_POLL_MS, timeoutMs: QUIET_WAIT_MS };
 /** Reads use at most an eighth of the arena. With the insert queue's quarter, a hung disk still leaves the half that writers may fill. */
 const READS_ARENA_PART = 8;
 
@@ -158,11 +160,8 @@ export class DiskCache implements StagingDisk {
   async freeze(): Promise<Uint8Array> {
     this.#isFrozen = true;
     this.#queue.clear();
-    const deadline = performance.now() + QUIET_WAIT_MS;
-    while (this.#isWriting) {
-      if (performance.now() > deadline) throw new Error("cannot hand over the disk cache: its disk does not respond");
-      await Bun.sleep(IDLE_POLL_MS);
-    }
+    if (!(await pollUntil(() => !this.#isWriting, UNTIL_QUIET)))
+      throw new Error("cannot hand over the disk cache: its disk does not respond");
     return encodeChunks(this.#index);
   }
 
@@ -361,7 +360,7 @@ export class DiskCache implements StagingDisk {
       const isFreeing = this.#chunks.isEvicting || this.#chunks.evict(bytes) || this.#chunks.isEvicting;
       const mayAsk = this.#state === "open" && space.usedBytes + bytes <= space.maxBytes;
       if (!isFreeing && !(mayAsk && (await this.sharing.takeForStaging(bytes)))) return await space.reserveSoon(bytes);
-      while (this.#chunks.isEvicting) await Bun.sleep(IDLE_POLL_MS);
+      await pollUntil(() => !this.#chunks.isEvicting, { everyMs: IDLE_POLL_MS });
     }
     return true;
   }
@@ -422,12 +421,7 @@ export class DiskCache implements StagingDisk {
   /** Drops queued insertions, and waits for running reads and writes. Returns false on timeout. */
   async #quiet(): Promise<boolean> {
     this.#queue.clear();
-    const deadline = performance.now() + QUIET_WAIT_MS;
-    while (this.#users > 0 || this.#isWriting) {
-      if (performance.now() > deadline) return false;
-      await Bun.sleep(IDLE_POLL_MS);
-    }
-    return true;
+    return await pollUntil(() => this.#users === 0 && !this.#isWriting, UNTIL_QUIET);
   }
 
   get #isWriting(): boolean {

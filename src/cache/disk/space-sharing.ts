@@ -6,6 +6,7 @@
  *
  * Pinned and staged data never yields. Neither does a pool whose process hangs, or is of a release before 0.5.0.
  */
+import { pollUntil } from "../../async/poll.ts";
 import { MIB } from "../../protocol/limits.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import { bytesOnDisk, type Space } from "../pool/space.ts";
@@ -72,7 +73,7 @@ export class SpaceSharing {
     space.holdAt(target, HOLD_MS);
     while (space.usedBytes > target && hasTime()) {
       if (!chunks.evict(Math.min(STEP_BYTES, space.usedBytes - target)) && !chunks.isEvicting) break;
-      while (chunks.isEvicting && space.usedBytes > target && hasTime()) await Bun.sleep(EVICTION_POLL_MS);
+      await pollUntil(() => !chunks.isEvicting || space.usedBytes <= target || !hasTime(), { everyMs: EVICTION_POLL_MS });
     }
     if (!canWrite()) return NOTHING_YIELDED;
     await space.trimInBackground(keptBytes);

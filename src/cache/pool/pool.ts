@@ -18,6 +18,7 @@ import { randomBytes } from "node:crypto";
 import { closeSync, constants, existsSync, lstatSync, mkdirSync, openSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { tryLock } from "../../../ffi/libc/flock.ts";
+import { pollUntil } from "../../async/poll.ts";
 import { outerUid } from "../../process/system/user-namespace.ts";
 import { isBeingAdopted, takeAdoptionLock } from "./adoption-lock.ts";
 import { type CacheDirectory, NEW_PREFIX } from "./cache-directory.ts";
@@ -148,18 +149,20 @@ export class Pool {
     if (place.tenant !== owner.tenant) throw new PoolError("not_yours", `cache pool ${id} belongs to tenant ${place.tenant}`);
     let adoptionFd: number | null = null;
     try {
-      for (const deadline = performance.now() + LOCK_TIMEOUT_MS; ; await Bun.sleep(LOCK_RETRY_MS)) {
+      const tryLocks = async (): Promise<{ lockFd: number; adoptionFd: number } | null> => {
         adoptionFd ??= takeAdoptionLock(path);
-        const lockFd = adoptionFd === null ? null : await obtainLock(path, id, owner, requestHandover);
-        if (adoptionFd !== null && lockFd !== null) {
-          const pool = await Pool.#adoptLocked(directory, path, id, lockFd, owner, limits);
-          pool.#provisional = { lockFd: adoptionFd, deferred: [] };
-          return pool;
-        }
-        if (performance.now() < deadline) continue;
+        if (adoptionFd === null) return null;
+        const lockFd = await obtainLock(path, id, owner, requestHandover);
+        return lockFd === null ? null : { lockFd, adoptionFd };
+      };
+      const locks = await pollUntil(tryLocks, { everyMs: LOCK_RETRY_MS, timeoutMs: LOCK_TIMEOUT_MS });
+      if (locks === null) {
         const holder = adoptionFd === null ? " by another process that is adopting it" : holderText(readPoolRecord(lockPath(path)));
         throw new PoolError("in_use", `cache pool ${id} is in use${holder}`);
       }
+      const pool = await Pool.#adoptLocked(directory, path, id, locks.lockFd, owner, limits);
+      pool.#provisional = { lockFd: locks.adoptionFd, deferred: [] };
+      return pool;
     } catch (error) {
       if (adoptionFd !== null) closeSync(adoptionFd);
       throw error;
@@ -325,8 +328,8 @@ export class Pool {
 
   async #endOfLoan(): Promise<boolean> {
     const isStillOurs = (): boolean => Bun.deepEquals(readPoolRecord(this.#lockFd), this.#record);
-    do await Bun.sleep(LOAN_POLL_MS);
-    while (isStillOurs() && isBeingAdopted(this.path));
+    await Bun.sleep(LOAN_POLL_MS);
+    await pollUntil(() => !isStillOurs() || !isBeingAdopted(this.path), { everyMs: LOAN_POLL_MS });
     const isKept = !isStillOurs();
     if (isKept) this.leave();
     else this.#state = "open";

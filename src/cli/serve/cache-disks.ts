@@ -1,8 +1,9 @@
 /** Validates --chunk-cache-dir. It creates nothing, because a directory may lie in a data directory that must still be empty. */
+
 import { realpath, stat } from "node:fs/promises";
 import { resolve } from "node:path";
+import { withTimeout } from "../../async/timeout.ts";
 import { START_WAIT_MS } from "../../node/chunks/disk-cache/cache-directories.ts";
-import { waitAtMost } from "../../node/wait-at-most.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 
 /** Absolute paths. @throws CommandError */
@@ -17,6 +18,6 @@ export async function cacheDisksOf(given: readonly string[]): Promise<string[]> 
     if (real.has(identity)) throw refusal("this directory is given twice; give one for each disk");
     real.add(identity);
   };
-  for (const text of given) await waitAtMost(check(text), START_WAIT_MS);
+  for (const text of given) await withTimeout(check(text), START_WAIT_MS);
   return given.map((text) => resolve(text));
 }

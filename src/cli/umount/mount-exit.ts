@@ -2,7 +2,9 @@
  * The end of a mount's process after an unmount. The kernel ends the connection only when the last reference is gone, and every mount
  * namespace that was created meanwhile (a container, a Slurm job, unshare) can hold a copy for days.
  */
+
 import { dirname } from "node:path";
+import { pollUntil } from "../../async/poll.ts";
 import { lockPath, readPoolRecord } from "../../cache/pool/pool-record.ts";
 import { ControlClient } from "../../control/client.ts";
 import type { MountActivity } from "../../control/mount-view.ts";
@@ -96,8 +98,7 @@ async function untilExited(entry: RuntimeEntry, heldMs: number, findHolder: () =
 
 /** The caller may next unmount the cache's disk or remove the job's cgroup, which the other threads use until they have exited too. */
 async function untilReleased(processes: readonly Pick<RuntimeEntry, "pid" | "startTicks">[]): Promise<void> {
-  const deadline = performance.now() + THREADS_TIMEOUT_MS;
-  while (processes.some(hasThreads) && performance.now() < deadline) await Bun.sleep(EXIT_POLL_MS);
+  await pollUntil(() => !processes.some(hasThreads), { everyMs: EXIT_POLL_MS, timeoutMs: THREADS_TIMEOUT_MS });
 }
 
 function describeShutdown({ control, pid }: RuntimeEntry): string {

@@ -1,5 +1,6 @@
 /** Assembles a mount's report on itself (control/mount-report.ts). */
 
+import { withTimeout } from "../../async/timeout.ts";
 import type { MountReport } from "../../control/mount-report.ts";
 import type { MountActivity } from "../../control/mount-view.ts";
 import type { CacheStats } from "../../control/stats.ts";
@@ -44,15 +45,11 @@ export async function reportOf({ opened, allowOther, stats, activity }: Reported
 }
 
 async function probeRoot(opened: ReportedMount["opened"]): Promise<string | null> {
-  const late = Promise.withResolvers<string>();
-  const timer = setTimeout(late.resolve, ROOT_TIMEOUT_MS, "the storage node does not respond to requests");
   try {
-    return await Promise.race([whyDeleted(opened), late.promise]);
+    return await withTimeout(whyDeleted(opened), ROOT_TIMEOUT_MS, () => "the storage node does not respond to requests");
   } catch (error) {
     const isGone = error instanceof FsError && error.code === "ESTALE";
     return isGone ? DELETED : `the mount's root fails: ${messageOf(error)}`;
-  } finally {
-    clearTimeout(timer);
   }
 }
 

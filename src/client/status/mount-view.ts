@@ -1,4 +1,5 @@
 /** A running mount, as its control socket shows it. */
+import { withTimeout } from "../../async/timeout.ts";
 import { ControlError } from "../../control/control.ts";
 import type { FileInfo, MountActivity, MountView, Profile, ProfileRow, Quota } from "../../control/mount-view.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
@@ -40,12 +41,14 @@ async function quotaOf({ client, volumes }: ViewedMount): Promise<Quota> {
   const quota = await fetchQuota(client.node, client.tenant);
   const live = [...volumes.values()].filter(({ isSnapshot }) => !isSnapshot);
   if (live.length === 0) return quota;
-  const late = Bun.sleep(TRASH_TIMEOUT_MS).then(() => null);
   // A namespace that was deleted meanwhile has no trash.
   const count = ({ trashUsage }: Volume): Promise<number> =>
     trashUsage.bytes().catch((error) => (isStale(error) ? 0 : Promise.reject(error)));
   const perNamespace = await Promise.all(
-    live.map(async (volume) => ({ namespace: client.names.nameOf(volume.name), bytes: await Promise.race([count(volume), late]) })),
+    live.map(async (volume) => ({
+      namespace: client.names.nameOf(volume.name),
+      bytes: await withTimeout(count(volume), TRASH_TIMEOUT_MS, () => null),
+    })),
   );
   const bytes = perNamespace.reduce<number | null>((sum, one) => (sum === null || one.bytes === null ? null : sum + one.bytes), 0);
   return { ...quota, trash: { bytes, perNamespace } };
@@ -53,11 +56,10 @@ async function quotaOf({ client, volumes }: ViewedMount): Promise<Quota> {
 
 /** Fails early during an outage, because requests wait for a node longer than the command does. @throws ControlError */
 async function withNode<T>({ client }: ViewedMount, work: Promise<T>): Promise<T> {
-  const late = Bun.sleep(NODE_TIMEOUT_MS).then(() => {
+  return await withTimeout(work, NODE_TIMEOUT_MS, () => {
     if (client.node.connected) return work;
     throw new ControlError("conflict", "no storage node can be reached, and this mount has not cached all the data; see: kiseki status");
   });
-  return await Promise.race([work, late]);
 }
 
 function activityOf({ identity, client, filesystem, writer, volumes, watch }: ViewedMount): MountActivity {

@@ -4,7 +4,9 @@
  *
  * To a service manager or a foreground shell, the supervisor represents the mount: it lives as long, and terminating it unmounts.
  */
+
 import { signalParentsEnd } from "../../../ffi/libc/protect.ts";
+import { pollUntil } from "../../async/poll.ts";
 import { backoffMs } from "../../backoff.ts";
 import { ExitStatus } from "../../process/failure.ts";
 import { sameProgram } from "../../process/lifecycle/own-command.ts";
@@ -201,7 +203,7 @@ export class SupervisorProcess {
 /** Polls for the exit of a process that is not a child. */
 export async function untilEnded(pid: number): Promise<void> {
   const startTicks = startTicksOf(pid);
-  while (startTicks !== null && startTicksOf(pid) === startTicks) await Bun.sleep(LOOK_MS);
+  await pollUntil(() => startTicks === null || startTicksOf(pid) !== startTicks, { everyMs: LOOK_MS });
 }
 
 /** For a child that this process has inherited through execve(2), and that Bun does not know. */

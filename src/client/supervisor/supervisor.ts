@@ -4,6 +4,7 @@
  */
 
 import { sendDescriptor } from "../../../ffi/libc/fd-passing.ts";
+import { pollUntil } from "../../async/poll.ts";
 import { Ticker } from "../../async/ticker.ts";
 import type { Logger } from "../../log.ts";
 import { sameProgram } from "../../process/lifecycle/own-command.ts";
@@ -108,7 +109,6 @@ export class Supervisor {
     } catch {
       return;
     }
-    const deadline = performance.now() + END_TIMEOUT_MS;
-    while (startTicksOf(this.#pid) === startTicks && performance.now() < deadline) await Bun.sleep(END_POLL_MS);
+    await pollUntil(() => startTicksOf(this.#pid) !== startTicks, { everyMs: END_POLL_MS, timeoutMs: END_TIMEOUT_MS });
   }
 }

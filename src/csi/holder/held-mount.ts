@@ -3,6 +3,7 @@
  * {"sendTo": SOCKET}, and gets there a message of the same form for each mount that could be resumed, and then {"count": N}.
  * Holder and plugin can be of different releases, and ignore what they do not know.
  */
+
 import { randomBytes } from "node:crypto";
 import { closeSync, fstatSync, rmSync } from "node:fs";
 import { constants } from "node:os";
@@ -10,6 +11,7 @@ import { dirname, join } from "node:path";
 import { z } from "zod";
 import { LibcError } from "../../../ffi/libc/errors.ts";
 import { type DescriptorMessage, DescriptorSocket } from "../../../ffi/libc/fd-passing.ts";
+import { pollUntil } from "../../async/poll.ts";
 import { type HolderMessage, holderIdentity, trySend } from "../../client/supervisor/holder-link.ts";
 import { withSocketPath } from "../../process/socket-path.ts";
 
@@ -59,8 +61,8 @@ export class HeldMount implements Disposable {
 
 /** Waits while the receiver's queue is full. @throws Error */
 export async function send(socket: string, message: object, fds: readonly number[] = []): Promise<void> {
-  for (const deadline = performance.now() + TIMEOUT_MS; !trySend(socket, message, fds); await Bun.sleep(POLL_MS))
-    if (performance.now() > deadline) throw new Error(`${socket}: its process does not read its messages`);
+  if (!(await pollUntil(() => trySend(socket, message, fds), { everyMs: POLL_MS, timeoutMs: TIMEOUT_MS })))
+    throw new Error(`${socket}: its process does not read its messages`);
 }
 
 /** A name next to `socket`, which every container that has that socket can reach. */
@@ -90,7 +92,7 @@ export async function fetchHeldMounts(holder: string, owner: DisposableStack): P
 
 async function receiveMounts(socket: DescriptorSocket, holder: string, owner: DisposableStack): Promise<HeldMount[]> {
   const mounts: HeldMount[] = [];
-  for (const deadline = performance.now() + TIMEOUT_MS; performance.now() < deadline; await Bun.sleep(POLL_MS)) {
+  const receiveAll = (): boolean => {
     for (let received = socket.receiveMessage(); received !== null; received = socket.receiveMessage()) {
       const mount = HeldMount.of(received);
       if (mount !== null) mounts.push(owner.use(mount));
@@ -99,8 +101,10 @@ async function receiveMounts(socket: DescriptorSocket, holder: string, owner: Di
       // The kernel drops descriptors beyond this process's limit.
       if (end.count !== mounts.length)
         throw new Error(`${holder}: got ${mounts.length} of ${end.count} mounts; raise the limit on open files`);
-      return mounts;
+      return true;
     }
-  }
+    return false;
+  };
+  if (await pollUntil(receiveAll, { everyMs: POLL_MS, timeoutMs: TIMEOUT_MS })) return mounts;
   throw new Error(`${holder}: the holder does not respond; see its log`);
 }

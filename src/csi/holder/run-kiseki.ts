@@ -1,4 +1,5 @@
 /** Runs this binary's commands as children, since a process that waits for a FUSE reply cannot exit. */
+import { withTimeout } from "../../async/timeout.ts";
 import type { Logger } from "../../log.ts";
 import { CommandError, ExitStatus } from "../../process/failure.ts";
 import { ownCommand } from "../../process/lifecycle/own-command.ts";
@@ -25,7 +26,7 @@ export async function runMount(mountpoint: string, options: readonly string[], l
   let onText = (line: string): void => void messages.push(line);
   const ended = forwardLog(child.stderr, mountpoint, (line) => onText(line));
   const status = await child.exited;
-  if (status !== 0) await Promise.race([ended, Bun.sleep(MESSAGE_TIMEOUT_MS)]);
+  if (status !== 0) await withTimeout(ended, MESSAGE_TIMEOUT_MS);
   onText = (line) => log.warn({ mountpoint }, line);
   if (status !== 0) throw failureOf(args, status, messages);
   for (const line of messages) onText(line);

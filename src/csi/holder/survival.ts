@@ -10,11 +10,14 @@
  *   kubelet-sockets.ts    its sockets and registration
  *   takeover.ts           its mounts, which run-kiseki.ts starts
  */
+
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { setTimeout as sleep } from "node:timers/promises";
+import { pollUntil } from "../../async/poll.ts";
+import { withTimeout } from "../../async/timeout.ts";
 import type { Logger } from "../../log.ts";
 import { messageOf } from "../../message-of.ts";
+import { pause } from "../../pause.ts";
 import { askToStop } from "../../process/lifecycle/end-by-force.ts";
 import { findRuntimeFile, type RuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
 import { mountAt } from "../../process/system/mountinfo.ts";
@@ -92,21 +95,22 @@ export class Survival {
       if (!isSettled) this.#changedAtMs = performance.now();
       // A plugin that is not active takes over when the other one stops, so it must not hold up the update.
       if (!this.isReady && isSettled && (sockets.isRegistered || !this.isActive)) this.#becomeReady();
-      await sleepUnless(stop, isSettled && this.isReady ? ROUND_MS.idle : ROUND_MS.busy);
+      await pause(isSettled && this.isReady ? ROUND_MS.idle : ROUND_MS.busy, stop);
     }
-    const timeout = AbortSignal.timeout(stopTimeoutMs);
+    const deadlineMs = performance.now() + stopTimeoutMs;
+    const leftMs = (): number => Math.max(0, deadlineMs - performance.now());
     await this.#round(sockets, stop);
     if (this.#hasMounts) this.#log.info({}, "stopping once the mounts are unmounted or taken over");
     // The machine may be shutting down.
     void this.#flush();
     do {
-      while (this.#hasMounts && !timeout.aborted) {
+      while (this.#hasMounts && leftMs() > 0) {
         await Bun.sleep(ROUND_MS.busy);
         await this.#round(sockets, stop);
       }
-      await Promise.race([sockets.close(), sleepUnless(timeout, stopTimeoutMs)]);
+      await withTimeout(sockets.close(), leftMs());
       // A call that was in progress may have mounted a volume.
-    } while (this.#hasMounts && !timeout.aborted);
+    } while (this.#hasMounts && leftMs() > 0);
     if (this.#ownProcesses().length > 0) await this.#leaveMounts();
   }
 
@@ -172,7 +176,7 @@ export class Survival {
       const flushed = sync(["-f"])
         .then(() => sync([]))
         .catch(() => false);
-      if (!(await Promise.race([flushed, Bun.sleep(FLUSH_TIMEOUT_MS)]))) this.#log.warn({ mountpoint }, "a mount is not flushed yet");
+      if (!(await withTimeout(flushed, FLUSH_TIMEOUT_MS))) this.#log.warn({ mountpoint }, "a mount is not flushed yet");
     });
     await Promise.all(flushes);
   }
@@ -188,11 +192,6 @@ export class Survival {
     this.#log.warn({}, "no plugin has taken over the mounts, and no holder runs: unmounting them");
     // Each flushes, and wipes its disk cache.
     for (const entry of this.#ownProcesses()) askToStop(entry, findRuntimeFile(entry.mountpoint)?.path ?? null, mountAt(entry.mountpoint));
-    const timeout = AbortSignal.timeout(EXIT_TIMEOUT_MS);
-    while (this.#ownProcesses().length > 0 && !timeout.aborted) await Bun.sleep(ROUND_MS.busy);
+    await pollUntil(() => this.#ownProcesses().length === 0, { everyMs: ROUND_MS.busy, timeoutMs: EXIT_TIMEOUT_MS });
   }
-}
-
-async function sleepUnless(signal: AbortSignal, ms: number): Promise<void> {
-  await sleep(ms, undefined, { signal }).catch(() => undefined);
 }

@@ -1,5 +1,7 @@
 /** Moves mounts into this plugin's container: those of another container by a live upgrade, and killed ones from the holder. */
+
 import { existsSync, readlinkSync, realpathSync, statSync } from "node:fs";
+import { pollUntil } from "../../async/poll.ts";
 import { backoffMs } from "../../backoff.ts";
 import { discardMemory, isAbandoned, isOver, isServed } from "../../client/supervisor/memory-header.ts";
 import { ControlClient } from "../../control/client.ts";
@@ -176,13 +178,17 @@ export class Takeover {
     using copies = new DisposableStack();
     const all = await this.#fetch(copies).catch((error: unknown) => Promise.reject(new StatusError(Code.unavailable, messageOf(error))));
     const held = all?.filter(({ message }) => message.mountpoint === mountpoint) ?? [];
-    for (const deadline = performance.now() + REVIVE_TIMEOUT_MS; performance.now() < deadline; await Bun.sleep(REVIVE_POLL_MS)) {
+    const look = (): "served" | "gone" | null => {
       const left = held.filter(({ memory }) => !isOver(memory));
-      if (left.some(({ memory, device }) => isServed(memory) && !isDisconnected(device))) return true;
-      if (left.length === 0 && findRuntimeEntry(mountpoint) !== null && held.every(({ device }) => !isDisconnected(device))) return true;
-      if (left.length === 0 && !this.#live().some((entry) => entry.mountpoint === mountpoint)) return false;
+      if (left.some(({ memory, device }) => isServed(memory) && !isDisconnected(device))) return "served";
+      if (left.length === 0 && findRuntimeEntry(mountpoint) !== null && held.every(({ device }) => !isDisconnected(device)))
+        return "served";
+      if (left.length === 0 && !this.#live().some((entry) => entry.mountpoint === mountpoint)) return "gone";
       for (const mount of left) this.#resumeIfKilled(mount);
-    }
+      return null;
+    };
+    const state = await pollUntil(look, { everyMs: REVIVE_POLL_MS, timeoutMs: REVIVE_TIMEOUT_MS });
+    if (state !== null) return state === "served";
     const cause = "its process was killed, and the next one waits for a storage node or a valid grant";
     throw new StatusError(Code.unavailable, `${mountpoint}: ${cause}; see the log of the node plugin`);
   }

@@ -2,7 +2,9 @@
  * Stages a volume's datasets before its first pod starts. The kubelet gives a call two minutes and then repeats it, so the staging runs in
  * the background, and each call waits for a part of it. The mount keeps the fetched data, so another plugin resumes where this one stopped.
  */
+
 import { posix } from "node:path";
+import { withTimeout } from "../../async/timeout.ts";
 import { type Backoff, backoffMs } from "../../backoff.ts";
 import { type ControlClient, ControlUnreachable } from "../../control/client.ts";
 import type { ReportedProgress, StageEvent } from "../../control/control.ts";
@@ -60,10 +62,8 @@ export class Datasets {
     if (paths.length === 0) return;
     signal.throwIfAborted();
     const job = this.#jobs.get(volume.id) ?? this.#start(volume, paths, control);
-    const late = Promise.withResolvers<"late">();
-    const timer = setTimeout(late.resolve, WAIT_MS, "late");
-    signal.addEventListener("abort", () => late.resolve("late"));
-    const outcome = await Promise.race([job.done, late.promise]).finally(() => clearTimeout(timer));
+    const aborted = new Promise<"late">((resolve) => signal.addEventListener("abort", () => resolve("late")));
+    const outcome = await withTimeout(Promise.race([job.done, aborted]), WAIT_MS, () => "late" as const);
     if (outcome === "late") throw new StatusError(Code.deadlineExceeded, `${job.state.text}; the pod starts when that is complete`);
     if (this.#jobs.get(volume.id) === job) this.#jobs.delete(volume.id);
     if (outcome !== null) throw outcome;

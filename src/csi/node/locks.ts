@@ -1,6 +1,8 @@
 /** One queue for each name, across all plugins of the machine. The kernel releases the locks of a plugin that is killed. */
+
 import { closeSync, openSync } from "node:fs";
 import { tryLockByte } from "../../../ffi/libc/flock.ts";
+import { pollUntil } from "../../async/poll.ts";
 import { KeyedSerial } from "../../serial.ts";
 import { keyOf } from "./records.ts";
 
@@ -22,10 +24,10 @@ export class Locks {
     return this.#queues.run(name, async () => {
       const fd = openSync(this.#file, "a", 0o600);
       try {
-        for (; ; await Bun.sleep(POLL_MS)) {
-          signal?.throwIfAborted();
-          if (tryLockByte(fd, Number.parseInt(keyOf(name).slice(0, OFFSET_DIGITS), 16))) return await work();
-        }
+        const offset = Number.parseInt(keyOf(name).slice(0, OFFSET_DIGITS), 16);
+        await pollUntil(() => signal?.aborted === true || tryLockByte(fd, offset), { everyMs: POLL_MS });
+        signal?.throwIfAborted();
+        return await work();
       } finally {
         closeSync(fd);
       }

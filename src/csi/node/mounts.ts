@@ -1,4 +1,5 @@
 /** The kiseki mount of each volume. Child processes mount, flush and unmount it, so a mount that hangs blocks no other volume. */
+import { pollUntil } from "../../async/poll.ts";
 import { ControlClient } from "../../control/client.ts";
 import type { MountReport } from "../../control/mount-report.ts";
 import type { Logger } from "../../log.ts";
@@ -79,12 +80,12 @@ export class Mounts {
 
   /** Waits for a process that is being restarted. null: the mount is gone for good, or never was. @throws StatusError if that is unknown */
   async find(mountpoint: string): Promise<ServedMount | null> {
-    for (const deadlineMs = performance.now() + RESTART_TIMEOUT_MS; performance.now() < deadlineMs; await Bun.sleep(RESTART_POLL_MS)) {
-      if (volumeAt(mountpoint) === null) return null;
-      const served = servedAt(mountpoint);
-      if (served !== null) return served;
-      if (!(await this.#survival.revive(mountpoint))) return null;
-    }
+    const look = async (): Promise<ServedMount | "gone" | null> => {
+      if (volumeAt(mountpoint) === null) return "gone";
+      return servedAt(mountpoint) ?? ((await this.#survival.revive(mountpoint)) ? null : "gone");
+    };
+    const found = await pollUntil(look, { everyMs: RESTART_POLL_MS, timeoutMs: RESTART_TIMEOUT_MS });
+    if (found !== null) return found === "gone" ? null : found;
     throw new StatusError(
       Code.unavailable,
       `${mountpoint}: its process is being restarted, and may wait for a storage node; see the plugin's log`,

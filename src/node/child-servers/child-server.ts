@@ -5,6 +5,7 @@
  * before it responds. So a revocation takes effect within that second, even if either process was frozen.
  */
 
+import { withTimeout } from "../../async/timeout.ts";
 import type { Logger } from "../../log.ts";
 import { processNumbers } from "../../metrics/prometheus-page.ts";
 import { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
@@ -19,7 +20,6 @@ import { RdmaService } from "../fabric/rdma-service.ts";
 import { endingOf } from "../grants/grants.ts";
 import { nodeCounts, serverCounts } from "../health/node-counts.ts";
 import { Grant } from "../sessions/grant.ts";
-import { waitAtMost } from "../wait-at-most.ts";
 import { Calls, type Channel } from "./channel.ts";
 import { ChildConnection, type ChildServices } from "./child-connection.ts";
 import type { NodeCalls, ServerCalls, ServerReport, ServerSettings } from "./messages.ts";
@@ -164,7 +164,7 @@ export class ChildServer {
     if (this.#running === null) return;
     const { listener, server, stores, rdma } = this.#running;
     listener.stopAccepting();
-    await waitAtMost(listener.drain(), SERVER_DRAIN_MS);
+    await withTimeout(listener.drain(), SERVER_DRAIN_MS);
     this.#stopping.abort();
     listener.closeAll("the chunk server is shutting down");
     await rdma?.stop();

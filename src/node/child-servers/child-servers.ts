@@ -9,8 +9,10 @@
  *
  * A server is no member of the cluster. It gets the node's TLS identity and the store's settings, and neither the CA's key nor etcd's.
  */
+
 import { readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { withTimeout } from "../../async/timeout.ts";
 import type { Logger } from "../../log.ts";
 import type { RevokedList } from "../../pki/revoked.ts";
 import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
@@ -23,7 +25,6 @@ import type { ClusterFile } from "../cluster/cluster-file.ts";
 import type { Member } from "../cluster/member.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { Sessions } from "../tenant/sessions.ts";
-import { waitAtMost } from "../wait-at-most.ts";
 import { SERVER_DRAIN_MS } from "./child-server.ts";
 import type { ServedStore, ServerSettings } from "./messages.ts";
 import type { Traffic } from "./server-traffic.ts";
@@ -131,7 +132,7 @@ export class ChildServers implements ViewedServers {
       const failure = await server.start();
       if (failure !== null && this.#options.isRequired) throw new Error(`chunk server ${index} ${failure}; ${remedyFor(failure)}`);
     });
-    await (this.#options.isRequired ? Promise.all(started) : waitAtMost(Promise.all(started), START_WAIT_MS));
+    await (this.#options.isRequired ? Promise.all(started) : withTimeout(Promise.all(started), START_WAIT_MS));
   }
 
   #changed(): void {
@@ -147,7 +148,7 @@ export class ChildServers implements ViewedServers {
   }
 
   refresh(): Promise<void> {
-    return waitAtMost(Promise.all(this.#servers.map((server) => server.refresh())), REFRESH_WAIT_MS);
+    return withTimeout(Promise.all(this.#servers.map((server) => server.refresh())), REFRESH_WAIT_MS).then(() => undefined);
   }
 
   #count({ tenant, session: claimed, requests, receivedBytes, sentBytes }: Traffic): void {

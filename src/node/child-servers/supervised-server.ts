@@ -1,5 +1,6 @@
 /** The node's side of one chunk server: starts it, responds to its questions, and replaces it when it dies or stops responding. */
 
+import { withTimeout } from "../../async/timeout.ts";
 import { backoffMs } from "../../backoff.ts";
 import type { Logger } from "../../log.ts";
 import { messageOf } from "../../message-of.ts";
@@ -9,7 +10,6 @@ import type { AuditLog } from "../audit/audit-log.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
 import type { CacheIndex, CacheLedger } from "../chunks/disk-cache/cache-index.ts";
 import { addCounts, NO_SERVER_COUNTS } from "../health/node-counts.ts";
-import { waitAtMost } from "../wait-at-most.ts";
 import { Calls, type Channel } from "./channel.ts";
 import type { NodeCalls, ServerCalls, ServerReport, ServerSettings, ServerTotals } from "./messages.ts";
 import type { Traffic } from "./server-traffic.ts";
@@ -133,10 +133,10 @@ export class SupervisedServer implements ViewedServer {
       const pauseMs = backoffMs(RESTART, failures);
       if (!this.#isStopping) onChange();
       // A signal to the whole process group may reach the server first.
-      await waitAtMost(this.#stopping.promise, RESTART.firstMs);
+      await withTimeout(this.#stopping.promise, RESTART.firstMs);
       if (this.#isStopping) return;
       logger.warn({ reason: this.failure, pauseMs }, "a chunk server has ended, and is restarted");
-      await waitAtMost(this.#stopping.promise, pauseMs - RESTART.firstMs);
+      await withTimeout(this.#stopping.promise, pauseMs - RESTART.firstMs);
       this.restarts++;
     }
   }
@@ -226,12 +226,12 @@ export class SupervisedServer implements ViewedServer {
     const run = this.#run;
     if (run === null) return;
     if (run.isListening)
-      await waitAtMost(
+      await withTimeout(
         run.calls.call("stop").catch(() => undefined),
         drainMs,
       );
     run.process.kill();
-    await waitAtMost(run.process.exited, KILL_WAIT_MS);
+    await withTimeout(run.process.exited, KILL_WAIT_MS);
   }
 }
 

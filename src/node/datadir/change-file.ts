@@ -1,6 +1,8 @@
 /** Changes a file in the data directory atomically and under a lock, whether or not a node is running. */
+
 import { closeSync } from "node:fs";
 import { tryLock } from "../../../ffi/libc/flock.ts";
+import { pollUntil } from "../../async/poll.ts";
 import { openOwned } from "../../process/owned-file.ts";
 import { replaceFileSync } from "../../process/replace-file.ts";
 
@@ -20,9 +22,8 @@ export function changeFile(path: string, change: () => string): Promise<void> {
 export async function withFileLock(path: string, work: () => void): Promise<void> {
   const lock = openOwned(`${path}.lock`, "a");
   try {
-    for (const deadline = performance.now() + LOCK_TIMEOUT_MS; !tryLock(lock); await Bun.sleep(LOCK_POLL_MS)) {
-      if (performance.now() > deadline) throw new Error(`${path}: locked by another command; try again`);
-    }
+    if (!(await pollUntil(() => tryLock(lock), { everyMs: LOCK_POLL_MS, timeoutMs: LOCK_TIMEOUT_MS })))
+      throw new Error(`${path}: locked by another command; try again`);
     work();
   } finally {
     closeSync(lock);

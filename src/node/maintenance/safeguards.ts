@@ -8,6 +8,7 @@
  */
 
 import { existsSync, mkdirSync, rmSync } from "node:fs";
+import { withTimeout } from "../../async/timeout.ts";
 import type { Logger } from "../../log.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { Serial } from "../../serial.ts";
@@ -45,10 +46,10 @@ export interface SafeguardsOptions {
 }
 
 async function atMost(work: Promise<unknown>, ms: number): Promise<void> {
-  const late = Promise.withResolvers<void>();
-  const timer = setTimeout(late.resolve, ms);
-  await Promise.race([work.catch(() => undefined), late.promise]);
-  clearTimeout(timer);
+  await withTimeout(
+    work.catch(() => undefined),
+    ms,
+  );
 }
 
 export class Safeguards implements DeletionPermit {

@@ -2,13 +2,14 @@
  * Counts each namespace's valid grants. A node may have hundreds of thousands of records, so it counts in the background, in steps, and only
  * if someone asks after a grant was issued, was revoked or has expired.
  */
+
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { withTimeout } from "../../async/timeout.ts";
 import { batchesOf } from "../../batches.ts";
 import type { Logger } from "../../log.ts";
 import type { GrantRecords } from "../../pki/grant-records.ts";
 import type { RevokedList } from "../../pki/revoked.ts";
 import { endingOf } from "../grants/grants.ts";
-import { waitAtMost } from "../wait-at-most.ts";
 
 /** Records that are read between other requests: a few milliseconds. */
 const STEP_RECORDS = 256;
@@ -52,7 +53,7 @@ export class GrantCounts {
   /** Never rejects. */
   async refresh(): Promise<void> {
     const isCurrent = this.#count?.changes === this.#changes && Date.now() <= this.#count.validUntilMs;
-    if (!isCurrent && !this.#isCounting && performance.now() >= this.#nextMs) await waitAtMost(this.#recount(), WAIT_MS);
+    if (!isCurrent && !this.#isCounting && performance.now() >= this.#nextMs) await withTimeout(this.#recount(), WAIT_MS);
   }
 
   get #changes(): number {

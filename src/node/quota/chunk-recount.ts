@@ -5,6 +5,7 @@
  *             first chunk without a size, because the shards log each correction. Until it ends, the usage is unknown.
  *   recount   After each sweep, the shards' rows are compared, to find chunks that count twice or not at all. It lists nothing.
  */
+import { withTimeout } from "../../async/timeout.ts";
 import type { MaybePromise } from "../../maybe-promise.ts";
 import { messageOf } from "../../message-of.ts";
 import { NodeError } from "../../protocol/errors.ts";
@@ -72,7 +73,7 @@ export class ChunkRecount {
   sizeForWrites(): Promise<void> | null {
     const sizing = this.#size().catch(() => undefined);
     if (this.#writesWait !== undefined) return this.#writesWait;
-    this.#writesWait = Promise.race([sizing, Bun.sleep(WRITES_WAIT_MS)]).then(() => {
+    this.#writesWait = withTimeout(sizing, WRITES_WAIT_MS).then(() => {
       this.#writesWait = null;
     });
     return this.#writesWait;

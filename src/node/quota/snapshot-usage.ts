@@ -2,6 +2,7 @@
  * Counts the bytes that deleting all snapshots would free: the replaced records that they keep, and the chunks that nothing else references.
  * The count reads every such record, so a tenant has one at a time, and it can outlast its request.
  */
+import { withTimeout } from "../../async/timeout.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
 import type { HistoryUsage, Shard } from "../metadata/engine.ts";
 import { chargedBytes } from "../metadata/tables/chunk-charges.ts";
@@ -40,12 +41,9 @@ export class SnapshotUsage {
       });
     }
     const count = this.#count;
-    const late = Promise.withResolvers<Usage>();
-    const timer = setTimeout(late.resolve, WAIT_MS, { bytes: null, namespaces: [] });
     try {
-      return await Promise.race([count, late.promise]);
+      return await withTimeout(count, WAIT_MS, (): Usage => ({ bytes: null, namespaces: [] }));
     } finally {
-      clearTimeout(timer);
       if (this.#count === count && Number.isFinite(this.#validUntilMs)) this.#count = null;
     }
   }

@@ -2,15 +2,16 @@
  * Chooses the directories of the chunk cache, and deletes those of earlier starts that are no longer used. The cache deletes any file in
  * its directories, so on each disk it takes a subdirectory of its own, and DIR/chunk-cache-dirs.json lists these.
  */
+
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { lstat, mkdir, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { z } from "zod";
+import { withTimeout } from "../../../async/timeout.ts";
 import { parseJson } from "../../../config/syntax/text-file.ts";
 import { messageOf } from "../../../message-of.ts";
 import { replaceFileSync } from "../../../process/replace-file.ts";
 import type { DataDirectory } from "../../datadir/data-directory.ts";
-import { waitAtMost } from "../../wait-at-most.ts";
 
 const PREFIX = "chunk-cache.";
 /** A step of the node's start waits this long for a cache disk, and then continues in the background. */
@@ -30,11 +31,11 @@ export interface CacheSettings {
 /** Returns none if the cache is disabled. @throws Error, one line */
 export async function chooseCacheDirectories(directory: DataDirectory, { maxBytes, disks, node }: CacheSettings): Promise<string[]> {
   const outside = maxBytes === 0 ? [] : disks.map((disk) => join(disk, PREFIX + node));
-  await waitAtMost(Promise.all(outside.map(createCacheDirectory)), START_WAIT_MS);
+  await withTimeout(Promise.all(outside.map(createCacheDirectory)), START_WAIT_MS);
   if (maxBytes === 0 || outside.length > 0) await removeTree(directory.chunkCache);
   const before = readList(directory.chunkCacheDirs);
   const unused = new Set(before).difference(new Set(outside));
-  await waitAtMost(Promise.all([...unused].map(async (path) => (await removeTree(path)) && unused.delete(path))), START_WAIT_MS);
+  await withTimeout(Promise.all([...unused].map(async (path) => (await removeTree(path)) && unused.delete(path))), START_WAIT_MS);
   const listed = [...outside, ...unused];
   if (listed.length === 0) rmSync(directory.chunkCacheDirs, { force: true });
   else if (!Bun.deepEquals(listed, before))

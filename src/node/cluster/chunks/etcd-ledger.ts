@@ -2,6 +2,7 @@
  * The ledger (../../chunks/fence/deletion-fence.ts) of a cluster: deleting/TENANT/CHUNK and renamed/TENANT/CHUNK in etcd. It is written
  * through the owner's log, so a former owner can add no mark that its successor misses.
  */
+import { pollUntil } from "../../../async/poll.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import type { FenceLedger, FenceLedgers } from "../../chunks/fence/deletion-fence.ts";
 import type { EtcdClient } from "../etcd/client.ts";
@@ -64,7 +65,7 @@ export function etcdLedger({ etcd, prefix, state, tenant, log }: EtcdLedgerParts
     unmark: (ids) => write(ids.map((id) => ({ remove: Key.deleting(tenant, id) }))),
     async rename(id, number) {
       await write([{ put: Key.renamed(tenant, id), value: String(number) }, { remove: Key.deleting(tenant, id) }]);
-      while (log?.ended === false && numberOf(id) < number) await Bun.sleep(HEAR_POLL_MS);
+      await pollUntil(() => log?.ended !== false || numberOf(id) >= number, { everyMs: HEAR_POLL_MS });
       return ownLog().revision;
     },
   };

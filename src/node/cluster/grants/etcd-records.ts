@@ -2,6 +2,9 @@
  * A set of small records in etcd, one key each, which every node copies. There may be hundreds of thousands, so they are not part of
  * ClusterState. Each transaction that adds records also writes the key HEAD, whose revision tells a node whether it is up to date.
  */
+
+import { forEachConcurrently } from "../../../async/concurrently.ts";
+import { pollUntil } from "../../../async/poll.ts";
 import { batchesOf } from "../../../batches.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import type { EtcdClient } from "../etcd/client.ts";
@@ -42,11 +45,7 @@ export async function writeAll(etcd: Pick<Etcd, "txn">, changes: Iterable<Change
     }
     if (txn.length > 0) yield txn;
   }
-  const waiting = transactions();
-  const work = async (): Promise<void> => {
-    for (const txn of waiting) await etcd.txn([], [...txn, ...last]);
-  };
-  await Promise.all(Array.from({ length: TXNS_AT_ONCE }, work));
+  await forEachConcurrently(transactions(), TXNS_AT_ONCE, (txn) => etcd.txn([], [...txn, ...last]));
 }
 
 /** `prefix` is that of the set, in full. @throws GrpcError, although some records may have been written */
@@ -184,7 +183,7 @@ export class EtcdRecords {
         // The next attempt uses another member.
       }
       const pauseMs = this.failure === null ? RETRY_MS : STORE_RETRY_MS;
-      for (let waitedMs = 0; waitedMs < pauseMs && !this.#stopped; waitedMs += RETRY_MS) await Bun.sleep(RETRY_MS);
+      await pollUntil(() => this.#stopped, { everyMs: RETRY_MS, timeoutMs: pauseMs });
     }
   }
 

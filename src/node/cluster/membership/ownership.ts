@@ -8,6 +8,7 @@
  * key's deletion.
  */
 
+import { withTimeout } from "../../../async/timeout.ts";
 import type { Logger } from "../../../log.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import { clusterCounts } from "../../health/cluster-counts.ts";
@@ -288,10 +289,7 @@ export class Ownership {
     const owned = this.#owned.get(tenant);
     if (owned === undefined) return;
     owned.serving = false;
-    const late = Promise.withResolvers<void>();
-    const timer = setTimeout(late.resolve, HAND_OVER_MS);
-    await Promise.race([owned.log.barrier(), late.promise]);
-    clearTimeout(timer);
+    await withTimeout(owned.log.barrier() ?? Promise.resolve(), HAND_OVER_MS);
     this.lose(tenant);
     this.#enqueue(tenant, () => this.#release(tenant, owned.epoch));
     await this.#changes.get(tenant);

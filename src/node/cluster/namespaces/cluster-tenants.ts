@@ -1,4 +1,5 @@
 /** The cluster's tenants and namespaces, as this node has last heard of them, and its copies of them. */
+import { pollUntil } from "../../../async/poll.ts";
 import type { GrantedNamespace } from "../../../pki/grant-scope.ts";
 import type { ChunkStore } from "../../chunks/chunk-store.ts";
 import type { KeyStore } from "../../datadir/node-database.ts";
@@ -65,7 +66,7 @@ export class ClusterTenants implements Tenants {
     return {
       list: () => logs.held().filter(({ tenant }) => !keys.isShredded(tenant)),
       open: async ({ tenant, namespace }) => {
-        while (logs.isClosing(tenant)) await Bun.sleep(CLOSING_POLL_MS);
+        await pollUntil(() => !logs.isClosing(tenant), { everyMs: CLOSING_POLL_MS });
         return logs.isReadable(tenant, namespace) ? await engine.open(tenant, namespace) : null;
       },
     };

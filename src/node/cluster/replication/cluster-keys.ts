@@ -9,7 +9,9 @@
  * This class also gives clients the identity of the data, which is the cluster's on every node. Every acknowledged change is in etcd, so a
  * failover loses nothing.
  */
+
 import { createHash } from "node:crypto";
+import { pollUntil } from "../../../async/poll.ts";
 import type { Logger } from "../../../log.ts";
 import { NodeError } from "../../../protocol/errors.ts";
 import type { NodeDatabase } from "../../datadir/node-database.ts";
@@ -134,10 +136,8 @@ export class ClusterKeys {
   }
 
   async #wait(isDone: () => boolean): Promise<boolean> {
-    for (const deadline = performance.now() + SPREAD_TIMEOUT_MS; !isDone(); await Bun.sleep(SPREAD_POLL_MS)) {
-      if (performance.now() > deadline || this.#stopped) return false;
-    }
-    return true;
+    await pollUntil(() => this.#stopped || isDone(), { everyMs: SPREAD_POLL_MS, timeoutMs: SPREAD_TIMEOUT_MS });
+    return isDone();
   }
 
   /** Reconciles this node's keys with etcd, after a change of keys/<tenant> or shredded/<tenant> or a possible failure. */

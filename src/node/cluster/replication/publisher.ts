@@ -1,5 +1,6 @@
 /** Repeats a step that sends this node's local changes to etcd, and reports when they do not arrive. */
 
+import { pollUntil } from "../../../async/poll.ts";
 import type { Logger } from "../../../log.ts";
 import { messageOf } from "../../../message-of.ts";
 import { NodeError } from "../../../protocol/errors.ts";
@@ -69,11 +70,13 @@ export class Publisher {
 
   /** Resolves when etcd has every change that was made before the call. @throws NodeError "io" */
   async flush(): Promise<void> {
-    for (let deadlineMs: number | undefined; ; await Bun.sleep(FLUSH_RETRY_MS)) {
-      const failure = await this.attempt();
-      if (failure === null) return;
-      deadlineMs ??= performance.now() + FLUSH_TIMEOUT_MS;
-      if (performance.now() > deadlineMs) throw new NodeError("io", failure);
-    }
+    let failure = await this.attempt();
+    if (failure === null) return;
+    const retry = async (): Promise<boolean> => {
+      failure = await this.attempt();
+      return failure === null;
+    };
+    await Bun.sleep(FLUSH_RETRY_MS);
+    if (!(await pollUntil(retry, { everyMs: FLUSH_RETRY_MS, timeoutMs: FLUSH_TIMEOUT_MS }))) throw new NodeError("io", failure);
   }
 }
