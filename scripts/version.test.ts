@@ -40,4 +40,4 @@ test("the commit comes from git, from git archive, or is unknown", async () => {
 
   writeFileSync(join(clone, "source-commit.ts"), "");
   expect(sourceCommit(clone)).toBe(`${commit}-dirty`);
-}, 60_000);
+});

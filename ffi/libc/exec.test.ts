@@ -23,12 +23,12 @@ async function execAfter(signal: string, program: string, startUp = ""): Promise
 
 test("a stop signal that is caught just before the exec reaches the new image", async () => {
   expect(await execAfter("SIGTERM", process.execPath)).toBe("new SIGTERM\n");
-}, 30_000);
+});
 
 test("it also does if the new image starts slower than the alarm", async () => {
   expect(await execAfter("SIGINT", process.execPath, "Bun.sleepSync(2_100)")).toBe("new SIGTERM\n");
-}, 30_000);
+});
 
 test("it reaches the old image if the exec fails", async () => {
   expect(await execAfter("SIGTERM", "/nonexistent")).toBe("old SIGTERM\n");
-}, 30_000);
+});

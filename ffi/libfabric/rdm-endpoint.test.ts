@@ -1,7 +1,6 @@
 /** RMA between two endpoints of one process, by each provider that runs everywhere: libfabric's net and tcp over TCP, and shm. */
 import { afterEach, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
-import { DeadlineError } from "../../test/support/deadline.ts";
 import { freePort } from "../../test/support/free-port.ts";
 import type { MemoryRegion } from "../fabric-endpoint.ts";
 import { MappedMemory } from "../libc/memory.ts";
@@ -52,7 +51,7 @@ class Pair {
     const step = () => {
       this.node.poll(onCompletion);
       this.client.poll(() => undefined);
-      if (performance.now() > deadline) throw new DeadlineError(`${ended.size} of ${count} operations have ended`);
+      if (performance.now() > deadline) throw new Error(`${ended.size} of ${count} operations have ended`);
     };
     for (let operation = 0; operation < count; operation++) while (!start(operation)) step();
     while (ended.size < count) step();

@@ -26,7 +26,7 @@ async function setUp(content = CONTENT) {
     const { shard } = (await node.node.tenant(deleter.tenant)).namespace("default");
     return (await shard.inode(ino, 0)).attr !== null;
   };
-  const freed = (): Promise<unknown> => until(async () => !(await isStored()), "the file to be freed", 15_000);
+  const freed = (): Promise<unknown> => until(async () => !(await isStored()), "the file to be freed");
   return { deleter, opener, ino, handle, isStored, freed };
 }
 

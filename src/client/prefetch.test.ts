@@ -1,5 +1,5 @@
 /** Prefetching of small files, as the number of records that a mount requests from the node. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { until } from "../../test/support/deadline.ts";
 import { OpenFlag } from "../fs/posix/vfs.ts";
 import { LIMITS } from "../fs/prefetch/limits.ts";
@@ -11,7 +11,6 @@ const FILE_BYTES = 20_000;
 const [DIRECTORIES, FILES_EACH] = [6, 80];
 const FILES = DIRECTORIES * FILES_EACH;
 const L1 = "16M";
-setDefaultTimeout(120_000);
 // A stall between two reads must not make a mount forget that they are shuffled.
 Object.assign(LIMITS.directories, { shuffledMs: 120_000 });
 

@@ -27,4 +27,4 @@ test("a checkpoint that exceeds L1 evicts nothing, and L1 keeps only its start",
     await Promise.all(mounts.map((mount) => mount.end()));
     await node.stop();
   }
-}, 120_000);
+});

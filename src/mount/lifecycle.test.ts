@@ -84,7 +84,7 @@ test("requests that never get a reply block neither other requests nor a forced 
   await mount.unmount("-l");
   expect(await mount.line()).toEqual({ ended: true });
   expect(await mount.child.exited).toBe(0);
-}, 30_000);
+});
 
 test("umount ends the server", async () => {
   await using mount = await Mounted.start();
@@ -122,7 +122,7 @@ test("a stop does not wait forever for open files", async () => {
   expect(mountAt(mount.path)).toBeNull();
   expect(() => fs.writeSync(fd, "y")).toThrow();
   fs.closeSync(fd);
-}, 40_000);
+});
 
 test("another mount's change is visible after a notification, and not before", async () => {
   await using mount = await Mounted.start();

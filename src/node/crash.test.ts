@@ -3,7 +3,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { DeadlineError, until } from "../../test/support/deadline.ts";
+import { until } from "../../test/support/deadline.ts";
 import { freePort } from "../../test/support/free-port.ts";
 import { createTenant } from "../pki/cluster.ts";
 import type { Bump } from "../protocol/messages.ts";
@@ -54,7 +54,7 @@ async function serve(listen: string) {
   const deadline = performance.now() + START_WAIT_MS;
   while (!existsSync(join(dataDir, "listen"))) {
     if (child.exitCode !== null) throw new Error(`the node did not start (exit ${child.exitCode})`);
-    if (performance.now() > deadline) throw new DeadlineError("the node did not start in time");
+    if (performance.now() > deadline) throw new Error("the node did not start in time");
     await Bun.sleep(20);
   }
   return { child, address: readFileSync(join(dataDir, "listen"), "utf8").trim() };
@@ -197,7 +197,7 @@ test("on SIGTERM, requests in flight get their responses", async () => {
   expect(responses).toBeGreaterThan(0);
   expect(existsSync(join(dataDir, "listen"))).toBeFalse();
   expect((await verify()).exitCode).toBe(0);
-}, 30_000);
+});
 
 test("a second node cannot use the same data directory", async () => {
   const { child } = await serve("127.0.0.1:0");
@@ -206,4 +206,4 @@ test("a second node cannot use the same data directory", async () => {
   expect(await second.exited).toBe(1);
   child.kill("SIGTERM");
   expect(await child.exited).toBe(0);
-}, 30_000);
+});

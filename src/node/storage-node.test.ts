@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../../test/support/deadline.ts";
@@ -12,8 +12,6 @@ import { GarbageCollector } from "./maintenance/gc.ts";
 import { makeDelta } from "./metadata/testing/deltas.ts";
 import { DORMANT_AFTER_MS } from "./tenant/sessions.ts";
 import { randomSessionId, TestNode } from "./testing/node.ts";
-
-setDefaultTimeout(90_000);
 
 const NS = "default";
 const WANT = { lease: true, region0MaxBytes: 0 };

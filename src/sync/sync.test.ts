@@ -1,6 +1,6 @@
 /** The engine in this process, where a test can act at an exact moment of a run. test/datasets/sync*.test.ts run the command. */
 
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import * as fs from "node:fs";
 import { tmpdir } from "node:os";
@@ -19,7 +19,6 @@ import { syncTrees } from "./sync.ts";
 import { TestTenant } from "./testing/tenant.ts";
 import type { Directory, File } from "./tree.ts";
 
-setDefaultTimeout(120_000);
 const top = fs.mkdtempSync(join(tmpdir(), "sync-"));
 let node: TestNode;
 let tenant: TestTenant;

@@ -1,6 +1,6 @@
 /** Chunk bodies over a fabric between a real storage node and a real client, with each provider that needs no hardware. */
 
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { readdirSync, statSync } from "node:fs";
 import { MappedMemory } from "../../ffi/libc/memory.ts";
@@ -16,8 +16,6 @@ import { RdmaPath } from "./rdma-path.ts";
 import { FABRIC_ADDRESS as ADDRESS, idOf, Kept, TEST_PROVIDERS as PROVIDERS, testThread, untilOpen } from "./testing/fabric.ts";
 import type { RdmaSettings } from "./thread-fabric.ts";
 import { sumCounts } from "./transfer-counts.ts";
-
-setDefaultTimeout(120_000);
 
 const [ANY = ""] = PROVIDERS;
 const KIB = 1024;

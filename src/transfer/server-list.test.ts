@@ -1,5 +1,5 @@
 /** Transfer pools with real Workers and TLS connections, which get their chunk servers from a node. */
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { until } from "../../test/support/deadline.ts";
 import type { ChunkRef } from "../crypto/chunk-seal.ts";
 import { FEATURES } from "../protocol/features.ts";
@@ -9,8 +9,6 @@ import { NodeClient } from "../transport/rpc-client/node-client.ts";
 import { ServerList } from "./server-list.ts";
 import { startTestChunkNode, type TestChunkNode, testIdentities } from "./testing/chunk-node.ts";
 import { TransferPool } from "./transfer-pool.ts";
-
-setDefaultTimeout(120_000);
 
 /** No test may wait for it. */
 const TIMEOUT_MS = 600_000;

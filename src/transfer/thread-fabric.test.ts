@@ -1,6 +1,6 @@
 /** One thread's paths to several real nodes, which share its memory and its endpoint. */
 
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { until } from "../../test/support/deadline.ts";
 import { RdmaPeer } from "../node/fabric/rdma-peer.ts";
@@ -11,8 +11,6 @@ import type { NodeClient } from "../transport/rpc-client/node-client.ts";
 import { RdmaPath } from "./rdma-path.ts";
 import { SLOT_BYTES, slotsFor } from "./slot-memory.ts";
 import { FABRIC_ADDRESS, idOf, Kept, TEST_PROVIDERS, testThread, untilOpen } from "./testing/fabric.ts";
-
-setDefaultTimeout(120_000);
 
 const TIMEOUT_MS = 20_000;
 const BODY_BYTES = 200_000;

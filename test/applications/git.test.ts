@@ -1,11 +1,9 @@
 /** git on a mount: a repository of a thousand files and its history, checked again on a new mount. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { someBytes } from "../support/posix/trees.ts";
-
-setDefaultTimeout(120_000);
 
 const FILES = 1000;
 const FILES_PER_DIRECTORY = 50;

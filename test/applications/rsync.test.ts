@@ -1,10 +1,8 @@
 /** rsync -aHAX to and from a mount. A second run has nothing to do, even on a new mount. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { createTree, describeTree } from "../support/posix/trees.ts";
-
-setDefaultTimeout(120_000);
 
 let node: TestNode;
 let mount: TestMount;

@@ -1,9 +1,7 @@
 /** sqlite3 on a mount: rollback journals, locks between processes, a killed writer, and the same rows after mounting elsewhere. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanEnvironment, cleanUp, run, runOk, TestMount, TestNode } from "../support/harness.ts";
-
-setDefaultTimeout(120_000);
 
 const TRANSACTIONS = 300;
 const BLOB_BYTES = 3_000_000;

@@ -1,11 +1,9 @@
 /** cp, tar, find, du, mv and rm on a mount preserve a tree, as seen from the same mount and from a new one. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { statSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { createTree, describeTree } from "../support/posix/trees.ts";
-
-setDefaultTimeout(120_000);
 
 let node: TestNode;
 let mount: TestMount;

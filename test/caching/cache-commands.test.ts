@@ -1,6 +1,6 @@
 /** kiseki cache stats and wipe, and the metrics port. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { VERSION } from "../../src/version.ts";
@@ -10,7 +10,6 @@ import { freePort } from "../support/free-port.ts";
 import { cleanEnvironment, cleanUp, isMounted, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { untilIdle } from "../support/mount/l2.ts";
 
-setDefaultTimeout(60_000);
 const MIB = 1 << 20;
 
 let node: TestNode;

@@ -1,12 +1,11 @@
 /** L2 eviction when applications read more data than fits. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { untilIdle } from "../support/mount/l2.ts";
 
-setDefaultTimeout(120_000);
 const MIB = 1 << 20;
 const BLOCK_BYTES = 65_536;
 const POOL_MIB = 96;

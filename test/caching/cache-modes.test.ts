@@ -1,5 +1,5 @@
 /** The data that each cache mode keeps, and the data that it never keeps. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
@@ -14,8 +14,6 @@ import {
   untilIdle,
   untilStats,
 } from "../support/mount/l2.ts";
-
-setDefaultTimeout(60_000);
 
 const FILE_MIB = 32;
 const BLOCKS_PER_MIB = 16;

@@ -1,6 +1,6 @@
 /** A mount's pool exists while the mount runs. It is deleted on exit, and scrubbed after a kill. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { MARKER } from "../../src/cache/pool/testing/pool-process.ts";
@@ -11,8 +11,6 @@ import { cleanUp, KISEKI, onCleanUp, runOk, TestMount, TestNode, tempDirectory }
 import { chunkFiles, l2Stats, untilIdle } from "../support/mount/l2.ts";
 import { killClient, mountProcessEnded, mountProcesses, untilDead } from "../support/mount/mount-processes.ts";
 import { poolsIn } from "../support/mount/staging.ts";
-
-setDefaultTimeout(60_000);
 
 const TIMEOUT_MS = 20_000;
 const FILE_BYTES = 6 * 2 ** 20;

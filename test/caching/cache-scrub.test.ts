@@ -2,7 +2,7 @@
  * kiseki scrub: the pools that it finds, wipes and skips, and its output. Each pool belongs to a separate process
  * (src/cache/pool/testing/pool-process.ts).
  */
-import { afterAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeEach, expect, test } from "bun:test";
 import { chmodSync, chownSync, existsSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { MARKER } from "../../src/cache/pool/testing/pool-process.ts";
@@ -10,8 +10,6 @@ import { inspect, type Started, start } from "../../src/cache/pool/testing/pool-
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, tempDirectory } from "../support/harness.ts";
-
-setDefaultTimeout(60_000);
 
 /** A uid that exists on no machine. */
 const OTHER_UID = 61_234;

@@ -3,7 +3,7 @@
  * faults are real, not mocked.
  */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdirSync, readFileSync, rmSync, statSync, truncateSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -22,7 +22,6 @@ import {
 } from "../support/mount/l2.ts";
 import { FailingDisk, smallDisk } from "../support/node/disk.ts";
 
-setDefaultTimeout(60_000);
 afterAll(cleanUp);
 
 /** The file is larger than L1, so no second read is served from L1. */

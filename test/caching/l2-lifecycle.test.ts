@@ -1,5 +1,5 @@
 /** L2 holds plaintext. None of it stays in cache_dir, however the mount ends. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
@@ -7,7 +7,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { DISCONNECT_SECONDS } from "../support/mount/outage.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const MARKER = "the-plaintext-that-nobody-may-find";

@@ -1,5 +1,5 @@
 /** Small files that are read together share the files of L2. src/cache/disk/disk-cache.test.ts covers their eviction and faults. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -7,7 +7,6 @@ import { kiseki } from "../support/cli.ts";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { cacheStats, chunkFiles, filesBelow, l2Stats, untilIdle } from "../support/mount/l2.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 /** Together they exceed L1. */

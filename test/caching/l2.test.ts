@@ -1,11 +1,10 @@
 /** Reads are served from L1, then L2, then the node. cache-modes.test.ts covers the cache modes. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { cacheStats, expectSameBytes, filesBelow, MIB, storeFile, untilIdle, untilStats } from "../support/mount/l2.ts";
 
-setDefaultTimeout(60_000);
 afterAll(cleanUp);
 
 const FILE_MIB = 24;

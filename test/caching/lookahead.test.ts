@@ -1,5 +1,5 @@
 /** A directory whose files are looked up one by one is listed for the kernel (src/mount/lookahead). */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, readlinkSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -7,8 +7,6 @@ import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/har
 import { dropKernelCache } from "../support/mount/kernel-cache.ts";
 import { listerProcesses } from "../support/mount/mount-processes.ts";
 import { requestsDuring } from "../support/mount/request-counts.ts";
-
-setDefaultTimeout(120_000);
 
 /** Several replies' worth. File N has N bytes. */
 const FILES = 1_200;

@@ -1,12 +1,10 @@
 /** The cache policy on real mounts: an operator sets it on the node's host, and mounts apply it from then on. */
-import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { basename, join } from "node:path";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { cacheStats, untilStats } from "../support/mount/l2.ts";
 import { cacheDirOf, poolsIn, stage } from "../support/mount/staging.ts";
-
-setDefaultTimeout(60_000);
 
 let node: TestNode;
 

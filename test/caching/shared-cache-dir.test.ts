@@ -1,11 +1,9 @@
 /** Mounts that share one cache_dir and its limit. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { expectSameBytes, l2Stats, MIB, storeFile, untilIdle } from "../support/mount/l2.ts";
-
-setDefaultTimeout(120_000);
 
 const LIMIT_MIB = 96;
 

@@ -1,5 +1,5 @@
 /** A node whose cache disk hangs serves from the store. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, readdirSync } from "node:fs";
 import { MIB } from "../../src/protocol/limits.ts";
@@ -10,8 +10,6 @@ import { smallDisk } from "../support/node/disk.ts";
 import { isRunning } from "../support/node/test-node.ts";
 import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
 import { expectFile, store, TWO_SERVERS } from "./traffic.ts";
-
-setDefaultTimeout(180_000);
 
 const STALLED = "the cache disk has not responded";
 const [cold, warm] = [0, 1].map(() => randomBytes(12 * MIB));

@@ -1,5 +1,5 @@
 /** A single node whose chunk servers read and write an object store, and share a cache on two disks. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { readdirSync } from "node:fs";
 import { MIB } from "../../src/protocol/limits.ts";
@@ -8,8 +8,6 @@ import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
 import { expectFile, metric, store, TWO_SERVERS } from "./traffic.ts";
-
-setDefaultTimeout(180_000);
 
 const CHUNKS = 8;
 const content = randomBytes(CHUNKS * 4 * MIB);

@@ -1,5 +1,5 @@
 /** Revocations, expiry and shredding at a node's chunk servers, also while one side is frozen. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { appendFileSync } from "node:fs";
 import { join } from "node:path";
 import { revocationLine, textOfLines } from "../../src/pki/revocation-lines.ts";
@@ -9,8 +9,6 @@ import { cleanUp, KISEKI, runOk, TestNode } from "../support/harness.ts";
 import { type IssuedGrant, issueGrantFile, revokeAt } from "../support/node/grants.ts";
 import { auditLogOf, connect, identityIn, outcomeOf } from "../support/node/modified-client.ts";
 import { store, TWO_SERVERS } from "./traffic.ts";
-
-setDefaultTimeout(120_000);
 
 /** A server relies on its node's word for a second. */
 const FACTS_EXPIRED_MS = 1_050;

@@ -1,5 +1,5 @@
 /** A single node with its own disk and two chunk servers: their work, their reports, and their lives. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, linkSync, readdirSync, readFileSync, readlinkSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { copyFile, readFile } from "node:fs/promises";
@@ -12,8 +12,6 @@ import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from 
 import { connect, identityIn, outcomeOf } from "../support/node/modified-client.ts";
 import { isRunning } from "../support/node/test-node.ts";
 import { metric, NO_DISK_CACHE, store, TWO_SERVERS, underLoad } from "./traffic.ts";
-
-setDefaultTimeout(120_000);
 
 /** 24 chunks: each server gets some, except in one of 8 million runs. */
 const content = randomBytes(96 * MIB);

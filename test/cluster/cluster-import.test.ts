@@ -1,6 +1,6 @@
 /** kiseki cluster import moves a single node's data into a cluster. The tenants' credentials stay valid. */
 
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { clusterSource } from "../../src/node/backup/cluster-snapshot.ts";
@@ -13,7 +13,6 @@ import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from 
 import { withholdLastChunk } from "../support/node/withheld-chunk.ts";
 import { TestCeph } from "../support/stores/ceph.ts";
 
-setDefaultTimeout(240_000);
 afterAll(cleanUp);
 
 const TREE =

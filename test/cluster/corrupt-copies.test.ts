@@ -1,5 +1,5 @@
 /** A corrupt copy of the metadata costs no reader its data while another node's is intact, and is replaced from that one. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -10,7 +10,6 @@ import { cleanUp, KISEKI, run, runOk, TestMount, type TestNode } from "../suppor
 import { corruptInlineFile, INLINE_BYTES, shardFile } from "../support/node/corrupt-shard.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(240_000);
 afterAll(cleanUp);
 
 const FOUND = "a metadata record fails its checksum";

@@ -1,11 +1,10 @@
 /** Locks of real mounts across `kiseki cluster drain`. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { cleanUp, TestMount } from "../support/harness.ts";
 import { Locker } from "../support/posix/locker.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 test("[CLUSTER-2] a drain leaves each lock with its holder, and a waiter gets it only when the holder unlocks", async () => {

@@ -1,12 +1,11 @@
 /** The commands, a node and a mount on a real etcd with access control, a custom quota and alarms. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setCorruptAlarm, startRealEtcd } from "../simulator/cluster/etcd/real.ts";
 import { kiseki } from "../support/cli.ts";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const GIB = 1024 ** 3;

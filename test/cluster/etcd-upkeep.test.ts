@@ -1,5 +1,5 @@
 /** The requests that a running cluster sends to etcd, on the model of each version. */
-import { afterAll, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterAll, expect, spyOn, test } from "bun:test";
 import { EtcdClient } from "../../src/node/cluster/etcd/client.ts";
 import { modelUrl, useModel } from "../simulator/cluster/etcd/in-process.ts";
 import { EtcdModel } from "../simulator/cluster/etcd/model.ts";
@@ -7,7 +7,6 @@ import { ETCD_3_4_23, ETCD_3_6_14, ETCD_VERSIONS } from "../simulator/cluster/et
 import { cleanUp } from "../support/resources.ts";
 import { Members } from "./members.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const ROOT = { user: "root", password: "r", prefix: null };

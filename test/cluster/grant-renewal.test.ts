@@ -1,12 +1,11 @@
 /** The renewal of a grant across a failover. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { renameSync } from "node:fs";
 import { GrantMount, newGrant, revoke, serialIn, sh } from "../grants/renewal-site.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount } from "../support/harness.ts";
 import { Locker } from "../support/posix/locker.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 test("[CRED-11] a grant that is replaced during a failover keeps its session, and its connections to other nodes", async () => {

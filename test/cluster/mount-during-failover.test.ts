@@ -23,4 +23,4 @@ test("[CLUSTER-2] a new mount waits for a failover that outlasts one attempt to 
   const [patient, hurried] = await Promise.all([job('cat "$0/f"'), job("true", "--connect-timeout", "5s")]);
   expect(patient).toMatchObject({ status: 0, stdout: "before\n" });
   expect(hurried).toMatchObject({ status: 3, stderr: expect.stringContaining("no node of the cluster serves the tenant now") });
-}, 120_000);
+});

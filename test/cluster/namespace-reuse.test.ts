@@ -1,12 +1,11 @@
 /** A replica learns of a namespace's deletion while it is still creating its copy. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
 import { inodeKey } from "../../src/protocol/model/record-keys.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { cleanUp } from "../support/harness.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const NAMES = Array.from({ length: process.env.KISEKI_TEST_LONG === undefined ? 20 : 100 }, (_, i) => `n${i}`);

@@ -1,5 +1,5 @@
 /** One process for each node id. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { etcdOf, prefixOf, readClusterFile } from "../../src/node/cluster/cluster-file.ts";
@@ -8,7 +8,6 @@ import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 const refusal = (address: string): string =>
@@ -28,7 +27,7 @@ async function keysOfNode(cluster: TestCluster): Promise<string[]> {
 let cluster: TestCluster;
 beforeAll(async () => {
   cluster = await TestCluster.start({ names: ["a"], init: ["--lease", "60s"] });
-}, 60_000);
+});
 
 test("[CLUSTER-8] a second node with a running node's id is refused and changes nothing, also with a copy of its directory", async () => {
   const first = cluster.node("a");

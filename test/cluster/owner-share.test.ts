@@ -1,5 +1,5 @@
 /** With a grant and under quotas, all six nodes of a cluster carry a mount's bytes. owner-share.long.test.ts has streams and child processes. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { KIB, MIB } from "../../src/protocol/limits.ts";
 import { OWNER_SHARE_MAX, SixNodes } from "../support/cluster/owner-share.ts";
 import { until } from "../support/deadline.ts";
@@ -7,7 +7,6 @@ import { cleanUp, runOk, type TestMount } from "../support/harness.ts";
 import { cacheStats } from "../support/mount/l2.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
 const OLD_BINARY = await releaseBinary("9cc5e22");

@@ -1,5 +1,5 @@
 /** A node starts although etcd is away, whichever of its requests meets the outage. */
-import { afterAll, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterAll, expect, spyOn, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { GrpcConnection, GrpcError, UNAVAILABLE } from "../../src/node/cluster/etcd/grpc.ts";
@@ -13,7 +13,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, tempDirectory } from "../support/harness.ts";
 import { Members, NODES } from "./members.ts";
 
-setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
 /** The client itself repeats a read once. */

@@ -1,6 +1,6 @@
 /** A mount uploads to all nodes, and brings their receipts to the tenant's owner in few requests. No acknowledged byte depends on a receipt. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -19,8 +19,6 @@ import { scrape } from "../support/monitoring/metrics.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import { connect, identityIn, newSessionId, outcomeOf } from "../support/node/modified-client.ts";
 import { Dialog } from "../support/run.ts";
-
-setDefaultTimeout(180_000);
 
 const REQUESTS_PER_GIB_MAX = 80;
 /** Heartbeats depend on time, and the owner of three nodes is also a chunk server. */

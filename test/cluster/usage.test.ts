@@ -1,6 +1,6 @@
 /** Usage is in the metadata: after a failover or a restart, quotas hold without a look at the store. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
@@ -9,8 +9,6 @@ import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
 import { asTenant, FILE_BYTES, Files, GC_SOON, limit, mountBoth, type Site, used } from "./usage-files.ts";
-
-setDefaultTimeout(240_000);
 
 let s3: TestS3;
 beforeAll(async () => {

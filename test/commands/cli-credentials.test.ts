@@ -2,15 +2,13 @@
  * Authentication of mounts: wrong tenants, credentials readable by others, expired or foreign certificates, and passphrases. Secrets never
  * leak.
  */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { issueTenant } from "../../src/pki/certificates.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { cleanUp, isMounted, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
-
-setDefaultTimeout(60_000);
 
 const PASSPHRASE = "correct horse battery staple 4711";
 

@@ -1,13 +1,11 @@
 /** mount -t kiseki, fstab and umount, through /sbin/mount.kiseki. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "../../src/process/lifecycle/runtime-file.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";
-
-setDefaultTimeout(60_000);
 
 const HELPERS = ["/sbin/mount.kiseki", "/sbin/mount.fuse.kiseki"];
 const END_TIMEOUT_MS = 20_000;
@@ -221,7 +219,7 @@ test("each generic option of mount(8) is accepted through mount(8), fstab and ki
       }),
     );
   }
-}, 240_000);
+});
 
 test("unsupported generic options are refused by name", async () => {
   const path = mountpoint();

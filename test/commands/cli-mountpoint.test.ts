@@ -1,14 +1,12 @@
 /**
  * An impossible mount prints one line with the remedy, exits with status 1 and mounts nothing. Also covers a dead mount on the mountpoint.
  */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { killClient, mountProcesses } from "../support/mount/mount-processes.ts";
-
-setDefaultTimeout(60_000);
 
 let node: TestNode;
 let args: string[];

@@ -1,11 +1,9 @@
 /** One mount of several or all namespaces, and operations across them. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { kiseki, mountArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
-
-setDefaultTimeout(60_000);
 
 let node: TestNode;
 

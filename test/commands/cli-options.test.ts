@@ -1,12 +1,10 @@
 /** The effect of options, environment variables and -o words on a mount. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { cleanUp, isMounted, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
-
-setDefaultTimeout(60_000);
 
 let node: TestNode;
 let directory: string;

@@ -1,5 +1,5 @@
 /** Ending a mount by kiseki umount, umount, fusermount3 or a signal, while the node is running, frozen or dead. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { chownSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -9,8 +9,6 @@ import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcessEnded, mountProcesses } from "../support/mount/mount-processes.ts";
 import { FORGET_OTHER_MOUNTS } from "../support/mount/other-mounts.ts";
-
-setDefaultTimeout(150_000);
 
 /** With a running node, the process exits as soon as everything is flushed. */
 const END_TIMEOUT_MS = 20_000;

@@ -1,10 +1,8 @@
 /** Mounting as a user who is not root, through fusermount3. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, chownSync, copyFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, FORGET_MOUNTS, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-
-setDefaultTimeout(60_000);
 
 const USER = 65534;
 

@@ -60,7 +60,7 @@ test("every command's help has an example", () => {
   };
   const without = commands([]).filter((path) => !/^Examples?\b/m.test(kiseki(...path, "--help").out));
   expect(without).toEqual([]);
-}, 60_000);
+});
 
 test("--version and --help", () => {
   const { out, ...ended } = kiseki("--version");

@@ -1,10 +1,8 @@
 /** config.toml and the connection options, through the real binary. Commands see a private /etc/kiseki and a private home directory. */
-import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { copyFileSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, FORGET_MOUNTS, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
-
-setDefaultTimeout(120_000);
 
 let node: TestNode;
 let root: string;

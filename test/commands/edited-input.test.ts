@@ -1,12 +1,10 @@
 /** Input as people type and save it, through the real binary: it is understood or refused, never misread. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
-
-setDefaultTimeout(120_000);
 
 /** The first caller on a machine builds the release. */
 const RELEASE_TIMEOUT_MS = 700_000;

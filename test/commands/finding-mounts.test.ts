@@ -1,5 +1,5 @@
 /** Commands judge a mount by asking it, wherever its runtime file is, and whether or not they see its process. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { findRuntimeFile } from "../../src/process/lifecycle/runtime-file.ts";
@@ -8,8 +8,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
 import { FORGET_OTHER_MOUNTS } from "../support/mount/other-mounts.ts";
-
-setDefaultTimeout(150_000);
 
 let node: TestNode;
 let args: string[];

@@ -14,4 +14,4 @@ test("a mount of the JIT binary stores what another mount reads", async () => {
   await runOk("bash", ["-ec", "seq 100000 > lines"], { cwd: writer.path });
   await using reader = await TestMount.mount(node);
   expect(await runOk("tail", ["-n1", `${reader.path}/lines`])).toBe("100000\n");
-}, 120_000);
+});

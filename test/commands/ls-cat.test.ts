@@ -1,9 +1,8 @@
 /** `kiseki ls` and `kiseki cat`, compared with what a mount shows. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { dirname, join } from "node:path";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 /** More than one batch of output, and than one page of a listing. */
@@ -31,7 +30,7 @@ beforeAll(async () => {
   const connection = { KISEKI_DATA_ADDR: node.addr, KISEKI_CREDENTIALS: await node.credentials("t") };
   env = { ...process.env, ...connection, PATH: `${dirname(KISEKI)}:${process.env.PATH}`, LC_ALL: "C", TZ: "Asia/Kolkata" };
   await out(TREE);
-}, 120_000);
+});
 
 test("ls has the names, attributes and orders of ls(1) on a mount", async () => {
   for (const [flags, path] of [

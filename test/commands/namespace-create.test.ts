@@ -1,12 +1,11 @@
 /** `kiseki namespace create` with an owner, a mode and limits. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountArguments } from "../support/cli.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { ALICE, mountForUsers, PROJECT_GID, runOkAs } from "../support/posix/users.ts";
 
-setDefaultTimeout(90_000);
 afterAll(cleanUp);
 
 let node: TestNode;

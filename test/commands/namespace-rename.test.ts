@@ -1,12 +1,10 @@
 /** kiseki namespace rename: everything uses the new name, mounts keep running, and a node cannot forge the mapping of names. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-
-setDefaultTimeout(180_000);
 
 let node: TestNode;
 beforeAll(async () => {

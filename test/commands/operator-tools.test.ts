@@ -1,9 +1,8 @@
 /** kiseki doctor, debug, bench and warmup on a real mount. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(120_000);
 let node: TestNode;
 let mount: TestMount;
 beforeAll(async () => {

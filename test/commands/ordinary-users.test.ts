@@ -1,11 +1,9 @@
 /** The commands that ordinary users of root's allow_other mount can run: trash, quota, info, du and warmup. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { until } from "../support/deadline.ts";
 import { cleanUp, type TestMount, TestNode } from "../support/harness.ts";
 import { ALICE, BOB, CAROL, mountForUsers, PROJECT_GID, ROOT, runAs, runOkAs, type TestUser } from "../support/posix/users.ts";
 import { releaseBinary } from "../support/releases.ts";
-
-setDefaultTimeout(120_000);
 
 let node: TestNode;
 let mount: TestMount;

@@ -16,7 +16,7 @@ const list = (args: string[], env: Record<string, string> = {}) =>
 beforeAll(async () => {
   node = await TestNode.start();
   await runOk(KISEKI, ["tenant", "create", "t", "--ca", join(node.dataDir, "pki"), "--out", credentials, "--passphrase-command", COMMAND]);
-}, 60_000);
+});
 afterAll(cleanUp);
 
 test("[CRED-8] a mount runs the command once, not again after a crash, and again for a live upgrade", async () => {
@@ -34,7 +34,7 @@ test("[CRED-8] a mount runs the command once, not again after a crash, and again
   expect(readFileSync(calls, "utf8")).toBe("\n\n");
   await runOk(KISEKI, ["fsck", mount.path, "--passphrase-command", COMMAND], { env: { KISEKI_PASSPHRASE_FILE: "/none" } });
   expect(mount.log()).not.toContain("sesame");
-}, 60_000);
+});
 
 test("the stronger of a passphrase file and a command wins, and both on the command line are refused", async () => {
   expect(await list(["--passphrase-command", COMMAND], { KISEKI_PASSPHRASE_FILE: "/none" })).toMatchObject({ stdout: "default\n" });
@@ -42,7 +42,7 @@ test("the stronger of a passphrase file and a command wins, and both on the comm
     status: 2,
     stderr: "kiseki: give either --passphrase-file or --passphrase-command\n",
   });
-}, 60_000);
+});
 
 test.each([
   ["echo open sesame; exit 3", "exited with status 3"],
@@ -65,4 +65,4 @@ test.each([
 test("tenant passphrase takes both passphrases from commands", async () => {
   await runOk(KISEKI, ["tenant", "passphrase", credentials, "--passphrase-command", COMMAND, "--new-passphrase-command", "echo other"]);
   expect(await list(["--passphrase-command", "echo other"])).toMatchObject({ status: 0, stdout: "default\n" });
-}, 60_000);
+});

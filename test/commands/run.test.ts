@@ -1,5 +1,5 @@
 /** kiseki run: exit statuses, what the command inherits, signals, processes that outlive the command, and failed flushes. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "../../src/process/lifecycle/runtime-file.ts";
@@ -21,8 +21,6 @@ import {
 import { killClient, mountProcesses, untilDead } from "../support/mount/mount-processes.ts";
 import { FORGET_OTHER_MOUNTS } from "../support/mount/other-mounts.ts";
 import { withoutProgress } from "../support/progress.ts";
-
-setDefaultTimeout(120_000);
 
 let node: TestNode;
 /** A second mount, which shows the data that has reached the storage node. */

@@ -1,12 +1,11 @@
 /** Variables and files that configure a user's own Bun applications have no effect on kiseki. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { cleanUp, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { tlsFront } from "../support/stores/tls-front.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const cwd = tempDirectory("project-");

@@ -1,5 +1,5 @@
 /** Commands on a node's host change its settings through the node, or in their own process if it cannot take the change. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { DataDirectory } from "../../src/node/datadir/data-directory.ts";
@@ -12,7 +12,6 @@ import { type IssuedGrant, issueGrantFile } from "../support/node/grants.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 const RELEASED = await releaseBinary("01afa83");

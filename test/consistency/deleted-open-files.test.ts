@@ -36,4 +36,4 @@ test("[SHARE-4] a deleted open file survives the deleter's umount, restarts of t
     async () => Number(await runOk("df", ["--output=iused", opener.path]).then((text) => text.split("\n")[1])) === 1,
     "only the root to be left",
   );
-}, 120_000);
+});

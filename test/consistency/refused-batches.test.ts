@@ -1,5 +1,5 @@
 /** Mount A has acknowledged changes and is cut off; mount B changes the same tree. A's batch then arrives late, from A or from A's journal. */
-import { afterAll, afterEach, beforeAll, beforeEach, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterAll, afterEach, beforeAll, beforeEach, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -18,7 +18,6 @@ import { Chance, SEED } from "../random/settings.ts";
 import { until } from "../support/deadline.ts";
 import { credentialsOf, LocalMount, type LocalTenant, outcomeOf } from "../support/mount/local-mount.ts";
 
-setDefaultTimeout(120_000);
 const ROUNDS = process.env.KISEKI_TEST_LONG === "1" ? 1_000 : 25;
 /** Too large to be stored inline. */
 const LARGE = "L".repeat(100_000);

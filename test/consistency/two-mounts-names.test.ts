@@ -121,4 +121,4 @@ test("the kernel caches the names of an unchanged directory, and resolves them w
     `,
   );
   expect(lines).toEqual(["found: True"]);
-}, 60_000);
+});

@@ -1,13 +1,11 @@
 /** The limits of write-behind: tenant quotas, existing files, large files, and contention between two mounts. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { py } from "../support/posix/posix.ts";
-
-setDefaultTimeout(180_000);
 
 let node: TestNode;
 let port = 0;

@@ -6,7 +6,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { Chance, howToRepeat, SEED } from "../random/settings.ts";
-import { DeadlineError, until } from "../support/deadline.ts";
+import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { py } from "../support/posix/posix.ts";
 
@@ -49,7 +49,7 @@ async function allSent(mount: TestMount): Promise<void> {
   const deadline = performance.now() + SENT_BY_ITSELF_MS;
   for (let unsent = 1; unsent > 0; await Bun.sleep(100)) {
     ({ unsent } = await exclusiveOf(mount));
-    if (performance.now() > deadline) throw new DeadlineError(`${unsent} changes are still not sent`);
+    if (performance.now() > deadline) throw new Error(`${unsent} changes are still not sent`);
   }
 }
 

@@ -1,11 +1,9 @@
 /** The option allow_idmap: id-mapped bind mounts, and a mount to which the kernel does not name most callers. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync } from "node:fs";
 import { cleanUp, FORGET_MOUNTS, KISEKI, run, type TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { ALICE, BOB, mountForUsers, ROOT, runAs, runOkAs } from "../support/posix/users.ts";
 import { mountInPod } from "./pod.ts";
-
-setDefaultTimeout(120_000);
 
 /** Binds a directory as a container runtime does, with ids 0 to 65535 shown from 100000 on, and runs a script as the container's root. */
 const IN_CONTAINER = `

@@ -1,9 +1,7 @@
 /** /dev/fd/N as the mountpoint. apptainer.long.test.ts runs the recipe with Apptainer itself. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cleanUp, TestNode } from "../support/harness.ts";
 import { logIn } from "./login.ts";
-
-setDefaultTimeout(120_000);
 
 /**
  * `fusemount DIRECTORY OPTION...` does as Apptainer's --fusemount: it mounts /dev/fuse without default_permissions, and starts the driver

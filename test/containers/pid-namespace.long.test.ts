@@ -14,4 +14,4 @@ test("[CONTAINER-2] a caller in another pid namespace can be killed during an ou
   } finally {
     node.resume();
   }
-}, 120_000);
+});

@@ -1,10 +1,8 @@
 /** Callers that the mount cannot see, because they are in another pid namespace. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cleanUp, runOk, TestNode } from "../support/harness.ts";
 import { ALICE, CAROL, PROJECT_GID, ROOT, runOkAs } from "../support/posix/users.ts";
 import { mountInPod } from "./pod.ts";
-
-setDefaultTimeout(120_000);
 
 let node: TestNode;
 let path: string;

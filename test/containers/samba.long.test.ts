@@ -34,4 +34,4 @@ test("Samba serves a mount, and shows its snapshots as Previous Versions", async
   });
   expect(result).toEqual({ status: 0, stderr: "", stdout: "new\nold\ngone\n" });
   expect(await runOkAs(ROOT, path, "cat dir/report")).toBe("new\n");
-}, 180_000);
+});

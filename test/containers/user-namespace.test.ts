@@ -1,10 +1,8 @@
 /** Mounts in an unprivileged user namespace, where the machine's root shows as user 65534. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cleanUp, TestNode } from "../support/harness.ts";
 import { withoutProgress } from "../support/progress.ts";
 import { logIn, recipe, USER } from "./login.ts";
-
-setDefaultTimeout(120_000);
 
 let node: TestNode;
 beforeAll(async () => {

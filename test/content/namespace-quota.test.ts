@@ -1,5 +1,5 @@
 /** Quotas of namespaces: each project reaches its own limit, and no other. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
 import { regionKey } from "../../src/protocol/model/record-keys.ts";
@@ -9,7 +9,6 @@ import { cleanUp, run, runOk, TestMount, TestNode } from "../support/harness.ts"
 import { connect, identityIn, outcomeOf } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(120_000);
 const MIB = 1 << 20;
 
 let node: TestNode;

@@ -1,13 +1,11 @@
 /** Tenant quotas: a writer that reaches one gets an error, existing data stays, deleting frees space, and other tenants are unaffected. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { closeSync, fsyncSync, openSync, readdirSync, readFileSync, statSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
-
-setDefaultTimeout(120_000);
 
 const MIB = 1024 * 1024;
 

@@ -1,9 +1,8 @@
 /** Read-ahead for sequential readers. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { cacheStats, storeFile, untilStats } from "../support/mount/l2.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const FILE_MIB = 384;

@@ -2,14 +2,12 @@
  * Garbage collection: deleted, overwritten and abandoned data leaves the node's disk. Data that a client may still read or commit stays.
  */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdirSync, readdirSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { activityOf } from "../support/mount/request-counts.ts";
-
-setDefaultTimeout(60_000);
 
 const MIB = 1024 * 1024;
 const GRACE = "1s";

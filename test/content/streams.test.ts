@@ -1,12 +1,11 @@
 /** Large reads and writes: writers past the page cache, replies by the chunk workers, and the read-ahead of O_DIRECT. */
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { cacheStats, expectSameBytes, MIB, storeFile, untilStats } from "../support/mount/l2.ts";
 import { requestsDuring } from "../support/mount/request-counts.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 /** More than L1. */

@@ -1,10 +1,8 @@
 /** No listing shows .kiseki, and paths into it work. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { ROOT, runOkAs } from "../support/posix/users.ts";
-
-setDefaultTimeout(120_000);
 
 let node: TestNode;
 let mount: TestMount;

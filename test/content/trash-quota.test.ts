@@ -1,12 +1,11 @@
 /** The trash in a namespace that is at its quota. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, type TestMount, TestNode } from "../support/harness.ts";
 import { ALICE, mountForUsers, ROOT, runAs, runOkAs } from "../support/posix/users.ts";
 
-setDefaultTimeout(120_000);
 const MIB = 1 << 20;
 
 let node: TestNode;

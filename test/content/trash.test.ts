@@ -1,10 +1,9 @@
 /** trash_days: deleted and replaced files can be restored for that many days. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const TRASH = ".kiseki/trash";

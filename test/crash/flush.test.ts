@@ -1,9 +1,7 @@
 /** When data reaches the node: the client is killed right after a call returns, and a new mount shows the stored state. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cleanEnvironment, cleanUp, TestMount, TestNode } from "../support/harness.ts";
 import { py } from "../support/posix/posix.ts";
-
-setDefaultTimeout(60_000);
 
 /** Buffered data is flushed after 5 s, checked once a second. The machine may also be busy. */
 const FLUSHED_BY_ITSELF_MS = 8_000;

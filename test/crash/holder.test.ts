@@ -1,5 +1,5 @@
 /** The option holder and `kiseki mount --resume`, with a holder that is not kiseki's. test/csi/survival.test.ts has kiseki's own. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chownSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountpoint } from "../support/cli.ts";
@@ -7,8 +7,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { killClient, untilDead } from "../support/mount/mount-processes.ts";
 import { Locker } from "../support/posix/locker.ts";
-
-setDefaultTimeout(120_000);
 
 const NOBODY = 65_534;
 

@@ -3,7 +3,7 @@
  * the disk, and lacks those that were only in the page cache. In a cluster, all nodes, etcd and the chunks are on that disk.
  */
 
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -11,7 +11,6 @@ import { cleanUp, isMounted, onCleanUp, run, runOk, TestMount, TestNode, tempDir
 import { mountImage } from "../support/node/disk.ts";
 import { py } from "../support/posix/posix.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 /** Large enough for write-behind, which a node on a small disk does not allow. */

@@ -1,11 +1,9 @@
 /** The client is killed while applications write. Closed and fsynced data survives, and every file has content that it had at some time. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-
-setDefaultTimeout(120_000);
 
 /** The supervisor is killed too. write-behind.test.ts covers that case with write-behind. */
 const WSYNC = { args: ["-o", "wsync"] };

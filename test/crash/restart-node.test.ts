@@ -1,11 +1,9 @@
 /** The storage node is restarted or killed while mounts write. The writers continue, and no acknowledged change is lost. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-
-setDefaultTimeout(150_000);
 
 const RESTARTS = 4;
 const BETWEEN_RESTARTS_MS = 700;

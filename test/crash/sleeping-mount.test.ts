@@ -1,11 +1,10 @@
 /** An idle mount stops polling its device (src/mount/loop/idle-sleep.ts). Everything that needs its request loop must wake it. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { mountProcesses, untilDead } from "../support/mount/mount-processes.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 /** asm-generic/fcntl.h */

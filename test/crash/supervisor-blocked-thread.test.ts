@@ -2,7 +2,7 @@
  * A killed mount process does not exit while one of its threads is inside an invalidation that waits for a locked page. The page stays locked
  * until its READ gets a reply, and only the next mount process can send that. So the supervisor must not wait for the exit (CRASH-1).
  */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "../../src/process/lifecycle/runtime-file.ts";
@@ -11,7 +11,6 @@ import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../suppor
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
 /** The value of /proc/PID/wchan, by kernel version. */

@@ -238,7 +238,7 @@ test("a signal ends a foreground mount, even while its first process is becoming
     child.kill("SIGTERM");
     expect([await child.exited, isMounted(path), await processesOf(path)]).toEqual([0, false, ""]);
   }
-}, 120_000);
+});
 
 test("[CRASH-4] a dead supervisor is replaced, and the new one does its job", async () => {
   const path = await mountKept();

@@ -1,5 +1,5 @@
 /** The controller's CSI calls, as the standard sidecars send them. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { chownSync, linkSync, mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -9,8 +9,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { adminJson, asAdmin, issuerFileOf, TestController } from "./support/controller.ts";
 import { StallingProxy } from "./support/stalling-proxy.ts";
-
-setDefaultTimeout(180_000);
 
 const MIB = 2 ** 20;
 const GIB = 2n ** 30n;

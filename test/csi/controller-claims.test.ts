@@ -1,5 +1,5 @@
 /** Built-in provisioning: from a claim in the API to a namespace on the node, and back. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -8,8 +8,6 @@ import { cleanUp, TestNode, tempDirectory } from "../support/harness.ts";
 import { ApiServer, type Json } from "./support/api-server.ts";
 import { adminJson, asAdmin, TestController } from "./support/controller.ts";
 import { StallingProxy } from "./support/stalling-proxy.ts";
-
-setDefaultTimeout(180_000);
 
 const MIB = 2 ** 20;
 const CLAIMS = "persistentvolumeclaims";

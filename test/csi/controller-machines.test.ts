@@ -1,5 +1,5 @@
 /** The controller's API for machines, through the node plugin's client. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { ControllerClient } from "../../src/csi/machine-api/client.ts";
@@ -8,8 +8,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, TestNode, tempDirectory } from "../support/harness.ts";
 import { ApiServer, type Json } from "./support/api-server.ts";
 import { adminJson, asAdmin, TestController } from "./support/controller.ts";
-
-setDefaultTimeout(180_000);
 
 let node: TestNode;
 let api: ApiServer;

@@ -1,5 +1,5 @@
 /** What the size of a volume limits, and the size of its snapshots. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, statfsSync } from "node:fs";
 import { join } from "node:path";
 import { AccessMode } from "../../src/csi/grpc/csi_pb.ts";
@@ -8,8 +8,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { adminJson, asAdmin, TestController } from "./support/controller.ts";
-
-setDefaultTimeout(180_000);
 
 const MIB = 2 ** 20;
 const VOLUME_BYTES = 16 * MIB;

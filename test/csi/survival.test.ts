@@ -1,12 +1,10 @@
 /** Mounts survive the node plugin's container. survival.long.test.ts has rarer orders of events. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
 import { Application, type Container, heldBy, Machine } from "./survival-site.ts";
-
-setDefaultTimeout(180_000);
 
 let machine: Machine;
 let holder: Container;

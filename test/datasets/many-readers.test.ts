@@ -1,13 +1,11 @@
 /** Epochs of many readers on a snapshot mount with several workers, which then fetch, verify and reply. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { activityOf } from "../support/mount/request-counts.ts";
 import { controlOf, poolOf, stage } from "../support/mount/staging.ts";
-
-setDefaultTimeout(120_000);
 
 const PICTURE_BYTES = 110_000;
 const PICTURES = 48;

@@ -2,12 +2,10 @@
  * Applications concurrently read, map, write and replace staged files that are being restaged and released. No call fails, and no byte is
  * wrong.
  */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { controlOf, poolOf, stage } from "../support/mount/staging.ts";
-
-setDefaultTimeout(90_000);
 
 const SECONDS = 6;
 /** Of each program. A slow machine runs longer. */

@@ -2,7 +2,7 @@
  * FUSE passthrough of staged files on real mounts. The tests freeze or kill the client to prove that the kernel reads the files directly.
  */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -10,8 +10,6 @@ import { cleanUp, Dialog, isMounted, KISEKI, run, runOk, TestMount, TestNode, te
 import { killClient, untilDead } from "../support/mount/mount-processes.ts";
 import { requestsDuring } from "../support/mount/request-counts.ts";
 import { cacheDirOf, controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
-
-setDefaultTimeout(60_000);
 
 const BYTES = 5_000_003;
 let node: TestNode;

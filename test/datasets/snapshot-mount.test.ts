@@ -1,12 +1,10 @@
 /** Mounts with -o snapshot, and .kiseki/snapshots in a live mount. */
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { join } from "node:path";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { requestsDuring, untilCached } from "../support/mount/request-counts.ts";
-
-setDefaultTimeout(120_000);
 
 const FILL =
   "mkdir -p train/{a,b}; for i in $(seq 60); do seq $i > train/a/$i; done; head -c 5M /dev/urandom > train/b/big; ln -s a/7 train/link";

@@ -1,6 +1,6 @@
 /** kiseki stage as a user runs it: into a running mount, through a daemon, and with a mount adopting the daemon's pool. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
@@ -8,8 +8,6 @@ import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { cacheDirOf, controlOf, poolsIn } from "../support/mount/staging.ts";
-
-setDefaultTimeout(90_000);
 
 let node: TestNode;
 let logFile: string;

@@ -1,6 +1,6 @@
 /** A mount with pool_id that does not start, for whatever reason, leaves the staged pool as it was. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { isBeingAdopted } from "../../src/cache/pool/adoption-lock.ts";
@@ -10,7 +10,6 @@ import { cleanEnvironment, cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, Te
 import { controlOf } from "../support/mount/staging.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const top = tempDirectory("failed-mount-");

@@ -1,12 +1,11 @@
 /** A staged file outlives its chunks on the node, after another mount has deleted or replaced it, or a key rotation has rewritten it. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { poolOf, stage } from "../support/mount/staging.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const NAMES = ["copied", "deleted", "replaced", "lost", "lost-small", "lost-replaced", "lost-deleted", "written", "cut", "target"];

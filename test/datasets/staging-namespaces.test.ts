@@ -1,12 +1,10 @@
 /** Staging in mounts of several namespaces, of whole namespaces, and concurrently with wipes and unmounts. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { basename, join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
-
-setDefaultTimeout(60_000);
 
 let node: TestNode;
 

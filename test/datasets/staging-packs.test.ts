@@ -1,12 +1,10 @@
 /** Staging of small files into packs, of pools that release 49f8500 has staged, and from snapshots. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { basename, join } from "node:path";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
 import { releaseBinary } from "../support/releases.ts";
-
-setDefaultTimeout(120_000);
 
 const FILES = 40;
 const FILE_BYTES = 110_000;

@@ -1,12 +1,10 @@
 /** Staging of files whose content is in their records, which the pool keeps decoded. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { linkSync, readdirSync, readFileSync, statSync, truncateSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
 import { releaseBinary } from "../support/releases.ts";
-
-setDefaultTimeout(120_000);
 
 /** More than a listing reads at once. */
 const FILES = 600;

@@ -1,12 +1,10 @@
 /** Staging on real mounts: staged data is a snapshot, needs no node, and survives the death of the process. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { closeSync, openSync, readdirSync, readFileSync, statSync, writeSync } from "node:fs";
 import { basename, join } from "node:path";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { dropKernelCache } from "../support/mount/kernel-cache.ts";
 import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
-
-setDefaultTimeout(60_000);
 
 let node: TestNode;
 /** Gives each test its own directory. */

@@ -1,12 +1,11 @@
 /** kiseki sync deletes only what it can prove to be unwanted. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, TestNode } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { project } from "./sync-site.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 let node: TestNode;

@@ -1,9 +1,8 @@
 /** Exit status 0 of sync, cat and the snapshot commands means that the work is done, also at a limit. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cleanUp, TestNode } from "../support/harness.ts";
 import { project } from "./sync-site.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 let node: TestNode;

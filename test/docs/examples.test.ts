@@ -6,7 +6,6 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { appendFileSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { DeadlineError } from "../support/deadline.ts";
 import { FORGET_MOUNTS } from "../support/mount/test-mount.ts";
 import { cleanUp, KISEKI, onCleanUp, tempDirectory } from "../support/resources.ts";
 import { run } from "../support/run.ts";
@@ -339,7 +338,7 @@ class Machine {
     this.#shell.stdin.flush();
     const deadline = performance.now() + COMMAND_TIMEOUT_MS;
     while (!existsSync(`${base}.status`)) {
-      if (performance.now() > deadline) throw new DeadlineError(`did not end: ${command}\n${readFileSync(`${base}.out`, "utf8")}`);
+      if (performance.now() > deadline) throw new Error(`did not end: ${command}\n${readFileSync(`${base}.out`, "utf8")}`);
       await Bun.sleep(20);
     }
     return { status: Number(readFileSync(`${base}.status`, "utf8")), text: readFileSync(`${base}.out`, "utf8") };

@@ -37,4 +37,4 @@ test("files are recovered without the binary, across two key epochs", async () =
   using shard = new Database(join(node.dataDir, "tenants/t/namespaces/default/shard.db"), { readonly: true });
   const kinds = shard.query("SELECT DISTINCT hex(substr(value, 1, 5)) AS kind FROM records ORDER BY kind").values().flat();
   expect(kinds).toEqual(["0200000001", "0200000002", "0300000001"]);
-}, 120_000);
+});

@@ -1,5 +1,5 @@
 /** Running mounts whose grants expire or are revoked. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { issueGrant } from "../../src/pki/certificates.ts";
@@ -13,7 +13,6 @@ import { Locker } from "../support/posix/locker.ts";
 import { withoutProgress } from "../support/progress.ts";
 import { GrantMount, grantArguments, newGrant, revoke, serialIn, sh } from "./renewal-site.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 let node: TestNode;

@@ -74,4 +74,4 @@ with open("d/f", "wb", 0) as file:
   const file = await grant("default@v1");
   await using reader = await TestMount.mount({ addr: node.addr, credentials: async () => file });
   await runOk("cmp", [source, join(reader.path, "d/f")]);
-}, 120_000);
+});

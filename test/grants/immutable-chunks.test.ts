@@ -1,5 +1,5 @@
 /** Honest writers on real mounts, when the id of their content is taken, corrupt or lost; and what fsck says about such chunks. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createCipheriv, randomBytes } from "node:crypto";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
@@ -11,7 +11,6 @@ import { FIRST_NAMESPACE_EPOCH } from "../../src/protocol/model/namespace-epochs
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 /** One block, and too large to be inline. A record names such a chunk before its upload. */

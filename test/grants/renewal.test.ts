@@ -1,5 +1,5 @@
 /** Running mounts that get new grants. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, readFileSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { signRenewal } from "../../src/pki/renewal-proof.ts";
@@ -12,7 +12,6 @@ import { Locker } from "../support/posix/locker.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { GrantMount, grantArguments, newGrant, revoke, serialIn, sh } from "./renewal-site.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 let node: TestNode;

@@ -1,12 +1,10 @@
 /** Locks between mounts while mounts, networks and the node fail. Two holders are never active at once. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { Locker } from "../support/posix/locker.ts";
-
-setDefaultTimeout(180_000);
 
 let node: TestNode;
 let here: TestMount;

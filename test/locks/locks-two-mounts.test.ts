@@ -1,12 +1,10 @@
 /** flock(2) and fcntl(2) locks between processes on two mounts. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { Locker } from "../support/posix/locker.ts";
-
-setDefaultTimeout(120_000);
 
 let node: TestNode;
 let here: TestMount;

@@ -1,10 +1,8 @@
 /** Locks on real mounts whose process is killed or frozen. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
 import { Locker } from "../support/posix/locker.ts";
-
-setDefaultTimeout(120_000);
 
 let here: TestMount;
 let there: TestMount;

@@ -1,11 +1,10 @@
 /** The clients of a storage node, in kiseki clients and in the node's log. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 
-setDefaultTimeout(60_000);
 /** For the first request of a new connection. */
 const TIMEOUT_MS = 30_000;
 

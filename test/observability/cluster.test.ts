@@ -1,6 +1,6 @@
 /** Monitoring of a cluster, while it is healthy and while parts of it fail. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, renameSync } from "node:fs";
 import { dirname, join } from "node:path";
 import type { PageData } from "../../src/dashboard/page-data.ts";
@@ -11,7 +11,6 @@ import { cleanUp, KISEKI, run, runOk, TestMount } from "../support/harness.ts";
 import { BrowserPage } from "../support/monitoring/browser.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 
-setDefaultTimeout(180_000);
 const REPO = join(import.meta.dir, "../..");
 const RULES = join(REPO, "contrib/prometheus/kiseki.rules.yml");
 

@@ -1,5 +1,5 @@
 /** The dashboards of a mount and a node, in a browser. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
@@ -7,7 +7,6 @@ import { freePort } from "../support/free-port.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { BrowserPage } from "../support/monitoring/browser.ts";
 
-setDefaultTimeout(180_000);
 const WIDE = { width: 1180, height: 1260 };
 const NARROW = { width: 400, height: 900 };
 const SECRET_NAME = "name-that-nobody-may-see";

@@ -1,10 +1,9 @@
 /** Reports on the files of a mount: kiseki info, du and quota. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
 
-setDefaultTimeout(60_000);
 const MIB = 1 << 20;
 
 let node: TestNode;

@@ -1,13 +1,11 @@
 /** Metrics of nodes and mounts. cluster.test.ts covers a cluster's metrics, and the alerts and dashboard that use all of them. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
-
-setDefaultTimeout(90_000);
 
 let node: TestNode;
 let nodePort = 0;

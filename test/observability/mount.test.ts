@@ -1,13 +1,12 @@
 /** Reports on a running mount: kiseki status, stats and profile. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, isMounted, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { killClient, untilDead } from "../support/mount/mount-processes.ts";
 
-setDefaultTimeout(90_000);
 /** A dead node is detected within a second or two. */
 const TIMEOUT_MS = 60_000;
 

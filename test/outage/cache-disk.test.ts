@@ -46,4 +46,4 @@ test("[CACHE-5] while the cache disk hangs, reads go to the node, and writes, st
   thaw();
   expect(await mountProcessEnded(mount.path, 60_000)).toBe(true);
   expect(filesBelow(join(mount.cacheDir, "t"))).toEqual([]);
-}, 180_000);
+});

@@ -1,5 +1,5 @@
 /** `kiseki umount` without a node succeeds exactly if the mount knows its changes to be durable. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -7,7 +7,6 @@ import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode } from "../
 import { untilDisconnected } from "../support/mount/outage.ts";
 import { activityOf } from "../support/mount/request-counts.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const write = (mount: TestMount, name: string): Promise<string> => runOk("sh", ["-c", 'echo kept > "$0"', join(mount.path, name)]);

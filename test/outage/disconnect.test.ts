@@ -1,11 +1,10 @@
 /** After max_disconnect_seconds without a reachable node, all caches are wiped. Nothing is served until a node is back. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, run, runOk } from "../support/harness.ts";
 import { DISCONNECT_SECONDS, mountOf, nodeWithPolicy, untilDisconnected, untilWithoutRequests } from "../support/mount/outage.ts";
 
-setDefaultTimeout(90_000);
 afterAll(cleanUp);
 
 test("[OUTAGE-2] after max_disconnect_seconds everything is wiped: reading fails at once, and works again when the node is back", async () => {

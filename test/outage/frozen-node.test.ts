@@ -39,4 +39,4 @@ test("[WRITE-7, SHARE-6] leased data is read without the node until the lease ex
     "when it answers again: True",
     "O_DIRECT: True",
   ]);
-}, 60_000);
+});

@@ -49,7 +49,7 @@ test("[DIFF-4] a read that waits for a frozen node returns EINTR, and the mount 
     "new: b'x'",
     "whole: True",
   ]);
-}, 60_000);
+});
 
 test("[DIFF-4] changes that wait for a frozen node apply atomically or not at all", async () => {
   const lines = await lab.python(
@@ -90,7 +90,7 @@ test("[DIFF-4] changes that wait for a frozen node apply atomically or not at al
   expect(lines).toEqual(
     "mkdir create symlink unlink rename link rmdir chmod setxattr truncate fsync".split(" ").map((name) => `${name}: right`),
   );
-}, 60_000);
+});
 
 test("a process that waits for a frozen node can be killed: at once in a read, otherwise when the node resumes", async () => {
   await lab.python(lab.mount.path, `put("cold", pattern(9_000_000)); put("f")`);
@@ -121,7 +121,7 @@ test("a process that waits for a frozen node can be killed: at once in a read, o
     `,
   );
   expect(lines).toEqual(["read: killed", "buffered read: killed", "changes: ['killed', 'killed']", "after: True", "after: b'x'"]);
-}, 60_000);
+});
 
 test("[DIFF-4] a blocked read continues after a wake-up that is not a signal", async () => {
   await lab.python(lab.mount.path, `put("traced", pattern(9_000_000))`);
@@ -147,7 +147,7 @@ test("[DIFF-4] a blocked read continues after a wake-up that is not a signal", a
     `,
   );
   expect(lines).toEqual(["read: 4096"]);
-}, 60_000);
+});
 
 lab.prints(
   "[DIFF-4] a storm of signals: every call succeeds or returns EINTR, and the tree matches the results",

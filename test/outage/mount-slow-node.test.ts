@@ -1,5 +1,5 @@
 /** Mounting waits for a node that is merely slow, until its own deadline. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -7,7 +7,6 @@ import { TestNode } from "../support/node/test-node.ts";
 import { cleanUp, KISEKI, tempDirectory } from "../support/resources.ts";
 import { cleanEnvironment, run, runOk } from "../support/run.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 let node: TestNode;
@@ -34,7 +33,7 @@ test("a node that misses the first handshake is retried; a signal and the deadli
     const late = await run(KISEKI, hurried.args);
     expect([late.status, hurried.hasRetried()]).toEqual([3, false]);
     expect(late.stderr).toMatch(/^kiseki: .* did not respond within \d+ ms; is the storage node running.*\n$/);
-    await until(() => patient.hasRetried() && interrupted.hasRetried(), "a second attempt", 40_000);
+    await until(() => patient.hasRetried() && interrupted.hasRetried(), "a second attempt");
     child.kill("SIGINT");
     expect(await child.stderr.text()).toContain("interrupted while waiting for the storage node");
   } finally {

@@ -1,6 +1,6 @@
 /** While no node is reachable, cached data is served regardless of its age. */
 
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount } from "../support/harness.ts";
@@ -8,7 +8,6 @@ import { dropKernelCache } from "../support/mount/kernel-cache.ts";
 import { META_TTL_MS, mountOf, nodeWithPolicy, untilWithoutRequests } from "../support/mount/outage.ts";
 import { activityOf } from "../support/mount/request-counts.ts";
 
-setDefaultTimeout(90_000);
 afterAll(cleanUp);
 
 test("[OUTAGE-1] a job keeps reading cached data, names and attributes, however old they are", async () => {

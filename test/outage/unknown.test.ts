@@ -1,10 +1,9 @@
 /** An outage never turns what a mount does not know into an empty or absent result. The call waits, and gets the whole result later. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { basename, join } from "node:path";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { poolOf, stage } from "../support/mount/staging.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const sh = (directory: string, script: string): Promise<string> =>

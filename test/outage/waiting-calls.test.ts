@@ -1,11 +1,10 @@
 /** Calls while the storage node is unreachable: how long they wait, and which signals end them. Each change has exactly one outcome. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { DISCONNECT_SECONDS, nodeWithPolicy, untilDisconnected } from "../support/mount/outage.ts";
 import { py } from "../support/posix/posix.ts";
 
-setDefaultTimeout(90_000);
 afterAll(cleanUp);
 
 const PRELUDE = py`

@@ -1,9 +1,7 @@
 /** The recipes in contrib/ that can be tested without Kubernetes or podman, using stubs and namespaces. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, FORGET_MOUNTS, KISEKI, run, runOk, tempDirectory } from "../support/harness.ts";
-
-setDefaultTimeout(120_000);
 
 const CONTRIB = join(import.meta.dir, "../../contrib");
 

@@ -2,14 +2,13 @@
  * scripts/package. The .deb is installed on an overlay of this machine's root directory, which reveals every file that the package or
  * kiseki leaves behind. In a long run, the aarch64 binary runs under QEMU.
  */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, existsSync, mkdirSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { VERSION } from "../../src/version.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanEnvironment, cleanUp, FORGET_MOUNTS, KISEKI, onCleanUp, run, runOk, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
 const REPO = join(import.meta.dir, "../..");

@@ -1,10 +1,8 @@
 /** Completion in bash, zsh and fish, and the manual pages. Both are generated from the command table. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, KISEKI, run, runOk, tempDirectory } from "../support/harness.ts";
-
-setDefaultTimeout(60_000);
 
 let directory = "";
 let env: Record<string, string> = {};

@@ -1,12 +1,10 @@
 /** systemd accepts the units in contrib/systemd, and their commands work. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 import { findRuntimeEntry } from "../../src/process/lifecycle/runtime-file.ts";
 import { mountArguments, mountpoint } from "../support/cli.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
-
-setDefaultTimeout(60_000);
 
 const DIRECTORY = join(import.meta.dir, "../../contrib/systemd");
 const UNITS = readdirSync(DIRECTORY).toSorted();

@@ -1,12 +1,11 @@
 /** Counts the node's requests while ranks on separate mounts share a directory, a lock or a file. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { scrape } from "../support/monitoring/metrics.ts";
 import { storeFile } from "../support/mount/l2.ts";
 import { py } from "../support/posix/posix.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const RANKS = 8;

@@ -21,4 +21,4 @@ test("[SHARE-10] a mount keeps its ranges while the node stalls for longer than 
   `;
   expect(await runOk("python3", ["-c", readDuringStall])).toBe("new\n");
   expect(node.log().match(/.*cut off.*/g)).toBeNull();
-}, 120_000);
+});

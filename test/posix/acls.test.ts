@@ -1,11 +1,9 @@
 /** POSIX ACLs: on a mount with -o acl, between two such mounts, and on mounts without the option. consistency/model-acl.test.ts has more. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync } from "node:fs";
 import { cleanUp, run, type TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { ALICE, BOB, CAROL, mountForUsers, PROJECT_GID, ROOT, runAs, runOkAs, type TestUser } from "../support/posix/users.ts";
 import { releaseBinary } from "../support/releases.ts";
-
-setDefaultTimeout(120_000);
 
 /** Only an invalidation can end the kernel's cache. */
 const WITH_ACL = "allow_other,acl,attr_timeout=3600,entry_timeout=3600";

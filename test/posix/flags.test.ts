@@ -137,7 +137,7 @@ test("[DIFF-7] flags apply on every mount and survive a remount; unsupported fla
   await runOk("chattr", ["-i", again]);
   unlinkSync(again);
   expect(existsSync(again)).toBe(false);
-}, 30_000);
+});
 
 lab.same(
   "[DIFF-7] chattr updates ctime at once",

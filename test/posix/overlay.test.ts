@@ -1,13 +1,11 @@
 /** O_TMPFILE, RENAME_WHITEOUT and birth times, and a mount as the upper directory of overlayfs. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { chmodSync } from "node:fs";
 import { dirname } from "node:path";
 import { Dialog, KISEKI, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
 import { ALICE, ROOT, runAs, runOkAs, type TestUser } from "../support/posix/users.ts";
 import { releaseBinary } from "../support/releases.ts";
-
-setDefaultTimeout(120_000);
 
 const lab = new PosixLab();
 const LINK = py`

@@ -77,7 +77,7 @@ test("without allow_other only the mounting user has access; uid and gid options
   expect((await nobody("cat f")).stderr).toContain("Permission denied");
   expect((await nobody("ls .")).stderr).toContain("Permission denied");
   await closed.unmount();
-}, 30_000);
+});
 
 test("a read-only mount: every change fails with EROFS", async () => {
   await lab.python(lab.mount.path, `os.mkdir("for ro"); put("for ro/f", "content"); os.setxattr("for ro/f", "user.a", b"1")`);
@@ -100,4 +100,4 @@ test("a read-only mount: every change fails with EROFS", async () => {
     "list: ['f']",
   ]);
   await readOnly.unmount();
-}, 30_000);
+});

@@ -2,11 +2,8 @@
 
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { DeadlineError } from "../support/deadline.ts";
+import { DEADLINE_MS } from "../support/deadline.ts";
 import { cleanEnvironment, onCleanUp } from "../support/harness.ts";
-
-/** A longer call counts as hung. The process is killed, and the test reports where it was blocked. */
-const CALL_TIMEOUT_MS = 60_000;
 
 export class Driver {
   readonly #process: Bun.Subprocess<"pipe", "pipe", "inherit">;
@@ -27,7 +24,7 @@ export class Driver {
   }
 
   /** Sends one request. Replies come in order. @throws Error when the call fails or hangs. */
-  call<T>(what: string, args: readonly unknown[], timeoutMs = CALL_TIMEOUT_MS): Promise<T> {
+  call<T>(what: string, args: readonly unknown[], timeoutMs = DEADLINE_MS): Promise<T> {
     const response = this.#last.catch(() => undefined).then(() => this.#call<T>(what, args, timeoutMs));
     this.#last = response;
     return response;
@@ -41,7 +38,7 @@ export class Driver {
       timer = setTimeout(() => {
         const where = this.#whereItSleeps();
         this.#process.kill("SIGKILL");
-        reject(new DeadlineError(`driver: ${what} not done after ${timeoutMs} ms${where}`));
+        reject(new Error(`driver: ${what} not done after ${timeoutMs} ms${where}`));
       }, timeoutMs);
     });
     const line = await Promise.race([this.#lines.next(), late]).finally(() => clearTimeout(timer));

@@ -1,5 +1,5 @@
 /** Chunks spread over a cluster's nodes by a fabric, and keep an object store as busy as over TLS. */
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { join } from "node:path";
 import { MIB } from "../../src/protocol/limits.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
@@ -12,7 +12,6 @@ import { issueGrantFile } from "../support/node/grants.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
 
-setDefaultTimeout(240_000);
 afterAll(cleanUp);
 
 const OLD_BINARY = await releaseBinary("9cc5e22");

@@ -2,13 +2,12 @@
  * The cxi transport against a simulated provider (support/fabric/simulated-cxi.c). Checks kiseki's calls to libfabric, not Slingshot's
  * behaviour.
  */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { expectTransfersOver } from "../support/fabric/over-fabric.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 const ADVISED = "FI_CXI_MR_MATCH_EVENTS=1 FI_CXI_OPTIMIZED_MRS=0 CXI_FORK_SAFE=1";

@@ -3,12 +3,10 @@
  * fabric fails.
  */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, FORGET_MOUNTS, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-
-setDefaultTimeout(180_000);
 
 const LIBFABRIC = "libfabric:net";
 const FABRIC = process.env.KISEKI_TEST_TRANSPORT ?? LIBFABRIC;

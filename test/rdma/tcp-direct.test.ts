@@ -1,5 +1,5 @@
 /** tcp-direct on real mounts. src/transfer/rdma-path.test.ts has its conformance suite, and a long run repeats fabric.test.ts over it. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { connect } from "node:net";
 import { join } from "node:path";
@@ -10,7 +10,6 @@ import { freePort } from "../support/free-port.ts";
 import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { cacheStats, storeFile } from "../support/mount/l2.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const OVER_IT = ["-o", "transport=tcp-direct", "--cache-mode", "bypass"];

@@ -1,14 +1,13 @@
 /** kiseki backup of a running node, kiseki restore on an empty machine, and kills in the middle of both. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { DeadlineError, until } from "../support/deadline.ts";
+import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { grantsOf, issueGrant } from "../support/node/grants.ts";
 import { withholdLastChunk } from "../support/node/withheld-chunk.ts";
 import { createTree, describeTree } from "../support/posix/trees.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 /** Enough chunks to interrupt the command partway. */
@@ -177,7 +176,7 @@ test("[BACKUP-3] a mount from before a restore is refused, without any extra opt
   await runOk(KISEKI, ["restore", "--from", to, "--data-dir", node.dataDir]);
   await node.restart();
   for (const deadline = performance.now() + 60_000; !before.log().includes("--restored"); await Bun.sleep(50)) {
-    if (performance.now() > deadline) throw new DeadlineError(`the mount noticed nothing: ${before.log()}`);
+    if (performance.now() > deadline) throw new Error(`the mount noticed nothing: ${before.log()}`);
   }
   expect((await run("ls", [join(before.path, "never-looked-at")])).stderr).toContain("Input/output error");
   expect(await run(KISEKI, ["umount", before.path])).toMatchObject({ status: 0 });

@@ -1,5 +1,5 @@
 /** A cluster loses etcd and all node disks, and comes back from the metadata backup in its bucket. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -9,7 +9,6 @@ import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { TestCeph } from "../support/stores/ceph.ts";
 import { inMount, newDirectory, refused, Site, SUMS, serveOnce, writeFiles } from "./site.ts";
 
-setDefaultTimeout(240_000);
 afterAll(cleanUp);
 
 test("[BACKUP-5, BACKUP-9] with etcd and all disks lost, a new node is refused, and the bucket recovers the cluster", async () => {

@@ -1,5 +1,5 @@
 /** Recoveries that need several disks, or begin with an earlier release. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -7,7 +7,6 @@ import { cleanUp } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { inMount, newDirectory, refused, Site, SUMS, serveOnce, writeFiles } from "./site.ts";
 
-setDefaultTimeout(240_000);
 afterAll(cleanUp);
 
 const OLD_BINARY = await releaseBinary("49f8500");

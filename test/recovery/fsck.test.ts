@@ -1,6 +1,6 @@
 /** kiseki fsck on a real mount: healthy data, corruption on disk, and repairs. */
 import { Database } from "bun:sqlite";
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { dentryPrefix, prefixEnd, regionPrefix } from "../../src/protocol/model/record-keys.ts";
@@ -8,7 +8,6 @@ import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const MAKE = `
@@ -107,7 +106,7 @@ test("[CHECK-1, CHECK-2] a healthy tree passes under concurrent writers; corrupt
     for words in "mnt mnt/$B" "mnt/a /$B" "mnt $PWD/mnt/$B" link; do "$0" fsck $words | cut -d: -f1; done; mv "mnt/$B" mnt/b`;
   expect(await runOk("bash", ["-c", spellings, KISEKI], { cwd: mount.path })).toBe(`${mount.path}/b\\xff\nkiseki\n`.repeat(4));
 
-  await until(() => node.log().includes("a stored chunk is corrupt"), "the node to find the corrupt chunk by itself", 90_000);
+  await until(() => node.log().includes("a stored chunk is corrupt"), "the node to find the corrupt chunk by itself");
   expect(await (await fetch(`http://127.0.0.1:${port}/metrics`)).text()).toContain("\nkiseki_node_damaged_chunks 1\n");
   expect((await run(KISEKI, ["fsck", mount.path, "--repair"])).stdout).toContain("6 problems, 5 of them repaired\n");
   expect(await runOk("cat", [join(mount.path, "lost+found", `inode-${lost}`)])).toBe("lost\n");

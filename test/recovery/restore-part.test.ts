@@ -1,12 +1,11 @@
 /** kiseki restore of one tenant or one namespace, while the node that was backed up keeps running. */
 import { Database } from "bun:sqlite";
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 let node: TestNode;

@@ -3,14 +3,13 @@
  * it knew.
  */
 
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { cpSync, lstatSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountImage } from "../support/node/disk.ts";
 
-setDefaultTimeout(60_000);
 afterAll(cleanUp);
 
 /** Mounts wait out an outage shorter than this. */

@@ -1,5 +1,5 @@
 /** A single node with an object store: a copy of it deletes none of its chunks, and it comes back from the store after the loss of its disk. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { objectRecords } from "../../src/node/chunks/objects/object-records.ts";
@@ -12,13 +12,12 @@ import { TestCeph } from "../support/stores/ceph.ts";
 import { createBucket } from "../support/stores/s3-buckets.ts";
 import { copyOf, inMount, newDirectory, refused, SUMS, serveOnce, untilStopped, writeFiles } from "./site.ts";
 
-setDefaultTimeout(240_000);
 afterAll(cleanUp);
 
 let ceph: TestCeph;
 beforeAll(async () => {
   ceph = await TestCeph.start();
-}, 240_000);
+});
 
 function placeOf(kind: string, prefix: string): [string, ...string[]] {
   const { S3_BUCKET, S3_ENDPOINT, CEPH_POOL, CEPH_CONF } = ceph.settings;

@@ -1,5 +1,5 @@
 /** Missing metadata stops sweeps and backups. Deleting most of the data on purpose does not. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -8,7 +8,6 @@ import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from 
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { inMount, refused, writeFiles } from "./site.ts";
 
-setDefaultTimeout(240_000);
 afterAll(cleanUp);
 
 /** More than a crash is expected to leave behind. */

@@ -1,11 +1,9 @@
 /** A storage node's disk reveals no names, attributes or content. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { cacheStats } from "../support/mount/l2.ts";
-
-setDefaultTimeout(60_000);
 
 const MARKER = "Quokka-7f3a91-Marker";
 /** Repetitive, compressible text. The repetition must not be visible either. */

@@ -1,5 +1,5 @@
 /** A modified client ignores the scope of its grant, or lies within it. A single node and a cluster must refuse it alike. */
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { cpSync, readFileSync } from "node:fs";
 import { rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -23,7 +23,6 @@ import { FABRIC_ARGS, falseClaimsSuite, type LiedToSite } from "../support/node/
 import { auditLogOf, connect, HARMLESS, identityIn, newSessionId, outcomeOf, tryEverything } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const OLD_BINARY = await releaseBinary("49f8500");

@@ -1,5 +1,5 @@
 /** A modified client tries to store or hold more than its grant's quota allows, and an unmodified one keeps working at that quota. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
@@ -13,7 +13,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { connect, newSessionId, outcomeOf } from "../support/node/modified-client.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const HOUR_MS = 3_600_000;

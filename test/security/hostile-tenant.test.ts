@@ -1,5 +1,5 @@
 /** While one tenant attacks the node, another tenant's work continues with correct results. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { readCredentialsFile } from "../../src/crypto/credentials.ts";
 import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
@@ -11,7 +11,6 @@ import { tcpTls } from "../../src/transport/tls/tcp-tls.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const NS = "default";
@@ -127,7 +126,7 @@ test("[NODE-5] a delete of two million references returns at once, and another t
     await Bun.sleep(200);
     return false;
   };
-  await until(isCollected, "every chunk to be collected", 90_000);
+  await until(isCollected, "every chunk to be collected");
   expect(await left()).toBe(0);
   await client.close();
   await mount.unmount();

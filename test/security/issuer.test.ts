@@ -1,5 +1,5 @@
 /** An issuer's credentials: what they allow without the CA's key, and what the nodes refuse whatever a client sends. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, cpSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { listGrants, revokeGrants } from "../../src/client/admin/grants.ts";
@@ -14,7 +14,6 @@ import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support
 import { auditLogOf, connect, identityIn, outcomeOf } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 const OLD = await releaseBinary("9cc5e22");

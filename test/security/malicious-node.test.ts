@@ -2,7 +2,7 @@
  * A malicious node that responds with any ciphertext that the tenant ever produced. An application gets correct data or an errno, never
  * wrong data. The mount recovers when the node is honest again.
  */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import fc from "fast-check";
 import type { InodeBundle, OpName, RequestOf, ResponseOf, StoredRecord } from "../../src/protocol/messages.ts";
 import { inodeKey, regionKey } from "../../src/protocol/model/record-keys.ts";
@@ -11,7 +11,6 @@ import { howToRepeat, INVALID_RESPONSES, SEED } from "../random/settings.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { MaliciousNode, type Memory, type Response, type Tamper } from "../support/node/malicious-node.ts";
 
-setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
 /** Kinds of invalid response. Each applies to the parts that the operation's response has. */

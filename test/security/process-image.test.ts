@@ -1,5 +1,5 @@
 /** Searches all memory of a mount's process, as root, for secrets that remain after a wipe. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
@@ -12,7 +12,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { countInImage } from "../support/mount/process-image.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const KEY_HEALTH_MS = 500;

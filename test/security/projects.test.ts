@@ -1,5 +1,5 @@
 /** The set-up of docs/operate/PROJECTS.md on real mounts: projects with quotas, a job with a grant, and the trash. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { dentryKey } from "../../src/protocol/model/record-keys.ts";
@@ -9,7 +9,6 @@ import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support
 import { auditLogOf, connect, HARMLESS, identityIn, newSessionId, tryEverything } from "../support/node/modified-client.ts";
 import { ALICE, mountForUsers, runOkAs } from "../support/posix/users.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 let node: TestNode;

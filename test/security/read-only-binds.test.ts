@@ -1,12 +1,10 @@
 /** A read-only bind mount changes nothing, although the kernel forwards its ioctls. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { CommandIoctl, FRAME_BYTES, FRAME_HEADER_BYTES } from "../../src/control/user-commands.ts";
 import { cleanUp, KISEKI, run, type TestMount, TestNode } from "../support/harness.ts";
 import { ALICE, mountForUsers, ROOT, runOkAs } from "../support/posix/users.ts";
 import { releaseBinary } from "../support/releases.ts";
-
-setDefaultTimeout(120_000);
 
 /** Sends one request as a command would, tries every proof that the mount asks for, and prints the last response. */
 const SEND = `

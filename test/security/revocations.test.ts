@@ -1,5 +1,5 @@
 /** A revocation holds on every node: whatever their number, the clocks, the releases of the nodes, and the state of etcd. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { appendFileSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -16,7 +16,6 @@ import { grantsOf, type IssuedGrant, issueGrantFile, jobGrants, revokeAt, writeR
 import { auditLogOf, connect, identityIn } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
 const OLD = await releaseBinary("9cc5e22");

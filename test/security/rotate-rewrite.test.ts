@@ -1,7 +1,7 @@
 /** kiseki tenant rotate --rewrite re-encrypts data from earlier data keys with the newest one, while mounts keep running. */
 
 import { Database } from "bun:sqlite";
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
@@ -19,7 +19,6 @@ import {
 } from "../support/harness.ts";
 import { createTree, describeTree } from "../support/posix/trees.ts";
 
-setDefaultTimeout(240_000);
 afterAll(cleanUp);
 
 const TIMEOUT_MS = 120_000;

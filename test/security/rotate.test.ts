@@ -1,12 +1,11 @@
 /** Key rotation while the tenant is mounted: running mounts use the new data key, and older data stays readable. */
 
 import { Database } from "bun:sqlite";
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 
-setDefaultTimeout(60_000);
 afterAll(cleanUp);
 
 const interval = (node: TestNode, value: string) =>

@@ -1,12 +1,11 @@
 /** kiseki tenant shred, run by an operator or by the tenant: its output, its exit statuses, and any remains of the keys. */
 import { Database } from "bun:sqlite";
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(60_000);
 afterAll(cleanUp);
 
 let node: TestNode;

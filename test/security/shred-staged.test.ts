@@ -3,7 +3,7 @@
  * processes.
  */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { startTicksOf } from "../../src/process/system/start-ticks.ts";
@@ -12,7 +12,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { poolsIn } from "../support/mount/staging.ts";
 
-setDefaultTimeout(90_000);
 afterAll(cleanUp);
 
 const MARKER = "the-plaintext-that-nobody-may-find";

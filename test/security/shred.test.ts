@@ -1,12 +1,11 @@
 /** A tenant is shredded while it is mounted. The mounts detect it, wipe their caches, and fail every call with EKEYREVOKED. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { withoutProgress } from "../support/progress.ts";
 
-setDefaultTimeout(90_000);
 afterAll(cleanUp);
 
 let node: TestNode;

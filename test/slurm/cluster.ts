@@ -1,7 +1,6 @@
 /** A real Slurm cluster (boot.sh), configured with the lines that docs/use/SLURM.md gives. */
 import { copyFileSync, cpSync, existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { DeadlineError } from "../support/deadline.ts";
 import { cleanEnvironment, KISEKI, onCleanUp, run, tempDirectory } from "../support/harness.ts";
 import { withoutProgress } from "../support/progress.ts";
 import type { RunResult } from "../support/run.ts";
@@ -113,7 +112,7 @@ export class SlurmCluster {
       if (performance.now() > deadline) {
         const logs = await run("tail", ["-n", "20", "boot.log", "slurmctld.log", "compute1.log", "compute2.log"], { cwd: this.#directory });
         const processes = await this.root("ps -e --forest -o pid,stat,etimes,wchan:20,args");
-        throw new DeadlineError(`timed out waiting for: ${what}\n${logs.stdout}\n${processes.stdout}`);
+        throw new Error(`timed out waiting for: ${what}\n${logs.stdout}\n${processes.stdout}`);
       }
       await Bun.sleep(POLL_MS);
     }

@@ -1,11 +1,9 @@
 /** docs/use/SLURM.md and contrib/slurm on a real Slurm, whose proctrack/cgroup signals, freezes and kills the jobs' processes. */
-import { afterAll, afterEach, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, run } from "../support/harness.ts";
 import { CONF, CONNECTION, DOCUMENTED, SCRIPTS, SlurmCluster } from "./cluster.ts";
-
-setDefaultTimeout(300_000);
 
 const [JOB = "", SRUN_JOB = "", INSTALL = "", SITE_CONF = "", SUBMIT_STAGED = "", MOUNTED_JOB = "", SUBMIT_MOUNTED = "", ...LATER] =
   DOCUMENTED;

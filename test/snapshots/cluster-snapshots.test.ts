@@ -1,5 +1,5 @@
 /** Snapshots in a cluster: imported, replicated through copies and the log, read from replicas, and kept across failover and recovery. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { ROOT_INO, SESSION_ID_BYTES } from "../../src/protocol/limits.ts";
@@ -12,7 +12,6 @@ import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from 
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { sh, snapshot, snapshotTree, treeOf } from "./support.ts";
 
-setDefaultTimeout(240_000);
 afterAll(cleanUp);
 
 /** Enough that each of three nodes is the first choice of one, except in one run of a million. */

@@ -38,4 +38,4 @@ test("[SNAP-7] a cluster has no hold while a node of 0.3.0 could serve it, and r
   await cluster.node("b").stop();
   const serve = ["serve", "--cluster", cluster.file, "--node-id", "b", "--data-dir", cluster.node("b").dataDir, "--listen", "127.0.0.1:0"];
   expect(await run(OLD, serve)).toMatchObject({ status: 1, stderr: expect.stringContaining("use a newer kiseki") });
-}, 240_000);
+});

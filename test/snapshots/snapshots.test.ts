@@ -1,5 +1,5 @@
 /** `kiseki snapshot` on one node, and snapshots through the node's maintenance. The tests build on each other. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki, mountArguments } from "../support/cli.ts";
@@ -7,7 +7,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { sh, snapshot, snapshotTree, treeOf } from "./support.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const LARGE_BYTES = 5_000_000;

@@ -24,4 +24,4 @@ test("the snapshots of a killed node of data format 4 open, and 49f8500 refuses 
     expect(await snapshot("list", mount)).not.toContain("deleted");
   }
   expect(await node.stopAndVerify()).toMatchObject({ status: 0, stdout: expect.stringContaining(" 0 damages") });
-}, 120_000);
+});

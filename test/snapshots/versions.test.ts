@@ -1,5 +1,5 @@
 /** Versions of a dataset: diff, restore, holds and rotation, with and without a mount. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { kiseki, mountArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
@@ -10,7 +10,6 @@ import { ALICE, mountForUsers, runAs } from "../support/posix/users.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { sh, snapshot, treeOf } from "./support.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const RELEASED = await releaseBinary("9cc5e22");

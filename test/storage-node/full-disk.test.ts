@@ -1,13 +1,11 @@
 /** The storage node's disk is full: the writer gets an error, other clients keep working, and deleting frees space. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { smallDisk } from "../support/node/disk.ts";
 import { describeTree } from "../support/posix/trees.ts";
-
-setDefaultTimeout(150_000);
 
 const DISK = "96M";
 const KEPT_MIB = 8;

@@ -2,7 +2,7 @@
  * Faults of the storage node while processes write: a disk that fills up, restarts during a flush, and a frozen process. Writers get an
  * error or wait, no acknowledged data is lost, unmounting works, and nothing hangs forever.
  */
-import { afterAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeEach, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { Chance, howToRepeat, SEED } from "../random/settings.ts";
@@ -10,8 +10,6 @@ import { expectIntact, Writers } from "../random/writers.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { smallDisk } from "../support/node/disk.ts";
-
-setDefaultTimeout(180_000);
 
 const DISK = "128M";
 /** Disk space that another application uses temporarily. */

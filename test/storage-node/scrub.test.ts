@@ -1,6 +1,6 @@
 /** The node's weekly scrub finds corrupt metadata records that no client reads. test/recovery/fsck.test.ts covers corrupt chunks. */
 import { Database } from "bun:sqlite";
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { inodeOfKey } from "../../src/protocol/model/record-keys.ts";
@@ -11,7 +11,6 @@ import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/har
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 import { corruptInlineFile, INLINE_BYTES, shardFile } from "../support/node/corrupt-shard.ts";
 
-setDefaultTimeout(180_000);
 afterAll(cleanUp);
 
 const DAY_MS = 86_400_000;

@@ -1,12 +1,11 @@
 /** A storage node and a mount survive stray signals, a full log disk, and a data directory that others could read. */
 
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { chmodSync, existsSync, mkdirSync, readFileSync, renameSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 
-setDefaultTimeout(60_000);
 afterAll(cleanUp);
 
 test("[NODE-2] SIGHUP and SIGUSR1 reopen the logs of node and mount, and end neither", async () => {

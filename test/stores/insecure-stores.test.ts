@@ -1,11 +1,10 @@
 /** A Ceph or an etcd that would be reached without authentication or encryption is refused, unless the operator opts out. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, KISEKI, run, runOk, tempDirectory } from "../support/harness.ts";
 import { TestCeph } from "../support/stores/ceph.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const NO_AUTH = ["cluster", "service", "client"].map((side) => `auth ${side} required = none\n`).join("");

@@ -1,5 +1,5 @@
 /** Chunks in a directory on a real ext4 that is corrupt, full, frozen, or fails with EIO. */
-import { afterAll, afterEach, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -10,7 +10,6 @@ import { cleanUp, run, runOk } from "../support/harness.ts";
 import { FailingDisk } from "../support/node/disk.ts";
 import { chunkStoreFaults } from "../support/stores/chunk-faults.ts";
 
-setDefaultTimeout(120_000);
 const DISK = "32M";
 /** One process freezes and thaws: this one may be blocked by the disk meanwhile. */
 const FREEZE = 'fsfreeze -f "$0" && echo frozen && sleep 0.5 && fsfreeze -u "$0"';

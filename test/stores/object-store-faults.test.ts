@@ -3,7 +3,7 @@
  * Applications see a pause or an error, never wrong data.
  */
 
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, setSystemTime, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, setSystemTime, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -20,13 +20,12 @@ import { S3Place } from "../../src/node/chunks/s3/s3-place.ts";
 import { chunkStoreConformance, codeOf } from "../../src/node/chunks/testing/conformance.ts";
 import { SEALED_CHUNK_MAX_BYTES } from "../../src/protocol/limits.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
-import { DeadlineError, until } from "../support/deadline.ts";
+import { until } from "../support/deadline.ts";
 import { cleanUp, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";
 import { type CephPart, TestCeph } from "../support/stores/ceph.ts";
 import { chunkStoreFaults } from "../support/stores/chunk-faults.ts";
 import { type Fault, FaultProxy, LATE_MS } from "../support/stores/fault-proxy.ts";
 
-setDefaultTimeout(180_000);
 const TIMEOUT_MS = 120_000;
 const WRITERS = 2;
 const ENOSPC = "No space left on device";
@@ -38,7 +37,7 @@ beforeAll(async () => {
   ceph = await TestCeph.start();
   proxy = await FaultProxy.open(ceph.settings.S3_ENDPOINT);
   rados = await RadosPlace.open({ pool: ceph.settings.CEPH_POOL, user: "client.kiseki", conf: ceph.settings.CEPH_CONF }, "faults");
-}, 240_000);
+});
 afterAll(async () => {
   await rados.close();
   proxy.close();
@@ -63,7 +62,7 @@ async function untilDone(work: () => Promise<unknown>, failures: readonly string
     const code = await codeOf(work());
     if (code === "done") return;
     expect(failures).toContain(code);
-    if (performance.now() > deadline) throw new DeadlineError(`still ${code} after ${TIMEOUT_MS} ms`);
+    if (performance.now() > deadline) throw new Error(`still ${code} after ${TIMEOUT_MS} ms`);
   }
 }
 
@@ -202,7 +201,7 @@ test("expiring S3 credentials are reloaded from their file, without a restart", 
   await admin("rm", "--access-key=short-lived");
   const list = () => Array.fromAsync(store.listPart(0));
   for (const deadline = performance.now() + TIMEOUT_MS; (await codeOf(list())) !== "io"; await Bun.sleep(200)) {
-    if (performance.now() > deadline) throw new DeadlineError("a key that was removed is still good");
+    if (performance.now() > deadline) throw new Error("a key that was removed is still good");
   }
   write(ceph.s3Environment.AWS_ACCESS_KEY_ID, ceph.s3Environment.AWS_SECRET_ACCESS_KEY);
   expect((await store.get(chunkId(1), 0, body.length)).bytes.length).toBe(body.length);

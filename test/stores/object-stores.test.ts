@@ -1,6 +1,6 @@
 /** Chunks in a real Ceph, over librados and S3: the guarantees of every chunk store, and mounts of nodes that use it. */
 
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -27,12 +27,10 @@ import { TestCeph } from "../support/stores/ceph.ts";
 import { s3BucketSuite } from "../support/stores/s3-buckets.ts";
 import { tlsFront } from "../support/stores/tls-front.ts";
 
-setDefaultTimeout(120_000);
-
 let ceph: TestCeph;
 beforeAll(async () => {
   ceph = await TestCeph.start();
-}, 240_000);
+});
 afterAll(cleanUp);
 
 const opened: ObjectPlace[] = [];

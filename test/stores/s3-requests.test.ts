@@ -1,5 +1,5 @@
 /** Which requests a node sends to a real S3 server, and how many of them at once. */
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -15,8 +15,6 @@ import { issueGrantFile } from "../support/node/grants.ts";
 import { bucketClient } from "../support/stores/s3-buckets.ts";
 import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
 import { tlsFront } from "../support/stores/tls-front.ts";
-
-setDefaultTimeout(180_000);
 
 const FILES = 64;
 const FILE_BYTES = 110_000;

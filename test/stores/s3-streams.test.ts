@@ -1,11 +1,9 @@
 /** How many chunks a stream keeps in flight at a real S3 server, and what that costs the mount in memory. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { S3_START_MS, TestS3 } from "../support/stores/test-s3.ts";
-
-setDefaultTimeout(120_000);
 
 let s3: TestS3;
 let node: TestNode;

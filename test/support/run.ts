@@ -1,8 +1,5 @@
 /** Runs commands without blocking the test process. A call into a hung mount sleeps until its server replies. */
-import { DeadlineError } from "./deadline.ts";
-
-/** The default time after which a command gets SIGKILL. */
-const RUN_TIMEOUT_MS = 60_000;
+import { DEADLINE_MS } from "./deadline.ts";
 
 export interface RunOptions {
   cwd?: string;
@@ -30,9 +27,9 @@ export function cleanEnvironment(more: Record<string, string> = {}): Record<stri
   };
 }
 
-/** Runs a command to completion. @throws DeadlineError when it takes longer than `timeoutMs`. */
+/** Runs a command to completion. @throws Error when it takes longer than `timeoutMs`. */
 export async function run(command: string, args: readonly string[] = [], options: RunOptions = {}): Promise<RunResult> {
-  const timeoutMs = options.timeoutMs ?? RUN_TIMEOUT_MS;
+  const timeoutMs = options.timeoutMs ?? DEADLINE_MS;
   const child = Bun.spawn([command, ...args], {
     ...(options.cwd === undefined ? {} : { cwd: options.cwd }),
     env: cleanEnvironment(options.env),
@@ -49,7 +46,7 @@ export async function run(command: string, args: readonly string[] = [], options
   clearTimeout(timer);
   if (result === null) {
     child.kill("SIGKILL");
-    throw new DeadlineError(`${command} ${args.join(" ")}: not done after ${timeoutMs} ms`);
+    throw new Error(`${command} ${args.join(" ")}: not done after ${timeoutMs} ms`);
   }
   const [status, stdout, stderr] = result;
   return { status, stdout, stderr };

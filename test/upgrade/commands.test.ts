@@ -1,5 +1,5 @@
 /** The commands of each release against a node of the other one: the requests that rolling.test.ts does not cause. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { failureOf } from "../../src/client/error-messages.ts";
@@ -11,7 +11,6 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
 const OLD = { binary: await releaseBinary("49f8500"), version: "0.1.0" };

@@ -1,5 +1,5 @@
 /** The journal of a killed node is replayed across an upgrade and a rollback, whatever values it holds. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { EntryWriter } from "../../src/node/metadata/journal/journal-entry.ts";
 import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
 import { inodeKey } from "../../src/protocol/model/record-keys.ts";
@@ -8,7 +8,6 @@ import { cleanUp, KISEKI, TestNode } from "../support/harness.ts";
 import { connect, identityIn, newSessionId } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
 const ns = "default";

@@ -1,5 +1,5 @@
 /** `kiseki mount --replace` while applications hold locks and read staged datasets. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { mountpoint } from "../support/cli.ts";
@@ -8,8 +8,6 @@ import { cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode, tempDirectory
 import { controlOf, poolOf, stage } from "../support/mount/staging.ts";
 import { Locker } from "../support/posix/locker.ts";
 import { releaseBinary } from "../support/releases.ts";
-
-setDefaultTimeout(300_000);
 
 const REPLACE_TIMEOUT_MS = 120_000;
 const FILE_BYTES = 1_000_003;

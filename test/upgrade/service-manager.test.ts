@@ -1,11 +1,9 @@
 /** A service manager follows a mount through live upgrades by its pid file, as systemd does for Type=forking. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { mountArguments, mountpoint } from "../support/cli.ts";
 import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
-
-setDefaultTimeout(300_000);
 
 const MANAGER_TIMEOUT_MS = 120_000;
 

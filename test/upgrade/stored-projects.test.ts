@@ -1,11 +1,10 @@
 /** The snapshots, grants, revocations, quota and trash that 0.3.0 and 0.4.0 stored, and the many grants of later formats, on a single node and in a cluster. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { describeMounted, Fixture, isFile } from "../fixtures/fixture.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 
-setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
 const startNode = async (fixture: Fixture): Promise<string> => (await TestNode.start({ dataDir: fixture.path("data") })).addr;

@@ -1,12 +1,11 @@
 /** Mounts of 0.3.0 and of this release share a namespace's trash. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { until } from "../support/deadline.ts";
 import { cleanUp, TestNode } from "../support/harness.ts";
 import { ALICE, BOB, mountForUsers, ROOT, runAs, runOkAs } from "../support/posix/users.ts";
 import { releaseBinary } from "../support/releases.ts";
 
-setDefaultTimeout(300_000);
 afterAll(cleanUp);
 
 test("[TRASH-2, TRASH-4] 0.3.0 cannot expire this release's entries, and its own stay private and restorable", async () => {

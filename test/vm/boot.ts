@@ -2,7 +2,6 @@
 import { accessSync, constants, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { outputOf } from "../../scripts/debian/command.ts";
-import { DeadlineError } from "../support/deadline.ts";
 import { onCleanUp, tempDirectory } from "../support/resources.ts";
 import type { Guest } from "./guest.ts";
 
@@ -100,7 +99,6 @@ export async function boot(guest: Guest, options: BootOptions): Promise<{ status
   const status = /GUEST_STATUS=(\d+)/.exec(output)?.[1];
   if (status !== undefined) return { status: Number(status), output };
   const printed = `${output}${await errors}`;
-  if (performance.now() - started >= options.timeoutMs)
-    throw new DeadlineError(`the guest still ran after ${options.timeoutMs} ms\n${printed}`);
+  if (performance.now() - started >= options.timeoutMs) throw new Error(`the guest still ran after ${options.timeoutMs} ms\n${printed}`);
   throw new Error(`the guest ended without an exit status\n${printed}`);
 }

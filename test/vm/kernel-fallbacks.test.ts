@@ -1,13 +1,11 @@
 /** The fallbacks of docs/reference/KERNELS.md that are not about the page cache, with the features of the oldest supported kernel. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { OLDEST_KERNEL } from "../../src/process/system/kernel-features.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";
 import { isMounted, TestMount } from "../support/mount/test-mount.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
 import { KISEKI, tempDirectory } from "../support/resources.ts";
 import { run } from "../support/run.ts";
-
-setDefaultTimeout(120_000);
 
 const env = { KISEKI_DEBUG_KERNEL: OLDEST_KERNEL };
 const lab = new PosixLab({ mount: { env } });

@@ -1,12 +1,10 @@
 /** kill -9 at every step that changes the disk: strace kills the process on entry to its Nth system call of one kind. */
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { CacheDirectory } from "./cache-directory.ts";
 import { scrub } from "./scrub.ts";
 import { inspect, type Started, start } from "./testing/pool-processes.ts";
-
-setDefaultTimeout(120_000);
 
 let base = "";
 let cacheDir = "";

@@ -1,10 +1,9 @@
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { FILLED_BYTES } from "./testing/pool-process.ts";
 import { inspect, scrubOnce, start } from "./testing/pool-processes.ts";
 
-setDefaultTimeout(60_000);
 const ROUNDS = 8;
 
 let base = "";

@@ -1,4 +1,4 @@
-import { afterAll, afterEach, beforeEach, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterAll, afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { randomUUID } from "node:crypto";
 import { lstatSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statfsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -10,7 +10,6 @@ import { Pool } from "./pool.ts";
 import { bytesOnDisk, readReserved, Space, type SpaceLimits } from "./space.ts";
 import { start } from "./testing/pool-processes.ts";
 
-setDefaultTimeout(60_000);
 const MIB = 2 ** 20;
 
 let base = "";

@@ -1,4 +1,4 @@
-import { afterAll, afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, afterEach, beforeEach, expect, test } from "bun:test";
 import {
   closeSync,
   existsSync,
@@ -19,7 +19,6 @@ import { MARKER } from "./testing/pool-process.ts";
 import { start } from "./testing/pool-processes.ts";
 import { zeroizeFiles } from "./zeroize.ts";
 
-setDefaultTimeout(60_000);
 const KIB = 1024;
 
 let base = "";

@@ -1,13 +1,11 @@
 /** kiseki policy as an operator and a tenant run it: output, messages and exit statuses. */
-import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { makeCredentials, writeCredentialsFile } from "../../crypto/credentials.ts";
 import { TestNode } from "../../node/testing/node.ts";
 import { createTenant } from "../../pki/cluster.ts";
 import { POLICY_KEYS } from "../../protocol/model/policy.ts";
-
-setDefaultTimeout(30_000);
 
 const MAIN = join(import.meta.dir, "../../main.ts");
 let node: TestNode;

@@ -272,7 +272,7 @@ test("another mount that reads buffered changes waits for the restarted process,
   }
   await now.end();
   await other.end();
-}, 60_000);
+});
 
 test("[BUFFER-3] after a node restart, other mounts see a mount's buffered changes, never the older state", async () => {
   const kek = randomBytes(32);
@@ -291,7 +291,7 @@ test("[BUFFER-3] after a node restart, other mounts see a mount's buffered chang
   }
   await one.end();
   await other.end();
-}, 60_000);
+});
 
 test("replay does not restore a committed change that another mount has overwritten", async () => {
   const kek = randomBytes(32);
@@ -319,7 +319,7 @@ test("replay does not restore a committed change that another mount has overwrit
   expect([await other.read(fsynced), await other.read(closed), await other.read(cut)]).toEqual(["new and long", "new and long", "new"]);
   expect(await other.read(first)).toBe("buffered");
   await other.end();
-}, 60_000);
+});
 
 test("writers that fill the journal many times over lose nothing", async () => {
   const kek = randomBytes(32);
@@ -337,7 +337,7 @@ test("writers that fill the journal many times over lose nothing", async () => {
     expect(Buffer.compare(Buffer.from(await now.read(attr.ino), "latin1"), expected)).toBe(0);
   }
   await now.end();
-}, 60_000);
+});
 
 test("a flush with an unknown outcome is reported to applications as a loss", async () => {
   const kek = randomBytes(32);
@@ -359,4 +359,4 @@ test("a flush with an unknown outcome is reported to applications as a loss", as
   expect(await next.fs.fsync(caller(0), attr.ino, opened.handle).catch(({ code }) => code)).toBe("EIO");
   expect(await next.read(attr.ino)).toBe("text");
   await next.end();
-}, 60_000);
+});

@@ -34,4 +34,4 @@ test("[HOLDER-4] a plugin is ready once the kubelet accepts it, restores a delet
   stop.abort();
   await running;
   expect([existsSync(socket), existsSync(endpoint), errors]).toEqual([false, false, [{ why: "no Node object" }]]);
-}, 60_000);
+});

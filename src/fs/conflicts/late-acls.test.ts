@@ -38,4 +38,4 @@ test("[ACL-2] a rebase keeps inherited ACLs, birth times and temporary files, an
   for (const name of [ACCESS_ACL, DEFAULT_ACL]) expect(Buffer.from(await other.fs.getxattr(heir, name))).toEqual(ACL);
   expect(Buffer.from(await other.fs.getxattr(unnamed, ACCESS_ACL))).toEqual(ACL);
   await Promise.all([next.end(), other.end()]);
-}, 30_000);
+});

@@ -30,4 +30,4 @@ test("a lookup evicts the entries of other directories once all of them exceed t
     return root.directory.isLeased && root.directory.find("a") !== undefined;
   }, "a leased entry");
   expect(full.map(({ directory }) => directory.presentCount)).toEqual([0, 0]);
-}, 120_000);
+});

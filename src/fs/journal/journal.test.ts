@@ -89,7 +89,7 @@ test("the next process finds a file's buffered bytes, whatever the outcome of th
     }),
     { numRuns: RUNS },
   );
-}, 60_000);
+});
 
 test("recently executed requests stay known while later processes execute others", () => {
   const memory = new Uint8Array(journalBytes(0));

@@ -179,4 +179,4 @@ test("[SNAP-9] after random changes, the list accounts for every entry of both t
     }
     expect(accounted.sort()).toEqual([...before.keys()].sort());
   }
-}, 60_000);
+});

@@ -282,7 +282,7 @@ test("thousands of images open at once cost no descriptors, and none is kept aft
   // A leaked backing id would keep the image open.
   await staged.untilUnused();
   expect(descriptorsOf()).toBeLessThanOrEqual(before + 2);
-}, 60_000);
+});
 
 test("[PASS-2] readers and writers of all kinds at once: none fails", async () => {
   await using staged = await Staged.start();
@@ -301,7 +301,7 @@ test("[PASS-2] readers and writers of all kinds at once: none fails", async () =
   };
   const outcomes = await Promise.allSettled(Array.from({ length: 8 }, program));
   expect(outcomes.filter(({ status }) => status === "rejected")).toEqual([]);
-}, 30_000);
+});
 
 for (const [why, options] of [
   ["with the kernel's writeback cache", { passthrough: true, writebackCache: true }],

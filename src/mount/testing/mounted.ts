@@ -1,11 +1,11 @@
 /** Starts testing/server.ts in a child process and talks to it. */
+
 import { dlopen, ptr, read } from "bun:ffi";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { DEADLINE_MS } from "../../../test/support/deadline.ts";
 import type { Command } from "./server.ts";
-
-const START_TIMEOUT_MS = 20_000;
 
 type Line = Record<string, unknown>;
 
@@ -31,7 +31,7 @@ export class Mounted implements AsyncDisposable {
     wrapper: readonly string[] = [],
   ): Promise<Mounted> {
     const mounted = new Mounted(path, spawn(path, options, env, wrapper));
-    const line = await Promise.race([mounted.line(), Bun.sleep(START_TIMEOUT_MS).then(() => ({}))]);
+    const line = await Promise.race([mounted.line(), Bun.sleep(DEADLINE_MS).then(() => ({}))]);
     if ("ready" in line) return mounted;
     await mounted[Symbol.asyncDispose]();
     throw new Error(JSON.stringify(line));

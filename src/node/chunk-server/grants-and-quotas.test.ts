@@ -1,6 +1,6 @@
 /** Four cluster nodes in one process: the owner, a replica and two others serve a modified client's grant, under quotas. */
 
-import { afterAll, beforeAll, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -18,8 +18,6 @@ import { startEtcd, testClusterFile } from "../cluster/testing/etcd.ts";
 import { setLimits } from "../maintenance/settings.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";
 import { randomSessionId, TestNode } from "../testing/node.ts";
-
-setDefaultTimeout(120_000);
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-any-server-"));
 const SMALL = new Uint8Array(1_000).fill(1);

@@ -69,7 +69,7 @@ test("[NODE-7] the credit of a session that was killed comes back when the sessi
   one.abandon();
   await until(async () => !(await credit(other, 20 * MIB)).overQuota, "the credit to come back");
   expect(await credit(other, 20 * MIB)).toEqual({ granted: 20 * MIB, overQuota: false, isOwnDisk: true });
-}, 40_000);
+});
 
 test("[NODE-7] concurrent chunk puts stay within the limit", async () => {
   await limited();
@@ -116,4 +116,4 @@ test("after a restart, no credit is granted until earlier sessions have reported
   const response = await asked;
   expect(response.overQuota).toBeTrue();
   expect(response.granted).toBeLessThan(8 * MIB + 1);
-}, 30_000);
+});

@@ -1,12 +1,10 @@
 /** A real Worker with tcp-direct, which opens late, cannot open, or dies. */
 
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { until } from "../../../test/support/deadline.ts";
 import { freePort } from "../../../test/support/free-port.ts";
 import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
 import { RdmaService, type RdmaServiceOptions, spawnRdmaWorker } from "./rdma-service.ts";
-
-setDefaultTimeout(60_000);
 
 const HOST = "127.0.0.1";
 

@@ -170,7 +170,7 @@ test("a silent session's locks go to a mount that requests them, and the old hol
   await change(2, 9);
   await a.client?.call("lockReturn", { ns, inos: [7] });
   await change(3, 7);
-}, 60_000);
+});
 
 test("[SHARE-8] after a restart, sessions reclaim their locks before any new lock is granted", async () => {
   const [a, b] = (await lockers(2)) as [Locker, Locker];
@@ -182,7 +182,7 @@ test("[SHARE-8] after a restart, sessions reclaim their locks before any new loc
   expect(await a.connect([held])).toEqual([]);
   expect(await asked).toBe("busy");
   expect(await b.ask(7, "try", range("q", 10, 15))).toBe("done");
-}, 60_000);
+});
 
 test("a session inherits locks without a moment in which they are free, also when its request is repeated", async () => {
   const [former, heir, other] = (await lockers(3)) as [Locker, Locker, Locker];

@@ -1,5 +1,5 @@
 /** Collections and sweeps of many chunks, and the sweep guard (./sweep-guard.ts) after a restart. */
-import { afterEach, beforeEach, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../../../test/support/deadline.ts";
@@ -10,8 +10,6 @@ import { makeDelta } from "../metadata/testing/deltas.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import { randomSessionId, TestNode } from "../testing/node.ts";
 import { GarbageCollector, returningAtStart } from "./gc.ts";
-
-setDefaultTimeout(60_000);
 
 /** More than a crash is expected to leave behind. */
 const IDS = Array.from({ length: 20 }, (_, i) => new Uint8Array(32).fill(i));

@@ -104,7 +104,7 @@ test("[OUTAGE-4] kill -9 at any moment of a shred leaves all keys or none", asyn
     next.close();
   }
   expect(ends.shredded).toBeGreaterThan(0);
-}, 60_000);
+});
 
 test("a shredded tenant is refused on old and new connections, also after a restart", async () => {
   const node = await TestNode.start();

@@ -1,6 +1,6 @@
 /** A tenant's usage, compared with the objects in its store. */
 import { Database } from "bun:sqlite";
-import { afterEach, beforeEach, expect, setDefaultTimeout, spyOn, test } from "bun:test";
+import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -14,8 +14,6 @@ import { SqliteEngine } from "../metadata/sqlite/engine.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";
 import type { TenantLimits } from "../policy/limits.ts";
 import { Tenant } from "../tenant/tenant.ts";
-
-setDefaultTimeout(120_000);
 
 const SESSION = new Uint8Array(16).fill(1);
 const NAMESPACES = ["a", "b", "c"];
@@ -108,14 +106,10 @@ async function chunkBytes(usage = tenant.usage()): Promise<number> {
 
 /** Corrections run in the background, and so do a node's collections. */
 async function expectStoredBytes(): Promise<void> {
-  await until(
-    async () => {
-      await collector.collect(NO_GRACE_MS);
-      return (await chunkBytes()) === storedBytes();
-    },
-    "the usage to equal the stored bytes",
-    30_000,
-  ).catch(() => undefined);
+  await until(async () => {
+    await collector.collect(NO_GRACE_MS);
+    return (await chunkBytes()) === storedBytes();
+  }, "the usage to equal the stored bytes").catch(() => undefined);
   expect(await chunkBytes()).toBe(storedBytes());
 }
 

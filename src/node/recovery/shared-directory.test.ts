@@ -1,12 +1,10 @@
 /** A cluster whose chunks are in a shared directory. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, readdirSync, renameSync, rmdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { startEtcd, testClusterFile } from "../cluster/testing/etcd.ts";
 import { TestNode } from "../testing/node.ts";
-
-setDefaultTimeout(60_000);
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-shared-directory-"));
 const etcd = await startEtcd(join(directory, "etcd"));

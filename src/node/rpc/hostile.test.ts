@@ -309,7 +309,7 @@ test("random and truncated frames on the live port end their own connections onl
   await until(() => node.node.connectionCount <= 1, "the node to close the connections", 2_000);
   expect(node.node.connectionCount).toBe(1);
   await expectUnharmed();
-}, 60_000);
+});
 
 interface RawResponse {
   error: boolean;

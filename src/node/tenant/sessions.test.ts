@@ -1,6 +1,6 @@
 /** Silent sessions on fake timers, with a real tenant and the node's real database. */
 
-import { afterEach, beforeEach, expect, jest, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, jest, test } from "bun:test";
 import { MIB, SESSION_TIMEOUT_MS } from "../../protocol/limits.ts";
 import type { Delta } from "../../protocol/messages.ts";
 import { inodeKey, orphanKey } from "../../protocol/model/record-keys.ts";
@@ -12,8 +12,6 @@ import type { Session } from "../sessions/session.ts";
 import { randomSessionId, TestNode } from "../testing/node.ts";
 import { Sessions } from "./sessions.ts";
 import type { Tenant } from "./tenant.ts";
-
-setDefaultTimeout(60_000);
 
 const NS = "default";
 const MINUTE_MS = 60_000;

@@ -1,4 +1,4 @@
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -8,9 +8,6 @@ import type { Counters, InodeBundle, ListEntry } from "../../protocol/messages.t
 import type { Canonical } from "../canonical/canonical.ts";
 import { Manifest } from "../manifest/manifest.ts";
 import { Walk } from "./walk.ts";
-
-// The tests generate 100,000 entries.
-setDefaultTimeout(60_000);
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-walk-"));
 let manifests = 0;

@@ -2,7 +2,7 @@
 
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
-import { DeadlineError, until } from "../deadline.ts";
+import { until } from "../deadline.ts";
 import { TestNode } from "../node/test-node.ts";
 import { KISEKI, tempDirectory } from "../resources.ts";
 import { run, runOk } from "../run.ts";
@@ -120,8 +120,7 @@ export class TestCluster {
     };
     await until(isHealthy, "the cluster to be healthy").catch((error: Error) => {
       const logs = [...this.nodes].map(([name, node]) => `node ${name}:\n${node.log()}`);
-      const Failure = error instanceof DeadlineError ? DeadlineError : Error;
-      throw new Failure(`${error.message}: ${problems?.join("; ")}\n${logs.join("\n")}`);
+      throw new Error(`${error.message}: ${problems?.join("; ")}\n${logs.join("\n")}`);
     });
   }
 

@@ -1,12 +1,11 @@
 /** Debian's Chromium in headless mode, driven by the DevTools protocol (https://chromedevtools.github.io/devtools-protocol). */
+
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { DeadlineError } from "../deadline.ts";
+import { DEADLINE_MS } from "../deadline.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
 
-const START_TIMEOUT_MS = 60_000;
 const POLL_MS = 100;
-const COMMAND_TIMEOUT_MS = 60_000;
 
 type Fields = Record<string, unknown>;
 
@@ -41,12 +40,12 @@ export class BrowserPage {
       },
       endNow,
     });
-    const deadline = performance.now() + START_TIMEOUT_MS;
+    const deadline = performance.now() + DEADLINE_MS;
     const portFile = join(profile, "DevToolsActivePort");
     let socketUrl: string | undefined;
     while (socketUrl === undefined) {
       if (child.exitCode !== null) throw new Error("chromium did not start");
-      if (performance.now() > deadline) throw new DeadlineError("chromium did not start in time");
+      if (performance.now() > deadline) throw new Error("chromium did not start in time");
       await Bun.sleep(POLL_MS);
       if (!existsSync(portFile)) continue;
       const [port] = readFileSync(portFile, "utf8").split("\n");
@@ -83,10 +82,10 @@ export class BrowserPage {
   }
 
   /** Waits until an expression is true. @throws Error on timeout */
-  async until(expression: string, timeoutMs = START_TIMEOUT_MS): Promise<void> {
+  async until(expression: string, timeoutMs = DEADLINE_MS): Promise<void> {
     const deadline = performance.now() + timeoutMs;
     while ((await this.value(expression)) !== true) {
-      if (performance.now() > deadline) throw new DeadlineError(`never true in the page: ${expression}\n${this.complaints.join("\n")}`);
+      if (performance.now() > deadline) throw new Error(`never true in the page: ${expression}\n${this.complaints.join("\n")}`);
       await Bun.sleep(POLL_MS);
     }
   }
@@ -113,7 +112,7 @@ export class BrowserPage {
   async #command(method: string, params: Fields = {}): Promise<unknown> {
     const id = ++this.#lastId;
     const { promise, resolve, reject } = Promise.withResolvers<Fields>();
-    const timer = setTimeout(() => reject(new DeadlineError(`${method}: no response`)), COMMAND_TIMEOUT_MS);
+    const timer = setTimeout(() => reject(new Error(`${method}: no response`)), DEADLINE_MS);
     this.#waiting.set(id, resolve);
     this.#socket.send(JSON.stringify({ id, method, params }));
     const { error, result } = await promise;

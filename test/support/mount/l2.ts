@@ -1,15 +1,15 @@
 /** Helpers to inspect a mount's L2, and to force reads to come from it. */
+
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { CacheStats } from "../../../src/control/stats.ts";
 import { kiseki } from "../cli.ts";
-import { DeadlineError } from "../deadline.ts";
+import { DEADLINE_MS } from "../deadline.ts";
 import type { TestNode } from "../node/test-node.ts";
 import { tempDirectory } from "../resources.ts";
 import { runOk } from "../run.ts";
 import { TestMount } from "./test-mount.ts";
 
-const SETTLE_TIMEOUT_MS = 20_000;
 const SETTLE_POLL_MS = 50;
 
 export const MIB = 1024 * 1024;
@@ -40,11 +40,11 @@ export async function l2Stats(mount: TestMount): Promise<NonNullable<CacheStats[
 
 /** Waits until the statistics satisfy `reached`. */
 export async function untilStats(mount: TestMount, reached: (stats: CacheStats) => boolean): Promise<CacheStats> {
-  const deadline = performance.now() + SETTLE_TIMEOUT_MS;
+  const deadline = performance.now() + DEADLINE_MS;
   for (;;) {
     const stats = await cacheStats(mount);
     if (reached(stats)) return stats;
-    if (performance.now() > deadline) throw new DeadlineError(`statistics never came true: ${JSON.stringify({ ...stats, latency: null })}`);
+    if (performance.now() > deadline) throw new Error(`statistics never came true: ${JSON.stringify({ ...stats, latency: null })}`);
     await Bun.sleep(SETTLE_POLL_MS);
   }
 }

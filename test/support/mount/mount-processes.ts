@@ -1,9 +1,9 @@
 /** Finds a mount's processes by their command lines. */
+
 import { readdirSync, readFileSync } from "node:fs";
+import { DEADLINE_MS } from "../deadline.ts";
 
 const EXIT_POLL_MS = 20;
-/** A thread that waits for its own mount does not end before the unmount. */
-const DEATH_TIMEOUT_MS = 10_000;
 /** The subcommand that starts a mount's supervisor. */
 const SUPERVISOR = "mount-keeper";
 const LISTER = "mount-lister";
@@ -35,7 +35,7 @@ export function killClient(path: string): number[] {
 
 /** Waits for killed processes to exit. They hold their files and locks until the last thread returns from disk I/O. */
 export async function untilDead(pids: readonly number[]): Promise<void> {
-  const deadline = performance.now() + DEATH_TIMEOUT_MS;
+  const deadline = performance.now() + DEADLINE_MS;
   while (!pids.every(isDead) && performance.now() < deadline) await Bun.sleep(EXIT_POLL_MS);
 }
 

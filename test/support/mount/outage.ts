@@ -17,14 +17,14 @@ export async function mountOf(node: TestNode): Promise<TestMount> {
   return await TestMount.mount(node, { args: ["-o", `meta_ttl_ms=${META_TTL_MS}`] });
 }
 
-/** Waits until the mount has seen its connection close. Until then it takes its requests for sent. @throws DeadlineError */
+/** Waits until the mount has seen its connection close. Until then it takes its requests for sent. @throws Error */
 export async function untilDisconnected(mount: TestMount): Promise<void> {
   await until(async () => (await activityOf(mount.path)).node.address === null, "the mount to notice the lost connection");
 }
 
 /**
  * Repeats `work` until a run has sent no request, and so cannot have waited for the node. A single run could meet a background request,
- * such as the return of idle credit. @throws DeadlineError
+ * such as the return of idle credit. @throws Error
  */
 export async function untilWithoutRequests(mount: TestMount, work: () => Promise<void>): Promise<void> {
   const sent = async (): Promise<number> => {

@@ -21,7 +21,7 @@ export async function requestsDuring(mountpoint: string, work: () => Promise<unk
 
 /**
  * Repeats `work` until one run sends none of the requests that `isUnwanted` selects. A single run would be flaky, because other test files
- * drop the kernel's caches. @throws DeadlineError
+ * drop the kernel's caches. @throws Error
  */
 export async function untilCached(mountpoint: string, work: () => Promise<unknown>, isUnwanted: (name: string) => boolean): Promise<void> {
   await until(async () => !Object.keys(await requestsDuring(mountpoint, work)).some(isUnwanted), `a run without ${isUnwanted}`);

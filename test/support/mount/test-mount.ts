@@ -4,7 +4,7 @@ import { existsSync, mkdirSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { findRuntimeEntry } from "../../../src/process/lifecycle/runtime-file.ts";
 import type { TestHost } from "../cluster/test-network.ts";
-import { DeadlineError } from "../deadline.ts";
+import { DEADLINE_MS } from "../deadline.ts";
 import { requireInvariants } from "../invariants.ts";
 import type { TestNode } from "../node/test-node.ts";
 import { KISEKI, onCleanUp, tempDirectory } from "../resources.ts";
@@ -18,12 +18,9 @@ import { killClient, untilDead } from "./mount-processes.ts";
 export const FORGET_MOUNTS =
   "findmnt --raw --noheadings --output TARGET --types fuse.kiseki | xargs --no-run-if-empty umount -i -l 2> /dev/null || true";
 
-const MOUNT_TIMEOUT_MS = 20_000;
 const MOUNT_POLL_MS = 10;
 /** Runs the suites with other options: KISEKI_TEST_MOUNT_OPTIONS=writeback_cache. A test's own options come first. */
 const MORE_OPTIONS = process.env.KISEKI_TEST_MOUNT_OPTIONS === undefined ? [] : ["-o", process.env.KISEKI_TEST_MOUNT_OPTIONS];
-/** Unmounting flushes buffered data. */
-const UNMOUNT_TIMEOUT_MS = 60_000;
 
 export interface TestMountOptions {
   /** Default: t. */
@@ -86,16 +83,15 @@ export class TestMount implements AsyncDisposable {
     });
     const mount = new TestMount(path, logFile, cacheDir, child);
     onCleanUp({ end: () => mount.kill().then(() => requireInvariants(mount.log())), endNow: () => mount.#endNow() });
-    const deadline = performance.now() + MOUNT_TIMEOUT_MS;
+    const deadline = performance.now() + DEADLINE_MS;
     while (!isMounted(path)) {
       if (child.exitCode !== null || performance.now() > deadline) {
-        const Failure = child.exitCode === null && child.signalCode === null ? DeadlineError : Error;
         await mount.kill();
-        throw new Failure(`kiseki mount failed (exit status ${child.exitCode}):\n${readFileSync(terminal, "utf8")}${mount.log()}`);
+        throw new Error(`kiseki mount failed (exit status ${child.exitCode}):\n${readFileSync(terminal, "utf8")}${mount.log()}`);
       }
       await Bun.sleep(MOUNT_POLL_MS);
     }
-    const { status, stderr } = await run("stat", ["-f", path], { timeoutMs: MOUNT_TIMEOUT_MS });
+    const { status, stderr } = await run("stat", ["-f", path], { timeoutMs: DEADLINE_MS });
     if (status !== 0) {
       await mount.kill();
       throw new Error(`the mount does not respond: ${stderr}${mount.log()}`);
@@ -132,7 +128,7 @@ export class TestMount implements AsyncDisposable {
 
   /** Runs kiseki umount, which flushes everything and ends the client's process. @throws Error when that fails. */
   async unmount(): Promise<void> {
-    const { status, stdout, stderr } = await run(KISEKI, ["umount", this.path], { timeoutMs: UNMOUNT_TIMEOUT_MS });
+    const { status, stdout, stderr } = await run(KISEKI, ["umount", this.path], { timeoutMs: DEADLINE_MS });
     if (status !== 0) throw new Error(`kiseki umount: exit status ${status}\n${stdout}${stderr}${this.log()}`);
     await this.#process.exited;
   }

@@ -1,7 +1,8 @@
 /** Small private disks for a node: ext4 in a file on a loop device, and a disk that fails on demand. */
+
 import { existsSync, mkdirSync, renameSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
-import { DeadlineError } from "../deadline.ts";
+import { DEADLINE_MS } from "../deadline.ts";
 import { isMounted } from "../mount/test-mount.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, run, runOk } from "../run.ts";
@@ -10,7 +11,6 @@ import { cleanEnvironment, run, runOk } from "../run.ts";
 const LOOP_MAJOR = "7";
 /** FUSE passes a request of up to this size in one piece. */
 const REQUEST_MAX_KIB = 64;
-const START_TIMEOUT_MS = 10_000;
 const START_POLL_MS = 10;
 
 /** Mounts the filesystem in a file. @throws Error when there are no loop devices. */
@@ -89,10 +89,10 @@ export class FailingDisk {
     const end = () => child.kill("SIGKILL");
     onCleanUp({ end, endNow: end });
     const device = join(served, "disk");
-    const deadline = performance.now() + START_TIMEOUT_MS;
+    const deadline = performance.now() + DEADLINE_MS;
     while (!isMounted(served)) {
       if (child.exitCode !== null) throw new Error("the failing disk did not start");
-      if (performance.now() > deadline) throw new DeadlineError("the failing disk did not start in time");
+      if (performance.now() > deadline) throw new Error("the failing disk did not start in time");
       await Bun.sleep(START_POLL_MS);
     }
     const disk = new FailingDisk(mountDirectory(directory, "disk"), device, faults);

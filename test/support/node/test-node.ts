@@ -6,13 +6,12 @@ import { defaultServerCount } from "../../../src/cli/serve/chunk-servers.ts";
 import { machineSize } from "../../../src/process/system/machine-size.ts";
 import { ClusterPeers } from "../cluster/cluster-peers.ts";
 import type { TestHost } from "../cluster/test-network.ts";
-import { DeadlineError, until } from "../deadline.ts";
+import { DEADLINE_MS, until } from "../deadline.ts";
 import { freePort, freePortRange } from "../free-port.ts";
 import { requireInvariants } from "../invariants.ts";
 import { KISEKI, onCleanUp, tempDirectory } from "../resources.ts";
 import { cleanEnvironment, run, runOk } from "../run.ts";
 
-const START_TIMEOUT_MS = 20_000;
 const START_POLL_MS = 10;
 /** Runs the suites with other options: KISEKI_TEST_SERVE_ARGS="--transports libfabric:net". */
 const MORE_ARGS = (process.env.KISEKI_TEST_SERVE_ARGS ?? "").split(" ").filter((word) => word !== "");
@@ -135,7 +134,7 @@ export class TestNode implements AsyncDisposable {
     this.#process = null;
     // The kernel kills them after their parent. Until then they keep its disk busy.
     await until(() => !servers.some(isRunning), "the chunk servers to end");
-    if (!ended) throw new DeadlineError(`kiseki serve did not end after ${signal}`);
+    if (!ended) throw new Error(`kiseki serve did not end after ${signal}`);
   }
 
   async kill(): Promise<void> {
@@ -221,7 +220,7 @@ export class TestNode implements AsyncDisposable {
       stdio: ["ignore", log, log],
     });
     this.#process = child;
-    const deadline = performance.now() + (this.#options.startTimeoutMs ?? START_TIMEOUT_MS);
+    const deadline = performance.now() + (this.#options.startTimeoutMs ?? DEADLINE_MS);
     for (;;) {
       const addr = existsSync(listen) ? readFileSync(listen, "utf8").trim() : "";
       if (addr !== "") {
@@ -229,10 +228,9 @@ export class TestNode implements AsyncDisposable {
         return;
       }
       if (child.exitCode !== null || performance.now() > deadline) {
-        const Failure = child.exitCode === null && child.signalCode === null ? DeadlineError : Error;
         child.kill("SIGKILL");
         this.#process = null;
-        throw new Failure(`kiseki serve did not start (exit status ${child.exitCode}):\n${this.log()}`);
+        throw new Error(`kiseki serve did not start (exit status ${child.exitCode}):\n${this.log()}`);
       }
       await Bun.sleep(START_POLL_MS);
     }

@@ -7,9 +7,9 @@ import { TestNode, type TestNodeOptions } from "../node/test-node.ts";
 import { cleanUp, tempDirectory } from "../resources.ts";
 import { run, runOk } from "../run.ts";
 
-const SNIPPET_TIMEOUT_MS = 60_000;
+const SNIPPET_TIMEOUT_MS = 120_000;
 /** A node and a mount start within a second, except on a busy machine. */
-export const HOOK_TIMEOUT_MS = 60_000;
+export const HOOK_TIMEOUT_MS = 120_000;
 
 export interface LabOptions {
   node?: TestNodeOptions;

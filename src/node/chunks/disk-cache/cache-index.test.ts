@@ -113,4 +113,4 @@ test("[SERVER-6] a read that hangs is a miss, spares the other disk, and delays 
   await node.get(kept, 0, 1, () => memory);
   expect(memory[0]).toBe(7);
   node.close();
-}, 60_000);
+});

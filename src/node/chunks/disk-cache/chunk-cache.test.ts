@@ -3,7 +3,6 @@ import { afterAll, expect, spyOn, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { DeadlineError } from "../../../../test/support/deadline.ts";
 import { BLOCK_BYTES, CHUNK_HEADER_BYTES, MIB, SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
 import { takeBuffer } from "../../../transport/buffer-pool.ts";
 import { ObjectChunkStore } from "../objects/object-chunk-store.ts";
@@ -37,7 +36,7 @@ const files = (path: string) =>
 async function kept(path: string, wanted: number[]): Promise<void> {
   const isRight = (names: string[]) => names.sort().join() === wanted.map((n) => chunkId(n).toHex()).join();
   for (const deadline = performance.now() + 30_000; !isRight(files(path)); await Bun.sleep(5)) {
-    if (performance.now() > deadline) throw new DeadlineError(`in the cache after 30 s: ${files(path).join(" ") || "nothing"}`);
+    if (performance.now() > deadline) throw new Error(`in the cache after 30 s: ${files(path).join(" ") || "nothing"}`);
   }
 }
 

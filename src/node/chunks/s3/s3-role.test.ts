@@ -103,7 +103,7 @@ test("credentials are renewed before they expire, and stay in use while the serv
   for (; aws.state.asked < 2; await Bun.sleep(50)) expect((await role.keys()).accessKeyId).toBe("first");
   aws.state.isBroken = false;
   await until(async () => (await role.keys()).accessKeyId === "second");
-}, 30_000);
+});
 
 test("requests refused for expired credentials are all retried with new ones", async () => {
   using aws = service(HOUR_MS);
@@ -114,7 +114,7 @@ test("requests refused for expired credentials are all retried with new ones", a
   // Waits out the minimum interval between two requests to the service.
   await Bun.sleep(1_100);
   expect(await Promise.all([get(), get(), get()])).toEqual([200, 200, 200]);
-}, 30_000);
+});
 
 test("a failure names its cause and does not quote the response", async () => {
   using aws = service(HOUR_MS);
@@ -141,4 +141,4 @@ test("a proxy from the environment is not used", async () => {
   const program = `console.log((await new (await import("./s3-role.ts")).S3Role().keys()).accessKeyId)`;
   const env = { ...use(aws.instance), HTTP_PROXY: "http://127.0.0.1:1", http_proxy: "http://127.0.0.1:1" };
   expect(await Bun.spawn([process.execPath, "-e", program], { cwd: import.meta.dir, env }).stdout.text()).toBe("first\n");
-}, 30_000);
+});

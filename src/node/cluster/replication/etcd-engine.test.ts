@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { DeadlineError, until } from "../../../../test/support/deadline.ts";
+import { until } from "../../../../test/support/deadline.ts";
 import { EntryWriter } from "../../metadata/journal/journal-entry.ts";
 import { SqliteEngine } from "../../metadata/sqlite/engine.ts";
 import { newMark } from "../../metadata/tables/journal-mark.ts";
@@ -39,7 +39,7 @@ beforeAll(async () => {
       ({ revision }) => revision,
       () => 0,
     );
-    if (performance.now() > deadline) throw new DeadlineError("etcd did not start");
+    if (performance.now() > deadline) throw new Error("etcd did not start");
   }
 }, 2 * START_TIMEOUT_MS);
 afterAll(async () => {
@@ -154,7 +154,7 @@ test("watches move from an unresponsive member to another one", async () => {
   } finally {
     server.kill("SIGCONT");
   }
-}, 30_000);
+});
 
 test("changes that were outstanding when a watch broke are fetched again", async () => {
   const asked: number[] = [];
@@ -244,7 +244,7 @@ test("at etcd's quota, compaction frees the history; if that is not enough, queu
     process.kill("SIGKILL");
     await process.exited;
   }
-}, 60_000);
+});
 
 test("a node that starts a new lease releases all keys of the previous one", async () => {
   const lease = new NodeLease(etcd, 60, "l/any", () => undefined);
@@ -257,7 +257,7 @@ test("a node that starts a new lease releases all keys of the previous one", asy
   await until(async () => (await etcd.get("l/owner")) === null, "the key to go");
   expect(lease.isValid).toBe(true);
   await lease.stop();
-}, 60_000);
+});
 
 test("a large delta is read back from etcd, where its parts are sorted by key", () => {
   const log = new ShardLog("t", "n", newMark());

@@ -1,5 +1,5 @@
 /** An etcd with limits below the defaults refuses transactions permanently. That must not hang a tenant. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -11,7 +11,6 @@ import { etcdOf } from "../cluster-file.ts";
 import { startEtcd, testClusterFile } from "../testing/etcd.ts";
 import { TenantLog } from "./tenant-log.ts";
 
-setDefaultTimeout(90_000);
 const REQUEST_MAX_BYTES = 16 * 1024;
 const OPERATIONS_MAX = 8;
 const VALUE_BYTES = 256;

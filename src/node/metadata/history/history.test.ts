@@ -135,7 +135,7 @@ test("snapshots keep their content through random changes, deletions of other sn
   // Their values are shorter than their keys.
   expect(it.shard.usage()).toEqual({ inodes: 2, bytes: records.reduce((sum, { key }) => sum + key.length, 0) });
   await it.shard.close();
-}, 60_000);
+});
 
 test("a deferred delete is visible only to the snapshots after it, before and after it has finished", async () => {
   const it = new Fixture();

@@ -112,7 +112,7 @@ test("[VOLUME-8] snapshots add no live bytes, through random changes, crashes an
   while ((await it.shard.snapshots()).length > 0) await it.deleteSnapshot(0);
   expect([await it.liveBytes(), it.shard.keptBytes(), await it.problems()]).toEqual([await plain.liveBytes(), 0, []]);
   await Promise.all([it.shard.close(), plain.shard.close()]);
-}, 60_000);
+});
 
 test("a chunk that returns from a snapshot is charged as live data, and the scrub corrects a wrong sum", async () => {
   const it = new Fixture();

@@ -104,7 +104,7 @@ test("after a crash at any point, each acknowledged delta is applied once, acros
   }
   expect([...files].filter((name) => name.includes("journal")).length).toBe(2);
   await shard.close();
-}, 60_000);
+});
 
 /** Makes a prepared statement fail from its `nth` run on, until the result is called. */
 function breakStatement(statement: { run(...args: never[]): unknown }, nth: number, code = "SQLITE_IOERR_WRITE"): () => void {
@@ -288,13 +288,13 @@ test("[NODE-5] under continuous writes the WAL stays bounded, and no checkpoint 
   await stream(writer);
   expect(blocking).not.toHaveBeenCalled();
   await expectStreamKept(writer);
-}, 60_000);
+});
 
 test("the WAL stays bounded if a transaction begins during every checkpoint, as on a replica", async () => {
   const writer = await openWriter();
   await stream(writer, () => writer.run(() => writer.sql.setMeta.run("test", 1)));
   await expectStreamKept(writer);
-}, 60_000);
+});
 
 test("a shard that is frozen during a checkpoint no longer changes its file", async () => {
   const writer = await openWriter();
@@ -308,7 +308,7 @@ test("a shard that is frozen during a checkpoint no longer changes its file", as
   });
   expect([fileBytes(), writer.copies.thaw()]).toEqual([frozenBytes, true]);
   await writer.close();
-}, 60_000);
+});
 
 test("an append does not give a corrupt record a valid checksum", async () => {
   const writer = await openWriter();

@@ -1,5 +1,5 @@
 /** The conformance suite on the installed etcd, and on the model of each version. */
-import { afterAll, setDefaultTimeout } from "bun:test";
+import { afterAll } from "bun:test";
 import { cleanUp } from "../../../support/harness.ts";
 import { etcdConformance } from "./conformance.ts";
 import { modelUrl, useModel } from "./in-process.ts";
@@ -7,7 +7,6 @@ import { EtcdModel } from "./model.ts";
 import { startRealEtcd, versionOfBinary } from "./real.ts";
 import { ETCD_VERSIONS } from "./versions.ts";
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 etcdConformance("etcd", await versionOfBinary(), startRealEtcd);

@@ -1,5 +1,5 @@
 /** The conformance suite on the etcd of Debian unstable, 3.5.30 or newer. The default run covers Debian 12's. */
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { debianRoot } from "../../../../scripts/debian/packages.ts";
 import { EtcdClient } from "../../../../src/node/cluster/etcd/client.ts";
@@ -10,7 +10,6 @@ import { startRealEtcd, versionOfBinary } from "./real.ts";
 /** A watch is given up after 4 s without a response. */
 const IDLE_MS = 10_000;
 
-setDefaultTimeout(120_000);
 afterAll(cleanUp);
 
 const root = await debianRoot({ suite: "sid", architecture: process.arch === "arm64" ? "arm64" : "amd64", packages: ["etcd-server"] });
