@@ -5,6 +5,7 @@
 import type { GrantScope } from "../../pki/grant-scope.ts";
 import type { ResponseOf } from "../../protocol/messages.ts";
 import type { GrantValidity } from "../sessions/grant.ts";
+import type { Referral } from "./held-allowance.ts";
 
 export interface GrantFacts extends GrantValidity {
   readonly scope: GrantScope;
@@ -45,13 +46,6 @@ export interface Admission {
   readonly isReferenced: boolean;
   /** The upload must be refused if the store has no conditional writes. */
   readonly needsExclusiveCreate: boolean;
-}
-
-/** Only the owner can accept the upload. */
-export interface Referral {
-  readonly reason: string;
-  /** False: the next upload may well be accepted. */
-  readonly isLasting: boolean;
 }
 
 export interface UploadResult {

@@ -17,7 +17,8 @@ import { namesByNumber } from "../chunks/chunk-names.ts";
 import { type ChunkStore, type ChunkStores, checkSealedSize } from "../chunks/chunk-store.ts";
 import { namespaceOfUpload, ScopeError } from "../grants/grant-access.ts";
 import { Batcher } from "./batcher.ts";
-import type { Admission, ChunkAuthority, ChunkClient, GrantFacts, Referral, TenantFacts, Upload, UploadResult } from "./chunk-authority.ts";
+import type { Admission, ChunkAuthority, ChunkClient, GrantFacts, TenantFacts, Upload, UploadResult } from "./chunk-authority.ts";
+import type { Referral } from "./held-allowance.ts";
 import { ReadableChunks } from "./readable-chunks.ts";
 
 /** Clients whose questions are batched. Forgetting one only splits a batch. */

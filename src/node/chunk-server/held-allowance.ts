@@ -2,7 +2,6 @@
 import { UnsupportedError } from "../../protocol/errors.ts";
 import { REPORTED_UPLOADS_MAX } from "../../protocol/messages/peers.ts";
 import type { AllowanceRenewal, ReportedUpload, ResponseOf } from "../../protocol/messages.ts";
-import type { Referral } from "./chunk-authority.ts";
 
 /** After a refusal or a failure, the owner is not asked for this long. */
 const PAUSE_MS = 1_000;
@@ -10,6 +9,13 @@ const PAUSE_MS = 1_000;
 const ACTIVE_MS = 5_000;
 /** Leaves space in the report for the uploads in flight. */
 const REPORT_AT_UPLOADS = REPORTED_UPLOADS_MAX / 2;
+
+/** Only the owner can accept the upload. */
+export interface Referral {
+  readonly reason: string;
+  /** False: the next upload may well be accepted. */
+  readonly isLasting: boolean;
+}
 
 const NEAR_LIMIT: Referral = { reason: "little of the quota is left: only the tenant's owner accepts its chunks", isLasting: true };
 const OLD_OWNER: Referral = { reason: "the tenant's owner has an earlier release: only it accepts chunks under a quota", isLasting: true };

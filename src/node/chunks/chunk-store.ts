@@ -16,8 +16,12 @@ import type { MaybePromise } from "../../maybe-promise.ts";
 import { NodeError } from "../../protocol/errors.ts";
 import { CHUNK_HEADER_BYTES, SEALED_CHUNK_MAX_BYTES, TAG_BYTES } from "../../protocol/limits.ts";
 import type { ChunkNames } from "./chunk-names.ts";
-import type { PromisedBytes } from "./space-credits.ts";
 import type { StoreRecords } from "./store-records.ts";
+
+/** Reserved and in-flight bytes on one disk, for all tenants. */
+export interface PromisedBytes {
+  bytes: number;
+}
 
 /** Header, and one block with at least one byte. */
 const SEALED_CHUNK_MIN_BYTES = CHUNK_HEADER_BYTES + 1 + TAG_BYTES;

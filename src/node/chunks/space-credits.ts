@@ -4,11 +4,7 @@
  * restart, the previous sessions declare theirs before any session is granted more.
  */
 import { violated } from "../../metrics/invariants.ts";
-
-/** Reserved and in-flight bytes on one disk, for all tenants. */
-export interface PromisedBytes {
-  bytes: number;
-}
+import type { PromisedBytes } from "./chunk-store.ts";
 
 export class SpaceCredits {
   readonly #disk: PromisedBytes;

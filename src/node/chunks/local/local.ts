@@ -19,6 +19,7 @@ import { chunkName } from "../../metadata/tables/chunk-list.ts";
 import { toNodeError } from "../../metadata/tables/errors.ts";
 import { ChunkLocks, type Deletions, noDeletions } from "../chunk-locks.ts";
 import { ANY_TIME_MS, type ChunkNames, isOutdated, PLAIN_NAMES, parseChunkName } from "../chunk-names.ts";
+import type { PromisedBytes } from "../chunk-store.ts";
 import {
   BATCH_CHUNKS_MAX,
   type ChunkInfo,
@@ -34,7 +35,6 @@ import {
 } from "../chunk-store.ts";
 import { UNKNOWN_SPACE } from "../objects/object-place.ts";
 import type { SharedDirectory } from "../shared-directory.ts";
-import type { PromisedBytes } from "../space-credits.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
 import { type ChunkSlot, probeExclusiveCreate, storeOnce } from "../write-once.ts";
 import { CacheAdmission, PART_BYTES } from "./cache-admission.ts";

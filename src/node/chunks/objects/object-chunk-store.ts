@@ -12,6 +12,7 @@ import { BLOCK_BYTES, CHUNK_ID_BYTES, MIB, SEALED_CHUNK_MAX_BYTES } from "../../
 import { Serial } from "../../../serial.ts";
 import { ChunkLocks, type Deletions } from "../chunk-locks.ts";
 import { type ChunkNames, isOutdated, PLAIN_NAMES, parseChunkName } from "../chunk-names.ts";
+import type { PromisedBytes } from "../chunk-store.ts";
 import {
   type ChunkInfo,
   type ChunkPart,
@@ -23,7 +24,6 @@ import {
   type TakeMemory,
   type UploadRestriction,
 } from "../chunk-store.ts";
-import type { PromisedBytes } from "../space-credits.ts";
 import { TRAILER_BYTES, trailerFits, trailerOf } from "../trailer.ts";
 import { type ChunkSlot, storeOnce } from "../write-once.ts";
 import { DeletionPace, deleteObjects, discardObjects } from "./delete-objects.ts";
