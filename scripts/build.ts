@@ -84,11 +84,11 @@ async function provideLibfuse(): Promise<void> {
 }
 
 /**
- * Bundles the dashboard (src/dashboard/browser) into three files in dist/page, which src/dashboard/serve-page.ts embeds. The dashboard loads no
+ * Bundles the dashboard (src/common/dashboard/browser) into three files in dist/page, which src/common/dashboard/serve-page.ts embeds. The dashboard loads no
  * external resources.
  */
 async function bundlePage(): Promise<void> {
-  const source = join(REPO, "src/dashboard/browser");
+  const source = join(REPO, "src/common/dashboard/browser");
   const result = await Bun.build({ entrypoints: [join(source, "app.ts")], target: "browser", minify: true });
   const [script] = result.outputs;
   if (!result.success || script === undefined) throw new Error(`the page can't be bundled: ${result.logs.join("\n")}`);

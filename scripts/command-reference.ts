@@ -11,7 +11,7 @@ import { toLongOption } from "../src/cli/shared/options/long-options.ts";
 import { withNodeOptions } from "../src/cli/shared/options/node-options.ts";
 import { withStoreOptions } from "../src/cli/shared/options/store-options.ts";
 import { summaryOf } from "../src/cli/shared/summary.ts";
-import { MOUNT_OPTIONS } from "../src/config/mount-options.ts";
+import { MOUNT_OPTIONS } from "../src/common/config/mount-options.ts";
 
 export const REFERENCE_PATH = join(import.meta.dir, "../docs/reference/COMMANDS.md");
 export const REGENERATE = "node_modules/.bin/bun scripts/command-reference.ts";

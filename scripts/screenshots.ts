@@ -1,6 +1,6 @@
 /** Takes the screenshots of the dashboards, while a training job reads its dataset and writes checkpoints. Run by scripts/screenshots. */
 import { join } from "node:path";
-import { MIB } from "../src/protocol/limits.ts";
+import { MIB } from "../src/common/protocol/limits.ts";
 import { TestCluster } from "../test/support/cluster/test-cluster.ts";
 import { freePort } from "../test/support/free-port.ts";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../test/support/harness.ts";

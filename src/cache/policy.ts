@@ -1,16 +1,16 @@
 /**
- * The client's side of the cache policy (protocol/model/policy.ts). It is fetched when a session starts, saved in the pool for a start
+ * The client's side of the cache policy (common/protocol/model/policy.ts). It is fetched when a session starts, saved in the pool for a start
  * without a node, and applied to the mount's options.
  */
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
-import { formatSize } from "../config/syntax/units.ts";
-import type { Logger } from "../log.ts";
-import { warnAtStartup } from "../process/lifecycle/startup-warnings.ts";
-import { replaceFileSync } from "../process/replace-file.ts";
-import { NodeError } from "../protocol/errors.ts";
-import type { RequestOf, ResponseOf } from "../protocol/messages.ts";
+import { formatSize } from "../common/config/syntax/units.ts";
+import type { Logger } from "../common/log.ts";
+import { warnAtStartup } from "../common/process/lifecycle/startup-warnings.ts";
+import { replaceFileSync } from "../common/process/replace-file.ts";
+import { NodeError } from "../common/protocol/errors.ts";
+import type { RequestOf, ResponseOf } from "../common/protocol/messages.ts";
 import {
   CACHE_MODES,
   type CacheMode,
@@ -20,7 +20,7 @@ import {
   FALLBACK_POLICY,
   POLICY_RANGES,
   type PolicyNumber,
-} from "../protocol/model/policy.ts";
+} from "../common/protocol/model/policy.ts";
 
 /** For a mount that can start from its pool instead. */
 const POLICY_TIMEOUT_MS = 3_000;
@@ -45,7 +45,7 @@ export interface OpenedPolicy {
   readonly origin: PolicyOrigin;
 }
 
-/** The part of NodeClient (transport/rpc-client/node-client.ts) that is needed. */
+/** The part of NodeClient (common/transport/rpc-client/node-client.ts) that is needed. */
 export interface PolicyNode {
   readonly connected: boolean;
   call(op: "policyGet", request: RequestOf<"policyGet">, options: { timeoutMs?: number }): Promise<{ response: ResponseOf<"policyGet"> }>;

@@ -2,7 +2,7 @@
 import { basename } from "node:path";
 import { Command, CommanderError } from "commander";
 import { failureOf } from "../client/error-messages.ts";
-import { ExitStatus, reportFailure, withoutPasswords } from "../process/failure.ts";
+import { ExitStatus, reportFailure, withoutPasswords } from "../common/process/failure.ts";
 import { exactArguments, guardOptions, requireUtf8 } from "./shared/arguments.ts";
 import { addExamples } from "./shared/examples.ts";
 import { applyValueSyntax } from "./shared/options/value-syntax.ts";

@@ -4,7 +4,7 @@ import { randomBytes } from "node:crypto";
 import { until } from "../../test/support/deadline.ts";
 import { OpenFlag } from "../fs/posix/vfs.ts";
 import { TestNode } from "../node/testing/node.ts";
-import { inodePrefix } from "../protocol/model/record-keys.ts";
+import { inodePrefix } from "../common/protocol/model/record-keys.ts";
 import { caller, ROOT, TestFilesystem } from "./testing/filesystem.ts";
 
 /** Too large to be stored inline, so reading it needs its chunks. */

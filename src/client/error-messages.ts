@@ -7,8 +7,8 @@
  */
 import type { PoolError } from "../cache/pool/cache-error.ts";
 import type { MountError } from "../mount/setup/mount-error.ts";
-import { type CommandError, ExitStatus, type Failure } from "../process/failure.ts";
-import type { NodeError, TransportError } from "../protocol/errors.ts";
+import { type CommandError, ExitStatus, type Failure } from "../common/process/failure.ts";
+import type { NodeError, TransportError } from "../common/protocol/errors.ts";
 
 /** Plain words for the error codes in connection errors. */
 const CONNECTION_CODES = new Map([

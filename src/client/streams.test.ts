@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { OpenFlag } from "../fs/posix/vfs.ts";
 import { TestNode } from "../node/testing/node.ts";
-import { MIB } from "../protocol/limits.ts";
+import { MIB } from "../common/protocol/limits.ts";
 import { caller, ROOT, TestFilesystem } from "./testing/filesystem.ts";
 
 test("a checkpoint that exceeds L1 evicts nothing, and L1 keeps only its start", async () => {

@@ -146,7 +146,7 @@ export interface ControlledCaches {
 }
 
 export const mountSettingsSchema = z.object({
-  /** The options that were given, as text: config/mount-options.ts. */
+  /** The options that were given, as text: common/config/mount-options.ts. */
   given: z.array(z.object({ name: z.string(), text: z.string(), source: z.string() })),
   kernelFlags: z.array(z.string()),
 });

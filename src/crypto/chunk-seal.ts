@@ -6,7 +6,7 @@
  *
  * block tag = AES-256-GMAC(chunk-tag key of the epoch, nonce = block index as 96 bits, plaintext of the block)    (NIST SP 800-38D)
  * chunk id  = HMAC-SHA256(chunk-id key of the epoch, plaintext bytes of the chunk u32 | the tags of its blocks in order)
- *             In a namespace epoch, the namespace's mark replaces its end (protocol/model/chunk-ids.ts).
+ *             In a namespace epoch, the namespace's mark replaces its end (common/protocol/model/chunk-ids.ts).
  * chunk key = HKDF-SHA256(data key of the epoch, salt = chunk id, info = label 0x00 header)
  * block     = AES-256-GCM(chunk key, nonce = block index as 96 bits, AAD = header)
  *
@@ -22,10 +22,10 @@
  * a block needs no request for the stored header, which is only for tools.
  */
 import { createCipheriv } from "node:crypto";
-import { freeMemory } from "../process/free-memory.ts";
-import { readU32, writeU32 } from "../protocol/codec/big-endian.ts";
-import { BLOCK_BYTES, CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, TAG_BYTES } from "../protocol/limits.ts";
-import { markedChunkId } from "../protocol/model/chunk-ids.ts";
+import { freeMemory } from "../common/process/free-memory.ts";
+import { readU32, writeU32 } from "../common/protocol/codec/big-endian.ts";
+import { BLOCK_BYTES, CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, TAG_BYTES } from "../common/protocol/limits.ts";
+import { markedChunkId } from "../common/protocol/model/chunk-ids.ts";
 import type { EpochKeys } from "./epoch-keys.ts";
 import { IntegrityError } from "./integrity-error.ts";
 

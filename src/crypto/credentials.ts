@@ -7,7 +7,7 @@
  *       sealedKek:          { argon2id: { memoryKib, passes, lanes }, salt, nonce, ciphertext }, the last three in base64 }
  *
  * A grant's file has version 2, and in place of the KEK `grantKey` (base64 of 32 bytes) and `grant` (grant-keys.ts).
- * An issuer's file has version 3, the KEK, and its own certificate in place of the tenant's (pki/issuer-identity.ts).
+ * An issuer's file has version 3, the KEK, and its own certificate in place of the tenant's (common/pki/issuer-identity.ts).
  *
  * A passphrase protects the KEK, which decrypts the data. It does not protect the TLS key, which only gives access to ciphertext.
  */
@@ -20,12 +20,12 @@ import { xchacha20poly1305 } from "@noble/ciphers/chacha.js";
 import { argon2id } from "hash-wasm";
 import { z } from "zod";
 import { lockMemory } from "../../ffi/libc/protect.ts";
-import { parseJson, reasonOf } from "../config/syntax/text-file.ts";
-import { scopeOfCertificate } from "../pki/grant-scope.ts";
-import { issuerOfCertificate } from "../pki/issuer-identity.ts";
-import { firstLine } from "../process/byte-order-mark.ts";
-import { replaceFile, syncPathInBackground } from "../process/replace-file.ts";
-import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../protocol/limits.ts";
+import { parseJson, reasonOf } from "../common/config/syntax/text-file.ts";
+import { scopeOfCertificate } from "../common/pki/grant-scope.ts";
+import { issuerOfCertificate } from "../common/pki/issuer-identity.ts";
+import { firstLine } from "../common/process/byte-order-mark.ts";
+import { replaceFile, syncPathInBackground } from "../common/process/replace-file.ts";
+import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../common/protocol/limits.ts";
 import type { GrantKeys, SealedGrant } from "./grant-keys.ts";
 import { KEK_BYTES } from "./key-ring.ts";
 import { candidatesOf, type Passphrase, passwordOf } from "./passphrase-bytes.ts";

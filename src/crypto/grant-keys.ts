@@ -9,7 +9,7 @@
  */
 import { createCipheriv, createDecipheriv } from "node:crypto";
 import { lockMemory } from "../../ffi/libc/protect.ts";
-import { TAG_BYTES } from "../protocol/limits.ts";
+import { TAG_BYTES } from "../common/protocol/limits.ts";
 import { DATA_KEY_BYTES, FIRST_EPOCH, KeyLabel, type KeyLabelName } from "./epoch-keys.ts";
 import { hkdf32 } from "./hmac.ts";
 import { IntegrityError } from "./integrity-error.ts";

@@ -3,8 +3,8 @@
  * into this process's buffers. Replay can be repeated if it fails, or if this process dies too.
  */
 import type { ChunkRef } from "../crypto/chunk-seal.ts";
-import type { Logger } from "../log.ts";
-import { ROOT_INO } from "../protocol/limits.ts";
+import type { Logger } from "../common/log.ts";
+import { ROOT_INO } from "../common/protocol/limits.ts";
 import type { NamespaceCache } from "./inodes/namespace.ts";
 import type { ChunkEntry } from "./journal/entries.ts";
 import type { CrashJournal } from "./journal/journal.ts";

@@ -2,10 +2,10 @@
 import { createCipheriv } from "node:crypto";
 import { blockCount, blockNonce, type ChunkRef, chunkHeader, sealedBlockRange, sealedChunkBytes } from "../crypto/chunk-seal.ts";
 import type { KeyRing } from "../crypto/key-ring.ts";
-import { freeMemory } from "../process/free-memory.ts";
-import { NodeError } from "../protocol/errors.ts";
-import { CHUNK_HEADER_BYTES } from "../protocol/limits.ts";
-import { migratedChunkId } from "../protocol/model/migration.ts";
+import { freeMemory } from "../common/process/free-memory.ts";
+import { NodeError } from "../common/protocol/errors.ts";
+import { CHUNK_HEADER_BYTES } from "../common/protocol/limits.ts";
+import { migratedChunkId } from "../common/protocol/model/migration.ts";
 import { format1BlockOpener } from "./format1/chunks.ts";
 import type { MigrationSession } from "./migration-session.ts";
 

@@ -5,8 +5,8 @@
 import { sumHashes } from "../crypto/file-id.ts";
 import { decodeInode, encodeDentry, encodeInode, type InodeAttributes } from "../fs/records/inode-record.ts";
 import type { KeyedRecord } from "../fs/rewrite/rewrite-tools.ts";
-import { byteText } from "../protocol/codec/byte-text.ts";
-import { inodeKey, KEY_KIND_DENTRY, NAME_HASH_BYTES } from "../protocol/model/record-keys.ts";
+import { byteText } from "../common/protocol/codec/byte-text.ts";
+import { inodeKey, KEY_KIND_DENTRY, NAME_HASH_BYTES } from "../common/protocol/model/record-keys.ts";
 import { decodeFormat1Dentry, isFormat1 } from "./format1/records.ts";
 import { type NamespaceRecords, RECORDS_PER_COMMIT, type Replacement } from "./namespace-records.ts";
 

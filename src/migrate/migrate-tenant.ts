@@ -10,8 +10,8 @@
  * the converted ones. Inode numbers, record keys and directory counters do not change.
  */
 import { KeyRing } from "../crypto/key-ring.ts";
-import { inodePrefix, KEY_KIND_ORPHAN } from "../protocol/model/record-keys.ts";
-import type { NodeClient } from "../transport/rpc-client/node-client.ts";
+import { inodePrefix, KEY_KIND_ORPHAN } from "../common/protocol/model/record-keys.ts";
+import type { NodeClient } from "../common/transport/rpc-client/node-client.ts";
 import { InodePass } from "./convert-inodes.ts";
 import { convertNames } from "./convert-names.ts";
 import { ALL_CHUNKS_TIMEOUT_MS, ConflictError, MigrationSession } from "./migration-session.ts";

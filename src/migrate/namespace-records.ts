@@ -9,10 +9,10 @@ import type { NamespaceKeys } from "../crypto/namespace-keys.ts";
 import { openRecord, sealRecord } from "../crypto/record-seal.ts";
 import { RecordFormatError } from "../fs/records/inode-record.ts";
 import { type KeyedRecord, pages } from "../fs/rewrite/rewrite-tools.ts";
-import { byteText } from "../protocol/codec/byte-text.ts";
-import { COMMIT_ITEMS_MAX, ROOT_INO } from "../protocol/limits.ts";
-import type { Check, Put } from "../protocol/messages.ts";
-import { inodeOfKey, inodePrefix } from "../protocol/model/record-keys.ts";
+import { byteText } from "../common/protocol/codec/byte-text.ts";
+import { COMMIT_ITEMS_MAX, ROOT_INO } from "../common/protocol/limits.ts";
+import type { Check, Put } from "../common/protocol/messages.ts";
+import { inodeOfKey, inodePrefix } from "../common/protocol/model/record-keys.ts";
 import { Format1Records, isFormat1 } from "./format1/records.ts";
 import type { MigrationSession } from "./migration-session.ts";
 

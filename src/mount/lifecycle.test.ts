@@ -4,7 +4,7 @@ import * as fs from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { until } from "../../test/support/deadline.ts";
-import { mountAt } from "../process/system/mountinfo.ts";
+import { mountAt } from "../common/process/system/mountinfo.ts";
 import { Mounted, sys } from "./testing/mounted.ts";
 
 const PROT_READ = 1;

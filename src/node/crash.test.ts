@@ -5,10 +5,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { until } from "../../test/support/deadline.ts";
 import { freePort } from "../../test/support/free-port.ts";
-import { createTenant } from "../pki/cluster.ts";
-import type { Bump } from "../protocol/messages.ts";
-import { inodeKey, regionKey } from "../protocol/model/record-keys.ts";
-import { NodeClient } from "../transport/rpc-client/node-client.ts";
+import { createTenant } from "../common/pki/cluster.ts";
+import type { Bump } from "../common/protocol/messages.ts";
+import { inodeKey, regionKey } from "../common/protocol/model/record-keys.ts";
+import { NodeClient } from "../common/transport/rpc-client/node-client.ts";
 import { makeDelta } from "./metadata/testing/deltas.ts";
 import { randomSessionId } from "./testing/node.ts";
 

@@ -3,8 +3,8 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { NodeError } from "../protocol/errors.ts";
-import { inodeKey, regionKey } from "../protocol/model/record-keys.ts";
+import { NodeError } from "../common/protocol/errors.ts";
+import { inodeKey, regionKey } from "../common/protocol/model/record-keys.ts";
 import { makeDelta } from "./metadata/testing/deltas.ts";
 import { TestNode } from "./testing/node.ts";
 

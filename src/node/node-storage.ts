@@ -1,11 +1,11 @@
 /** What a storage node stands on: its data directory, databases, chunk store and tenants, and its place in a cluster. Nothing here serves. */
 
 import { existsSync } from "node:fs";
-import type { Logger } from "../log.ts";
-import { GrantRecords } from "../pki/grant-records.ts";
-import { RevokedList } from "../pki/revoked.ts";
-import { FairScheduler } from "../transport/rpc-server/fair-scheduler.ts";
-import type { TlsIdentity, Transport } from "../transport/transport.ts";
+import type { Logger } from "../common/log.ts";
+import { GrantRecords } from "../common/pki/grant-records.ts";
+import { RevokedList } from "../common/pki/revoked.ts";
+import { FairScheduler } from "../common/transport/rpc-server/fair-scheduler.ts";
+import type { TlsIdentity, Transport } from "../common/transport/transport.ts";
 import type { ChildServerOptions } from "./child-servers/child-servers.ts";
 import { OwnLedger } from "./chunks/fence/own-ledger.ts";
 import { recoverOwnNames } from "./chunks/fence/recover-names.ts";

@@ -26,14 +26,14 @@
 
 import { rmSync } from "node:fs";
 import { hostname } from "node:os";
-import { withTimeout } from "../async/timeout.ts";
-import type { Logger } from "../log.ts";
-import type { MaybePromise } from "../maybe-promise.ts";
-import { recordShredded } from "../pki/cluster.ts";
-import { SESSION_TIMEOUT_MS } from "../protocol/limits.ts";
-import type { RequestOf } from "../protocol/messages.ts";
-import type { FairScheduler } from "../transport/rpc-server/fair-scheduler.ts";
-import type { TlsIdentity } from "../transport/transport.ts";
+import { withTimeout } from "../common/async/timeout.ts";
+import type { Logger } from "../common/log.ts";
+import type { MaybePromise } from "../common/async/maybe-promise.ts";
+import { recordShredded } from "../common/pki/cluster.ts";
+import { SESSION_TIMEOUT_MS } from "../common/protocol/limits.ts";
+import type { RequestOf } from "../common/protocol/messages.ts";
+import type { FairScheduler } from "../common/transport/rpc-server/fair-scheduler.ts";
+import type { TlsIdentity } from "../common/transport/transport.ts";
 import { AuditLog } from "./audit/audit-log.ts";
 import { ChildServers, removeServersFiles } from "./child-servers/child-servers.ts";
 import { NO_SERVERS, serverStatus } from "./child-servers/server-view.ts";

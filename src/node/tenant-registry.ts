@@ -3,8 +3,8 @@
  * cluster, cluster/hosting.ts adds and removes tenants as their ownership changes.
  */
 
-import type { Logger } from "../log.ts";
-import { NodeError } from "../protocol/errors.ts";
+import type { Logger } from "../common/log.ts";
+import { NodeError } from "../common/protocol/errors.ts";
 import type { Member } from "./cluster/member.ts";
 import { DEFAULT_NAMESPACE } from "./metadata/engine.ts";
 import type { SqliteEngine } from "./metadata/sqlite/engine.ts";

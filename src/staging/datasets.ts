@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { StagingError } from "../cache/disk/staging-error.ts";
 import type { Space } from "../cache/pool/space.ts";
 import { zeroizeFiles } from "../cache/pool/zeroize.ts";
-import { pathBytes } from "../protocol/codec/path-text.ts";
+import { pathBytes } from "../common/protocol/codec/path-text.ts";
 import { INLINE_SUFFIX } from "./manifest/inline-file.ts";
 import { type DatasetName, Manifest } from "./manifest/manifest.ts";
 

@@ -4,7 +4,7 @@ import type { BlockArena } from "../cache/memory/block-arena.ts";
 import type { Pool } from "../cache/pool/pool.ts";
 import type { ChunkRef } from "../crypto/chunk-seal.ts";
 import type { KeyRing } from "../crypto/key-ring.ts";
-import type { Logger } from "../log.ts";
+import type { Logger } from "../common/log.ts";
 import type { AnyCalls } from "./any-calls.ts";
 import type { CalledNamespaces, Namespaces } from "./datasets.ts";
 import type { MountedTree } from "./fetch/links.ts";

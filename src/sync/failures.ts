@@ -1,8 +1,8 @@
 /** The kinds of errors in a sync: those of one entry, races, and those that end the run. */
 import { errorText } from "../../ffi/libc/inodes.ts";
 import { Errno, FsError } from "../fs/posix/errno.ts";
-import { messageOf } from "../message-of.ts";
-import { NodeError, TransportError } from "../protocol/errors.ts";
+import { messageOf } from "../common/message-of.ts";
+import { NodeError, TransportError } from "../common/protocol/errors.ts";
 import { errnoOf } from "./tree.ts";
 
 export type Side = "source" | "destination";

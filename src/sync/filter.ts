@@ -3,7 +3,7 @@
  * entered. Two things are rclone's: {a,b} lists alternatives, and includes without any exclude select only what they match.
  */
 import type { Name } from "../fs/posix/vfs.ts";
-import { CommandError, ExitStatus } from "../process/failure.ts";
+import { CommandError, ExitStatus } from "../common/process/failure.ts";
 import { nameOf } from "./tree.ts";
 
 export interface FilterRule {

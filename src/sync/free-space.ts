@@ -2,7 +2,7 @@
 
 import { Errno } from "../fs/posix/errno.ts";
 import { FileType } from "../fs/records/inode-record.ts";
-import { MIB } from "../protocol/limits.ts";
+import { MIB } from "../common/protocol/limits.ts";
 import { deleteRemovals } from "./deletion.ts";
 import { Entries } from "./entries.ts";
 import { fromSource, isFull } from "./failures.ts";

@@ -13,7 +13,7 @@ import { FileType } from "../fs/records/inode-record.ts";
 import { isGoneFromNode } from "../fs/shard/node-calls.ts";
 import { recordedRetention } from "../fs/trash/recorded-retention.ts";
 import type { Volume } from "../fs/volume.ts";
-import { CommandError, ExitStatus } from "../process/failure.ts";
+import { CommandError, ExitStatus } from "../common/process/failure.ts";
 import { formatLocation, type Location } from "./location.ts";
 import { ignoring, typeOf } from "./tree.ts";
 import { EmptyDirectory, VfsDirectory, VfsTree } from "./vfs-tree.ts";

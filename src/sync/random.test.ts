@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { FsError } from "../fs/posix/errno.ts";
 import { TestNode } from "../node/testing/node.ts";
-import { CommandError } from "../process/failure.ts";
+import { CommandError } from "../common/process/failure.ts";
 import { openDestination, openSource, parseEndpoint } from "./endpoints.ts";
 import { isFull } from "./failures.ts";
 import { parseLocation } from "./location.ts";

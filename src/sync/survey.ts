@@ -1,6 +1,6 @@
 /** Walks of the source alone. */
 
-import { batchesOf } from "../batches.ts";
+import { batchesOf } from "../common/async/batches.ts";
 import type { Name } from "../fs/posix/vfs.ts";
 import { FileType } from "../fs/records/inode-record.ts";
 import { EntryError, fromSource } from "./failures.ts";

@@ -3,8 +3,8 @@
 import { statSync } from "node:fs";
 import type { Name } from "../fs/posix/vfs.ts";
 import { FileType } from "../fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../process/failure.ts";
-import { dirname, pathBytes } from "../protocol/codec/path-text.ts";
+import { CommandError, ExitStatus } from "../common/process/failure.ts";
+import { dirname, pathBytes } from "../common/protocol/codec/path-text.ts";
 import { attributesOf, copyAttributes } from "./attributes.ts";
 import { type Endpoint, formatEndpoint, nearestExisting, type OpenSource, openDestination, openSource } from "./endpoints.ts";
 import type { OpenNamespaces } from "./open-locations.ts";

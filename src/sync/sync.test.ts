@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { FileType } from "../fs/records/inode-record.ts";
 import { TestNode } from "../node/testing/node.ts";
-import { MIB } from "../protocol/limits.ts";
+import { MIB } from "../common/protocol/limits.ts";
 import { openDestination, openSource, parseEndpoint } from "./endpoints.ts";
 import { Filter } from "./filter.ts";
 import { parseLocation } from "./location.ts";

@@ -8,7 +8,7 @@ import type { Timestamp } from "../fs/posix/clock.ts";
 import { FsError } from "../fs/posix/errno.ts";
 import type { Name } from "../fs/posix/vfs.ts";
 import { FileType } from "../fs/records/inode-record.ts";
-import { pathBytes, pathText } from "../protocol/codec/path-text.ts";
+import { pathBytes, pathText } from "../common/protocol/codec/path-text.ts";
 
 export interface Stat {
   /** Equal for the hard links of one file. */

@@ -11,9 +11,9 @@ import { FileType } from "../fs/records/inode-record.ts";
 import { hasSameContent, type StoredFile } from "../fs/snapshots/same-content.ts";
 import { SYNTHETIC_INO_MIN } from "../fs/snapshots/snapshot-directories.ts";
 import { numberOf } from "../fs/volume-table.ts";
-import { MIB, ROOT_INO } from "../protocol/limits.ts";
-import { namespaceOf } from "../protocol/model/snapshots.ts";
-import { Serial } from "../serial.ts";
+import { MIB, ROOT_INO } from "../common/protocol/limits.ts";
+import { namespaceOf } from "../common/protocol/model/snapshots.ts";
+import { Serial } from "../common/async/serial.ts";
 import { quotasLeft } from "./quotas.ts";
 import {
   type AttributeChange,

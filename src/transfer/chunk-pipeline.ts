@@ -16,8 +16,8 @@ import {
 } from "../crypto/chunk-seal.ts";
 import { IntegrityError } from "../crypto/integrity-error.ts";
 import type { KeyRing } from "../crypto/key-ring.ts";
-import { NodeError, TransportError } from "../protocol/errors.ts";
-import { BLOCK_BYTES, SEALED_CHUNK_MAX_BYTES } from "../protocol/limits.ts";
+import { NodeError, TransportError } from "../common/protocol/errors.ts";
+import { BLOCK_BYTES, SEALED_CHUNK_MAX_BYTES } from "../common/protocol/limits.ts";
 import { BufferPool } from "./buffer-pool.ts";
 import type { ChunkNode, ServerAddress } from "./chunk-node.ts";
 

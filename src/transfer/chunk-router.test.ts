@@ -2,7 +2,7 @@
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { IntegrityError } from "../crypto/integrity-error.ts";
-import { NodeError, TransportError } from "../protocol/errors.ts";
+import { NodeError, TransportError } from "../common/protocol/errors.ts";
 import { attemptMs, ChunkRouter } from "./chunk-router.ts";
 import { TransferCounts } from "./transfer-counts.ts";
 

@@ -6,8 +6,8 @@
  */
 
 import { IntegrityError } from "../crypto/integrity-error.ts";
-import { NodeError, type NodeErrorCode, TransportError } from "../protocol/errors.ts";
-import type { ChunkServer } from "../protocol/messages.ts";
+import { NodeError, type NodeErrorCode, TransportError } from "../common/protocol/errors.ts";
+import type { ChunkServer } from "../common/protocol/messages.ts";
 import type { ServerAddress } from "./chunk-node.ts";
 import { ServerHealth, type ServerHealthOptions, ServerState } from "./server-health.ts";
 import { ServerRing } from "./server-ring.ts";

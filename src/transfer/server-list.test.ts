@@ -2,10 +2,10 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { until } from "../../test/support/deadline.ts";
 import type { ChunkRef } from "../crypto/chunk-seal.ts";
-import { FEATURES } from "../protocol/features.ts";
-import { BLOCK_BYTES, SESSION_ID_BYTES } from "../protocol/limits.ts";
-import { Capabilities } from "../protocol/negotiation.ts";
-import { NodeClient } from "../transport/rpc-client/node-client.ts";
+import { FEATURES } from "../common/protocol/features.ts";
+import { BLOCK_BYTES, SESSION_ID_BYTES } from "../common/protocol/limits.ts";
+import { Capabilities } from "../common/protocol/negotiation.ts";
+import { NodeClient } from "../common/transport/rpc-client/node-client.ts";
 import { ServerList } from "./server-list.ts";
 import { startTestChunkNode, type TestChunkNode, testIdentities } from "./testing/chunk-node.ts";
 import { TransferPool } from "./transfer-pool.ts";

@@ -9,14 +9,14 @@
  * A round trip to a Worker delays a small transfer by two wake-ups. So the calling thread runs it over its own connections, unless other
  * work waits for that thread.
  *
- * The Workers also write the replies to reads to the kernel (../process/reply-slots.ts).
+ * The Workers also write the replies to reads to the kernel (../common/process/reply-slots.ts).
  */
 import { availableParallelism } from "node:os";
 import { type ChunkKeyName, type ChunkRef, chunkRefOf } from "../crypto/chunk-seal.ts";
 import { type KeyMaterial, KeyRing } from "../crypto/key-ring.ts";
-import { ReplySlots, type ReplyWorkers } from "../process/reply-slots.ts";
-import { TransportError } from "../protocol/errors.ts";
-import type { TlsIdentity } from "../transport/transport.ts";
+import { ReplySlots, type ReplyWorkers } from "../common/process/reply-slots.ts";
+import { TransportError } from "../common/protocol/errors.ts";
+import type { TlsIdentity } from "../common/transport/transport.ts";
 import { ChunkPipeline, type PipelineBuffers, SMALL_BLOCKS_MAX, type Upload } from "./chunk-pipeline.ts";
 import { attemptMs, ChunkRouter, type ListedServer, type Route } from "./chunk-router.ts";
 import type { FabricChoice } from "./fabric-candidates.ts";

@@ -9,7 +9,7 @@ import {
   TRANSPORT_ERROR_KINDS,
   TransportError,
   type TransportErrorKind,
-} from "../protocol/errors.ts";
+} from "../common/protocol/errors.ts";
 import type { ServerAddress } from "./chunk-node.ts";
 import type { Upload } from "./chunk-pipeline.ts";
 import type { NodeSettings } from "./server-connection.ts";

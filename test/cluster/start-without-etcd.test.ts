@@ -6,7 +6,7 @@ import { GrpcConnection, GrpcError, UNAVAILABLE } from "../../src/node/cluster/e
 import { etcdNetwork } from "../../src/node/cluster/etcd/network.ts";
 import { startEtcd, testClusterFile } from "../../src/node/cluster/testing/etcd.ts";
 import { TestNode as InProcessNode } from "../../src/node/testing/node.ts";
-import { makeCa } from "../../src/pki/certificates.ts";
+import { makeCa } from "../../src/common/pki/certificates.ts";
 import { ETCD_3_4_23 } from "../simulator/cluster/etcd/versions.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";

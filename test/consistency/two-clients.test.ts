@@ -4,14 +4,14 @@ import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import fc from "fast-check";
 import { type OpenedFilesystem, openFilesystem } from "../../src/client/filesystem/open-filesystem.ts";
-import { resolveMountConfig } from "../../src/config/mount-config.ts";
+import { resolveMountConfig } from "../../src/common/config/mount-config.ts";
 import { FsError } from "../../src/fs/posix/errno.ts";
 import { type Caller, FallocateMode, OpenFlag } from "../../src/fs/posix/vfs.ts";
 import { BlockFetcher } from "../../src/fs/read/fetch.ts";
 import { toFsError } from "../../src/fs/shard/node-calls.ts";
-import { createLogger } from "../../src/log.ts";
+import { createLogger } from "../../src/common/log.ts";
 import { TestNode } from "../../src/node/testing/node.ts";
-import { NodeError } from "../../src/protocol/errors.ts";
+import { NodeError } from "../../src/common/protocol/errors.ts";
 
 const ROOT = 1;
 const PAGE_BYTES = 4096;

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { isConflict, KubernetesApi, SERVICE_ACCOUNT_DIRECTORY } from "../../src/csi/kubernetes/api.ts";
-import { makeCa } from "../../src/pki/testing/pki.ts";
+import { makeCa } from "../../src/common/pki/testing/pki.ts";
 import { cleanUp } from "../support/resources.ts";
 import { ApiServer, type Json } from "./support/api-server.ts";
 

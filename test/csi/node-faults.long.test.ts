@@ -2,7 +2,7 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { Code } from "../../src/csi/grpc/status.ts";
-import { mountAt } from "../../src/process/system/mountinfo.ts";
+import { mountAt } from "../../src/common/process/system/mountinfo.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, Dialog, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";

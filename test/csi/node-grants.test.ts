@@ -4,7 +4,7 @@ import { readFileSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { AccessMode } from "../../src/csi/grpc/csi_pb.ts";
 import { Code } from "../../src/csi/grpc/status.ts";
-import { mountAt } from "../../src/process/system/mountinfo.ts";
+import { mountAt } from "../../src/common/process/system/mountinfo.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestNode } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";

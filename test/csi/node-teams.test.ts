@@ -2,9 +2,9 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { ControlClient } from "../../src/control/client.ts";
 import { Code } from "../../src/csi/grpc/status.ts";
-import { runtimeEntries } from "../../src/process/lifecycle/runtime-file.ts";
-import { mountAt } from "../../src/process/system/mountinfo.ts";
-import { MIB } from "../../src/protocol/limits.ts";
+import { runtimeEntries } from "../../src/common/process/lifecycle/runtime-file.ts";
+import { mountAt } from "../../src/common/process/system/mountinfo.ts";
+import { MIB } from "../../src/common/protocol/limits.ts";
 import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
 import { issueGrantFile, revokeAt } from "../support/node/grants.ts";

@@ -4,7 +4,7 @@ import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { AccessMode, NodeCall, UsageUnit } from "../../src/csi/grpc/csi_pb.ts";
 import { Code } from "../../src/csi/grpc/status.ts";
-import { mountAt } from "../../src/process/system/mountinfo.ts";
+import { mountAt } from "../../src/common/process/system/mountinfo.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";

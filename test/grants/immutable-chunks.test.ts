@@ -7,7 +7,7 @@ import { unlockCredentials } from "../../src/client/core/open-credentials.ts";
 import { blockNonce, chunkHeader } from "../../src/crypto/chunk-seal.ts";
 import { KeyRing } from "../../src/crypto/key-ring.ts";
 import { trailerOf } from "../../src/node/chunks/trailer.ts";
-import { FIRST_NAMESPACE_EPOCH } from "../../src/protocol/model/namespace-epochs.ts";
+import { FIRST_NAMESPACE_EPOCH } from "../../src/common/protocol/model/namespace-epochs.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import type { LockHandle } from "../../src/fs/locks/file-locks.ts";
 import { FallocateMode, OpenFlag } from "../../src/fs/posix/vfs.ts";
 import { TestNode } from "../../src/node/testing/node.ts";
-import { END_OF_FILE } from "../../src/protocol/model/lock-ranges.ts";
+import { END_OF_FILE } from "../../src/common/protocol/model/lock-ranges.ts";
 import { LocalMount, type LocalTenant, type OpenFile, outcomeOf } from "../support/mount/local-mount.ts";
 
 const LOCK = { isFlock: true, type: "write", start: 0, end: END_OF_FILE, owner: "owner", pid: 1 } as const;

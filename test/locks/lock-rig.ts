@@ -7,10 +7,10 @@ import { FsError } from "../../src/fs/posix/errno.ts";
 import type { Caller, LockRequest } from "../../src/fs/posix/vfs.ts";
 import type { LockSession } from "../../src/node/locks/member.ts";
 import { TenantLocks } from "../../src/node/locks/tenant-locks.ts";
-import { TransportError } from "../../src/protocol/errors.ts";
-import { LEASE_MS, MIB } from "../../src/protocol/limits.ts";
-import type { RequestOf } from "../../src/protocol/messages.ts";
-import { END_OF_FILE } from "../../src/protocol/model/lock-ranges.ts";
+import { TransportError } from "../../src/common/protocol/errors.ts";
+import { LEASE_MS, MIB } from "../../src/common/protocol/limits.ts";
+import type { RequestOf } from "../../src/common/protocol/messages.ts";
+import { END_OF_FILE } from "../../src/common/protocol/model/lock-ranges.ts";
 
 const NS = "default";
 const STEP_MS = 100;

@@ -13,7 +13,7 @@ const tool = (name: string): string => join(REPO, "node_modules/.bin", name);
 export const STATIC_CHECKS: readonly Check[] = [
   { name: "format and lint (biome)", command: [tool("biome"), "ci", "--colors=off", "--error-on-warnings", "."] },
   { name: "types (tsc)", command: [tool("tsc"), "-p", "."] },
-  { name: "types of the dashboard (tsc)", command: [tool("tsc"), "-p", "src/dashboard/browser"] },
+  { name: "types of the dashboard (tsc)", command: [tool("tsc"), "-p", "src/common/dashboard/browser"] },
   { name: "Python and shell (ruff, shellcheck)", command: [process.execPath, "test/runner/lint-scripts.ts"] },
   { name: "unused code (knip)", command: [process.execPath, tool("knip")] },
 ];

@@ -3,11 +3,11 @@ import { afterAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { readCredentialsFile } from "../../src/crypto/credentials.ts";
 import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
-import { encodeRequestFrame } from "../../src/protocol/codec/codec.ts";
-import { PROTOCOL_VERSION } from "../../src/protocol/limits.ts";
-import { inodeKey, inodePrefix, regionKey } from "../../src/protocol/model/record-keys.ts";
-import { NodeClient } from "../../src/transport/rpc-client/node-client.ts";
-import { tcpTls } from "../../src/transport/tls/tcp-tls.ts";
+import { encodeRequestFrame } from "../../src/common/protocol/codec/codec.ts";
+import { PROTOCOL_VERSION } from "../../src/common/protocol/limits.ts";
+import { inodeKey, inodePrefix, regionKey } from "../../src/common/protocol/model/record-keys.ts";
+import { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
+import { tcpTls } from "../../src/common/transport/tls/tcp-tls.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 

@@ -7,12 +7,12 @@ import { type OpenedFilesystem, openFilesystem } from "../../src/client/filesyst
 import { userCommands } from "../../src/client/status/user-commands.ts";
 import { KeptMemory } from "../../src/client/supervisor/kept-memory.ts";
 import { DeadProcess } from "../../src/client/upgrade/dead-process.ts";
-import { type MountConfig, resolveMountConfig } from "../../src/config/mount-config.ts";
+import { type MountConfig, resolveMountConfig } from "../../src/common/config/mount-config.ts";
 import type { MountView } from "../../src/control/mount-view.ts";
 import { type Credentials, grantFile } from "../../src/crypto/credentials.ts";
 import { journalBytes } from "../../src/fs/journal/journal.ts";
 import type { Caller, KernelCache, Vfs } from "../../src/fs/posix/vfs.ts";
-import type { MaybePromise } from "../../src/maybe-promise.ts";
+import type { MaybePromise } from "../../src/common/async/maybe-promise.ts";
 import { type History, messageWithCauses } from "./history.ts";
 import { Disk } from "./runtime/disk.ts";
 import type { Random } from "./runtime/random.ts";

@@ -18,7 +18,7 @@ import { S3Client } from "../../src/node/chunks/s3/s3-client.ts";
 import { S3Credentials } from "../../src/node/chunks/s3/s3-credentials.ts";
 import { S3Place } from "../../src/node/chunks/s3/s3-place.ts";
 import { chunkStoreConformance, codeOf } from "../../src/node/chunks/testing/conformance.ts";
-import { SEALED_CHUNK_MAX_BYTES } from "../../src/protocol/limits.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "../../src/common/protocol/limits.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";

@@ -2,8 +2,8 @@
 import { afterAll, expect, test } from "bun:test";
 import { EntryWriter } from "../../src/node/metadata/journal/journal-entry.ts";
 import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
-import { inodeKey } from "../../src/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../src/transport/rpc-client/node-client.ts";
+import { inodeKey } from "../../src/common/protocol/model/record-keys.ts";
+import type { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
 import { cleanUp, KISEKI, TestNode } from "../support/harness.ts";
 import { connect, identityIn, newSessionId } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";

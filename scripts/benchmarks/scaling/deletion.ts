@@ -1,7 +1,7 @@
 /** How fast a cluster deletes chunks from an S3 server that responds late. */
-import { batchesOf } from "../../../src/batches.ts";
+import { batchesOf } from "../../../src/common/async/batches.ts";
 import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
-import { regionKey } from "../../../src/protocol/model/record-keys.ts";
+import { regionKey } from "../../../src/common/protocol/model/record-keys.ts";
 import { TestCluster } from "../../../test/support/cluster/test-cluster.ts";
 import { until } from "../../../test/support/deadline.ts";
 import { freePort } from "../../../test/support/free-port.ts";

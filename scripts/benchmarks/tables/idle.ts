@@ -1,7 +1,7 @@
 /** What a mount and its supervisor cost while nothing uses them, and how long the first request then takes. */
 import { statfsSync } from "node:fs";
 import { join } from "node:path";
-import { MIB } from "../../../src/protocol/limits.ts";
+import { MIB } from "../../../src/common/protocol/limits.ts";
 import { supervisorProcesses } from "../../../test/support/mount/mount-processes.ts";
 import { type Filesystem, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onFile } from "../harness/workload.ts";

@@ -1,7 +1,7 @@
 /** What a training job meets: epochs, its imports, a model's weights and checkpoints. */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { MIB } from "../../../src/protocol/limits.ts";
+import { MIB } from "../../../src/common/protocol/limits.ts";
 import { runOk } from "../../../test/support/harness.ts";
 import { emptyPageCache, peakMemoryMib, settle } from "../harness/machine.ts";
 import { type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";

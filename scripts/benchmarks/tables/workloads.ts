@@ -1,6 +1,6 @@
 /** 24 general workloads: a large file, small files, a source tree, and appends. */
 import { join } from "node:path";
-import { MIB } from "../../../src/protocol/limits.ts";
+import { MIB } from "../../../src/common/protocol/limits.ts";
 import { runOk, tempDirectory } from "../../../test/support/harness.ts";
 import { emptyPageCache, settle } from "../harness/machine.ts";
 import { type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";

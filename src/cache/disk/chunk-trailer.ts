@@ -6,7 +6,7 @@
  */
 import { constants, open } from "node:fs/promises";
 import { blockBytes } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
 import { combineCrc32, shiftOf } from "./crc32-combine.ts";
 import { SECTOR_BYTES } from "./staging-disk.ts";
 

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { until } from "../../../test/support/deadline.ts";
 import { blockBytes, blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES, MIB } from "../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES, MIB } from "../../common/protocol/limits.ts";
 import { ChunkIndex } from "../index/chunk-index.ts";
 import { BlockArena } from "../memory/block-arena.ts";
 import { CacheDirectory } from "../pool/cache-directory.ts";

@@ -18,10 +18,10 @@ import {
 import { constants as os } from "node:os";
 import { getSystemErrorName } from "node:util";
 import { FALLOC_PUNCH_HOLE, SEEK_DATA, SEEK_HOLE } from "../../../ffi/libc/constants.ts";
-import { pushAll } from "../../arrays.ts";
+import { pushAll } from "../../common/arrays.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
-import { messageOf } from "../../message-of.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
+import { messageOf } from "../../common/message-of.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../common/protocol/limits.ts";
 import { chunkCrc32, LENGTH_BYTES, TRAILER_BYTES } from "./chunk-trailer.ts";
 import type {
   DestroyJob,

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { cleanUp } from "../../../test/support/harness.ts";
 import { tempDirectory } from "../../../test/support/resources.ts";
 import { runOk } from "../../../test/support/run.ts";
-import { BLOCK_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
 import { DiskWriter } from "./disk-writer.ts";
 import { encodePackHeader } from "./pack-format.ts";
 

@@ -3,7 +3,7 @@
  * that insertion never delays a reader.
  */
 import { blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES, MIB } from "../../protocol/limits.ts";
+import { BLOCK_BYTES, MIB } from "../../common/protocol/limits.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import type { BlockArena } from "../memory/block-arena.ts";
 import type { Space } from "../pool/space.ts";

@@ -6,7 +6,7 @@
  * (id-table.ts) and one cache line (slot-records.ts). Growth never moves existing records, so no call takes long.
  */
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES, CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "../../common/protocol/limits.ts";
 import { BlockSums } from "./block-sums.ts";
 import { ID_WORDS, IdTable } from "./id-table.ts";
 import { NO_PACK, PackMembers } from "./pack-members.ts";

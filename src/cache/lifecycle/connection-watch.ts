@@ -4,11 +4,11 @@
  *     outage     the connection has been lost for some seconds. Cached data and metadata are served beyond their expiry
  *     expired    no response for the policy's max_disconnect_seconds. The caches are wiped once, and reads fail until a node is back
  *
- * A node that is only slow causes neither: requests wait for it. Heartbeats (transport/rpc-client/heartbeat.ts) cover idle periods.
+ * A node that is only slow causes neither: requests wait for it. Heartbeats (common/transport/rpc-client/heartbeat.ts) cover idle periods.
  */
 
 import { uptime } from "node:os";
-import { Ticker } from "../../async/ticker.ts";
+import { Ticker } from "../../common/async/ticker.ts";
 
 /** A restarting node is back by then, so requests wait that long. The 5-second leases have also expired, so others may change files. */
 const OUTAGE_AFTER_MS = 5_000;
@@ -27,7 +27,7 @@ const FROZEN_AFTER_MS = 5_000;
 /** After that the node gets this long to respond before calls fail: it may have been there all the time. */
 const THAW_MS = 30_000;
 
-/** The part of NodeClient (transport/rpc-client/node-client.ts) that is watched. */
+/** The part of NodeClient (common/transport/rpc-client/node-client.ts) that is watched. */
 export interface WatchedNode {
   readonly connected: boolean;
   /** performance.now() */

@@ -1,5 +1,5 @@
 /** How long a mount's calls wait for a storage node that does not respond (-o hard, -o soft, or neither). */
-import type { WaitMode } from "../../config/mount-config.ts";
+import type { WaitMode } from "../../common/config/mount-config.ts";
 import type { ConnectionWatch } from "./connection-watch.ts";
 
 /** A node that is up may need this long for a request, as in its grace period after a restart, whatever max_disconnect_seconds is. */
@@ -13,7 +13,7 @@ const ATTEMPT_MS = 30_000;
 const ATTEMPT_MIN_MS = 5_000;
 const ATTEMPT_DOUBLINGS_MAX = 4;
 
-/** The connection state of NodeClient (transport/rpc-client/node-client.ts). */
+/** The connection state of NodeClient (common/transport/rpc-client/node-client.ts). */
 export interface WaitedNode {
   readonly connected: boolean;
   readonly leaseValidUntilMs: number;

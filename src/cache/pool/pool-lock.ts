@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { LibcError } from "../../../ffi/libc/errors.ts";
 import { DescriptorSocket, sendDescriptor } from "../../../ffi/libc/fd-passing.ts";
 import { tryLock } from "../../../ffi/libc/flock.ts";
-import { withSocketPath } from "../../process/socket-path.ts";
+import { withSocketPath } from "../../common/process/socket-path.ts";
 import { isStill } from "./cache-directory.ts";
 import { PoolError } from "./cache-error.ts";
 import { lockPath } from "./pool-record.ts";

@@ -1,11 +1,11 @@
 /** Opens the backup location of --to or --from: a directory, or s3://BUCKET/PREFIX. */
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { parseChunksPlace } from "../../config/chunks-place.ts";
+import { parseChunksPlace } from "../../common/config/chunks-place.ts";
 import { DirectoryStore } from "../../node/backup/directory-store.ts";
 import type { BackupStore } from "../../node/backup/store.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import type { PlaceOptions } from "./options.ts";
 

@@ -1,13 +1,13 @@
 /** Implements `kiseki restore`. */
 import { join, resolve } from "node:path";
-import { pushAll } from "../../arrays.ts";
+import { pushAll } from "../../common/arrays.ts";
 import { DirectoryStore } from "../../node/backup/directory-store.ts";
 import { readPoints } from "../../node/backup/point.ts";
 import { restoreBackup } from "../../node/backup/restore.ts";
 import { type RevocationReport, readRevocationSource } from "../../node/backup/revocations.ts";
 import type { BackupStore } from "../../node/backup/store.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { untilStopped } from "../../process/lifecycle/stop-signal.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";

@@ -3,12 +3,12 @@
 import { failureOf } from "../../client/error-messages.ts";
 import type { WipeReport } from "../../control/control.ts";
 import type { ReportedStats } from "../../control/stats.ts";
-import { pause } from "../../pause.ts";
-import { CommandError, ExitStatus, reportFailure } from "../../process/failure.ts";
-import type { RuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
-import { untilStopped } from "../../process/lifecycle/stop-signal.ts";
-import { printable } from "../../process/printable.ts";
-import { isRunning } from "../../process/system/start-ticks.ts";
+import { pause } from "../../common/async/pause.ts";
+import { CommandError, ExitStatus, reportFailure } from "../../common/process/failure.ts";
+import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
+import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
+import { printable } from "../../common/process/printable.ts";
+import { isRunning } from "../../common/process/system/start-ticks.ts";
 import { locate } from "../shared/mounts/mounted-path.ts";
 import { askMount, chosenMounts } from "../shared/mounts/running-mounts.ts";
 import { parseInterval } from "../shared/options/interval.ts";

@@ -1,7 +1,7 @@
 /** Implements `kiseki cat`. */
 import { FileType } from "../../fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { MIB } from "../../protocol/limits.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { MIB } from "../../common/protocol/limits.ts";
 import { followLinks } from "../../sync/follow-links.ts";
 import { formatLocation, type GivenLocation, parentOf, parseGivenLocation } from "../../sync/location.ts";
 import type { OpenNamespaces } from "../../sync/open-locations.ts";

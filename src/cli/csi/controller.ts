@@ -2,13 +2,13 @@
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 import { resolve } from "node:path";
-import { ConfigError } from "../../config/config-error.ts";
-import { DAY_MS, parseDuration, SECOND_MS } from "../../config/syntax/units.ts";
+import { ConfigError } from "../../common/config/config-error.ts";
+import { DAY_MS, parseDuration, SECOND_MS } from "../../common/config/syntax/units.ts";
 import { type MachineApiSettings, runController } from "../../csi/controller/controller.ts";
 import { SERVICE_ACCOUNT_DIRECTORY } from "../../csi/kubernetes/api.ts";
-import { createLogger } from "../../log.ts";
-import { untilStopped } from "../../process/lifecycle/stop-signal.ts";
-import { type Address, parseAddress, requireAddress } from "../../protocol/address.ts";
+import { createLogger } from "../../common/log.ts";
+import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
+import { type Address, parseAddress, requireAddress } from "../../common/protocol/address.ts";
 import { nodeAddresses } from "../shared/connect/with-node.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
 import type { ControllerOptions } from "./controller-options.ts";

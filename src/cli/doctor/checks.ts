@@ -4,10 +4,10 @@ import { accessSync, closeSync, constants, existsSync, openSync, readFileSync, s
 import { isClockSynchronized } from "../../../ffi/libc/timex.ts";
 import { isOnTmpfs, tmpfsLimitBytes } from "../../cache/pool/tmpfs.ts";
 import { CONTAINER_FLAGS } from "../../mount/setup/mount-failure.ts";
-import { hasDevices } from "../../process/system/kernel-devices.ts";
-import { isAtLeast, KERNEL_FEATURES, Kernel, OLDEST_KERNEL } from "../../process/system/kernel-features.ts";
-import { controlGroupLimits } from "../../process/system/machine-size.ts";
-import { readMounts } from "../../process/system/mountinfo.ts";
+import { hasDevices } from "../../common/process/system/kernel-devices.ts";
+import { isAtLeast, KERNEL_FEATURES, Kernel, OLDEST_KERNEL } from "../../common/process/system/kernel-features.ts";
+import { controlGroupLimits } from "../../common/process/system/machine-size.ts";
+import { readMounts } from "../../common/process/system/mountinfo.ts";
 import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
 import { filedMount } from "../shared/mounts/find-mount.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";

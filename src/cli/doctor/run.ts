@@ -1,10 +1,10 @@
 /** Implements `kiseki doctor`. */
 import { resolve } from "node:path";
 import { failureOf } from "../../client/error-messages.ts";
-import { optionLayers } from "../../config/config-file.ts";
-import { GivenOptions } from "../../config/mount-config.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { printable } from "../../process/printable.ts";
+import { optionLayers } from "../../common/config/config-file.ts";
+import { GivenOptions } from "../../common/config/mount-config.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { printable } from "../../common/process/printable.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import {
   allowOther,

@@ -2,9 +2,9 @@
 
 import { failureOf } from "../../client/error-messages.ts";
 import { type FileInfo, fileInfoSchema } from "../../control/mount-view.ts";
-import { reportFailure } from "../../process/failure.ts";
-import { printable, printablePath } from "../../process/printable.ts";
-import { parseSnapshotAddress } from "../../protocol/model/snapshots.ts";
+import { reportFailure } from "../../common/process/failure.ts";
+import { printable, printablePath } from "../../common/process/printable.ts";
+import { parseSnapshotAddress } from "../../common/protocol/model/snapshots.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { datasetPath, type LocatedPath, mountedPath } from "../shared/mounts/mounted-path.ts";
 import { askMount, chosenMount, isForeign } from "../shared/mounts/running-mounts.ts";

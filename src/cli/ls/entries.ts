@@ -1,5 +1,5 @@
 /** Reads the entries that `kiseki ls` prints, in their order. */
-import { batchesOf } from "../../batches.ts";
+import { batchesOf } from "../../common/async/batches.ts";
 import type { Name } from "../../fs/posix/vfs.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
 import type { Directory, Stat } from "../../sync/tree.ts";

@@ -2,8 +2,8 @@
 import { namesOf } from "../../client/admin/namespace-table.ts";
 import type { Name } from "../../fs/posix/vfs.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { pathBytes } from "../../protocol/codec/path-text.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { pathBytes } from "../../common/protocol/codec/path-text.ts";
 import { followLinks } from "../../sync/follow-links.ts";
 import { formatLocation, type GivenLocation, type Location, parentOf, parseGivenLocation } from "../../sync/location.ts";
 import type { OpenNamespaces } from "../../sync/open-locations.ts";

@@ -2,19 +2,19 @@
 
 import { stat } from "node:fs/promises";
 import { startSession } from "../../../ffi/libc/session.ts";
-import { withTimeout } from "../../async/timeout.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
 import { failureOf } from "../../client/error-messages.ts";
 import { decodeCredentials, encodeCredentials } from "../../client/keys/credential-handover.ts";
 import { receiveDeadProcess } from "../../client/upgrade/dead-process.ts";
-import type { MountConfig } from "../../config/mount-config.ts";
+import type { MountConfig } from "../../common/config/mount-config.ts";
 import type { Credentials } from "../../crypto/credentials.ts";
 import { KEK_BYTES } from "../../crypto/key-ring.ts";
-import { createLogger, reopenLog } from "../../log.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { defaultLogFile, runBackground, startBackground } from "../../process/lifecycle/background-process.ts";
-import { passedDeviceOf } from "../../process/lifecycle/passed-device.ts";
-import { isMountHeld } from "../../process/lifecycle/runtime-file.ts";
-import { ignoreStopSignalsWhile, whileServing } from "../../process/lifecycle/stop-signal.ts";
+import { createLogger, reopenLog } from "../../common/log.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { defaultLogFile, runBackground, startBackground } from "../../common/process/lifecycle/background-process.ts";
+import { passedDeviceOf } from "../../common/process/lifecycle/passed-device.ts";
+import { isMountHeld } from "../../common/process/lifecycle/runtime-file.ts";
+import { ignoreStopSignalsWhile, whileServing } from "../../common/process/lifecycle/stop-signal.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
 
 /** The mount is already serving, so a stat takes milliseconds unless the machine is overloaded. */

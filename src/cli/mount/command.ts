@@ -1,6 +1,6 @@
 /** Declares `kiseki mount`, and the hidden commands of the mount process and its supervisor. */
 import type { Command } from "commander";
-import { MOUNT_OPTIONS } from "../../config/mount-options.ts";
+import { MOUNT_OPTIONS } from "../../common/config/mount-options.ts";
 import { collect, givenLongOptions, type LongOptions, toLongOption } from "../shared/options/long-options.ts";
 import type { MountStart } from "./run.ts";
 

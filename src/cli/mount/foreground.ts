@@ -6,9 +6,9 @@ import { prepareProgram } from "../../../ffi/libc/exec.ts";
 import { DescriptorSocket } from "../../../ffi/libc/fd-passing.ts";
 import type { KeptDescriptors } from "../../client/supervisor/supervisor-process.ts";
 import type { Credentials } from "../../crypto/credentials.ts";
-import { ownCommand, servingEnvironment } from "../../process/lifecycle/own-command.ts";
-import { untilSignalsHandled } from "../../process/lifecycle/stop-signal.ts";
-import { withSocketPath } from "../../process/socket-path.ts";
+import { ownCommand, servingEnvironment } from "../../common/process/lifecycle/own-command.ts";
+import { untilSignalsHandled } from "../../common/process/lifecycle/stop-signal.ts";
+import { withSocketPath } from "../../common/process/socket-path.ts";
 import { type Started, startMountProcess } from "./background.ts";
 import { superviseMount } from "./supervisor.ts";
 

@@ -12,8 +12,8 @@ import {
 } from "../../../ffi/libc/constants.ts";
 import { LibcError } from "../../../ffi/libc/errors.ts";
 import { remount } from "../../../ffi/libc/libc.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { mountAt } from "../../process/system/mountinfo.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { mountAt } from "../../common/process/system/mountinfo.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
 

@@ -4,8 +4,8 @@ import { resolve } from "node:path";
 import { DEVICE_FD, KEPT_FD, MEMORY_NAME } from "../../client/supervisor/descriptors.ts";
 import { isAbandoned, isOver } from "../../client/supervisor/memory-header.ts";
 import { SupervisorProcess } from "../../client/supervisor/supervisor-process.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { FUSE_RDEV } from "../../process/lifecycle/passed-device.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { FUSE_RDEV } from "../../common/process/lifecycle/passed-device.ts";
 
 /** Exits when the mount ends or is replaced. The directory is not accessed: that would wait for this very mount. @throws CommandError */
 export async function resumeKilledMount(mountpoint: string): Promise<void> {

@@ -4,8 +4,8 @@ import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node
 import { join } from "node:path";
 import { makeCredentials, writeCredentialsFile } from "../../crypto/credentials.ts";
 import { TestNode } from "../../node/testing/node.ts";
-import { createTenant } from "../../pki/cluster.ts";
-import { POLICY_KEYS } from "../../protocol/model/policy.ts";
+import { createTenant } from "../../common/pki/cluster.ts";
+import { POLICY_KEYS } from "../../common/protocol/model/policy.ts";
 
 const MAIN = join(import.meta.dir, "../../main.ts");
 let node: TestNode;

@@ -2,10 +2,10 @@
 
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { maxOf } from "../../arrays.ts";
-import { optionLayers } from "../../config/config-file.ts";
-import { ALL_NAMESPACES, GivenOptions } from "../../config/mount-config.ts";
-import { describeEffective, parsePolicyKey, parsePolicyWords } from "../../config/policy-values.ts";
+import { maxOf } from "../../common/arrays.ts";
+import { optionLayers } from "../../common/config/config-file.ts";
+import { ALL_NAMESPACES, GivenOptions } from "../../common/config/mount-config.ts";
+import { describeEffective, parsePolicyKey, parsePolicyWords } from "../../common/config/policy-values.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { setPolicy } from "../../node/maintenance/settings.ts";
 import { SqliteEngine } from "../../node/metadata/sqlite/engine.ts";
@@ -13,11 +13,11 @@ import { levelPath, levelsDownTo, type PolicyScope, policyOfLevels } from "../..
 import { policyPathOf } from "../../node/policy/policy-file.ts";
 import { nameOf, originsOf, said } from "../../node/policy/policy-levels.ts";
 import { readPolicyDocument } from "../../node/policy/policy-store.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { TransportError } from "../../protocol/errors.ts";
-import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN, WORKLOAD_NAME_PATTERN } from "../../protocol/limits.ts";
-import { type EffectivePolicy, POLICY_KEYS, type PolicyKey } from "../../protocol/model/policy.ts";
-import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { TransportError } from "../../common/protocol/errors.ts";
+import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN, WORKLOAD_NAME_PATTERN } from "../../common/protocol/limits.ts";
+import { type EffectivePolicy, POLICY_KEYS, type PolicyKey } from "../../common/protocol/model/policy.ts";
+import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
 import { changeSettings } from "../shared/connect/change-settings.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import type { LevelOptions, PolicyOptions, ShowEffectiveOptions } from "./options.ts";

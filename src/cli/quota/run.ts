@@ -2,7 +2,7 @@
 
 import { fetchQuota } from "../../client/admin/quota.ts";
 import { type Quota, quotaSchema } from "../../control/mount-view.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { locate, mountedPath } from "../shared/mounts/mounted-path.ts";

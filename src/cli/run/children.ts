@@ -3,7 +3,7 @@ import { existsSync, constants as fileConstants, readdirSync, readFileSync, read
 import { constants } from "node:os";
 import { LibcError } from "../../../ffi/libc/errors.ts";
 import { reapChild, spawn } from "../../../ffi/libc/spawn.ts";
-import { HIDDEN, startTicksOf } from "../../process/system/start-ticks.ts";
+import { HIDDEN, startTicksOf } from "../../common/process/system/start-ticks.ts";
 import { ownStrings } from "./inheritance.ts";
 
 /** Polled, because on kernels without pidfd the runtime needs SIGCHLD for itself. */

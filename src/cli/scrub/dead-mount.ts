@@ -5,9 +5,9 @@ import { umount2 } from "../../../ffi/libc/libc.ts";
 import { inMountNamespaceOf } from "../../../ffi/libc/mount-namespace.ts";
 import type { PoolRecord } from "../../cache/pool/pool-record.ts";
 import { clearDeadMount, statError } from "../../mount/setup/mountpoint.ts";
-import { findRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
-import { namespacesWithMount } from "../../process/system/mount-holders.ts";
-import { mountAt } from "../../process/system/mountinfo.ts";
+import { findRuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
+import { namespacesWithMount } from "../../common/process/system/mount-holders.ts";
+import { mountAt } from "../../common/process/system/mountinfo.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
 
 const isLive = (mountpoint: string): boolean => findRuntimeEntry(mountpoint) !== null;

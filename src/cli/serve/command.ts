@@ -1,6 +1,6 @@
 /** Declares `kiseki serve`, and the hidden command of its chunk servers. */
 import { type Command, Option } from "commander";
-import { enterServingEnvironment, nodeOptions } from "../../process/lifecycle/own-command.ts";
+import { enterServingEnvironment, nodeOptions } from "../../common/process/lifecycle/own-command.ts";
 import { addFabricFlags } from "../shared/options/fabric-flags.ts";
 import { collect } from "../shared/options/long-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";

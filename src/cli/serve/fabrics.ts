@@ -2,10 +2,10 @@
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
 import type { ProviderStart } from "../../node/fabric/messages.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { hasDevices } from "../../process/system/kernel-devices.ts";
-import { parseAddress } from "../../protocol/address.ts";
-import { parseTransports, providersOf, sourceOf, TCP_DIRECT, TRANSPORT_EXPECTED } from "../../protocol/fabric/providers.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { hasDevices } from "../../common/process/system/kernel-devices.ts";
+import { parseAddress } from "../../common/protocol/address.ts";
+import { parseTransports, providersOf, sourceOf, TCP_DIRECT, TRANSPORT_EXPECTED } from "../../common/protocol/fabric/providers.ts";
 import { fabricOptionsOf } from "../shared/options/fabric-flags.ts";
 import { fabricInterfaceOf } from "../shared/options/fabric-interface.ts";
 import type { ServeOptions } from "./options.ts";

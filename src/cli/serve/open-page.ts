@@ -1,13 +1,13 @@
 /** `kiseki serve --http`: starts the node's dashboard. */
 import { resolve } from "node:path";
-import { parseHttpAddress } from "../../config/mount-config.ts";
-import { pageFailure } from "../../dashboard/page-failure.ts";
-import { type PageServer, servePage } from "../../dashboard/serve-page.ts";
-import type { Logger } from "../../log.ts";
+import { parseHttpAddress } from "../../common/config/mount-config.ts";
+import { pageFailure } from "../../common/dashboard/page-failure.ts";
+import { type PageServer, servePage } from "../../common/dashboard/serve-page.ts";
+import type { Logger } from "../../common/log.ts";
 import { nodePage } from "../../node/monitoring/node-page.ts";
 import type { StorageNode } from "../../node/storage-node.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import type { Address } from "../../protocol/address.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import type { Address } from "../../common/protocol/address.ts";
 import type { ServeOptions } from "./options.ts";
 
 /** null: --http is not given. @throws CommandError */

@@ -1,13 +1,13 @@
 /** Implements `kiseki snapshot diff`. */
 
-import { batchesOf } from "../../batches.ts";
+import { batchesOf } from "../../common/async/batches.ts";
 import { diffSnapshots } from "../../client/admin/diff-snapshots.ts";
 import type { Name } from "../../fs/posix/vfs.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
 import type { PathChange } from "../../fs/snapshots/diff-trees.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { printablePath } from "../../process/printable.ts";
-import { snapshotAddress } from "../../protocol/model/snapshots.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { printablePath } from "../../common/process/printable.ts";
+import { snapshotAddress } from "../../common/protocol/model/snapshots.ts";
 import { textOf } from "../../sync/tree.ts";
 import { withOutput, writeOutput } from "../shared/output/stream-output.ts";
 import { TYPE_NAMES } from "../shared/output/sync-report.ts";

@@ -4,8 +4,8 @@ import { CacheDirectory, type PoolPlace } from "../../cache/pool/cache-directory
 import { lockPath, readPoolRecord } from "../../cache/pool/pool-record.ts";
 import { ControlClient, ControlUnreachable } from "../../control/client.ts";
 import { CONTROL_SOCKET, type PoolStatus } from "../../control/control.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { printable } from "../../process/printable.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { printable } from "../../common/process/printable.ts";
 import { askMount, chosenMount } from "../shared/mounts/running-mounts.ts";
 
 /** A pool in the cache directory whose process responds. */

@@ -2,8 +2,8 @@
 import { ControlUnreachable } from "../../control/client.ts";
 import type { ReportedProgress } from "../../control/control.ts";
 import type { ReportedDataset } from "../../control/stats.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { printable } from "../../process/printable.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { printable } from "../../common/process/printable.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
 import type { ReachedPool } from "./pools.ts";

@@ -2,8 +2,8 @@
 
 import { failureOf } from "../../client/error-messages.ts";
 import { healthOf } from "../../client/status/mount-health.ts";
-import { optionLayers } from "../../config/config-file.ts";
-import { GivenOptions } from "../../config/mount-config.ts";
+import { optionLayers } from "../../common/config/config-file.ts";
+import { GivenOptions } from "../../common/config/mount-config.ts";
 import { understood } from "../../control/client.ts";
 import { ControlUnsupported, type PoolStatus } from "../../control/control.ts";
 import type { MountReport } from "../../control/mount-report.ts";
@@ -11,11 +11,11 @@ import type { MountActivity } from "../../control/mount-view.ts";
 import { type CacheStats, cacheStatsSchema, type ReportedStats } from "../../control/stats.ts";
 import type { ServerStatus } from "../../node/child-servers/server-view.ts";
 import type { Membership } from "../../node/monitoring/node-view.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import type { RuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
-import { findRuntimeFile } from "../../process/lifecycle/runtime-file.ts";
-import { printable } from "../../process/printable.ts";
-import { mountAt } from "../../process/system/mountinfo.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
+import { findRuntimeFile } from "../../common/process/lifecycle/runtime-file.ts";
+import { printable } from "../../common/process/printable.ts";
+import { mountAt } from "../../common/process/system/mountinfo.ts";
 import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
 import { filedMount, ownMountpoints, respondingMount } from "../shared/mounts/find-mount.ts";
 import { mountpointOf } from "../shared/mounts/mounted-path.ts";

@@ -1,9 +1,9 @@
 /** Reads the files of --exclude-from and --files-from, also as Windows saves them. "-" is standard input. */
 import { createReadStream } from "node:fs";
-import { decodeUtf16 } from "../../process/byte-order-mark.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { pathText } from "../../protocol/codec/path-text.ts";
-import { MIB } from "../../protocol/limits.ts";
+import { decodeUtf16 } from "../../common/process/byte-order-mark.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { pathText } from "../../common/protocol/codec/path-text.ts";
+import { MIB } from "../../common/protocol/limits.ts";
 import { reasonOf } from "../../sync/failures.ts";
 import { FileList } from "../../sync/file-list.ts";
 import { Filter, type FilterRule } from "../../sync/filter.ts";

@@ -1,10 +1,10 @@
 /** A mount before 0.5.0 tells no identities (sync/overlap.ts). Its overlap with a location is recognized by the names in the mount table. */
 
-import { parseMountSpec } from "../../config/mount-spec.ts";
-import { parseAddresses } from "../../config/syntax/address.ts";
+import { parseMountSpec } from "../../common/config/mount-spec.ts";
+import { parseAddresses } from "../../common/config/syntax/address.ts";
 import { LINEAGE_XATTR } from "../../control/lineage.ts";
 import { type Name, RESERVED_NAME } from "../../fs/posix/vfs.ts";
-import { formatAddress } from "../../protocol/address.ts";
+import { formatAddress } from "../../common/protocol/address.ts";
 import type { Endpoint } from "../../sync/endpoints.ts";
 import { traceLinks } from "../../sync/follow-links.ts";
 import { callInThread } from "../../sync/local-threads.ts";

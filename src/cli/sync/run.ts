@@ -1,8 +1,8 @@
 /** Implements `kiseki sync`. */
 import { failureOf } from "../../client/error-messages.ts";
-import { parseSize } from "../../config/syntax/units.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { untilStopped } from "../../process/lifecycle/stop-signal.ts";
+import { parseSize } from "../../common/config/syntax/units.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
 import { type Endpoint, formatEndpoint, openSource, parseEndpoint } from "../../sync/endpoints.ts";
 import { isFull, reasonOf } from "../../sync/failures.ts";
 import type { OpenNamespaces } from "../../sync/open-locations.ts";

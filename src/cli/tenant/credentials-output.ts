@@ -2,7 +2,7 @@
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { type CredentialsFile, writeCredentialsFile } from "../../crypto/credentials.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 
 /** The path of a new file; null: standard output. @throws CommandError */
 export function checkedOut(text: string): string | null {

@@ -1,18 +1,18 @@
 /** Implements `kiseki tenant revoke`. On a node's host the node may be stopped. From elsewhere it asks a running node. */
 import { resolve } from "node:path";
-import { batchesOf } from "../../batches.ts";
+import { batchesOf } from "../../common/async/batches.ts";
 import { listGrants, revokeGrants } from "../../client/admin/grants.ts";
 import { withClient } from "../../client/core/with-client.ts";
 import { type Selection, selectsGrants, unknownLabel } from "../../node/grants/revoke.ts";
 import { revokeOfTenant } from "../../node/maintenance/settings.ts";
-import { issueForTenant, tenantRecord } from "../../pki/cluster.ts";
-import { parseSerial } from "../../pki/revocation-lines.ts";
-import { serialsOfTenant } from "../../pki/revoke.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { NodeError, UnsupportedError } from "../../protocol/errors.ts";
-import { ISSUERS_FEATURE, REVOKED_AT_ONCE_MAX } from "../../protocol/messages/grants.ts";
-import type { GrantRecord } from "../../protocol/messages.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { issueForTenant, tenantRecord } from "../../common/pki/cluster.ts";
+import { parseSerial } from "../../common/pki/revocation-lines.ts";
+import { serialsOfTenant } from "../../common/pki/revoke.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { NodeError, UnsupportedError } from "../../common/protocol/errors.ts";
+import { ISSUERS_FEATURE, REVOKED_AT_ONCE_MAX } from "../../common/protocol/messages/grants.ts";
+import type { GrantRecord } from "../../common/protocol/messages.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 import { changeRevocations } from "../shared/connect/change-settings.ts";
 import { ownNodeAddress } from "../shared/connect/own-node.ts";
 import { UnconfirmedRevocation } from "../shared/connect/share-changes.ts";

@@ -2,10 +2,10 @@
 import type { Credentials } from "../../crypto/credentials.ts";
 import { FIRST_EPOCH } from "../../crypto/epoch-keys.ts";
 import { KeyRing } from "../../crypto/key-ring.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { KEY_EPOCHS_MAX } from "../../protocol/limits.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { KEY_EPOCHS_MAX } from "../../common/protocol/limits.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 import { withNodeAndKek } from "../shared/connect/with-node.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
 import type { TenantRotateOptions } from "./options.ts";

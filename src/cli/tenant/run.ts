@@ -2,10 +2,10 @@
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { makeCredentials, writeCredentialsFile } from "../../crypto/credentials.ts";
-import { createTenant, listTenants } from "../../pki/cluster.ts";
-import { readRevoked } from "../../pki/revoked.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { askNewPassphrase, passphraseSource, readNewPassphrase } from "../../process/passphrase.ts";
+import { createTenant, listTenants } from "../../common/pki/cluster.ts";
+import { readRevoked } from "../../common/pki/revoked.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { askNewPassphrase, passphraseSource, readNewPassphrase } from "../../common/process/passphrase.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";

@@ -4,11 +4,11 @@ import { hasUnflushed, lockoutOf } from "../../client/status/mount-health.ts";
 import { ControlClient } from "../../control/client.ts";
 import type { MountReport } from "../../control/mount-report.ts";
 import { describeLosses } from "../../fs/journal/losses.ts";
-import { messageOf } from "../../message-of.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import type { RuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
-import { JOB_SIGNALS } from "../../process/lifecycle/stop-signal.ts";
-import { type MountEntry, ownerOfMount } from "../../process/system/mountinfo.ts";
+import { messageOf } from "../../common/message-of.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
+import { JOB_SIGNALS } from "../../common/process/lifecycle/stop-signal.ts";
+import { type MountEntry, ownerOfMount } from "../../common/process/system/mountinfo.ts";
 import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
 import { filedMount, findMount } from "../shared/mounts/find-mount.ts";
 

@@ -5,11 +5,11 @@
 import { KeyRing } from "../../crypto/key-ring.ts";
 import { newRoot } from "../../fs/inodes/open-namespace.ts";
 import { encodeInode, FileType } from "../../fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { ROOT_INO } from "../../protocol/limits.ts";
-import type { ResponseOf } from "../../protocol/messages.ts";
-import { inodeKey } from "../../protocol/model/record-keys.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { ROOT_INO } from "../../common/protocol/limits.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
+import { inodeKey } from "../../common/protocol/model/record-keys.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 import { failureOf } from "../error-messages.ts";
 import { fetchKeys } from "../keys/fetch-keys.ts";
 import { ChunkKeyWriter } from "../keys/stored-chunk-keys.ts";

@@ -5,9 +5,9 @@ import { GuardedCalls } from "../../fs/shard/guarded-calls.ts";
 import { isGoneFromNode } from "../../fs/shard/node-calls.ts";
 import { ShardClient } from "../../fs/shard/shard-client.ts";
 import { diffTrees, type PathChange } from "../../fs/snapshots/diff-trees.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { NodeError, TransportError } from "../../protocol/errors.ts";
-import { namespaceOf } from "../../protocol/model/snapshots.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { NodeError, TransportError } from "../../common/protocol/errors.ts";
+import { namespaceOf } from "../../common/protocol/model/snapshots.ts";
 import { openToolClient, type ToolClientOptions } from "../core/open-tool-client.ts";
 import { useSnapshot } from "../core/use-snapshot.ts";
 

@@ -1,6 +1,6 @@
 /** Checks and repairs a tenant's namespaces. It runs as a client without a mount, concurrently with mounts. */
 
-import { pushAll } from "../../arrays.ts";
+import { pushAll } from "../../common/arrays.ts";
 import { type ChunkRef, chunkRefOf } from "../../crypto/chunk-seal.ts";
 import type { Credentials } from "../../crypto/credentials.ts";
 import type { KeyRing } from "../../crypto/key-ring.ts";
@@ -14,14 +14,14 @@ import { FileType } from "../../fs/records/inode-record.ts";
 import { GuardedCalls, guardedTransfer } from "../../fs/shard/guarded-calls.ts";
 import type { FileRef } from "../../fs/shard/loaded.ts";
 import { ShardClient } from "../../fs/shard/shard-client.ts";
-import type { Logger } from "../../log.ts";
+import type { Logger } from "../../common/log.ts";
 import { format1ChunkId } from "../../migrate/format1/chunks.ts";
-import type { Address } from "../../protocol/address.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { MIB, ROOT_INO } from "../../protocol/limits.ts";
-import { digestOf } from "../../protocol/model/chunk-ids.ts";
-import { migratedChunkId } from "../../protocol/model/migration.ts";
-import { namespaceOf, snapshotAddress } from "../../protocol/model/snapshots.ts";
+import type { Address } from "../../common/protocol/address.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { MIB, ROOT_INO } from "../../common/protocol/limits.ts";
+import { digestOf } from "../../common/protocol/model/chunk-ids.ts";
+import { migratedChunkId } from "../../common/protocol/model/migration.ts";
+import { namespaceOf, snapshotAddress } from "../../common/protocol/model/snapshots.ts";
 import { listSnapshots } from "../core/find-snapshot.ts";
 import type { Client } from "../core/open-client.ts";
 import { openToolClient } from "../core/open-tool-client.ts";

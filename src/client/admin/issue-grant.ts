@@ -4,12 +4,12 @@
  */
 import { type Credentials, type CredentialsFile, grantFile } from "../../crypto/credentials.ts";
 import type { GrantEntry } from "../../crypto/grant-keys.ts";
-import { type CertificateAndKey, describeCertificate, issueGrant as issueCertificate, newKeyPair } from "../../pki/certificates.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { GrantRecord } from "../../protocol/messages.ts";
-import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { type CertificateAndKey, describeCertificate, issueGrant as issueCertificate, newKeyPair } from "../../common/pki/certificates.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { GrantRecord } from "../../common/protocol/messages.ts";
+import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 import { listVerified } from "./namespace-table.ts";
 import { prepareGrant } from "./prepare-grant.ts";
 

@@ -3,11 +3,11 @@
 import type { Credentials } from "../../crypto/credentials.ts";
 import { KeyRing } from "../../crypto/key-ring.ts";
 import { requireSealed, sealNames } from "../../crypto/renamed-namespaces.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { ResponseOf } from "../../protocol/messages.ts";
-import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
+import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 import { fetchKeys } from "../keys/fetch-keys.ts";
 
 /** Other clients may rename concurrently. */

@@ -4,7 +4,7 @@ import { publicPath } from "../../cache/pool/directory-handle.ts";
 import { ControlError, type ControlledCaches } from "../../control/control.ts";
 import type { StatsSource } from "../../control/stats.ts";
 import type { ExclusiveStats } from "../../fs/shard/write-behind.ts";
-import { BLOCK_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
 import type { Client } from "./open-client.ts";
 
 /** `exclusive`: write-behind statistics of each namespace, null if it is off. `journalBytes`: the journal's share of the memory cache. */

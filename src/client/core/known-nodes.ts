@@ -10,8 +10,8 @@ import { CacheDirectory } from "../../cache/pool/cache-directory.ts";
 import type { DirectoryHandle } from "../../cache/pool/directory-handle.ts";
 import { saveLatest } from "../../cache/pool/save-latest.ts";
 import type { Credentials } from "../../crypto/credentials.ts";
-import type { Logger } from "../../log.ts";
-import { ADDRESS_MAX_LENGTH, MEMBERS_MAX } from "../../protocol/limits.ts";
+import type { Logger } from "../../common/log.ts";
+import { ADDRESS_MAX_LENGTH, MEMBERS_MAX } from "../../common/protocol/limits.ts";
 
 const fileSchema = z.array(z.string().max(ADDRESS_MAX_LENGTH)).max(MEMBERS_MAX);
 

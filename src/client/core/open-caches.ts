@@ -9,7 +9,7 @@ import { destroyWrappedKeys } from "../../cache/pool/wrapped-keys.ts";
 import type { KeyRing } from "../../crypto/key-ring.ts";
 import { BlockFetcher } from "../../fs/read/fetch.ts";
 import { guardedContent, guardedGet } from "../../fs/shard/guarded-calls.ts";
-import type { EffectivePolicy } from "../../protocol/model/policy.ts";
+import type { EffectivePolicy } from "../../common/protocol/model/policy.ts";
 import { StagingArea } from "../../staging/staging-area.ts";
 import type { StagingHooks } from "../../staging/staging-options.ts";
 import { keyedTransfer } from "../keys/keyed-transfer.ts";

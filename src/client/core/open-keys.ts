@@ -4,7 +4,7 @@ import { readWrappedKeys, storeWrappedKeys } from "../../cache/pool/wrapped-keys
 import type { Credentials } from "../../crypto/credentials.ts";
 import { KeyRing, type WrappedKey, wipeMaterial } from "../../crypto/key-ring.ts";
 import type { TransferPool } from "../../transfer/transfer-pool.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 import { fetchKeys } from "../keys/fetch-keys.ts";
 import { KeyEpochs } from "../keys/key-epochs.ts";
 import { LateChunkKeys } from "../keys/late-chunk-keys.ts";

@@ -2,7 +2,7 @@
 
 import { closeSync, existsSync } from "node:fs";
 import { join } from "node:path";
-import { pollUntil } from "../../async/poll.ts";
+import { pollUntil } from "../../common/async/poll.ts";
 import type { CacheSettings } from "../../cache/policy.ts";
 import { CacheDirectory } from "../../cache/pool/cache-directory.ts";
 import { PoolError } from "../../cache/pool/cache-error.ts";
@@ -11,12 +11,12 @@ import { lockIfFree } from "../../cache/pool/pool-lock.ts";
 import { replacementsDone } from "../../cache/pool/save-latest.ts";
 import type { SpaceLimits } from "../../cache/pool/space.ts";
 import { logWipe } from "../../cache/pool/wipe.ts";
-import type { ClientConfig } from "../../config/mount-config.ts";
+import type { ClientConfig } from "../../common/config/mount-config.ts";
 import { ControlClient } from "../../control/client.ts";
 import { CONTROL_SOCKET } from "../../control/control.ts";
 import type { Credentials } from "../../crypto/credentials.ts";
-import type { Logger } from "../../log.ts";
-import { type EffectivePolicy, nodeCacheLimitBytes } from "../../protocol/model/policy.ts";
+import type { Logger } from "../../common/log.ts";
+import { type EffectivePolicy, nodeCacheLimitBytes } from "../../common/protocol/model/policy.ts";
 import { scrubInBackground } from "./background-scrub.ts";
 import type { FormerClient } from "./client-job.ts";
 

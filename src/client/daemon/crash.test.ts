@@ -8,10 +8,10 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
-import { resolveMountConfig } from "../../config/mount-config.ts";
+import { resolveMountConfig } from "../../common/config/mount-config.ts";
 import { CrashJournal, journalBytes } from "../../fs/journal/journal.ts";
 import { type Caller, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
-import { createLogger } from "../../log.ts";
+import { createLogger } from "../../common/log.ts";
 import { TestNode } from "../../node/testing/node.ts";
 import { type OpenedFilesystem, openFilesystem } from "../filesystem/open-filesystem.ts";
 

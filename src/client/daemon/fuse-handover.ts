@@ -1,10 +1,10 @@
 /** The steps by which a new process takes a mount over from its former process, alive or dead. */
 import { ImageFile } from "../../cache/images/image-file.ts";
-import type { Logger } from "../../log.ts";
+import type { Logger } from "../../common/log.ts";
 import type { IncomingHandover as HandingProcess } from "../../mount/loop/handover.ts";
-import { grantSerialOf } from "../../pki/grant-scope.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { joinControlGroup } from "../../process/system/control-group.ts";
+import { grantSerialOf } from "../../common/pki/grant-scope.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { joinControlGroup } from "../../common/process/system/control-group.ts";
 import type { OpenedFilesystem } from "../filesystem/open-filesystem.ts";
 import type { FormerSession, KeptMemory } from "../supervisor/kept-memory.ts";
 import type { FormerProcess } from "../upgrade/former-process.ts";

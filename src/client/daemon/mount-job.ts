@@ -1,5 +1,5 @@
 /** The inputs of a mount process. */
-import type { MountConfig } from "../../config/mount-config.ts";
+import type { MountConfig } from "../../common/config/mount-config.ts";
 import type { FilesystemJob } from "../filesystem/filesystem-job.ts";
 import type { DeadProcess } from "../upgrade/dead-process.ts";
 

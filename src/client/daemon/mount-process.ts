@@ -15,14 +15,14 @@
  * path, with a FormerProcess that supplies /dev/fuse and the open files.
  */
 
-import type { MountConfig } from "../../config/mount-config.ts";
+import type { MountConfig } from "../../common/config/mount-config.ts";
 import { ControlError } from "../../control/control.ts";
 import { FsError } from "../../fs/posix/errno.ts";
 import { RequestWatch } from "../../mount/loop/request-watch.ts";
 import { type Mounted, type MountOptions, runMount } from "../../mount/run.ts";
-import { grantSerialOf } from "../../pki/grant-scope.ts";
-import { removeDeadRuntimeFiles } from "../../process/lifecycle/runtime-file.ts";
-import { formatAddress } from "../../protocol/address.ts";
+import { grantSerialOf } from "../../common/pki/grant-scope.ts";
+import { removeDeadRuntimeFiles } from "../../common/process/lifecycle/runtime-file.ts";
+import { formatAddress } from "../../common/protocol/address.ts";
 import { applyExpiry } from "../filesystem/expiry-gate.ts";
 import { lineageOf } from "../filesystem/lineage.ts";
 import { type OpenedFilesystem, openFilesystem } from "../filesystem/open-filesystem.ts";

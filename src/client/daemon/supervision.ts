@@ -2,7 +2,7 @@
 import { ControlError } from "../../control/control.ts";
 import { journalBytes } from "../../fs/journal/journal.ts";
 import type { Handable } from "../../mount/loop/handover.ts";
-import { ROOT_INO } from "../../protocol/limits.ts";
+import { ROOT_INO } from "../../common/protocol/limits.ts";
 import { HolderLink } from "../supervisor/holder-link.ts";
 import { type FormerSession, KeptMemory, type KeptSettings } from "../supervisor/kept-memory.ts";
 import { noteProcess } from "../supervisor/memory-header.ts";

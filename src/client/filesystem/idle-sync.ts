@@ -3,7 +3,7 @@
  * for a node.
  */
 
-import { Ticker } from "../../async/ticker.ts";
+import { Ticker } from "../../common/async/ticker.ts";
 import type { Volume } from "../../fs/volume.ts";
 
 /** A namespace is synced after one to two of these without a commit. A busy one never is, so no workload waits for it. */

@@ -6,7 +6,7 @@ import type { Lineage } from "../../control/lineage.ts";
 import type { FileId } from "../../crypto/file-id.ts";
 import { SYNTHETIC_INO_MIN } from "../../fs/snapshots/snapshot-directories.ts";
 import type { Volume } from "../../fs/volume.ts";
-import { ROOT_INO } from "../../protocol/limits.ts";
+import { ROOT_INO } from "../../common/protocol/limits.ts";
 import type { OpenedFilesystem } from "./open-filesystem.ts";
 
 /** So many fit into an extended attribute. The limit also ends a cycle of parents, which concurrent renames can show. */

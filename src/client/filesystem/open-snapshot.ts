@@ -5,10 +5,10 @@ import { isStale } from "../../fs/posix/errno.ts";
 import type { NodeCalls } from "../../fs/shard/node-calls.ts";
 import { SnapshotNodeCalls } from "../../fs/snapshots/snapshot-node-calls.ts";
 import { Volume, type VolumeTools } from "../../fs/volume.ts";
-import type { Logger } from "../../log.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { ROOT_INO } from "../../protocol/limits.ts";
-import { namespaceOf } from "../../protocol/model/snapshots.ts";
+import type { Logger } from "../../common/log.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { ROOT_INO } from "../../common/protocol/limits.ts";
+import { namespaceOf } from "../../common/protocol/model/snapshots.ts";
 import type { Client } from "../core/open-client.ts";
 
 interface MountParts {

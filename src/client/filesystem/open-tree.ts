@@ -4,7 +4,7 @@ import { MountRoot } from "../../fs/mount-root.ts";
 import { type NodeCalls, toFsError } from "../../fs/shard/node-calls.ts";
 import { withOutageFallback } from "../../fs/shard/outage-fallback.ts";
 import type { Volume } from "../../fs/volume.ts";
-import { NodeError, TransportError } from "../../protocol/errors.ts";
+import { NodeError, TransportError } from "../../common/protocol/errors.ts";
 import type { Client } from "../core/open-client.ts";
 
 /** One namespace is mounted directly. Several or all get a directory each, and those in `order` keep their indexes. */

@@ -2,9 +2,9 @@
 
 import type { Vfs } from "../../fs/posix/vfs.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { pathBytes } from "../../protocol/codec/path-text.ts";
-import { ROOT_INO } from "../../protocol/limits.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { pathBytes } from "../../common/protocol/codec/path-text.ts";
+import { ROOT_INO } from "../../common/protocol/limits.ts";
 
 /** Returns the directory's inode number. Symbolic links are not followed. @throws CommandError, FsError */
 export async function findSubdirectory(vfs: Pick<Vfs, "lookup">, path: string): Promise<number> {

@@ -2,7 +2,7 @@
 import type { CrashJournal } from "../../fs/journal/journal.ts";
 import type { MountRanges } from "../../fs/ranges/mount-ranges.ts";
 import type { Volume } from "../../fs/volume.ts";
-import type { Logger } from "../../log.ts";
+import type { Logger } from "../../common/log.ts";
 import type { ClientHooks } from "../core/open-client.ts";
 import type { KeptMemory } from "../supervisor/kept-memory.ts";
 

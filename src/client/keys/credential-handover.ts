@@ -1,5 +1,5 @@
 /**
- * Serializes credentials for a background process (process/lifecycle/background-process.ts): the KEK as raw bytes, so that it can be wiped,
+ * Serializes credentials for a background process (common/process/lifecycle/background-process.ts): the KEK as raw bytes, so that it can be wiped,
  * then the rest as JSON.
  */
 import type { Credentials } from "../../crypto/credentials.ts";

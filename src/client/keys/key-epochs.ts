@@ -10,11 +10,11 @@ import type { Pool } from "../../cache/pool/pool.ts";
 import { storeWrappedKeys } from "../../cache/pool/wrapped-keys.ts";
 import { type KeyRing, type WrappedKey, wipeMaterial } from "../../crypto/key-ring.ts";
 import { epochOfRecord } from "../../crypto/record-seal.ts";
-import type { Logger } from "../../log.ts";
-import type { InodeBundle, OpName, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
-import { isNamespaceEpoch } from "../../protocol/model/namespace-epochs.ts";
+import type { Logger } from "../../common/log.ts";
+import type { InodeBundle, OpName, ResponseOf, StoredRecord } from "../../common/protocol/messages.ts";
+import { isNamespaceEpoch } from "../../common/protocol/model/namespace-epochs.ts";
 import type { TransferPool } from "../../transfer/transfer-pool.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 
 export interface KeyEpochsOptions {
   readonly node: NodeClient;

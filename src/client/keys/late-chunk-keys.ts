@@ -11,12 +11,12 @@ import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { KeyRing } from "../../crypto/key-ring.ts";
 import type { PastNamespace } from "../../fs/journal/past.ts";
 import { decodeRegion } from "../../fs/records/composition.ts";
-import type { Logger } from "../../log.ts";
-import { NodeError, TransportError } from "../../protocol/errors.ts";
-import { SESSION_ID_BYTES } from "../../protocol/limits.ts";
-import { isNamespaceEpoch } from "../../protocol/model/namespace-epochs.ts";
-import { NodeClient } from "../../transport/rpc-client/node-client.ts";
-import type { NodeClientOptions } from "../../transport/rpc-client/node-client-options.ts";
+import type { Logger } from "../../common/log.ts";
+import { NodeError, TransportError } from "../../common/protocol/errors.ts";
+import { SESSION_ID_BYTES } from "../../common/protocol/limits.ts";
+import { isNamespaceEpoch } from "../../common/protocol/model/namespace-epochs.ts";
+import { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import type { NodeClientOptions } from "../../common/transport/rpc-client/node-client-options.ts";
 import type { KeyEpochs } from "./key-epochs.ts";
 import { ChunkKeyWriter } from "./stored-chunk-keys.ts";
 

@@ -7,12 +7,12 @@ import { GenerationCache } from "../../crypto/generation-cache.ts";
 import { IntegrityError } from "../../crypto/integrity-error.ts";
 import type { KeyRing } from "../../crypto/key-ring.ts";
 import { openRecord, sealRecord } from "../../crypto/record-seal.ts";
-import { byteText } from "../../protocol/codec/byte-text.ts";
-import { COMMIT_ITEMS_MAX, GET_KEYS_MAX } from "../../protocol/limits.ts";
-import type { Check, Put, StoredRecord } from "../../protocol/messages.ts";
-import { chunkKeyKey } from "../../protocol/model/namespace-epochs.ts";
-import { Serial } from "../../serial.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { byteText } from "../../common/protocol/codec/byte-text.ts";
+import { COMMIT_ITEMS_MAX, GET_KEYS_MAX } from "../../common/protocol/limits.ts";
+import type { Check, Put, StoredRecord } from "../../common/protocol/messages.ts";
+import { chunkKeyKey } from "../../common/protocol/model/namespace-epochs.ts";
+import { Serial } from "../../common/async/serial.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 
 type Node = Pick<NodeClient, "call">;
 

@@ -1,19 +1,19 @@
 /** A mount's control socket, metrics port and dashboard. */
 
 import { join } from "node:path";
-import type { MountConfig } from "../../config/mount-config.ts";
+import type { MountConfig } from "../../common/config/mount-config.ts";
 import { CONTROL_SOCKET, type ControlledCaches, type ControlTarget } from "../../control/control.ts";
 import type { MountReport } from "../../control/mount-report.ts";
 import type { MountView } from "../../control/mount-view.ts";
 import { type ControlServer, serveControl, serveMetrics } from "../../control/server.ts";
 import { collectStats } from "../../control/stats.ts";
-import { pageFailure } from "../../dashboard/page-failure.ts";
-import { servePage } from "../../dashboard/serve-page.ts";
-import type { Logger } from "../../log.ts";
+import { pageFailure } from "../../common/dashboard/page-failure.ts";
+import { servePage } from "../../common/dashboard/serve-page.ts";
+import type { Logger } from "../../common/log.ts";
 import type { CommandHandler } from "../../mount/ops/operation-context.ts";
-import { runtimeSocketPath } from "../../process/lifecycle/runtime-file.ts";
-import type { Address } from "../../protocol/address.ts";
-import { VERSION } from "../../version.ts";
+import { runtimeSocketPath } from "../../common/process/lifecycle/runtime-file.ts";
+import type { Address } from "../../common/protocol/address.ts";
+import { VERSION } from "../../common/version.ts";
 import { failureOf } from "../error-messages.ts";
 import { healthOf } from "./mount-health.ts";
 import { mountPage } from "./mount-page.ts";

@@ -3,7 +3,7 @@ import type { MountReport } from "../../control/mount-report.ts";
 import type { MountActivity } from "../../control/mount-view.ts";
 import type { CacheStats, ReportedStats } from "../../control/stats.ts";
 import { describeLosses } from "../../fs/journal/losses.ts";
-import { VERSION } from "../../version.ts";
+import { VERSION } from "../../common/version.ts";
 import { describeExpiry } from "../credentials/expiry-messages.ts";
 
 const DAY_MS = 86_400_000;

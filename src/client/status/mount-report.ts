@@ -1,15 +1,15 @@
 /** Assembles a mount's report on itself (control/mount-report.ts). */
 
-import { withTimeout } from "../../async/timeout.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
 import type { MountReport } from "../../control/mount-report.ts";
 import type { MountActivity } from "../../control/mount-view.ts";
 import type { CacheStats } from "../../control/stats.ts";
 import { describeLosses } from "../../fs/journal/losses.ts";
 import { FsError } from "../../fs/posix/errno.ts";
 import { toFsError } from "../../fs/shard/node-calls.ts";
-import { messageOf } from "../../message-of.ts";
-import { ownRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
-import { parseSnapshotAddress } from "../../protocol/model/snapshots.ts";
+import { messageOf } from "../../common/message-of.ts";
+import { ownRuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
+import { parseSnapshotAddress } from "../../common/protocol/model/snapshots.ts";
 import { listSnapshots } from "../core/find-snapshot.ts";
 import type { OpenedFilesystem } from "../filesystem/open-filesystem.ts";
 import { healthOf, lockoutOf } from "./mount-health.ts";

@@ -1,5 +1,5 @@
 /** A running mount, as its control socket shows it. */
-import { withTimeout } from "../../async/timeout.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
 import { ControlError } from "../../control/control.ts";
 import type { FileInfo, MountActivity, MountView, Profile, ProfileRow, Quota } from "../../control/mount-view.ts";
 import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
@@ -10,7 +10,7 @@ import { FsError, isStale } from "../../fs/posix/errno.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
 import type { Volume } from "../../fs/volume.ts";
 import type { RequestWatch } from "../../mount/loop/request-watch.ts";
-import { BLOCK_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
 import { fetchQuota } from "../admin/quota.ts";
 import type { OpenedFilesystem } from "../filesystem/open-filesystem.ts";
 import { watchRequests } from "./profiler.ts";

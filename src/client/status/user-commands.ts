@@ -1,6 +1,6 @@
 /** Executes the commands of a mount's users (control/user-commands.ts), each with its sender's permissions. */
 
-import type { MountConfig } from "../../config/mount-config.ts";
+import type { MountConfig } from "../../common/config/mount-config.ts";
 import { ControlError } from "../../control/control.ts";
 import type { FileInfo, MountView } from "../../control/mount-view.ts";
 import { type UserCommand, type UserResponse, userCommandSchema } from "../../control/user-commands.ts";
@@ -11,7 +11,7 @@ import { FsError } from "../../fs/posix/errno.ts";
 import type { Caller } from "../../fs/posix/vfs.ts";
 import { UNKNOWN_ID } from "../../fs/posix/vfs.ts";
 import type { CommandHandler, SenderAccess } from "../../mount/ops/operation-context.ts";
-import { NodeError, TransportError } from "../../protocol/errors.ts";
+import { NodeError, TransportError } from "../../common/protocol/errors.ts";
 import { failureOf } from "../error-messages.ts";
 import { leadsTo } from "../filesystem/subdirectory.ts";
 import { CommandJobs, type Pause } from "./command-jobs.ts";

@@ -4,13 +4,13 @@
  */
 
 import { sendDescriptor } from "../../../ffi/libc/fd-passing.ts";
-import { pollUntil } from "../../async/poll.ts";
-import { Ticker } from "../../async/ticker.ts";
-import type { Logger } from "../../log.ts";
-import { sameProgram } from "../../process/lifecycle/own-command.ts";
-import { findRuntimeEntry } from "../../process/lifecycle/runtime-file.ts";
-import { withSocketPath } from "../../process/socket-path.ts";
-import { startTicksOf } from "../../process/system/start-ticks.ts";
+import { pollUntil } from "../../common/async/poll.ts";
+import { Ticker } from "../../common/async/ticker.ts";
+import type { Logger } from "../../common/log.ts";
+import { sameProgram } from "../../common/process/lifecycle/own-command.ts";
+import { findRuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
+import { withSocketPath } from "../../common/process/socket-path.ts";
+import { startTicksOf } from "../../common/process/system/start-ticks.ts";
 import type { KeptMemory } from "./kept-memory.ts";
 
 /** Polling interval for a supervisor that is not this process's child. */

@@ -2,11 +2,11 @@
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { resolveMountConfig } from "../../config/mount-config.ts";
+import { resolveMountConfig } from "../../common/config/mount-config.ts";
 import type { Filesystem } from "../../fs/filesystem.ts";
 import { journalBytes } from "../../fs/journal/journal.ts";
 import { type Caller, type HandleId, OpenFlag } from "../../fs/posix/vfs.ts";
-import { createLogger } from "../../log.ts";
+import { createLogger } from "../../common/log.ts";
 import type { TestNode } from "../../node/testing/node.ts";
 import { type OpenedFilesystem, openFilesystem } from "../filesystem/open-filesystem.ts";
 

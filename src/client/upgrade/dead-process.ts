@@ -2,14 +2,14 @@
 
 import { LibcError } from "../../../ffi/libc/errors.ts";
 import { close, duplicate, write } from "../../../ffi/libc/libc.ts";
-import { maxOf } from "../../arrays.ts";
+import { maxOf } from "../../common/arrays.ts";
 import type { FullKeyMaterial } from "../../crypto/key-ring.ts";
 import type { Filesystem } from "../../fs/filesystem.ts";
 import type { HandedFiles } from "../../fs/handover.ts";
 import type { MountLocks } from "../../fs/locks/mount-locks.ts";
 import { resendNotification } from "../../mount/invalidate/notifications.ts";
-import { isDisconnected } from "../../process/lifecycle/passed-device.ts";
-import { Kernel } from "../../process/system/kernel-features.ts";
+import { isDisconnected } from "../../common/process/lifecycle/passed-device.ts";
+import { Kernel } from "../../common/process/system/kernel-features.ts";
 import type { LentPool } from "../core/client-job.ts";
 import { DEVICE_FD, KEPT_FD } from "../supervisor/descriptors.ts";
 import { failReadRequests } from "../supervisor/fail-requests.ts";

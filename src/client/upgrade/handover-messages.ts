@@ -53,7 +53,7 @@ export const beginResponseSchema = z.object({
   areImagesVerified: z.boolean().optional(),
   /** Of the old process's grant. */
   grantSerial: z.string().nullable().optional(),
-  /** Lets another grant inherit the session's locks: pki/renewal-proof.ts. */
+  /** Lets another grant inherit the session's locks: common/pki/renewal-proof.ts. */
   renewalProof: z.object({ certificate: z.base64(), signature: z.base64() }).optional(),
 });
 export type BeginResponse = z.infer<typeof beginResponseSchema>;

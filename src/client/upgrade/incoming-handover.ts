@@ -8,7 +8,7 @@ import { publicPath } from "../../cache/pool/directory-handle.ts";
 import { ControlClient, understood } from "../../control/client.ts";
 import type { Filesystem } from "../../fs/filesystem.ts";
 import type { MountLocks } from "../../fs/locks/mount-locks.ts";
-import { withSocketPath } from "../../process/socket-path.ts";
+import { withSocketPath } from "../../common/process/socket-path.ts";
 import type { LentPool } from "../core/client-job.ts";
 import type { FormerSession } from "../supervisor/kept-memory.ts";
 import type { FormerProcess } from "./former-process.ts";

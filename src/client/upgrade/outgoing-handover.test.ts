@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { DescriptorSocket } from "../../../ffi/libc/fd-passing.ts";
-import { makeCa } from "../../pki/certificates.ts";
+import { makeCa } from "../../common/pki/certificates.ts";
 import { OutgoingHandover, type OutgoingHandoverParts } from "./outgoing-handover.ts";
 
 const identity = await makeCa("c");

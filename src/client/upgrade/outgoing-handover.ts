@@ -4,16 +4,16 @@
  */
 
 import { sendDescriptor } from "../../../ffi/libc/fd-passing.ts";
-import { withTimeout } from "../../async/timeout.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
 import { publicPath } from "../../cache/pool/directory-handle.ts";
 import { ControlError } from "../../control/control.ts";
 import type { KernelCache } from "../../fs/posix/vfs.ts";
-import type { Logger } from "../../log.ts";
+import type { Logger } from "../../common/log.ts";
 import type { Handable } from "../../mount/loop/handover.ts";
-import { grantSerialOf } from "../../pki/grant-scope.ts";
-import { signRenewal } from "../../pki/renewal-proof.ts";
-import { withSocketPath } from "../../process/socket-path.ts";
-import { startTicksOf } from "../../process/system/start-ticks.ts";
+import { grantSerialOf } from "../../common/pki/grant-scope.ts";
+import { signRenewal } from "../../common/pki/renewal-proof.ts";
+import { withSocketPath } from "../../common/process/socket-path.ts";
+import { startTicksOf } from "../../common/process/system/start-ticks.ts";
 import type { OpenedFilesystem } from "../filesystem/open-filesystem.ts";
 import { type BeginResponse, type HandoverRequest, handedLocksSchema, handoverRequestSchema } from "./handover-messages.ts";
 

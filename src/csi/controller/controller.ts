@@ -9,9 +9,9 @@
  */
 import { once } from "node:events";
 import { certificateEnd, watchExpiry } from "../../client/keys/certificate-expiry.ts";
-import type { Logger } from "../../log.ts";
-import type { Address } from "../../protocol/address.ts";
-import { KeyedSerial } from "../../serial.ts";
+import type { Logger } from "../../common/log.ts";
+import type { Address } from "../../common/protocol/address.ts";
+import { KeyedSerial } from "../../common/async/serial.ts";
 import { Controller } from "../grpc/csi_pb.ts";
 import { DRIVER_NAME, identityRoutes } from "../grpc/identity.ts";
 import { routesOf, serveGrpc } from "../grpc/server.ts";

@@ -3,9 +3,9 @@ import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, w
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { framed, grpcClient, rawCall } from "../../../test/csi/grpc-client.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { MIB } from "../../protocol/limits.ts";
-import { VERSION } from "../../version.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { MIB } from "../../common/protocol/limits.ts";
+import { VERSION } from "../../common/version.ts";
 import { Identity, Node } from "./csi_pb.ts";
 import { DRIVER_NAME, identityRoutes } from "./identity.ts";
 import { type GrpcServer, type Handlers, routesOf, serveGrpc } from "./server.ts";

@@ -17,12 +17,12 @@ import {
 } from "@bufbuild/protobuf";
 import { peerPid } from "../../../ffi/libc/sockets.ts";
 import { failureOf } from "../../client/error-messages.ts";
-import type { Logger } from "../../log.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
-import { messageOf } from "../../message-of.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { withSocketPath } from "../../process/socket-path.ts";
-import { MIB } from "../../protocol/limits.ts";
+import type { Logger } from "../../common/log.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { messageOf } from "../../common/message-of.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { withSocketPath } from "../../common/process/socket-path.ts";
+import { MIB } from "../../common/protocol/limits.ts";
 import { Code, StatusError, statusOf } from "./status.ts";
 
 const PREFIX_BYTES = 5;

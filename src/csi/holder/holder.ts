@@ -8,10 +8,10 @@ import { type DescriptorMessage, DescriptorSocket } from "../../../ffi/libc/fd-p
 import { raiseOpenFilesLimit } from "../../../ffi/libc/rlimit.ts";
 import { holderIdentity } from "../../client/supervisor/holder-link.ts";
 import { isOver } from "../../client/supervisor/memory-header.ts";
-import type { Logger } from "../../log.ts";
-import { messageOf } from "../../message-of.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
-import { withSocketPath } from "../../process/socket-path.ts";
+import type { Logger } from "../../common/log.ts";
+import { messageOf } from "../../common/message-of.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { withSocketPath } from "../../common/process/socket-path.ts";
 import { HeldMount, parseMessage, requestSchema, send, temporarySocketPath } from "./held-mount.ts";
 
 /** The kernel keeps a queued message's descriptors open, so this delays only responses. */

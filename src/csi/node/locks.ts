@@ -2,8 +2,8 @@
 
 import { closeSync, openSync } from "node:fs";
 import { tryLockByte } from "../../../ffi/libc/flock.ts";
-import { pollUntil } from "../../async/poll.ts";
-import { KeyedSerial } from "../../serial.ts";
+import { pollUntil } from "../../common/async/poll.ts";
+import { KeyedSerial } from "../../common/async/serial.ts";
 import { keyOf } from "./records.ts";
 
 /** Only the other plugin of a rolling update is waited for by polling. */

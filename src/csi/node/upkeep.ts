@@ -2,8 +2,8 @@
 import { setTimeout } from "node:timers/promises";
 import type { CacheDirectory } from "../../cache/pool/cache-directory.ts";
 import { scrubInBackground } from "../../client/core/background-scrub.ts";
-import type { Logger } from "../../log.ts";
-import { messageOf } from "../../message-of.ts";
+import type { Logger } from "../../common/log.ts";
+import { messageOf } from "../../common/message-of.ts";
 import type { Events } from "./events.ts";
 import type { Grants } from "./grants.ts";
 import { type Mounts, servedAt } from "./mounts.ts";

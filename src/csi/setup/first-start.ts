@@ -5,9 +5,9 @@
 import { existsSync } from "node:fs";
 import { hostname } from "node:os";
 import { issuerFile, makeCredentials } from "../../crypto/credentials.ts";
-import { createTenant, ensureCluster, listTenants, renewTenant } from "../../pki/cluster.ts";
-import { createIssuer } from "../../pki/issuers.ts";
-import { CommandError, ExitStatus } from "../../process/failure.ts";
+import { createTenant, ensureCluster, listTenants, renewTenant } from "../../common/pki/cluster.ts";
+import { createIssuer } from "../../common/pki/issuers.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { isConflict, type KubernetesApi } from "../kubernetes/api.ts";
 
 /** As for a tenant. Nothing renews the issuer, because nothing here can read it. */

@@ -3,7 +3,7 @@ import type { FileId } from "../../crypto/file-id.ts";
 import { IntegrityError } from "../../crypto/integrity-error.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { isAttrKey, isRegionKey, regionOfKey } from "../../protocol/model/record-keys.ts";
+import { isAttrKey, isRegionKey, regionOfKey } from "../../common/protocol/model/record-keys.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeRegion } from "../records/composition.ts";
 import { decodeInode, type InodeAttributes, RecordFormatError, regionFits } from "../records/inode-record.ts";

@@ -4,8 +4,8 @@
  */
 import { blockCount } from "../../crypto/chunk-seal.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { digestOf } from "../../protocol/model/chunk-ids.ts";
-import { isRegionKey } from "../../protocol/model/record-keys.ts";
+import { digestOf } from "../../common/protocol/model/chunk-ids.ts";
+import { isRegionKey } from "../../common/protocol/model/record-keys.ts";
 import { type ChunkSource, chunkSource, decodeRegion, encodeRegion, type StoredMap } from "../records/composition.ts";
 import type { PlainPut } from "../shard/change.ts";
 import { isGoneFromNode, type NodeCalls } from "../shard/node-calls.ts";

@@ -8,8 +8,8 @@ import { changeLimits } from "../../node/policy/limits.ts";
 import type { Session } from "../../node/sessions/session.ts";
 import { Tenant } from "../../node/tenant/tenant.ts";
 import { TestNode } from "../../node/testing/node.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { CHUNK_MAX_BYTES, MIB } from "../../protocol/limits.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { CHUNK_MAX_BYTES, MIB } from "../../common/protocol/limits.ts";
 
 const TIMEOUT_MS = 30_000;
 

@@ -2,10 +2,10 @@
 import { IntegrityError } from "../../crypto/integrity-error.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { byteText } from "../../protocol/codec/byte-text.ts";
-import { GET_KEYS_MAX } from "../../protocol/limits.ts";
-import type { StoredRecord } from "../../protocol/messages.ts";
-import { dentryKey, inodeKey, prefixEnd, regionKey } from "../../protocol/model/record-keys.ts";
+import { byteText } from "../../common/protocol/codec/byte-text.ts";
+import { GET_KEYS_MAX } from "../../common/protocol/limits.ts";
+import type { StoredRecord } from "../../common/protocol/messages.ts";
+import { dentryKey, inodeKey, prefixEnd, regionKey } from "../../common/protocol/model/record-keys.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeRegion, type StoredMap } from "../records/composition.ts";
 import { ExtentMap } from "../records/extent-map.ts";

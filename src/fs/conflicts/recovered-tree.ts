@@ -5,9 +5,9 @@
  */
 import { newFileId } from "../../crypto/file-id.ts";
 import { nameHash } from "../../crypto/name-hash.ts";
-import { byteText } from "../../protocol/codec/byte-text.ts";
-import { ROOT_INO } from "../../protocol/limits.ts";
-import { dentryKey, inodeKey, NAME_HASH_BYTES, regionOfKey, regionPrefix } from "../../protocol/model/record-keys.ts";
+import { byteText } from "../../common/protocol/codec/byte-text.ts";
+import { ROOT_INO } from "../../common/protocol/limits.ts";
+import { dentryKey, inodeKey, NAME_HASH_BYTES, regionOfKey, regionPrefix } from "../../common/protocol/model/record-keys.ts";
 import { inodePut } from "../inodes/inode-change.ts";
 import { newRoot } from "../inodes/open-namespace.ts";
 import { RECOVERED_PATH } from "../journal/losses.ts";

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { until } from "../../../test/support/deadline.ts";
 import { LocalMount, type OpenFile } from "../../../test/support/mount/local-mount.ts";
 import { TestNode } from "../../node/testing/node.ts";
-import { MIB } from "../../protocol/limits.ts";
+import { MIB } from "../../common/protocol/limits.ts";
 import { StalePages } from "../inodes/page-bases.ts";
 import { Losses } from "../journal/losses.ts";
 import { OpenFlag } from "../posix/vfs.ts";

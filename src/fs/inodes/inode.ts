@@ -4,7 +4,7 @@
 
 import type { FileId } from "../../crypto/file-id.ts";
 import { fileIdTag } from "../../crypto/file-id.ts";
-import type { Counters } from "../../protocol/messages.ts";
+import type { Counters } from "../../common/protocol/messages.ts";
 import { isLater } from "../posix/clock.ts";
 import type { CrashNotes } from "../posix/crash-notes.ts";
 import { maxOffset, regionOf } from "../posix/offsets.ts";

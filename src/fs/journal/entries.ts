@@ -3,10 +3,10 @@
  *
  *     namespace u32, flags u32, inode f64, offset f64 or u64, request f64, mtime: seconds f64, nanoseconds u32, mode u32, data
  *
- * Every other entry is a MessagePack array (protocol/codec/msgpack.ts). A namespace is its index in the journal's list of names.
+ * Every other entry is a MessagePack array (common/protocol/codec/msgpack.ts). A namespace is its index in the journal's list of names.
  */
-import { packInto, unpackMessage } from "../../protocol/codec/msgpack.ts";
-import type { Bump, Check } from "../../protocol/messages.ts";
+import { packInto, unpackMessage } from "../../common/protocol/codec/msgpack.ts";
+import type { Bump, Check } from "../../common/protocol/messages.ts";
 import type { Timestamp } from "../posix/clock.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { decodeInode, encodeInode } from "../records/inode-record.ts";

@@ -12,8 +12,8 @@
  */
 
 import { sumHashes } from "../../crypto/file-id.ts";
-import type { Check } from "../../protocol/messages.ts";
-import { dentryKey, dentryPrefix, inodeKey, inodePrefix } from "../../protocol/model/record-keys.ts";
+import type { Check } from "../../common/protocol/messages.ts";
+import { dentryKey, dentryPrefix, inodeKey, inodePrefix } from "../../common/protocol/model/record-keys.ts";
 import { loadAcl, mayHaveAcl } from "../inodes/acls.ts";
 import { requireMayAdd, requireMayChange, requireMayRemove } from "../inodes/flags.ts";
 import type { Inode } from "../inodes/inode.ts";

@@ -8,7 +8,7 @@
  */
 import type { BlockArena } from "../../cache/memory/block-arena.ts";
 import { blockCount } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
 import type { RegionCache } from "../read/region-cache.ts";
 import type { ChunkSource } from "../records/composition.ts";
 import { LIMITS } from "./limits.ts";

@@ -10,8 +10,8 @@
  * generation.
  */
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import { byteText } from "../../protocol/codec/byte-text.ts";
-import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES, RECORD_CHUNKS_MAX } from "../../protocol/limits.ts";
+import { byteText } from "../../common/protocol/codec/byte-text.ts";
+import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES, RECORD_CHUNKS_MAX } from "../../common/protocol/limits.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { ExtentMap } from "./extent-map.ts";

@@ -9,10 +9,10 @@
 import type { FileId } from "../../crypto/file-id.ts";
 import { IntegrityError } from "../../crypto/integrity-error.ts";
 import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { COMMIT_TARGET_BYTES } from "../../protocol/limits.ts";
-import type { Check, StoredRecord } from "../../protocol/messages.ts";
-import { inodeKey, inodePrefix, isAttrKey, isRegionKey, prefixEnd, regionOfKey } from "../../protocol/model/record-keys.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { COMMIT_TARGET_BYTES } from "../../common/protocol/limits.ts";
+import type { Check, StoredRecord } from "../../common/protocol/messages.ts";
+import { inodeKey, inodePrefix, isAttrKey, isRegionKey, prefixEnd, regionOfKey } from "../../common/protocol/model/record-keys.ts";
 import { type ChunkSource, decodeRegion, encodeRegion, type StoredMap } from "../records/composition.ts";
 import { ExtentMap } from "../records/extent-map.ts";
 import {

@@ -2,9 +2,9 @@
 import type { FileId } from "../../crypto/file-id.ts";
 import { IntegrityError } from "../../crypto/integrity-error.ts";
 import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { ROOT_INO } from "../../protocol/limits.ts";
-import type { Check } from "../../protocol/messages.ts";
-import { inodeKey, inodeOfKey } from "../../protocol/model/record-keys.ts";
+import { ROOT_INO } from "../../common/protocol/limits.ts";
+import type { Check } from "../../common/protocol/messages.ts";
+import { inodeKey, inodeOfKey } from "../../common/protocol/model/record-keys.ts";
 import type { PlainPut } from "../shard/change.ts";
 import { commitMoved, isOldRecord, type KeyedRecord, type RewriteTools } from "./rewrite-tools.ts";
 

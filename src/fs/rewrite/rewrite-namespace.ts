@@ -8,7 +8,7 @@
 import type { FileId } from "../../crypto/file-id.ts";
 import { IntegrityError } from "../../crypto/integrity-error.ts";
 import { carriedFileId } from "../../crypto/record-seal.ts";
-import { inodeOfKey, isAttrKey, KEY_KIND_DENTRY, KEY_KIND_INODE, KEY_KIND_ORPHAN } from "../../protocol/model/record-keys.ts";
+import { inodeOfKey, isAttrKey, KEY_KIND_DENTRY, KEY_KIND_INODE, KEY_KIND_ORPHAN } from "../../common/protocol/model/record-keys.ts";
 import { needsRewrite, rewriteInode } from "./rewrite-inode.ts";
 import { NameRewriter } from "./rewrite-names.ts";
 import { type KeyedRecord, pages, type RewriteTools } from "./rewrite-tools.ts";

@@ -5,10 +5,10 @@ import { until } from "../../../test/support/deadline.ts";
 import { makeDelta } from "../../node/metadata/testing/deltas.ts";
 import { changeLimits } from "../../node/policy/limits.ts";
 import { TestNode } from "../../node/testing/node.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { Delta } from "../../protocol/messages.ts";
-import { inodeKey } from "../../protocol/model/record-keys.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { Delta } from "../../common/protocol/messages.ts";
+import { inodeKey } from "../../common/protocol/model/record-keys.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 import { commitWithOutcome } from "./commit-outcome.ts";
 import type { NodeCalls } from "./node-calls.ts";
 

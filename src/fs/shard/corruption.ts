@@ -5,10 +5,10 @@
  */
 import type { FileId } from "../../crypto/file-id.ts";
 import { IntegrityError } from "../../crypto/integrity-error.ts";
-import type { Logger } from "../../log.ts";
-import { readU32 } from "../../protocol/codec/big-endian.ts";
-import { INO_MAX } from "../../protocol/limits.ts";
-import { NAME_HASH_BYTES } from "../../protocol/model/record-keys.ts";
+import type { Logger } from "../../common/log.ts";
+import { readU32 } from "../../common/protocol/codec/big-endian.ts";
+import { INO_MAX } from "../../common/protocol/limits.ts";
+import { NAME_HASH_BYTES } from "../../common/protocol/model/record-keys.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { FileType, type InodeAttributes, NO_NAMES, NO_REGIONS, RecordFormatError } from "../records/inode-record.ts";

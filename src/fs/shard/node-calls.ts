@@ -1,8 +1,8 @@
 /** The filesystem's interface to the node connection, and the mapping of its failures to errno values. */
 import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { NodeError, TransportError } from "../../protocol/errors.ts";
-import type { RequestOf, ResponseOf } from "../../protocol/messages.ts";
-import type { ClientRequestOp } from "../../transport/rpc-client/node-client-options.ts";
+import { NodeError, TransportError } from "../../common/protocol/errors.ts";
+import type { RequestOf, ResponseOf } from "../../common/protocol/messages.ts";
+import type { ClientRequestOp } from "../../common/transport/rpc-client/node-client-options.ts";
 import { FsError } from "../posix/errno.ts";
 import { RecordFormatError } from "../records/inode-record.ts";
 import type { StagedTree } from "./staged-tree.ts";
@@ -15,7 +15,7 @@ export interface Outage {
   onBegin(listener: () => void): () => void;
 }
 
-/** The part of NodeClient (transport/rpc-client/node-client.ts) that src/fs uses. */
+/** The part of NodeClient (common/transport/rpc-client/node-client.ts) that src/fs uses. */
 export interface NodeCalls {
   call<O extends ClientRequestOp>(op: O, request: RequestOf<O>): Promise<{ response: ResponseOf<O>; body: Uint8Array }>;
   /** Until this performance.now() time, the node waits for this session before it responds to another's conflicting commit. */

@@ -6,9 +6,9 @@
 import { GenerationCache } from "../../crypto/generation-cache.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import { type ChainEnd, PIECE_OVERHEAD_BYTES, sealPiece } from "../../crypto/record-seal.ts";
-import { APPENDED_RECORD_MAX_BYTES } from "../../protocol/limits.ts";
-import type { Check, Put } from "../../protocol/messages.ts";
-import { inodeOfKey, regionOfKey } from "../../protocol/model/record-keys.ts";
+import { APPENDED_RECORD_MAX_BYTES } from "../../common/protocol/limits.ts";
+import type { Check, Put } from "../../common/protocol/messages.ts";
+import { inodeOfKey, regionOfKey } from "../../common/protocol/model/record-keys.ts";
 import type { PlainPut, RegionPatch } from "./change.ts";
 
 /** Cached chains, about 200 bytes each; up to twice as many are held. Any other file's next commit sends its whole record. */

@@ -17,10 +17,10 @@ import type { FileId } from "../../crypto/file-id.ts";
 import { nameHash, xattrNameHash } from "../../crypto/name-hash.ts";
 import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
 import { openRecord, sealRecord } from "../../crypto/record-seal.ts";
-import type { Logger } from "../../log.ts";
-import { NodeError, type NodeErrorCode, UnsupportedError } from "../../protocol/errors.ts";
-import { CHUNK_RELEASE_MAX } from "../../protocol/limits.ts";
-import type { Check, Counters, Delta, InodeWant, RequestOf, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
+import type { Logger } from "../../common/log.ts";
+import { NodeError, type NodeErrorCode, UnsupportedError } from "../../common/protocol/errors.ts";
+import { CHUNK_RELEASE_MAX } from "../../common/protocol/limits.ts";
+import type { Check, Counters, Delta, InodeWant, RequestOf, ResponseOf, StoredRecord } from "../../common/protocol/messages.ts";
 import {
   dentryKey,
   inodeKey,
@@ -30,9 +30,9 @@ import {
   regionPrefix,
   xattrKey,
   xattrPrefix,
-} from "../../protocol/model/record-keys.ts";
-import { serializedInos } from "../../protocol/model/touched-inos.ts";
-import type { ClientRequestOp } from "../../transport/rpc-client/node-client-options.ts";
+} from "../../common/protocol/model/record-keys.ts";
+import { serializedInos } from "../../common/protocol/model/touched-inos.ts";
+import type { ClientRequestOp } from "../../common/transport/rpc-client/node-client-options.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeRegion } from "../records/composition.ts";

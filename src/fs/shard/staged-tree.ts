@@ -6,7 +6,7 @@
  * dataset of an earlier release.
  */
 import type { StagedFile } from "../../cache/disk/staging-disk.ts";
-import type { StoredRecord } from "../../protocol/messages.ts";
+import type { StoredRecord } from "../../common/protocol/messages.ts";
 import type { Name } from "../posix/vfs.ts";
 import type { LoadedDentry, LoadedInode } from "./loaded.ts";
 

@@ -5,8 +5,8 @@ import { join } from "node:path";
 import { LocalMount, type OpenFile } from "../../../test/support/mount/local-mount.ts";
 import { nodeCounts } from "../../node/health/node-counts.ts";
 import { TestNode } from "../../node/testing/node.ts";
-import { UnsupportedError } from "../../protocol/errors.ts";
-import { FEATURES } from "../../protocol/features.ts";
+import { UnsupportedError } from "../../common/protocol/errors.ts";
+import { FEATURES } from "../../common/protocol/features.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 
 const TIMEOUT_MS = 60_000;

@@ -3,7 +3,7 @@
  * thousand files with one buffered line each would fill the buffers and force a flush on every write.
  */
 import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { BLOCK_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
 import type { Segment } from "../inodes/segment.ts";
 
 /** A write to a segment in a shared cell copies it out again: this bounds the copy. */

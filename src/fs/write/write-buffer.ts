@@ -4,8 +4,8 @@
  */
 import type { BlockArena } from "../../cache/memory/block-arena.ts";
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import { MIB } from "../../protocol/limits.ts";
-import { digestOf } from "../../protocol/model/chunk-ids.ts";
+import { MIB } from "../../common/protocol/limits.ts";
+import { digestOf } from "../../common/protocol/model/chunk-ids.ts";
 import { Segment } from "../inodes/segment.ts";
 import type { BlockFetcher } from "../read/fetch.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";

@@ -3,8 +3,8 @@
  * visible. That takes one delta, unless it touches hundreds of regions.
  */
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import { COMMIT_TARGET_BYTES, COMMIT_TARGET_CHUNKS } from "../../protocol/limits.ts";
-import { regionKey } from "../../protocol/model/record-keys.ts";
+import { COMMIT_TARGET_BYTES, COMMIT_TARGET_CHUNKS } from "../../common/protocol/limits.ts";
+import { regionKey } from "../../common/protocol/model/record-keys.ts";
 import { type DirtyLayer, visitLayers } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { inodePut, unchanged } from "../inodes/inode-change.ts";

@@ -6,7 +6,7 @@ import { createDecipheriv, createHmac } from "node:crypto";
 import { blockNonce, type ChunkRef, chunkHeader } from "../../crypto/chunk-seal.ts";
 import type { EpochKeys } from "../../crypto/epoch-keys.ts";
 import type { KeyRing } from "../../crypto/key-ring.ts";
-import { TAG_BYTES } from "../../protocol/limits.ts";
+import { TAG_BYTES } from "../../common/protocol/limits.ts";
 
 const VERSION = 1;
 const VERSION_OFFSET = 4;

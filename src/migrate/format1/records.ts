@@ -21,9 +21,9 @@ import type { Name } from "../../fs/posix/vfs.ts";
 import { chunkSource, type StoredMap, type StoredSource } from "../../fs/records/composition.ts";
 import { ExtentMap } from "../../fs/records/extent-map.ts";
 import { type InodeAttributes, RecordFormatError } from "../../fs/records/inode-record.ts";
-import { CHUNK_ID_BYTES, TAG_BYTES } from "../../protocol/limits.ts";
-import type { StoredRecord } from "../../protocol/messages.ts";
-import { inodeOfKey } from "../../protocol/model/record-keys.ts";
+import { CHUNK_ID_BYTES, TAG_BYTES } from "../../common/protocol/limits.ts";
+import type { StoredRecord } from "../../common/protocol/messages.ts";
+import { inodeOfKey } from "../../common/protocol/model/record-keys.ts";
 
 const VERSION = 1;
 const KEY_LABEL = "kiseki/v1/record";

@@ -5,7 +5,7 @@
 import { pageBytes } from "../../../ffi/libc/libc.ts";
 import { FILE_MAX_BYTES } from "../../fs/posix/offsets.ts";
 import type { Offset } from "../../fs/posix/vfs.ts";
-import type { Logger } from "../../log.ts";
+import type { Logger } from "../../common/log.ts";
 import { type NodeIdTable, swapRoot } from "../wire/node-ids.ts";
 import { LockedPages, type PageSpan } from "./locked-pages.ts";
 import { putInvalidateInode, putSize } from "./notifications.ts";

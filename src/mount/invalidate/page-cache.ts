@@ -12,7 +12,7 @@
 import { addOffset, distance } from "../../fs/posix/offsets.ts";
 import { type Attr, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
 
 export interface PageCacheSettings {
   readonly writebackCache: boolean;

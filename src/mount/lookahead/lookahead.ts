@@ -4,7 +4,7 @@
  * directory whose entries are all cached, the mount has its lister do that. An entry then costs a third of a lookup, and no waiting.
  */
 import type { Vfs } from "../../fs/posix/vfs.ts";
-import { requestNowMs } from "../../process/request-clock.ts";
+import { requestNowMs } from "../../common/process/request-clock.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
 import { type NodeIdTable, swapRoot } from "../wire/node-ids.ts";
 import { fileHandleOf } from "./file-handle.ts";

@@ -3,7 +3,7 @@
  * /dev/fuse descriptor. The old process drains its requests. The new one receives the descriptor and the negotiated state, and continues
  * reading. The old process can resume until the new one confirms.
  */
-import { pollUntil } from "../../async/poll.ts";
+import { pollUntil } from "../../common/async/poll.ts";
 import type { BackingFile } from "../../cache/images/backing-file.ts";
 import type { FuseSession, HandedSession } from "./session.ts";
 

@@ -6,7 +6,7 @@ import { POLLIN } from "../../../ffi/libc/constants.ts";
 import { poll } from "../../../ffi/libc/libc.ts";
 import { MappedMemory } from "../../../ffi/libc/memory.ts";
 import { pollfd } from "../../../ffi/libfuse3/layout.ts";
-import { findEventLoopFd } from "../../process/system/event-loop-fd.ts";
+import { findEventLoopFd } from "../../common/process/system/event-loop-fd.ts";
 import { AdaptiveSpin } from "./adaptive-spin.ts";
 import { IdleSleep } from "./idle-sleep.ts";
 

@@ -6,7 +6,7 @@
  *   in doubt           the node may have the change. EINTR would invite a retry, so only a terminating signal gets a reply: EIO.
  */
 import { FsError } from "../../fs/posix/errno.ts";
-import { isBeingKilled, pendingSignal } from "../../process/system/pending-signals.ts";
+import { isBeingKilled, pendingSignal } from "../../common/process/system/pending-signals.ts";
 
 /** Interval between checks of waiting calls. */
 const CHECK_MS = 100;

@@ -8,7 +8,7 @@ import * as k from "../../../ffi/libfuse3/kernel.ts";
 import { CommandIoctl } from "../../control/user-commands.ts";
 import { FsError } from "../../fs/posix/errno.ts";
 import { after, InodeFlag } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
 import { BODY } from "../wire/requests.ts";
 import { fetchResponse, sendCommand } from "./command-ioctl.ts";
 import type { OperationContext } from "./operation-context.ts";

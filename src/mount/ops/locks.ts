@@ -2,7 +2,7 @@
 import * as k from "../../../ffi/libfuse3/kernel.ts";
 import { FsError } from "../../fs/posix/errno.ts";
 import type { ConflictingLock, LockRequest, Offset } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
 import { BODY, type RequestReader } from "../wire/requests.ts";
 import type { OperationContext } from "./operation-context.ts";
 

@@ -14,7 +14,7 @@ import {
   type OpenedFile,
   type Vfs,
 } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
 import { STORED_MAX_BYTES } from "../invalidate/page-store.ts";
 import type { IoModes, OpenRequest } from "../passthrough/io-modes.ts";
 import { swapRoot } from "../wire/node-ids.ts";

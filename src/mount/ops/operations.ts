@@ -19,7 +19,7 @@ import {
   type SetAttr,
   type StatFs,
 } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
 import type { RequestId } from "../wire/reply-writer.ts";
 import { BODY, knownId, type RequestReader } from "../wire/requests.ts";
 import type { DirectoryBuffer } from "./directory-buffer.ts";

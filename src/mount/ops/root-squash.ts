@@ -8,7 +8,7 @@ import { narrowedMode } from "../../fs/posix/acl.ts";
 import { FsError } from "../../fs/posix/errno.ts";
 import { type Attr, after, type Name, OpenFlag, type Vfs } from "../../fs/posix/vfs.ts";
 import { FileType } from "../../fs/records/inode-record.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
 import type { OwnerOverride } from "../wire/attributes.ts";
 import { type Account, BODY, type RequestReader } from "../wire/requests.ts";
 import { isChangingIoctl } from "./ioctls.ts";

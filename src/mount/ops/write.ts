@@ -4,7 +4,7 @@ import * as k from "../../../ffi/libfuse3/kernel.ts";
 import { FsError } from "../../fs/posix/errno.ts";
 import { addOffset } from "../../fs/posix/offsets.ts";
 import { after, type Caller, FallocateMode, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
 import { BODY, type RequestCaller } from "../wire/requests.ts";
 import type { OperationContext } from "./operation-context.ts";
 

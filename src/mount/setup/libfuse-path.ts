@@ -5,7 +5,7 @@
 import { closeSync, readFileSync, writeFileSync } from "node:fs";
 import { memfdCreate } from "../../../ffi/libc/libc.ts";
 import { Libfuse } from "../../../ffi/libfuse3/libfuse3.ts";
-import { messageOf } from "../../message-of.ts";
+import { messageOf } from "../../common/message-of.ts";
 import { MountError } from "./mount-error.ts";
 
 /** Sonames: 3 up to libfuse 3.16, 4 from 3.17 on. */

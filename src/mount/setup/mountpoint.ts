@@ -5,8 +5,8 @@ import { readdir, realpath, stat, statfs } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
 import { MNT_DETACH } from "../../../ffi/libc/constants.ts";
 import { umount2 } from "../../../ffi/libc/libc.ts";
-import { withTimeout } from "../../async/timeout.ts";
-import { mountAt } from "../../process/system/mountinfo.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
+import { mountAt } from "../../common/process/system/mountinfo.ts";
 import { MountError } from "./mount-error.ts";
 import { CONTAINER_FLAGS } from "./mount-failure.ts";
 

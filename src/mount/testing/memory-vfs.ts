@@ -18,7 +18,7 @@ import {
   type StatFs,
   type Vfs,
 } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
 
 const S_IFMT = 0o170000;
 const S_IFDIR = 0o040000;

@@ -36,7 +36,7 @@ import {
   FUSE_PASSTHROUGH_FLAGS2,
   fuse_init_out_passthrough,
 } from "../../../ffi/libfuse3/passthrough.ts";
-import type { Kernel } from "../../process/system/kernel-features.ts";
+import type { Kernel } from "../../common/process/system/kernel-features.ts";
 import { MAX_IO_BYTES } from "./requests.ts";
 
 /** Read-ahead and writeback requests in flight before the kernel blocks callers. The kernel's default is 12. */

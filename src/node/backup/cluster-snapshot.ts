@@ -5,10 +5,10 @@
 
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { pollUntil } from "../../async/poll.ts";
-import { issueNode } from "../../pki/certificates.ts";
-import { adoptCluster } from "../../pki/cluster.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { pollUntil } from "../../common/async/poll.ts";
+import { issueNode } from "../../common/pki/certificates.ts";
+import { adoptCluster } from "../../common/pki/cluster.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 import { type ChunkNames, namesByNumber, parseChunkName } from "../chunks/chunk-names.ts";
 import { pagesOfParts } from "../chunks/listing.ts";
 import { listFiles } from "../chunks/local/list-files.ts";

@@ -1,7 +1,7 @@
 /** Gets the snapshot that a backup reads: from a running node through its control socket, or from a stopped node's directory. */
 
 import { existsSync } from "node:fs";
-import { withSocketPath } from "../../process/socket-path.ts";
+import { withSocketPath } from "../../common/process/socket-path.ts";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
 import { OwnLedger } from "../chunks/fence/own-ledger.ts";
 import { openStoredChunks } from "../chunks/open-stores.ts";

@@ -1,8 +1,8 @@
 /** Builds a data directory from the metadata backup in a chunk store. The chunks stay where they are, and the store is only read. */
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join, relative } from "node:path";
-import type { CertificateAndKey } from "../../pki/certificates.ts";
-import { adoptCluster } from "../../pki/cluster.ts";
+import type { CertificateAndKey } from "../../common/pki/certificates.ts";
+import { adoptCluster } from "../../common/pki/cluster.ts";
 import type { StoreRecords } from "../chunks/store-records.ts";
 import { isShared } from "../cluster/replication/shared-files.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";

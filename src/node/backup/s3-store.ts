@@ -1,7 +1,7 @@
 /** A backup in a bucket, or below a prefix in it. Large files are split into objects PATH/00000000, PATH/00000001 ... */
 
-import { NodeError } from "../../protocol/errors.ts";
-import { MIB } from "../../protocol/limits.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { MIB } from "../../common/protocol/limits.ts";
 import { type ChunkNames, namesByNumber } from "../chunks/chunk-names.ts";
 import { DeletionNotices } from "../chunks/fence/deletion-notices.ts";
 import type { DeletionAttempts } from "../chunks/objects/object-directory.ts";

@@ -2,7 +2,7 @@
 import { Database } from "bun:sqlite";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
-import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
+import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import { parseRenamed } from "../metadata/renamed-text.ts";
 import { SqliteShard } from "../metadata/sqlite/shard.ts";

@@ -1,8 +1,8 @@
 /** Reads a data directory's chunks, from the directory or its object store, while its node may be running. */
 
 import { relative } from "node:path";
-import { NodeError } from "../../protocol/errors.ts";
-import { SEALED_CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "../../common/protocol/limits.ts";
 import { namesByNumber } from "../chunks/chunk-names.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
 import { readLedger } from "../chunks/fence/own-ledger.ts";

@@ -2,7 +2,7 @@
 
 import { existsSync, mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { forEachConcurrently } from "../../async/concurrently.ts";
+import { forEachConcurrently } from "../../common/async/concurrently.ts";
 import { trailerFits } from "../chunks/trailer.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";

@@ -1,8 +1,8 @@
 /** Verifies the replicas' copies of a running cluster's metadata, and tells nodes of their corrupt copies, which they then replace. */
 import { mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { issueNode } from "../../pki/certificates.ts";
-import { NodeError } from "../../protocol/errors.ts";
+import { issueNode } from "../../common/pki/certificates.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
 import { type ClusterFile, etcdOf, prefixOf } from "../cluster/cluster-file.ts";
 import { Key, parseHas } from "../cluster/layout/key-layout.ts";
 import { fetchCopy } from "../cluster/replication/peers.ts";

@@ -1,9 +1,9 @@
 /** A client's connection to a chunk server in a child process, which has no list of revocations: it asks the node at hello. */
-import type { MaybePromise } from "../../maybe-promise.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { RequestOf } from "../../protocol/messages.ts";
-import type { ClientOpName, Reply } from "../../transport/rpc-server/frame-server.ts";
-import type { Connection } from "../../transport/transport.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { RequestOf } from "../../common/protocol/messages.ts";
+import type { ClientOpName, Reply } from "../../common/transport/rpc-server/frame-server.ts";
+import type { Connection } from "../../common/transport/transport.ts";
 import type { AuditedPeer } from "../audit/audit-log.ts";
 import { ChunkConnection, type ChunkServices } from "../chunk-server/chunk-connection.ts";
 import { describeRequest } from "../connections/audited-requests.ts";

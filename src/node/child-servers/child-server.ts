@@ -5,11 +5,11 @@
  * before it responds. So a revocation takes effect within that second, even if either process was frozen.
  */
 
-import { withTimeout } from "../../async/timeout.ts";
-import type { Logger } from "../../log.ts";
-import { processNumbers } from "../../metrics/prometheus-page.ts";
-import { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
-import type { Connection, TlsIdentity, Transport } from "../../transport/transport.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
+import type { Logger } from "../../common/log.ts";
+import { processNumbers } from "../../common/metrics/prometheus-page.ts";
+import { FairScheduler } from "../../common/transport/rpc-server/fair-scheduler.ts";
+import type { Connection, TlsIdentity, Transport } from "../../common/transport/transport.ts";
 import type { AuditEvent } from "../audit/audit-log.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
 import { ChunkServer } from "../chunk-server/chunk-server.ts";

@@ -12,11 +12,11 @@
 
 import { readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { withTimeout } from "../../async/timeout.ts";
-import type { Logger } from "../../log.ts";
-import type { RevokedList } from "../../pki/revoked.ts";
-import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
-import type { TlsIdentity } from "../../transport/transport.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
+import type { Logger } from "../../common/log.ts";
+import type { RevokedList } from "../../common/pki/revoked.ts";
+import { TCP_DIRECT } from "../../common/protocol/fabric/providers.ts";
+import type { TlsIdentity } from "../../common/transport/transport.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import type { NodeAuthority } from "../chunk-server/node-authority.ts";
 import type { CacheIndex } from "../chunks/disk-cache/cache-index.ts";

@@ -1,9 +1,9 @@
 /** The calls between a node and a chunk server in a child process (channel.ts). */
 
-import type { Logger } from "../../log.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
-import type { OperationSnapshot } from "../../metrics/operation-times.ts";
-import type { TlsIdentity } from "../../transport/transport.ts";
+import type { Logger } from "../../common/log.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import type { OperationSnapshot } from "../../common/metrics/operation-times.ts";
+import type { TlsIdentity } from "../../common/transport/transport.ts";
 import type { AuditEvent } from "../audit/audit-log.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
 import type { StoredPlace } from "../chunks/place-file.ts";

@@ -1,6 +1,6 @@
 /** Opens a node's chunks in one of its child processes. The node has already checked that the store is its own. */
 
-import type { Logger } from "../../log.ts";
+import type { Logger } from "../../common/log.ts";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
 import type { CacheLedger } from "../chunks/disk-cache/cache-index.ts";
 import { CacheLayout } from "../chunks/disk-cache/cache-layout.ts";

@@ -1,7 +1,7 @@
 /** A node's chunk servers in child processes, for kiseki status, the metrics and the dashboard. */
 
-import type { PageTable } from "../../dashboard/page-data.ts";
-import { mergeOperations } from "../../metrics/operation-times.ts";
+import type { PageTable } from "../../common/dashboard/page-data.ts";
+import { mergeOperations } from "../../common/metrics/operation-times.ts";
 import { addCounts, nodeCounts, serverCounts } from "../health/node-counts.ts";
 import type { ServerReport } from "./messages.ts";
 

@@ -1,11 +1,11 @@
 /** The node's side of one chunk server: starts it, responds to its questions, and replaces it when it dies or stops responding. */
 
-import { withTimeout } from "../../async/timeout.ts";
-import { backoffMs } from "../../backoff.ts";
-import type { Logger } from "../../log.ts";
-import { messageOf } from "../../message-of.ts";
-import { mergeOperations } from "../../metrics/operation-times.ts";
-import type { RevokedList } from "../../pki/revoked.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
+import { backoffMs } from "../../common/async/backoff.ts";
+import type { Logger } from "../../common/log.ts";
+import { messageOf } from "../../common/message-of.ts";
+import { mergeOperations } from "../../common/metrics/operation-times.ts";
+import type { RevokedList } from "../../common/pki/revoked.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
 import type { CacheIndex, CacheLedger } from "../chunks/disk-cache/cache-index.ts";

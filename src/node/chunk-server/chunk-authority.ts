@@ -2,8 +2,8 @@
  * The questions that a chunk server asks its node. All arguments and results are plain data, so that a child process can relay them to its
  * parent. The server batches them, and keeps the responses about tenants and reads (chunk-server.ts). node-authority.ts responds.
  */
-import type { GrantScope } from "../../pki/grant-scope.ts";
-import type { ResponseOf } from "../../protocol/messages.ts";
+import type { GrantScope } from "../../common/pki/grant-scope.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
 import type { GrantValidity } from "../sessions/grant.ts";
 import type { Referral } from "./held-allowance.ts";
 

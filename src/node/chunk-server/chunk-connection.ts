@@ -2,13 +2,13 @@
  * One chunk-only connection (hello with the role "chunks"). It belongs to no session. The process that accepts it must call `closeIfEnded`
  * regularly, and close it when its certificate is revoked.
  */
-import type { MaybePromise } from "../../maybe-promise.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { DISCOVER_TTL_MS } from "../../protocol/limits.ts";
-import type { RequestOf } from "../../protocol/messages.ts";
-import { isSnapshotRead, type SnapshotReadOp } from "../../protocol/model/snapshots.ts";
-import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
-import type { ClientOpName, FrameHandler, FrameSession, Reply } from "../../transport/rpc-server/frame-server.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { DISCOVER_TTL_MS } from "../../common/protocol/limits.ts";
+import type { RequestOf } from "../../common/protocol/messages.ts";
+import { isSnapshotRead, type SnapshotReadOp } from "../../common/protocol/model/snapshots.ts";
+import type { FairScheduler } from "../../common/transport/rpc-server/fair-scheduler.ts";
+import type { ClientOpName, FrameHandler, FrameSession, Reply } from "../../common/transport/rpc-server/frame-server.ts";
 import type { AuditedPeer, AuditLog } from "../audit/audit-log.ts";
 import type { AdmissionControl } from "../connections/admission.ts";
 import { describeRequest, isAudited, isRefusal } from "../connections/audited-requests.ts";

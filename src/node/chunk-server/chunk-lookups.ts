@@ -3,8 +3,8 @@
  * Any other node asks the replicas in turn. The owner is asked last, because it has all other work of the tenant.
  */
 
-import type { ChunkLookup, LookupResult } from "../../protocol/messages.ts";
-import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
+import type { ChunkLookup, LookupResult } from "../../common/protocol/messages.ts";
+import type { FairScheduler } from "../../common/transport/rpc-server/fair-scheduler.ts";
 import type { Member } from "../cluster/member.ts";
 import { UNTIL_COLLECTED } from "../grants/grant-access.ts";
 import type { MetadataEngine, Shard } from "../metadata/engine.ts";

@@ -10,9 +10,9 @@
  *
  * The client's certificate names the tenant, and a chunk's location ties it to that tenant.
  */
-import type { MaybePromise } from "../../maybe-promise.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { ResponseOf } from "../../protocol/messages.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
 import { namesByNumber } from "../chunks/chunk-names.ts";
 import { type ChunkStore, type ChunkStores, checkSealedSize } from "../chunks/chunk-store.ts";
 import { namespaceOfUpload, ScopeError } from "../grants/grant-access.ts";

@@ -1,7 +1,7 @@
 /** Connects the allowances that this node holds (held-allowance.ts) with those that it gives as an owner (renew-allowance.ts). */
-import { urisOfScope } from "../../pki/grant-scope.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { AllowanceRenewal, RequestOf, ResponseOf } from "../../protocol/messages.ts";
+import { urisOfScope } from "../../common/pki/grant-scope.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { AllowanceRenewal, RequestOf, ResponseOf } from "../../common/protocol/messages.ts";
 import type { Member } from "../cluster/member.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import type { ChunkClient } from "./chunk-authority.ts";

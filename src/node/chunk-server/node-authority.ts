@@ -1,12 +1,12 @@
 /** Responds to the questions of a node's chunk servers (chunk-authority.ts), in a cluster or on a single node. */
 
-import type { GrantedNamespace } from "../../pki/grant-scope.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { LEASE_MS } from "../../protocol/limits.ts";
-import type { OpName, ResponseOf } from "../../protocol/messages.ts";
-import { isMarked, isMarkedFor } from "../../protocol/model/chunk-ids.ts";
-import { isNamespaceEpoch } from "../../protocol/model/namespace-epochs.ts";
-import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
+import type { GrantedNamespace } from "../../common/pki/grant-scope.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { LEASE_MS } from "../../common/protocol/limits.ts";
+import type { OpName, ResponseOf } from "../../common/protocol/messages.ts";
+import { isMarked, isMarkedFor } from "../../common/protocol/model/chunk-ids.ts";
+import { isNamespaceEpoch } from "../../common/protocol/model/namespace-epochs.ts";
+import type { FairScheduler } from "../../common/transport/rpc-server/fair-scheduler.ts";
 import { TRAILER_BYTES } from "../chunks/trailer.ts";
 import type { Member } from "../cluster/member.ts";
 import type { KeyStore } from "../datadir/node-database.ts";

@@ -1,7 +1,7 @@
 /** The owner's handler of allowanceRenew: it takes the reported uploads, and replaces the node's allowance (../quota/allowances.ts). */
-import { scopeOfUris } from "../../pki/grant-scope.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { AllowanceRenewal, ReportedUpload, ResponseOf } from "../../protocol/messages.ts";
+import { scopeOfUris } from "../../common/pki/grant-scope.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { AllowanceRenewal, ReportedUpload, ResponseOf } from "../../common/protocol/messages.ts";
 import type { Receipts } from "../cluster/chunks/receipts.ts";
 import { GrantAccess } from "../grants/grant-access.ts";
 import type { GrantSpace } from "../grants/grant-space.ts";

@@ -1,8 +1,8 @@
 /** Finds the chunks of a data directory: in the directory, or in the object store that it belongs to. */
 
-import { type ChunksPlace, formatChunksPlace } from "../../config/chunks-place.ts";
-import type { Logger } from "../../log.ts";
-import { NodeError } from "../../protocol/errors.ts";
+import { type ChunksPlace, formatChunksPlace } from "../../common/config/chunks-place.ts";
+import type { Logger } from "../../common/log.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { DiskShare } from "../disk/disk-share.ts";
 import type { ChunkStores } from "./chunk-store.ts";

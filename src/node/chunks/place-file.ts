@@ -4,7 +4,7 @@
  */
 import { existsSync, readFileSync } from "node:fs";
 import { z } from "zod";
-import { parseJson, reasonOf } from "../../config/syntax/text-file.ts";
+import { parseJson, reasonOf } from "../../common/config/syntax/text-file.ts";
 import { changeFile } from "../datadir/change-file.ts";
 
 export const accessSchema = z.strictObject({

@@ -2,10 +2,10 @@
 import { afterEach, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../../../test/support/deadline.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { MIB, SESSION_ID_BYTES } from "../../protocol/limits.ts";
-import { regionKey } from "../../protocol/model/record-keys.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { MIB, SESSION_ID_BYTES } from "../../common/protocol/limits.ts";
+import { regionKey } from "../../common/protocol/model/record-keys.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";
 import { changeLimits } from "../policy/limits.ts";
 import { TestNode } from "../testing/node.ts";

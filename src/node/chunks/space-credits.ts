@@ -3,7 +3,7 @@
  * uploaded. Other sessions see it as used, so accepted writes always fit. Credits are only in memory, and end with their session. After a
  * restart, the previous sessions declare theirs before any session is granted more.
  */
-import { violated } from "../../metrics/invariants.ts";
+import { violated } from "../../common/metrics/invariants.ts";
 import type { PromisedBytes } from "./chunk-store.ts";
 
 export class SpaceCredits {

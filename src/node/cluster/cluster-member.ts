@@ -14,13 +14,13 @@
 
 import { existsSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
-import type { Logger } from "../../log.ts";
-import { adoptCluster, ensureCluster } from "../../pki/cluster.ts";
-import type { GrantRecords } from "../../pki/grant-records.ts";
-import type { RevokedList } from "../../pki/revoked.ts";
-import { formatAddress, requireAddress } from "../../protocol/address.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { TlsIdentity } from "../../transport/transport.ts";
+import type { Logger } from "../../common/log.ts";
+import { adoptCluster, ensureCluster } from "../../common/pki/cluster.ts";
+import type { GrantRecords } from "../../common/pki/grant-records.ts";
+import type { RevokedList } from "../../common/pki/revoked.ts";
+import { formatAddress, requireAddress } from "../../common/protocol/address.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { TlsIdentity } from "../../common/transport/transport.ts";
 import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";

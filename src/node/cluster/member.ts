@@ -3,11 +3,11 @@
  * (single-node.ts) owns every tenant. ../node-storage.ts chooses one, and the rest of the node uses this interface.
  */
 
-import type { MaybePromise } from "../../maybe-promise.ts";
-import type { GrantedNamespace } from "../../pki/grant-scope.ts";
-import type { TenantGrant } from "../../pki/stored-grant.ts";
-import type { ChunkServer, Member as ListedMember } from "../../protocol/messages.ts";
-import type { Connection, TlsIdentity } from "../../transport/transport.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import type { GrantedNamespace } from "../../common/pki/grant-scope.ts";
+import type { TenantGrant } from "../../common/pki/stored-grant.ts";
+import type { ChunkServer, Member as ListedMember } from "../../common/protocol/messages.ts";
+import type { Connection, TlsIdentity } from "../../common/transport/transport.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
 import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
 import type { KeyStore } from "../datadir/node-database.ts";

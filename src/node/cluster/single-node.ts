@@ -1,10 +1,10 @@
 /** The Member of a node outside a cluster. It owns every tenant for as long as it runs, and keeps everything in its data directory. */
 
 import { hostname } from "node:os";
-import type { Logger } from "../../log.ts";
-import { ensureCluster } from "../../pki/cluster.ts";
-import { NodeError, TransportError } from "../../protocol/errors.ts";
-import type { ChunkServer } from "../../protocol/messages.ts";
+import type { Logger } from "../../common/log.ts";
+import { ensureCluster } from "../../common/pki/cluster.ts";
+import { NodeError, TransportError } from "../../common/protocol/errors.ts";
+import type { ChunkServer } from "../../common/protocol/messages.ts";
 import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";

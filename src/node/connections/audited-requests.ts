@@ -1,7 +1,7 @@
 /** Decides which requests of clients go into the audit log, and describes them. */
-import { NodeError } from "../../protocol/errors.ts";
-import type { RequestOf, ResponseOf } from "../../protocol/messages.ts";
-import type { ClientOpName } from "../../transport/rpc-server/frame-server.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { RequestOf, ResponseOf } from "../../common/protocol/messages.ts";
+import type { ClientOpName } from "../../common/transport/rpc-server/frame-server.ts";
 import type { AuditEvent } from "../audit/audit-log.ts";
 import { ScopeError } from "../grants/grant-access.ts";
 import { isDenied } from "../grants/scope-rules.ts";

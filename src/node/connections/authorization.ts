@@ -1,9 +1,9 @@
 /** Derives a peer's identity from its certificate alone. */
-import { scopeOfUris } from "../../pki/grant-scope.ts";
-import { issuerOfUris } from "../../pki/issuer-identity.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { TENANT_NAME_PATTERN } from "../../protocol/limits.ts";
-import type { Peer } from "../../transport/transport.ts";
+import { scopeOfUris } from "../../common/pki/grant-scope.ts";
+import { issuerOfUris } from "../../common/pki/issuer-identity.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { TENANT_NAME_PATTERN } from "../../common/protocol/limits.ts";
+import type { Peer } from "../../common/transport/transport.ts";
 import type { AuditedPeer } from "../audit/audit-log.ts";
 import type { Grants } from "../grants/grants.ts";
 import type { Issuer } from "../grants/issuer.ts";

@@ -1,4 +1,4 @@
-import type { Reply } from "../../transport/rpc-server/frame-server.ts";
+import type { Reply } from "../../common/transport/rpc-server/frame-server.ts";
 import type { ChunkPart } from "../chunks/chunk-store.ts";
 
 /** Sends a part of a chunk, and releases it afterwards. */

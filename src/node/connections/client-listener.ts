@@ -1,10 +1,10 @@
 /** A listening socket and its client connections, behind admission control. The node has one, and so has each of its chunk servers. */
 
-import type { Logger } from "../../log.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { type FrameHandler, type FrameSession, serveFrames } from "../../transport/rpc-server/frame-server.ts";
-import { isIssuer } from "../../transport/tls/tcp-tls-identity.ts";
-import type { Connection, Listener, TlsIdentity, Transport } from "../../transport/transport.ts";
+import type { Logger } from "../../common/log.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { type FrameHandler, type FrameSession, serveFrames } from "../../common/transport/rpc-server/frame-server.ts";
+import { isIssuer } from "../../common/transport/tls/tcp-tls-identity.ts";
+import type { Connection, Listener, TlsIdentity, Transport } from "../../common/transport/transport.ts";
 import type { AuditedPeer, AuditLog } from "../audit/audit-log.ts";
 import type { Grants } from "../grants/grants.ts";
 import type { AdmissionControl } from "./admission.ts";

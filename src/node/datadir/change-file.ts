@@ -2,9 +2,9 @@
 
 import { closeSync } from "node:fs";
 import { tryLock } from "../../../ffi/libc/flock.ts";
-import { pollUntil } from "../../async/poll.ts";
-import { openOwned } from "../../process/owned-file.ts";
-import { replaceFileSync } from "../../process/replace-file.ts";
+import { pollUntil } from "../../common/async/poll.ts";
+import { openOwned } from "../../common/process/owned-file.ts";
+import { replaceFileSync } from "../../common/process/replace-file.ts";
 
 /** Another command's change takes milliseconds, but a suspended one must not block this one forever. */
 const LOCK_TIMEOUT_MS = 10_000;

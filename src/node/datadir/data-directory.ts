@@ -2,7 +2,7 @@
  * The node's data directory:
  *
  *     DIR/node.db                                sessions and wrapped keys (node-database.ts); its lock excludes other processes
- *     DIR/pki/                                   see pki/cluster.ts
+ *     DIR/pki/                                   see common/pki/cluster.ts
  *     DIR/audit.log  audit.log.1 ...             see audit/audit-log.ts
  *     DIR/listen                                 address of the running node, for scripts
  *     DIR/policy.json  policy.json.lock          cache policy, written by kiseki policy; see policy/policy-document.ts
@@ -31,8 +31,8 @@
  */
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { replaceFileSync } from "../../process/replace-file.ts";
-import { TENANT_NAME_PATTERN } from "../../protocol/limits.ts";
+import { replaceFileSync } from "../../common/process/replace-file.ts";
+import { TENANT_NAME_PATTERN } from "../../common/protocol/limits.ts";
 import { formatOfFile } from "./stored-format.ts";
 
 export class DataDirectory {

@@ -7,8 +7,8 @@
 import { closeSync, ftruncateSync, openSync, statfsSync, unlinkSync } from "node:fs";
 import { join } from "node:path";
 import { allocate } from "../../../ffi/libc/libc.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { MIB } from "../../protocol/limits.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { MIB } from "../../common/protocol/limits.ts";
 
 /** Enough to commit and checkpoint the journal that a shard can have when the disk becomes full. */
 const RESERVE_MAX_BYTES = 32 * MIB;

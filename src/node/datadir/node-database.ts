@@ -8,9 +8,9 @@
 import { Database, type Statement } from "bun:sqlite";
 import { randomBytes } from "node:crypto";
 import { dirname } from "node:path";
-import type { MaybePromise } from "../../maybe-promise.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { INSTANCE_ID_BYTES, KEY_EPOCHS_MAX } from "../../protocol/limits.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { INSTANCE_ID_BYTES, KEY_EPOCHS_MAX } from "../../common/protocol/limits.ts";
 import { closeDatabase } from "../metadata/tables/database.ts";
 import { toNodeError } from "../metadata/tables/errors.ts";
 import { BASE_DATA_FORMAT, isReadableFormat, MIGRATING_OFFSET, newerFormatError } from "./data-format.ts";

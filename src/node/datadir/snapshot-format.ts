@@ -1,6 +1,6 @@
 /** Gives a data directory that was assembled from copies of shards and grants the format that these need. */
 import { closeSync, openSync, readSync } from "node:fs";
-import { GrantRecords } from "../../pki/grant-records.ts";
+import { GrantRecords } from "../../common/pki/grant-records.ts";
 import { SqliteEngine } from "../metadata/sqlite/engine.ts";
 import { HISTORY_SCHEMA_VERSION, HOLDS_SCHEMA_VERSION } from "../metadata/tables/database.ts";
 import type { DataDirectory } from "./data-directory.ts";

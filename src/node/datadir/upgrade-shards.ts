@@ -1,6 +1,6 @@
 /** Makes the shards of data format 1 usable by the current engine. Their records stay as they are: only a client can convert them. */
 
-import { messageOf } from "../../message-of.ts";
+import { messageOf } from "../../common/message-of.ts";
 import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
 import { SqliteShard } from "../metadata/sqlite/shard.ts";
 import { openShardDatabase } from "../metadata/tables/database.ts";

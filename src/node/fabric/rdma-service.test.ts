@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import { until } from "../../../test/support/deadline.ts";
 import { freePort } from "../../../test/support/free-port.ts";
-import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
+import { TCP_DIRECT } from "../../common/protocol/fabric/providers.ts";
 import { RdmaService, type RdmaServiceOptions, spawnRdmaWorker } from "./rdma-service.ts";
 
 const HOST = "127.0.0.1";

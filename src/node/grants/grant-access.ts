@@ -1,9 +1,9 @@
 /** The namespaces and chunks of a tenant that one grant reaches. Everything else looks as if it did not exist. */
-import type { MaybePromise } from "../../maybe-promise.ts";
-import type { GrantedNamespace } from "../../pki/grant-scope.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { isMarked, isMarkedFor } from "../../protocol/model/chunk-ids.ts";
-import { namespaceOf, parseSnapshotAddress } from "../../protocol/model/snapshots.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import type { GrantedNamespace } from "../../common/pki/grant-scope.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { isMarked, isMarkedFor } from "../../common/protocol/model/chunk-ids.ts";
+import { namespaceOf, parseSnapshotAddress } from "../../common/protocol/model/snapshots.ts";
 import type { UploadRestriction } from "../chunks/chunk-store.ts";
 import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
-import { GrantRecords } from "../../pki/grant-records.ts";
-import { serialsOfTenant } from "../../pki/revoke.ts";
-import { RevokedList } from "../../pki/revoked.ts";
-import { NodeError } from "../../protocol/errors.ts";
+import { GrantRecords } from "../../common/pki/grant-records.ts";
+import { serialsOfTenant } from "../../common/pki/revoke.ts";
+import { RevokedList } from "../../common/pki/revoked.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
 import { TestNode } from "../testing/node.ts";
 import { GrantRegistry } from "./grant-registry.ts";
 

@@ -1,16 +1,16 @@
 /** Issues, records, lists and revokes grants, and deletes their records and revocations after their expiry. */
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { batchesOf } from "../../batches.ts";
-import type { Logger } from "../../log.ts";
-import { PkiError } from "../../pki/cluster.ts";
-import type { GrantFilter, GrantRecords } from "../../pki/grant-records.ts";
-import { type Revocations, revocationLine } from "../../pki/revocation-lines.ts";
-import { serialsOfTenant } from "../../pki/revoke.ts";
-import type { RevokedList } from "../../pki/revoked.ts";
-import { grantName, type StoredGrant, type TenantGrant, withCurrentNames, withOriginalNames } from "../../pki/stored-grant.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { GRANTS_LISTED_MAX, GRANTS_PAGE_MAX } from "../../protocol/messages/grants.ts";
-import type { GrantRecord, ListedGrant, RequestOf, ResponseOf } from "../../protocol/messages.ts";
+import { batchesOf } from "../../common/async/batches.ts";
+import type { Logger } from "../../common/log.ts";
+import { PkiError } from "../../common/pki/cluster.ts";
+import type { GrantFilter, GrantRecords } from "../../common/pki/grant-records.ts";
+import { type Revocations, revocationLine } from "../../common/pki/revocation-lines.ts";
+import { serialsOfTenant } from "../../common/pki/revoke.ts";
+import type { RevokedList } from "../../common/pki/revoked.ts";
+import { grantName, type StoredGrant, type TenantGrant, withCurrentNames, withOriginalNames } from "../../common/pki/stored-grant.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { GRANTS_LISTED_MAX, GRANTS_PAGE_MAX } from "../../common/protocol/messages/grants.ts";
+import type { GrantRecord, ListedGrant, RequestOf, ResponseOf } from "../../common/protocol/messages.ts";
 import type { GrantSharing } from "../cluster/member.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import { beyondIssuer, type Issuer, signGrant } from "./issuer.ts";

@@ -4,8 +4,8 @@
  * The allowances of chunk servers (../quota/allowances.ts) count too: a request that needs their part waits for their return.
  * An upload within a session's credit is never refused, because its mount has accepted the writes.
  */
-import { NodeError } from "../../protocol/errors.ts";
-import { MIB } from "../../protocol/limits.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { MIB } from "../../common/protocol/limits.ts";
 import { CHUNK_CHARGE_MIN_BYTES } from "../metadata/tables/chunk-charges.ts";
 import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";

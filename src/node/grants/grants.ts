@@ -1,7 +1,7 @@
 /**
  * The grants of all tenants on this node: their validity and their sessions.
  *
- *   grant.ts          one grant, from its certificate (pki/grant-scope.ts)
+ *   grant.ts          one grant, from its certificate (common/pki/grant-scope.ts)
  *   grant-registry.ts records, listings and revocation; proven-time.ts decides when to forget a grant
  *   scope-rules.ts    the rule for each request
  *   grant-access.ts   the namespaces and chunks that a grant reaches
@@ -11,11 +11,11 @@
  * session-renewal.ts moves a session to a new grant.
  */
 
-import type { Logger } from "../../log.ts";
-import type { GrantScope } from "../../pki/grant-scope.ts";
-import type { RevokedList } from "../../pki/revoked.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { RequestOf } from "../../protocol/messages.ts";
+import type { Logger } from "../../common/log.ts";
+import type { GrantScope } from "../../common/pki/grant-scope.ts";
+import type { RevokedList } from "../../common/pki/revoked.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { RequestOf } from "../../common/protocol/messages.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import { Grant, type GrantValidity, grantOfMarks, successorOfMarks } from "../sessions/grant.ts";
 import type { Session } from "../sessions/session.ts";

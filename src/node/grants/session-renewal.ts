@@ -8,10 +8,10 @@
  * The successor must cover the old grant's scope, so the session has no state that its new holder could not have created. For that reason
  * the old grant may already have expired or been revoked.
  */
-import { type GrantedNamespace, scopeOfCertificate, uncovered } from "../../pki/grant-scope.ts";
-import { signerOf } from "../../pki/renewal-proof.ts";
-import type { RequestOf } from "../../protocol/messages.ts";
-import { snapshotAddress } from "../../protocol/model/snapshots.ts";
+import { type GrantedNamespace, scopeOfCertificate, uncovered } from "../../common/pki/grant-scope.ts";
+import { signerOf } from "../../common/pki/renewal-proof.ts";
+import type { RequestOf } from "../../common/protocol/messages.ts";
+import { snapshotAddress } from "../../common/protocol/model/snapshots.ts";
 import { Grant, grantOfMarks, isGrantMark, successorOfMarks } from "../sessions/grant.ts";
 import type { Session } from "../sessions/session.ts";
 import type { Sessions } from "../tenant/sessions.ts";

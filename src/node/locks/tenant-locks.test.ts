@@ -1,10 +1,10 @@
 /** Locks between sessions, on a running node. */
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
-import { NodeError } from "../../protocol/errors.ts";
-import type { DeclaredLocks, LockAction, LockOutcome, LockTables } from "../../protocol/messages.ts";
-import { END_OF_FILE, type RangeLock } from "../../protocol/model/lock-ranges.ts";
-import { inodeKey } from "../../protocol/model/record-keys.ts";
-import type { NodeClient } from "../../transport/rpc-client/node-client.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { DeclaredLocks, LockAction, LockOutcome, LockTables } from "../../common/protocol/messages.ts";
+import { END_OF_FILE, type RangeLock } from "../../common/protocol/model/lock-ranges.ts";
+import { inodeKey } from "../../common/protocol/model/record-keys.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";
 import { randomSessionId, TestNode } from "../testing/node.ts";
 

@@ -1,6 +1,6 @@
 /** One collection of a tenant's known candidates: the chunks that sessions have released, and those that its shards list as loose. */
-import { batchesOf } from "../../batches.ts";
-import { NodeError } from "../../protocol/errors.ts";
+import { batchesOf } from "../../common/async/batches.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
 import type { Shard } from "../metadata/engine.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
 import type { Tenant } from "../tenant/tenant.ts";

@@ -13,9 +13,9 @@
  */
 import { chmodSync, rmSync } from "node:fs";
 import { z } from "zod";
-import type { Logger } from "../../log.ts";
-import { withSocketPath } from "../../process/socket-path.ts";
-import { NodeError } from "../../protocol/errors.ts";
+import type { Logger } from "../../common/log.ts";
+import { withSocketPath } from "../../common/process/socket-path.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
 import { removeCopy, removeSnapshot, type SnapshotSource, takeSnapshot } from "../datadir/snapshot.ts";
 import type { FrozenShards } from "../metadata/sqlite/engine.ts";
 import type { GarbageCollector } from "./gc.ts";

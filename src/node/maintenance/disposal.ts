@@ -1,5 +1,5 @@
 /** Judges candidates for deletion, and deletes the unneeded ones in batches. gc.ts has the rules. */
-import type { NodeError } from "../../protocol/errors.ts";
+import type { NodeError } from "../../common/protocol/errors.ts";
 import { FailedDeletions } from "../chunks/chunk-locks.ts";
 import { BATCH_CHUNKS_MAX, type ChunkStore, type DeletionCandidate, type KeepChunk } from "../chunks/chunk-store.ts";
 import type { Routing } from "../cluster/member.ts";

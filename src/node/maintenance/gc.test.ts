@@ -3,7 +3,7 @@ import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../../../test/support/deadline.ts";
-import { inodePrefix, regionKey } from "../../protocol/model/record-keys.ts";
+import { inodePrefix, regionKey } from "../../common/protocol/model/record-keys.ts";
 import type { ChunkInfo } from "../chunks/chunk-store.ts";
 import { PAGE_ENTRIES_MAX } from "../chunks/listing.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";

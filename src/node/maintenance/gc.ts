@@ -10,10 +10,10 @@
  * (sweep-guard.ts). scrubber.ts and verify.ts, in this directory, check the stored data for corruption.
  */
 
-import type { Logger } from "../../log.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { CHUNK_PARTS } from "../../protocol/limits.ts";
-import type { GcReport } from "../../protocol/messages.ts";
+import type { Logger } from "../../common/log.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { CHUNK_PARTS } from "../../common/protocol/limits.ts";
+import type { GcReport } from "../../common/protocol/messages.ts";
 import type { ChunkInfo } from "../chunks/chunk-store.ts";
 import { joinPages, pagesOfParts } from "../chunks/listing.ts";
 import { SOLE_OWNER } from "../cluster/single-node.ts";

@@ -3,10 +3,10 @@
  * finishes, the node admits that one session to the tenant's data and suspends the tenant's garbage collection.
  */
 
-import type { Logger } from "../../log.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { OpName, RequestOf, ResponseOf } from "../../protocol/messages.ts";
-import { migratedChunkId, unmigratedError } from "../../protocol/model/migration.ts";
+import type { Logger } from "../../common/log.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { OpName, RequestOf, ResponseOf } from "../../common/protocol/messages.ts";
+import { migratedChunkId, unmigratedError } from "../../common/protocol/model/migration.ts";
 import { pagesOfParts } from "../chunks/listing.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";

@@ -1,6 +1,6 @@
 /** A sweep that the operator asks for on the node's host, where the safeguards can be overruled. Tenants cannot do that. */
 import { z } from "zod";
-import type { GcReport } from "../../protocol/messages.ts";
+import type { GcReport } from "../../common/protocol/messages.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import type { GarbageCollector } from "./gc.ts";
 

@@ -8,10 +8,10 @@
  */
 
 import { existsSync, mkdirSync, rmSync } from "node:fs";
-import { withTimeout } from "../../async/timeout.ts";
-import type { Logger } from "../../log.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { Serial } from "../../serial.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
+import type { Logger } from "../../common/log.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { Serial } from "../../common/async/serial.ts";
 import type { ChunkStores } from "../chunks/chunk-store.ts";
 import { SharedDirectory } from "../chunks/shared-directory.ts";
 import { directoryRecords, type StoreRecords } from "../chunks/store-records.ts";
@@ -22,7 +22,7 @@ import { EtcdWitness } from "../cluster/witness/etcd-witness.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import { clusterCounts } from "../health/cluster-counts.ts";
 import { nodeCounts } from "../health/node-counts.ts";
-import { repeat } from "../repeat.ts";
+import { repeat } from "../../common/async/repeat.ts";
 import { DirectoryTimeline } from "../timeline/directory-timeline.ts";
 import { readClaim, type Standing, StoreClaim } from "../timeline/store-claim.ts";
 import type { DeletionPermit } from "./disposal.ts";

@@ -5,11 +5,11 @@
  */
 import { readFileSync } from "node:fs";
 import { z } from "zod";
-import type { Logger } from "../../log.ts";
-import { replaceFile } from "../../process/replace-file.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { CHUNK_PARTS, KIB, MIB } from "../../protocol/limits.ts";
-import { Serial } from "../../serial.ts";
+import type { Logger } from "../../common/log.ts";
+import { replaceFile } from "../../common/process/replace-file.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { CHUNK_PARTS, KIB, MIB } from "../../common/protocol/limits.ts";
+import { Serial } from "../../common/async/serial.ts";
 import type { LocalShards } from "../cluster/member.ts";
 import { type Findings, type ShardName, savedFindingsSchema } from "../health/findings.ts";
 import { nodeCounts } from "../health/node-counts.ts";

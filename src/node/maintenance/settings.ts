@@ -5,9 +5,9 @@
  * A node still polls the files, for hand edits and for the commands of earlier releases.
  */
 import { z } from "zod";
-import { revocationLine } from "../../pki/revocation-lines.ts";
-import { TENANT_NAME_PATTERN } from "../../protocol/limits.ts";
-import { POLICY_KEYS } from "../../protocol/model/policy.ts";
+import { revocationLine } from "../../common/pki/revocation-lines.ts";
+import { TENANT_NAME_PATTERN } from "../../common/protocol/limits.ts";
+import { POLICY_KEYS } from "../../common/protocol/model/policy.ts";
 import { accessSchema } from "../chunks/place-file.ts";
 import { writeAccess } from "../chunks/placement/access-file.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";

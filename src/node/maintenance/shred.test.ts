@@ -5,7 +5,7 @@ import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, sta
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { until } from "../../../test/support/deadline.ts";
-import { ROOT_INO } from "../../protocol/limits.ts";
+import { ROOT_INO } from "../../common/protocol/limits.ts";
 import { NodeDatabase } from "../datadir/node-database.ts";
 import { TestNode } from "../testing/node.ts";
 

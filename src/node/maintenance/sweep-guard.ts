@@ -2,7 +2,7 @@
  * Decides whether a sweep may run unattended. Deleting files or a namespace leaves a trace that explains each unreferenced chunk. A crash leaves a few chunks
  * without one. Many unexplained chunks suggest that metadata is missing, and then the chunks may be all that is left of the data.
  */
-import { CHUNK_PARTS } from "../../protocol/limits.ts";
+import { CHUNK_PARTS } from "../../common/protocol/limits.ts";
 import type { ChunkInfo } from "../chunks/chunk-store.ts";
 import { PARTS_AT_ONCE, pagesOfParts } from "../chunks/listing.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { regionKey } from "../../protocol/model/record-keys.ts";
+import { regionKey } from "../../common/protocol/model/record-keys.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";
 import { TestNode } from "../testing/node.ts";
 import { verifyDataDirectory } from "./verify.ts";

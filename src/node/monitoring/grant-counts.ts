@@ -4,11 +4,11 @@
  */
 
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { withTimeout } from "../../async/timeout.ts";
-import { batchesOf } from "../../batches.ts";
-import type { Logger } from "../../log.ts";
-import type { GrantRecords } from "../../pki/grant-records.ts";
-import type { RevokedList } from "../../pki/revoked.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
+import { batchesOf } from "../../common/async/batches.ts";
+import type { Logger } from "../../common/log.ts";
+import type { GrantRecords } from "../../common/pki/grant-records.ts";
+import type { RevokedList } from "../../common/pki/revoked.ts";
 import { endingOf } from "../grants/grants.ts";
 
 /** Records that are read between other requests: a few milliseconds. */

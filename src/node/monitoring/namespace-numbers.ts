@@ -2,7 +2,7 @@
  * The numbers of each namespace, for the metrics and the dashboard. They come from memory: no shard is opened, or kept open, for them.
  * In a cluster, only a tenant's owner has them.
  */
-import { isVolume } from "../../protocol/model/volumes.ts";
+import { isVolume } from "../../common/protocol/model/volumes.ts";
 import { limitsOfNamespace } from "../policy/limits.ts";
 import type { Session } from "../sessions/session.ts";
 import { OTHERS, type ViewedNode } from "./node-view.ts";

@@ -1,6 +1,6 @@
 /** The node's Prometheus metrics. */
 
-import { by, PrometheusPage, processNumbers, type Sample } from "../../metrics/prometheus-page.ts";
+import { by, PrometheusPage, processNumbers, type Sample } from "../../common/metrics/prometheus-page.ts";
 import { serverStatus, type ViewedServer, type ViewedServers, withServers } from "../child-servers/server-view.ts";
 import { addClusterMetrics } from "../cluster/status/metrics.ts";
 import { nodeCounts } from "../health/node-counts.ts";

@@ -1,7 +1,7 @@
 /** The data of the node's dashboard. */
 
-import type { PageData, PageTable } from "../../dashboard/page-data.ts";
-import { mergeOperations } from "../../metrics/operation-times.ts";
+import type { PageData, PageTable } from "../../common/dashboard/page-data.ts";
+import { mergeOperations } from "../../common/metrics/operation-times.ts";
 import { serverTables, withServers } from "../child-servers/server-view.ts";
 import { clusterTables } from "../cluster/status/tables.ts";
 import { listNamespaces } from "./namespace-numbers.ts";

@@ -4,12 +4,12 @@
  */
 
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { pushAll } from "../../arrays.ts";
-import { mergeOperations, type OperationSnapshot } from "../../metrics/operation-times.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { TEXT_MAX_LENGTH } from "../../protocol/messages/common.ts";
-import { PROBLEMS_MAX } from "../../protocol/messages/session.ts";
-import type { ClientInfo, ResponseOf } from "../../protocol/messages.ts";
+import { pushAll } from "../../common/arrays.ts";
+import { mergeOperations, type OperationSnapshot } from "../../common/metrics/operation-times.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { TEXT_MAX_LENGTH } from "../../common/protocol/messages/common.ts";
+import { PROBLEMS_MAX } from "../../common/protocol/messages/session.ts";
+import type { ClientInfo, ResponseOf } from "../../common/protocol/messages.ts";
 import { serverProblems, type ViewedServers } from "../child-servers/server-view.ts";
 import type { Monitor } from "../cluster/member.ts";
 import type { ClusterView } from "../cluster/status/monitor.ts";

@@ -1,9 +1,9 @@
 /** Probes a remote chunk store, because an idle node would not otherwise notice an outage. */
 
 import { access, constants } from "node:fs/promises";
-import type { Logger } from "../../log.ts";
-import { messageOf } from "../../message-of.ts";
-import { CHUNK_ID_BYTES } from "../../protocol/limits.ts";
+import type { Logger } from "../../common/log.ts";
+import { messageOf } from "../../common/message-of.ts";
+import { CHUNK_ID_BYTES } from "../../common/protocol/limits.ts";
 import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
 import { readPlace } from "../chunks/place-file.ts";
 import { SharedDirectory } from "../chunks/shared-directory.ts";

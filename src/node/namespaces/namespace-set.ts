@@ -2,10 +2,10 @@
  * The life cycle of a tenant's namespaces: create, rename, delete, retire (delete, but keep for a while) and revive. These changes run one
  * at a time. A namespace is identified by its original name, and a rename only changes the name that users see.
  */
-import { NodeError } from "../../protocol/errors.ts";
-import { NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, RETIRED_MAX, ROOT_INO } from "../../protocol/limits.ts";
-import type { CommitResult, Delta, RenamedNamespaces, RetiredNamespace } from "../../protocol/messages.ts";
-import { calledNow } from "../../protocol/model/renamed-namespaces.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, RETIRED_MAX, ROOT_INO } from "../../common/protocol/limits.ts";
+import type { CommitResult, Delta, RenamedNamespaces, RetiredNamespace } from "../../common/protocol/messages.ts";
+import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
 import { ChangeTurns } from "../leases/change-turns.ts";
 import { LeaseBudget, NamespaceLeases } from "../leases/leases.ts";
 import { WriteQueues } from "../leases/write-queues.ts";

@@ -1,8 +1,8 @@
 /** Creates, holds and deletes the snapshots of one namespace, one request at a time. metadata/history/ stores them. */
-import { NodeError } from "../../protocol/errors.ts";
-import type { SnapshotInfo } from "../../protocol/messages.ts";
-import { HOLDS_MAX, type KeepReason, SNAPSHOTS_MAX } from "../../protocol/model/snapshots.ts";
-import { Serial } from "../../serial.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { SnapshotInfo } from "../../common/protocol/messages.ts";
+import { HOLDS_MAX, type KeepReason, SNAPSHOTS_MAX } from "../../common/protocol/model/snapshots.ts";
+import { Serial } from "../../common/async/serial.ts";
 import type { Shard, StoredSnapshot } from "../metadata/engine.ts";
 import { commandRequest } from "../metadata/history/commands.ts";
 import { toNodeError } from "../metadata/tables/errors.ts";

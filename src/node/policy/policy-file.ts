@@ -1,7 +1,7 @@
 /** Changes DIR/policy.json atomically and under a lock, whether or not a node is running. */
 import { existsSync } from "node:fs";
-import { RELOADED_FILE_MAX_BYTES } from "../../config/reloaded-file.ts";
-import type { PolicyLevel } from "../../protocol/model/policy.ts";
+import { RELOADED_FILE_MAX_BYTES } from "../../common/config/reloaded-file.ts";
+import type { PolicyLevel } from "../../common/protocol/model/policy.ts";
 import { changeFile } from "../datadir/change-file.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import { levelPath, type PolicyDocument, type PolicyScope } from "./policy-document.ts";

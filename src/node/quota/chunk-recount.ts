@@ -5,10 +5,10 @@
  *             first chunk without a size, because the shards log each correction. Until it ends, the usage is unknown.
  *   recount   After each sweep, the shards' rows are compared, to find chunks that count twice or not at all. It lists nothing.
  */
-import { withTimeout } from "../../async/timeout.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
-import { messageOf } from "../../message-of.ts";
-import { NodeError } from "../../protocol/errors.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { messageOf } from "../../common/message-of.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
 import { joinPages, pagesOfParts } from "../chunks/listing.ts";
 import type { ChunkRow, Shard } from "../metadata/engine.ts";

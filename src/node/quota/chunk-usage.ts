@@ -9,9 +9,9 @@
  * checked soon after. So a commit never looks into other shards. A restart or failover forgets what is in memory: garbage is then
  * uncounted until it is deleted, and an upload until it is committed. chunk-recount.ts corrects whatever else a crash has left.
  */
-import { batchesOf } from "../../batches.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { Serial } from "../../serial.ts";
+import { batchesOf } from "../../common/async/batches.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { Serial } from "../../common/async/serial.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
 import type { ChunkRow, ChunkSize, Shard } from "../metadata/engine.ts";
 import { chunkIdOf, chunkName } from "../metadata/tables/chunk-list.ts";

@@ -3,9 +3,9 @@
  * Other deltas can change the shard meanwhile, so the shard measures it again as it applies it. If the reservation no longer covers it,
  * nothing is applied, and the delta starts over with the new figure.
  */
-import { NodeError } from "../../protocol/errors.ts";
-import type { CommitResult, Delta } from "../../protocol/messages.ts";
-import { isVolume } from "../../protocol/model/volumes.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { CommitResult, Delta } from "../../common/protocol/messages.ts";
+import { isVolume } from "../../common/protocol/model/volumes.ts";
 import type { CommitRequest, Growth } from "../metadata/engine.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import type { Session } from "../sessions/session.ts";

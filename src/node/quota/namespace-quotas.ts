@@ -3,12 +3,12 @@
  * Its shard keeps both sums. An upload names no namespace, so a chunk is charged by the commit that first references it. Mounts reserve
  * that space beforehand, with a credit for each namespace, and so can fail the write(2) that exceeds the limit.
  *
- * A volume (protocol/model/volumes.ts) is not charged for what only its snapshots keep.
+ * A volume (common/protocol/model/volumes.ts) is not charged for what only its snapshots keep.
  */
-import { minOf } from "../../arrays.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
-import type { ResponseOf } from "../../protocol/messages.ts";
-import { isVolume } from "../../protocol/model/volumes.ts";
+import { minOf } from "../../common/arrays.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
+import { isVolume } from "../../common/protocol/model/volumes.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";
 import { limitsOfNamespace, type NamespaceLimits, type TenantLimits } from "../policy/limits.ts";
 import type { Session } from "../sessions/session.ts";

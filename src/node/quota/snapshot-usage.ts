@@ -2,8 +2,8 @@
  * Counts the bytes that deleting all snapshots would free: the replaced records that they keep, and the chunks that nothing else references.
  * The count reads every such record, so a tenant has one at a time, and it can outlast its request.
  */
-import { withTimeout } from "../../async/timeout.ts";
-import type { ResponseOf } from "../../protocol/messages.ts";
+import { withTimeout } from "../../common/async/timeout.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
 import type { HistoryUsage, Shard } from "../metadata/engine.ts";
 import { chargedBytes } from "../metadata/tables/chunk-charges.ts";
 import { chunkIdOf } from "../metadata/tables/chunk-list.ts";

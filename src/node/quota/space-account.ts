@@ -8,10 +8,10 @@
  * buffering. Likewise, a request that needs the space of allowances (allowances.ts) first waits for their return.
  */
 
-import type { MaybePromise } from "../../maybe-promise.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { COMMIT_ITEMS_MAX, MIB } from "../../protocol/limits.ts";
-import type { ResponseOf } from "../../protocol/messages.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { COMMIT_ITEMS_MAX, MIB } from "../../common/protocol/limits.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
 import { SpaceCredits } from "../chunks/space-credits.ts";
 import type { Growth } from "../metadata/engine.ts";

@@ -1,5 +1,5 @@
 /** A cluster's chunk store, for commands that run while its nodes may not. */
-import { parseChunksPlace } from "../../config/chunks-place.ts";
+import { parseChunksPlace } from "../../common/config/chunks-place.ts";
 import { objectRecords } from "../chunks/objects/object-records.ts";
 import { openPlace } from "../chunks/open-place.ts";
 import type { StoredAccess } from "../chunks/place-file.ts";

@@ -2,8 +2,8 @@
 
 import { mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { forEachConcurrently } from "../../async/concurrently.ts";
-import { parseChunksPlace } from "../../config/chunks-place.ts";
+import { forEachConcurrently } from "../../common/async/concurrently.ts";
+import { parseChunksPlace } from "../../common/config/chunks-place.ts";
 import { openStored } from "../backup/stored-chunks.ts";
 import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
 import { LocalChunkStores } from "../chunks/local/local-stores.ts";

@@ -8,8 +8,8 @@
 
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
-import { syncPath } from "../../process/replace-file.ts";
-import { NodeError } from "../../protocol/errors.ts";
+import { syncPath } from "../../common/process/replace-file.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
 import type { ChunkStoreOptions } from "../chunks/open-stores.ts";
 import { type ClusterFile, etcdOf, prefixOf } from "../cluster/cluster-file.ts";
 import type { EtcdClient } from "../cluster/etcd/client.ts";

@@ -1,8 +1,8 @@
 /** Builds one data directory with every tenant from the disks of a cluster's stopped nodes. Their metadata is only read. */
 import { copyFileSync, cpSync, existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { readCluster } from "../../pki/cluster.ts";
-import { NAMESPACE_NAME_PATTERN } from "../../protocol/limits.ts";
+import { readCluster } from "../../common/pki/cluster.ts";
+import { NAMESPACE_NAME_PATTERN } from "../../common/protocol/limits.ts";
 import { mergeRevocations, readRevocationSource } from "../backup/revocations.ts";
 import { type Catalog, readCatalog } from "../cluster/witness/catalog.ts";
 import { readSeen, type Seen } from "../cluster/witness/etcd-timeline.ts";

@@ -1,5 +1,5 @@
 /** Connects a running node's safeguards, garbage collection and metadata backups, and reports their state. */
-import { readCluster } from "../../pki/cluster.ts";
+import { readCluster } from "../../common/pki/cluster.ts";
 import { METADATA_BACKUP_INTERVAL_DEFAULT_MS, MetadataBackups, type MetadataBackupsOptions } from "../backup/metadata-backups.ts";
 import { MetadataObjects } from "../backup/metadata-objects.ts";
 import type { Member } from "../cluster/member.ts";

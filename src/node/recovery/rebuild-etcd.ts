@@ -4,10 +4,10 @@
  * which makes earlier mounts and node disks unusable.
  */
 
-import { forEachConcurrently } from "../../async/concurrently.ts";
-import { pollUntil } from "../../async/poll.ts";
-import { parseChunksPlace } from "../../config/chunks-place.ts";
-import { INSTANCE_ID_BYTES } from "../../protocol/limits.ts";
+import { forEachConcurrently } from "../../common/async/concurrently.ts";
+import { pollUntil } from "../../common/async/poll.ts";
+import { parseChunksPlace } from "../../common/config/chunks-place.ts";
+import { INSTANCE_ID_BYTES } from "../../common/protocol/limits.ts";
 import { buildDirectory, type RestoredMetadata, restoreMetadata } from "../backup/restore-metadata.ts";
 import { LocalChunkStores } from "../chunks/local/local-stores.ts";
 import { type ChunkStoreOptions, openStoredChunks } from "../chunks/open-stores.ts";

@@ -4,7 +4,7 @@
  * expired session (sessions.ts) last some minutes longer, and so do those of a data connection whose session does not exist, unless their
  * grant has ended.
  */
-import { violated } from "../../metrics/invariants.ts";
+import { violated } from "../../common/metrics/invariants.ts";
 import { chunkIdOf, chunkName } from "../metadata/tables/chunk-list.ts";
 import type { GrantValidity } from "../sessions/grant.ts";
 

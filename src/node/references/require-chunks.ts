@@ -1,4 +1,4 @@
-import { NodeError } from "../../protocol/errors.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
 import type { ChunkStore } from "../chunks/chunk-store.ts";
 
 /** Chunks checked in one step. Each takes 2 us on disk, and a delta may reference 32,768. */

@@ -1,9 +1,9 @@
 /** Periodic checks: ends the use of revoked certificates and expired grants, and renews the node's own certificate. */
 import { hostname } from "node:os";
-import type { Logger } from "../../log.ts";
-import { renewNode } from "../../pki/cluster.ts";
-import type { RevokedList } from "../../pki/revoked.ts";
-import type { TlsIdentity } from "../../transport/transport.ts";
+import type { Logger } from "../../common/log.ts";
+import { renewNode } from "../../common/pki/cluster.ts";
+import type { RevokedList } from "../../common/pki/revoked.ts";
+import type { TlsIdentity } from "../../common/transport/transport.ts";
 import type { GrantRegistry } from "../grants/grant-registry.ts";
 import type { Grants } from "../grants/grants.ts";
 import type { Sessions } from "../tenant/sessions.ts";

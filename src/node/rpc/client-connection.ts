@@ -10,11 +10,11 @@
  * certificate-watch.ts closes the connections of revoked certificates.
  */
 
-import type { MaybePromise } from "../../maybe-promise.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { DISCOVER_TTL_MS, LEASE_MS } from "../../protocol/limits.ts";
-import type { RequestOf } from "../../protocol/messages.ts";
-import type { ClientOpName, FrameHandler, FrameSession, HandlerTable, Reply } from "../../transport/rpc-server/frame-server.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { DISCOVER_TTL_MS, LEASE_MS } from "../../common/protocol/limits.ts";
+import type { RequestOf } from "../../common/protocol/messages.ts";
+import type { ClientOpName, FrameHandler, FrameSession, HandlerTable, Reply } from "../../common/transport/rpc-server/frame-server.ts";
 import type { AuditEvent, AuditedPeer } from "../audit/audit-log.ts";
 import { ChunkConnection } from "../chunk-server/chunk-connection.ts";
 import { describeRequest, describeSuccess, isAudited, isRedirection, isRefusal } from "../connections/audited-requests.ts";

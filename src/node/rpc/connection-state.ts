@@ -1,6 +1,6 @@
 /** The state of one client connection, shared by the handshake and the handlers. A getter throws if the request came too early. */
-import { NodeError } from "../../protocol/errors.ts";
-import type { FrameSession } from "../../transport/rpc-server/frame-server.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { FrameSession } from "../../common/transport/rpc-server/frame-server.ts";
 import type { PeerRole } from "../connections/authorization.ts";
 import { ConnectionFabric } from "../fabric/connection-fabric.ts";
 import type { GrantAccess } from "../grants/grant-access.ts";

@@ -1,9 +1,9 @@
 /** hello, the first request on every client connection. */
 
-import { NodeError } from "../../protocol/errors.ts";
-import { LEASE_MS } from "../../protocol/limits.ts";
-import type { NamespaceState, RequestOf, StoreState } from "../../protocol/messages.ts";
-import type { Reply } from "../../transport/rpc-server/frame-server.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { LEASE_MS } from "../../common/protocol/limits.ts";
+import type { NamespaceState, RequestOf, StoreState } from "../../common/protocol/messages.ts";
+import type { Reply } from "../../common/transport/rpc-server/frame-server.ts";
 import { GrantAccess } from "../grants/grant-access.ts";
 import { unlessCorrupt } from "../metadata/tables/errors.ts";
 import type { Namespace } from "../namespaces/namespace-set.ts";

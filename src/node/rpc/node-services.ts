@@ -1,7 +1,7 @@
 /** The interface between the RPC layer and the rest of the node. StorageNode implements it. */
-import type { MaybePromise } from "../../maybe-promise.ts";
-import type { RequestOf } from "../../protocol/messages.ts";
-import type { FairScheduler } from "../../transport/rpc-server/fair-scheduler.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import type { RequestOf } from "../../common/protocol/messages.ts";
+import type { FairScheduler } from "../../common/transport/rpc-server/fair-scheduler.ts";
 import type { AuditLog } from "../audit/audit-log.ts";
 import type { ChunkServices } from "../chunk-server/chunk-connection.ts";
 import type { Receipts } from "../cluster/chunks/receipts.ts";

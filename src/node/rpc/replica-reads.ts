@@ -3,11 +3,11 @@
  * the log, so no read needs the owner or etcd. For anything else, and from a corrupt copy, the response is "not_found", and the client asks
  * the owner.
  */
-import type { GrantScope } from "../../pki/grant-scope.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { RequestOf } from "../../protocol/messages.ts";
-import { parseSnapshotAddress, type SnapshotReadOp } from "../../protocol/model/snapshots.ts";
-import type { HandlerTable, Reply } from "../../transport/rpc-server/frame-server.ts";
+import type { GrantScope } from "../../common/pki/grant-scope.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { RequestOf } from "../../common/protocol/messages.ts";
+import { parseSnapshotAddress, type SnapshotReadOp } from "../../common/protocol/model/snapshots.ts";
+import type { HandlerTable, Reply } from "../../common/transport/rpc-server/frame-server.ts";
 import type { ChunkClient } from "../chunk-server/chunk-authority.ts";
 import type { Tenants } from "../cluster/member.ts";
 import { ScopeError } from "../grants/grant-access.ts";

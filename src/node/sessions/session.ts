@@ -6,13 +6,13 @@
  * ends its leases, except exclusive ones and ranges, for which it may still have changes to send.
  */
 
-import type { Logger } from "../../log.ts";
-import { messageOf } from "../../message-of.ts";
-import { TransportError } from "../../protocol/errors.ts";
-import { LEASE_INOS_MAX, LEASE_MS } from "../../protocol/limits.ts";
-import type { ClientInfo, ClientKind } from "../../protocol/messages.ts";
-import type { ByteRange } from "../../protocol/model/byte-ranges.ts";
-import type { FrameSession } from "../../transport/rpc-server/frame-server.ts";
+import type { Logger } from "../../common/log.ts";
+import { messageOf } from "../../common/message-of.ts";
+import { TransportError } from "../../common/protocol/errors.ts";
+import { LEASE_INOS_MAX, LEASE_MS } from "../../common/protocol/limits.ts";
+import type { ClientInfo, ClientKind } from "../../common/protocol/messages.ts";
+import type { ByteRange } from "../../common/protocol/model/byte-ranges.ts";
+import type { FrameSession } from "../../common/transport/rpc-server/frame-server.ts";
 import { NEW_SESSION, type SessionState } from "../datadir/session-state.ts";
 import { nodeCounts } from "../health/node-counts.ts";
 import type { ExclusiveHolder } from "../leases/exclusive-leases.ts";

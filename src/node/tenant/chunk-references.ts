@@ -5,8 +5,8 @@
  *   pinned      while a delta that references it is in flight
  *   referenced  by a record of a live or retired namespace
  */
-import { violated } from "../../metrics/invariants.ts";
-import type { Delta } from "../../protocol/messages.ts";
+import { violated } from "../../common/metrics/invariants.ts";
+import type { Delta } from "../../common/protocol/messages.ts";
 import type { ChunkStore, StoredElsewhere, UploadRestriction } from "../chunks/chunk-store.ts";
 import type { ChunkSize, Shard } from "../metadata/engine.ts";
 import { chargedBytes } from "../metadata/tables/chunk-charges.ts";

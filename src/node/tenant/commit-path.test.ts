@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { inodeKey } from "../../protocol/model/record-keys.ts";
+import { inodeKey } from "../../common/protocol/model/record-keys.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";
 import { TestNode } from "../testing/node.ts";
 

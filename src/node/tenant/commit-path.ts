@@ -9,10 +9,10 @@
  *
  * The node's own deltas need no reservation and skip step 2.
  */
-import { NodeError } from "../../protocol/errors.ts";
-import type { CommitResult, Delta } from "../../protocol/messages.ts";
-import { inodeOfKey, isInodePrefix } from "../../protocol/model/record-keys.ts";
-import { inosOfDelta, inosSeen, namedInos, serializedInos, writtenInos } from "../../protocol/model/touched-inos.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { CommitResult, Delta } from "../../common/protocol/messages.ts";
+import { inodeOfKey, isInodePrefix } from "../../common/protocol/model/record-keys.ts";
+import { inosOfDelta, inosSeen, namedInos, serializedInos, writtenInos } from "../../common/protocol/model/touched-inos.ts";
 import { nodeCounts } from "../health/node-counts.ts";
 import type { TenantLocks } from "../locks/tenant-locks.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";

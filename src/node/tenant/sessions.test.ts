@@ -1,10 +1,10 @@
 /** Silent sessions on fake timers, with a real tenant and the node's real database. */
 
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
-import { MIB, SESSION_TIMEOUT_MS } from "../../protocol/limits.ts";
-import type { Delta } from "../../protocol/messages.ts";
-import { inodeKey, orphanKey } from "../../protocol/model/record-keys.ts";
-import type { FrameSession } from "../../transport/rpc-server/frame-server.ts";
+import { MIB, SESSION_TIMEOUT_MS } from "../../common/protocol/limits.ts";
+import type { Delta } from "../../common/protocol/messages.ts";
+import { inodeKey, orphanKey } from "../../common/protocol/model/record-keys.ts";
+import type { FrameSession } from "../../common/transport/rpc-server/frame-server.ts";
 import { HOLDS_DUPLICATES } from "../datadir/session-state.ts";
 import { makeDelta } from "../metadata/testing/deltas.ts";
 import { ChunkHolds } from "../references/chunk-holds.ts";

@@ -12,12 +12,12 @@
  *   applied delta ids           beyond the day, until the tenant's session limit is reached
  */
 
-import type { Logger } from "../../log.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import { LEASE_MS, MIB, RESPONSE_RECORDS_MAX, ROOT_INO, SESSION_ID_BYTES, SESSION_TIMEOUT_MS } from "../../protocol/limits.ts";
-import type { ClientInfo, ClientRole } from "../../protocol/messages.ts";
-import { KEY_KIND_ORPHAN, NODE_SESSION_ID, orphanPrefix, prefixEnd } from "../../protocol/model/record-keys.ts";
-import type { FrameSession } from "../../transport/rpc-server/frame-server.ts";
+import type { Logger } from "../../common/log.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { LEASE_MS, MIB, RESPONSE_RECORDS_MAX, ROOT_INO, SESSION_ID_BYTES, SESSION_TIMEOUT_MS } from "../../common/protocol/limits.ts";
+import type { ClientInfo, ClientRole } from "../../common/protocol/messages.ts";
+import { KEY_KIND_ORPHAN, NODE_SESSION_ID, orphanPrefix, prefixEnd } from "../../common/protocol/model/record-keys.ts";
+import type { FrameSession } from "../../common/transport/rpc-server/frame-server.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
 import { formatSessionState, HOLDS_DUPLICATES, NEW_SESSION, parseSessionState, uncommittedTimes } from "../datadir/session-state.ts";
 import type { Shard } from "../metadata/engine.ts";

@@ -6,11 +6,11 @@
  *   chunk-references.ts  chunk uploads, and which chunks are in use
  */
 
-import type { Logger } from "../../log.ts";
-import type { MaybePromise } from "../../maybe-promise.ts";
-import { OperationTimes } from "../../metrics/operation-times.ts";
-import type { CommitResult, Delta, OpName, RenamedNamespaces, RetiredNamespace } from "../../protocol/messages.ts";
-import { NODE_SESSION_ID } from "../../protocol/model/record-keys.ts";
+import type { Logger } from "../../common/log.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { OperationTimes } from "../../common/metrics/operation-times.ts";
+import type { CommitResult, Delta, OpName, RenamedNamespaces, RetiredNamespace } from "../../common/protocol/messages.ts";
+import { NODE_SESSION_ID } from "../../common/protocol/model/record-keys.ts";
 import type { ChunkStore, StoredElsewhere, UploadRestriction } from "../chunks/chunk-store.ts";
 import { TenantLocks } from "../locks/tenant-locks.ts";
 import type { MetadataEngine } from "../metadata/engine.ts";

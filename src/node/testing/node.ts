@@ -2,11 +2,11 @@
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { createTenant } from "../../pki/cluster.ts";
-import { SESSION_ID_BYTES } from "../../protocol/limits.ts";
-import { NodeClient, type NodeClientOptions } from "../../transport/rpc-client/node-client.ts";
-import { tcpTls } from "../../transport/tls/tcp-tls.ts";
-import type { TlsIdentity } from "../../transport/transport.ts";
+import { createTenant } from "../../common/pki/cluster.ts";
+import { SESSION_ID_BYTES } from "../../common/protocol/limits.ts";
+import { NodeClient, type NodeClientOptions } from "../../common/transport/rpc-client/node-client.ts";
+import { tcpTls } from "../../common/transport/tls/tcp-tls.ts";
+import type { TlsIdentity } from "../../common/transport/transport.ts";
 import type { StorageNodeOptions } from "../node-storage.ts";
 import { StorageNode } from "../storage-node.ts";
 

@@ -11,8 +11,8 @@
  */
 
 import { z } from "zod";
-import { parseJson } from "../../config/syntax/text-file.ts";
-import { NodeError } from "../../protocol/errors.ts";
+import { parseJson } from "../../common/config/syntax/text-file.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
 import type { StoreRecords } from "../chunks/store-records.ts";
 import { probeExclusiveCreate } from "../chunks/write-once.ts";
 import { positionSchema, type Timeline, timeOf } from "./timeline.ts";

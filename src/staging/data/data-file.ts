@@ -8,7 +8,7 @@ import { ENXIO, SEEK_DATA, SEEK_HOLE } from "../../../ffi/libc/constants.ts";
 import { seek } from "../../../ffi/libc/flock.ts";
 import { punchHole } from "../../../ffi/libc/libc.ts";
 import { padded } from "../../cache/disk/staging-disk.ts";
-import { MIB } from "../../protocol/limits.ts";
+import { MIB } from "../../common/protocol/limits.ts";
 import { stampOf } from "./image-stamp.ts";
 
 /** The unit in which ranges are zeroed or compared with zeros. */

@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { newRoot } from "../../fs/inodes/open-namespace.ts";
 import { FileType, type InodeAttributes } from "../../fs/records/inode-record.ts";
-import type { Counters, InodeBundle, ListEntry } from "../../protocol/messages.ts";
+import type { Counters, InodeBundle, ListEntry } from "../../common/protocol/messages.ts";
 import type { Canonical } from "../canonical/canonical.ts";
 import { Manifest } from "../manifest/manifest.ts";
 import { Walk } from "./walk.ts";

@@ -6,8 +6,8 @@ import { FILE_ID_BYTES } from "../../crypto/file-id.ts";
 import { WHOLE_FILE_AT } from "../../fs/records/composition.ts";
 import { decodeInode, encodeInode, type InodeAttributes } from "../../fs/records/inode-record.ts";
 import type { ListedEntry } from "../../fs/shard/staged-tree.ts";
-import { messageOf } from "../../message-of.ts";
-import { byteText } from "../../protocol/codec/byte-text.ts";
+import { messageOf } from "../../common/message-of.ts";
+import { byteText } from "../../common/protocol/codec/byte-text.ts";
 import { InlineFile } from "./inline-file.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
 

@@ -3,7 +3,7 @@ import fc from "fast-check";
 import { REGION_BYTES } from "../../fs/posix/offsets.ts";
 import { chunkSource, type StoredMap } from "../../fs/records/composition.ts";
 import { ExtentMap } from "../../fs/records/extent-map.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../common/protocol/limits.ts";
 import { chunksInRegion, layoutOf } from "./layout.ts";
 import { DataKind } from "./manifest.ts";
 

@@ -3,8 +3,8 @@ import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import { offsetInRegion } from "../../fs/posix/offsets.ts";
 import type { Offset } from "../../fs/posix/vfs.ts";
 import type { StoredMap } from "../../fs/records/composition.ts";
-import { BLOCK_BYTES, KIB } from "../../protocol/limits.ts";
-import { regionOfKey, regionPrefix } from "../../protocol/model/record-keys.ts";
+import { BLOCK_BYTES, KIB } from "../../common/protocol/limits.ts";
+import { regionOfKey, regionPrefix } from "../../common/protocol/model/record-keys.ts";
 import type { Canonical } from "../canonical/canonical.ts";
 import { DataKind, type InodeRow, type Manifest } from "./manifest.ts";
 

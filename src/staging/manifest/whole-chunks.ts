@@ -5,7 +5,7 @@
 import type { ChunkRef } from "../../crypto/chunk-seal.ts";
 import type { Offset } from "../../fs/posix/vfs.ts";
 import type { StoredMap } from "../../fs/records/composition.ts";
-import { DISK_RANGE_MAX_BYTES } from "../../process/disk-range.ts";
+import { DISK_RANGE_MAX_BYTES } from "../../common/process/disk-range.ts";
 import { type Place, tagOf } from "./chunk-places.ts";
 import type { Tables } from "./tables.ts";
 

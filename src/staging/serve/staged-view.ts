@@ -9,8 +9,8 @@ import { sealRecord } from "../../crypto/record-seal.ts";
 import type { Name } from "../../fs/posix/vfs.ts";
 import type { LoadedInode } from "../../fs/shard/loaded.ts";
 import type { ListedEntry, StagedTree } from "../../fs/shard/staged-tree.ts";
-import type { InodeBundle, ResponseOf, StoredRecord } from "../../protocol/messages.ts";
-import { inodeKey, regionKey } from "../../protocol/model/record-keys.ts";
+import type { InodeBundle, ResponseOf, StoredRecord } from "../../common/protocol/messages.ts";
+import { inodeKey, regionKey } from "../../common/protocol/model/record-keys.ts";
 import type { PoolFiles } from "../data/pool-files.ts";
 import { DataKind, hasDataOutside, type InodeRow, type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
 

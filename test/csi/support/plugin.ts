@@ -3,7 +3,7 @@ import { expect } from "bun:test";
 import { chmodSync, existsSync, mkdirSync, mkdtempSync, openSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { AccessMode, Node } from "../../../src/csi/grpc/csi_pb.ts";
-import { readMounts } from "../../../src/process/system/mountinfo.ts";
+import { readMounts } from "../../../src/common/process/system/mountinfo.ts";
 import { until } from "../../support/deadline.ts";
 import { cleanEnvironment, KISEKI, onCleanUp, type TestNode, tempDirectory } from "../../support/harness.ts";
 import { requireInvariants } from "../../support/invariants.ts";

@@ -6,8 +6,8 @@ import { type ClusterFile, prefixOf } from "../../../src/node/cluster/cluster-fi
 import { endOfPrefix } from "../../../src/node/cluster/etcd/messages.ts";
 import { Key } from "../../../src/node/cluster/layout/key-layout.ts";
 import type { StorageNode } from "../../../src/node/storage-node.ts";
-import { readCluster } from "../../../src/pki/cluster.ts";
-import { INSTANCE_ID_BYTES } from "../../../src/protocol/limits.ts";
+import { readCluster } from "../../../src/common/pki/cluster.ts";
+import { INSTANCE_ID_BYTES } from "../../../src/common/protocol/limits.ts";
 import { ChunkServers } from "../chunk-servers.ts";
 import type { Fault } from "../faults.ts";
 import type { Disk } from "../runtime/disk.ts";

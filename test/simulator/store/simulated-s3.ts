@@ -6,7 +6,7 @@ import "../../../src/node/chunks/disk-cache/chunk-cache.ts";
 import "../../../src/node/chunks/placement/object-chunk-stores.ts";
 import "../../../src/node/chunks/s3/open-bucket.ts";
 import "../../../src/node/chunks/s3/s3-place.ts";
-import { parseChunksPlace } from "../../../src/config/chunks-place.ts";
+import { parseChunksPlace } from "../../../src/common/config/chunks-place.ts";
 import {
   type BucketRequest,
   type BucketResponse,

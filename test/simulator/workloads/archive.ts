@@ -3,7 +3,7 @@
  * Its files share chunks with each other, with snapshots and with other namespaces. Other mounts read them.
  */
 import { OpenFlag } from "../../../src/fs/posix/vfs.ts";
-import { CHUNK_MAX_BYTES, KIB } from "../../../src/protocol/limits.ts";
+import { CHUNK_MAX_BYTES, KIB } from "../../../src/common/protocol/limits.ts";
 import { type Application, CallError } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { Model, orAbsent } from "../model.ts";

@@ -4,10 +4,10 @@
  */
 import type { Credentials } from "../../../src/crypto/credentials.ts";
 import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
-import { NodeError, TransportError } from "../../../src/protocol/errors.ts";
-import { ROOT_INO } from "../../../src/protocol/limits.ts";
-import { inodeKey } from "../../../src/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../../src/transport/rpc-client/node-client.ts";
+import { NodeError, TransportError } from "../../../src/common/protocol/errors.ts";
+import { ROOT_INO } from "../../../src/common/protocol/limits.ts";
+import { inodeKey } from "../../../src/common/protocol/model/record-keys.ts";
+import type { NodeClient } from "../../../src/common/transport/rpc-client/node-client.ts";
 import { Application } from "../application.ts";
 import { attempt } from "../checks.ts";
 import { Model } from "../model.ts";

@@ -2,7 +2,7 @@
 import { REGION_BYTES } from "../../../src/fs/posix/offsets.ts";
 import { OpenFlag } from "../../../src/fs/posix/vfs.ts";
 import { DROP_AT_ONCE_MAX } from "../../../src/node/metadata/tables/drops.ts";
-import { KIB } from "../../../src/protocol/limits.ts";
+import { KIB } from "../../../src/common/protocol/limits.ts";
 import type { Application } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { Model } from "../model.ts";

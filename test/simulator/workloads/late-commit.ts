@@ -4,10 +4,10 @@
  */
 import { GC_GRACE_SHORT_MS } from "../../../src/node/maintenance/gc.ts";
 import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
-import { NodeError } from "../../../src/protocol/errors.ts";
-import { CHUNK_ID_BYTES } from "../../../src/protocol/limits.ts";
-import { regionKey } from "../../../src/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../../src/transport/rpc-client/node-client.ts";
+import { NodeError } from "../../../src/common/protocol/errors.ts";
+import { CHUNK_ID_BYTES } from "../../../src/common/protocol/limits.ts";
+import { regionKey } from "../../../src/common/protocol/model/record-keys.ts";
+import type { NodeClient } from "../../../src/common/transport/rpc-client/node-client.ts";
 import type { Application } from "../application.ts";
 import { unlessRefused } from "../operator.ts";
 import { sleep } from "../runtime/time.ts";

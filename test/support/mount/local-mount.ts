@@ -1,7 +1,7 @@
 /** A mount's process without the kernel, in the test's own process, driven by path. It can act as if its leases had expired, without the wait. */
 import { spyOn } from "bun:test";
 import { type OpenedFilesystem, openFilesystem } from "../../../src/client/filesystem/open-filesystem.ts";
-import { resolveMountConfig } from "../../../src/config/mount-config.ts";
+import { resolveMountConfig } from "../../../src/common/config/mount-config.ts";
 import type { Filesystem } from "../../../src/fs/filesystem.ts";
 import { journalBytes } from "../../../src/fs/journal/journal.ts";
 import { FsError } from "../../../src/fs/posix/errno.ts";
@@ -9,10 +9,10 @@ import { type Attr, type Caller, type HandleId, OpenFlag } from "../../../src/fs
 import { FileType } from "../../../src/fs/records/inode-record.ts";
 import { WriteBehind } from "../../../src/fs/shard/write-behind.ts";
 import type { Volume } from "../../../src/fs/volume.ts";
-import { createLogger } from "../../../src/log.ts";
+import { createLogger } from "../../../src/common/log.ts";
 import type { TestNode } from "../../../src/node/testing/node.ts";
-import { ROOT_INO } from "../../../src/protocol/limits.ts";
-import type { Delta } from "../../../src/protocol/messages.ts";
+import { ROOT_INO } from "../../../src/common/protocol/limits.ts";
+import type { Delta } from "../../../src/common/protocol/messages.ts";
 
 const L1_BYTES = 32 * 1024 * 1024;
 const READ_BYTES = 1024 * 1024;

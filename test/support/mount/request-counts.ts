@@ -1,6 +1,6 @@
 /** Counts the requests that reach a mount's process. */
 import { ControlClient } from "../../../src/control/client.ts";
-import { findRuntimeEntry } from "../../../src/process/lifecycle/runtime-file.ts";
+import { findRuntimeEntry } from "../../../src/common/process/lifecycle/runtime-file.ts";
 import { until } from "../deadline.ts";
 
 export const activityOf = (mountpoint: string): ReturnType<ControlClient["activity"]> =>

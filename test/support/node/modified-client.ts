@@ -3,10 +3,10 @@ import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { AuditEvent } from "../../../src/node/audit/audit-log.ts";
 import { everyRequest, type Target } from "../../../src/node/testing/every-request.ts";
-import { NodeError } from "../../../src/protocol/errors.ts";
-import { SESSION_ID_BYTES } from "../../../src/protocol/limits.ts";
-import { type ClientRequestOp, NodeClient, type NodeClientOptions } from "../../../src/transport/rpc-client/node-client.ts";
-import type { TlsIdentity } from "../../../src/transport/transport.ts";
+import { NodeError } from "../../../src/common/protocol/errors.ts";
+import { SESSION_ID_BYTES } from "../../../src/common/protocol/limits.ts";
+import { type ClientRequestOp, NodeClient, type NodeClientOptions } from "../../../src/common/transport/rpc-client/node-client.ts";
+import type { TlsIdentity } from "../../../src/common/transport/transport.ts";
 import { onCleanUp } from "../resources.ts";
 
 const TIMEOUT_MS = 60_000;

@@ -3,7 +3,7 @@
 import { existsSync, openSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { defaultServerCount } from "../../../src/cli/serve/chunk-servers.ts";
-import { machineSize } from "../../../src/process/system/machine-size.ts";
+import { machineSize } from "../../../src/common/process/system/machine-size.ts";
 import { ClusterPeers } from "../cluster/cluster-peers.ts";
 import type { TestHost } from "../cluster/test-network.ts";
 import { DEADLINE_MS, until } from "../deadline.ts";

@@ -5,7 +5,7 @@ import { randomBytes } from "node:crypto";
 import type { ChunkStore } from "../../../src/node/chunks/chunk-store.ts";
 import { codeOf } from "../../../src/node/chunks/testing/conformance.ts";
 import { trailerOf } from "../../../src/node/chunks/trailer.ts";
-import { CHUNK_ID_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../src/protocol/limits.ts";
+import { CHUNK_ID_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../src/common/protocol/limits.ts";
 import { until } from "../deadline.ts";
 
 /** More than the 15 minutes that S3 tolerates. */

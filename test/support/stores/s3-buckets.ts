@@ -8,7 +8,7 @@ import { listObjects } from "../../../src/node/chunks/s3/s3-list.ts";
 import { S3Objects } from "../../../src/node/chunks/s3/s3-objects.ts";
 import { S3Place } from "../../../src/node/chunks/s3/s3-place.ts";
 import { codeOf } from "../../../src/node/chunks/testing/conformance.ts";
-import { MIB } from "../../../src/protocol/limits.ts";
+import { MIB } from "../../../src/common/protocol/limits.ts";
 
 export interface S3Server {
   readonly endpoint: string;

@@ -6,9 +6,9 @@ import type { DataDirectory } from "../../../node/datadir/data-directory.ts";
 import type { RevocationHost } from "../../../node/grants/revoke.ts";
 import { askNode, errorOf } from "../../../node/maintenance/control-client.ts";
 import type { Change, FileHost } from "../../../node/maintenance/settings.ts";
-import { GrantRecords } from "../../../pki/grant-records.ts";
-import type { Revocations } from "../../../pki/revocation-lines.ts";
-import { appendRevoked } from "../../../pki/revoked.ts";
+import { GrantRecords } from "../../../common/pki/grant-records.ts";
+import type { Revocations } from "../../../common/pki/revocation-lines.ts";
+import { appendRevoked } from "../../../common/pki/revoked.ts";
 import { dataDirectoryOf } from "./own-node.ts";
 import { NODE_TIMEOUT_MS, shareChanges, shareRevocations, shareSettings } from "./share-changes.ts";
 

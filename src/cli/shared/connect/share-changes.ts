@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import type { DataDirectory } from "../../../node/datadir/data-directory.ts";
 import { askNode, errorOf } from "../../../node/maintenance/control-client.ts";
 import type { SharedKind } from "../../../node/maintenance/control-socket.ts";
-import { CommandError, ExitStatus } from "../../../process/failure.ts";
+import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
 
 /** A node that hangs must not block the command forever. Publishing 300,000 revocations takes less than a minute. */
 export const NODE_TIMEOUT_MS = 300_000;

@@ -3,12 +3,12 @@
 import { withMigrateCommand } from "../../../client/core/migrate-command.ts";
 import { findAndUnlock } from "../../../client/core/open-credentials.ts";
 import { withClient } from "../../../client/core/with-client.ts";
-import { parseAddresses } from "../../../config/syntax/address.ts";
+import { parseAddresses } from "../../../common/config/syntax/address.ts";
 import { type Credentials, requireMaster } from "../../../crypto/credentials.ts";
-import { CommandError, ExitStatus } from "../../../process/failure.ts";
-import { passphraseSource } from "../../../process/passphrase.ts";
-import { formatAddress } from "../../../protocol/address.ts";
-import type { NodeClient } from "../../../transport/rpc-client/node-client.ts";
+import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
+import { passphraseSource } from "../../../common/process/passphrase.ts";
+import { formatAddress } from "../../../common/protocol/address.ts";
+import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
 import type { NodeOptions } from "../options/node-options.ts";
 import { checkTenantName } from "../options/tenant-name.ts";
 

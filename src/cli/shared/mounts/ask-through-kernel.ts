@@ -6,9 +6,9 @@ import { writeSync } from "node:fs";
 import { constants } from "node:os";
 import { getxattr } from "../../../../ffi/libc/xattr.ts";
 import { type MountReport, mountReportSchema, REPORT_XATTR } from "../../../control/mount-report.ts";
-import { sameProgram } from "../../../process/lifecycle/own-command.ts";
-import type { MountEntry } from "../../../process/system/mountinfo.ts";
-import { pathBytes } from "../../../protocol/codec/path-text.ts";
+import { sameProgram } from "../../../common/process/lifecycle/own-command.ts";
+import type { MountEntry } from "../../../common/process/system/mountinfo.ts";
+import { pathBytes } from "../../../common/protocol/codec/path-text.ts";
 
 /** XATTR_SIZE_MAX. */
 const REPORT_MAX_BYTES = 65_536;

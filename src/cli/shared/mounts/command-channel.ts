@@ -15,9 +15,9 @@ import {
   userResponseSchema,
   WRITE_PROOF_XATTR,
 } from "../../../control/user-commands.ts";
-import { CommandError, ExitStatus } from "../../../process/failure.ts";
-import { mountOf, readMounts } from "../../../process/system/mountinfo.ts";
-import { dirname, pathBytes, pathText } from "../../../protocol/codec/path-text.ts";
+import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
+import { mountOf, readMounts } from "../../../common/process/system/mountinfo.ts";
+import { dirname, pathBytes, pathText } from "../../../common/protocol/codec/path-text.ts";
 import type { LocatedPath } from "./mounted-path.ts";
 
 const REASONS: Readonly<Record<string, string>> = {

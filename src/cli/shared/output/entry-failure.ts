@@ -1,6 +1,6 @@
 /** For commands that go on with the next file after a failure, and then exit with 1. */
 import { FsError } from "../../../fs/posix/errno.ts";
-import { CommandError, ExitStatus, reportFailure } from "../../../process/failure.ts";
+import { CommandError, ExitStatus, reportFailure } from "../../../common/process/failure.ts";
 import { endsRun, reasonOf } from "../../../sync/failures.ts";
 import { formatLocation, type Location } from "../../../sync/location.ts";
 

@@ -1,7 +1,7 @@
 /** Prints the progress, changes and failures of src/sync. */
 import type { Name } from "../../../fs/posix/vfs.ts";
 import { FileType } from "../../../fs/records/inode-record.ts";
-import { printable, printablePath } from "../../../process/printable.ts";
+import { printable, printablePath } from "../../../common/process/printable.ts";
 import type { SyncChange, SyncFailure, SyncOptions, SyncProgress } from "../../../sync/run.ts";
 import { textOf } from "../../../sync/tree.ts";
 import { ProgressLine } from "./progress-line.ts";

@@ -4,10 +4,10 @@
  */
 import { listGrants, revokeGrants } from "../../../client/admin/grants.ts";
 import { issueGrant } from "../../../client/admin/issue-grant.ts";
-import type { Logger } from "../../../log.ts";
-import { pause } from "../../../pause.ts";
-import type { ListedGrant } from "../../../protocol/messages.ts";
-import { KeyedSerial } from "../../../serial.ts";
+import type { Logger } from "../../../common/log.ts";
+import { pause } from "../../../common/async/pause.ts";
+import type { ListedGrant } from "../../../common/protocol/messages.ts";
+import { KeyedSerial } from "../../../common/async/serial.ts";
 import { Code, StatusError, statusOf } from "../../grpc/status.ts";
 import { ApiError, type KubernetesApi } from "../../kubernetes/api.ts";
 import { type KubernetesObject, pathOf } from "../../kubernetes/objects.ts";

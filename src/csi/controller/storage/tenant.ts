@@ -2,13 +2,13 @@
 import { readFile } from "node:fs/promises";
 import { listVerified } from "../../../client/admin/namespace-table.ts";
 import { withClient } from "../../../client/core/with-client.ts";
-import { reasonOf } from "../../../config/syntax/text-file.ts";
+import { reasonOf } from "../../../common/config/syntax/text-file.ts";
 import { type Credentials, CredentialsError, openCredentialsText } from "../../../crypto/credentials.ts";
-import { issuerOfCertificate } from "../../../pki/issuer-identity.ts";
-import { type Address, formatAddress } from "../../../protocol/address.ts";
-import { NodeError } from "../../../protocol/errors.ts";
-import { calledNow } from "../../../protocol/model/renamed-namespaces.ts";
-import type { NodeClient } from "../../../transport/rpc-client/node-client.ts";
+import { issuerOfCertificate } from "../../../common/pki/issuer-identity.ts";
+import { type Address, formatAddress } from "../../../common/protocol/address.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import { calledNow } from "../../../common/protocol/model/renamed-namespaces.ts";
+import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
 import { Code, StatusError } from "../../grpc/status.ts";
 
 export interface Session {

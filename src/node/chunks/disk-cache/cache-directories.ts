@@ -7,10 +7,10 @@ import { existsSync, readFileSync, rmSync } from "node:fs";
 import { lstat, mkdir, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { z } from "zod";
-import { withTimeout } from "../../../async/timeout.ts";
-import { parseJson } from "../../../config/syntax/text-file.ts";
-import { messageOf } from "../../../message-of.ts";
-import { replaceFileSync } from "../../../process/replace-file.ts";
+import { withTimeout } from "../../../common/async/timeout.ts";
+import { parseJson } from "../../../common/config/syntax/text-file.ts";
+import { messageOf } from "../../../common/message-of.ts";
+import { replaceFileSync } from "../../../common/process/replace-file.ts";
 import type { DataDirectory } from "../../datadir/data-directory.ts";
 
 const PREFIX = "chunk-cache.";

@@ -6,8 +6,8 @@
 import { Database } from "bun:sqlite";
 import { closeSync, existsSync } from "node:fs";
 import { dirname } from "node:path";
-import { openOwned } from "../../../process/owned-file.ts";
-import { syncPath, syncPathInBackground } from "../../../process/replace-file.ts";
+import { openOwned } from "../../../common/process/owned-file.ts";
+import { syncPath, syncPathInBackground } from "../../../common/process/replace-file.ts";
 import { RENAMED_DATA_FORMAT } from "../../datadir/data-format.ts";
 import type { NodeDatabase } from "../../datadir/node-database.ts";
 import { toNodeError } from "../../metadata/tables/errors.ts";

@@ -3,8 +3,8 @@
 import { existsSync } from "node:fs";
 import { readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { batchesOf } from "../../../batches.ts";
-import { SEALED_CHUNK_MAX_BYTES } from "../../../protocol/limits.ts";
+import { batchesOf } from "../../../common/async/batches.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
 import type { DataDirectory } from "../../datadir/data-directory.ts";
 import { DiskShare } from "../../disk/disk-share.ts";
 import { type ByteLimits, DiskSlots } from "../../disk/disk-slots.ts";

@@ -1,5 +1,5 @@
 /** A tenant's objects, with each request to the store counted and timed. Its retries are part of a request. */
-import { NodeError } from "../../../protocol/errors.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
 import { nodeCounts } from "../../health/node-counts.ts";
 import type { BatchDeletion, ObjectDirectory } from "./object-directory.ts";
 

@@ -7,7 +7,7 @@ import { z } from "zod";
 import { asPointer } from "../../../../ffi/libc/libc.ts";
 import { type RadosCluster, RadosError } from "../../../../ffi/librados/librados.ts";
 import { type RadosOperation, type RadosOutcome, RadosPool } from "../../../../ffi/librados/pool.ts";
-import { messageOf } from "../../../message-of.ts";
+import { messageOf } from "../../../common/message-of.ts";
 import { connect } from "./connect.ts";
 import type { FromRadosWorker, RadosJob, RadosObject, RadosPlace, RadosResult, ToRadosWorker } from "./messages.ts";
 

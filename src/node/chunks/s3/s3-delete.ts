@@ -26,7 +26,7 @@ export function deleteRequest(key: string, versionId: string | null = null): S3R
   return { method: "DELETE", key, query: versionId === null ? {} : { versionId }, expectedCodes: MISSING_CODES, isValid };
 }
 
-/** Keys need no escaping (config/chunks-place.ts). It names no versions, so a versioned bucket keeps them, as with DELETE. */
+/** Keys need no escaping (common/config/chunks-place.ts). It names no versions, so a versioned bucket keeps them, as with DELETE. */
 export function batchRequest(keys: readonly string[]): S3Request {
   const objects = keys.map((key) => `<Object><Key>${key}</Key></Object>`).join("");
   const body = new TextEncoder().encode(`<Delete xmlns="http://s3.amazonaws.com/doc/2006-03-01/">${objects}</Delete>`);

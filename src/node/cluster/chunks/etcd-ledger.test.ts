@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { until } from "../../../../test/support/deadline.ts";
-import { NodeError } from "../../../protocol/errors.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
 import type { ChunkNames } from "../../chunks/chunk-names.ts";
 import { BATCH_CHUNKS_MAX, type ChunkStore } from "../../chunks/chunk-store.ts";
 import { DeletionFence } from "../../chunks/fence/deletion-fence.ts";

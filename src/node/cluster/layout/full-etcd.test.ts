@@ -5,7 +5,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { until } from "../../../../test/support/deadline.ts";
-import { dentryKey } from "../../../protocol/model/record-keys.ts";
+import { dentryKey } from "../../../common/protocol/model/record-keys.ts";
 import { makeDelta } from "../../metadata/testing/deltas.ts";
 import { TestNode } from "../../testing/node.ts";
 import { etcdOf } from "../cluster-file.ts";

@@ -8,9 +8,9 @@
  * key's deletion.
  */
 
-import { withTimeout } from "../../../async/timeout.ts";
-import type { Logger } from "../../../log.ts";
-import { NodeError } from "../../../protocol/errors.ts";
+import { withTimeout } from "../../../common/async/timeout.ts";
+import type { Logger } from "../../../common/log.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
 import { clusterCounts } from "../../health/cluster-counts.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";

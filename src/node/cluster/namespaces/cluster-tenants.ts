@@ -1,6 +1,6 @@
 /** The cluster's tenants and namespaces, as this node has last heard of them, and its copies of them. */
-import { pollUntil } from "../../../async/poll.ts";
-import type { GrantedNamespace } from "../../../pki/grant-scope.ts";
+import { pollUntil } from "../../../common/async/poll.ts";
+import type { GrantedNamespace } from "../../../common/pki/grant-scope.ts";
 import type { ChunkStore } from "../../chunks/chunk-store.ts";
 import type { KeyStore } from "../../datadir/node-database.ts";
 import type { Findings } from "../../health/findings.ts";

@@ -11,9 +11,9 @@
  */
 
 import { createHash } from "node:crypto";
-import { pollUntil } from "../../../async/poll.ts";
-import type { Logger } from "../../../log.ts";
-import { NodeError } from "../../../protocol/errors.ts";
+import { pollUntil } from "../../../common/async/poll.ts";
+import type { Logger } from "../../../common/log.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
 import type { NodeDatabase } from "../../datadir/node-database.ts";
 import type { Change } from "../etcd/messages.ts";
 import { Key } from "../layout/key-layout.ts";

@@ -4,8 +4,8 @@
  */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
-import type { Logger } from "../../../log.ts";
-import type { TlsIdentity } from "../../../transport/transport.ts";
+import type { Logger } from "../../../common/log.ts";
+import type { TlsIdentity } from "../../../common/transport/transport.ts";
 import type { Findings } from "../../health/findings.ts";
 import { corruptionOfCopy } from "../../metadata/sqlite/scrub.ts";
 import type { Change } from "../etcd/messages.ts";

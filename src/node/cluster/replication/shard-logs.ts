@@ -3,9 +3,9 @@
  * truncates the entries that all replicas have on disk.
  */
 
-import { minOf } from "../../../arrays.ts";
-import type { Logger } from "../../../log.ts";
-import { NodeError } from "../../../protocol/errors.ts";
+import { minOf } from "../../../common/arrays.ts";
+import type { Logger } from "../../../common/log.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
 import type { SharedLogs } from "../../metadata/sqlite/engine.ts";
 import { isCorruptFile, isCorruption } from "../../metadata/tables/errors.ts";
 import { newMark } from "../../metadata/tables/journal-mark.ts";

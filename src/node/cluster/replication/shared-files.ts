@@ -8,12 +8,12 @@
 import { existsSync, mkdirSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { z } from "zod";
-import { parseJson } from "../../../config/syntax/text-file.ts";
-import type { Logger } from "../../../log.ts";
-import { messageOf } from "../../../message-of.ts";
-import { withCertificatesOf } from "../../../pki/cluster.ts";
-import { decodeUtf16 } from "../../../process/byte-order-mark.ts";
-import { replaceFileSync } from "../../../process/replace-file.ts";
+import { parseJson } from "../../../common/config/syntax/text-file.ts";
+import type { Logger } from "../../../common/log.ts";
+import { messageOf } from "../../../common/message-of.ts";
+import { withCertificatesOf } from "../../../common/pki/cluster.ts";
+import { decodeUtf16 } from "../../../common/process/byte-order-mark.ts";
+import { replaceFileSync } from "../../../common/process/replace-file.ts";
 import { withFileLock } from "../../datadir/change-file.ts";
 import { DataDirectory } from "../../datadir/data-directory.ts";
 import { readStateFile } from "../../datadir/state-file.ts";

@@ -7,7 +7,7 @@
  * permanently is split, because etcd may have lower limits than the defaults. A refused single change ends the log.
  */
 
-import { pushAll } from "../../../arrays.ts";
+import { pushAll } from "../../../common/arrays.ts";
 import { clusterCounts } from "../../health/cluster-counts.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { type GrpcError, isOutOfSpace, isPermanent } from "../etcd/grpc.ts";

@@ -3,9 +3,9 @@
  * lacks either.
  */
 import { z } from "zod";
-import { parseJson } from "../../../config/syntax/text-file.ts";
-import { replaceFile } from "../../../process/replace-file.ts";
-import { Serial } from "../../../serial.ts";
+import { parseJson } from "../../../common/config/syntax/text-file.ts";
+import { replaceFile } from "../../../common/process/replace-file.ts";
+import { Serial } from "../../../common/async/serial.ts";
 import type { DataDirectory } from "../../datadir/data-directory.ts";
 import { readStateFile } from "../../datadir/state-file.ts";
 import {

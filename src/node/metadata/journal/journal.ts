@@ -14,7 +14,7 @@
  * entry records how far the journal was synced. If a synced entry is missing, the disk has lost data: "damaged".
  */
 import { fdatasyncSync, fstatSync, ftruncateSync, openSync, readSync, writeSync } from "node:fs";
-import { NodeError } from "../../../protocol/errors.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
 import { FileSync } from "../../disk/file-sync.ts";
 import type { DeltaLog } from "./delta-log.ts";
 import { consecutiveEntries, type EntryWriter, type FoundEntry, type JournalEntry, MARK_BYTES } from "./journal-entry.ts";

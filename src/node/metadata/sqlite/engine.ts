@@ -2,11 +2,11 @@
 import { constants, copyFileSync, existsSync, linkSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
 import { copyFile } from "node:fs/promises";
 import { basename, dirname, join, relative } from "node:path";
-import { replaceFile, syncPath } from "../../../process/replace-file.ts";
-import { NodeError } from "../../../protocol/errors.ts";
-import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../../../protocol/limits.ts";
-import type { RenamedNamespaces } from "../../../protocol/messages.ts";
-import type { TenantQueue } from "../../../transport/rpc-server/fair-scheduler.ts";
+import { replaceFile, syncPath } from "../../../common/process/replace-file.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../../../common/protocol/limits.ts";
+import type { RenamedNamespaces } from "../../../common/protocol/messages.ts";
+import type { TenantQueue } from "../../../common/transport/rpc-server/fair-scheduler.ts";
 import type { TenantDisk } from "../../disk/disk-share.ts";
 import { hasWal } from "../checkpoint/wal.ts";
 import type { MetadataEngine, RetiredShard, Shard } from "../engine.ts";

@@ -7,7 +7,7 @@
  */
 import { closeSync, constants, openSync } from "node:fs";
 import { tryLockByte } from "../../../../ffi/libc/flock.ts";
-import { NodeError } from "../../../protocol/errors.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
 
 /** SQLite's PENDING_BYTE, the first of the lock-byte page (sqlite.org/fileformat.html, 1.4). */
 const PENDING_BYTE = 0x4000_0000;

@@ -1,10 +1,10 @@
 /** Administration of a tenant: status, keys, limits, policy, garbage collection and migration. */
 
-import { NodeError } from "../../../protocol/errors.ts";
-import { CLIENTS_LISTED_MAX } from "../../../protocol/limits.ts";
-import type { RequestOf } from "../../../protocol/messages.ts";
-import { FIRST_NAMESPACE_EPOCH } from "../../../protocol/model/namespace-epochs.ts";
-import type { HandlerTable, Reply } from "../../../transport/rpc-server/frame-server.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import { CLIENTS_LISTED_MAX } from "../../../common/protocol/limits.ts";
+import type { RequestOf } from "../../../common/protocol/messages.ts";
+import { FIRST_NAMESPACE_EPOCH } from "../../../common/protocol/model/namespace-epochs.ts";
+import type { HandlerTable, Reply } from "../../../common/transport/rpc-server/frame-server.ts";
 import { beyondIssuer } from "../../grants/issuer.ts";
 import { GC_GRACE_SHORT_MS } from "../../maintenance/gc.ts";
 import { setLimits } from "../../maintenance/settings.ts";

@@ -1,7 +1,7 @@
 /** Chunk transfers, in frame bodies or by RDMA. */
 
-import { NodeError } from "../../../protocol/errors.ts";
-import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import type { HandlerTable } from "../../../common/transport/rpc-server/frame-server.ts";
 import { chunkReply } from "../../connections/chunk-reply.ts";
 import { DONE, then } from "../../replies.ts";
 import type { ConnectionState } from "../connection-state.ts";

@@ -1,5 +1,5 @@
 /** Lets a deduplicated upload outlast a restart or failover of the node. */
-import { NodeError } from "../../../protocol/errors.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
 import { HOLDS_DUPLICATES } from "../../datadir/session-state.ts";
 import type { ConnectionState } from "../connection-state.ts";
 

@@ -1,6 +1,6 @@
 /** A session's open files and its file locks. */
 
-import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
+import type { HandlerTable } from "../../../common/transport/rpc-server/frame-server.ts";
 import { DONE } from "../../replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 

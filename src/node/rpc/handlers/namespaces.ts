@@ -1,6 +1,6 @@
 /** The life cycle and the state of a tenant's namespaces. */
 
-import type { HandlerTable, Reply } from "../../../transport/rpc-server/frame-server.ts";
+import type { HandlerTable, Reply } from "../../../common/transport/rpc-server/frame-server.ts";
 import { DONE } from "../../replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { namespaceState } from "../handshake.ts";

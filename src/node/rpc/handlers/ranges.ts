@@ -1,7 +1,7 @@
 /** A session's leases on byte ranges. */
-import { NodeError } from "../../../protocol/errors.ts";
-import type { RequestOf } from "../../../protocol/messages.ts";
-import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import type { RequestOf } from "../../../common/protocol/messages.ts";
+import type { HandlerTable } from "../../../common/transport/rpc-server/frame-server.ts";
 import { DONE } from "../../replies.ts";
 import type { Session } from "../../sessions/session.ts";
 import type { ConnectionState } from "../connection-state.ts";

@@ -1,7 +1,7 @@
 /** Operations on the session itself, and discovery of the cluster. */
-import { NodeError } from "../../../protocol/errors.ts";
-import { DISCOVER_TTL_MS } from "../../../protocol/limits.ts";
-import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import { DISCOVER_TTL_MS } from "../../../common/protocol/limits.ts";
+import type { HandlerTable } from "../../../common/transport/rpc-server/frame-server.ts";
 import { DONE } from "../../replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 

@@ -1,8 +1,8 @@
 /** Metadata reads of a snapshot. Nothing in it changes, so they recall nothing and grant no lease, and any node with a copy can serve them. */
-import type { MaybePromise } from "../../../maybe-promise.ts";
-import { RESPONSE_TARGET_BYTES } from "../../../protocol/limits.ts";
-import type { SnapshotReadOp } from "../../../protocol/model/snapshots.ts";
-import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { RESPONSE_TARGET_BYTES } from "../../../common/protocol/limits.ts";
+import type { SnapshotReadOp } from "../../../common/protocol/model/snapshots.ts";
+import type { HandlerTable } from "../../../common/transport/rpc-server/frame-server.ts";
 import type { ShardReader } from "../../metadata/engine.ts";
 import { then } from "../../replies.ts";
 import { GET_MAX_BYTES, recordsReply } from "./records-reply.ts";

@@ -3,8 +3,8 @@
  * counts across a restart or failover, while the mount is unreachable, and while it reads only from a replica or from its caches.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { NodeError } from "../../../protocol/errors.ts";
-import { parseSnapshotAddress, snapshotAddress } from "../../../protocol/model/snapshots.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import { parseSnapshotAddress, snapshotAddress } from "../../../common/protocol/model/snapshots.ts";
 import type { SnapshotUsers } from "../../namespaces/namespace-snapshots.ts";
 import type { ConnectionState } from "../connection-state.ts";
 

@@ -1,10 +1,10 @@
 /** Creating, listing, holding and deleting snapshots, and the requests that name one as NAMESPACE@ID. */
-import { NodeError } from "../../../protocol/errors.ts";
-import type { SNAPSHOT_OPS } from "../../../protocol/messages/namespaces.ts";
-import type { SnapshotInfo } from "../../../protocol/messages.ts";
-import { type KeepReason, namespaceOf, parseSnapshotAddress } from "../../../protocol/model/snapshots.ts";
-import { isVolume } from "../../../protocol/model/volumes.ts";
-import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import type { SNAPSHOT_OPS } from "../../../common/protocol/messages/namespaces.ts";
+import type { SnapshotInfo } from "../../../common/protocol/messages.ts";
+import { type KeepReason, namespaceOf, parseSnapshotAddress } from "../../../common/protocol/model/snapshots.ts";
+import { isVolume } from "../../../common/protocol/model/volumes.ts";
+import type { HandlerTable } from "../../../common/transport/rpc-server/frame-server.ts";
 import type { Shard } from "../../metadata/engine.ts";
 import { isCommand } from "../../metadata/history/commands.ts";
 import { DONE } from "../../replies.ts";

@@ -1,8 +1,8 @@
 /** Metadata changes, and the resources that a writer holds: inode numbers, space credit, places in write queues, and leases. */
 
-import { NodeError } from "../../../protocol/errors.ts";
-import type { CommitResult, Delta } from "../../../protocol/messages.ts";
-import type { HandlerTable } from "../../../transport/rpc-server/frame-server.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import type { CommitResult, Delta } from "../../../common/protocol/messages.ts";
+import type { HandlerTable } from "../../../common/transport/rpc-server/frame-server.ts";
 import { isNoSpace } from "../../datadir/disk-reserve.ts";
 import type { Shard } from "../../metadata/engine.ts";
 import { DONE } from "../../replies.ts";

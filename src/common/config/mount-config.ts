@@ -1,0 +1,520 @@
+/**
+ * Resolves a client's settings, and is the entry to src/common/config. Precedence: option > environment > configuration file > default.
+ *
+ * mount-options.ts has the option table, and parses -o words and variables. mount-spec.ts parses the arguments from mount(8), and
+ * config-file.ts reads config.toml. Each source gives a layer of option texts. GivenOptions merges the layers and validates each value with
+ * zod and the parsers in syntax/. The result is a plain ClientConfig or MountConfig.
+ */
+
+import { isAbsolute, resolve } from "node:path";
+import { z } from "zod";
+import { type PassphraseSource, passphraseSource } from "../process/passphrase.ts";
+import type { Address } from "../protocol/address.ts";
+import { FABRIC_VALUES, type FabricOptions, readFabricOptions } from "../protocol/fabric/options.ts";
+import {
+  INTERFACE_EXPECTED,
+  isFabricInterface,
+  parseTransports,
+  TRANSPORT_EXPECTED,
+  type TransportChoice,
+} from "../protocol/fabric/providers.ts";
+import { KIB, MIB, NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN, WORKLOAD_NAME_PATTERN } from "../protocol/limits.ts";
+import { CACHE_MODES, type CacheMode, POLICY_RANGES } from "../protocol/model/policy.ts";
+import { SNAPSHOT_NAME_PATTERN } from "../protocol/model/snapshots.ts";
+import { ConfigError } from "./config-error.ts";
+import { type GivenOption, MOUNT_OPTIONS, type MountOptionName, type MountWords, NO_NODE_GIVEN } from "./mount-options.ts";
+import { expandHome, ID_MAX, parseAccount } from "./syntax/accounts.ts";
+import { parseAddresses } from "./syntax/address.ts";
+import { DAY_MS, formatSize, parseDurationIn, parseSeconds, parseSize } from "./syntax/units.ts";
+import { alternatives, parseBoolean, parseWord } from "./syntax/words.ts";
+
+/** The minimum for the memory cache to hold one chunk for each reader. */
+const L1_MIN_BYTES = 16 * MIB;
+/** Larger values are assumed to be typing errors. */
+const L1_MAX_BYTES = 1024 * KIB * MIB;
+const L2_MAX_BYTES = 1024 * 1024 * KIB * MIB;
+/** With more, a fabric's pinned memory would not hold a chunk for each. */
+const TRANSFER_WORKERS_MAX = 32;
+/** An hour: longer would look like a mount that never sees changes. */
+const TTL_MAX_MS = 3_600_000;
+/** The word that stands for every namespace of the tenant. */
+export const ALL_NAMESPACES = "all";
+
+export const LOG_LEVELS = ["trace", "debug", "info", "warn", "error", "fatal"] as const;
+export type LogLevel = (typeof LOG_LEVELS)[number];
+
+const LOCAL_LOCKS = ["none", "flock", "posix", "all"] as const;
+type LocalLock = (typeof LOCAL_LOCKS)[number];
+
+const CONSISTENCIES = ["posix", "cto"] as const;
+
+const SHARED_MMAPS = ["local", "none"] as const;
+type SharedMmap = (typeof SHARED_MMAPS)[number];
+
+/** NFS's default for anonuid and anongid: nobody and nogroup. */
+const ANONYMOUS_ID = 65_534;
+
+/** Long enough for a node's restart. */
+const SOFT_TIMEOUT_MS = 30_000;
+
+/** How long calls wait for a storage node that does not respond. "default": until the policy's max_disconnect_seconds. */
+export type WaitMode = { readonly kind: "default" | "hard" } | { readonly kind: "soft"; readonly timeoutMs: number };
+
+/** For plain -o soft, and for every client other than a mount. */
+export const SOFT: WaitMode = { kind: "soft", timeoutMs: SOFT_TIMEOUT_MS };
+
+/** A snapshot has no writers, so these override the options. */
+const SNAPSHOT_MOUNT = { readOnly: true, writebackCache: false, localLock: "all" } as const satisfies Partial<MountConfig>;
+
+/** Switching one of these on cancels the others that were given before it, or in a weaker layer. */
+const CANCELS: Partial<Record<MountOptionName, readonly MountOptionName[]>> = {
+  hard: ["soft", "timeo"],
+  soft: ["hard"],
+  credentials: ["credentials_command"],
+  credentials_command: ["credentials"],
+  passphrase_file: ["passphrase_command"],
+  passphrase_command: ["passphrase_file"],
+};
+
+/** The settings of any client. Plain data, because it is passed to the background process as JSON. */
+export interface ClientConfig {
+  readonly dataAddresses: readonly Address[];
+  /** null: the tenant of the credentials. */
+  readonly tenant: string | null;
+  /** One: its tree is the mount. Several, or "all": each is a directory at the root. */
+  readonly namespaces: readonly string[] | "all";
+  /** The name of a snapshot of the only namespace; null: the live tree. */
+  readonly snapshot: string | null;
+  /** null: search the configuration directories. */
+  readonly credentialsPath: string | null;
+  /** Prints the credentials, in place of a file. */
+  readonly credentialsCommand: string | null;
+  /** null: ask on the terminal. */
+  readonly passphrase: PassphraseSource | null;
+  /** For this and the other settings that the cache policy covers, null means the policy's value (cache/policy.ts). */
+  readonly cacheMode: CacheMode | null;
+  readonly cacheDir: string;
+  readonly cacheL1MaxBytes: number;
+  readonly cacheL2MaxBytes: number | null;
+  /** Of all pools in cacheDir together. */
+  readonly cacheDirMaxBytes: number | null;
+  /** The pool to adopt. */
+  readonly cachePoolId: string | null;
+  /** null: by the number of cores. */
+  readonly transferWorkers: number | null;
+  readonly transport: TransportChoice;
+  /** An IP address; null: that of the connection. */
+  readonly fabricInterface: string | null;
+  readonly fabricOptions: FabricOptions;
+  /** The job's workload name in the cache policy, or null. */
+  readonly workload: string | null;
+  readonly metaTtlMs: number | null;
+  /** null: as metaTtlMs. */
+  readonly attrTimeoutMs: number | null;
+  readonly entryTimeoutMs: number | null;
+  /** How long to wait for a slow storage node at startup. */
+  readonly connectTimeoutMs: number;
+  readonly waitMode: WaitMode;
+  readonly logLevel: LogLevel;
+  /** null: the default location. */
+  readonly logFile: string | null;
+}
+
+/** The settings of a mount. */
+export interface MountConfig extends ClientConfig {
+  /** Absolute, without symbolic links. */
+  readonly mountpoint: string;
+  /** The metrics address. null: disabled. */
+  readonly metricsAddress: Address | null;
+  /** The dashboard's address. null: disabled. */
+  readonly httpAddress: Address | null;
+  readonly httpTokenPath: string | null;
+  readonly httpCertificatePath: string | null;
+  /** Shown as owner of every file; null: the real one. */
+  readonly uid: number | null;
+  readonly gid: number | null;
+  /** The account that root acts as; null: no root_squash. */
+  readonly anonymous: { readonly uid: number; readonly gid: number } | null;
+  /** The directory to mount, from the root of the tree: absolute and normalized. */
+  readonly subdir: string;
+  readonly readOnly: boolean;
+  readonly allowOther: boolean;
+  readonly allowIdmap: boolean;
+  readonly acls: boolean;
+  /** The source, and the type after "fuse.", in the mount table. null: the default. */
+  readonly fsName: string | null;
+  readonly subtype: string | null;
+  readonly nonEmpty: boolean;
+  readonly writebackCache: boolean;
+  /** The kernel may read staged files directly. */
+  readonly passthrough: boolean;
+  /** The kernel has the fix that a snapshot mount needs to decline OPEN, whatever its version says. */
+  readonly skipsOpen: boolean;
+  /** Retention of deleted files. 0: no trash. null: the policy's value. */
+  readonly trashDays: number | null;
+  /** Lock types that are local to this mount, named as in NFS. */
+  readonly localLock: LocalLock;
+  /** "local": changes through shared mappings are coherent within this mount. "none": such mappings are refused. */
+  readonly sharedMmap: SharedMmap;
+  /** Between mounts: POSIX order, or close-to-open. */
+  readonly consistency: (typeof CONSISTENCIES)[number];
+  /** Write-behind: changes are sent later. Not with wsync or sync. */
+  readonly buffersChanges: boolean;
+  /** null: none. */
+  readonly pidFile: string | null;
+  /** The holder's socket. null: none. */
+  readonly holder: string | null;
+  /** nodev, nosuid, noexec, noatime, nodiratime. */
+  readonly kernelFlags: readonly string[];
+  /** The original options without defaults, for a live upgrade. Paths are absolute. */
+  readonly given: readonly GivenOption[];
+}
+
+/** A schema for a text that `parse` accepts. `parse` returns null for invalid input. */
+function text<T>(expected: string, parse: (value: string) => T | null) {
+  return z.string().transform((value, context) => {
+    const parsed = parse(value);
+    if (parsed !== null) return parsed;
+    context.issues.push({ code: "custom", message: `expected ${expected}`, input: value });
+    return z.NEVER;
+  });
+}
+
+function inRange(value: number | null, min: number, max: number): number | null {
+  return value !== null && value >= min && value <= max ? value : null;
+}
+
+function oneOf<const T extends readonly string[]>(words: T) {
+  return text(alternatives(words), (value) => parseWord(words, value));
+}
+
+const flag = text("true or false", parseBoolean);
+const size = (min: number, max: number) =>
+  text(`a size from ${formatSize(min)} to ${formatSize(max)}, such as 256M or 50G`, (value) => inRange(parseSize(value), min, max));
+const durationIn = (unit: string, unitMs: number, max: number, example: string) =>
+  text(`${unit} from 0 to ${max}, or a time such as ${example}`, (value) => inRange(parseDurationIn(value, unitMs), 0, max));
+const seconds = text(`a time from 0 to ${TTL_MAX_MS / 1000} seconds, such as 5, 0.5 or 250ms`, (value) =>
+  inRange(parseSeconds(value), 0, TTL_MAX_MS),
+);
+const shellCommand = text("a shell command", (value) => (value.trim() === "" || value.includes("\0") ? null : value));
+const path = text("a path", (value) => (value === "" || value.includes("\0") ? null : expandHome(value)));
+
+/** A bare port listens on loopback. */
+export function parseHttpAddress(value: string): Address | null {
+  return parseListenAddress(/^:?\d+$/.test(value) ? `127.0.0.1:${value.replace(":", "")}` : value);
+}
+
+/** One address, with its port. */
+function parseListenAddress(value: string): Address | null {
+  const [address, ...more] = parseAddresses(value) ?? [];
+  return address !== undefined && more.length === 0 && /:\d+$/.test(value.trim()) ? address : null;
+}
+
+function parseNamespaces(value: string): string[] | "all" | null {
+  const names = value.split(",").map((name) => name.trim());
+  if (names.length === 1 && names[0] === ALL_NAMESPACES) return ALL_NAMESPACES;
+  const good = names.every((name) => NAMESPACE_NAME_PATTERN.test(name) && name !== ALL_NAMESPACES);
+  return good && new Set(names).size === names.length ? names : null;
+}
+
+/** The leading slash is optional. ".." is refused, because it would have to follow symbolic links. */
+function parseSubdirectory(value: string): string | null {
+  const names = value.split("/").filter((name) => name !== "" && name !== ".");
+  return value === "" || value.includes("\0") || names.includes("..") ? null : `/${names.join("/")}`;
+}
+
+const user = text(`a user number from 0 to ${ID_MAX}, or the name of a user of this machine`, (value) => parseAccount("passwd", value));
+const group = text(`a group number from 0 to ${ID_MAX}, or the name of a group of this machine`, (value) => parseAccount("group", value));
+
+const SCHEMAS = {
+  data_addr: text(
+    "HOST:PORT[,HOST:PORT...], with ports from 1 to 65535 and an IPv6 address in brackets, such as node1:9100 or [fd00::1]:9100",
+    parseAddresses,
+  ),
+  tenant: text("a tenant's name: a to z, 0 to 9, and . _ - inside", (value) => (TENANT_NAME_PATTERN.test(value) ? value : null)),
+  namespace: text("distinct namespace names (a to z, 0 to 9, and . _ - inside), or only the word all", parseNamespaces),
+  snapshot: text("a snapshot's name: letters, digits, and . _ : + - inside", (value) => (SNAPSHOT_NAME_PATTERN.test(value) ? value : null)),
+  subdir: text('a path from the root of the namespace without "..", such as /train', parseSubdirectory),
+  credentials: path,
+  credentials_command: shellCommand,
+  passphrase_file: path,
+  passphrase_command: shellCommand,
+  cache_mode: oneOf(CACHE_MODES),
+  cache_dir: text("an absolute path", (value) => {
+    const expanded = expandHome(value);
+    return isAbsolute(expanded) && !value.includes("\0") ? resolve(expanded) : null;
+  }),
+  cache_l1_max: size(L1_MIN_BYTES, L1_MAX_BYTES),
+  cache_l2_max: size(0, L2_MAX_BYTES),
+  cache_dir_max: size(0, L2_MAX_BYTES),
+  cache_pool_id: text("32 hexadecimal digits", (value) => (/^[0-9a-f]{32}$/i.test(value) ? value.toLowerCase() : null)),
+  transfer_workers: text(`a number of threads from 1 to ${TRANSFER_WORKERS_MAX}`, (value) =>
+    /^\d+$/.test(value) ? inRange(Number(value), 1, TRANSFER_WORKERS_MAX) : null,
+  ),
+  transport: text(TRANSPORT_EXPECTED, (value) => parseTransports(value.toLowerCase())),
+  fabric_interface: text(INTERFACE_EXPECTED, (value) => (isFabricInterface(value) ? value : null)),
+  fabric_pkey: text(...FABRIC_VALUES.fabric_pkey),
+  fabric_sl: text(...FABRIC_VALUES.fabric_sl),
+  fabric_tclass: text(...FABRIC_VALUES.fabric_tclass),
+  fabric_auth_key: text(...FABRIC_VALUES.fabric_auth_key),
+  workload: text("a name: letters, digits, and . _ - inside", (value) => (WORKLOAD_NAME_PATTERN.test(value) ? value : null)),
+  metrics: text("HOST:PORT, such as 127.0.0.1:9400", parseListenAddress),
+  http: text("[HOST:]PORT, such as 9401", parseHttpAddress),
+  http_token_file: path,
+  http_certificate: path,
+  meta_ttl_ms: durationIn("milliseconds", 1, TTL_MAX_MS, "5s"),
+  attr_timeout: seconds,
+  entry_timeout: seconds,
+  connect_timeout: text("a time from 1 second to 1 day, such as 60 or 5m", (value) => inRange(parseSeconds(value), 1_000, DAY_MS)),
+  hard: flag,
+  soft: flag,
+  timeo: text("a time from 1 second to 1 day, such as 30 or 5m", (value) => inRange(parseSeconds(value), 1_000, DAY_MS)),
+  uid: user,
+  gid: group,
+  root_squash: flag,
+  anonuid: user,
+  anongid: group,
+  ro: flag,
+  allow_other: flag,
+  allow_idmap: flag,
+  acl: flag,
+  // The filesystem itself checks no modes, so there is nothing to switch off.
+  default_permissions: text("true: the kernel always checks permissions", (value) => (parseBoolean(value) === true ? true : null)),
+  fsname: text("1 to 255 characters, without control characters", (value) => (/^\P{Cc}{1,255}$/u.test(value) ? value : null)),
+  subtype: text("1 to 64 letters, digits, and . _ -", (value) => (/^[\w.-]{1,64}$/.test(value) ? value : null)),
+  nonempty: flag,
+  writeback_cache: flag,
+  nopassthrough: flag,
+  skip_open: flag,
+  trash_days: durationIn("days", DAY_MS, POLICY_RANGES.trash_days.max, "2w"),
+  local_lock: oneOf(LOCAL_LOCKS),
+  shared_mmap: oneOf(SHARED_MMAPS),
+  consistency: oneOf(CONSISTENCIES),
+  wsync: flag,
+  pid_file: path,
+  holder: path,
+  log_level: oneOf(LOG_LEVELS),
+  log_file: path,
+} satisfies Record<MountOptionName, z.ZodType<unknown, string>>;
+
+/** The parsed type of an option. */
+type Setting<N extends MountOptionName> = z.output<(typeof SCHEMAS)[N]>;
+
+const DEFAULT_SOURCE = "default";
+/** These can be relative. */
+const PATHS = [
+  "credentials",
+  "passphrase_file",
+  "pid_file",
+  "holder",
+  "log_file",
+  "http_token_file",
+  "http_certificate",
+] as const satisfies readonly MountOptionName[];
+
+export function isPath(name: MountOptionName): boolean {
+  return PATHS.some((path) => path === name);
+}
+
+export function isCredentials(name: MountOptionName): boolean {
+  return name === "credentials" || name === "credentials_command";
+}
+
+export function isPassphrase(name: MountOptionName): boolean {
+  return name === "passphrase_file" || name === "passphrase_command";
+}
+
+/** List options accumulate when repeated. For the others, the last value wins. */
+export function isList(name: MountOptionName): boolean {
+  return name === "data_addr" || name === "namespace";
+}
+
+/** Merges the layers. The first layer that sets an option wins. */
+function merge(layers: readonly (readonly GivenOption[])[]): Map<MountOptionName, GivenOption> {
+  const merged = new Map<MountOptionName, GivenOption>();
+  const cancelled = (option: GivenOption): readonly MountOptionName[] =>
+    isCredentials(option.name) || isPassphrase(option.name) || parseBoolean(option.text) === true ? (CANCELS[option.name] ?? []) : [];
+  for (const layer of layers) {
+    const own = new Map<MountOptionName, GivenOption>();
+    for (const option of layer) {
+      for (const name of cancelled(option)) own.delete(name);
+      const before = own.get(option.name);
+      const adds = before !== undefined && isList(option.name);
+      own.set(option.name, adds ? { ...option, text: `${before.text},${option.text}` } : option);
+    }
+    const overridden = [...merged.values()].flatMap(cancelled);
+    for (const [name, option] of own) if (!merged.has(name) && !overridden.includes(name)) merged.set(name, option);
+  }
+  return merged;
+}
+
+function fallbacks(): GivenOption[] {
+  return MOUNT_OPTIONS.flatMap((option) =>
+    "fallback" in option ? [{ name: option.name, text: option.fallback, source: DEFAULT_SOURCE }] : [],
+  );
+}
+
+/** Whether `path` is `directory` or lies in it. Both absolute and normalized. */
+function isInside(path: string, directory: string): boolean {
+  return path === directory || path.startsWith(directory === "/" ? "/" : `${directory}/`);
+}
+
+/** Options as they were given in layers, the strongest first (long options, -o words, environment, files); below them the defaults. */
+export class GivenOptions {
+  readonly #given: Map<MountOptionName, GivenOption>;
+
+  constructor(layers: readonly (readonly GivenOption[])[]) {
+    this.#given = merge([...layers, fallbacks()]);
+  }
+
+  /** null if the option is unset and has no default. @throws ConfigError for an invalid value */
+  read<N extends MountOptionName>(name: N): Setting<N> | null {
+    const option = this.#given.get(name);
+    if (option === undefined) return null;
+    const result = SCHEMAS[name].safeParse(option.text);
+    if (result.success) return result.data as Setting<N>;
+    const expected = result.error.issues.map((issue) => issue.message).join("; ");
+    throw new ConfigError(`${option.source}: ${expected}, got ${JSON.stringify(option.text)}`);
+  }
+
+  /** For options that are mandatory or have a default. */
+  require<N extends MountOptionName>(name: N, missing = `${name}: missing`): Setting<N> {
+    const value = this.read(name);
+    if (value === null) throw new ConfigError(missing);
+    return value;
+  }
+
+  /** A relative path is taken from the current directory. */
+  path(name: (typeof PATHS)[number]): string | null {
+    const value = this.read(name);
+    return value === null ? null : resolve(value);
+  }
+
+  get passphrase(): PassphraseSource | null {
+    return passphraseSource(this.path("passphrase_file") ?? undefined, this.read("passphrase_command") ?? undefined);
+  }
+
+  /** All but the defaults. Relative paths are taken from the current directory. */
+  get texts(): GivenOption[] {
+    const given = [...this.#given.values()].filter(({ source }) => source !== DEFAULT_SOURCE);
+    return given.map((option) => (isPath(option.name) ? { ...option, text: resolve(expandHome(option.text)) } : option));
+  }
+
+  /** The option's source, as error messages name it. */
+  source(name: MountOptionName): string {
+    return this.#given.get(name)?.source ?? name;
+  }
+}
+
+/**
+ * Resolves a mount's settings from layers of options, the strongest first. Relative paths start at the current directory.
+ * @throws ConfigError for the first invalid or missing option
+ */
+export function resolveMountConfig(
+  mountpoint: string,
+  layers: readonly (readonly GivenOption[])[],
+  kernelFlags: MountWords["kernelFlags"],
+): MountConfig {
+  const given = new GivenOptions(layers);
+  const client = resolveClientConfig(given);
+  // A cache inside its own mount would deadlock.
+  if (isInside(client.cacheDir, mountpoint)) {
+    throw new ConfigError(
+      `${given.source("cache_dir")}: ${client.cacheDir} is inside the mountpoint ${mountpoint}; choose a directory outside of it`,
+    );
+  }
+  const config: MountConfig = {
+    ...client,
+    mountpoint,
+    waitMode: waitModeOf(given),
+    metricsAddress: given.read("metrics"),
+    httpAddress: given.read("http"),
+    httpTokenPath: given.path("http_token_file"),
+    httpCertificatePath: given.path("http_certificate"),
+    uid: given.read("uid"),
+    gid: given.read("gid"),
+    anonymous: anonymousOf(given),
+    subdir: given.read("subdir") ?? "/",
+    readOnly: given.read("ro") ?? false,
+    allowOther: given.read("allow_other") ?? false,
+    allowIdmap: given.read("allow_idmap") ?? false,
+    acls: given.read("acl") ?? false,
+    fsName: given.read("fsname"),
+    subtype: given.read("subtype"),
+    nonEmpty: given.read("nonempty") ?? false,
+    writebackCache: given.read("writeback_cache") ?? false,
+    passthrough: given.read("nopassthrough") !== true,
+    skipsOpen: given.read("skip_open") === true,
+    trashDays: given.read("trash_days"),
+    localLock: given.require("local_lock"),
+    sharedMmap: given.require("shared_mmap"),
+    consistency: given.require("consistency"),
+    buffersChanges: given.read("wsync") !== true && !kernelFlags.includes("sync"),
+    pidFile: given.path("pid_file"),
+    holder: given.path("holder"),
+    kernelFlags: [...kernelFlags],
+    given: given.texts,
+    ...(client.snapshot === null ? {} : SNAPSHOT_MOUNT),
+  };
+  given.require("default_permissions");
+  if (config.allowIdmap && config.anonymous !== null) {
+    throw new ConfigError(
+      `${given.source("allow_idmap")}: the kernel then does not say which calls are root's; omit this option or root_squash`,
+    );
+  }
+  return config;
+}
+
+/** As in NFS, anonuid and anongid have no effect without root_squash. @throws ConfigError */
+function anonymousOf(given: GivenOptions): MountConfig["anonymous"] {
+  const account = { uid: given.read("anonuid") ?? ANONYMOUS_ID, gid: given.read("anongid") ?? ANONYMOUS_ID };
+  return given.read("root_squash") === true ? account : null;
+}
+
+/** @throws ConfigError */
+function waitModeOf(given: GivenOptions): WaitMode {
+  const [isHard, isSoft, timeoutMs] = [given.read("hard"), given.read("soft"), given.read("timeo")];
+  if (isSoft === true) return { kind: "soft", timeoutMs: timeoutMs ?? SOFT_TIMEOUT_MS };
+  if (timeoutMs !== null) throw new ConfigError(`${given.source("timeo")}: only a soft mount has a timeout; add -o soft, or remove timeo`);
+  return { kind: isHard === true ? "hard" : "default" };
+}
+
+/** The settings of any client: a mount's, or a staging daemon's. @throws ConfigError */
+export function resolveClientConfig(given: GivenOptions): ClientConfig {
+  const config: ClientConfig = {
+    dataAddresses: given.require("data_addr", NO_NODE_GIVEN),
+    tenant: given.read("tenant"),
+    namespaces: given.require("namespace"),
+    snapshot: given.read("snapshot"),
+    credentialsPath: given.path("credentials"),
+    credentialsCommand: given.read("credentials_command"),
+    passphrase: given.passphrase,
+    cacheMode: given.read("cache_mode"),
+    cacheDir: given.require("cache_dir"),
+    cacheL1MaxBytes: given.require("cache_l1_max"),
+    cacheL2MaxBytes: given.read("cache_l2_max"),
+    cacheDirMaxBytes: given.read("cache_dir_max"),
+    cachePoolId: given.read("cache_pool_id"),
+    transferWorkers: given.read("transfer_workers"),
+    transport: given.require("transport"),
+    fabricInterface: given.read("fabric_interface"),
+    fabricOptions: readFabricOptions(given),
+    workload: given.read("workload"),
+    metaTtlMs: given.read("meta_ttl_ms"),
+    attrTimeoutMs: given.read("attr_timeout"),
+    entryTimeoutMs: given.read("entry_timeout"),
+    connectTimeoutMs: given.require("connect_timeout"),
+    waitMode: SOFT,
+    logLevel: given.require("log_level"),
+    logFile: given.path("log_file"),
+  };
+  if (config.snapshot !== null && (config.namespaces === ALL_NAMESPACES || config.namespaces.length > 1)) {
+    throw new ConfigError(`${given.source("snapshot")}: a snapshot belongs to one namespace; name that one with --namespace`);
+  }
+  if (config.tenant === null && config.credentialsPath === null && config.credentialsCommand === null) {
+    throw new ConfigError(
+      "no tenant given: use --tenant NAME, KISEKI_TENANT, tenant in /etc/kiseki/config.toml, or --credentials FILE, which names one",
+    );
+  }
+  return config;
+}

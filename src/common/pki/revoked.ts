@@ -1,0 +1,252 @@
+/**
+ * DIR/pki/revoked, a log of revocations (revocation-lines.ts). Commands and the node append to it, and a running node reads what they add.
+ * A node refuses to start with a malformed line, and a running node reports it.
+ */
+import { appendFileSync, closeSync, fstatSync, fsyncSync, openSync, readFileSync, readSync, statSync } from "node:fs";
+import { join } from "node:path";
+import { crc32 } from "node:zlib";
+import { tryLock } from "../../../ffi/libc/flock.ts";
+import { type FileFormat, loadFile, ReloadedFile } from "../config/reloaded-file.ts";
+import { decodeText, reasonOf } from "../config/syntax/text-file.ts";
+import { decodeUtf16 } from "../process/byte-order-mark.ts";
+import { openOwned } from "../process/owned-file.ts";
+import { replaceFileSync, syncPath } from "../process/replace-file.ts";
+import { MIB } from "../protocol/limits.ts";
+import {
+  expiryOf,
+  horizonLine,
+  horizonOf,
+  isSuperseded,
+  type ParsedRevocations,
+  parseRevocations,
+  type Revocations,
+  textOfLines,
+} from "./revocation-lines.ts";
+
+export const REVOKED_FILE = "revoked";
+/** At least two million revocations. */
+const FILE_MAX_BYTES = 256 * MIB;
+/** A node holds the lock while it rewrites the file. A suspended process must not block a command forever. */
+const LOCK_TIMEOUT_MS = 30_000;
+const LOCK_POLL_MS = 20;
+const NEWLINE = 0x0a;
+
+const FORMAT: FileFormat<ParsedRevocations> = {
+  absent: { lines: new Map(), malformed: null },
+  maxBytes: FILE_MAX_BYTES,
+  parse: (bytes) => parseRevocations(decodeText(bytes)),
+};
+
+function descriptor(fd: number): { readonly fd: number } & Disposable {
+  return { fd, [Symbol.dispose]: () => closeSync(fd) };
+}
+
+/** Durable when it returns. It keeps the encoding that an editor has given the file. @throws Error, one line; the system's error */
+function append(directory: string, lines: Iterable<string>): void {
+  const path = join(directory, REVOKED_FILE);
+  using file = descriptor(openOwned(path, "a"));
+  using reader = descriptor(openSync(path, "r"));
+  const { size } = fstatSync(file.fd);
+  const [first, last] = [Buffer.alloc(2), Buffer.alloc(2)];
+  readSync(reader.fd, first, 0, first.length, 0);
+  const isWide = decodeUtf16(first) !== null;
+  const encode = (text: string): Buffer => {
+    const bytes = Buffer.from(text, isWide ? "utf16le" : "utf8");
+    return isWide && first[0] === 0xfe ? bytes.swap16() : bytes;
+  };
+  const newline = encode("\n");
+  readSync(reader.fd, last, 0, newline.length, Math.max(0, size - newline.length));
+  // An editor or a full disk may have left the last line unfinished.
+  const added = encode((size === 0 || newline.equals(last.subarray(0, newline.length)) ? "" : "\n") + textOfLines(lines));
+  if (size + added.length > FILE_MAX_BYTES)
+    throw new Error(`${path}: would become larger than ${FILE_MAX_BYTES} bytes; delete the lines of expired certificates`);
+  appendFileSync(file.fd, added);
+  fsyncSync(file.fd);
+  if (size === 0) syncPath(directory);
+}
+
+/** Excludes other commands from a pki directory, and its node's rewriting of the revocations. @throws Error */
+export function lockPki(directory: string): Disposable {
+  const lock = descriptor(openSync(directory, "r"));
+  for (const deadline = performance.now() + LOCK_TIMEOUT_MS; !tryLock(lock.fd); Bun.sleepSync(LOCK_POLL_MS)) {
+    if (performance.now() <= deadline) continue;
+    lock[Symbol.dispose]();
+    throw new Error(`${directory}: locked by another process; try again`);
+  }
+  return lock;
+}
+
+/** Adds the lines that the file lacks, whether or not a node runs. Durable when it returns. @returns their names @throws Error */
+export function appendRevoked(directory: string, lines: Revocations): string[] {
+  using _lock = lockPki(directory);
+  const before = readRevoked(directory);
+  const added = [...lines].filter(([name]) => !before.has(name));
+  if (added.length > 0) append(directory, new Map(added).values());
+  return added.map(([name]) => name);
+}
+
+/** The valid lines of the file. @throws Error */
+export function readRevoked(directory: string): Revocations {
+  const path = join(directory, REVOKED_FILE);
+  try {
+    return loadFile(path, FORMAT).lines;
+  } catch (error) {
+    throw new Error(`${path}: ${reasonOf(error)}`, { cause: error });
+  }
+}
+
+/** The start of the file that has been parsed: whole and valid lines. */
+const NOTHING_PARSED = { bytes: 0, lines: 0, checksum: 0 };
+
+/** A running node's revocations. */
+export class RevokedList {
+  readonly #subscribers: ((name: string) => void)[] = [];
+  readonly #directory: string;
+  readonly #isShared: boolean;
+  readonly #file: ReloadedFile<ParsedRevocations>;
+  readonly #lines = new Map<string, string>();
+  /** In force, but not in the file yet. */
+  readonly #unwritten = new Map<string, string>();
+  #writeFailure: string | null = null;
+  #parsed = NOTHING_PARSED;
+  /** The last read covered only the lines that were appended. */
+  #isTail = false;
+  #horizonMs = 0;
+  #changes = 0;
+
+  /** `isShared`: a cluster has the revocations too, so a line that is deleted from the file returns. @throws Error if any line is invalid */
+  constructor(directory: string, isShared = false) {
+    const path = join(directory, REVOKED_FILE);
+    this.#directory = directory;
+    this.#isShared = isShared;
+    this.#file = new ReloadedFile(path, { ...FORMAT, parse: (bytes) => this.#parse(bytes) });
+    this.refresh();
+    if (this.#readFailure !== null) throw new Error(`${path}: ${this.#readFailure}`);
+  }
+
+  /** From now on, calls `onAdded` with the name of each line that is new to this node. */
+  subscribe(onAdded: (name: string) => void): void {
+    this.#subscribers.push(onAdded);
+  }
+
+  has(serial: string): boolean {
+    return this.#lines.has(serial.toLowerCase());
+  }
+
+  get lines(): Revocations {
+    return this.#lines;
+  }
+
+  /** Grants that expire up to this time are invalid, whatever the clock says. */
+  get horizonMs(): number {
+    return this.#horizonMs;
+  }
+
+  /** Grows with every change. */
+  get changes(): number {
+    return this.#changes;
+  }
+
+  get #readFailure(): string | null {
+    return this.#file.failure ?? this.#file.value?.malformed ?? null;
+  }
+
+  /** For kiseki status; null: the file and the revocations in force are the same. */
+  get problem(): string | null {
+    if (this.#readFailure !== null) return `pki/revoked can't be read in full, so earlier revocations stay in force: ${this.#readFailure}`;
+    return this.#writeFailure === null
+      ? null
+      : `pki/revoked can't be written, so its newest revocations are only in memory: ${this.#writeFailure}`;
+  }
+
+  /** Only new lines are parsed while the file merely grows. */
+  #parse(bytes: Uint8Array): ParsedRevocations {
+    const before = this.#parsed;
+    const isTail = before.bytes > 0 && bytes.length >= before.bytes && crc32(bytes.subarray(0, before.bytes)) === before.checksum;
+    const start = isTail ? before : NOTHING_PARSED;
+    const rest = bytes.subarray(start.bytes);
+    const text = decodeText(rest);
+    const parsed = parseRevocations(text, start.lines + 1);
+    const isWhole = parsed.malformed === null && rest.at(-1) === NEWLINE && decodeUtf16(rest.subarray(0, 2)) === null;
+    const lines = start.lines + text.split("\n").length - 1;
+    this.#parsed = isWhole ? { bytes: bytes.length, lines, checksum: crc32(rest, start.checksum) } : start;
+    this.#isTail = isTail;
+    return parsed;
+  }
+
+  /** Reads the file if it has changed, and returns whether it had. Repeats a failed write. */
+  refresh(): boolean {
+    const isChanged = this.#file.refresh();
+    const { value, failure } = this.#file;
+    if (isChanged && value !== null && failure === null) {
+      if (value === FORMAT.absent) [this.#parsed, this.#isTail] = [NOTHING_PARSED, false];
+      if (!this.#isTail && value.malformed === null) this.#keepOnly(value.lines);
+      for (const [name, line] of value.lines) this.#enforce(name, line);
+    }
+    this.#write();
+    return isChanged;
+  }
+
+  /** The file was replaced by these lines. */
+  #keepOnly(lines: Revocations): void {
+    for (const [name, line] of this.#lines) {
+      if (lines.has(name) || this.#unwritten.has(name)) continue;
+      if (this.#isShared || horizonOf(line) > 0) this.#unwritten.set(name, line);
+      else this.#lines.delete(name);
+      this.#changes++;
+    }
+  }
+
+  /** Returns whether the line is new. */
+  #enforce(name: string, line: string): boolean {
+    if (this.#lines.has(name)) return false;
+    this.#lines.set(name, line);
+    this.#horizonMs = Math.max(this.#horizonMs, horizonOf(line));
+    this.#changes++;
+    for (const onAdded of this.#subscribers) onAdded(name);
+    return true;
+  }
+
+  /** The lines are in force at once, even if the disk refuses them. @returns why they are not durable, or null */
+  add(lines: Revocations): string | null {
+    for (const [name, line] of lines) if (this.#enforce(name, line)) this.#unwritten.set(name, line);
+    this.#write();
+    return this.#writeFailure;
+  }
+
+  #write(): void {
+    if (this.#unwritten.size === 0) return;
+    try {
+      // Without the lock: only this thread rewrites the file.
+      append(this.#directory, this.#unwritten.values());
+      this.#unwritten.clear();
+      this.#writeFailure = null;
+    } catch (error) {
+      this.#writeFailure = reasonOf(error);
+    }
+  }
+
+  /** Moves the horizon past the revoked grants that expired up to `expiredMs`. @returns the names of the lines that it supersedes */
+  advanceHorizon(expiredMs: number): string[] {
+    let horizonMs = this.#horizonMs;
+    for (const line of this.#lines.values()) if (expiryOf(line) <= expiredMs) horizonMs = Math.max(horizonMs, expiryOf(line));
+    if (horizonMs > this.#horizonMs) this.add(parseRevocations(horizonLine(horizonMs)).lines);
+    return [...this.#lines].flatMap(([name, line]) => (isSuperseded(line, horizonMs) ? name : []));
+  }
+
+  /** Deletes the superseded lines, unless the file has a problem or a command is appending to it. @throws the system's error */
+  prune(): void {
+    using lock = descriptor(openSync(this.#directory, "r"));
+    if (!tryLock(lock.fd)) return;
+    this.refresh();
+    if (this.problem !== null) return;
+    const path = join(this.#directory, REVOKED_FILE);
+    const before = readFileSync(path);
+    const isKept = (line: string): boolean => !isSuperseded(line, this.#horizonMs);
+    // Editors and the commands of earlier releases take no lock.
+    const onlyIf = (): boolean => statSync(path).size === before.length;
+    if (!replaceFileSync(path, decodeText(before).split("\n").filter(isKept).join("\n"), { mode: "owned", onlyIf })) return;
+    for (const [name, line] of this.#lines) if (!isKept(line)) this.#lines.delete(name);
+    this.#changes++;
+  }
+}

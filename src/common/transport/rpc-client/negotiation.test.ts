@@ -1,0 +1,159 @@
+/** Peers of other releases: simulated newer ones, and a node whose release changes between connections. */
+
+import { afterEach, expect, spyOn, test } from "bun:test";
+import { until } from "../../../../test/support/deadline.ts";
+import { makeCa, makeIdentity } from "../../pki/testing/pki.ts";
+import { decodeError, decodeRequest, decodeResponse, encodeRequestFrame } from "../../protocol/codec/codec.ts";
+import { packMessage } from "../../protocol/codec/msgpack.ts";
+import { UnsupportedError } from "../../protocol/errors.ts";
+import { FRAME_FIXED_BYTES, FRAME_VERSION, FrameDecoder } from "../../protocol/frame.ts";
+import { PROTOCOL_VERSION } from "../../protocol/limits.ts";
+import { OPERATIONS } from "../../protocol/messages.ts";
+import { CAPABILITIES, Capabilities } from "../../protocol/negotiation.ts";
+import { ScriptedNode } from "../testing/scripted-node.ts";
+import { tcpTls } from "../tls/tcp-tls.ts";
+import { NodeClient } from "./node-client.ts";
+
+const ca = await makeCa("cluster");
+const nodeTls = await makeIdentity(ca, { uri: "spiffe://c/node/n1", ip: "127.0.0.1" });
+const tenantTls = await makeIdentity(ca, { uri: "spiffe://c/tenant/t1" });
+
+const SYNC = { ops: ["sync"], since: "7.1.0", description: "syncing" } as const;
+const RECALL = { ops: ["recall"], since: "7.2.0", description: "recalls" } as const;
+const UNKNOWN_OP = 250;
+const HELLO = { sessionId: new Uint8Array(16), clientVersion: "9", role: "data" as const, lastStart: new Uint8Array(0), namespaces: [] };
+
+const cleanUps: (() => void)[] = [];
+afterEach(() => {
+  for (const cleanUp of cleanUps.splice(0)) cleanUp();
+});
+
+async function startNode(capabilities = CAPABILITIES): Promise<ScriptedNode> {
+  const node = new ScriptedNode(nodeTls);
+  node.capabilities = capabilities;
+  node.response = (op) => (op === "hello" ? undefined : { response: op === "sync" ? { seq: 7 } : {} });
+  cleanUps.push(() => node.stop());
+  return await node.listen();
+}
+
+async function connect(node: ScriptedNode, capabilities = CAPABILITIES): Promise<NodeClient> {
+  const timeouts = { requestTimeoutMs: 60_000, connectTimeoutMs: 60_000 };
+  const client = new NodeClient({ ...HELLO, ...timeouts, addrs: [node.addr], tls: tenantTls, capabilities });
+  cleanUps.push(() => client.abandon());
+  await client.connect();
+  return client;
+}
+
+/** A request with a header and a body that this release cannot interpret. */
+function unknownRequest(requestId: number): Buffer {
+  const frame = Buffer.alloc(FRAME_FIXED_BYTES + 40_000, 0xc1);
+  frame.writeUInt32BE(frame.length - 4, 0);
+  frame.set([FRAME_VERSION, UNKNOWN_OP, 0, 0], 4);
+  frame.writeUInt32BE(requestId, 8);
+  frame.writeUInt32BE(10, 12);
+  return frame;
+}
+
+test("the newest common version is chosen, and disjoint ranges name the side to upgrade", () => {
+  const agree = (oldestProtocol: number, protocol: number): number =>
+    CAPABILITIES.agree({ protocol, offer: { oldestProtocol, features: [] } }).protocol;
+  expect(CAPABILITIES.agree({ protocol: 12 })).toEqual({ protocol: 12, features: [] });
+  expect(agree(12, 99)).toBe(PROTOCOL_VERSION);
+  expect(agree(3, 12)).toBe(12);
+  expect(() => agree(98, 99)).toThrow("the client 98 to 99: upgrade the node");
+  expect(() => agree(3, 11)).toThrow("the client 3 to 11: upgrade the client");
+  expect(() => CAPABILITIES.accept({ terms: { protocol: 99, features: [] } })).toThrow("it speaks protocol 99");
+});
+
+test("fields that a newer release appends to hello, and its error codes, are harmless", () => {
+  const header = (fields: unknown[]): Uint8Array => packMessage(fields).subarray(FRAME_FIXED_BYTES);
+  const request = { ...HELLO, protocol: 99, offer: { oldestProtocol: 12, features: ["later"] } };
+  expect(decodeRequest("hello", header([...OPERATIONS.hello.request.encode(request, "hello"), "more", [1]]))).toEqual(request);
+  const { store } = new ScriptedNode(nodeTls);
+  const terms = { protocol: 13, features: [] };
+  const response = { nodeVersion: "9", cluster: "c", tenant: "t", leaseMs: 1, resumed: false, store, members: [], terms };
+  expect(decodeResponse("hello", header([...OPERATIONS.hello.response.encode(response, "hello"), "more"]))).toEqual(response);
+  expect(decodeError(header(["later_code", "why"]))).toMatchObject({ code: "bad_request", message: "why" });
+});
+
+test("a connection uses the features that both sides have", async () => {
+  const node = await startNode(new Capabilities({ sync: SYNC, recall: RECALL }));
+  const client = await connect(node, new Capabilities({ sync: SYNC, later: { ...SYNC, ops: [] } }));
+  expect(client.terms).toEqual({ protocol: PROTOCOL_VERSION, features: ["sync"] });
+  expect(node.last.terms).toEqual({ protocol: PROTOCOL_VERSION, features: ["sync"] });
+  expect((await client.call("sync", { ns: "a" })).response).toEqual({ seq: 7 });
+  const recall = node.last.call("recall", { ns: "a", inos: [1], keepsLeases: false }, 60_000);
+  await expect(recall).rejects.toThrow("does not support recalls: upgrade it to kiseki 7.2.0 or later");
+});
+
+test("each reconnect negotiates again, and a repeated request never reaches a node that was rolled back", async () => {
+  const newer = new Capabilities({ sync: SYNC });
+  const node = await startNode(newer);
+  const client = await connect(node, newer);
+  const syncs = (): number => node.seen.filter(({ op }) => op === "sync").length;
+  const { response } = node;
+  node.response = () => undefined;
+  const inFlight = client.call("sync", { ns: "a" }).catch((error: unknown) => error);
+  await until(() => syncs() === 1);
+  node.response = response;
+  node.capabilities = new Capabilities({});
+  node.cut();
+  expect(await inFlight).toBeInstanceOf(UnsupportedError);
+  await expect(client.call("sync", { ns: "a" })).rejects.toThrow(
+    `the node at ${node.addr} (kiseki 1) does not support syncing: upgrade it to kiseki 7.1.0 or later`,
+  );
+  await client.call("ping", {});
+  expect([syncs(), client.pendingCount]).toEqual([1, 0]);
+
+  node.capabilities = newer;
+  node.cut();
+  await until(() => client.terms?.features.length === 1);
+  expect((await client.call("sync", { ns: "a" })).response).toEqual({ seq: 7 });
+});
+
+test("a node refuses an unknown request and serves the next one on the same connection", async () => {
+  const node = await startNode();
+  const raw = await tcpTls.connect({ host: "127.0.0.1", port: Number(node.addr.split(":")[1]), tls: tenantTls, timeoutMs: 60_000 });
+  cleanUps.push(() => raw.destroy("done"));
+  let received = Buffer.alloc(0);
+  const onData = (bytes: Uint8Array): void => {
+    received = Buffer.concat([received, bytes]);
+  };
+  raw.deliverTo({ onData, onClose: () => {} });
+  raw.send([unknownRequest(5), ...encodeRequestFrame("ping", 6, {})]);
+  await until(() => received.length > 4 && received.length > 4 + received.readUInt32BE(0) + FRAME_FIXED_BYTES);
+  const end = 4 + received.readUInt32BE(0);
+  expect([received[5], received.readUInt32BE(8), received.readUInt32BE(end + 8)]).toEqual([UNKNOWN_OP, 5, 6]);
+  expect(decodeError(received.subarray(FRAME_FIXED_BYTES, end)).message).toBe(
+    "request 250 is unknown to this release of kiseki: upgrade it",
+  );
+  expect(node.closedBecause).toEqual([]);
+});
+
+test("a client refuses an unknown request and keeps its connection", async () => {
+  const node = await startNode();
+  const client = await connect(node);
+  const { connection } = node.last;
+  const received = spyOn(connection, "received");
+  const refusal = new Promise<Buffer>((resolve) => received.mockImplementation((bytes) => resolve(Buffer.from(bytes))));
+  connection.send([unknownRequest(5)]);
+  expect(decodeError((await refusal).subarray(FRAME_FIXED_BYTES)).message).toContain("request 250 is unknown");
+  received.mockRestore();
+  await client.call("ping", {});
+  expect(node.sessions.length).toBe(1);
+});
+
+test("an unknown request is skipped however it is split, and an unknown response is a protocol error", () => {
+  const stream = Buffer.concat([unknownRequest(1), unknownRequest(2), ...encodeRequestFrame("ping", 3, {})]);
+  for (const step of [1, 7, 16, 40_016, stream.length]) {
+    const seen: string[] = [];
+    const decoder = new FrameDecoder({
+      side: "node",
+      onFrame: ({ op, requestId }) => seen.push(`${op} ${requestId}`),
+      onUnknownRequest: (op, requestId) => seen.push(`${op} ${requestId}`),
+    });
+    for (let at = 0; at < stream.length; at += step) decoder.push(stream.subarray(at, at + step));
+    expect(seen).toEqual(["250 1", "250 2", "ping 3"]);
+    expect(() => decoder.push(unknownRequest(4).fill(1, 6, 7))).toThrow("unknown operation 250");
+  }
+});

@@ -1,0 +1,472 @@
+/**
+ * The server's end of one connection. It decodes frames, passes requests to a handler, and sends responses in completion order. It knows
+ * nothing of tenants, shards or chunks.
+ */
+
+import type { Logger } from "../../log.ts";
+import type { MaybePromise } from "../../async/maybe-promise.ts";
+import {
+  decodeError,
+  decodeRequest,
+  decodeResponse,
+  encodeErrorFrame,
+  encodeRequestFrame,
+  encodeResponseFrame,
+  encodeUnknownOpFrame,
+} from "../../protocol/codec/codec.ts";
+import { NodeError, type NodeErrorCode, ProtocolError, TransportError, UnsupportedError } from "../../protocol/errors.ts";
+import { byteLength, type Frame, FrameDecoder, REQUEST_ID_MAX, type UnknownOp } from "../../protocol/frame.ts";
+import {
+  CHUNK_MAX_BYTES,
+  FRAME_BODY_MAX_BYTES,
+  FRAME_HEADER_MAX_BYTES,
+  HELLO_PART_MAX_BYTES,
+  IN_FLIGHT_MAX,
+} from "../../protocol/limits.ts";
+import type { NodeCallName, OpName, RequestOf, ResponseOf, Terms } from "../../protocol/messages.ts";
+import { BASE_TERMS, CAPABILITIES, type Capabilities } from "../../protocol/negotiation.ts";
+import { giveBuffer, takeBuffer } from "../buffer-pool.ts";
+import type { Connection } from "../transport.ts";
+import type { TenantQueue, TenantQueueReader } from "./fair-scheduler.ts";
+
+/** The operations that a client may request. Recalls go the other way. */
+export type ClientOpName = Exclude<OpName, NodeCallName>;
+
+export interface Reply<O extends OpName> {
+  response: ResponseOf<O>;
+  /** Raw part of the frame, sent without a copy: must not change before onTaken. */
+  body?: Uint8Array[];
+  /** Called when the handler may reuse the body's memory. */
+  onTaken?: () => void;
+}
+
+/** One handler for each operation; see FrameHandler.handle for the arguments. */
+export type HandlerTable = {
+  [O in ClientOpName]: (request: RequestOf<O>, body: Uint8Array, requestId: number) => MaybePromise<Reply<O>>;
+};
+
+export interface FrameHandler {
+  /**
+   * Handles one request. `request` is validated (types, lengths, limits). The handler owns it and, unless reuseBodies is set, `body`, which
+   * is empty except for chunkPut. Throw or reject with NodeError to refuse. Any other error is logged and sent as "io". With a table:
+   * `handle: (op, request, body, id) => table[op](request, body, id)`.
+   */
+  handle<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array, requestId: number): MaybePromise<Reply<O>>;
+  /** A body's memory is reused once the handler's result has settled. */
+  readonly reuseBodies?: boolean;
+  /** The peer is unauthenticated until greeted(), and headers and bodies are limited to HELLO_PART_MAX_BYTES. */
+  readonly isUnauthenticated?: boolean;
+  /** Default: those of this build. */
+  readonly capabilities?: Capabilities;
+  /** Called for each completed request, with the handler's time, the error code (null: success) and the sizes of both bodies, on a fabric too. */
+  onResponded?(op: ClientOpName, ms: number, error: string | null, receivedBytes: number, sentBytes: number): void;
+  /** Called once, when the connection closes. Running handlers may finish, but their responses are dropped. */
+  onClose?(reason: string): void;
+}
+
+export interface FrameSession {
+  readonly connection: Connection;
+  /** As negotiated in hello. */
+  readonly terms: Terms;
+  /** Requests without a response yet. */
+  readonly inFlight: number;
+  /**
+   * Sends a request to the client, and waits for its response.
+   * @throws TransportError "timeout" or "closed"; NodeError for an error response; UnsupportedError
+   */
+  call<O extends NodeCallName>(op: O, request: RequestOf<O>, timeoutMs: number): Promise<ResponseOf<O>>;
+  /** Refuses new requests as "shutting_down", and resolves when those in flight have completed. */
+  drain(): Promise<void>;
+  /** Marks the peer as authenticated: lifts the size limits, and schedules it in this queue. */
+  greeted(tenantQueue?: TenantQueue): void;
+  close(reason: string): void;
+}
+
+/** Limit on the bodies in flight on one connection, except for those that its tenant's queue limits. 16 whole chunks keep any link busy. */
+const IN_FLIGHT_BODIES_MAX_BYTES = 16 * CHUNK_MAX_BYTES;
+
+/** An asynchronous response to RECORDS_OPS can be this large, so it counts as a body of this size. */
+const RECORDS_MAX_BYTES = FRAME_HEADER_MAX_BYTES;
+const RECORDS_OPS: ReadonlySet<OpName> = new Set(["get", "list", "range"]);
+
+/** Errors that an operator must see. Each connection rate-limits them, because a failing disk fails every request. */
+const TROUBLES: ReadonlySet<NodeErrorCode> = new Set<NodeErrorCode>(["io", "damaged", "no_space"]);
+const TROUBLE_LOG_MS = 10_000;
+
+const NO_BODY: readonly Uint8Array[] = [];
+
+interface Call {
+  op: NodeCallName;
+  resolve: (response: ResponseOf<NodeCallName>) => void;
+  reject: (error: Error) => void;
+  timer: ReturnType<typeof setTimeout>;
+}
+
+/** Serves frames on a newly accepted connection. Call it inside onConnection. */
+export function serveFrames(connection: Connection, handler: FrameHandler, logger?: Logger): FrameSession {
+  return new FrameServer(connection, handler, logger);
+}
+
+class FrameServer implements FrameSession {
+  readonly connection: Connection;
+  terms = BASE_TERMS;
+  readonly #handler: FrameHandler;
+  readonly #capabilities: Capabilities;
+  #isUnauthenticated: boolean;
+  readonly #logger: Logger | undefined;
+  readonly #decoder: FrameDecoder;
+  #inFlight = 0;
+  #bodiesBytes = 0;
+  /** Requests already read when a limit was reached. Reading is paused while there are any. */
+  #waiting: Frame[] = [];
+  /** The peer does not read its responses fast enough. */
+  #congested = false;
+  #paused = false;
+  #starting = false;
+  #tenantQueue: TenantQueue | null = null;
+  #heldBytes = 0;
+  /** The tenant's requests are at their memory limit. */
+  #lacksMemory = false;
+  /** The tenant's queue has no credit left, counting TLS costs. */
+  #throttled = false;
+  readonly #reader: TenantQueueReader = {
+    setThrottled: (throttled) => {
+      this.#throttled = throttled;
+      if (throttled) this.#setPaused(true);
+      else if (!this.#closed) this.#startWaiting();
+    },
+  };
+  readonly #onMemory = (): void => {
+    this.#lacksMemory = false;
+    if (!this.#closed) this.#startWaiting();
+  };
+  /** Starts waiting requests in the tenant's time slice. */
+  readonly #runSlice = (): boolean => {
+    if (!this.#closed) this.#startWaiting();
+    return this.#waiting.length > 0 && !this.#closed && this.#hasSpace(this.#waiting[0] as Frame);
+  };
+  #draining: { promise: Promise<void>; resolve: () => void } | null = null;
+  #closed = false;
+  #troubleLoggedMs = Number.NEGATIVE_INFINITY;
+  #lastCallId = 0;
+  readonly #calls = new Map<number, Call>();
+
+  constructor(connection: Connection, handler: FrameHandler, logger: Logger | undefined) {
+    this.connection = connection;
+    this.#handler = handler;
+    this.#capabilities = handler.capabilities ?? CAPABILITIES;
+    this.#isUnauthenticated = handler.isUnauthenticated === true;
+    this.#logger = logger;
+    this.#decoder = new FrameDecoder({
+      side: "node",
+      onFrame: (frame) => this.#received(frame),
+      onUnknownRequest: (op, requestId) => this.#refuseUnknown(op, requestId),
+      onBegin: (bytes) => this.#hold(bytes),
+      bodyTarget: (_requestId, length) => (handler.reuseBodies === true ? takeBuffer(length) : null),
+    });
+    if (this.#isUnauthenticated) {
+      this.#decoder.headerMaxBytes = HELLO_PART_MAX_BYTES;
+      this.#decoder.bodyMaxBytes = HELLO_PART_MAX_BYTES;
+    }
+    connection.deliverTo({ onData: (bytes) => this.#push(bytes), onClose: (reason) => this.#onClose(reason) });
+  }
+
+  get inFlight(): number {
+    return this.#inFlight;
+  }
+
+  call<O extends NodeCallName>(op: O, request: RequestOf<O>, timeoutMs: number): Promise<ResponseOf<O>> {
+    if (this.#closed) return Promise.reject(new TransportError("closed", "the connection is closed"));
+    const missingFeature = this.#capabilities.missingFeature(op, this.terms);
+    if (missingFeature !== null)
+      return Promise.reject(new UnsupportedError(`the client at ${this.connection.remoteAddress}`, missingFeature));
+    const id = this.#lastCallId === REQUEST_ID_MAX ? 1 : this.#lastCallId + 1;
+    this.#lastCallId = id;
+    const parts = encodeRequestFrame(op, id, request);
+    return new Promise((resolve, reject) => {
+      const timer = setTimeout(() => {
+        this.#calls.delete(id);
+        reject(new TransportError("timeout", `${op}: no response within ${timeoutMs} ms`));
+      }, timeoutMs);
+      this.#calls.set(id, { op, resolve: resolve as Call["resolve"], reject, timer });
+      this.connection.send(parts);
+    });
+  }
+
+  drain(): Promise<void> {
+    if (this.#draining === null) {
+      this.#draining = Promise.withResolvers<void>();
+      this.#startWaiting();
+      if (this.#inFlight === 0) this.#draining.resolve();
+    }
+    return this.#draining.promise;
+  }
+
+  greeted(tenantQueue?: TenantQueue): void {
+    this.#isUnauthenticated = false;
+    this.#tenantQueue = tenantQueue ?? null;
+    if (!this.#closed) tenantQueue?.addReader(this.#reader);
+    this.#decoder.headerMaxBytes = FRAME_HEADER_MAX_BYTES;
+    this.#decoder.bodyMaxBytes = FRAME_BODY_MAX_BYTES;
+  }
+
+  close(reason: string): void {
+    this.#closed = true;
+    this.connection.close(reason);
+  }
+
+  #push(bytes: Uint8Array): void {
+    if (this.#closed) return;
+    this.#tenantQueue?.transferred(bytes.length);
+    try {
+      this.#decoder.push(bytes);
+    } catch (error) {
+      this.#refuse(error);
+    }
+  }
+
+  /** Closes the connection because of the peer's input, and sends the reason in a frame with id 0. */
+  #refuse(error: unknown): void {
+    const reason = error instanceof ProtocolError ? error.message : "internal error";
+    const fields = { remote: this.connection.remoteAddress, peer: this.connection.peer.sanUris, reason };
+    if (error instanceof ProtocolError) this.#logger?.warn(fields, "closing a connection that breaks the protocol");
+    else this.#logger?.error({ ...fields, err: error }, "closing a connection after an internal error");
+    if (this.#closed) return;
+    this.connection.send(encodeErrorFrame("ping", 0, error instanceof ProtocolError ? "bad_request" : "io", reason));
+    this.close(reason);
+  }
+
+  /** A request of a newer client fails alone. Every release starts with hello, so before hello it is a protocol violation. */
+  #refuseUnknown(op: UnknownOp, requestId: number): void {
+    if (this.#isUnauthenticated) throw new ProtocolError(`frame: unknown operation ${op}`);
+    if (this.#closed) return;
+    const refuse = (): void => this.#send(encodeUnknownOpFrame(op, requestId), undefined);
+    if (this.#tenantQueue === null) refuse();
+    else this.#tenantQueue.run(refuse);
+  }
+
+  /** Accounts for a request's memory, from its first byte until its response. */
+  #hold(bytes: number): void {
+    const tenantQueue = this.#tenantQueue;
+    if (tenantQueue === null) return;
+    this.#heldBytes += bytes;
+    tenantQueue.hold(bytes);
+    if (tenantQueue.hasMemory) return;
+    this.#lacksMemory = true;
+    this.#setPaused(true);
+    tenantQueue.waitForMemory(this.#onMemory);
+  }
+
+  #release(frame: Frame): void {
+    const bytes = Math.min(this.#heldBytes, frame.header.length + frame.body.length);
+    this.#heldBytes -= bytes;
+    this.#tenantQueue?.release(bytes);
+  }
+
+  #received(frame: Frame): void {
+    if (this.#closed) return;
+    if (frame.response) {
+      this.#release(frame);
+      this.#responded(frame);
+      return;
+    }
+    const tenantQueue = this.#tenantQueue;
+    if (this.#waiting.length > 0 || !this.#hasSpace(frame)) {
+      this.#waiting.push(frame);
+      this.#setPaused(true);
+      return;
+    }
+    if (tenantQueue === null) this.#start(frame);
+    else if (tenantQueue.mayRun) tenantQueue.run(() => this.#start(frame));
+    else {
+      this.#waiting.push(frame);
+      this.#setPaused(true);
+      tenantQueue.wait(this.#runSlice);
+    }
+  }
+
+  #responded(frame: Frame): void {
+    const call = this.#calls.get(frame.requestId);
+    // A response to a call that has timed out is no protocol violation.
+    if (call === undefined) return;
+    this.#calls.delete(frame.requestId);
+    clearTimeout(call.timer);
+    if (frame.error) call.reject(decodeError(frame.header));
+    else if (frame.op === call.op) call.resolve(decodeResponse(call.op, frame.header));
+    else throw new ProtocolError(`response to ${frame.op}, but the request was ${call.op}`);
+  }
+
+  #hasSpace(frame: Frame): boolean {
+    if (this.#congested || this.#inFlight >= IN_FLIGHT_MAX) return false;
+    return this.#inFlight === 0 || this.#bodiesBytes + this.#ownBodyBytes(frame) <= IN_FLIGHT_BODIES_MAX_BYTES;
+  }
+
+  /** A tenant's uploads count against its queue's memory alone, so one connection can keep a slow store busy. */
+  #ownBodyBytes({ op, body }: Frame): number {
+    return op === "chunkPut" && this.#tenantQueue !== null ? 0 : body.length;
+  }
+
+  #start(frame: Frame): void {
+    const op = frame.op as ClientOpName;
+    const request = decodeRequest(op, frame.header);
+    if (this.#draining !== null) {
+      this.#release(frame);
+      this.connection.send(encodeErrorFrame(op, frame.requestId, "shutting_down", "the node is shutting down"));
+      return;
+    }
+    let costBytes = frame.op === "chunkGet" ? (request as RequestOf<"chunkGet">).length : this.#ownBodyBytes(frame);
+    this.#inFlight++;
+    this.#bodiesBytes += costBytes;
+    const atMs = performance.now();
+    const receivedBytes = op === "rdmaPut" ? (request as RequestOf<"rdmaPut">).body.bytes : frame.body.length;
+    const count = (reply: Reply<ClientOpName> | null, error: unknown): void => {
+      const why = reply !== null ? null : error instanceof NodeError ? error.code : "internal";
+      const placed = op === "rdmaGet" ? (reply as Reply<"rdmaGet"> | null)?.response.placed : undefined;
+      this.#handler.onResponded?.(op, performance.now() - atMs, why, receivedBytes, placed ?? byteLength(reply?.body ?? NO_BODY));
+    };
+    let result: MaybePromise<Reply<ClientOpName>>;
+    try {
+      result =
+        frame.op === "hello"
+          ? this.#hello(request as RequestOf<"hello">, frame)
+          : this.#handler.handle(op, request, frame.body, frame.requestId);
+    } catch (error) {
+      count(null, error);
+      this.#finish(frame, costBytes, null, error);
+      return;
+    }
+    if (result instanceof Promise) {
+      if (RECORDS_OPS.has(op)) {
+        costBytes += RECORDS_MAX_BYTES;
+        this.#bodiesBytes += RECORDS_MAX_BYTES;
+      }
+      const later = (reply: Reply<ClientOpName> | null, error: unknown): void => {
+        count(reply, error);
+        this.#finishLater(frame, costBytes, reply, error);
+      };
+      result.then(
+        (reply) => later(reply, null),
+        (error: unknown) => later(null, error),
+      );
+    } else {
+      count(result, null);
+      this.#finish(frame, costBytes, result, null);
+    }
+  }
+
+  /** Negotiates for every kind of handler: clients, chunk connections and other nodes. */
+  #hello(request: RequestOf<"hello">, frame: Frame): MaybePromise<Reply<"hello">> {
+    const terms = this.#capabilities.agree(request);
+    const withTerms = (reply: Reply<"hello">): Reply<"hello"> => {
+      this.terms = terms;
+      return request.offer === undefined ? reply : { ...reply, response: { ...reply.response, terms } };
+    };
+    const reply = this.#handler.handle("hello", request, frame.body, frame.requestId);
+    return reply instanceof Promise ? reply.then(withTerms) : withTerms(reply);
+  }
+
+  #finishLater(frame: Frame, costBytes: number, reply: Reply<ClientOpName> | null, error: unknown): void {
+    if (this.#tenantQueue === null) this.#finish(frame, costBytes, reply, error);
+    else this.#tenantQueue.run(() => this.#finish(frame, costBytes, reply, error));
+  }
+
+  #finish(frame: Frame, costBytes: number, reply: Reply<ClientOpName> | null, error: unknown): void {
+    if (this.#handler.reuseBodies === true) giveBuffer(frame.body);
+    this.#release(frame);
+    this.#inFlight--;
+    this.#bodiesBytes -= costBytes;
+    if (!this.#closed) {
+      this.#send(this.#encodeReply(frame.op as ClientOpName, frame.requestId, reply, error), reply?.onTaken);
+      if (this.#paused) this.#startWaiting();
+    } else {
+      reply?.onTaken?.();
+    }
+    if (this.#draining !== null && this.#inFlight === 0) this.#draining.resolve();
+  }
+
+  /** Stops reading while the peer does not read its responses. */
+  #send(parts: Uint8Array[], onTaken: (() => void) | undefined): void {
+    const drained = this.connection.send(parts, onTaken);
+    const unsent = this.connection.acceptedBytes - this.connection.writtenBytes;
+    if (unsent > 0) this.#tenantQueue?.transferred(Math.min(unsent, byteLength(parts)));
+    if (drained === undefined || this.#congested) return;
+    this.#congested = true;
+    this.#setPaused(true);
+    drained.then(() => {
+      this.#congested = false;
+      this.#startWaiting();
+    });
+  }
+
+  #encodeReply(op: ClientOpName, requestId: number, reply: Reply<ClientOpName> | null, error: unknown): Uint8Array[] {
+    let cause = error;
+    if (reply !== null) {
+      try {
+        return encodeResponseFrame(op, requestId, reply.response, reply.body);
+      } catch (encodeError) {
+        cause = encodeError;
+      }
+    }
+    if (cause instanceof NodeError) {
+      if (TROUBLES.has(cause.code)) this.#logTrouble(op, cause);
+      return encodeErrorFrame(op, requestId, cause.code, cause.message);
+    }
+    this.#logger?.error({ op, remote: this.connection.remoteAddress, err: cause }, "request failed");
+    return encodeErrorFrame(op, requestId, "io", "internal error");
+  }
+
+  #logTrouble(op: ClientOpName, error: NodeError): void {
+    const nowMs = performance.now();
+    if (nowMs < this.#troubleLoggedMs + TROUBLE_LOG_MS) return;
+    this.#troubleLoggedMs = nowMs;
+    this.#logger?.error({ op, remote: this.connection.remoteAddress, err: error }, "I/O error on the data directory");
+  }
+
+  #startWaiting(): void {
+    // A synchronous handler re-enters through #finish. The outer loop continues for it.
+    if (this.#starting) return;
+    this.#starting = true;
+    let next = 0;
+    try {
+      for (; next < this.#waiting.length && !this.#closed; next++) {
+        const frame = this.#waiting[next] as Frame;
+        if (this.#draining === null && !this.#hasSpace(frame)) break;
+        const tenantQueue = this.#tenantQueue;
+        if (tenantQueue === null) this.#start(frame);
+        else if (tenantQueue.mayRun || this.#draining !== null) tenantQueue.run(() => this.#start(frame));
+        else {
+          tenantQueue.wait(this.#runSlice);
+          break;
+        }
+      }
+    } catch (error) {
+      this.#refuse(error);
+    } finally {
+      this.#starting = false;
+    }
+    if (next > 0) this.#waiting.splice(0, next);
+    if (this.#waiting.length === 0 && !this.#congested && !this.#lacksMemory && !this.#throttled) this.#setPaused(false);
+  }
+
+  #setPaused(paused: boolean): void {
+    if (paused === this.#paused || this.#closed) return;
+    this.#paused = paused;
+    if (paused) this.connection.pause();
+    else this.connection.resume();
+  }
+
+  #onClose(reason: string): void {
+    this.#closed = true;
+    this.#tenantQueue?.cancel(this.#runSlice);
+    this.#tenantQueue?.removeReader(this.#reader);
+    this.#tenantQueue?.release(this.#heldBytes, this.#onMemory);
+    this.#heldBytes = 0;
+    this.#waiting = [];
+    for (const call of this.#calls.values()) {
+      clearTimeout(call.timer);
+      call.reject(new TransportError("closed", `the connection was closed: ${reason}`));
+    }
+    this.#calls.clear();
+    this.#handler.onClose?.(reason);
+  }
+}
