@@ -37,10 +37,10 @@ const AOT_FLAGS = [
 
 /** A Worker's file must be an entry point of its own. Inside the binary it is /$bunfs/root/<path below src>, with .js for .ts. */
 const WORKERS = [
-  "src/transfer/chunk-worker.ts",
-  "src/mount/invalidate/notifier-worker.ts",
-  "src/cache/disk/disk-worker.ts",
-  "src/sync/local-worker.ts",
+  "src/client/transfer/chunk-worker.ts",
+  "src/client/fuse/invalidate/notifier-worker.ts",
+  "src/client/cache/disk/disk-worker.ts",
+  "src/client/sync/local-worker.ts",
   "src/node/metadata/checkpoint/checkpoint-worker.ts",
   "src/node/fabric/rdma-worker.ts",
   "src/node/chunks/rados/rados-worker.ts",
@@ -69,7 +69,7 @@ const LIBRARY_DIRECTORIES = [
   "/usr/lib",
 ];
 
-/** Puts libfuse3 into dist/, from where src/mount/setup/libfuse-path.ts embeds it. */
+/** Puts libfuse3 into dist/, from where src/client/fuse/setup/libfuse-path.ts embeds it. */
 async function provideLibfuse(): Promise<void> {
   const target = join(REPO, "dist/libfuse3.so.3");
   try {

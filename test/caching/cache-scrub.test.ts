@@ -1,12 +1,12 @@
 /**
  * kiseki scrub: the pools that it finds, wipes and skips, and its output. Each pool belongs to a separate process
- * (src/cache/pool/testing/pool-process.ts).
+ * (src/client/cache/pool/testing/pool-process.ts).
  */
 import { afterAll, beforeEach, expect, test } from "bun:test";
 import { chmodSync, chownSync, existsSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { MARKER } from "../../src/cache/pool/testing/pool-process.ts";
-import { inspect, type Started, start } from "../../src/cache/pool/testing/pool-processes.ts";
+import { MARKER } from "../../src/client/cache/pool/testing/pool-process.ts";
+import { inspect, type Started, start } from "../../src/client/cache/pool/testing/pool-processes.ts";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, tempDirectory } from "../support/harness.ts";

@@ -1,4 +1,4 @@
-/** Small files that are read together share the files of L2. src/cache/disk/disk-cache.test.ts covers their eviction and faults. */
+/** Small files that are read together share the files of L2. src/client/cache/disk/disk-cache.test.ts covers their eviction and faults. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { mkdirSync, writeFileSync } from "node:fs";

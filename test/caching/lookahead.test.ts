@@ -1,4 +1,4 @@
-/** A directory whose files are looked up one by one is listed for the kernel (src/mount/lookahead). */
+/** A directory whose files are looked up one by one is listed for the kernel (src/client/fuse/lookahead). */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, readlinkSync } from "node:fs";
 import { join } from "node:path";

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
-import { readCredentialsFile } from "../../src/crypto/credentials.ts";
+import { readCredentialsFile } from "../../src/client/crypto/credentials.ts";
 import { RECEIPT_BYTES, SESSION_ID_BYTES } from "../../src/common/protocol/limits.ts";
 import type { ClientRole } from "../../src/common/protocol/messages.ts";
 import { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { readCredentialsFile } from "../../src/crypto/credentials.ts";
+import { readCredentialsFile } from "../../src/client/crypto/credentials.ts";
 import { decodeResponse, encodeRequestFrame } from "../../src/common/protocol/codec/codec.ts";
 import type { Frame } from "../../src/common/protocol/frame.ts";
 import { SESSION_ID_BYTES } from "../../src/common/protocol/limits.ts";

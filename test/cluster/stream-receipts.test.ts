@@ -4,7 +4,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { ControlClient } from "../../src/control/client.ts";
+import { ControlClient } from "../../src/client/control/client.ts";
 import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
 import { findRuntimeEntry } from "../../src/common/process/lifecycle/runtime-file.ts";
 import { CHUNK_ID_BYTES, MIB, RECEIPT_BYTES } from "../../src/common/protocol/limits.ts";

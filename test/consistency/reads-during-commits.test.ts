@@ -4,7 +4,7 @@ import { randomBytes } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { OpenFlag, type ReadResult } from "../../src/fs/posix/vfs.ts";
+import { OpenFlag, type ReadResult } from "../../src/client/fs/posix/vfs.ts";
 import { TestNode } from "../../src/node/testing/node.ts";
 import { LocalMount, type LocalTenant, type OpenFile } from "../support/mount/local-mount.ts";
 

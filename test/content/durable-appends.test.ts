@@ -1,4 +1,4 @@
-/** Small writes, each made durable: the client appends patches to the file's record (src/fs/shard/record-appends.ts). */
+/** Small writes, each made durable: the client appends patches to the file's record (src/client/fs/shard/record-appends.ts). */
 import { afterAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";

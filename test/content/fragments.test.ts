@@ -1,6 +1,6 @@
 /**
  * Heavily fragmented files: 512 bytes in every KiB. A 64 MiB region then has more extents than a record may hold, so the client compacts
- * them (src/fs/write/compaction.ts). The reference model is a byte array.
+ * them (src/client/fs/write/compaction.ts). The reference model is a byte array.
  */
 import { expect, test } from "bun:test";
 import { mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";

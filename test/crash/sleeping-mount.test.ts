@@ -1,4 +1,4 @@
-/** An idle mount stops polling its device (src/mount/loop/idle-sleep.ts). Everything that needs its request loop must wake it. */
+/** An idle mount stops polling its device (src/client/fuse/loop/idle-sleep.ts). Everything that needs its request loop must wake it. */
 import { afterAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { until } from "../support/deadline.ts";

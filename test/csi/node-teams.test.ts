@@ -1,6 +1,6 @@
 /** The node plugin on a machine that teams share: whose mount a pod gets, and how much it may take. */
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
-import { ControlClient } from "../../src/control/client.ts";
+import { ControlClient } from "../../src/client/control/client.ts";
 import { Code } from "../../src/csi/grpc/status.ts";
 import { runtimeEntries } from "../../src/common/process/lifecycle/runtime-file.ts";
 import { mountAt } from "../../src/common/process/system/mountinfo.ts";

@@ -1,4 +1,4 @@
-/** kiseki sync as users run it. sync-random.test.ts compares its results with rsync's, and src/sync/sync.test.ts has the races. */
+/** kiseki sync as users run it. sync-random.test.ts compares its results with rsync's, and src/client/sync/sync.test.ts has the races. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";

@@ -1,10 +1,10 @@
 /** The real lock code of mounts and of a node in one process, on fake timers, joined by links that a test can cut. */
 import { jest } from "bun:test";
 import { KeptLocks } from "../../src/client/supervisor/kept-locks.ts";
-import type { LockHandle } from "../../src/fs/locks/file-locks.ts";
-import { type LockedContent, MountLocks } from "../../src/fs/locks/mount-locks.ts";
-import { FsError } from "../../src/fs/posix/errno.ts";
-import type { Caller, LockRequest } from "../../src/fs/posix/vfs.ts";
+import type { LockHandle } from "../../src/client/fs/locks/file-locks.ts";
+import { type LockedContent, MountLocks } from "../../src/client/fs/locks/mount-locks.ts";
+import { FsError } from "../../src/client/fs/posix/errno.ts";
+import type { Caller, LockRequest } from "../../src/client/fs/posix/vfs.ts";
 import type { LockSession } from "../../src/node/locks/member.ts";
 import { TenantLocks } from "../../src/node/locks/tenant-locks.ts";
 import { TransportError } from "../../src/common/protocol/errors.ts";

@@ -50,7 +50,7 @@ describe.each(LIBRARIES)("libfabric $version", ({ version, fetch, providers, fab
     expect(loaded.stdout).toBe(`${version}\n`);
   });
 
-  test.each(["./ffi/libfabric/rdm-endpoint.test.ts", "./src/transfer/rdma-path.test.ts"])("%s passes", async (suite) => {
+  test.each(["./ffi/libfabric/rdm-endpoint.test.ts", "./src/client/transfer/rdma-path.test.ts"])("%s passes", async (suite) => {
     const { status, stderr } = await bun("test", "--timeout", "120000", suite);
     expect(status, stderr).toBe(0);
   });

@@ -1,4 +1,4 @@
-/** tcp-direct on real mounts. src/transfer/rdma-path.test.ts has its conformance suite, and a long run repeats fabric.test.ts over it. */
+/** tcp-direct on real mounts. src/client/transfer/rdma-path.test.ts has its conformance suite, and a long run repeats fabric.test.ts over it. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { connect } from "node:net";

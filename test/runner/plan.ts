@@ -141,9 +141,9 @@ const NOT_QUICK = [
   "src/node/cluster/**",
   "src/node/recovery/**",
   "src/node/chunk-server/{chunk-server,grants-and-quotas}.test.ts",
-  "src/transfer/{rdma-path,thread-fabric}.test.ts",
+  "src/client/transfer/{rdma-path,thread-fabric}.test.ts",
   "src/**/*crash.test.ts",
-  "src/cache/pool/{pool-races,space,zeroize}.test.ts",
+  "src/client/cache/pool/{pool-races,space,zeroize}.test.ts",
 ];
 
 /** Started first, in this order, so that no long file runs alone at the end. The summary lists the slowest files of a run. */

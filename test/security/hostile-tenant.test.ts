@@ -1,7 +1,7 @@
 /** While one tenant attacks the node, another tenant's work continues with correct results. */
 import { afterAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { readCredentialsFile } from "../../src/crypto/credentials.ts";
+import { readCredentialsFile } from "../../src/client/crypto/credentials.ts";
 import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
 import { encodeRequestFrame } from "../../src/common/protocol/codec/codec.ts";
 import { PROTOCOL_VERSION } from "../../src/common/protocol/limits.ts";

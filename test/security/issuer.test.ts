@@ -4,7 +4,7 @@ import { copyFileSync, cpSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { listGrants, revokeGrants } from "../../src/client/admin/grants.ts";
 import { issueGrant } from "../../src/client/admin/issue-grant.ts";
-import { unlockCredentials } from "../../src/client/core/open-credentials.ts";
+import { unlockCredentials } from "../../src/client/assembly/open-credentials.ts";
 import { describeCertificate, newKeyPair } from "../../src/common/pki/certificates.ts";
 import { createIssuer } from "../../src/common/pki/issuers.ts";
 import { readRevoked } from "../../src/common/pki/revoked.ts";

@@ -1,12 +1,12 @@
 /** An application on a mount: system calls by path (/NAMESPACE/...), turned into the requests that Linux would send, and recorded in the history. */
 
-import type { UserCommand } from "../../src/control/user-commands.ts";
-import { FsError } from "../../src/fs/posix/errno.ts";
-import { type Attr, type Caller, FallocateMode, type LockRequest, OpenFlag, type Vfs } from "../../src/fs/posix/vfs.ts";
-import { FileType } from "../../src/fs/records/inode-record.ts";
+import type { UserCommand } from "../../src/client/control/user-commands.ts";
+import { FsError } from "../../src/client/fs/posix/errno.ts";
+import { type Attr, type Caller, FallocateMode, type LockRequest, OpenFlag, type Vfs } from "../../src/client/fs/posix/vfs.ts";
+import { FileType } from "../../src/client/fs/records/inode-record.ts";
 import type { MaybePromise } from "../../src/common/async/maybe-promise.ts";
 import { MIB, ROOT_INO } from "../../src/common/protocol/limits.ts";
-import { StagingRefusal } from "../../src/staging/reports.ts";
+import { StagingRefusal } from "../../src/client/staging/reports.ts";
 import { messageWithCauses } from "./history.ts";
 import type { Mount } from "./mount.ts";
 import { type Random, stream } from "./runtime/random.ts";

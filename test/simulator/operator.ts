@@ -2,9 +2,9 @@
 import { prepareGrant } from "../../src/client/admin/prepare-grant.ts";
 import { rewriteTenant } from "../../src/client/admin/rekey.ts";
 import { parseAddresses } from "../../src/common/config/syntax/address.ts";
-import type { Credentials } from "../../src/crypto/credentials.ts";
-import { KeyRing } from "../../src/crypto/key-ring.ts";
-import { FsError } from "../../src/fs/posix/errno.ts";
+import type { Credentials } from "../../src/client/crypto/credentials.ts";
+import { KeyRing } from "../../src/client/crypto/key-ring.ts";
+import { FsError } from "../../src/client/fs/posix/errno.ts";
 import { describeCertificate, issueGrant } from "../../src/common/pki/certificates.ts";
 import { readCluster } from "../../src/common/pki/cluster.ts";
 import { NodeError, TransportError } from "../../src/common/protocol/errors.ts";

@@ -1,8 +1,8 @@
 /** One run: the seed chooses mounts, workloads and faults. Then the faults stop, and the filesystem must recover and hold the right data. */
 import { mkdirSync, rmSync } from "node:fs";
 import { SharedMemory } from "../../ffi/libc/shared-memory.ts";
-import type { Credentials } from "../../src/crypto/credentials.ts";
-import { newFileId } from "../../src/crypto/file-id.ts";
+import type { Credentials } from "../../src/client/crypto/credentials.ts";
+import { newFileId } from "../../src/client/crypto/file-id.ts";
 import { logViolationsTo } from "../../src/common/metrics/invariants.ts";
 import { MIB } from "../../src/common/protocol/limits.ts";
 import type { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";

@@ -1,9 +1,9 @@
 /** The simulator on a product with a bug, for the tests of its checks and reports. The first argument names the bug. */
 import "./runtime/install.ts";
 
-const { Filesystem } = await import("../../src/fs/filesystem.ts");
+const { Filesystem } = await import("../../src/client/fs/filesystem.ts");
 const { ChunkHolds } = await import("../../src/node/references/chunk-holds.ts");
-const { NamespaceRanges } = await import("../../src/fs/ranges/namespace-ranges.ts");
+const { NamespaceRanges } = await import("../../src/client/fs/ranges/namespace-ranges.ts");
 const { Session } = await import("../../src/node/sessions/session.ts");
 const { Tenant } = await import("../../src/node/tenant/tenant.ts");
 

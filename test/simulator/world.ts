@@ -1,5 +1,5 @@
 /** The parts of one run, and the record of its faults by which the checks tell an excused result from a finding. */
-import type { Credentials } from "../../src/crypto/credentials.ts";
+import type { Credentials } from "../../src/client/crypto/credentials.ts";
 import { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
 import type { TlsIdentity } from "../../src/common/transport/transport.ts";
 import { VERSION } from "../../src/common/version.ts";

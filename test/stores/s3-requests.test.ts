@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { readCredentialsFile } from "../../src/crypto/credentials.ts";
+import { readCredentialsFile } from "../../src/client/crypto/credentials.ts";
 import { S3Place } from "../../src/node/chunks/s3/s3-place.ts";
 import { codeOf } from "../../src/node/chunks/testing/conformance.ts";
 import { trailerOf } from "../../src/node/chunks/trailer.ts";

@@ -2,8 +2,8 @@
 import { afterAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import { failureOf } from "../../src/client/error-messages.ts";
-import { readCredentialsFile } from "../../src/crypto/credentials.ts";
+import { failureOf } from "../../src/client/assembly/error-messages.ts";
+import { readCredentialsFile } from "../../src/client/crypto/credentials.ts";
 import { SESSION_ID_BYTES } from "../../src/common/protocol/limits.ts";
 import { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
 import { VERSION } from "../../src/common/version.ts";

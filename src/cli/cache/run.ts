@@ -1,8 +1,8 @@
 /** Implements `kiseki cache stats` and `kiseki cache wipe`. */
 
-import { failureOf } from "../../client/error-messages.ts";
-import type { WipeReport } from "../../control/control.ts";
-import type { ReportedStats } from "../../control/stats.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
+import type { WipeReport } from "../../client/control/control.ts";
+import type { ReportedStats } from "../../client/control/stats.ts";
 import { pause } from "../../common/async/pause.ts";
 import { CommandError, ExitStatus, reportFailure } from "../../common/process/failure.ts";
 import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";

@@ -1,6 +1,6 @@
 /** Formats the cache statistics of one mount as a table. */
 
-import type { CacheStats, ReportedStats } from "../../control/stats.ts";
+import type { CacheStats, ReportedStats } from "../../client/control/stats.ts";
 import { latencyQuantile } from "../../common/metrics/latency-histogram.ts";
 import { printable } from "../../common/process/printable.ts";
 import { columns, type Row } from "../shared/output/columns.ts";

@@ -2,7 +2,7 @@
 import { closeSync, constants, existsSync, fstatSync, openSync, readdirSync, readFileSync, readlinkSync, readSync } from "node:fs";
 import { release, version } from "node:os";
 import { join, resolve } from "node:path";
-import { ControlClient } from "../../control/client.ts";
+import { ControlClient } from "../../client/control/client.ts";
 import { messageOf } from "../../common/message-of.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";

@@ -2,8 +2,8 @@
 
 import { accessSync, closeSync, constants, existsSync, openSync, readFileSync, statfsSync, statSync } from "node:fs";
 import { isClockSynchronized } from "../../../ffi/libc/timex.ts";
-import { isOnTmpfs, tmpfsLimitBytes } from "../../cache/pool/tmpfs.ts";
-import { CONTAINER_FLAGS } from "../../mount/setup/mount-failure.ts";
+import { isOnTmpfs, tmpfsLimitBytes } from "../../client/cache/pool/tmpfs.ts";
+import { CONTAINER_FLAGS } from "../../client/fuse/setup/mount-failure.ts";
 import { hasDevices } from "../../common/process/system/kernel-devices.ts";
 import { isAtLeast, KERNEL_FEATURES, Kernel, OLDEST_KERNEL } from "../../common/process/system/kernel-features.ts";
 import { controlGroupLimits } from "../../common/process/system/machine-size.ts";

@@ -1,6 +1,6 @@
 /** Implements `kiseki doctor`. */
 import { resolve } from "node:path";
-import { failureOf } from "../../client/error-messages.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
 import { optionLayers } from "../../common/config/config-file.ts";
 import { GivenOptions } from "../../common/config/mount-config.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";

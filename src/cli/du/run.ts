@@ -1,7 +1,7 @@
 /** Implements `kiseki du`. */
 
 import { lstatSync, readdirSync, type Stats } from "node:fs";
-import { failureOf } from "../../client/error-messages.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
 import { parseQuantity } from "../../common/config/syntax/units.ts";
 import { CommandError, ExitStatus, reportFailure } from "../../common/process/failure.ts";
 import { printable, printablePath } from "../../common/process/printable.ts";

@@ -1,10 +1,10 @@
 /** Implements `kiseki fsck`. It runs as a separate client, concurrently with the mount and with the mount's credentials. */
 
 import { type CheckResult, checkTenant, type Problem } from "../../client/admin/fsck.ts";
-import { findAndUnlock } from "../../client/core/open-credentials.ts";
+import { findAndUnlock } from "../../client/assembly/open-credentials.ts";
 import { optionLayers } from "../../common/config/config-file.ts";
 import { GivenOptions } from "../../common/config/mount-config.ts";
-import { requireMaster } from "../../crypto/credentials.ts";
+import { requireMaster } from "../../client/crypto/credentials.ts";
 import { createLogger } from "../../common/log.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";

@@ -1,7 +1,7 @@
 /** Implements `kiseki info`. */
 
-import { failureOf } from "../../client/error-messages.ts";
-import { type FileInfo, fileInfoSchema } from "../../control/mount-view.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
+import { type FileInfo, fileInfoSchema } from "../../client/control/mount-view.ts";
 import { reportFailure } from "../../common/process/failure.ts";
 import { printable, printablePath } from "../../common/process/printable.ts";
 import { parseSnapshotAddress } from "../../common/protocol/model/snapshots.ts";

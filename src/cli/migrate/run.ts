@@ -1,6 +1,6 @@
 /** Implements `kiseki migrate`. */
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { type MigrationProgress, migrateTenant } from "../../migrate/migrate-tenant.ts";
+import { IntegrityError } from "../../client/crypto/integrity-error.ts";
+import { type MigrationProgress, migrateTenant } from "../../client/migrate/migrate-tenant.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
 import { withNodeAndKek } from "../shared/connect/with-node.ts";

@@ -3,12 +3,12 @@
 import { stat } from "node:fs/promises";
 import { startSession } from "../../../ffi/libc/session.ts";
 import { withTimeout } from "../../common/async/timeout.ts";
-import { failureOf } from "../../client/error-messages.ts";
-import { decodeCredentials, encodeCredentials } from "../../client/keys/credential-handover.ts";
-import { receiveDeadProcess } from "../../client/upgrade/dead-process.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
+import { decodeCredentials, encodeCredentials } from "../../client/assembly/keys/credential-handover.ts";
+import { receiveDeadProcess } from "../../client/daemon/upgrade/dead-process.ts";
 import type { MountConfig } from "../../common/config/mount-config.ts";
-import type { Credentials } from "../../crypto/credentials.ts";
-import { KEK_BYTES } from "../../crypto/key-ring.ts";
+import type { Credentials } from "../../client/crypto/credentials.ts";
+import { KEK_BYTES } from "../../client/crypto/key-ring.ts";
 import { createLogger, reopenLog } from "../../common/log.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { defaultLogFile, runBackground, startBackground } from "../../common/process/lifecycle/background-process.ts";

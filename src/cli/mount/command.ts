@@ -74,7 +74,7 @@ export function registerMount(program: Command): void {
     .argument("<mountpoint>")
     .argument("<minor>")
     .action(async (mountpoint: string, minor: string) => {
-      const { runLister } = await import("../../mount/lookahead/lister.ts");
+      const { runLister } = await import("../../client/fuse/lookahead/lister.ts");
       runLister(mountpoint, Number(minor));
     });
 

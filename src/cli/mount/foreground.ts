@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { prepareProgram } from "../../../ffi/libc/exec.ts";
 import { DescriptorSocket } from "../../../ffi/libc/fd-passing.ts";
 import type { KeptDescriptors } from "../../client/supervisor/supervisor-process.ts";
-import type { Credentials } from "../../crypto/credentials.ts";
+import type { Credentials } from "../../client/crypto/credentials.ts";
 import { ownCommand, servingEnvironment } from "../../common/process/lifecycle/own-command.ts";
 import { untilSignalsHandled } from "../../common/process/lifecycle/stop-signal.ts";
 import { withSocketPath } from "../../common/process/socket-path.ts";

@@ -1,6 +1,6 @@
 /** `kiseki mount --replace --all`: live upgrade of every mount on this machine, one at a time. A package upgrade runs it. */
 
-import { failureOf } from "../../client/error-messages.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
 import { ExitStatus, type Failure, reportFailure } from "../../common/process/failure.ts";
 import { passedDeviceOf } from "../../common/process/lifecycle/passed-device.ts";
 import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";

@@ -4,10 +4,10 @@
  * changes kernel flags (remount.ts).
  */
 
-import { openCredentials } from "../../client/core/open-credentials.ts";
-import { mountWithinGrant } from "../../client/core/within-grant.ts";
+import { openCredentials } from "../../client/assembly/open-credentials.ts";
+import { mountWithinGrant } from "../../client/assembly/within-grant.ts";
 import type { MountJob } from "../../client/daemon/mount-job.ts";
-import { certificateEnd, expiryWarning } from "../../client/keys/certificate-expiry.ts";
+import { certificateEnd, expiryWarning } from "../../client/assembly/keys/certificate-expiry.ts";
 import { optionLayers } from "../../common/config/config-file.ts";
 import { resolveMountConfig } from "../../common/config/mount-config.ts";
 import { type GivenOption, parseMountWords } from "../../common/config/mount-options.ts";

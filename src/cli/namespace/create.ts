@@ -1,7 +1,7 @@
 /** Implements `kiseki namespace create`. */
 import { resolve } from "node:path";
 import { createNamespace, type RootAttributes } from "../../client/admin/create-namespace.ts";
-import { withClient } from "../../client/core/with-client.ts";
+import { withClient } from "../../client/assembly/with-client.ts";
 import { accountNames, loginGroupOf, parseAccount } from "../../common/config/syntax/accounts.ts";
 import { formatSize } from "../../common/config/syntax/units.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";

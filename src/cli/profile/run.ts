@@ -1,5 +1,5 @@
 /** Implements `kiseki profile`. */
-import { PROFILE_MAX_MS, type Profile, type ProfileRow } from "../../control/mount-view.ts";
+import { PROFILE_MAX_MS, type Profile, type ProfileRow } from "../../client/control/mount-view.ts";
 import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
 import { printable } from "../../common/process/printable.ts";
 import { askMount, chosenMount } from "../shared/mounts/running-mounts.ts";

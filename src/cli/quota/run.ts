@@ -1,7 +1,7 @@
 /** Implements `kiseki quota`. */
 
 import { fetchQuota } from "../../client/admin/quota.ts";
-import { type Quota, quotaSchema } from "../../control/mount-view.ts";
+import { type Quota, quotaSchema } from "../../client/control/mount-view.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";

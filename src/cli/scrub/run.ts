@@ -3,8 +3,8 @@
 import { lstatSync, readdirSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { setTimeout } from "node:timers/promises";
-import { CacheDirectory } from "../../cache/pool/cache-directory.ts";
-import { type ScrubbedPool, scrub } from "../../cache/pool/scrub.ts";
+import { CacheDirectory } from "../../client/cache/pool/cache-directory.ts";
+import { type ScrubbedPool, scrub } from "../../client/cache/pool/scrub.ts";
 import { defaultCacheDir } from "../../common/config/cache-dir.ts";
 import { optionLayers } from "../../common/config/config-file.ts";
 import { GivenOptions } from "../../common/config/mount-config.ts";

@@ -4,7 +4,7 @@ import { existsSync } from "node:fs";
 import { hostname } from "node:os";
 import { resolve } from "node:path";
 import { raiseOpenFilesLimit } from "../../../ffi/libc/rlimit.ts";
-import { failureOf } from "../../client/error-messages.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
 import type { LogLevel } from "../../common/config/mount-config.ts";
 import { parseAddresses } from "../../common/config/syntax/address.ts";
 import { parseSeconds, parseSize } from "../../common/config/syntax/units.ts";

@@ -1,6 +1,6 @@
 /** A staged dataset keeps its files despite other clients' changes. So the mount that a restore has named must stage its datasets again. */
-import { ControlClient } from "../../control/client.ts";
-import { isAtOrBelow } from "../../fs/names/user-view.ts";
+import { ControlClient } from "../../client/control/client.ts";
+import { isAtOrBelow } from "../../client/fs/names/user-view.ts";
 import { messageOf } from "../../common/message-of.ts";
 import { printable } from "../../common/process/printable.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";

@@ -1,23 +1,23 @@
 /** Implements `kiseki snapshot restore`. */
 
 import { createSnapshot, timeInName } from "../../client/admin/snapshots.ts";
-import { toolConfig } from "../../client/core/open-tool-client.ts";
-import { failureOf } from "../../client/error-messages.ts";
+import { toolConfig } from "../../client/assembly/open-tool-client.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
 import { optionLayers } from "../../common/config/config-file.ts";
 import { GivenOptions } from "../../common/config/mount-config.ts";
-import { FileType } from "../../fs/records/inode-record.ts";
+import { FileType } from "../../client/fs/records/inode-record.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
 import { printable } from "../../common/process/printable.ts";
 import { mountOf } from "../../common/process/system/mountinfo.ts";
 import { NodeError } from "../../common/protocol/errors.ts";
-import { isFull, reasonOf } from "../../sync/failures.ts";
-import { formatLocation, type Location, parentOf } from "../../sync/location.ts";
-import { type OpenNamespaces, openNamespaces } from "../../sync/open-locations.ts";
-import { quotasLeft } from "../../sync/quotas.ts";
-import { Restore, typeAt } from "../../sync/restore.ts";
-import { fitsInAddition, worstCase } from "../../sync/restore-space.ts";
-import type { SyncResult } from "../../sync/sync.ts";
+import { isFull, reasonOf } from "../../client/sync/failures.ts";
+import { formatLocation, type Location, parentOf } from "../../client/sync/location.ts";
+import { type OpenNamespaces, openNamespaces } from "../../client/sync/open-locations.ts";
+import { quotasLeft } from "../../client/sync/quotas.ts";
+import { Restore, typeAt } from "../../client/sync/restore.ts";
+import { fitsInAddition, worstCase } from "../../client/sync/restore-space.ts";
+import type { SyncResult } from "../../client/sync/sync.ts";
 import { counted, humanCount } from "../shared/output/quantities.ts";
 import { SyncReport } from "../shared/output/sync-report.ts";
 import type { RestoreSnapshotOptions } from "./options.ts";

@@ -2,20 +2,20 @@
 
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { storedAddress } from "../../client/core/find-snapshot.ts";
-import { openCredentials } from "../../client/core/open-credentials.ts";
-import { withinGrant } from "../../client/core/within-grant.ts";
+import { storedAddress } from "../../client/assembly/find-snapshot.ts";
+import { openCredentials } from "../../client/assembly/open-credentials.ts";
+import { withinGrant } from "../../client/assembly/within-grant.ts";
 import type { StageDaemonReady } from "../../client/daemon/stage-daemon.ts";
-import { failureOf } from "../../client/error-messages.ts";
-import { encodeCredentials } from "../../client/keys/credential-handover.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
+import { encodeCredentials } from "../../client/assembly/keys/credential-handover.ts";
 import type { ClientConfig, GivenOptions } from "../../common/config/mount-config.ts";
 import { resolveClientConfig } from "../../common/config/mount-config.ts";
-import type { Credentials } from "../../crypto/credentials.ts";
+import type { Credentials } from "../../client/crypto/credentials.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { defaultLogFile, runBackground, startBackground } from "../../common/process/lifecycle/background-process.ts";
 import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
 import { printable } from "../../common/process/printable.ts";
-import { AS_GIVEN, datasetId, datasetName } from "../../staging/datasets.ts";
+import { AS_GIVEN, datasetId, datasetName } from "../../client/staging/datasets.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import { controlOf, type LivePool, livePools, poolPlaces, requireTree, userOf } from "./pools.ts";
 import { countdown, stageInto } from "./stage-into.ts";

@@ -1,7 +1,7 @@
 /** The details of `kiseki stats --operations`: each operation, retries and leases. */
 
 import { maxOf } from "../../common/arrays.ts";
-import type { MountActivity } from "../../control/mount-view.ts";
+import type { MountActivity } from "../../client/control/mount-view.ts";
 import { LATENCY_BOUNDS_SECONDS, latencyQuantile } from "../../common/metrics/latency-histogram.ts";
 import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
 import { columns } from "../shared/output/columns.ts";

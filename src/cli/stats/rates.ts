@@ -1,6 +1,6 @@
 /** Computes per-second rates from two samples of a mount's counters. */
-import type { MountActivity } from "../../control/mount-view.ts";
-import type { ReportedStats } from "../../control/stats.ts";
+import type { MountActivity } from "../../client/control/mount-view.ts";
+import type { ReportedStats } from "../../client/control/stats.ts";
 import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
 
 export interface Sample {

@@ -1,14 +1,14 @@
 /** Implements `kiseki status` for the mounts, staging daemons and nodes on this machine. */
 
-import { failureOf } from "../../client/error-messages.ts";
-import { healthOf } from "../../client/status/mount-health.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
+import { healthOf } from "../../client/daemon/status/mount-health.ts";
 import { optionLayers } from "../../common/config/config-file.ts";
 import { GivenOptions } from "../../common/config/mount-config.ts";
-import { understood } from "../../control/client.ts";
-import { ControlUnsupported, type PoolStatus } from "../../control/control.ts";
-import type { MountReport } from "../../control/mount-report.ts";
-import type { MountActivity } from "../../control/mount-view.ts";
-import { type CacheStats, cacheStatsSchema, type ReportedStats } from "../../control/stats.ts";
+import { understood } from "../../client/control/client.ts";
+import { ControlUnsupported, type PoolStatus } from "../../client/control/control.ts";
+import type { MountReport } from "../../client/control/mount-report.ts";
+import type { MountActivity } from "../../client/control/mount-view.ts";
+import { type CacheStats, cacheStatsSchema, type ReportedStats } from "../../client/control/stats.ts";
 import type { ServerStatus } from "../../node/child-servers/server-view.ts";
 import type { Membership } from "../../node/monitoring/node-view.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";

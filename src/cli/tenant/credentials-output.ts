@@ -1,7 +1,7 @@
 /** The --out of `kiseki tenant grant` and `issuer`. */
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
-import { type CredentialsFile, writeCredentialsFile } from "../../crypto/credentials.ts";
+import { type CredentialsFile, writeCredentialsFile } from "../../client/crypto/credentials.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 
 /** The path of a new file; null: standard output. @throws CommandError */

@@ -1,6 +1,6 @@
 /** Implements `kiseki tenant renew` and `passphrase`. */
 import { resolve } from "node:path";
-import { changePassphrase, readTenantIdentity, renewCredentialsFile } from "../../crypto/credentials.ts";
+import { changePassphrase, readTenantIdentity, renewCredentialsFile } from "../../client/crypto/credentials.ts";
 import { renewTenant, tenantRecord } from "../../common/pki/cluster.ts";
 import { issuerOfCertificate } from "../../common/pki/issuer-identity.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";

@@ -2,7 +2,7 @@
 
 import { resolve } from "node:path";
 import { type IssuedGrant, issueGrant, signGrant, type WantedGrant } from "../../client/admin/issue-grant.ts";
-import { withClient } from "../../client/core/with-client.ts";
+import { withClient } from "../../client/assembly/with-client.ts";
 import { describeCertificate } from "../../common/pki/certificates.ts";
 import { issueForTenant, readCluster } from "../../common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";

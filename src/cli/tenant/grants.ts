@@ -2,7 +2,7 @@
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { listGrants } from "../../client/admin/grants.ts";
-import { withClient } from "../../client/core/with-client.ts";
+import { withClient } from "../../client/assembly/with-client.ts";
 import { readCatalog } from "../../node/cluster/witness/catalog.ts";
 import type { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { parseRenamed } from "../../node/metadata/renamed-text.ts";

@@ -1,6 +1,6 @@
 /** Implements `kiseki tenant issuer`. */
 import { resolve } from "node:path";
-import { issuerFile, readForCopy } from "../../crypto/credentials.ts";
+import { issuerFile, readForCopy } from "../../client/crypto/credentials.ts";
 import { describeCertificate } from "../../common/pki/certificates.ts";
 import { createIssuer } from "../../common/pki/issuers.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";

@@ -3,7 +3,7 @@
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { limitNamespace } from "../../client/admin/namespace-limits.ts";
-import { withClient } from "../../client/core/with-client.ts";
+import { withClient } from "../../client/assembly/with-client.ts";
 import { formatSize } from "../../common/config/syntax/units.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { setLimits } from "../../node/maintenance/settings.ts";

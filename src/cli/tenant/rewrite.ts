@@ -2,7 +2,7 @@
 import { type RewriteProgress, type RewriteResult, rewriteTenant } from "../../client/admin/rekey.ts";
 import { parseAddresses } from "../../common/config/syntax/address.ts";
 import { parseSize } from "../../common/config/syntax/units.ts";
-import type { Credentials } from "../../crypto/credentials.ts";
+import type { Credentials } from "../../client/crypto/credentials.ts";
 import { createLogger } from "../../common/log.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";

@@ -1,7 +1,7 @@
 /** Implements `kiseki tenant rotate`. */
-import type { Credentials } from "../../crypto/credentials.ts";
-import { FIRST_EPOCH } from "../../crypto/epoch-keys.ts";
-import { KeyRing } from "../../crypto/key-ring.ts";
+import type { Credentials } from "../../client/crypto/credentials.ts";
+import { FIRST_EPOCH } from "../../client/crypto/epoch-keys.ts";
+import { KeyRing } from "../../client/crypto/key-ring.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { NodeError } from "../../common/protocol/errors.ts";
 import { KEY_EPOCHS_MAX } from "../../common/protocol/limits.ts";

@@ -1,7 +1,7 @@
 /** Implements `kiseki tenant create` and `list`. They work on the pki directory, and need no running node. */
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
-import { makeCredentials, writeCredentialsFile } from "../../crypto/credentials.ts";
+import { makeCredentials, writeCredentialsFile } from "../../client/crypto/credentials.ts";
 import { createTenant, listTenants } from "../../common/pki/cluster.ts";
 import { readRevoked } from "../../common/pki/revoked.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";

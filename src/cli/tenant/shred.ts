@@ -1,8 +1,8 @@
 /** Implements `kiseki tenant shred`. */
 import { resolve } from "node:path";
-import { withClient } from "../../client/core/with-client.ts";
+import { withClient } from "../../client/assembly/with-client.ts";
 import { findCredentials } from "../../common/config/credentials-path.ts";
-import { readTenantIdentity } from "../../crypto/credentials.ts";
+import { readTenantIdentity } from "../../client/crypto/credentials.ts";
 import { issueForTenant, recordShredded } from "../../common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { NodeError } from "../../common/protocol/errors.ts";

@@ -8,7 +8,7 @@ import {
   trashListSchema,
   trashRestoredSchema,
   type UserCommand,
-} from "../../control/user-commands.ts";
+} from "../../client/control/user-commands.ts";
 import { CommandError, ExitStatus, reportFailure } from "../../common/process/failure.ts";
 import { printable, printablePath } from "../../common/process/printable.ts";
 import { mountOf, readMounts } from "../../common/process/system/mountinfo.ts";

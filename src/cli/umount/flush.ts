@@ -1,9 +1,9 @@
 /** Flushes a mount from outside, for `kiseki umount` and `kiseki run`. */
 
-import { hasUnflushed, lockoutOf } from "../../client/status/mount-health.ts";
-import { ControlClient } from "../../control/client.ts";
-import type { MountReport } from "../../control/mount-report.ts";
-import { describeLosses } from "../../fs/journal/losses.ts";
+import { hasUnflushed, lockoutOf } from "../../client/daemon/status/mount-health.ts";
+import { ControlClient } from "../../client/control/client.ts";
+import type { MountReport } from "../../client/control/mount-report.ts";
+import { describeLosses } from "../../client/fs/journal/losses.ts";
 import { messageOf } from "../../common/message-of.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";

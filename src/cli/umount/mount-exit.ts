@@ -5,9 +5,9 @@
 
 import { dirname } from "node:path";
 import { pollUntil } from "../../common/async/poll.ts";
-import { lockPath, readPoolRecord } from "../../cache/pool/pool-record.ts";
-import { ControlClient } from "../../control/client.ts";
-import type { MountActivity } from "../../control/mount-view.ts";
+import { lockPath, readPoolRecord } from "../../client/cache/pool/pool-record.ts";
+import { ControlClient } from "../../client/control/client.ts";
+import type { MountActivity } from "../../client/control/mount-view.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { askToStop } from "../../common/process/lifecycle/end-by-force.ts";
 import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";

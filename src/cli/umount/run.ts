@@ -3,8 +3,8 @@
 import { MNT_DETACH, MNT_FORCE } from "../../../ffi/libc/constants.ts";
 import { LibcError } from "../../../ffi/libc/errors.ts";
 import { umount2 } from "../../../ffi/libc/libc.ts";
-import { Errno } from "../../fs/posix/errno.ts";
-import { statError } from "../../mount/setup/mountpoint.ts";
+import { Errno } from "../../client/fs/posix/errno.ts";
+import { statError } from "../../client/fuse/setup/mountpoint.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { endByForce } from "../../common/process/lifecycle/end-by-force.ts";
 import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";

@@ -1,15 +1,15 @@
 /** Compares a snapshot with another one or with the live tree, as a client of its own. */
-import { FsError } from "../../fs/posix/errno.ts";
-import type { Name } from "../../fs/posix/vfs.ts";
-import { GuardedCalls } from "../../fs/shard/guarded-calls.ts";
-import { isGoneFromNode } from "../../fs/shard/node-calls.ts";
-import { ShardClient } from "../../fs/shard/shard-client.ts";
-import { diffTrees, type PathChange } from "../../fs/snapshots/diff-trees.ts";
+import { FsError } from "../fs/posix/errno.ts";
+import type { Name } from "../fs/posix/vfs.ts";
+import { GuardedCalls } from "../fs/shard/guarded-calls.ts";
+import { isGoneFromNode } from "../fs/shard/node-calls.ts";
+import { ShardClient } from "../fs/shard/shard-client.ts";
+import { diffTrees, type PathChange } from "../fs/snapshots/diff-trees.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { NodeError, TransportError } from "../../common/protocol/errors.ts";
 import { namespaceOf } from "../../common/protocol/model/snapshots.ts";
-import { openToolClient, type ToolClientOptions } from "../core/open-tool-client.ts";
-import { useSnapshot } from "../core/use-snapshot.ts";
+import { openToolClient, type ToolClientOptions } from "../assembly/open-tool-client.ts";
+import { useSnapshot } from "../assembly/use-snapshot.ts";
 
 /**
  * `before` is a snapshot's address, and `after` another one or the namespace's original name. See diffTrees for the rest.

@@ -2,8 +2,8 @@
  * Issues a grant. The client derives its keys, which no node may see. Its certificate is signed by the node if the client is an issuer, and
  * otherwise with the CA's key.
  */
-import { type Credentials, type CredentialsFile, grantFile } from "../../crypto/credentials.ts";
-import type { GrantEntry } from "../../crypto/grant-keys.ts";
+import { type Credentials, type CredentialsFile, grantFile } from "../crypto/credentials.ts";
+import type { GrantEntry } from "../crypto/grant-keys.ts";
 import { type CertificateAndKey, describeCertificate, issueGrant as issueCertificate, newKeyPair } from "../../common/pki/certificates.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { NodeError } from "../../common/protocol/errors.ts";

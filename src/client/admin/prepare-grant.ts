@@ -1,19 +1,19 @@
 /**
  * The key material of `kiseki tenant grant`. A tenant's first grant starts a namespace epoch. A namespace's first grant walks its extent
- * maps and those of its snapshots, and stores the keys of its older chunks (keys/stored-chunk-keys.ts). No chunk is read.
+ * maps and those of its snapshots, and stores the keys of its older chunks (assembly/keys/stored-chunk-keys.ts). No chunk is read.
  */
 
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import type { Credentials } from "../../crypto/credentials.ts";
-import type { FileId } from "../../crypto/file-id.ts";
-import type { GrantEntry, GrantKeys } from "../../crypto/grant-keys.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { KeyRing, type WrappedKey } from "../../crypto/key-ring.ts";
-import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { newRoot } from "../../fs/inodes/open-namespace.ts";
-import { decodeRegion } from "../../fs/records/composition.ts";
-import { encodeInode, RecordFormatError } from "../../fs/records/inode-record.ts";
-import { pages } from "../../fs/rewrite/rewrite-tools.ts";
+import type { ChunkRef } from "../crypto/chunk-seal.ts";
+import type { Credentials } from "../crypto/credentials.ts";
+import type { FileId } from "../crypto/file-id.ts";
+import type { GrantEntry, GrantKeys } from "../crypto/grant-keys.ts";
+import { IntegrityError } from "../crypto/integrity-error.ts";
+import { KeyRing, type WrappedKey } from "../crypto/key-ring.ts";
+import { carriedFileId, openRecord } from "../crypto/record-seal.ts";
+import { newRoot } from "../fs/inodes/open-namespace.ts";
+import { decodeRegion } from "../fs/records/composition.ts";
+import { encodeInode, RecordFormatError } from "../fs/records/inode-record.ts";
+import { pages } from "../fs/rewrite/rewrite-tools.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { NodeError } from "../../common/protocol/errors.ts";
 import { CHUNK_ID_BYTES, ROOT_INO } from "../../common/protocol/limits.ts";
@@ -21,8 +21,8 @@ import { chunkKeyKey, FIRST_NAMESPACE_EPOCH, isNamespaceEpoch, NAMESPACE_KEYS_FE
 import { inodeKey, isAttrKey, isRegionKey, KEY_KIND_DENTRY, KEY_KIND_INODE } from "../../common/protocol/model/record-keys.ts";
 import { snapshotAddress } from "../../common/protocol/model/snapshots.ts";
 import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
-import { fetchKeys } from "../keys/fetch-keys.ts";
-import { ChunkKeyWriter } from "../keys/stored-chunk-keys.ts";
+import { fetchKeys } from "../assembly/keys/fetch-keys.ts";
+import { ChunkKeyWriter } from "../assembly/keys/stored-chunk-keys.ts";
 
 /**
  * Present once a namespace was walked. It is never walked again: a holder could by then have written an extent map that names another

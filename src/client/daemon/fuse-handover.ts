@@ -1,14 +1,14 @@
 /** The steps by which a new process takes a mount over from its former process, alive or dead. */
-import { ImageFile } from "../../cache/images/image-file.ts";
+import { ImageFile } from "../cache/images/image-file.ts";
 import type { Logger } from "../../common/log.ts";
-import type { IncomingHandover as HandingProcess } from "../../mount/loop/handover.ts";
+import type { IncomingHandover as HandingProcess } from "../fuse/loop/handover.ts";
 import { grantSerialOf } from "../../common/pki/grant-scope.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { joinControlGroup } from "../../common/process/system/control-group.ts";
-import type { OpenedFilesystem } from "../filesystem/open-filesystem.ts";
+import type { OpenedFilesystem } from "../assembly/filesystem/open-filesystem.ts";
 import type { FormerSession, KeptMemory } from "../supervisor/kept-memory.ts";
-import type { FormerProcess } from "../upgrade/former-process.ts";
-import type { HandedState, HandOverResponse } from "../upgrade/handover-messages.ts";
+import type { FormerProcess } from "./upgrade/former-process.ts";
+import type { HandedState, HandOverResponse } from "./upgrade/handover-messages.ts";
 
 /** A stop signal before the handover is meant for this process alone, and must not unmount. */
 export function requireUninterrupted({ alive }: FormerProcess, stop: AbortSignal): void {

@@ -10,28 +10,28 @@
  *   status/       control socket, metrics, dashboard and health
  *   daemon/       the mount process and the staging daemon
  *
- * mountMain opens the client and its namespaces (filesystem/open-filesystem.ts), and serves them through mount/run.ts. Once
+ * mountMain opens the client and its namespaces (assembly/filesystem/open-filesystem.ts), and serves them through client/fuse/run.ts. Once
  * mounted, it starts the supervisor. After unmounting, it flushes and closes everything. A crash restart and a live upgrade take the same
  * path, with a FormerProcess that supplies /dev/fuse and the open files.
  */
 
 import type { MountConfig } from "../../common/config/mount-config.ts";
-import { ControlError } from "../../control/control.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import { RequestWatch } from "../../mount/loop/request-watch.ts";
-import { type Mounted, type MountOptions, runMount } from "../../mount/run.ts";
+import { ControlError } from "../control/control.ts";
+import { FsError } from "../fs/posix/errno.ts";
+import { RequestWatch } from "../fuse/loop/request-watch.ts";
+import { type Mounted, type MountOptions, runMount } from "../fuse/run.ts";
 import { grantSerialOf } from "../../common/pki/grant-scope.ts";
 import { removeDeadRuntimeFiles } from "../../common/process/lifecycle/runtime-file.ts";
 import { formatAddress } from "../../common/protocol/address.ts";
-import { applyExpiry } from "../filesystem/expiry-gate.ts";
-import { lineageOf } from "../filesystem/lineage.ts";
-import { type OpenedFilesystem, openFilesystem } from "../filesystem/open-filesystem.ts";
-import { findSubdirectory } from "../filesystem/subdirectory.ts";
-import { type MountControl, openMountControl } from "../status/mount-control.ts";
-import { forceHandover } from "../upgrade/forced-handover.ts";
-import type { FormerProcess } from "../upgrade/former-process.ts";
-import { IncomingHandover } from "../upgrade/incoming-handover.ts";
-import { OutgoingHandover } from "../upgrade/outgoing-handover.ts";
+import { applyExpiry } from "../assembly/filesystem/expiry-gate.ts";
+import { lineageOf } from "../assembly/filesystem/lineage.ts";
+import { type OpenedFilesystem, openFilesystem } from "../assembly/filesystem/open-filesystem.ts";
+import { findSubdirectory } from "../assembly/filesystem/subdirectory.ts";
+import { type MountControl, openMountControl } from "./status/mount-control.ts";
+import { forceHandover } from "./upgrade/forced-handover.ts";
+import type { FormerProcess } from "./upgrade/former-process.ts";
+import { IncomingHandover } from "./upgrade/incoming-handover.ts";
+import { OutgoingHandover } from "./upgrade/outgoing-handover.ts";
 import { fuseHandover, joinServiceOf, requireUninterrupted, settle } from "./fuse-handover.ts";
 import { fuseSettings } from "./fuse-settings.ts";
 import type { MountJob } from "./mount-job.ts";

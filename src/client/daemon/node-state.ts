@@ -1,7 +1,7 @@
-/** Adapts the node connection's state for mount/loop/waiting-calls.ts. */
-import { toFsError } from "../../fs/shard/node-calls.ts";
-import type { NodeState } from "../../mount/loop/waiting-calls.ts";
-import type { Client } from "../core/open-client.ts";
+/** Adapts the node connection's state for client/fuse/loop/waiting-calls.ts. */
+import { toFsError } from "../fs/shard/node-calls.ts";
+import type { NodeState } from "../fuse/loop/waiting-calls.ts";
+import type { Client } from "../assembly/open-client.ts";
 
 export function nodeStateOf({ node, lifecycle: { wait } }: Pick<Client, "node" | "lifecycle">): NodeState {
   return {

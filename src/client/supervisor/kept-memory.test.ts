@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { NAMESPACE_SPAN } from "../../fs/inodes/namespace.ts";
+import { NAMESPACE_SPAN } from "../fs/inodes/namespace.ts";
 import { StoreMemory } from "../../common/transport/rpc-client/rollback-detector.ts";
 import { KeptMemory } from "./kept-memory.ts";
 

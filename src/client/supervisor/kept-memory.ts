@@ -3,7 +3,7 @@
  * supervisor holds its descriptor, and reads only the header.
  *
  *     header    whether the mount has ended, and its process: descriptors.ts
- *     inodes    those that the kernel of a snapshot mount may cache: mount/wire/known-inodes.ts
+ *     inodes    those that the kernel of a snapshot mount may cache: client/fuse/wire/known-inodes.ts
  *     settings  configuration, TLS identity and the kernel's INIT: JSON
  *     names     the open namespaces, by index: JSON
  *     known     the last seen state of the node's store, for rollback detection: JSON
@@ -11,26 +11,26 @@
  *     locks     the applications' locks: kept-locks.ts
  *     handles   open files and directories
  *     requests  FUSE requests in flight
- *     moved     node id generations: mount/wire/node-ids.ts
+ *     moved     node id generations: client/fuse/wire/node-ids.ts
  *     lost      files with lost writes that are still to be reported (0), and open files' last commits (a sequence number)
  *     journal   acknowledged changes that have not reached the node: fs/journal
  *
- * A forced handover reads this memory as release 0.1.0 wrote it (../upgrade/forced-handover.ts): a change of the layout must keep that
+ * A forced handover reads this memory as release 0.1.0 wrote it (../daemon/upgrade/forced-handover.ts): a change of the layout must keep that
  * readable.
  */
 import { fstatSync } from "node:fs";
 import { lockMemory } from "../../../ffi/libc/protect.ts";
 import { SharedMemory } from "../../../ffi/libc/shared-memory.ts";
-import type { KnownStoreFile } from "../../cache/pool/known-store.ts";
+import type { KnownStoreFile } from "../cache/pool/known-store.ts";
 import type { MountConfig } from "../../common/config/mount-config.ts";
-import type { Credentials } from "../../crypto/credentials.ts";
-import type { FullKeyMaterial } from "../../crypto/key-ring.ts";
-import { NAMESPACE_SPAN } from "../../fs/inodes/namespace.ts";
-import type { CrashNotes, NotedHandle, NotedLocks } from "../../fs/posix/crash-notes.ts";
-import { type IndexedSnapshot, type ShownIndex, SNAPSHOT_INDEX_MIN } from "../../fs/snapshots/snapshot-directories.ts";
-import type { SessionNotes } from "../../mount/loop/session-notes.ts";
-import type { HandedModes } from "../../mount/passthrough/io-modes.ts";
-import { KNOWN_INODES_BYTES } from "../../mount/wire/known-inodes.ts";
+import type { Credentials } from "../crypto/credentials.ts";
+import type { FullKeyMaterial } from "../crypto/key-ring.ts";
+import { NAMESPACE_SPAN } from "../fs/inodes/namespace.ts";
+import type { CrashNotes, NotedHandle, NotedLocks } from "../fs/posix/crash-notes.ts";
+import { type IndexedSnapshot, type ShownIndex, SNAPSHOT_INDEX_MIN } from "../fs/snapshots/snapshot-directories.ts";
+import type { SessionNotes } from "../fuse/loop/session-notes.ts";
+import type { HandedModes } from "../fuse/passthrough/io-modes.ts";
+import { KNOWN_INODES_BYTES } from "../fuse/wire/known-inodes.ts";
 import { KIB, MIB } from "../../common/protocol/limits.ts";
 import type { TlsIdentity } from "../../common/transport/transport.ts";
 import { END, IS_OVER_AT, LISTENER_AT, MEMORY_NAME } from "./descriptors.ts";

@@ -91,7 +91,7 @@ export interface ClientConfig {
   readonly credentialsCommand: string | null;
   /** null: ask on the terminal. */
   readonly passphrase: PassphraseSource | null;
-  /** For this and the other settings that the cache policy covers, null means the policy's value (cache/policy.ts). */
+  /** For this and the other settings that the cache policy covers, null means the policy's value (client/cache/policy.ts). */
   readonly cacheMode: CacheMode | null;
   readonly cacheDir: string;
   readonly cacheL1MaxBytes: number;

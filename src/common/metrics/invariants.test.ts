@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { ARENA_MIN_BYTES, BlockArena } from "../../cache/memory/block-arena.ts";
+import { ARENA_MIN_BYTES, BlockArena } from "../../client/cache/memory/block-arena.ts";
 import { SpaceCredits } from "../../node/chunks/space-credits.ts";
 import { SqliteEngine } from "../../node/metadata/sqlite/engine.ts";
 import { makeDelta } from "../../node/metadata/testing/deltas.ts";

@@ -16,11 +16,11 @@ export const BLOCK_BYTES = 64 * KIB;
 export const DEMAND_BLOCKS_MAX = 16;
 /** AES-256-GCM tag, one after each encrypted block or record (NIST SP 800-38D). */
 export const TAG_BYTES = 16;
-/** A chunk id is an HMAC-SHA256: crypto/chunk-seal.ts. */
+/** A chunk id is an HMAC-SHA256: client/crypto/chunk-seal.ts. */
 export const CHUNK_ID_BYTES = 32;
 /** Chunks are listed and garbage collected in this many parts, by the first byte of their ids. */
 export const CHUNK_PARTS = 256;
-/** Cleartext header of an encrypted chunk; see crypto/chunk-seal.ts. */
+/** Cleartext header of an encrypted chunk; see client/crypto/chunk-seal.ts. */
 export const CHUNK_HEADER_BYTES = 32;
 /** A whole encrypted chunk: the header, the blocks, and one tag for each block. */
 export const SEALED_CHUNK_MAX_BYTES = CHUNK_HEADER_BYTES + CHUNK_MAX_BYTES + (CHUNK_MAX_BYTES / BLOCK_BYTES) * TAG_BYTES;

@@ -8,7 +8,7 @@
  *   machines/      grants and events for the node plugins
  */
 import { once } from "node:events";
-import { certificateEnd, watchExpiry } from "../../client/keys/certificate-expiry.ts";
+import { certificateEnd, watchExpiry } from "../../client/assembly/keys/certificate-expiry.ts";
 import type { Logger } from "../../common/log.ts";
 import type { Address } from "../../common/protocol/address.ts";
 import { KeyedSerial } from "../../common/async/serial.ts";

@@ -16,7 +16,7 @@ import {
   toBinary,
 } from "@bufbuild/protobuf";
 import { peerPid } from "../../../ffi/libc/sockets.ts";
-import { failureOf } from "../../client/error-messages.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
 import type { Logger } from "../../common/log.ts";
 import type { MaybePromise } from "../../common/async/maybe-promise.ts";
 import { messageOf } from "../../common/message-of.ts";

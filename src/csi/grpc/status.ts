@@ -1,5 +1,5 @@
 /** How a gRPC call fails. The kubelet and the sidecars choose by the code whether to retry, and put the message into events. */
-import { failureOf } from "../../client/error-messages.ts";
+import { failureOf } from "../../client/assembly/error-messages.ts";
 import { ExitStatus, withoutPasswords } from "../../common/process/failure.ts";
 
 export const Code = {

@@ -4,7 +4,7 @@ import { existsSync, readlinkSync, realpathSync, statSync } from "node:fs";
 import { pollUntil } from "../../common/async/poll.ts";
 import { backoffMs } from "../../common/async/backoff.ts";
 import { discardMemory, isAbandoned, isOver, isServed } from "../../client/supervisor/memory-header.ts";
-import { ControlClient } from "../../control/client.ts";
+import { ControlClient } from "../../client/control/client.ts";
 import type { Logger } from "../../common/log.ts";
 import { messageOf } from "../../common/message-of.ts";
 import { servingEnvironment } from "../../common/process/lifecycle/own-command.ts";

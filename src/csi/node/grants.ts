@@ -3,7 +3,7 @@
  * controller for at least the other half. A grant from a Secret is replaced when the kubelet passes another one.
  */
 import { backoffMs } from "../../common/async/backoff.ts";
-import { CredentialsError, identityOf } from "../../crypto/credentials.ts";
+import { CredentialsError, identityOf } from "../../client/crypto/credentials.ts";
 import type { Logger } from "../../common/log.ts";
 import { messageOf } from "../../common/message-of.ts";
 import { scopeOfCertificate } from "../../common/pki/grant-scope.ts";

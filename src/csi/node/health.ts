@@ -1,5 +1,5 @@
 /** The usage and condition of a volume, for the kubelet's metrics and events. */
-import type { MountReport } from "../../control/mount-report.ts";
+import type { MountReport } from "../../client/control/mount-report.ts";
 import { mountAt } from "../../common/process/system/mountinfo.ts";
 import { servedAt } from "./mounts.ts";
 import type { VolumeRecord } from "./records.ts";

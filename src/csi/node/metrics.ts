@@ -1,7 +1,7 @@
 /** The plugin's page for Prometheus. The kubelet has the usage of each volume. */
 
 import { withTimeout } from "../../common/async/timeout.ts";
-import type { ReportedStats } from "../../control/stats.ts";
+import type { ReportedStats } from "../../client/control/stats.ts";
 import { messageOf } from "../../common/message-of.ts";
 import { OperationTimes } from "../../common/metrics/operation-times.ts";
 import { METRICS_CONTENT_TYPE, PrometheusPage, processNumbers, type Sample } from "../../common/metrics/prometheus-page.ts";

@@ -13,7 +13,7 @@
  */
 import { mkdirSync, realpathSync } from "node:fs";
 import { join } from "node:path";
-import { CacheDirectory } from "../../cache/pool/cache-directory.ts";
+import { CacheDirectory } from "../../client/cache/pool/cache-directory.ts";
 import type { Logger } from "../../common/log.ts";
 import { messageOf } from "../../common/message-of.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";

@@ -12,7 +12,7 @@ import { createHash } from "node:crypto";
 import { mkdirSync, readdirSync, readFileSync, rmdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
-import { isOnTmpfs } from "../../cache/pool/tmpfs.ts";
+import { isOnTmpfs } from "../../client/cache/pool/tmpfs.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { replaceFileSync } from "../../common/process/replace-file.ts";
 

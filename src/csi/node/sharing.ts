@@ -3,7 +3,7 @@
  * The mount then has the grant and the options of the first, and only the calls to publish show that there are others.
  */
 import { pollUntil } from "../../common/async/poll.ts";
-import { identityOf } from "../../crypto/credentials.ts";
+import { identityOf } from "../../client/crypto/credentials.ts";
 import { describeCertificate } from "../../common/pki/certificates.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { isSameEffect } from "../volumes/mount-options.ts";

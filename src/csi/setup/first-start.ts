@@ -4,7 +4,7 @@
  */
 import { existsSync } from "node:fs";
 import { hostname } from "node:os";
-import { issuerFile, makeCredentials } from "../../crypto/credentials.ts";
+import { issuerFile, makeCredentials } from "../../client/crypto/credentials.ts";
 import { createTenant, ensureCluster, listTenants, renewTenant } from "../../common/pki/cluster.ts";
 import { createIssuer } from "../../common/pki/issuers.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";

@@ -1,5 +1,5 @@
 /**
- * Leases on byte ranges of one namespace's files. They give the reads and writes of all mounts one order (../../fs/ranges is the other side).
+ * Leases on byte ranges of one namespace's files. They give the reads and writes of all mounts one order (src/client/fs/ranges is the other side).
  *
  *   one user         holds the whole file as an exclusive lease, and has no entry here. When that is recalled, it claims its dirty ranges.
  *   no writer        readers hold leases on the inode, and have no entry either

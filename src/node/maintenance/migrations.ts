@@ -1,5 +1,5 @@
 /**
- * The node's half of a migration from data format 1. The node cannot decrypt, so `kiseki migrate` converts the records and chunks (src/migrate). Until it
+ * The node's half of a migration from data format 1. The node cannot decrypt, so `kiseki migrate` converts the records and chunks (src/client/migrate). Until it
  * finishes, the node admits that one session to the tenant's data and suspends the tenant's garbage collection.
  */
 

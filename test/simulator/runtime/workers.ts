@@ -3,7 +3,7 @@ import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
 import { workerUrl } from "../../../src/common/worker-url.ts";
 
-const WORKERS = ["transfer/chunk-worker.ts", "cache/disk/disk-worker.ts", "node/metadata/checkpoint/checkpoint-worker.ts"];
+const WORKERS = ["client/transfer/chunk-worker.ts", "client/cache/disk/disk-worker.ts", "node/metadata/checkpoint/checkpoint-worker.ts"];
 
 interface WorkerScope {
   onmessage: ((event: { data: unknown }) => void) | null;

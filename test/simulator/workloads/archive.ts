@@ -2,7 +2,7 @@
  * SNAP-1, SNAP-3, SPACE-2, VIEW-5: one application writes, appends to, copies, renames and deletes whole files, and restores them from snapshots.
  * Its files share chunks with each other, with snapshots and with other namespaces. Other mounts read them.
  */
-import { OpenFlag } from "../../../src/fs/posix/vfs.ts";
+import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
 import { CHUNK_MAX_BYTES, KIB } from "../../../src/common/protocol/limits.ts";
 import { type Application, CallError } from "../application.ts";
 import { attempt, Write } from "../checks.ts";

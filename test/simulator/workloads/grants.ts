@@ -2,7 +2,7 @@
  * CRED-9, GRANT-1, GRANT-4: while one application changes a dataset, the operator grants read access to it, until the grant expires or is revoked.
  * The holder mounts the dataset and reads it. It also sends the requests that its grant does not allow.
  */
-import type { Credentials } from "../../../src/crypto/credentials.ts";
+import type { Credentials } from "../../../src/client/crypto/credentials.ts";
 import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
 import { NodeError, TransportError } from "../../../src/common/protocol/errors.ts";
 import { ROOT_INO } from "../../../src/common/protocol/limits.ts";

@@ -1,6 +1,6 @@
 /** NODE-5, SNAP-3: a file has so many chunk references that the node deletes it in slices. It is built with copy_file_range, so it needs few chunks. */
-import { REGION_BYTES } from "../../../src/fs/posix/offsets.ts";
-import { OpenFlag } from "../../../src/fs/posix/vfs.ts";
+import { REGION_BYTES } from "../../../src/client/fs/posix/offsets.ts";
+import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
 import { DROP_AT_ONCE_MAX } from "../../../src/node/metadata/tables/drops.ts";
 import { KIB } from "../../../src/common/protocol/limits.ts";
 import type { Application } from "../application.ts";

@@ -1,5 +1,5 @@
 /** Counts the requests that reach a mount's process. */
-import { ControlClient } from "../../../src/control/client.ts";
+import { ControlClient } from "../../../src/client/control/client.ts";
 import { findRuntimeEntry } from "../../../src/common/process/lifecycle/runtime-file.ts";
 import { until } from "../deadline.ts";
 

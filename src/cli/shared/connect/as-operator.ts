@@ -1,6 +1,6 @@
 /** Connects to a running node as an operator: a holder of its certificate authority. */
 import { resolve } from "node:path";
-import { withClient } from "../../../client/core/with-client.ts";
+import { withClient } from "../../../client/assembly/with-client.ts";
 import { parseAddresses } from "../../../common/config/syntax/address.ts";
 import { issueForTenant, listTenants } from "../../../common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "../../../common/process/failure.ts";

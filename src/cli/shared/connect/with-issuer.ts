@@ -1,5 +1,5 @@
 /** For commands that take an issuer's credentials in place of --ca. */
-import type { Credentials } from "../../../crypto/credentials.ts";
+import type { Credentials } from "../../../client/crypto/credentials.ts";
 import { issuerOfCertificate } from "../../../common/pki/issuer-identity.ts";
 import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
 import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";

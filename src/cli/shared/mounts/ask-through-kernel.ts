@@ -1,11 +1,11 @@
 /**
- * Reads a mount's report (control/mount-report.ts) through the kernel, which knows the process that serves a mount, and holds the
+ * Reads a mount's report (client/control/mount-report.ts) through the kernel, which knows the process that serves a mount, and holds the
  * request while that process restarts. A child process makes the call, because a process that waits for a FUSE reply cannot exit.
  */
 import { writeSync } from "node:fs";
 import { constants } from "node:os";
 import { getxattr } from "../../../../ffi/libc/xattr.ts";
-import { type MountReport, mountReportSchema, REPORT_XATTR } from "../../../control/mount-report.ts";
+import { type MountReport, mountReportSchema, REPORT_XATTR } from "../../../client/control/mount-report.ts";
 import { sameProgram } from "../../../common/process/lifecycle/own-command.ts";
 import type { MountEntry } from "../../../common/process/system/mountinfo.ts";
 import { pathBytes } from "../../../common/protocol/codec/path-text.ts";

@@ -1,10 +1,10 @@
-/** Sends commands through a directory of a mount, as any user of that mount may (control/user-commands.ts). */
+/** Sends commands through a directory of a mount, as any user of that mount may (client/control/user-commands.ts). */
 import { closeSync, constants, openSync } from "node:fs";
 import { getSystemErrorName } from "node:util";
 import type { z } from "zod";
 import { ioctl } from "../../../../ffi/libc/libc.ts";
 import { lsetxattr } from "../../../../ffi/libc/xattr.ts";
-import { understood } from "../../../control/client.ts";
+import { understood } from "../../../client/control/client.ts";
 import {
   CommandIoctl,
   type CommandProgress,
@@ -14,7 +14,7 @@ import {
   type UserResponse,
   userResponseSchema,
   WRITE_PROOF_XATTR,
-} from "../../../control/user-commands.ts";
+} from "../../../client/control/user-commands.ts";
 import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
 import { mountOf, readMounts } from "../../../common/process/system/mountinfo.ts";
 import { dirname, pathBytes, pathText } from "../../../common/protocol/codec/path-text.ts";

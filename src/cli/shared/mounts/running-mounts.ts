@@ -1,6 +1,6 @@
 /** Finds running mounts, and queries them over their control sockets. */
-import { ControlClient, ControlUnreachable } from "../../../control/client.ts";
-import { ControlError } from "../../../control/control.ts";
+import { ControlClient, ControlUnreachable } from "../../../client/control/client.ts";
+import { ControlError } from "../../../client/control/control.ts";
 import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
 import type { RuntimeEntry } from "../../../common/process/lifecycle/runtime-file.ts";
 import { findMount, ownOriginalMountpoints } from "./find-mount.ts";

@@ -19,7 +19,7 @@ export const runtimeEntrySchema = z.object({
   pid: z.int().positive(),
   /** Field 22 of /proc/PID/stat, to detect pid reuse. */
   startTicks: z.string(),
-  /** The control socket (control/server.ts); null: it could not be opened. */
+  /** The control socket (client/control/server.ts); null: it could not be opened. */
   control: z.string().nullable().default(null),
   /** The credentials file, for commands that open their own client. null: found by the tenant's name. */
   credentials: z.string().nullable().default(null),

@@ -8,7 +8,7 @@ const renamed = struct({
   /** Incremented by each change. */
   version: count,
   names: list(struct({ ns: namespaceName, name: namespaceName }), RENAMED_MAX),
-  /** Under the tenant's keys (crypto/renamed-namespaces.ts), so the node cannot forge the names. */
+  /** Under the tenant's keys (client/crypto/renamed-namespaces.ts), so the node cannot forge the names. */
   mac: bytes(NAMES_MAC_BYTES),
 });
 /**

@@ -2,7 +2,7 @@
  * Ties the id of a chunk to its namespace, in a way that any node can check without a key or a lookup. A grant therefore cannot upload
  * under an id that the writers of another namespace will use. Ids of tenant epochs, and those that 0.3.0 has written, have no mark.
  *
- *     digest    20 bytes   the start of the content's keyed hash (crypto/chunk-seal.ts)
+ *     digest    20 bytes   the start of the content's keyed hash (client/crypto/chunk-seal.ts)
  *     magic      5 bytes
  *     variant    1 byte    0, unless the node refused the lower variants because their chunks are corrupt, lost or forged
  *     check      6 bytes   the start of SHA-256(the above | the namespace's original name)

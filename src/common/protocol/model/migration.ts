@@ -17,7 +17,7 @@ export function isUnmigratedError(error: unknown): error is NodeError {
 /**
  * The id of a format 1 chunk after re-encryption. It depends on the old id alone, so no table of ids has to survive a crash, and an old chunk can be
  * deleted while unconverted records still name it. The old id is a keyed hash of the plaintext, so the new id too belongs to one plaintext, which
- * crypto/chunk-seal.ts requires.
+ * client/crypto/chunk-seal.ts requires.
  */
 export function migratedChunkId(id: Uint8Array): Uint8Array {
   return new Uint8Array(createHash("sha256").update("kiseki/v2/migrated-chunk-id\0").update(id).digest());

@@ -1,5 +1,5 @@
 /**
- * Namespace epochs: from a tenant's first grant on, each namespace has its own data key (crypto/namespace-epochs.ts). Client and node tell
+ * Namespace epochs: from a tenant's first grant on, each namespace has its own data key (client/crypto/namespace-epochs.ts). Client and node tell
  * them from the earlier tenant epochs by their numbers.
  */
 

@@ -82,7 +82,7 @@ export interface CallResult<O extends OpName> {
   body: Uint8Array;
 }
 
-/** How long the requests of a running mount wait (cache/lifecycle/node-wait.ts). */
+/** How long the requests of a running mount wait (client/cache/lifecycle/node-wait.ts). */
 export interface RequestWait {
   readonly timeoutMs: number;
   /** Requests fail now, whatever their age. */

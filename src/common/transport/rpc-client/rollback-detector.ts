@@ -5,7 +5,7 @@
 import { HELLO_NAMESPACES_MAX } from "../../protocol/limits.ts";
 import type { InodeBundle, NamespaceState, OpName, RequestOf, ResponseOf, StoredRecord, StoreState } from "../../protocol/messages.ts";
 
-/** The persistent form, saved in the pool (cache/pool/known-store.ts). Byte strings are hexadecimal. */
+/** The persistent form, saved in the pool (client/cache/pool/known-store.ts). Byte strings are hexadecimal. */
 export interface KnownStore {
   readonly instance: string;
   readonly startId: string;

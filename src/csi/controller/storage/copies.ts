@@ -6,20 +6,20 @@
  */
 import { listGrants, revokeGrants } from "../../../client/admin/grants.ts";
 import { issueGrant } from "../../../client/admin/issue-grant.ts";
-import { toolConfig } from "../../../client/core/open-tool-client.ts";
+import { toolConfig } from "../../../client/assembly/open-tool-client.ts";
 import { DAY_MS } from "../../../common/config/syntax/units.ts";
-import { type Credentials, openCredentialsText } from "../../../crypto/credentials.ts";
-import { Errno, FsError } from "../../../fs/posix/errno.ts";
+import { type Credentials, openCredentialsText } from "../../../client/crypto/credentials.ts";
+import { Errno, FsError } from "../../../client/fs/posix/errno.ts";
 import type { Logger } from "../../../common/log.ts";
 import { messageOf } from "../../../common/message-of.ts";
 import { printable } from "../../../common/process/printable.ts";
 import { MIB } from "../../../common/protocol/limits.ts";
 import { Serial } from "../../../common/async/serial.ts";
 import { Slots } from "../../../common/async/slots.ts";
-import { openNamespaces } from "../../../sync/open-locations.ts";
-import type { SyncFailure, SyncOptions, SyncProgress } from "../../../sync/run.ts";
-import { syncTrees } from "../../../sync/sync.ts";
-import { textOf } from "../../../sync/tree.ts";
+import { openNamespaces } from "../../../client/sync/open-locations.ts";
+import type { SyncFailure, SyncOptions, SyncProgress } from "../../../client/sync/run.ts";
+import { syncTrees } from "../../../client/sync/sync.ts";
+import { textOf } from "../../../client/sync/tree.ts";
 import { Code, StatusError } from "../../grpc/status.ts";
 import { type FoundSnapshot, findSnapshot, idOf, noSuchSnapshot } from "./snapshots.ts";
 import { namespacesOf, type Session, type Tenant } from "./tenant.ts";

@@ -1,0 +1,31 @@
+/** Destroys the pools of dead processes in cache_dir when a mount starts. */
+import type { CacheDirectory } from "../cache/pool/cache-directory.ts";
+import { scrub } from "../cache/pool/scrub.ts";
+import type { Logger } from "../../common/log.ts";
+import { ownCommand } from "../../common/process/lifecycle/own-command.ts";
+
+/**
+ * Runs `kiseki scrub` if there are dead pools. It is a separate process, because overwriting gigabytes would delay requests. Resolves when
+ * it exits, possibly after hours. Logs the outcome, and never rejects.
+ */
+export async function scrubInBackground(directory: CacheDirectory, log: Logger): Promise<void> {
+  try {
+    const dead = (await scrub(directory, { dryRun: true })).filter(({ state }) => state !== "live").length;
+    if (dead === 0 && directory.unfinished().length === 0) return;
+    if (dead > 0) log.info({ pools: dead }, "wiping the cached data of dead processes in the background");
+    const child = Bun.spawn([...ownCommand(), "scrub", "--cache-dir", directory.path], {
+      cwd: "/",
+      // A mount that is starting is still in its caller's process group, whose signals are not meant for the scrub.
+      detached: true,
+      stdin: "ignore",
+      stdout: "pipe",
+      stderr: "pipe",
+    });
+    child.unref();
+    const [said, complaint] = await Promise.all([new Response(child.stdout).text(), new Response(child.stderr).text()]);
+    if ((await child.exited) === 0) log.info({}, said.trim());
+    else log.warn({}, `${directory.path} could not be scrubbed: ${complaint.trim()}`);
+  } catch (error) {
+    log.warn({ err: error }, `${directory.path} could not be scrubbed`);
+  }
+}

@@ -1,0 +1,50 @@
+/** The inputs of openClient. Only the first three are required; most others serve a mount that survives its process. */
+import type { ClientConfig } from "../../common/config/mount-config.ts";
+import type { Credentials } from "../crypto/credentials.ts";
+import type { FullKeyMaterial } from "../crypto/key-ring.ts";
+import type { Logger } from "../../common/log.ts";
+import type { KnownStore } from "../../common/transport/rpc-client/rollback-detector.ts";
+import type { KeptMemory } from "../supervisor/kept-memory.ts";
+
+export interface ClientJob {
+  readonly config: ClientConfig;
+  /** The KEK is overwritten. */
+  readonly credentials: Credentials;
+  readonly log: Logger;
+  /** Ends the wait for the first connection. */
+  readonly stop?: AbortSignal;
+  /** The state for a restart after a crash. null: the client is not supervised. */
+  readonly kept?: KeptMemory | null;
+  /** The client of the mount's previous process. */
+  readonly former?: FormerClient | null;
+  /** The session of a crashed process, to resume. null: start a new one. */
+  readonly sessionId?: Uint8Array | null;
+  /** The part of the client's memory budget that is already in use. */
+  readonly usedBytes?: number;
+  /** The client leases byte ranges, for POSIX order between mounts. */
+  readonly usesRanges?: boolean;
+  /** For a client that works on more small files at once than the applications of a mount do. */
+  readonly smallInFlightMax?: number;
+}
+
+/** The previous process's pool. That process owns it until the handover completes. */
+export interface LentPool {
+  readonly id: string;
+  readonly path: string;
+  readonly lockFd: number;
+}
+
+/** What a client inherits from a process that is handing over, or has crashed. */
+export interface FormerClient {
+  readonly knownStore: KnownStore | null;
+  /** In the order of their indexes. */
+  readonly namespaces: readonly string[];
+  /** A live process keeps its own session at the node. null: it has crashed, and this process resumes its session. */
+  readonly alive: { readonly pid: number; readonly areImagesVerified?: boolean | undefined } | null;
+  /** The tenant's data keys, which the caller must wipe. null: fetch them from the node. */
+  takeKeys(): FullKeyMaterial | null;
+  /** Returns the pool once, if it is at this path. null: the mount has another pool, or none. */
+  takePool(path: (id: string) => string): LentPool | null;
+  /** The pool's chunk list, for DiskCache.restore(). */
+  readonly chunks: Uint8Array;
+}

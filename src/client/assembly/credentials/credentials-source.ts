@@ -1,0 +1,46 @@
+/** Where a running client finds newer credentials: the file or the command that supplied its first ones. */
+import { stat } from "node:fs/promises";
+import { findCredentials } from "../../../common/config/credentials-path.ts";
+import type { ClientConfig } from "../../../common/config/mount-config.ts";
+import { identityOf, readPrivateFile, type TenantIdentity } from "../../crypto/credentials.ts";
+import { COMMAND_OUTPUT, runCredentialsCommand } from "./credentials-command.ts";
+
+export interface CredentialsSource {
+  /** For messages. */
+  readonly name: string;
+  /** Changes whenever a file does. null: a command, which is run by the clock. */
+  stamp(): Promise<string | null>;
+  /** null: there is no file. A mount does not need it any more, so its user may have deleted it. @throws CredentialsError, CommandError */
+  read(timeoutMs: number, stop: AbortSignal): Promise<TenantIdentity | null>;
+}
+
+const NO_FILE = "";
+
+/** Polls, because inotify misses a swapped symbolic link higher up in the path, and changes on a network filesystem. */
+function fileSource(path: string): CredentialsSource {
+  const stamp = async (): Promise<string> => {
+    const stats = await stat(path, { bigint: true }).catch((error: NodeJS.ErrnoException) => error);
+    if (stats instanceof Error) return stats.code === "ENOENT" ? NO_FILE : stats.message;
+    return stats.isFile() ? `${stats.dev} ${stats.ino} ${stats.size} ${stats.mtimeNs} ${stats.ctimeNs}` : NO_FILE;
+  };
+  return { name: path, stamp, read: async () => ((await stamp()) === NO_FILE ? null : identityOf(path, await readPrivateFile(path))) };
+}
+
+function commandSource(command: string): CredentialsSource {
+  return {
+    name: COMMAND_OUTPUT,
+    stamp: () => Promise.resolve(null),
+    read: async (timeoutMs, stop) =>
+      identityOf(COMMAND_OUTPUT, await runCredentialsCommand(command, { timeoutMs, isAttended: false, stop })),
+  };
+}
+
+/** null: the tenant's default file is gone. */
+export function sourceOf({ credentialsCommand, credentialsPath, tenant }: ClientConfig): CredentialsSource | null {
+  if (credentialsCommand !== null) return commandSource(credentialsCommand);
+  try {
+    return fileSource(credentialsPath ?? findCredentials(tenant ?? ""));
+  } catch {
+    return null;
+  }
+}

@@ -1,0 +1,42 @@
+/** Checks new credentials, and prepares the node to accept them for a running session. No failure here disturbs that session. */
+import { randomBytes } from "node:crypto";
+import { CredentialsError, type TenantIdentity } from "../../crypto/credentials.ts";
+import { describeCertificate } from "../../../common/pki/certificates.ts";
+import { scopeOfCertificate, uncovered } from "../../../common/pki/grant-scope.ts";
+import { signRenewal } from "../../../common/pki/renewal-proof.ts";
+import { SESSION_ID_BYTES } from "../../../common/protocol/limits.ts";
+import { RENEWAL_FEATURE } from "../../../common/protocol/messages/grants.ts";
+import { NodeClient, type NodeClientOptions } from "../../../common/transport/rpc-client/node-client.ts";
+
+export type SessionLink = Omit<NodeClientOptions, "role" | "tls">;
+
+/**
+ * Returns false if the node is older than 0.4.0 and the credentials are a grant: it can then use the session's id only once the old grant's
+ * session has ended.
+ * @throws CredentialsError, TransportError, NodeError
+ */
+export async function offerSuccessor(link: SessionLink, current: TenantIdentity, next: TenantIdentity): Promise<boolean> {
+  if (next.cluster !== current.cluster) throw new CredentialsError(`they are for cluster ${next.cluster}, not ${current.cluster}`);
+  if (next.tenant !== current.tenant) throw new CredentialsError(`they are for tenant ${next.tenant}, not ${current.tenant}`);
+  const [scope, nextScope] = [scopeOfCertificate(current.cert), scopeOfCertificate(next.cert)];
+  // The two kinds have different keys.
+  if ((scope === null) !== (nextScope === null))
+    throw new CredentialsError("a grant and the tenant's own credentials cannot replace each other; use kiseki mount --replace");
+  const { ca, cert, key } = next;
+  const sessionId = new Uint8Array(randomBytes(SESSION_ID_BYTES));
+  const probe = new NodeClient({ ...link, tls: { ca, cert, key }, sessionId, role: "data", requestTimeoutMs: link.connectTimeoutMs });
+  try {
+    await probe.connect();
+    if (scope === null || nextScope === null) return true;
+    const canMove = probe.terms?.features.includes(RENEWAL_FEATURE) === true;
+    // Only the node knows whether a namespace that the new grant omits was deleted.
+    const missing = uncovered(scope, nextScope).find(({ ns }) => !canMove || nextScope.namespaces.some((entry) => entry.ns === ns));
+    if (missing !== undefined) throw new CredentialsError(`the new grant has less access to namespace ${missing.ns} than the old one`);
+    if (!canMove) return false;
+    const proof = signRenewal(current, link.sessionId, describeCertificate(cert).serial);
+    await probe.call("sessionRenew", { sessionId: link.sessionId, proof });
+    return true;
+  } finally {
+    await probe.close();
+  }
+}

@@ -1,0 +1,182 @@
+/**
+ * Builds a Filesystem from settings and credentials: the client (../open-client.ts), its namespaces (volume-set.ts), and their tree
+ * (open-tree.ts). The result is a Vfs that needs neither FUSE nor a mountpoint.
+ */
+
+import type { CacheSettings } from "../../cache/policy.ts";
+import type { ControlledCaches } from "../../control/control.ts";
+import { Filesystem } from "../../fs/filesystem.ts";
+import type { NamespaceCache } from "../../fs/inodes/namespace.ts";
+import { CrashJournal } from "../../fs/journal/journal.ts";
+import type { MountLocks } from "../../fs/locks/mount-locks.ts";
+import type { KernelCache } from "../../fs/posix/vfs.ts";
+import { replay } from "../../fs/replay.ts";
+import { recordRetention } from "../../fs/trash/recorded-retention.ts";
+import type { Volume } from "../../fs/volume.ts";
+import type { FileWriter } from "../../fs/write/file-writer.ts";
+import type { FormerClient } from "../client-job.ts";
+import { controlledCaches } from "../controlled-caches.ts";
+import { type Client, openClient } from "../open-client.ts";
+import type { KeptMemory } from "../../supervisor/kept-memory.ts";
+import type { FilesystemJob } from "./filesystem-job.ts";
+import { finalFlush } from "./final-flush.ts";
+import { syncWhenIdle } from "./idle-sync.ts";
+import { watchLeaseExpiry } from "./lease-expiry.ts";
+import { openTree } from "./open-tree.ts";
+import { type EarlyState, volumeHooks } from "./volume-hooks.ts";
+import { VolumeSet } from "./volume-set.ts";
+import { wipeFilesystem } from "./wipe-filesystem.ts";
+
+export interface OpenedFilesystem {
+  readonly client: Client;
+  readonly filesystem: Filesystem;
+  readonly writer: FileWriter;
+  /** The open namespaces. */
+  readonly volumes: ReadonlyMap<string, Volume>;
+  /** The mount's options after the cache policy is applied. */
+  readonly settings: CacheSettings;
+  readonly caches: ControlledCaches;
+  readonly locks: MountLocks;
+  /** Starts invalidating the kernel's caches for other mounts' changes. */
+  attach(kernel: KernelCache): void;
+  /** Flushes buffered changes and ends the session. Rejects if some could not be written: they are lost. */
+  close(): Promise<void>;
+}
+
+/**
+ * `former` and `kept` are for a mount that survives its process; see ClientJob.
+ * @throws TransportError, NodeError, IntegrityError: nothing is left open.
+ */
+export async function openFilesystem(
+  job: FilesystemJob,
+  former: FormerClient | null = null,
+  kept: KeptMemory | null = null,
+): Promise<OpenedFilesystem> {
+  const { mountpoint = null, subdir = "/", consistency = "posix", writebackCache = false } = job.config;
+  // The kernel's writeback cache acknowledges writes that the mount has not seen.
+  const usesRanges = consistency === "posix" && !writebackCache && job.config.snapshot === null;
+  const journal = job.memory == null ? null : new CrashJournal(job.memory);
+  const state: EarlyState = { volumes: new Map(), journal, kept, tailsLost: new Set(), ranges: null };
+  const sessionId = journal?.sessionId ?? null;
+  const isSessionInherited = sessionId !== null;
+  const replayed = Promise.withResolvers<void>();
+  if (!isSessionInherited) replayed.resolve();
+  const client = await openClient(
+    { ...job, kept, former, sessionId, usesRanges, usedBytes: job.memory?.length ?? 0 },
+    { kind: "mount", mountpoint, subdir },
+    volumeHooks(state, replayed.promise, job.log),
+  );
+  let set: VolumeSet | undefined;
+  try {
+    if (journal !== null) journal.sessionId = client.sessionId;
+    set = new VolumeSet(job, client, state, { isFirstProcess: former === null, isSessionInherited });
+    state.ranges = set.ranges;
+    if (!isSessionInherited) set.ranges.start();
+    const parts = { job, client, state, set };
+    const filesystem = await openVolumes(parts, former, isSessionInherited ? replayed.promise : null);
+    if (journal !== null && isSessionInherited) await replayJournal(parts, journal, filesystem);
+    const opened = startFilesystem(parts, filesystem);
+    replayed.resolve();
+    return opened;
+  } catch (error) {
+    set?.close();
+    // Keep the session for the next process.
+    if (isSessionInherited) client.node.abandon();
+    await client.close();
+    throw error;
+  }
+}
+
+interface Parts {
+  readonly job: FilesystemJob;
+  readonly client: Client;
+  readonly state: EarlyState;
+  readonly set: VolumeSet;
+}
+
+/** The namespaces of the former process keep their indexes. `replayed` is null without a journal to replay. */
+async function openVolumes(
+  { job, client, state, set }: Parts,
+  former: FormerClient | null,
+  replayed: Promise<void> | null,
+): Promise<Filesystem> {
+  const shared = { notes: state.kept, losses: set.losses, listingsKeptMs: client.settings.entryTimeoutMs };
+  const address = job.config.snapshot === null ? undefined : client.namespaces[0];
+  if (address !== undefined) return new Filesystem({ volumes: [await set.open(address, 0)], root: null, ...shared });
+  const open = async (ns: string, index: number): Promise<Volume> => {
+    const volume = await set.open(ns, index);
+    const recorded = Promise.resolve(replayed).then(() => recordTrashDays(job, volume));
+    // Neither a handover, a replay nor a start without a node may wait for it.
+    if (former === null && replayed === null && client.node.connected) await recorded;
+    return volume;
+  };
+  return await openTree(set.calls, client, former?.namespaces ?? [], open, { ...shared, snapshots: set.browsed });
+}
+
+/** Only a mount's own option: every client gets the policy anyway. Never rejects. */
+async function recordTrashDays({ config: { mountpoint, trashDays }, log }: FilesystemJob, { trash, namespace }: Volume): Promise<void> {
+  if (mountpoint === undefined || trashDays == null || trash === null) return;
+  await recordRetention(namespace, trashDays).catch((error: unknown) =>
+    log.warn({ err: error }, "cannot record trash_days in the namespace; give kiseki sync --trash-days, or set it in the policy"),
+  );
+}
+
+async function replayJournal(
+  { job: { stop, log }, client, state, set }: Parts,
+  journal: CrashJournal,
+  filesystem: Filesystem,
+): Promise<void> {
+  const namespaceOf = (name: string): NamespaceCache | null => state.volumes.get(name)?.namespace ?? null;
+  const hasLostTail = (name: string): boolean => state.tailsLost.has(name);
+  const mount = { isResumed: client.isResumed, openInos: state.kept?.handles.map(({ ino }) => ino) ?? [], stop, log };
+  client.lateKeys.beforeReplay(journal.past);
+  filesystem.wasReplayed(await replay({ journal, namespaceOf, writer: set.writer, hasLostTail, ...mount }));
+  set.ranges.start();
+}
+
+/** Subjects the filesystem to the expiry of leases and to wipes. */
+function startFilesystem(
+  { job: { stop, log }, client, state: { volumes, journal, kept }, set }: Parts,
+  filesystem: Filesystem,
+): OpenedFilesystem {
+  const { lifecycle, settings } = client;
+  const { calls, writer, locks } = set;
+  const stopWatchingLease = watchLeaseExpiry(
+    () => calls.leaseValidUntilMs,
+    () => filesystem.leaseExpired(),
+  );
+  const stopSyncing = syncWhenIdle(volumes);
+  lifecycle.onWipe((reason) => {
+    if (reason === "revoked") journal?.wipe();
+    else journal?.forget();
+    return wipeFilesystem(reason, filesystem, writer, log);
+  });
+  return {
+    client,
+    filesystem,
+    locks,
+    writer,
+    volumes,
+    settings,
+    caches: controlledCaches(
+      client,
+      () => [...volumes.values()].map(({ namespace }) => namespace.shard.exclusiveStats),
+      kept?.journal.length ?? 0,
+    ),
+    attach: (kernel) => set.attach(kernel),
+    close: async () => {
+      stopWatchingLease();
+      stopSyncing();
+      for (const { trash } of volumes.values()) trash?.stop();
+      try {
+        if (writer.dirtyCount > 0) await finalFlush(writer.writeOutAll(), lifecycle.wait, stop);
+        const flushed = [...volumes.values()].map(({ namespace }) => namespace.shard.flush());
+        await finalFlush(Promise.all(flushed), lifecycle.wait, stop);
+      } finally {
+        set.close();
+        journal?.wipe();
+        await client.close();
+      }
+    },
+  };
+}

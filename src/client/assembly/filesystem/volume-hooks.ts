@@ -1,0 +1,61 @@
+/** Passes the events that outdate cached metadata to the open volumes. */
+import type { CrashJournal } from "../../fs/journal/journal.ts";
+import type { MountRanges } from "../../fs/ranges/mount-ranges.ts";
+import type { Volume } from "../../fs/volume.ts";
+import type { Logger } from "../../../common/log.ts";
+import type { ClientHooks } from "../open-client.ts";
+import type { KeptMemory } from "../../supervisor/kept-memory.ts";
+
+/** The state of a filesystem that exists before its client. */
+export interface EarlyState {
+  /** The open namespaces, by name or snapshot address. */
+  readonly volumes: Map<string, Volume>;
+  readonly journal: CrashJournal | null;
+  readonly kept: KeptMemory | null;
+  /** The namespaces in which the node has lost changes. */
+  readonly tailsLost: Set<string>;
+  /** null until the client is open. */
+  ranges: MountRanges | null;
+}
+
+/** `replayed` resolves when a crashed process's buffered changes are replayed. Only then may other mounts read them. */
+export function volumeHooks(early: EarlyState, replayed: Promise<void>, log: Logger): ClientHooks {
+  const { volumes, journal, kept, tailsLost } = early;
+  return {
+    onRecall: (ns, inos, keepsLeases) => {
+      if (keepsLeases) return replayed.then(() => volumes.get(ns)?.namespace.leases.share(inos));
+      return volumes.get(ns)?.namespace.leases.recall(inos);
+    },
+    onRangeRecall: (recall) => replayed.then(() => early.ranges?.recall(recall) ?? { yielded: recall.wanted }),
+    onState: (state) => log.info({ state }, "node connection"),
+    onStopping: async () => {
+      await Promise.all([...volumes.values()].map((volume) => volume.sync()));
+    },
+    onTailLost: (namespaces) => {
+      for (const { name, recoveredSeq } of namespaces) {
+        log.warn(
+          { namespace: name },
+          "the storage node has lost changes that were not yet durable, for example in a power failure: revalidating the caches",
+        );
+        tailsLost.add(name);
+        volumes.get(name)?.tailLost(recoveredSeq);
+        // After a crash, the open files are known only from the notes.
+        const discarded = kept?.tailLost(name, recoveredSeq) ?? 0;
+        journal?.losses.add({ inos: [], recovered: 0, discarded, isUnreported: false });
+      }
+    },
+    staging: {
+      onChange: (ns, inos) => volumes.get(ns)?.namespace.leases.stateChanged(inos),
+      onSwitch: (ns, isAffected) => volumes.get(ns)?.namespace.leases.datasetChanged(isAffected),
+      cached: (ns) => cachedStates(volumes.get(ns)),
+      beforeStage: async () => {
+        await Promise.all([...volumes.values()].map((volume) => volume.syncAll()));
+      },
+    },
+  };
+}
+
+/** The newest version that the mount has seen of each cached inode. */
+function* cachedStates(volume: Volume | undefined): Generator<{ ino: number; version: number; bumps: number }> {
+  for (const { number, version, counters } of volume?.namespace.inodes ?? []) yield { ino: number, version, bumps: counters?.bumps ?? 0 };
+}

@@ -1,0 +1,49 @@
+/** Resolves the snapshot option to the snapshot's address. */
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { saveLatest } from "../cache/pool/save-latest.ts";
+import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { TransportError } from "../../common/protocol/errors.ts";
+import type { SnapshotInfo } from "../../common/protocol/messages.ts";
+import { namespaceOf, snapshotAddress } from "../../common/protocol/model/snapshots.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+
+/** Stored in the pool, for a mount that adopts it without a node. */
+const SNAPSHOT_FILE = "snapshot.json";
+
+interface StoredSnapshot {
+  readonly name: string;
+  readonly address: string;
+}
+
+/** A node of an earlier release has none. @throws TransportError, NodeError */
+export async function listSnapshots(node: Pick<NodeClient, "call" | "terms">, ns: string): Promise<readonly SnapshotInfo[]> {
+  if (node.terms?.features.includes("snapshots") === false) return [];
+  return (await node.call("snapshotList", { ns })).response.snapshots;
+}
+
+/** `ns`: the namespace's original name. @throws CommandError if it has no such snapshot; TransportError, NodeError */
+export async function findSnapshot(node: NodeClient, ns: string, name: string, poolPath: string | null): Promise<string> {
+  const path = poolPath === null ? null : join(poolPath, SNAPSHOT_FILE);
+  if (!node.connected && poolPath !== null) {
+    const address = storedAddress(poolPath, name);
+    if (address !== null && namespaceOf(address) === ns) return address;
+    throw new TransportError("unreachable", `no storage node can be reached, and the pool holds nothing of snapshot ${name}`);
+  }
+  const found = (await listSnapshots(node, ns)).find((snapshot) => snapshot.name === name);
+  if (found === undefined) throw new CommandError(ExitStatus.failure, `no snapshot ${name} in this namespace; see: kiseki snapshot list`);
+  const stored: StoredSnapshot = { name, address: snapshotAddress(ns, found.id) };
+  // On a full disk the pool can only be adopted with a node.
+  if (path !== null) await saveLatest(path, JSON.stringify(stored)).catch(() => undefined);
+  return stored.address;
+}
+
+/** null: the pool was not used for a snapshot of this name. */
+export function storedAddress(poolPath: string, name: string): string | null {
+  try {
+    const stored = JSON.parse(readFileSync(join(poolPath, SNAPSHOT_FILE), "utf8")) as StoredSnapshot;
+    return stored.name === name ? stored.address : null;
+  } catch {
+    return null;
+  }
+}

@@ -1,0 +1,131 @@
+/**
+ * Loads the keys of epochs that another client starts (kiseki tenant rotate). This happens at the next periodic key check, or before the
+ * first record of such an epoch is decrypted.
+ *
+ * Checking records is enough, because a chunk's epoch is never newer than that of the record that refers to it: a client adds the key to
+ * its ring first, and encrypts the record last.
+ */
+
+import type { Pool } from "../../cache/pool/pool.ts";
+import { storeWrappedKeys } from "../../cache/pool/wrapped-keys.ts";
+import { type KeyRing, type WrappedKey, wipeMaterial } from "../../crypto/key-ring.ts";
+import { epochOfRecord } from "../../crypto/record-seal.ts";
+import type { Logger } from "../../../common/log.ts";
+import type { InodeBundle, OpName, ResponseOf, StoredRecord } from "../../../common/protocol/messages.ts";
+import { isNamespaceEpoch } from "../../../common/protocol/model/namespace-epochs.ts";
+import type { TransferPool } from "../../transfer/transfer-pool.ts";
+import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+
+export interface KeyEpochsOptions {
+  readonly node: NodeClient;
+  readonly keys: KeyRing;
+  readonly transfer: TransferPool;
+  readonly pool: Pool | null;
+  /** Called after keys were added to the ring. */
+  readonly onNew: () => void;
+  readonly log: Logger;
+}
+
+export class KeyEpochs {
+  readonly #options: KeyEpochsOptions;
+  #fetching: Promise<void> | null = null;
+  /** The tenant's first namespace epoch may have started since the keys were fetched. */
+  #mayLackFirst = false;
+  /** Epochs whose keys failed to unwrap, and are already logged. */
+  readonly #refused = new Set<number>();
+
+  constructor(options: KeyEpochsOptions) {
+    this.#options = options;
+  }
+
+  /** For NodeClient's beforeResponse. Fetches the keys if the response has a record of an unknown epoch, and else returns null. */
+  before(op: OpName, response: ResponseOf<OpName>): Promise<void> | null {
+    switch (op) {
+      case "lookup": {
+        const { dentry, inode } = response as ResponseOf<"lookup">;
+        return this.#knows(dentry) && this.#knowsAllOf(inode) ? null : this.#ask();
+      }
+      case "inode":
+        return this.#knowsAllOf((response as ResponseOf<"inode">).inode) ? null : this.#ask();
+      case "queueFetch": {
+        const { inode, records } = response as ResponseOf<"queueFetch">;
+        return this.#knowsAllOf(inode) && records.every((record) => this.#knows(record)) ? null : this.#ask();
+      }
+      case "list": {
+        const { entries } = response as ResponseOf<"list">;
+        return entries.every(({ dentry, inode }) => this.#knows(dentry) && this.#knowsAllOf(inode)) ? null : this.#ask();
+      }
+      case "get":
+        return (response as ResponseOf<"get">).records.every((record) => this.#knows(record)) ? null : this.#ask();
+      case "range":
+        return (response as ResponseOf<"range">).records.every(({ record }) => this.#knows(record)) ? null : this.#ask();
+      default:
+        return null;
+    }
+  }
+
+  #knows(record: StoredRecord | null): boolean {
+    const epoch = record === null ? null : epochOfRecord(record.value);
+    return epoch === null || this.#options.keys.has(epoch);
+  }
+
+  #knowsAllOf(inode: InodeBundle | null): boolean {
+    return inode === null || (this.#knows(inode.attr) && this.#knows(inode.region0));
+  }
+
+  /** Call after a reconnect: the node closes a tenant's connections when its first namespace epoch starts. */
+  reconnected(): void {
+    const { keys } = this.#options;
+    this.#mayLackFirst = !keys.isWiped && !isNamespaceEpoch(keys.newestEpoch);
+    // The periodic check repeats it after a failure.
+    this.checkFirst()?.catch(() => undefined);
+  }
+
+  /** Resolves when the ring has the tenant's first namespace epoch, if one exists. null: that is already so. */
+  checkFirst(): Promise<void> | null {
+    return this.#mayLackFirst ? this.#ask() : null;
+  }
+
+  async #ask(): Promise<void> {
+    this.#fetching ??= this.#options.node
+      .call("keyList", {})
+      .then(({ response }) => {
+        this.#mayLackFirst = false;
+        this.restore(response.keys);
+      })
+      .finally(() => {
+        this.#fetching = null;
+      });
+    await this.#fetching;
+  }
+
+  /** Adds the new keys from the node's list. */
+  restore(wrapped: readonly WrappedKey[]): void {
+    const { keys, transfer, pool, onNew, log } = this.#options;
+    if (keys.isWiped || wrapped.every(({ epoch }) => keys.has(epoch))) return;
+    let isNew = false;
+    for (const key of wrapped) {
+      try {
+        isNew = keys.add(key) || isNew;
+      } catch (error) {
+        // Anyone with the tenant's TLS key can store a bogus key. No holder of the KEK has encrypted anything under it.
+        if (!this.#refused.has(key.epoch)) log.error({ err: error, epoch: key.epoch }, "cannot decrypt a new data key: ignoring it");
+        this.#refused.add(key.epoch);
+      }
+    }
+    if (!isNew) return;
+    const material = keys.export();
+    transfer.addKeys(material);
+    wipeMaterial(material);
+    onNew();
+    log.info({ epoch: keys.newestEpoch }, "a new data key is in use: it encrypts all further writes");
+    if (pool === null) return;
+    const usable = wrapped.filter(({ epoch }) => keys.has(epoch));
+    storeWrappedKeys(pool.path, usable).catch((error) => {
+      log.warn(
+        { err: error },
+        "cannot store the new data key in the pool: a mount that adopts the pool needs a storage node to read new data",
+      );
+    });
+  }
+}

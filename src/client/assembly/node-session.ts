@@ -1,0 +1,152 @@
+/**
+ * A client's session at the storage node, with its credentials. Every other part of a client is built on the session, so each subscribes
+ * to the session's events once it exists.
+ */
+import { randomBytes } from "node:crypto";
+import { readKnownStore } from "../cache/pool/known-store.ts";
+import { readWrappedKeys } from "../cache/pool/wrapped-keys.ts";
+import { formatAddress } from "../../common/protocol/address.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { SESSION_ID_BYTES } from "../../common/protocol/limits.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
+import { CAPABILITIES } from "../../common/protocol/negotiation.ts";
+import { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import type { NodeClientOptions } from "../../common/transport/rpc-client/node-client-options.ts";
+import type { TlsIdentity } from "../../common/transport/transport.ts";
+import { VERSION } from "../../common/version.ts";
+import { sourceOf } from "./credentials/credentials-source.ts";
+import { CredentialsExpiry } from "./credentials/expiry.ts";
+import type { SessionLink } from "./credentials/offer-successor.ts";
+import { CredentialsRenewal } from "./credentials/renewal.ts";
+import type { ClientJob } from "./client-job.ts";
+import { CONNECT_TIMEOUT_MS, connectAgain, connectIfPossible, connectWithin } from "./connect.ts";
+import { keepKnownNodes, readKnownNodes } from "./known-nodes.ts";
+import { requireOneStore } from "./one-store.ts";
+import { adoptedPoolPath, destroyPool } from "./open-pool.ts";
+
+/** Applies to commands, to staging daemons, and to a mount while it starts. */
+const REQUEST_TIMEOUT_MS = 30_000;
+
+/** See NodeClientOptions. Of the listeners that have `onLockRecall`, only the first is asked. */
+export type SessionListener = Pick<NodeClientOptions, "onState" | "onMembers" | "onRevoked" | "onLockRecall">;
+
+/** The events that the first connection can already raise. */
+export type SessionHooks = Pick<NodeClientOptions, "onState" | "onRecall" | "onRangeRecall" | "onTailLost" | "onStopping">;
+
+/** Delays requests and responses for the sake of keys. */
+export type KeyGate = Required<Pick<NodeClientOptions, "beforeCommit" | "beforeResponse">>;
+
+export class NodeSession {
+  /** For further connections of this client. `tls` follows renewals. */
+  readonly link: SessionLink & { tls: TlsIdentity };
+  readonly node: NodeClient;
+  readonly expiry: CredentialsExpiry;
+  readonly renewal: CredentialsRenewal;
+  /** The pool that the client is to adopt, or null. It knows the node's store, and may have the keys. */
+  readonly adoptedPool: string | null;
+  /** The previous process has crashed after it had connected. */
+  readonly isAfterCrash: boolean;
+  readonly #job: ClientJob;
+  readonly #listeners: SessionListener[];
+  #keyGate: KeyGate | null = null;
+
+  /** Sends nothing. @throws CacheDirectoryError */
+  constructor(job: ClientJob, hooks: SessionHooks) {
+    const { config, credentials, log, kept = null, former = null } = job;
+    this.#job = job;
+    this.#listeners = [hooks];
+    const link = {
+      addrs: [...new Set([...config.dataAddresses.map(formatAddress), ...readKnownNodes(config.cacheDir, credentials)])],
+      tls: { ca: credentials.ca, cert: credentials.cert, key: credentials.key },
+      sessionId: job.sessionId ?? new Uint8Array(randomBytes(SESSION_ID_BYTES)),
+      clientVersion: VERSION,
+      requestTimeoutMs: REQUEST_TIMEOUT_MS,
+      connectTimeoutMs: CONNECT_TIMEOUT_MS,
+      awaitsRenewal: true,
+    };
+    this.link = link;
+    this.adoptedPool = adoptedPoolPath(job);
+    const handedStore = former?.knownStore ?? null;
+    this.isAfterCrash = handedStore !== null && former?.alive === null;
+    this.node = new NodeClient({
+      ...link,
+      ...hooks,
+      role: "meta",
+      capabilities: job.usesRanges === true ? CAPABILITIES : CAPABILITIES.without("ranges"),
+      logger: log,
+      // A crashed process's commits belong to the node start that its own memory names. The pool's copy can be older.
+      knownStore: this.adoptedPool === null || this.isAfterCrash ? handedStore : readKnownStore(this.adoptedPool),
+      acknowledged: kept?.acknowledged,
+      onState: (state, detail) => {
+        // Commits that are noted from now on must not be compared with an earlier start of the node.
+        if (state === "connected" && this.node.knownStore !== null) kept?.keepKnownStore(this.node.knownStore);
+        if (state === "disconnected") this.renewal.disconnected();
+        for (const listener of this.#listeners) listener.onState?.(state, detail);
+      },
+      onMembers: () => {
+        this.saveMembers();
+        for (const listener of this.#listeners) listener.onMembers?.();
+      },
+      onRevoked: (error) => {
+        for (const listener of this.#listeners) listener.onRevoked?.(error);
+      },
+      onLockRecall: async (ns, ino) =>
+        (await this.#listeners.find(({ onLockRecall }) => onLockRecall)?.onLockRecall?.(ns, ino)) ?? { flocks: [], ranges: [] },
+      beforeCommit: () => this.#keyGate?.beforeCommit() ?? null,
+      beforeResponse: (op, response) => this.#keyGate?.beforeResponse(op, response) ?? null,
+      hasExpired: () => this.expiry.hasExpiredAtNode,
+    });
+    const { node } = this;
+    this.expiry = new CredentialsExpiry(credentials.cert, node, log);
+    this.renewal = new CredentialsRenewal({ identity: credentials, source: sourceOf(config), link, node, expiry: this.expiry, log });
+    this.renewal.onRenewed((tls) => {
+      link.tls = tls;
+      kept?.keepIdentity(tls);
+    });
+  }
+
+  /** Listeners are called in the order of their subscription. */
+  subscribe(listener: SessionListener): void {
+    this.#listeners.push(listener);
+  }
+
+  /** Calls `listener` after each later connection. */
+  onConnected(listener: () => void): void {
+    this.subscribe({ onState: (state) => state === "connected" && listener() });
+  }
+
+  /** Call it once the keys are open, which needs the session. */
+  useKeyGate(gate: KeyGate): void {
+    this.#keyGate = gate;
+  }
+
+  /** Records the cluster's nodes in cache_dir, for the next client. */
+  saveMembers(): void {
+    const { config, credentials, log } = this.#job;
+    void keepKnownNodes(config.cacheDir, credentials, this.node.members, log);
+  }
+
+  /** The first connection. null: the client begins without a node. @throws TransportError, NodeError, CommandError */
+  async connect(): Promise<ResponseOf<"hello"> | null> {
+    const job = this.#job;
+    const hello = await this.#connect().catch(async (error) => {
+      if (error instanceof NodeError && error.code === "key_revoked") {
+        // A process that died before the revocation has left its keys here.
+        job.kept?.end(false);
+        await destroyPool(job);
+      }
+      throw error;
+    });
+    if (hello === null) return null;
+    await requireOneStore({ ...this.link, addrs: job.config.dataAddresses.map(formatAddress) }, hello);
+    await this.expiry.measure();
+    return hello;
+  }
+
+  #connect(): Promise<ResponseOf<"hello"> | null> {
+    const { sessionId, config, log, stop } = this.#job;
+    if (sessionId != null) return connectAgain(this.node, log, () => this.renewal.rescue());
+    if (this.adoptedPool !== null && readWrappedKeys(this.adoptedPool) !== null) return connectIfPossible(this.node, log);
+    return connectWithin(this.node, config.connectTimeoutMs, log, stop);
+  }
+}

@@ -1,0 +1,135 @@
+/** Builds a client's caches on its pool and its chunk workers, and connects them to the events that wipe them. */
+import { DiskCache } from "../cache/disk/disk-cache.ts";
+import { ChunkIndex } from "../cache/index/chunk-index.ts";
+import { Lifecycle } from "../cache/lifecycle/lifecycle.ts";
+import type { CacheSettings } from "../cache/policy.ts";
+import type { Pool } from "../cache/pool/pool.ts";
+import { replacementsDone } from "../cache/pool/save-latest.ts";
+import { destroyWrappedKeys } from "../cache/pool/wrapped-keys.ts";
+import type { KeyRing } from "../crypto/key-ring.ts";
+import { BlockFetcher } from "../fs/read/fetch.ts";
+import { guardedContent, guardedGet } from "../fs/shard/guarded-calls.ts";
+import type { EffectivePolicy } from "../../common/protocol/model/policy.ts";
+import { StagingArea } from "../staging/staging-area.ts";
+import type { StagingHooks } from "../staging/staging-options.ts";
+import { keyedTransfer } from "./keys/keyed-transfer.ts";
+import { askPool } from "./ask-pool.ts";
+import type { ClientJob } from "./client-job.ts";
+import type { NamespaceNames } from "./namespace-names.ts";
+import type { NodeSession } from "./node-session.ts";
+import type { FollowedKeys } from "./open-keys.ts";
+import type { PoolUser } from "./open-pool.ts";
+import type { OpenedTransfer } from "./open-transfer.ts";
+
+/** The parts of a client that its caches are built on. */
+export interface CacheBasis extends OpenedTransfer, FollowedKeys {
+  readonly session: NodeSession;
+  readonly keys: KeyRing;
+  readonly names: NamespaceNames;
+  /** The configured namespaces, by original name; with the snapshot option, that snapshot's address. */
+  readonly namespaces: readonly string[] | "all";
+  /** Fixed for the life of the session. */
+  readonly policy: EffectivePolicy;
+  /** The options after the cache policy is applied. Use these, not the config's. */
+  readonly settings: CacheSettings;
+  /** null: there is no disk cache. */
+  readonly pool: Pool | null;
+}
+
+export interface Caches {
+  readonly store: BlockFetcher;
+  readonly disk: DiskCache | null;
+  /** null: there is no pool, or the policy forbids staging. */
+  readonly staging: StagingArea | null;
+  /** Decides when the caches are wiped. */
+  readonly lifecycle: Lifecycle;
+}
+
+/** `opened` receives what must be closed. */
+export async function openCaches(
+  job: ClientJob,
+  { user, hooks }: { user: PoolUser; hooks: StagingHooks },
+  basis: CacheBasis,
+  opened: AsyncDisposableStack,
+): Promise<Caches> {
+  const { log, former = null } = job;
+  const { session, keys, names, namespaces, arena, pool, policy, settings } = basis;
+  const { node } = session;
+  const disk = await openDisk(job, basis, opened);
+  const lifecycle = opened.use(startLifecycle(job, basis));
+  if (user.kind === "mount") node.waitLike(lifecycle.wait);
+  const timed = keyedTransfer(basis.transfer, basis.receipts, node, keys, basis.lateKeys);
+  const store = new BlockFetcher(arena, guardedContent(lifecycle, timed), { caches: settings.cacheMode !== "bypass", disk });
+  const staging =
+    pool === null || disk === null || !policy.staging_enabled
+      ? null
+      : await StagingArea.open({
+          pool,
+          disk,
+          node,
+          keys,
+          arena,
+          // A wipe waits for the transfers of staging, so these must end even on a hard mount.
+          get: guardedGet(lifecycle, timed.get, 1),
+          namespaces,
+          names,
+          mounted: user.mountpoint === null ? null : { mountpoint: user.mountpoint, subdir: user.subdir ?? "/" },
+          hooks,
+          areImagesVerified: !pool.isOwn && former?.alive?.areImagesVerified === true,
+          log,
+        });
+  if (staging !== null) opened.defer(() => staging.close());
+  lifecycle.onWipe(async () => {
+    const forgotten = staging?.forgetAll();
+    store.wipe();
+    await forgotten;
+    await disk?.wipe();
+  });
+  return { store, disk, staging, lifecycle };
+}
+
+async function openDisk(
+  { log, former }: ClientJob,
+  { session, arena, pool, settings: { cacheMode: mode } }: CacheBasis,
+  opened: AsyncDisposableStack,
+): Promise<DiskCache | null> {
+  if (pool === null || mode === "bypass") return null;
+  const disk = new DiskCache({ pool, index: new ChunkIndex(), mode, arena, askPool, log });
+  opened.defer(() => disk.close());
+  if (session.adoptedPool !== null) await disk.adopt();
+  if (former != null && !pool.isOwn) disk.restore(former.chunks);
+  return disk;
+}
+
+function startLifecycle(
+  { config, kept, log }: ClientJob,
+  { session, keys, names, policy, pool, transfer, updateKeys }: CacheBasis,
+): Lifecycle {
+  const { node } = session;
+  const lifecycle = new Lifecycle({
+    node,
+    waitMode: config.waitMode,
+    maxDisconnectMs: policy.max_disconnect_seconds * 1_000,
+    keyHealthIntervalMs: policy.key_health_interval_ms,
+    onKeys: (wrapped) => {
+      updateKeys(wrapped);
+      // Current names are only displayed, so this interval is short enough.
+      names.list(node).catch((error: unknown) => log.warn({ err: error }, "cannot fetch the current namespace names"));
+    },
+    log,
+  });
+  session.subscribe({ onRevoked: () => lifecycle.revoke() });
+  lifecycle.onWipe(async (reason) => {
+    // A wiped pool is not returned to its lender.
+    pool?.confirm();
+    if (reason !== "revoked") return;
+    session.renewal.stop();
+    // No process could restart the mount without keys.
+    kept?.end(true);
+    keys.wipe();
+    await replacementsDone();
+    if (pool !== null) destroyWrappedKeys(pool.path);
+    await transfer.close();
+  });
+  return lifecycle;
+}

@@ -1,0 +1,76 @@
+/** Opens a client's key ring, and keeps it up to date. */
+import type { Pool } from "../cache/pool/pool.ts";
+import { readWrappedKeys, storeWrappedKeys } from "../cache/pool/wrapped-keys.ts";
+import type { Credentials } from "../crypto/credentials.ts";
+import { KeyRing, type WrappedKey, wipeMaterial } from "../crypto/key-ring.ts";
+import type { TransferPool } from "../transfer/transfer-pool.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { fetchKeys } from "./keys/fetch-keys.ts";
+import { KeyEpochs } from "./keys/key-epochs.ts";
+import { LateChunkKeys } from "./keys/late-chunk-keys.ts";
+import type { ClientJob } from "./client-job.ts";
+import type { NodeSession } from "./node-session.ts";
+
+export interface OpenedKeys {
+  readonly keys: KeyRing;
+  /** The node's connection count when the keys were fetched. null: they are those of the previous process. */
+  readonly fetchedOn: number | null;
+}
+
+/** Overwrites the KEK, which is no longer needed once it has unwrapped the data keys. @throws TransportError, NodeError, IntegrityError */
+export async function openKeys(job: ClientJob, node: NodeClient, pool: Pool | null): Promise<OpenedKeys> {
+  const { credentials } = job;
+  const material = job.former?.takeKeys() ?? null;
+  const fetchedOn = material === null ? node.connections : null;
+  const keys = material === null ? await unwrapKeys(node, credentials, pool) : KeyRing.restore(material, credentials.grant);
+  keepKeys(job, keys);
+  credentials.kek.fill(0);
+  return { keys, fetchedOn };
+}
+
+/** Unwraps the tenant's keys from the node, or from the pool if the node is unreachable. */
+async function unwrapKeys(node: NodeClient, { kek, grant }: Credentials, pool: Pool | null): Promise<KeyRing> {
+  const stored = node.connected || pool === null ? null : readWrappedKeys(pool.path);
+  const keys = stored ?? (await fetchKeys(node, kek));
+  if (stored === null && pool !== null) await storeWrappedKeys(pool.path, keys);
+  return KeyRing.open(kek, keys, grant);
+}
+
+/** Saves the keys for a restart after a crash. */
+function keepKeys({ kept }: ClientJob, keys: KeyRing): void {
+  if (kept == null) return;
+  const material = keys.exportFull();
+  kept.writeKeys(material);
+  wipeMaterial(material);
+}
+
+export interface FollowedKeys {
+  readonly lateKeys: LateChunkKeys;
+  /** Adds the new keys of the node's list. */
+  readonly updateKeys: (wrapped: readonly WrappedKey[]) => void;
+}
+
+/** Loads the keys of the epochs that other clients start, into the ring, the workers and the pool. */
+export function followKeys(
+  job: ClientJob,
+  session: NodeSession,
+  { keys, fetchedOn }: OpenedKeys,
+  { transfer, pool }: { transfer: TransferPool; pool: Pool | null },
+): FollowedKeys {
+  const { log } = job;
+  const { node } = session;
+  const lateKeys = new LateChunkKeys(session.link, keys, log);
+  const onNew = (): void => {
+    keepKeys(job, keys);
+    void lateKeys.store();
+  };
+  const epochs = new KeyEpochs({ node, keys, transfer, pool, onNew, log });
+  session.useKeyGate({ beforeCommit: () => lateKeys.beforeCommit(epochs), beforeResponse: (op, response) => epochs.before(op, response) });
+  session.onConnected(() => epochs.reconnected());
+  if (node.connections !== fetchedOn) epochs.reconnected();
+  const updateKeys = (wrapped: readonly WrappedKey[]): void => {
+    epochs.restore(wrapped);
+    void lateKeys.store();
+  };
+  return { lateKeys, updateKeys };
+}

@@ -1,0 +1,154 @@
+/** Creates, adopts and closes the L2 pool of a mount or staging daemon. */
+
+import { closeSync, existsSync } from "node:fs";
+import { join } from "node:path";
+import { pollUntil } from "../../common/async/poll.ts";
+import type { CacheSettings } from "../cache/policy.ts";
+import { CacheDirectory } from "../cache/pool/cache-directory.ts";
+import { PoolError } from "../cache/pool/cache-error.ts";
+import { Pool, type PoolOwner } from "../cache/pool/pool.ts";
+import { lockIfFree } from "../cache/pool/pool-lock.ts";
+import { replacementsDone } from "../cache/pool/save-latest.ts";
+import type { SpaceLimits } from "../cache/pool/space.ts";
+import { logWipe } from "../cache/pool/wipe.ts";
+import type { ClientConfig } from "../../common/config/mount-config.ts";
+import { ControlClient } from "../control/client.ts";
+import { CONTROL_SOCKET } from "../control/control.ts";
+import type { Credentials } from "../crypto/credentials.ts";
+import type { Logger } from "../../common/log.ts";
+import { type EffectivePolicy, nodeCacheLimitBytes } from "../../common/protocol/model/policy.ts";
+import { scrubInBackground } from "./background-scrub.ts";
+import type { FormerClient } from "./client-job.ts";
+
+/** A daemon needs milliseconds, unless it is stopped. */
+const RESUME_TIMEOUT_MS = 10_000;
+const RESUME_POLL_MS = 5;
+
+/** The pool's future owner. */
+export interface PoolUser {
+  readonly kind: "mount" | "stage";
+  readonly mountpoint: string | null;
+  /** The mount option. Default: "/". */
+  readonly subdir?: string;
+}
+
+export interface PoolJob {
+  readonly config: Pick<ClientConfig, "cacheDir" | "cacheDirMaxBytes" | "cachePoolId">;
+  readonly credentials: Pick<Credentials, "tenant" | "cluster">;
+  readonly settings: Pick<CacheSettings, "cacheMode" | "cacheL2MaxBytes">;
+  readonly policy: EffectivePolicy;
+  readonly log: Logger;
+}
+
+/**
+ * The path of the pool to adopt, or null.
+ * @throws CacheDirectoryError if cache_dir is not private to this user
+ */
+export function adoptedPoolPath({ config, credentials }: Pick<PoolJob, "config" | "credentials">): string | null {
+  const { cacheDir, cachePoolId: id } = config;
+  return id === null ? null : CacheDirectory.open(cacheDir).poolPath(credentials.tenant, id);
+}
+
+/**
+ * Returns null if the disk cache is disabled or unavailable. The pool of `former` is borrowed. A pool that pool_id names is
+ * provisional until the caller confirms it.
+ * @throws CacheDirectoryError if cache_dir is not private to this user; PoolError if the requested pool is unavailable
+ */
+export async function openPool(job: PoolJob, user: PoolUser, former: FormerClient | null = null): Promise<Pool | null> {
+  try {
+    return await openNewPool(job, user, former);
+  } catch (error) {
+    if (former === null || former.alive !== null) throw error;
+    // Applications are using the mount, so its restart must not fail because of its cache.
+    job.log.error({ err: error }, "cannot reopen the disk cache: it stays disabled until a remount");
+    return null;
+  }
+}
+
+async function openNewPool(
+  { config, credentials, settings, policy, log }: PoolJob,
+  { kind, mountpoint }: PoolUser,
+  former: FormerClient | null,
+): Promise<Pool | null> {
+  const { cachePoolId: id } = config;
+  const { cacheMode: mode, cacheL2MaxBytes: maxBytes } = settings;
+  if (mode === "bypass" || maxBytes === 0) {
+    if (id !== null)
+      throw new PoolError("failed", `cache pool ${id} can't be used: ${mode === "bypass" ? "the mode is bypass" : "cache_l2_max is 0"}`);
+    return null;
+  }
+  const directory = CacheDirectory.open(config.cacheDir);
+  const owner: PoolOwner = { tenant: credentials.tenant, cluster: credentials.cluster, mode, kind, mountpoint };
+  const nodeLimitBytes = (filesystemBytes: number): number =>
+    Math.min(nodeCacheLimitBytes(policy, filesystemBytes), config.cacheDirMaxBytes ?? Number.POSITIVE_INFINITY);
+  const limits: SpaceLimits = { maxBytes, nodeLimitBytes };
+  const lent = former?.takePool((lentId) => directory.poolPath(credentials.tenant, lentId)) ?? null;
+  if (lent !== null) return Pool.borrow(directory, lent.id, lent.lockFd, owner, limits);
+  try {
+    const pool = await (id === null
+      ? Pool.create(directory, owner, limits)
+      : Pool.adoptProvisionally(directory, id, owner, limits, requestPool));
+    // The mount is in use already.
+    if (former !== null) pool.confirm();
+    // Only after confirmation: the scrub would wipe a dead process's pool that is being adopted.
+    pool.whenConfirmed(() => void scrubInBackground(directory, log));
+    return pool;
+  } catch (error) {
+    if (id !== null || !(error instanceof Error && "errno" in error)) throw error;
+    // A full or failing disk. The cache is only an optimization.
+    log.warn({ err: error }, `${config.cacheDir}: cannot create a disk cache here; continuing without one`);
+    return null;
+  }
+}
+
+/** Destroys the pool that was to be adopted, because its tenant was shredded. Failures are left to the scrub. */
+export async function destroyPool({ config, credentials, log }: Pick<PoolJob, "config" | "credentials" | "log">): Promise<void> {
+  if (config.cachePoolId === null) return;
+  try {
+    const { tenant, cluster } = credentials;
+    const owner: PoolOwner = { tenant, cluster, mode: "organic", kind: "mount", mountpoint: null };
+    const pool = await Pool.adopt(
+      CacheDirectory.open(config.cacheDir),
+      config.cachePoolId,
+      owner,
+      { maxBytes: 0, nodeLimitBytes: () => 0 },
+      requestPool,
+    );
+    await closePool(pool, log);
+  } catch (error) {
+    log.warn({ err: error }, `cannot delete cache pool ${config.cachePoolId} of a shredded tenant`);
+  }
+}
+
+/** Overwrites and deletes a pool, and logs progress and failures. Never rejects. */
+export async function closePool(pool: Pool, log: Logger): Promise<void> {
+  try {
+    const { isProvisional } = pool;
+    await replacementsDone();
+    const report = await pool.close({ wipe: true, onProgress: logWipe(log, "wiping the disk cache") });
+    if (isProvisional) await untilDaemonResumes(pool.path);
+    if (report === null) return;
+    const { files, bytes, failed, faults } = report;
+    if (failed === 0) log.info({ pool: pool.id, files, bytes }, "the disk cache is wiped");
+    else log.error({ pool: pool.id, failed, faults }, `${failed} files of the disk cache could not be wiped: kiseki scrub will try again`);
+  } catch (error) {
+    log.error({ err: error, pool: pool.id }, "the disk cache could not be wiped: kiseki scrub will try again");
+  }
+}
+
+/** So that the command after a failed mount finds the daemon, whose control socket the mount may have replaced. */
+async function untilDaemonResumes(poolPath: string): Promise<void> {
+  const socket = join(poolPath, CONTROL_SOCKET);
+  const hasResumedOrEnded = (): boolean => {
+    if (existsSync(socket)) return true;
+    const unowned = lockIfFree(poolPath);
+    if (unowned !== null) closeSync(unowned);
+    return unowned !== null;
+  };
+  await pollUntil(hasResumedOrEnded, { everyMs: RESUME_POLL_MS, timeoutMs: RESUME_TIMEOUT_MS });
+}
+
+/** Asks a staging daemon to hand its pool over through the socket `socketName` in the pool's directory. */
+async function requestPool(poolPath: string, socketName: string): Promise<void> {
+  await new ControlClient(join(poolPath, CONTROL_SOCKET)).handOver(socketName);
+}

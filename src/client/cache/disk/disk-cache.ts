@@ -1,0 +1,434 @@
+/**
+ * L2: chunks on the local disk, in a pool private to this process. Each block read is checked against its CRC32 in the index. Any fault
+ * counts as a miss, and is recorded in disk-faults.ts.
+ *
+ * Reads go through chunk-files.ts into the arena's cells, under the deadline of stall-watch.ts. Fetched blocks wait in insert-queue.ts for
+ * space, and disk-chunks.ts then writes them through the disk Worker. Staged chunks are found through staging-disk.ts.
+ */
+
+import { pollUntil } from "../../../common/async/poll.ts";
+import { blockBytes, type ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { Logger } from "../../../common/log.ts";
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { messageOf } from "../../../common/message-of.ts";
+import { DiskStallError, StallWatch } from "../../../common/process/system/stall-watch.ts";
+import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import type { CacheMode } from "../../../common/protocol/model/policy.ts";
+import { Eviction } from "../eviction/eviction.ts";
+import type { ChunkIndex } from "../index/chunk-index.ts";
+import { decodeChunks, encodeChunks } from "../index/chunk-list.ts";
+import { NO_PACK } from "../index/pack-members.ts";
+import type { BlockArena } from "../memory/block-arena.ts";
+import type { Pool } from "../pool/pool.ts";
+import type { WipeProgress, WipeReport } from "../pool/wipe.ts";
+import { ChunkFiles, type FileKey, type HeldFile } from "./chunk-files.ts";
+import { adoptChunks } from "./disk-adoption.ts";
+import { DiskChunks } from "./disk-chunks.ts";
+import { DiskFaults, type FaultKind, faultKind } from "./disk-faults.ts";
+import { DiskWriter } from "./disk-writer.ts";
+import { InsertQueue } from "./insert-queue.ts";
+import { type AskPool, SpaceSharing } from "./space-sharing.ts";
+import { crcAt, padded, type StagedChunk, type StagedChunkSource, type StagingDisk } from "./staging-disk.ts";
+
+export interface DiskCacheOptions {
+  readonly pool: Pool;
+  readonly index: ChunkIndex;
+  readonly mode: Exclude<CacheMode, "bypass">;
+  readonly arena: BlockArena;
+  readonly askPool: AskPool;
+  readonly log: Logger;
+}
+
+interface Fault {
+  readonly kind: FaultKind;
+  readonly detail: string;
+}
+
+/** Where a read finds its blocks. */
+interface Location {
+  readonly key: FileKey;
+  readonly path: string;
+  /** Of the chunk. */
+  readonly offset: number;
+  /** The file can be read in whole sectors. */
+  readonly isAligned: boolean;
+  crcOf(block: number): number;
+}
+
+/** A hung disk must not block an unmount for ever. */
+const QUIET_WAIT_MS = 10_000;
+/** Polling interval while waiting for reads and writes to finish. */
+const IDLE_POLL_MS = 5;
+const UNTIL_QUIET = { everyMs: IDLE_POLL_MS, timeoutMs: QUIET_WAIT_MS };
+/** Reads use at most an eighth of the arena. With the insert queue's quarter, a hung disk still leaves the half that writers may fill. */
+const READS_ARENA_PART = 8;
+
+/** The fields are those of `kiseki cache stats`, and src/client/control/stats.ts describes them. */
+export interface DiskTierStats {
+  readonly maxBytes: number;
+  readonly bytes: number;
+  readonly pinnedBytes: number;
+  readonly entries: number;
+  readonly insertions: number;
+  readonly queued: number;
+  readonly dropped: number;
+  readonly refused: number;
+  readonly evictions: number;
+  readonly faults: Record<string, number>;
+  readonly outOfUse: string | null;
+}
+
+export class DiskCache implements StagingDisk {
+  readonly sharing: SpaceSharing;
+  readonly #pool: Pool;
+  readonly #index: ChunkIndex;
+  readonly #arena: BlockArena;
+  readonly #eviction: Eviction;
+  readonly #faults: DiskFaults;
+  readonly #log: Logger;
+  readonly #files = new ChunkFiles();
+  #stagedChunks: StagedChunkSource | null = null;
+  readonly #writer: DiskWriter;
+  readonly #chunks: DiskChunks;
+  readonly #queue: InsertQueue;
+  readonly #watch: StallWatch;
+  /** Slots of chunk files that staging has pinned. */
+  readonly #staged = new Set<number>();
+  /** Reads in progress. */
+  #users = 0;
+  #state: "open" | "wiping" | "closed" = "open";
+  /** The pool is being handed over. */
+  #isFrozen = false;
+  #wiping: Promise<WipeReport> | null = null;
+
+  constructor({ pool, index, mode, arena, askPool, log }: DiskCacheOptions) {
+    this.#pool = pool;
+    this.#index = index;
+    this.#arena = arena;
+    this.#eviction = new Eviction(index);
+    this.#log = log;
+    this.#faults = new DiskFaults(pool.path, log);
+    this.#watch = new StallWatch({
+      weightMax: arena.cellCount / READS_ARENA_PART,
+      onStall: () => {
+        this.#faults.onStall(new DiskStallError().message);
+        this.#queue.clear();
+      },
+      onResponsive: () => this.#faults.onResponsive(),
+    });
+    this.#writer = new DiskWriter(arena.memory);
+    this.#chunks = new DiskChunks({
+      pool,
+      index,
+      eviction: this.#eviction,
+      files: this.#files,
+      writer: this.#writer,
+      faults: this.#faults,
+      onSpace: () => this.#queue.resume(),
+    });
+    const canWrite = (): boolean => this.#state === "open" && !this.#isFrozen && this.#faults.canWrite;
+    this.sharing = new SpaceSharing({
+      space: pool.space,
+      index,
+      chunks: this.#chunks,
+      ask: askPool,
+      canWrite: () => pool.isOwn && canWrite(),
+    });
+    this.#queue = new InsertQueue({
+      arena,
+      index,
+      chunks: this.#chunks,
+      space: pool.space,
+      pinned: mode === "pinned",
+      canWrite,
+      admits: (id, bytes) => this.#eviction.admits(id, bytes),
+      onFull: (bytes) => this.sharing.claimShare(bytes),
+    });
+  }
+
+  /** Verifies and indexes the chunks that another process left in the pool. Never throws: unreadable chunks become misses. */
+  async adopt(): Promise<void> {
+    try {
+      const { refused } = await adoptChunks(this.#pool, this.#index, this.#writer);
+      if (refused > 0) this.#log.warn({ path: this.#pool.path, refused }, "deleted corrupt chunks from the adopted pool");
+    } catch (error) {
+      this.#faults.onRead(faultKind(error), `${this.#pool.path}: ${messageOf(error)}`);
+    }
+  }
+
+  /** Stops writes and evictions for a handover, while reads continue. Resolves to the chunk list for the new process's restore(). */
+  async freeze(): Promise<Uint8Array> {
+    this.#isFrozen = true;
+    this.#queue.clear();
+    if (!(await pollUntil(() => !this.#isWriting, UNTIL_QUIET)))
+      throw new Error("cannot hand over the disk cache: its disk does not respond");
+    return encodeChunks(this.#index);
+  }
+
+  /** Undoes freeze() after a failed handover. */
+  thaw(): void {
+    this.#isFrozen = false;
+  }
+
+  /** Loads the chunk list from another process's freeze(). */
+  restore(chunks: Uint8Array): void {
+    try {
+      decodeChunks(chunks, this.#index);
+    } catch (error) {
+      this.#log.warn({ err: error }, "part of the disk cache was lost in the handover");
+    }
+  }
+
+  /** Whether all these blocks are cached. */
+  has(ref: ChunkRef, first: number, count: number): boolean {
+    if (this.#findStaged(ref) !== null) return true;
+    const slot = this.#find(ref);
+    return slot >= 0 && this.#index.hasBlocks(slot, first, count);
+  }
+
+  /** False if none of the chunk's blocks is cached. */
+  mayHave(ref: ChunkRef): boolean {
+    return this.#find(ref) >= 0 || this.#findStaged(ref) !== null;
+  }
+
+  #findStaged(ref: ChunkRef): StagedChunk | null {
+    return this.#state === "open" && this.#faults.canRead ? (this.#stagedChunks?.find(ref) ?? null) : null;
+  }
+
+  #find(ref: ChunkRef): number {
+    if (this.#state !== "open" || !this.#faults.canRead) return -1;
+    const slot = this.#index.find(ref.id);
+    return slot >= 0 && this.#index.bytes(slot) === ref.bytes ? slot : -1;
+  }
+
+  /**
+   * Fills cells with the blocks from `first` on. Returns false on a miss or a fault, possibly after writing to the cells.
+   * @throws only DiskStallError
+   */
+  read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
+    if (!this.has(ref, first, cells.length)) return Promise.resolve(false);
+    return this.#watch.run(cells.length, () => this.#read(ref, first, cells));
+  }
+
+  #read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
+    const staged = this.#findStaged(ref);
+    return staged === null ? this.#readIndexed(ref, first, cells) : this.#readStaged(staged, ref, first, cells);
+  }
+
+  async #readIndexed(ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
+    const slot = this.#find(ref);
+    if (slot < 0 || !this.#index.hasBlocks(slot, first, cells.length)) return false;
+    this.#index.hold(slot);
+    try {
+      const fault = await this.#readBlocks(this.#locationOf(slot, ref), ref, first, cells);
+      if (fault === null) {
+        this.#eviction.onRead(slot, cells.length);
+        return true;
+      }
+      // Removed meanwhile: its bytes may be zeros by now.
+      if (this.#index.isRemoved(slot) || this.#state !== "open") return false;
+      this.#faults.onRead(fault.kind, fault.detail);
+      // Otherwise each chunk of one bad pack would count as a fault, and together they would disable the cache.
+      const pack = this.#index.pack(slot);
+      for (const removed of pack === NO_PACK ? [slot] : this.#index.packMembers(pack)) this.#staged.delete(removed);
+      void (pack === NO_PACK ? this.#chunks.remove(slot) : this.#chunks.removePack(pack));
+      return false;
+    } finally {
+      this.#index.release(slot);
+    }
+  }
+
+  #locationOf(slot: number, ref: ChunkRef): Location {
+    const crcOf = (block: number): number => this.#index.blockCrc(slot, block);
+    const pack = this.#index.pack(slot);
+    if (pack === NO_PACK) return { key: slot, path: this.#chunks.path(ref.id), offset: 0, isAligned: ref.bytes >= BLOCK_BYTES, crcOf };
+    const path = this.#pool.packPath(pack);
+    return { key: path, path, offset: this.#index.offset(slot), isAligned: true, crcOf };
+  }
+
+  async #readStaged(chunk: StagedChunk, ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
+    const { path, offset, crcs } = chunk;
+    const crcOf = (block: number): number => crcAt(crcs, block);
+    const fault = await this.#readBlocks({ key: path, path, offset, isAligned: true, crcOf }, ref, first, cells);
+    if (fault === null) return true;
+    // A restaged dataset may still have the chunk.
+    if (chunk.released.aborted) return await this.#read(ref, first, cells);
+    this.#faults.onRead(fault.kind, fault.detail);
+    // Other errors, such as EMFILE, say nothing about the data.
+    if (fault.kind !== "other") chunk.discard();
+    return false;
+  }
+
+  async #readBlocks(location: Location, ref: ChunkRef, first: number, cells: readonly number[]): Promise<Fault | null> {
+    const { key, path, offset, isAligned } = location;
+    const targets = cells.map((cell, i) => {
+      const bytes = blockBytes(ref.bytes, first + i);
+      return this.#view(cell, isAligned ? padded(bytes) : bytes);
+    });
+    const wanted = Math.min(ref.bytes, (first + cells.length) * BLOCK_BYTES) - first * BLOCK_BYTES;
+    // The read may outlive its caller.
+    for (const cell of cells) this.#arena.pin(cell);
+    this.#users++;
+    try {
+      const got = await this.#files.read(key, path, targets, offset + first * BLOCK_BYTES, isAligned);
+      if (got < wanted) return { kind: "short", detail: `${path} is truncated` };
+      let block = first;
+      for (const cell of cells) {
+        if (Bun.hash.crc32(this.#view(cell, blockBytes(ref.bytes, block))) !== location.crcOf(block))
+          return { kind: "crc", detail: `${path}: block ${block} fails its checksum` };
+        block++;
+      }
+      return null;
+    } catch (error) {
+      return { kind: faultKind(error), detail: `${path}: ${messageOf(error)}` };
+    } finally {
+      this.#users--;
+      this.#arena.unpinAll(cells);
+    }
+  }
+
+  #view(cell: number, bytes: number): Uint8Array {
+    const view = this.#arena.bytes(cell);
+    return bytes === BLOCK_BYTES ? view : view.subarray(0, bytes);
+  }
+
+  /**
+   * An image or a pack, for a reader that verifies the blocks itself, and calls read() after any failure. A wipe need not wait for that
+   * reader, since zeroed blocks fail their checksums. null: the file cannot be read now.
+   */
+  holdStaged(path: string): MaybePromise<HeldFile | null> {
+    if (this.#state !== "open" || !this.#faults.canRead) return null;
+    return (
+      this.#files.hold(path) ??
+      this.#watch
+        .run(0, () => this.#files.open(path))
+        .then(
+          () => this.#files.hold(path),
+          () => null,
+        )
+    );
+  }
+
+  /** Records a miss of `count` blocks. */
+  onMiss(ref: ChunkRef, count: number): void {
+    this.#eviction.onMiss(ref.id, count * BLOCK_BYTES, ref.bytes);
+  }
+
+  /** Queues blocks for insertion, unless that would delay a reader. The cells must be pinned and final. Never throws. */
+  insert(ref: ChunkRef, first: number, cells: readonly number[]): void {
+    if (this.#state === "open") this.#queue.add(ref, first, cells);
+  }
+
+  readStagedFrom(source: StagedChunkSource): void {
+    this.#stagedChunks = source;
+  }
+
+  closeStaged(path: string): void {
+    this.#files.drop(path);
+  }
+
+  discard(ref: ChunkRef): void {
+    const slot = this.#find(ref);
+    if (slot >= 0 && !this.#staged.has(slot)) void this.#chunks.remove(slot);
+  }
+
+  pin(ref: ChunkRef): boolean {
+    const slot = this.#find(ref);
+    if (slot < 0 || !this.#index.isComplete(slot)) return false;
+    this.#index.setPinned(slot, true);
+    this.#staged.add(slot);
+    return true;
+  }
+
+  async unpinChunk(ref: ChunkRef): Promise<void> {
+    const slot = this.#index.find(ref.id);
+    if (slot < 0 || !this.#staged.delete(slot)) return;
+    await this.#chunks.remove(slot);
+  }
+
+  async freeSpace(bytes: number): Promise<boolean> {
+    if (!(await this.#reserve(bytes))) return false;
+    this.#pool.space.cancel(bytes);
+    return true;
+  }
+
+  /** Reserves space, and evicts unpinned chunks if needed: first this pool's, then those of the others. */
+  async #reserve(bytes: number): Promise<boolean> {
+    const { space } = this.#pool;
+    while (!(await space.reserveSoon(bytes))) {
+      if (space.usedBytes - this.sharing.evictableBytes + bytes > space.maxBytes) return false;
+      const isFreeing = this.#chunks.isEvicting || this.#chunks.evict(bytes) || this.#chunks.isEvicting;
+      const mayAsk = this.#state === "open" && space.usedBytes + bytes <= space.maxBytes;
+      if (!isFreeing && !(mayAsk && (await this.sharing.takeForStaging(bytes)))) return await space.reserveSoon(bytes);
+      await pollUntil(() => !this.#chunks.isEvicting, { everyMs: IDLE_POLL_MS });
+    }
+    return true;
+  }
+
+  onFault(kind: FaultKind, detail: string): void {
+    this.#faults.onRead(kind, detail);
+  }
+
+  stats(): DiskTierStats {
+    const { maxBytes, usedBytes } = this.#pool.space;
+    return {
+      maxBytes,
+      bytes: usedBytes,
+      pinnedBytes: this.#index.pinnedBytes + (this.#stagedChunks?.bytes ?? 0),
+      entries: this.#index.size,
+      insertions: this.#chunks.insertedBlocks,
+      queued: this.#queue.queued,
+      dropped: this.#queue.dropped,
+      refused: this.#queue.refused,
+      evictions: this.#chunks.evictedChunks,
+      faults: { ...this.#faults.counts },
+      outOfUse: this.#faults.outOfUse,
+    };
+  }
+
+  /** Overwrites and deletes everything, staged files too; the pool stays and can be used again. */
+  wipe(onProgress?: (progress: WipeProgress) => void): Promise<WipeReport> {
+    this.#wiping ??= this.#wipe(onProgress).finally(() => {
+      this.#wiping = null;
+    });
+    return this.#wiping;
+  }
+
+  async #wipe(onProgress?: (progress: WipeProgress) => void): Promise<WipeReport> {
+    this.#requireOpen();
+    this.#state = "wiping";
+    try {
+      if (!(await this.#quiet())) throw new Error("cannot wipe the disk cache: its disk does not respond");
+      for (const slot of this.#index.entries()) this.#index.remove(slot);
+      this.#staged.clear();
+      this.#files.close();
+      return await this.#pool.wipeContents(onProgress);
+    } finally {
+      if (this.#state === "wiping") this.#state = "open";
+    }
+  }
+
+  /** Stops using the pool. Resolves when all reads and writes have finished. */
+  async close(): Promise<void> {
+    if (this.#state === "closed") return;
+    this.#state = "closed";
+    await this.#wiping?.catch(() => undefined);
+    await this.#quiet();
+    await this.#writer.close();
+    this.#files.close();
+  }
+
+  /** Drops queued insertions, and waits for running reads and writes. Returns false on timeout. */
+  async #quiet(): Promise<boolean> {
+    this.#queue.clear();
+    return await pollUntil(() => this.#users === 0 && !this.#isWriting, UNTIL_QUIET);
+  }
+
+  get #isWriting(): boolean {
+    return this.#writer.pendingCount > 0 || this.#pool.space.isBusy;
+  }
+
+  #requireOpen(): void {
+    if (this.#state !== "open") throw new Error(`the disk cache is ${this.#state}`);
+  }
+}

@@ -1,0 +1,180 @@
+/**
+ * The HTTP API on the control socket of a mount or staging daemon. The server knows only the interfaces declared here.
+ *
+ *     GET  /stats     CacheStats
+ *     GET  /metrics   the same for Prometheus
+ *     GET  /status    PoolStatus
+ *     POST /wipe      {}                        -> WipeReport
+ *     POST /stage     {path, timeoutSeconds?}   -> lines of JSON: StageEvent, the last one "done" or "failed"
+ *     POST /release   {path} or {all: true}     -> ReleaseReport
+ *     POST /yield     {bytes}                   -> Yielded: frees unpinned disk space for another pool
+ *     GET  /activity, /profile, /file, /quota   of a mount: mount-view.ts
+ *     GET  /report    MountReport
+ *     POST /handover  {socket}                  -> {} when the lock has been sent
+ *     GET  /settings  MountSettings
+ *     POST /succession                          -> see client/daemon/upgrade/handover-messages.ts
+ *
+ * A failure is {error: {code, message}} with a status of 400 (bad request), 404, 409 (wrong state) or 500.
+ *
+ * The two ends may be of different releases. Clients ignore unknown fields, values and events, so a new field must be optional in their
+ * schemas.
+ */
+import { z } from "zod";
+import type { Yielded } from "../cache/disk/space-sharing.ts";
+import type { StagedDataset, StageProgress, UnstagedLink } from "../staging/reports.ts";
+import type { MountReport } from "./mount-report.ts";
+import type { MountView } from "./mount-view.ts";
+import { openEnum } from "./open-enum.ts";
+import { type CacheStats, type StatsSource, stagedDatasetSchema } from "./stats.ts";
+
+/** The socket's name in a pool's directory. */
+export const CONTROL_SOCKET = "control.sock";
+
+/** The message of the 404 for a route that the process does not have. Released binaries send it, so it cannot change. */
+export const UNKNOWN_ROUTE = "no such request";
+
+/** A path in the tree of a mount: absolute, normalized. */
+const treePath = z
+  .string()
+  .min(1)
+  .max(4_096)
+  .refine((path) => path.startsWith("/") && !path.includes("\0"), "expected an absolute path");
+
+export const stageRequestSchema = z.object({ path: treePath, timeoutSeconds: z.number().positive().optional() });
+export const releaseRequestSchema = z.union([z.object({ path: treePath }), z.object({ all: z.literal(true) })]);
+export const yieldRequestSchema = z.object({ bytes: z.int().nonnegative() });
+export const yieldedSchema = z.object({ freedBytes: z.number(), spareBytes: z.number() });
+export const handOverRequestSchema = z.object({ socket: z.string().regex(/^adopt-\d{1,10}\.sock$/) });
+
+const unstagedLinkSchema = z.object({
+  path: z.string(),
+  target: z.string(),
+  reason: openEnum<UnstagedLink["reason"]>(),
+});
+
+export const stageProgressSchema = z.object({
+  unstagedLinks: z.object({ count: z.number(), first: z.array(unstagedLinkSchema) }).optional(),
+  files: z.number(),
+  bytes: z.number(),
+  filesDone: z.number(),
+  bytesDone: z.number(),
+  walked: z.boolean(),
+});
+/** A StageProgress, as a process of any release reports it. */
+export type ReportedProgress = z.infer<typeof stageProgressSchema>;
+
+export const stageEventSchema = z.discriminatedUnion("type", [
+  z.object({ type: z.literal("progress"), progress: stageProgressSchema }),
+  z.object({ type: z.literal("done"), dataset: stagedDatasetSchema }),
+  z.object({
+    type: z.literal("failed"),
+    /** `reason`: the code of a StagingError, from release 0.4.0 on. */
+    error: z.object({ code: z.string(), reason: z.string().optional(), message: z.string(), exitStatus: z.number() }),
+  }),
+]);
+export type StageEvent = z.infer<typeof stageEventSchema>;
+
+export const poolStatusSchema = z.object({
+  pool: z.string().nullable(),
+  kind: openEnum<"mount" | "stage">(),
+  tenant: z.string(),
+  mountpoint: z.string().nullable(),
+  /** The name of the snapshot that the process stages from. Absent: the live tree. */
+  snapshot: z.string().optional(),
+  datasets: z.array(stagedDatasetSchema),
+});
+export type PoolStatus = z.infer<typeof poolStatusSchema>;
+
+export const wipeReportSchema = z.object({ l1Bytes: z.number(), l2Bytes: z.number(), datasets: z.number() });
+export type WipeReport = z.infer<typeof wipeReportSchema>;
+
+export const releaseReportSchema = z.object({
+  released: z.array(z.string()),
+  bytes: z.number(),
+  /** The staging daemon has nothing left, and deletes its pool and exits. */
+  ends: z.boolean(),
+});
+export type ReleaseReport = z.infer<typeof releaseReportSchema>;
+
+/** An invalid request, a missing object, a wrong state or an object that cannot be read now. The message is ready for the user. */
+export class ControlError extends Error {
+  override readonly name = "ControlError";
+  readonly code: "not_found" | "conflict" | "bad_request" | "unavailable";
+
+  constructor(code: ControlError["code"], message: string, options?: { cause?: unknown }) {
+    super(message, options);
+    this.code = code;
+  }
+}
+
+/** The process is of a release that lacks the request. */
+export class ControlUnsupported extends ControlError {
+  /** `ability` completes "cannot ...". */
+  constructor(ability: string) {
+    super("not_found", `its process is of an older release that cannot ${ability}: unmount it and mount it again with this release`);
+  }
+}
+
+export interface StageControlOptions {
+  readonly signal: AbortSignal;
+  /** Staging fails if it takes longer. */
+  readonly timeoutMs?: number;
+  readonly onProgress: (progress: StageProgress) => void;
+}
+
+/** The staging operations of the control socket. */
+export interface StagingControl {
+  /**
+   * Stages a file or a directory tree, resuming an earlier attempt. Rejects soon after `signal` is aborted, and keeps the fetched data for
+   * the next attempt.
+   */
+  stage(path: string, options: StageControlOptions): Promise<void>;
+  datasets(): readonly StagedDataset[];
+  /** Unpins and zeroizes. Resolves to the bytes that were freed. @throws StagingRefusal */
+  release(path: string): Promise<number>;
+}
+
+/** The caches of this process. */
+export interface ControlledCaches {
+  readonly mode: CacheStats["mode"];
+  readonly pool: CacheStats["pool"];
+  readonly stats: StatsSource;
+  wipe(): Promise<WipeReport>;
+  yieldSpace(bytes: number): Promise<Yielded>;
+  /** @throws ControlError conflict: this process stages nothing (no pool, or the policy forbids it) */
+  staging(): StagingControl;
+}
+
+export const mountSettingsSchema = z.object({
+  /** The options that were given, as text: common/config/mount-options.ts. */
+  given: z.array(z.object({ name: z.string(), text: z.string(), source: z.string() })),
+  kernelFlags: z.array(z.string()),
+});
+export type MountSettings = z.infer<typeof mountSettingsSchema>;
+
+/** A mount or a staging daemon. */
+export interface ControlTarget {
+  readonly kind: "mount" | "stage";
+  /** The snapshot option. */
+  readonly snapshot?: string | null;
+  /** Takes microseconds. */
+  stats(): CacheStats;
+  /** Empties and zeroizes both tiers, including staged data. */
+  wipe(): Promise<WipeReport>;
+  /** Evicts up to `bytes` of unpinned data from the disk. Takes a few seconds at most. */
+  yieldSpace(bytes: number): Promise<Yielded>;
+  /** @throws ControlError conflict: this process stages nothing (no pool, or the policy forbids it) */
+  staging(): StagingControl;
+  /** Absent: this is a staging daemon, on which nothing is mounted. */
+  readonly mount?: MountView;
+  /** Sends the pool's lock to this socket in the pool's directory, and exits. Absent for a mount. */
+  readonly handOver?: (socketName: string) => Promise<void>;
+  /** Called when a staging daemon's last dataset was released, to delete the pool and exit. */
+  readonly end?: () => void;
+  /** The mount's options. Absent for a staging daemon. */
+  readonly settings?: MountSettings;
+  /** Absent for a staging daemon. */
+  readonly report?: () => Promise<MountReport>;
+  /** Handles one step of a live upgrade. @throws ControlError */
+  readonly succeed?: (request: unknown) => Promise<object>;
+}

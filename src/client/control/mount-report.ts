@@ -1,0 +1,25 @@
+/**
+ * A mount's report on itself. It is also the value of an extended attribute, so it reaches a command that can see neither the mount's
+ * process nor its control socket. The kernel checks no permission for a `system.` attribute, so reading it never waits for a storage node.
+ */
+import { z } from "zod";
+import { runtimeEntrySchema } from "../../common/process/lifecycle/runtime-file.ts";
+
+/** Every file has it, and none lists it. */
+export const REPORT_XATTR = "system.kiseki.report";
+
+export const mountReportSchema = z.object({
+  problems: z.array(z.string()),
+  warnings: z.array(z.string()),
+  /** Why the mount's root fails although a node responds, or null. */
+  unserved: z.string().nullable(),
+  /** The start of the outage, or null. */
+  lostSince: z.string().nullable(),
+  /** Describes the acknowledged changes that could not be applied, or null. */
+  loss: z.string().nullable(),
+  /** Whether the mount has unflushed data, once the node refuses its credentials. null: the node does not. */
+  lockout: z.enum(["flushed", "unflushed"]).nullable(),
+  /** Only for the mount's user and root. */
+  entry: runtimeEntrySchema.nullable(),
+});
+export type MountReport = z.infer<typeof mountReportSchema>;

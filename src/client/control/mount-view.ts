@@ -1,0 +1,149 @@
+/**
+ * A mount's reports other than cache statistics (stats.ts): FUSE requests, node requests and file layout.
+ *
+ *     GET /activity          MountActivity
+ *     GET /profile?ms=2000   Profile, returned after that time
+ *     GET /file?ino=N        FileInfo
+ *     GET /quota             Quota
+ */
+import { z } from "zod";
+import { openEnum } from "./open-enum.ts";
+
+const count = z.number().nonnegative();
+
+const operationSchema = z.object({
+  latency: z.object({ counts: z.array(count), count, sumSeconds: count }),
+  /** By errno or node error code. Many are normal, such as ENOENT. */
+  errors: z.record(z.string(), count),
+  bytes: count,
+});
+
+export const mountActivitySchema = z.object({
+  version: z.string(),
+  pid: z.int().positive(),
+  mountpoint: z.string(),
+  tenant: z.string(),
+  namespaces: z.array(z.string()),
+  /** The namespaces' original names. Absent in releases that cannot rename namespaces. */
+  firstNames: z.array(z.string()).optional(),
+  startedAt: z.string(),
+  /** FUSE requests, by their names in fuse_lowlevel_ops. Hits in the kernel's caches are not counted. */
+  fuse: z.record(z.string(), operationSchema),
+  /** Requests to the node, except chunk transfers (see transport in stats.ts). */
+  node: z.object({
+    address: z.string().nullable(),
+    version: z.string().nullable(),
+    /** The running nodes of a cluster, where `address` is the tenant's owner. None for a single node or an older mount. */
+    members: z.array(z.string()).optional(),
+    session: z.string(),
+    operations: z.record(z.string(), operationSchema),
+    waiting: count,
+    repeated: count,
+  }),
+  process: z.object({ cpuSeconds: count, residentBytes: count }),
+  /** Written by applications and not yet on the node. */
+  dirty: z.object({ bytes: count, files: count }),
+  /** Acknowledged changes that could not be applied: see client/fs/journal/losses.ts. */
+  losses: z
+    .object({ recovered: count, discarded: count, isUnreported: z.boolean() })
+    .default({ recovered: 0, discarded: 0, isUnreported: false }),
+  /** Why the node does not accept acknowledged changes that the mount still holds; null: it does. */
+  stall: z.string().nullable().default(null),
+  inodes: count,
+  /** Of these, those under a lease. */
+  leases: count.default(0),
+  openFiles: count,
+});
+export type MountActivity = z.infer<typeof mountActivitySchema>;
+
+const profileRowSchema = z.object({ requests: count, seconds: count, maxSeconds: count, errors: count, bytes: count });
+export type ProfileRow = z.infer<typeof profileRowSchema>;
+
+/** Rows are sorted by total time, descending. */
+export const profileSchema = z.object({
+  seconds: count,
+  operations: z.array(profileRowSchema.extend({ operation: z.string() })),
+  /** `command`: null if the process has exited or is not visible. */
+  processes: z.array(profileRowSchema.extend({ pid: count, command: z.string().nullable() })),
+  /** `path`: below the mountpoint; null where it is not in memory. */
+  files: z.array(profileRowSchema.extend({ ino: count, path: z.string().nullable() })),
+});
+export type Profile = z.infer<typeof profileSchema>;
+
+/** Limit of one profile: Bun 1.4.5 closes a response that is idle for 10 s. */
+export const PROFILE_MAX_MS = 8_000;
+
+export const fileInfoSchema = z.object({
+  ino: count,
+  namespace: z.string(),
+  inode: count,
+  /** 128 random bits, never reused. */
+  fileId: z.string(),
+  type: openEnum<"file" | "folder" | "symlink" | "other">(),
+  /** As a decimal: it may be beyond 2^53. */
+  size: z.string(),
+  /** Names in a directory. */
+  entries: count.nullable(),
+  /** Of the file's bytes, those that are not holes. */
+  allocatedBytes: count,
+  /** Counts of 64 MiB region records, of contiguous runs within a chunk, and of distinct chunks. */
+  regions: count,
+  fragments: count,
+  chunks: count,
+  /** The plaintext size of these chunks. */
+  chunkBytes: count,
+  /** Bytes stored in the file's records instead of chunks. */
+  inlineBytes: count,
+  /** Bytes deduplicated within the file. */
+  repeatedBytes: count,
+  /** Chunk bytes in L1 and in L2. */
+  memoryBytes: count,
+  diskBytes: count,
+  /** The dataset that pins the file. */
+  staged: z.string().nullable(),
+  dirtyBytes: count,
+  openCount: count,
+  /** The mount holds a lease on the inode. */
+  leased: z.boolean(),
+});
+export type FileInfo = z.infer<typeof fileInfoSchema>;
+
+const limitSchema = z.object({ used: count, limit: count.nullable() });
+/** The bytes that deleting all snapshots would free. null: the node is still counting. Absent: the node is older than 0.4.0. */
+const snapshotsSchema = z.object({ bytes: count.nullable() }).optional();
+export const quotaSchema = z.object({
+  tenant: z.string(),
+  bytes: limitSchema,
+  inodes: limitSchema,
+  namespaces: limitSchema,
+  snapshots: snapshotsSchema,
+  /** The content of the deleted files in the mounted namespaces. null: it is still being counted. Only a mount can read it. */
+  trash: z
+    .object({ bytes: count.nullable(), perNamespace: z.array(z.object({ namespace: z.string(), bytes: count.nullable() })) })
+    .optional(),
+  /** The namespaces that have a quota; absent if none has. Bytes are counted only under a limit. */
+  perNamespace: z
+    .array(
+      z.object({
+        namespace: z.string(),
+        bytes: limitSchema.nullable(),
+        inodes: limitSchema,
+        snapshots: snapshotsSchema,
+        /** Of a Kubernetes volume: `snapshots` is no part of `bytes`. */
+        excludesSnapshots: z.boolean().optional(),
+      }),
+    )
+    .optional(),
+});
+export type Quota = z.infer<typeof quotaSchema>;
+
+/** The source of the reports above. */
+export interface MountView {
+  /** Takes microseconds. */
+  activity(): MountActivity;
+  /** Traces all requests for `ms`. */
+  profile(ms: number): Promise<Profile>;
+  /** @throws ControlError not_found */
+  file(ino: number): Promise<FileInfo>;
+  quota(): Promise<Quota>;
+}

@@ -1,0 +1,150 @@
+/**
+ * Cache statistics of a mount or staging daemon: the body of GET /stats, the output of `kiseki cache stats --json`, and the source of the
+ * Prometheus metrics. The caches count in plain fields, which are read on request.
+ */
+import { z } from "zod";
+import type { ReadStats } from "../cache/read-stats.ts";
+import type { StagedDataset } from "../staging/reports.ts";
+import { openEnum } from "./open-enum.ts";
+
+const CREDENTIALS_STATES = ["valid", "expiring", "flushing", "closing", "expired", "refused"] as const;
+export type CredentialsState = (typeof CREDENTIALS_STATES)[number];
+
+const count = z.number().nonnegative();
+
+const latencySchema = z.object({ counts: z.array(count), count, sumSeconds: count });
+
+export const stagedDatasetSchema = z.object({
+  path: z.string(),
+  state: openEnum<StagedDataset["state"]>(),
+  files: count,
+  bytes: count,
+  stagedAt: z.string().nullable(),
+});
+/** A StagedDataset, as a process of any release reports it. */
+export type ReportedDataset = z.infer<typeof stagedDatasetSchema>;
+
+export const cacheStatsSchema = z.object({
+  version: z.string(),
+  pid: z.int().positive(),
+  kind: openEnum<"mount" | "stage">(),
+  mountpoint: z.string().nullable(),
+  tenant: z.string(),
+  startedAt: z.string(),
+  /** null: nothing is kept on disk (bypass). */
+  pool: z.object({ id: z.string(), path: z.string() }).nullable(),
+  mode: openEnum<"pinned" | "organic" | "bypass">(),
+  /** The effective policy, by the names that `kiseki policy` uses. */
+  policy: z.record(z.string(), z.unknown()),
+  /**
+   * In blocks of 64 KiB. l1Hits counts reads served from memory. l2Hits, misses and bypasses count blocks fetched from the disk or a node,
+   * including read-ahead. A block that two readers wait for counts once.
+   */
+  reads: z.object({ l1Hits: count, l2Hits: count, misses: count, bypasses: count }),
+  latency: z.object({ l1: latencySchema, l2: latencySchema, canonical: latencySchema }),
+  l1: z.object({ maxBytes: count, bytes: count, entries: count, evictions: count }),
+  l2: z
+    .object({
+      maxBytes: count,
+      /** Of chunks and images, on the disk. */
+      bytes: count,
+      pinnedBytes: count,
+      /** Chunks. */
+      entries: count,
+      /** Blocks of 64 KiB. */
+      insertions: count,
+      /** Blocks that are still to be written. Earlier releases do not report them. */
+      queued: count.default(0),
+      /** Blocks that were not inserted, because the disk did not keep up. */
+      dropped: count,
+      /** Blocks that were not inserted, because the cache was full of pinned or more valuable data. */
+      refused: count,
+      evictions: count,
+      /** By kind: "crc", "short", "io", "no_space", ... */
+      faults: z.record(z.string(), count),
+      /** Why the disk is out of use. null: it is in use. */
+      outOfUse: z.string().nullable(),
+    })
+    .nullable(),
+  datasets: z.array(stagedDatasetSchema),
+  /** By reason: "request", "disconnect", "key_revoked". */
+  wipes: z.record(z.string(), count),
+  node: z.object({
+    /** Invalid responses: mismatched with their request, or with inconsistent records. */
+    lies: count,
+    connected: z.boolean(),
+    /** When the connection was lost, in ISO 8601. null: connected. */
+    lostSince: z.string().nullable(),
+    /** When the client's certificate expires. */
+    credentialsExpire: z.string(),
+    /** Present if the credentials are a grant. */
+    isGrant: z.literal(true).optional(),
+    /** See client/assembly/credentials/expiry.ts. Absent before release 0.4.0, like the next field. */
+    credentialsState: z.enum(CREDENTIALS_STATES).optional(),
+    /** Why the latest credentials are not in use. null: they are. */
+    renewalFailure: z.string().nullable().optional(),
+    /** Why the client refuses the responding node. null: it does not, or no node responds. */
+    refusal: z.string().nullable(),
+  }),
+  /** Exclusive leases held, recalled and refused, and changed records that are not yet on the node. null: write-behind is off. */
+  exclusive: z.object({ held: count, recalled: count, refused: count, unsent: count, lost: count.default(0) }).nullable(),
+  /** Chunk transfers. */
+  transport: z.object({
+    /** libfabric's name of the fabric; null: TLS alone. */
+    fabric: z.string().nullable(),
+    /** Threads that use the fabric now. During the backoff after a failure they use TLS. */
+    openPaths: count,
+    fabricTransfers: count,
+    fabricBytes: count,
+    tlsTransfers: count,
+    tlsBytes: count,
+    /** TLS transfers that first failed on the fabric. */
+    fallbacks: count,
+    /** TLS transfers served by a chunk server other than the owner's process. */
+    otherNodes: count,
+    /** Transfers that such a server could not serve, and that went elsewhere. */
+    detours: count,
+  }),
+});
+export type CacheStats = z.infer<typeof cacheStatsSchema>;
+
+/** As a process of any release reports them: the first release has none of these sections, and a later one may have more. */
+export const reportedStatsSchema = cacheStatsSchema.partial({ node: true, exclusive: true, transport: true }).loose();
+export type ReportedStats = z.infer<typeof reportedStatsSchema>;
+
+export type MemoryTierStats = Readonly<CacheStats["l1"]>;
+
+/** The source of the statistics. Its methods run on the request loop, and must take microseconds. */
+export interface StatsSource {
+  readonly reads: Readonly<CacheStats["reads"]>;
+  readonly latency: ReadStats["latency"];
+  l1(): MemoryTierStats;
+  l2(): Readonly<CacheStats["l2"]>;
+  policy(): Readonly<Record<string, unknown>>;
+  datasets(): readonly StagedDataset[];
+  readonly wipes: Readonly<Record<string, number>>;
+  node(): Readonly<CacheStats["node"]>;
+  exclusive(): Readonly<CacheStats["exclusive"]>;
+  transport(): Readonly<CacheStats["transport"]>;
+}
+
+/** Identifies the reporting process. */
+export type StatsIdentity = Pick<CacheStats, "version" | "pid" | "kind" | "mountpoint" | "tenant" | "startedAt" | "pool" | "mode">;
+
+export function collectStats(identity: StatsIdentity, source: StatsSource): CacheStats {
+  const { l1, l2, canonical } = source.latency;
+  const { l1Hits, l2Hits, misses, bypasses } = source.reads;
+  return {
+    ...identity,
+    policy: { ...source.policy() },
+    reads: { l1Hits, l2Hits, misses, bypasses },
+    latency: { l1: l1.snapshot(), l2: l2.snapshot(), canonical: canonical.snapshot() },
+    l1: source.l1(),
+    l2: source.l2(),
+    datasets: [...source.datasets()],
+    wipes: { ...source.wipes },
+    node: source.node(),
+    exclusive: source.exclusive(),
+    transport: source.transport(),
+  };
+}

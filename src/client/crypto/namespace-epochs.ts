@@ -1,0 +1,148 @@
+/**
+ * The data keys of namespace epochs. A grant can derive those of its own namespaces, also after a rotation, and no others.
+ *
+ *     key that wraps later epochs (key-ring.ts)
+ *      └ root secret                 master credentials only
+ *         ├ epoch MAC key            in every grant: authenticates the wrapped keys, which a grant cannot unwrap
+ *         └ namespace secret         in read-write grants
+ *            ├ id key of an epoch    derives the keys of chunk ids: a reader cannot predict an id, and upload a forgery under it
+ *            └ read secret           in read-only grants
+ *               └ data key of an epoch
+ *
+ * Both keys of an epoch are HKDF-SHA256 with the start of the epoch's wrapped key as salt.
+ *
+ * The salt is unpredictable and only the node stores it. So a revoked grant gets no new keys, shredding destroys them all, and the node
+ * stores nothing for a grant.
+ */
+import { timingSafeEqual } from "node:crypto";
+import { lockMemory } from "../../../ffi/libc/protect.ts";
+import { writeU32 } from "../../common/protocol/codec/big-endian.ts";
+import { DATA_KEY_BYTES, EpochKeys, KeyLabel, namespaceInfo } from "./epoch-keys.ts";
+import { HmacSha256, hkdf32 } from "./hmac.ts";
+import { IntegrityError } from "./integrity-error.ts";
+import { secretCopy, sharedCopy } from "./key-wrap.ts";
+
+/** Follows the wrapped key of a namespace epoch. */
+export const EPOCH_MAC_BYTES = 16;
+const NO_SALT = new Uint8Array(0);
+
+/** The secret of one namespace, or with `namespace` null the root secret. */
+export interface Secret {
+  readonly namespace: string | null;
+  readonly key: Uint8Array;
+  /** False: it is the read secret. */
+  readonly isWritable: boolean;
+}
+
+export function rootSecret(laterEpochs: Uint8Array): Uint8Array {
+  return hkdf32(laterEpochs, NO_SALT, Buffer.from(KeyLabel.rootSecret));
+}
+
+export function epochMacKey(root: Uint8Array): Uint8Array {
+  return hkdf32(root, NO_SALT, Buffer.from(KeyLabel.epochMac));
+}
+
+function namespaceSecret(root: Uint8Array, namespace: string): Uint8Array {
+  return hkdf32(root, NO_SALT, namespaceInfo(KeyLabel.namespaceSecret, namespace));
+}
+
+/** Zeroes `secret`. */
+function toReadSecret(secret: Uint8Array): Uint8Array {
+  const read = hkdf32(secret, NO_SALT, Buffer.from(KeyLabel.readSecret));
+  secret.fill(0);
+  return read;
+}
+
+/** The secret that a grant gets. */
+export function grantedSecret(root: Uint8Array, namespace: string, isWritable: boolean): Uint8Array {
+  const secret = namespaceSecret(root, namespace);
+  return isWritable ? secret : toReadSecret(secret);
+}
+
+function withEpoch(bytes: Uint8Array, epoch: number): Uint8Array {
+  const joined = new Uint8Array(bytes.length + 4);
+  joined.set(bytes);
+  writeU32(joined, bytes.length, epoch);
+  return joined;
+}
+
+/** Appends the MAC to a wrapped key. */
+export function withEpochMac(macKey: Uint8Array, epoch: number, wrapped: Uint8Array): Uint8Array {
+  const mac = new HmacSha256(macKey).digestShared(withEpoch(wrapped, epoch));
+  return Uint8Array.of(...wrapped, ...mac.subarray(0, EPOCH_MAC_BYTES));
+}
+
+export function hasEpochMac(macKey: Uint8Array, epoch: number, wrapped: Uint8Array): boolean {
+  if (wrapped.length < DATA_KEY_BYTES + EPOCH_MAC_BYTES) return false;
+  return timingSafeEqual(withEpochMac(macKey, epoch, wrapped.subarray(0, -EPOCH_MAC_BYTES)), wrapped);
+}
+
+export function saltOf(wrapped: Uint8Array): Uint8Array {
+  return wrapped.subarray(0, DATA_KEY_BYTES);
+}
+
+export class NamespaceEpochs {
+  readonly #salts = new Map<number, Uint8Array>();
+  readonly #secrets = new Map<string | null, Secret>();
+  /** By epoch and namespace. */
+  readonly #keys = new Map<string, EpochKeys>();
+
+  /** Copies `salt`. */
+  addEpoch(epoch: number, salt: Uint8Array): void {
+    this.#salts.set(epoch, secretCopy(salt));
+  }
+
+  /** Copies the key. */
+  addSecret({ namespace, key, isWritable }: Secret): void {
+    if (this.#secrets.has(namespace)) return;
+    const copy = secretCopy(key);
+    lockMemory(copy);
+    this.#secrets.set(namespace, { namespace, key: copy, isWritable });
+  }
+
+  has(epoch: number): boolean {
+    return this.#salts.has(epoch);
+  }
+
+  /** @throws IntegrityError for an unknown epoch, or a namespace outside the grant */
+  keysOf(namespace: string, epoch: number): EpochKeys {
+    const name = `${epoch} ${namespace}`;
+    let keys = this.#keys.get(name);
+    if (keys !== undefined) return keys;
+    const salt = this.#salts.get(epoch);
+    if (salt === undefined) throw new IntegrityError(`no data key of epoch ${epoch}`);
+    const { key: secret, isWritable } = this.#secretOf(namespace);
+    const idKey = isWritable ? hkdf32(secret, salt, withEpoch(Buffer.from(KeyLabel.namespaceIds), epoch)) : null;
+    const readSecret = isWritable ? toReadSecret(secret) : secret;
+    const dataKey = hkdf32(readSecret, salt, withEpoch(Buffer.from(KeyLabel.namespaceData), epoch));
+    readSecret.fill(0);
+    lockMemory(dataKey);
+    keys = new EpochKeys(epoch, dataKey, idKey, namespace);
+    idKey?.fill(0);
+    this.#keys.set(name, keys);
+    return keys;
+  }
+
+  /** A copy, which the caller must zero. */
+  #secretOf(namespace: string): Secret {
+    const root = this.#secrets.get(null);
+    if (root !== undefined) return { namespace, key: namespaceSecret(root.key, namespace), isWritable: true };
+    const secret = this.#secrets.get(namespace);
+    if (secret === undefined) throw new IntegrityError(`the grant has no key of namespace ${namespace}`);
+    return { ...secret, key: secretCopy(secret.key) };
+  }
+
+  /** Copies in shared memory. Without an epoch the secrets are not needed, and stay here. */
+  export(): { salts: { epoch: number; key: Uint8Array }[]; secrets: Secret[] } {
+    const salts = Array.from(this.#salts, ([epoch, salt]) => ({ epoch, key: sharedCopy(salt) }));
+    const secrets = salts.length === 0 ? [] : Array.from(this.#secrets.values(), (secret) => ({ ...secret, key: sharedCopy(secret.key) }));
+    return { salts, secrets };
+  }
+
+  wipe(): void {
+    for (const salt of this.#salts.values()) salt.fill(0);
+    for (const { key } of this.#secrets.values()) key.fill(0);
+    for (const keys of this.#keys.values()) keys.wipe();
+    for (const map of [this.#salts, this.#secrets, this.#keys]) map.clear();
+  }
+}

@@ -1,0 +1,88 @@
+/** Executes the commands of a mount's users (client/control/user-commands.ts), each with its sender's permissions. */
+
+import type { MountConfig } from "../../../common/config/mount-config.ts";
+import { ControlError } from "../../control/control.ts";
+import type { FileInfo, MountView } from "../../control/mount-view.ts";
+import { type UserCommand, type UserResponse, userCommandSchema } from "../../control/user-commands.ts";
+import type { Filesystem } from "../../fs/filesystem.ts";
+import { isAtOrBelow, UserView } from "../../fs/names/user-view.ts";
+import { Permission } from "../../fs/posix/acl.ts";
+import { FsError } from "../../fs/posix/errno.ts";
+import type { Caller } from "../../fs/posix/vfs.ts";
+import { UNKNOWN_ID } from "../../fs/posix/vfs.ts";
+import type { CommandHandler, SenderAccess } from "../../fuse/ops/operation-context.ts";
+import { NodeError, TransportError } from "../../../common/protocol/errors.ts";
+import { failureOf } from "../../assembly/error-messages.ts";
+import { leadsTo } from "../../assembly/filesystem/subdirectory.ts";
+import { CommandJobs, type Pause } from "./command-jobs.ts";
+import { executeTrash } from "./trash-commands.ts";
+import type { FindWritable } from "./writable-entries.ts";
+
+type Command<C extends UserCommand["command"]> = Extract<UserCommand, { command: C }>;
+
+const UNKNOWN_USER = "a mount with allow_idmap cannot identify a user in another pid namespace; run the command in the mount's container";
+const UNPROVEN = "the mount is read-only, or this command cannot prove that it is not; use a writable mount and kiseki 0.5.0 or later";
+
+export function userCommands(filesystem: Filesystem, mount: MountView, config: MountConfig): CommandHandler {
+  const jobs = new CommandJobs();
+  const execute = async (caller: Caller, ino: number, command: UserCommand, access: SenderAccess): Promise<UserResponse> => {
+    if (command.command === "quota") return { result: await mount.quota() };
+    if (command.command === "subdir") return { result: { isMoved: !(await leadsTo(filesystem, config.subdir, filesystem.rootIno)) } };
+    if (caller.uid === UNKNOWN_ID) return { error: UNKNOWN_USER };
+    const { volume, number } = locate(filesystem, ino);
+    const view = new UserView(volume.namespace, await volume.namespace.getDirectory(number), caller, config);
+    if (command.command === "info") return { result: await info(mount, view, command) };
+    if (command.command !== "trash-list" && (config.readOnly || volume.isReadOnly)) throw new FsError("EROFS");
+    return await jobs.advance(command.job, view, async (onProgress, pause) => {
+      const job = command.command !== "trash-list" && command.proves === true ? command.job : undefined;
+      if (job !== undefined) return await executeTrash(view, volume, command, onProgress, byProofs(job, access, pause));
+      if (command.command !== "trash-list" && !(await access.isOpenWritably(caller.pid, ino, { isTree: true })))
+        throw new ControlError("conflict", UNPROVEN);
+      return await executeTrash(view, volume, command, onProgress, async (directories) => directories);
+    });
+  };
+  return async (caller, ino, request, access) => {
+    try {
+      return JSON.stringify(await execute(caller, ino, parse(request), access));
+    } catch (error) {
+      if (!(error instanceof ControlError || error instanceof NodeError || error instanceof TransportError)) throw error;
+      return JSON.stringify({ error: failureOf(error).message });
+    }
+  };
+}
+
+function byProofs(job: string, access: SenderAccess, pause: Pause): FindWritable {
+  return async (directories) => {
+    await pause({ prove: directories.map(({ path }) => path) });
+    return directories.filter(({ ino }) => access.takeProof(ino, job));
+  };
+}
+
+/** @throws FsError ENOTTY, as a release without commands does */
+function parse(request: string): UserCommand {
+  try {
+    return userCommandSchema.parse(JSON.parse(request));
+  } catch {
+    throw new FsError("ENOTTY");
+  }
+}
+
+function locate(filesystem: Filesystem, ino: number): ReturnType<Filesystem["locate"]> {
+  try {
+    return filesystem.locate(ino);
+  } catch (error) {
+    if (!(error instanceof FsError && (error.code === "EPERM" || error.code === "EROFS"))) throw error;
+    throw new ControlError("bad_request", "this directory only lists namespaces or snapshots; give a path within one");
+  }
+}
+
+async function info(mount: MountView, view: UserView, { path, treePath }: Command<"info">): Promise<FileInfo> {
+  const inode = await view.find(path);
+  if (inode === null) throw new FsError("ENOENT");
+  await view.require(inode, Permission.READ);
+  const told = await mount.file(inode.ino);
+  // A dataset that has the file through a link may lie in a directory that is closed to the user.
+  const isAbove = told.staged === null || told.staged === "/" || isAtOrBelow(treePath, told.staged);
+  // The command itself has the directory open, which a snapshot mount does not learn.
+  return { ...told, staged: isAbove ? told.staged : treePath, openCount: Math.max(0, told.openCount - (inode === view.top ? 1 : 0)) };
+}

@@ -1,0 +1,118 @@
+/** A crashed mount process, reconstructed from its shared memory and from the requests that wait in the kernel. */
+
+import { LibcError } from "../../../../ffi/libc/errors.ts";
+import { close, duplicate, write } from "../../../../ffi/libc/libc.ts";
+import { maxOf } from "../../../common/arrays.ts";
+import type { FullKeyMaterial } from "../../crypto/key-ring.ts";
+import type { Filesystem } from "../../fs/filesystem.ts";
+import type { HandedFiles } from "../../fs/handover.ts";
+import type { MountLocks } from "../../fs/locks/mount-locks.ts";
+import { resendNotification } from "../../fuse/invalidate/notifications.ts";
+import { isDisconnected } from "../../../common/process/lifecycle/passed-device.ts";
+import { Kernel } from "../../../common/process/system/kernel-features.ts";
+import type { LentPool } from "../../assembly/client-job.ts";
+import { DEVICE_FD, KEPT_FD } from "../../supervisor/descriptors.ts";
+import { failReadRequests } from "../../supervisor/fail-requests.ts";
+import { type FormerSession, KeptMemory } from "../../supervisor/kept-memory.ts";
+import { SOON_MS } from "../../supervisor/request-table.ts";
+import type { FormerProcess } from "./former-process.ts";
+import type { HandOverResponse } from "./handover-messages.ts";
+
+/** For a process that the supervisor has started. @throws LibcError */
+export function receiveDeadProcess(): DeadProcess {
+  // The duplicates are not inherited by child processes.
+  const [device, memory] = [duplicate(DEVICE_FD), duplicate(KEPT_FD)];
+  for (const fd of [DEVICE_FD, KEPT_FD]) close(fd);
+  return new DeadProcess(KeptMemory.restore(memory), device);
+}
+
+export class DeadProcess implements FormerProcess {
+  readonly kept: KeptMemory;
+  readonly knownStore: FormerProcess["knownStore"];
+  readonly namespaces: readonly string[];
+  readonly alive = null;
+  readonly formerSession: FormerSession | null;
+  /** The new process starts with an empty disk cache. The old one is scrubbed like any dead pool. */
+  readonly chunks = new Uint8Array();
+  readonly device: number;
+  readonly #pool: LentPool | null;
+  /** A snapshot, because the new process rewrites the notes before any file is reopened. */
+  readonly #writesLost: ReadonlySet<number>;
+  #inherited: Promise<void> = Promise.resolve();
+
+  /** `device`: the mount's /dev/fuse. `pool`: its pool, if the lock was copied before it died. */
+  constructor(kept: KeptMemory, device: number, pool: LentPool | null = null) {
+    this.#pool = pool;
+    this.kept = kept;
+    this.knownStore = kept.knownStore;
+    this.namespaces = kept.namespaces;
+    this.formerSession = kept.settings.formerSession ?? null;
+    this.device = device;
+    this.#writesLost = kept.writesLost;
+  }
+
+  takeKeys(): FullKeyMaterial {
+    return this.kept.readKeys();
+  }
+
+  takePool(): LentPool | null {
+    return this.#pool;
+  }
+
+  async handOver(): Promise<HandOverResponse & { device: number }> {
+    const { kept } = this;
+    const { handles, namespaces } = kept;
+    const { init, hasNewRequests, hasModes, rootIno } = kept.settings;
+    const { moved, modes } = kept.takeUpModes();
+    const inos = new Set(handles.flatMap(({ ino }) => (ino === 0 ? [] : [ino])));
+    // This process may have found further losses when it connected.
+    const writesLost = this.#writesLost.union(kept.writesLost);
+    const files: HandedFiles = {
+      inodes: Array.from(inos, (ino) => ({
+        ino,
+        kernelGeneration: -1,
+        isWriteLost: writesLost.has(ino),
+        isOrphan: null,
+        reserved: [],
+        record: null,
+      })),
+      handles,
+      rootIno,
+      ...kept.snapshots,
+      nextHandle: 1 + maxOf([0, ...handles.map(({ id }) => id)]),
+    };
+    const session = { init, hasNewRequests, modes: hasModes ? modes : null, moved, waiting: [] };
+    return { device: this.device, namespaces, session, files };
+  }
+
+  lockAgain(locks: MountLocks, filesystem: Filesystem): void {
+    const noted = this.kept.locks;
+    // The locks were too many to record. Fence every handle, since a holder must not continue without its lock.
+    const fenced = noted === null ? this.kept.handles.map(({ id }) => id) : this.kept.fencedHandles;
+    locks.restore(noted ?? [], fenced, (id) => filesystem.lockHandle(id));
+    if (this.formerSession?.hasLocks === true) this.#inherited = locks.inherit(Uint8Array.fromHex(this.formerSession.id));
+    else locks.connected();
+  }
+
+  /** Asks the kernel to resend the dead process's pending requests. Before Linux 6.9 they fail instead, so that no application hangs. */
+  async taken(): Promise<void> {
+    const { requests } = this.kept;
+    const { last } = requests;
+    const unreplied = requests.restore();
+    setTimeout(() => requests.servesWell(), SOON_MS).unref();
+    if (new Kernel(Buffer.from(this.kept.settings.init, "base64")).has("resend")) {
+      const result = write(this.device, resendNotification());
+      // Newer kernels refuse notifications after the unmount. No request waits then, and this process only has to flush.
+      if (result < 0 && !isDisconnected(this.device)) throw new LibcError("write(FUSE_NOTIFY_RESEND)", -result);
+      return;
+    }
+    failReadRequests(this.device, unreplied, last);
+    for (const unique of unreplied) requests.replied(unique);
+  }
+
+  finish(): Promise<void> {
+    return this.#inherited;
+  }
+
+  async close(): Promise<void> {}
+}

@@ -1,0 +1,116 @@
+/** Opens and releases regular files: checks the flags, applies O_TRUNC, and decides whether the kernel keeps its cached pages. */
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { requireMayOpen } from "./inodes/flags.ts";
+import { Inode } from "./inodes/inode.ts";
+import type { RetriedCalls } from "./names/retried-calls.ts";
+import type { OpenHandles } from "./open-handles.ts";
+import { AccessChecks } from "./posix/access.ts";
+import { FsError, isStale } from "./posix/errno.ts";
+import { type Caller, type CreatedFile, type HandleId, type Name, type OpenedFile, OpenFlag } from "./posix/vfs.ts";
+import type { Volume } from "./volume.ts";
+import { numberOf, type VolumeTable } from "./volume-table.ts";
+
+export class FileOpener {
+  readonly #volumes: VolumeTable;
+  readonly #handles: OpenHandles;
+  readonly #retries: RetriedCalls;
+
+  constructor(volumes: VolumeTable, handles: OpenHandles, retries: RetriedCalls) {
+    this.#volumes = volumes;
+    this.#handles = handles;
+    this.#retries = retries;
+  }
+
+  open(caller: Caller, ino: number, flags: number): MaybePromise<OpenedFile> {
+    const changes = (flags & (OpenFlag.O_ACCMODE | OpenFlag.O_TRUNC)) !== OpenFlag.O_RDONLY;
+    const volume = changes ? this.#volumes.writable(ino) : this.#volumes.stored(ino);
+    const inode = volume.current(numberOf(ino));
+    if (inode instanceof Inode) return this.#openCurrent(volume, inode, caller, flags);
+    return inode.then((current) =>
+      // It was deleted or evicted during the wait. No other call would see a handle of this copy.
+      volume.namespace.peek(current.number) === current ? this.#openCurrent(volume, current, caller, flags) : this.open(caller, ino, flags),
+    );
+  }
+
+  /**
+   * Opens the file that a create has found under its name. `mayBeOwn`: the same request may have created it, before a crash.
+   * @returns null if the file was deleted meanwhile, so the create must start again
+   */
+  async openExisting(caller: Caller, dir: Inode, name: Name, flags: number, mayBeOwn: boolean): Promise<CreatedFile | null> {
+    const inode = (await this.#volumes.of(dir.ino).namespace.directories.lookupNow(dir, name))?.inode;
+    if (inode === undefined) return null;
+    const isOwn = mayBeOwn && inode.isRegular && inode.uid === caller.uid;
+    if (!isOwn && (flags & OpenFlag.O_EXCL) !== 0) throw new FsError("EEXIST");
+    if (!inode.isRegular) throw new FsError(inode.isDirectory ? "EISDIR" : "ESTALE");
+    if (!isOwn) new AccessChecks(caller, this.#retries.of(caller.pid)).requireMayOpen(dir, name, inode, flags);
+    try {
+      return { attr: inode, opened: await this.open(caller, inode.ino, flags & ~OpenFlag.O_CREAT) };
+    } catch (error) {
+      if (!isStale(error)) throw error;
+      return null;
+    }
+  }
+
+  #openCurrent(volume: Volume, inode: Inode, caller: Caller, flags: number): MaybePromise<OpenedFile> {
+    if (inode.isVanishing) return inode.locked(async () => undefined).then(() => this.open(caller, inode.ino, flags));
+    // After ESTALE the kernel retries only once, so a reader gets the cached content of a deleted file.
+    const readsCachedContent =
+      inode.isGone && inode.isWholeKnown && (flags & (OpenFlag.O_ACCMODE | OpenFlag.O_TRUNC)) === OpenFlag.O_RDONLY;
+    if (inode.isFreed && !readsCachedContent) throw new FsError("ESTALE");
+    requireMayOpen(inode, flags);
+    if (inode.isWriteLost && (flags & OpenFlag.O_ACCMODE) !== OpenFlag.O_RDONLY) return this.#reopen(volume, inode, caller, flags);
+    if ((flags & OpenFlag.O_TRUNC) === 0) return this.register(volume, inode, flags);
+    return this.#openTruncated(volume, inode, caller, flags);
+  }
+
+  /** Makes a file that has lost writes writable for a new descriptor, even while older ones are open. */
+  async #reopen(volume: Volume, inode: Inode, caller: Caller, flags: number): Promise<OpenedFile> {
+    await inode.locked(async () => {
+      if (!inode.isWriteLost) return;
+      this.#handles.markWriteLost(inode);
+      volume.forgetLostWrites(inode);
+    });
+    return await this.open(caller, inode.ino, flags);
+  }
+
+  async #openTruncated(volume: Volume, inode: Inode, caller: Caller, flags: number): Promise<OpenedFile> {
+    // Count the file as open now, so that a concurrent unlink does not free it.
+    inode.opened();
+    try {
+      await volume.writes.truncate(inode, caller, { size: 0 });
+      return await this.register(volume, inode, flags);
+    } finally {
+      volume.unpin(inode);
+    }
+  }
+
+  /** Creates the handle, without any check. */
+  register(volume: Volume, inode: Inode, flags: number): MaybePromise<OpenedFile> {
+    const handle = this.#handles.register(volume.openHandle(inode, flags));
+    // Mapped pages are merged with other mounts' changes only if this mount knows what the kernel has cached.
+    const lacksBases = inode.content.isMappable && !inode.content.isRegionKnown(0);
+    const keepCache = inode.arePagesCurrent && !lacksBases && !inode.isShared;
+    inode.pagesMatch();
+    if (!keepCache) inode.laggingSize?.invalidated();
+    const access = flags & OpenFlag.O_ACCMODE;
+    const backing = access === OpenFlag.O_RDONLY ? volume.imageOf(inode) : null;
+    // Closing any descriptor releases the process's POSIX locks on the file, and only FLUSH names the lock owner.
+    const noFlush = access === OpenFlag.O_RDONLY && !volume.usesLocks(inode);
+    const opened = { handle, keepCache, noFlush, backing, hasReaders: access === OpenFlag.O_WRONLY && inode.content.hasReaders };
+    const securing = volume.namespace.holds?.secure(volume.namespace, inode) ?? null;
+    if (securing === null) return opened;
+    return securing.then(
+      () => opened,
+      (error) => {
+        inode.pagesUnknown();
+        this.release(handle);
+        throw error;
+      },
+    );
+  }
+
+  release(handle: HandleId): void {
+    const file = this.#handles.remove(handle);
+    if (file?.kind === "file") file.volume.release(file);
+  }
+}

@@ -1,0 +1,158 @@
+/**
+ * read(2) of an open file. It makes sure that the inode or the range is current, that the handle still has its locks, and that buffered
+ * appends have their final offset. ../read then finds the bytes.
+ */
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import type { MountLocks } from "../locks/mount-locks.ts";
+import { FsError, isStale } from "../posix/errno.ts";
+import type { Caller, Offset, ReadResult } from "../posix/vfs.ts";
+import { DISPLACED, type FileReader, isDisplaced } from "../read/reader.ts";
+import { commitBeforeRead, meetsProvisional, placeAppended } from "../write/appends.ts";
+import type { FileWriter } from "../write/file-writer.ts";
+import { type OpenFile, requireLocksKept } from "./open-file.ts";
+
+/** A read fails with EINTR if it lasts this long after a signal: the node is probably down, and Ctrl-C should return to the prompt. */
+const INTERRUPTED_READ_MS = 1_000;
+
+export class FileReads {
+  readonly #namespace: NamespaceCache;
+  readonly #reader: FileReader;
+  readonly #writer: FileWriter;
+  readonly #locks: MountLocks;
+
+  constructor(namespace: NamespaceCache, { reader, writer, locks }: { reader: FileReader; writer: FileWriter; locks: MountLocks }) {
+    this.#namespace = namespace;
+    this.#reader = reader;
+    this.#writer = writer;
+    this.#locks = locks;
+  }
+
+  /** See Vfs. Only for a file that has no other handle, that nobody is changing, and whose size the kernel knows. */
+  cachedContent({ inode, isWritable, isDirect }: OpenFile, maxBytes: number): ReadResult | null {
+    // Even a write-only handle can lock pages, by fadvise(2), until this thread has replied to their READ.
+    if (inode.openCount > 1) return null;
+    if (isWritable || isDirect || inode.size === 0 || inode.size > maxBytes || inode.laggingSize !== null) return null;
+    if (inode.isLocked || inode.needsWriteOut || !this.#namespace.isCurrent(inode) || this.#namespace.shard.isUnsent(inode.number))
+      return null;
+    return this.#reader.readCached(this.#namespace, inode, Number(inode.size));
+  }
+
+  read(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
+    const { inode } = handle;
+    const prepared = inode.isShared ? this.#namespace.ranges?.beforeRead(inode, caller, offset, size) : undefined;
+    if (!(prepared instanceof Promise)) return this.#readPlaced(handle, caller, offset, size);
+    return interruptible(
+      caller,
+      prepared.then(() => {
+        requireLocksKept(handle);
+        return this.#readPlaced(handle, caller, offset, size);
+      }),
+    );
+  }
+
+  #readPlaced(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
+    const { inode } = handle;
+    const { rebases } = inode;
+    // Its range was current at some moment of the call. A recall since then waits for its pages.
+    const hadRange = inode.isShared && !this.#namespace.isInOutage;
+    const result = meetsProvisional(this.#namespace, inode, offset, size)
+      ? commitBeforeRead(this.#namespace, this.#writer, inode, offset, size).then((placed) =>
+          this.#read(handle, caller, offset, placed, hadRange),
+        )
+      : this.#read(handle, caller, offset, size, hadRange);
+    if (result instanceof Promise) return result.then((read) => this.#unlessDisplaced(read, rebases, handle, caller, offset, size));
+    return this.#unlessDisplaced(result, rebases, handle, caller, offset, size);
+  }
+
+  /**
+   * Displaced appends have no valid offset until their running commit ends. The read waits for that, and restarts. It also restarts after a
+   * rebase, which may have moved batched appends beyond the end that the read began with.
+   */
+  #unlessDisplaced(
+    read: ReadResult,
+    rebases: number,
+    handle: OpenFile,
+    caller: Caller,
+    offset: Offset,
+    size: number,
+  ): MaybePromise<ReadResult> {
+    const { inode } = handle;
+    if (read !== DISPLACED && !isDisplaced(inode) && inode.rebases === rebases) return read;
+    read.release?.();
+    const placed = inode.locked(async () => placeAppended(this.#namespace, inode));
+    const again = this.#namespace.whileReadWaits(inode, caller, offset, size, placed).then(() => this.read(handle, caller, offset, size));
+    return interruptible(caller, again);
+  }
+
+  #read(handle: OpenFile, caller: Caller, offset: Offset, size: number, hadRange: boolean): MaybePromise<ReadResult> {
+    const { inode } = handle;
+    if (handle.lockState !== "none" && !this.#locks.isSure) return this.#readWhenSure(handle, caller, offset, size);
+    const isValid = hadRange || (handle.isDirect ? this.#namespace.isCurrent(inode) : this.#namespace.isUsable(inode));
+    const result =
+      isValid || inode.isUnchangedOrphan ? this.#readNow(handle, caller, offset, size) : this.#readRefreshed(handle, caller, offset, size);
+    if (result instanceof Promise) return interruptible(caller, result).then((read) => this.#noteRead(inode, offset, read));
+    return this.#noteRead(inode, offset, result);
+  }
+
+  #noteRead({ ino, laggingSize }: Inode, offset: Offset, result: ReadResult): ReadResult {
+    if (result !== DISPLACED) laggingSize?.read(offset, result, this.#namespace.kernel?.pageEpoch(ino) ?? null);
+    return result;
+  }
+
+  /** Confirms the lock first, so that the read never returns a later holder's changes. */
+  async #readWhenSure(handle: OpenFile, caller: Caller, offset: Offset, size: number): Promise<ReadResult> {
+    await this.#locks.regain();
+    requireLocksKept(handle);
+    return await this.read(handle, caller, offset, size);
+  }
+
+  #readNow(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
+    const { inode, pattern } = handle;
+    const result = this.#reader.read(this.#namespace, inode, pattern, offset, size);
+    if (!(result instanceof Promise)) return result;
+    return result.catch((error) => {
+      // The node no longer has the chunk: another mount has replaced the content.
+      if (!isStale(error)) throw error;
+      inode.content.forgetStored();
+      this.#namespace.giveUpStaged(inode);
+      return this.#readRefreshed(handle, caller, offset, size);
+    });
+  }
+
+  async #readRefreshed({ inode, isDirect, pattern }: OpenFile, caller: Caller, offset: Offset, size: number): Promise<ReadResult> {
+    if (isDirect) await this.#namespace.fetch(inode.number);
+    else await this.#namespace.refetch(inode);
+    if (inode.isShared) await this.#namespace.ranges?.beforeRead(inode, caller, offset, size);
+    return await this.#reader.read(this.#namespace, inode, pattern, offset, size);
+  }
+}
+
+/**
+ * Fails a slow read with EINTR after a signal. Fast reads complete, because local disk reads are uninterruptible and few applications
+ * expect EINTR. A late result is released.
+ */
+function interruptible(caller: Caller, result: Promise<ReadResult>): Promise<ReadResult> {
+  return new Promise((resolve, reject) => {
+    let interrupted = false;
+    let timeout: ReturnType<typeof setTimeout> | undefined;
+    caller.onInterrupt(() => {
+      timeout = setTimeout(() => {
+        interrupted = true;
+        reject(new FsError("EINTR"));
+      }, INTERRUPTED_READ_MS);
+    });
+    result.then(
+      (read) => {
+        clearTimeout(timeout);
+        if (interrupted) read.release?.();
+        else resolve(read);
+      },
+      (error: unknown) => {
+        clearTimeout(timeout);
+        reject(error);
+      },
+    );
+  });
+}

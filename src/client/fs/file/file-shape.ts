@@ -1,0 +1,462 @@
+/** Extent operations other than read and write: truncate, fallocate, SEEK_DATA and SEEK_HOLE, and sharing chunks between files. */
+import { regionKey, regionPrefix } from "../../../common/protocol/model/record-keys.ts";
+import { changePending, pendingOf } from "../inodes/attributes.ts";
+import type { Inode } from "../inodes/inode.ts";
+import { changeInode, type InodeChange } from "../inodes/inode-change.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import { modeAfterWrite } from "../inodes/set-id.ts";
+import { now } from "../posix/clock.ts";
+import { FsError } from "../posix/errno.ts";
+import {
+  addOffset,
+  distance,
+  FILE_MAX_BYTES,
+  maxOffset,
+  offsetInRegion,
+  REGION_BYTES,
+  regionOf,
+  regionSpans,
+  withinRegion,
+} from "../posix/offsets.ts";
+import { type Caller, FallocateMode, type Offset, type SetAttr, Whence } from "../posix/vfs.ts";
+import { loadRegionList, loadRegions, requireNewer } from "../read/regions.ts";
+import type { StoredMap, StoredSource } from "../records/composition.ts";
+import {
+  generationsBelow,
+  type InodeAttributes,
+  NO_REGIONS,
+  nextGeneration,
+  regionFits,
+  withGenerations,
+} from "../records/inode-record.ts";
+import type { PendingAttributes } from "../records/pending-attributes.ts";
+import { applyPending } from "../records/pending-attributes.ts";
+import type { PlainPut } from "../shard/change.ts";
+import { placeAppended } from "../write/appends.ts";
+import type { FileWriter } from "../write/file-writer.ts";
+import { regionPut } from "../write/write-out.ts";
+
+/** Region records per delta: COMMIT_ITEMS_MAX, less a margin for its other items. */
+const REGIONS_PER_DELTA = 1_000;
+/** Regions cleared per delta. Only the first and last are rewritten; the others are deleted. */
+const REGIONS_PER_CLEAR = 512;
+/** Region records read at once when walking a file's regions. */
+const REGIONS_PER_WALK = 8;
+/** The limit of one copy_file_range call. It changes at most two regions, which bounds the delta (COMMIT_CHUNKS_MAX). The caller loops. */
+export const COPY_MAX_BYTES = REGION_BYTES;
+
+/** Sets a file's size, together with the rest of the setattr. The caller holds the inode's lock. */
+export async function truncate(
+  namespace: NamespaceCache,
+  writer: FileWriter,
+  inode: Inode,
+  caller: Caller,
+  change: SetAttr,
+): Promise<void> {
+  const size = change.size ?? 0;
+  const { content } = inode;
+  // Commit appends first: they follow other mounts' appends, but must not follow the size set here.
+  // Likewise writes that are in doubt, whose check would mistake this change for another mount's.
+  if (content.appendedFrom !== null || namespace.ranges?.isInDoubt(inode) === true) await writer.writeOutLocked(namespace, inode, false);
+  const outcome: Outcome = {
+    buffered: { number: inode.number, below: namespace.journal?.position ?? 0, cutAt: size },
+    request: caller.request ?? 0,
+  };
+  // Dirty bytes below the new size stay dirty. Pending attributes are committed with this delta.
+  const { pending, stored } = inode;
+  let isUncontended = false;
+  let followsKernel = false;
+  const finish = (attributes: InodeAttributes): InodeAttributes => {
+    followsKernel = size === 0 || inode.arePagesCurrent;
+    const time = now();
+    const merged = applyPending(attributes, { ...pending, mtime: time, ctime: time });
+    const done = applyPending(merged, { ...pendingOf(inode, change, caller), mtime: time });
+    caller.requireLock?.();
+    done.mode = modeAfterWrite(done, caller);
+    if (change.mtime !== undefined && change.mtime !== "now") [done.mtimeSec, done.mtimeNsec] = [change.mtime.sec, change.mtime.nsec];
+    done.size = size;
+    done.generation = nextGeneration(done.generation);
+    isUncontended = attributes.generation === stored.generation;
+    if (isUncontended) namespace.journal?.based(inode.number, done);
+    return done;
+  };
+  // Buffered writes are cut only once the commit has succeeded. Freezing keeps them apart from writes that arrive meanwhile.
+  const cutsDirty = size < content.active.end;
+  if (cutsDirty) content.freeze();
+  try {
+    if (size === 0) await cutAll(namespace, inode, finish, outcome);
+    else {
+      await cutFarTail(namespace, inode, size, finish);
+      await cutTail(namespace, inode, size, finish, outcome);
+    }
+    content.frozen?.truncate(size);
+    if (isUncontended) namespace.ranges?.committed(inode);
+  } finally {
+    if (cutsDirty) content.thaw();
+  }
+  content.noteZeroed(size, FILE_MAX_BYTES);
+  writer.space.unreserve(inode, size, FILE_MAX_BYTES);
+  // The kernel truncates its own pages, and the remaining ones stay as valid as they were.
+  if (followsKernel) inode.pagesMatch();
+  inode.resetPending(content.active.isEmpty ? null : { size: content.active.end });
+  if (inode.pending === null) writer.untrack(inode);
+  placeAppended(namespace, inode);
+}
+
+async function cutAll(
+  namespace: NamespaceCache,
+  inode: Inode,
+  finish: (attributes: InodeAttributes) => InodeAttributes,
+  outcome: Outcome,
+): Promise<void> {
+  await changeInode(namespace, inode, () => {
+    const attributes = finish(inode.stored);
+    attributes.allocated = 0;
+    attributes.regionGenerations = NO_REGIONS;
+    return { attributes, deletePrefixes: [regionPrefix(inode.number)], ...outcome };
+  });
+  inode.content.wipe();
+  inode.content.allRegionsKnown = true;
+}
+
+/** The journal's fields for a call's last delta. */
+type Outcome = Pick<InodeChange, "buffered" | "request">;
+
+/** Shortens the file in steps while more regions lie beyond `size` than one delta can drop. Each step leaves a valid, shorter file. */
+async function cutFarTail(
+  namespace: NamespaceCache,
+  inode: Inode,
+  size: Offset,
+  finish: (attributes: InodeAttributes) => InodeAttributes,
+): Promise<void> {
+  if (regionOf(inode.stored.size) - regionOf(size) <= REGIONS_PER_DELTA) return;
+  const regions: number[] = [];
+  for await (const { region } of walkRegions(namespace, inode, regionOf(size) + 1)) regions.push(region);
+  while (regions.length > REGIONS_PER_DELTA) {
+    const [first] = regions.splice(-REGIONS_PER_DELTA);
+    const shorter = offsetInRegion(first as number, 0);
+    await cutTail(namespace, inode, shorter, (attributes) => ({ ...finish(attributes), size: shorter }));
+  }
+}
+
+/** Drops the stored extents from `size` on, if any, and sets the size. */
+async function cutTail(
+  namespace: NamespaceCache,
+  inode: Inode,
+  size: Offset,
+  finish: (attributes: InodeAttributes) => InodeAttributes,
+  outcome: Outcome = {},
+): Promise<void> {
+  const { content } = inode;
+  const lastRegion = regionOf(size);
+  const within = withinRegion(size);
+  let cut: StoredMap | null = null;
+  await changeInode(namespace, inode, async () => {
+    cut = null;
+    if (size >= inode.stored.size) return { attributes: finish(inode.stored), ...outcome };
+    let { allocated } = inode.stored;
+    const deletes: Uint8Array[] = [];
+    const firstGone = within === 0 ? lastRegion : lastRegion + 1;
+    if (regionOf(inode.stored.size) >= firstGone) {
+      for await (const { region, map } of walkRegions(namespace, inode, firstGone)) {
+        deletes.push(regionKey(inode.number, region));
+        allocated -= map.coveredBytes;
+      }
+    }
+    const puts: PlainPut[] = [];
+    const attributes = finish(inode.stored);
+    attributes.regionGenerations = generationsBelow(attributes.regionGenerations, firstGone);
+    if (within > 0) {
+      await loadRegionList(namespace, inode, [lastRegion]);
+      const before = content.storedRegion(lastRegion);
+      cut = before.clone();
+      cut.clear(within, REGION_BYTES);
+      allocated -= before.coveredBytes - cut.coveredBytes;
+      if (before.isEmpty) cut = null;
+      else {
+        puts.push(regionPut(inode, lastRegion, cut, attributes.generation));
+        attributes.regionGenerations = withGenerations(attributes.regionGenerations, [lastRegion], attributes.generation);
+      }
+    }
+    return { attributes: { ...attributes, allocated }, puts, deletes, ...outcome };
+  });
+  content.dropStoredFrom(within === 0 ? lastRegion : lastRegion + 1);
+  if (cut !== null) content.replaceStored(new Map([[lastRegion, cut]]));
+}
+
+/** The stored regions from `from` on. */
+export async function* walkRegions(
+  namespace: NamespaceCache,
+  inode: Inode,
+  from: number,
+): AsyncGenerator<{ region: number; map: StoredMap }> {
+  for (let next = from, more = true; more; ) {
+    const { version } = inode;
+    const response = await namespace.shard.regionsFrom(inode, next, REGIONS_PER_WALK);
+    more = response.more && response.found.length > 0;
+    // After a mismatch the attributes must be newer than at the start of the walk, so a delta built on the walk fails its check.
+    if (!fits(inode, next, more ? null : Number.POSITIVE_INFINITY, response.found)) await requireNewer(namespace, inode, version);
+    for (const one of response.found) {
+      yield one;
+      next = one.region + 1;
+    }
+  }
+}
+
+/** Whether `found` matches the attributes' regions from `from` up to `end`, or up to the last one found if `end` is null. */
+function fits({ stored }: Inode, from: number, end: number | null, found: readonly { region: number; generation: number }[]): boolean {
+  const there = new Map(found.map(({ region, generation }) => [region, generation]));
+  if (found.some(({ region, generation }) => !regionFits(stored, region, generation))) return false;
+  const last = end ?? (found.at(-1)?.region ?? from - 1) + 1;
+  for (let region = from; region < Math.min(last, stored.regionGenerations.length); region++) {
+    if (!regionFits(stored, region, there.get(region) ?? 0)) return false;
+  }
+  return true;
+}
+
+/** fallocate(2). Space is reserved only for the life of the mount: see Reservations. The caller holds the inode's lock. */
+export async function fallocate(
+  namespace: NamespaceCache,
+  writer: FileWriter,
+  inode: Inode,
+  caller: Caller,
+  mode: number,
+  offset: Offset,
+  length: Offset,
+): Promise<void> {
+  const end = addOffset(offset, length);
+  const keepsSize = (mode & FallocateMode.KEEP_SIZE) !== 0;
+  const punches = (mode & FallocateMode.PUNCH_HOLE) !== 0;
+  const zeroes = (mode & FallocateMode.ZERO_RANGE) !== 0;
+  const known = FallocateMode.KEEP_SIZE | FallocateMode.PUNCH_HOLE | FallocateMode.ZERO_RANGE;
+  if ((mode & ~known) !== 0 || (punches && (zeroes || !keepsSize))) throw new FsError("EOPNOTSUPP");
+  if (punches || zeroes) {
+    await writer.writeOutLocked(namespace, inode, false);
+    await clearRange(namespace, inode, caller, offset, end);
+    inode.content.noteZeroed(offset, end);
+    if (punches) writer.space.unreserve(inode, offset, end);
+  }
+  if (!punches) await reserve(namespace, writer, inode, offset, end);
+  if (!keepsSize) await extend(namespace, writer, inode, caller, end);
+  else if (!punches && !zeroes) await markModified(namespace, inode, caller);
+}
+
+/** The stored attributes after a change of the content. @throws FsError EIO: the caller has lost its lock */
+function modifiedBy(caller: Caller, { stored }: Inode): InodeAttributes {
+  caller.requireLock?.();
+  const time = now();
+  return applyPending(stored, { mtime: time, ctime: time, mode: modeAfterWrite(stored, caller) });
+}
+
+/** Extends a file to at least `size`. A truncate could cut off another mount's concurrent writes beyond it. */
+async function extend(namespace: NamespaceCache, writer: FileWriter, inode: Inode, caller: Caller, size: Offset): Promise<void> {
+  await writer.writeOutLocked(namespace, inode, false);
+  let followsKernel = false;
+  await changeInode(namespace, inode, () => {
+    const attributes = modifiedBy(caller, inode);
+    followsKernel = inode.arePagesCurrent;
+    if (size > attributes.size) [attributes.size, attributes.generation] = [size, nextGeneration(attributes.generation)];
+    return { attributes, request: caller.request ?? 0 };
+  });
+  if (followsKernel) inode.pagesMatch();
+}
+
+/**
+ * Reserves space for the holes in the range.
+ * @throws FsError EDQUOT, ENOSPC
+ */
+async function reserve(namespace: NamespaceCache, writer: FileWriter, inode: Inode, offset: Offset, end: Offset): Promise<void> {
+  // Offsets beyond 8 PiB are not tracked, so only check the free space. No site has that much, and a sparse file's tail needs no
+  // reservation.
+  if (typeof offset !== "number" || typeof end !== "number") {
+    if (distance(offset, end, Number.MAX_SAFE_INTEGER) > (await namespace.shard.statfs()).freeBytes) throw new FsError("ENOSPC");
+    return;
+  }
+  // Dirty bytes already have their own credit.
+  await writer.writeOutLocked(namespace, inode, false);
+  const holes: { start: number; end: number }[] = [];
+  let from = offset;
+  if (offset < inode.stored.size) {
+    for await (const { region, map } of walkRegions(namespace, inode, regionOf(offset))) {
+      const base = region * REGION_BYTES;
+      if (base >= end) break;
+      for (const extent of map.extents) {
+        const [start, stop] = [base + extent.start, base + extent.end];
+        if (stop <= from) continue;
+        if (start >= end) break;
+        if (start > from) holes.push({ start: from, end: start });
+        from = stop;
+      }
+    }
+  }
+  if (from < end) holes.push({ start: from, end });
+  await writer.space.reserve(namespace, inode, holes);
+}
+
+/** The equivalent of the kernel's file_modified(), for a call that changes no content. */
+async function markModified(namespace: NamespaceCache, inode: Inode, caller: Caller): Promise<void> {
+  const time = now();
+  const change: PendingAttributes = { mtime: time, ctime: time };
+  if (caller.killPriv === true) caller.requireLock?.();
+  change.mode = modeAfterWrite(inode, caller);
+  if (inode.pending !== null) changePending(namespace, inode, change);
+  else await changeInode(namespace, inode, () => ({ attributes: applyPending(inode.stored, change) }));
+}
+
+/** Punches a hole. */
+async function clearRange(namespace: NamespaceCache, inode: Inode, caller: Caller, offset: Offset, end: Offset): Promise<void> {
+  for (let from: Offset | null = offset; from !== null; ) from = await clearSome(namespace, inode, caller, from, end);
+}
+
+/** Clears as many regions as fit in one delta. Returns the offset at which to continue, or null when done. */
+async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller, offset: Offset, end: Offset): Promise<Offset | null> {
+  const changed = new Map<number, StoredMap>();
+  const first = regionOf(offset);
+  let next: Offset | null = null;
+  let followsKernel = false;
+  await changeInode(namespace, inode, async () => {
+    followsKernel = inode.arePagesCurrent;
+    changed.clear();
+    next = null;
+    let { allocated } = inode.stored;
+    const puts: PlainPut[] = [];
+    const deletes: Uint8Array[] = [];
+    const generation = nextGeneration(inode.stored.generation);
+    let { regionGenerations } = inode.stored;
+    for await (const { region, map } of walkRegions(namespace, inode, first)) {
+      const regionStart = offsetInRegion(region, 0);
+      if (regionStart >= end) break;
+      if (changed.size === REGIONS_PER_CLEAR) {
+        next = regionStart;
+        break;
+      }
+      const after = map.clone();
+      after.clear(region === first ? withinRegion(offset) : 0, distance(regionStart, end, REGION_BYTES));
+      allocated -= map.coveredBytes - after.coveredBytes;
+      changed.set(region, after);
+      if (after.isEmpty) deletes.push(regionKey(inode.number, region));
+      else puts.push(regionPut(inode, region, after, generation));
+      regionGenerations = withGenerations(regionGenerations, [region], after.isEmpty ? 0 : generation);
+    }
+    const attributes = modifiedBy(caller, inode);
+    return { attributes: { ...attributes, generation, regionGenerations, allocated }, puts, deletes };
+  });
+  inode.content.replaceStored(changed);
+  // The kernel drops the pages of the range itself.
+  if (followsKernel) inode.pagesMatch();
+  return next;
+}
+
+/** lseek(2) SEEK_DATA and SEEK_HOLE. Nothing may be dirty. Throws ENXIO. */
+export async function seek(namespace: NamespaceCache, inode: Inode, offset: Offset, whence: number): Promise<Offset> {
+  const { size } = inode;
+  if (offset >= size) throw new FsError("ENXIO");
+  if (whence !== Whence.SEEK_DATA && whence !== Whence.SEEK_HOLE) throw new FsError("EINVAL");
+  let position = offset;
+  for await (const { region, map } of walkRegions(namespace, inode, regionOf(offset))) {
+    const regionStart = offsetInRegion(region, 0);
+    // Between stored regions there are only holes.
+    if (regionStart > position) {
+      if (whence === Whence.SEEK_HOLE) return position;
+      position = regionStart;
+    }
+    let found: number | null = null;
+    map.visit(withinRegion(position), REGION_BYTES, (start, _end, extent) => {
+      if (found === null && (extent !== null) === (whence === Whence.SEEK_DATA)) found = start;
+    });
+    if (found !== null) {
+      const at = offsetInRegion(region, found);
+      if (at < size) return at;
+      position = size;
+      break;
+    }
+    position = offsetInRegion(region + 1, 0);
+  }
+  if (whence === Whence.SEEK_DATA) throw new FsError("ENXIO");
+  // The last stored region may extend beyond the end, if another mount has truncated the file.
+  if (position > size) return size;
+  return position;
+}
+
+/** The source of a copy_file_range(2). */
+export interface CopiedRange {
+  readonly namespace: NamespaceCache;
+  readonly inode: Inode;
+  readonly offset: Offset;
+  readonly length: number;
+}
+
+/**
+ * Makes a range of one file reference the chunks of another, without moving data. Returns the length copied, and the inline pieces, which
+ * the caller must write. The caller holds the target's lock, and neither file may be dirty.
+ */
+export async function shareRange(
+  namespace: NamespaceCache,
+  caller: Caller,
+  { namespace: sourceNamespace, inode: source, offset: sourceOffset, length }: CopiedRange,
+  target: Inode,
+  targetOffset: Offset,
+): Promise<{ length: number; inline: { offset: Offset; data: Uint8Array }[] }> {
+  // Use the stored size: concurrent writes are not in the regions yet.
+  let count = distance(sourceOffset, source.stored.size, Math.min(length, COPY_MAX_BYTES));
+  // The source is not locked, so it can shrink, and its regions can be evicted, before this function resumes.
+  while (count > 0 && !regionSpans(sourceOffset, count).every(({ region }) => source.content.isRegionKnown(region))) {
+    await loadRegions(sourceNamespace, source, sourceOffset, count);
+    count = distance(sourceOffset, source.stored.size, count);
+  }
+  if (count === 0) return { length: 0, inline: [] };
+  const pieces: { position: Offset; length: number; source: StoredSource | null; offset: number }[] = [];
+  let done = 0;
+  for (const { region, start, end } of regionSpans(sourceOffset, count)) {
+    source.content.storedRegion(region).visit(start, end, (from, to, extent) => {
+      const offset = extent === null ? 0 : extent.offset + (from - extent.start);
+      pieces.push({ position: addOffset(targetOffset, done), length: to - from, source: extent?.source ?? null, offset });
+      done += to - from;
+    });
+  }
+  // Inline bytes are written afterwards. Until then the target keeps its old bytes there, so that a crash leaves no zeros.
+  const shared = pieces.filter((piece) => piece.source?.kind !== "inline");
+  const last = shared.at(-1);
+  const changed = new Map<number, StoredMap>();
+  if (last !== undefined)
+    await changeInode(namespace, target, async () => {
+      changed.clear();
+      await loadRegions(namespace, target, targetOffset, count);
+      for (const piece of shared) layPiece(target, changed, piece);
+      let { allocated } = target.stored;
+      const puts: PlainPut[] = [];
+      const generation = nextGeneration(target.stored.generation);
+      for (const [region, map] of changed) {
+        allocated += map.coveredBytes - target.content.storedRegion(region).coveredBytes;
+        puts.push(regionPut(target, region, map, generation));
+      }
+      const attributes = modifiedBy(caller, target);
+      attributes.generation = generation;
+      attributes.regionGenerations = withGenerations(attributes.regionGenerations, changed.keys(), generation);
+      attributes.size = maxOffset(attributes.size, addOffset(last.position, last.length));
+      return { attributes: { ...attributes, allocated }, puts };
+    });
+  target.content.replaceStored(changed);
+  const inline = pieces.flatMap(({ position, length: bytes, source: from, offset }) =>
+    from?.kind === "inline" ? [{ offset: position, data: from.data.subarray(offset, offset + bytes) }] : [],
+  );
+  return { length: count, inline };
+}
+
+function layPiece(
+  target: Inode,
+  changed: Map<number, StoredMap>,
+  piece: { position: Offset; length: number; source: StoredSource | null; offset: number },
+): void {
+  let { offset } = piece;
+  for (const { region, start, end } of regionSpans(piece.position, piece.length)) {
+    let map = changed.get(region);
+    if (map === undefined) {
+      map = target.content.storedRegion(region).clone();
+      changed.set(region, map);
+    }
+    if (piece.source?.kind === "chunk") map.set(start, end, piece.source, offset);
+    else map.clear(start, end);
+    offset += end - start;
+  }
+}

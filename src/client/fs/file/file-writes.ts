@@ -1,0 +1,221 @@
+/**
+ * The calls that change a file, or need its changes committed. Each checks the write fence and the chattr flags, and clears capabilities
+ * and set-id bits. ../write buffers the bytes, and file-shape.ts changes the extents.
+ *
+ * A call that commits at once first collects other mounts' earlier writes. It must not hold the inode's lock meanwhile: they may be waiting
+ * for this mount's flush.
+ */
+import type { Logger } from "../../../common/log.ts";
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { rangeAt, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
+import {
+  CAPABILITY_XATTR,
+  changeAttributes,
+  changePending,
+  loadXattrs,
+  pendingOf,
+  removeXattr,
+  replaceFlags,
+} from "../inodes/attributes.ts";
+import { requireMayWrite } from "../inodes/flags.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import { setsSetId } from "../inodes/owner-change.ts";
+import { FsError } from "../posix/errno.ts";
+import { addOffset } from "../posix/offsets.ts";
+import { after, type Caller, FallocateMode, type Offset, type SetAttr } from "../posix/vfs.ts";
+import { commitAppend, isWatched } from "../write/appends.ts";
+import type { FileWriter } from "../write/file-writer.ts";
+import { COPY_MAX_BYTES, type CopiedRange, fallocate, seek, shareRange, truncate } from "./file-shape.ts";
+import { type OpenFile, requireKept } from "./open-file.ts";
+
+export class FileWrites {
+  readonly #namespace: NamespaceCache;
+  readonly #writer: FileWriter;
+  readonly #log: Logger;
+
+  constructor(namespace: NamespaceCache, writer: FileWriter, log: Logger) {
+    this.#namespace = namespace;
+    this.#writer = writer;
+    this.#log = log;
+  }
+
+  write(handle: OpenFile, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
+    let written = this.#write(handle, caller, offset, data, append);
+    const { inode } = handle;
+    if (append && isWatched(this.#namespace, inode, caller, data.length))
+      written = commitAppend(this.#namespace, this.#writer, inode, written);
+    if (inode.laggingSize === null) return written;
+    return after(written, (bytes) => this.#namespace.invalidateZeroed(inode, offset, addOffset(offset, bytes))?.then(() => bytes) ?? bytes);
+  }
+
+  #write(handle: OpenFile, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
+    const { inode, isDirect } = handle;
+    requireKept(inode);
+    requireMayWrite(inode, append);
+    if (append) inode.beginAppend(caller.mayContinue === true);
+    if (isDirect || this.#mayBeSetId(inode, caller) || inode.stored.xattrSum !== "")
+      return this.#writeThrough(handle, caller, offset, new Uint8Array(data), append);
+    const { mode } = inode;
+    const written = this.#writer.write(this.#namespace, inode, caller, offset, data, append);
+    if (caller.killPriv !== true || (typeof written === "number" && inode.mode === mode)) return written;
+    return this.#written(inode, mode, written);
+  }
+
+  /** Another mount may have set set-id bits, which this write must clear. */
+  #mayBeSetId(inode: Inode, { killPriv }: Caller): boolean {
+    return killPriv === true && (inode.isStale || (inode.isShared && !this.#namespace.isUsable(inode)));
+  }
+
+  async #written(inode: Inode, modeBefore: number, writing: MaybePromise<number>): Promise<number> {
+    const written = await writing;
+    await this.#invalidateIfModeChanged(inode, modeBefore);
+    return written;
+  }
+
+  async #writeThrough({ inode, isDirect }: OpenFile, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): Promise<number> {
+    let { mode } = inode;
+    let written: number;
+    try {
+      if (this.#mayBeSetId(inode, caller)) ({ mode } = await this.#namespace.get(inode.number));
+      await this.#dropCapabilities(inode);
+      written = await this.#writer.write(this.#namespace, inode, caller, offset, data, append);
+    } finally {
+      // Zero our copy of the plaintext: freed memory keeps its content.
+      data.fill(0);
+    }
+    if (isDirect) {
+      await this.#writer.writeOut(this.#namespace, inode, false);
+      await this.#namespace.shard.flush();
+    }
+    await this.#invalidateIfModeChanged(inode, mode);
+    return written;
+  }
+
+  /** Commits the file's buffered writes and attributes, without making them durable. */
+  async writeOut(inode: Inode): Promise<void> {
+    await this.#writer.writeOut(this.#namespace, inode, false);
+    requireKept(inode);
+  }
+
+  async fsync(inode: Inode): Promise<void> {
+    await this.#writer.writeOut(this.#namespace, inode, true);
+    requireKept(inode);
+  }
+
+  async truncate(inode: Inode, caller: Caller, change: SetAttr): Promise<void> {
+    const { mode } = inode;
+    requireKept(inode);
+    await this.#dropCapabilities(inode);
+    await this.#namespace.ranges?.collect(inode, rangeAt(change.size ?? 0));
+    await inode.locked(() => truncate(this.#namespace, this.#writer, inode, caller, change));
+    // The former size must not reach the kernel after this one.
+    await inode.laggingSize?.raising;
+    await this.#invalidateIfModeChanged(inode, mode);
+  }
+
+  /**
+   * The kernel must stop honouring cleared set-id bits before the call returns. Only a setattr reply would tell it; otherwise it caches the
+   * old mode for attr_timeout.
+   */
+  async #invalidateIfModeChanged(inode: Inode, before: number): Promise<void> {
+    if (inode.mode !== before) await this.#namespace.kernel?.invalidateAttributes(inode.ino);
+  }
+
+  setattr(inode: Inode, caller: Caller, change: SetAttr): MaybePromise<Inode> {
+    if (change.size !== undefined) {
+      if (!inode.isRegular) throw new FsError(inode.isDirectory ? "EISDIR" : "EINVAL");
+      return this.truncate(inode, caller, change).then(() => inode);
+    }
+    // A writer that sets times and modes before it closes (tar, cp, rsync) has them committed with its data.
+    if (inode.isRegular && inode.pending !== null && !inode.isLocked && !setsSetId(change) && !inode.isShared) {
+      changePending(this.#namespace, inode, pendingOf(inode, change, caller));
+      return change.uid === undefined && change.gid === undefined ? inode : this.#dropCapabilities(inode).then(() => inode);
+    }
+    return this.#setattrNow(inode, caller, change);
+  }
+
+  async #setattrNow(inode: Inode, caller: Caller, change: SetAttr): Promise<Inode> {
+    if (change.uid !== undefined || change.gid !== undefined) await this.#dropCapabilities(inode);
+    // Their flush would replace the time.
+    if (change.mtime !== undefined) await this.#namespace.ranges?.collect(inode, WHOLE_FILE);
+    await inode.locked(async () => {
+      if (inode.pending === null) return await changeAttributes(this.#namespace, inode, change, caller);
+      await this.#writer.writeOutWith(this.#namespace, inode, pendingOf(inode, change, caller));
+    });
+    return inode;
+  }
+
+  /** Commits earlier writes first, because they precede the flags. */
+  async setFlags(inode: Inode, flags: number): Promise<void> {
+    await this.#namespace.ranges?.collect(inode, WHOLE_FILE);
+    await inode.locked(async () => {
+      if (inode.needsWriteOut) await this.#writer.writeOutLocked(this.#namespace, inode, false);
+      await replaceFlags(this.#namespace, inode, flags);
+    });
+  }
+
+  async #dropCapabilities(inode: Inode): Promise<void> {
+    if (inode.stored.xattrSum === "") return;
+    const { found } = await loadXattrs(this.#namespace, inode);
+    if (!found.has(CAPABILITY_XATTR)) return;
+    await removeXattr(this.#namespace, inode, CAPABILITY_XATTR).catch((error) => {
+      if (!(error instanceof FsError && error.code === "ENODATA")) throw error;
+    });
+  }
+
+  /** Restores the previous process's reservations. */
+  async reserveAgain(inode: Inode, ranges: readonly (readonly [start: number, end: number])[]): Promise<void> {
+    if (ranges.length === 0) return;
+    const holes = ranges.map(([start, end]) => ({ start, end }));
+    await inode
+      .locked(() => this.#writer.space.reserve(this.#namespace, inode, holes))
+      .catch((error) =>
+        this.#log.warn({ ino: inode.ino, err: error }, "could not restore a file's fallocate reservation from the previous process"),
+      );
+  }
+
+  async fallocate({ inode }: OpenFile, caller: Caller, mode: number, offset: Offset, length: Offset): Promise<void> {
+    const { mode: before } = inode;
+    requireKept(inode);
+    requireMayWrite(inode, (mode & ~FallocateMode.KEEP_SIZE) === 0);
+    await this.#dropCapabilities(inode);
+    await this.#namespace.ranges?.collect(inode, rangeAt(offset, length));
+    await inode.locked(() => fallocate(this.#namespace, this.#writer, inode, caller, mode, offset, length));
+    const end = addOffset(offset, length);
+    if ((mode & FallocateMode.KEEP_SIZE) === 0) await this.#namespace.invalidateZeroed(inode, end, end);
+    await this.#invalidateIfModeChanged(inode, before);
+  }
+
+  async seek({ inode }: OpenFile, offset: Offset, whence: number): Promise<Offset> {
+    if (inode.isGone) throw new FsError("ESTALE");
+    await this.#namespace.unlessOutage(async () => await this.#namespace.ranges?.collect(inode, rangeAt(offset)));
+    await this.#writer.writeOut(this.#namespace, inode, false);
+    return await seek(this.#namespace, inode, offset, whence);
+  }
+
+  async copyRange(caller: Caller, from: CopiedRange, target: Inode, targetOffset: Offset): Promise<number> {
+    const { namespace, inode: source } = from;
+    requireKept(target);
+    requireMayWrite(target, false);
+    await namespace.ranges?.collect(source, rangeAt(from.offset));
+    await this.#namespace.ranges?.collect(target, rangeAt(targetOffset, COPY_MAX_BYTES));
+    await this.#writer.writeOut(namespace, source, false);
+    // The cached extents may refer to deleted chunks if another mount has written the file.
+    if (!source.isUnchangedOrphan && !namespace.isUsable(source)) await namespace.refetch(source);
+    // Only the pool is sure to have its chunks. After EXDEV the kernel copies through memory.
+    if (await namespace.isStagedOutdated(source)) throw new FsError("EXDEV");
+    addOffset(targetOffset, Math.min(from.length, COPY_MAX_BYTES));
+    const { mode } = target;
+    await this.#dropCapabilities(target);
+    const shared = await target.locked(async () => {
+      await this.#writer.writeOutLocked(this.#namespace, target, false);
+      return await shareRange(this.#namespace, caller, from, target, targetOffset);
+    });
+    for (const { offset, data } of shared.inline) {
+      await this.#writer.write(this.#namespace, target, caller, offset, data, false);
+    }
+    await this.#invalidateIfModeChanged(target, mode);
+    return shared.length;
+  }
+}

@@ -1,0 +1,65 @@
+/** Keeps locked files coherent: a lock's release publishes this mount's writes, and its grant shows those of other mounts. */
+import { TransportError } from "../../../common/protocol/errors.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import type { LockedContent } from "../locks/mount-locks.ts";
+import { isStale } from "../posix/errno.ts";
+import type { FileWriter } from "../write/file-writer.ts";
+
+export class LockedFiles implements LockedContent {
+  readonly #namespace: NamespaceCache;
+  readonly #writer: FileWriter;
+  readonly #hasKernelWriteback: boolean;
+
+  constructor(namespace: NamespaceCache, writer: FileWriter, hasKernelWriteback: boolean) {
+    this.#namespace = namespace;
+    this.#writer = writer;
+    this.#hasKernelWriteback = hasKernelWriteback;
+  }
+
+  async publish(number: number): Promise<void> {
+    const inode = this.#namespace.peek(number);
+    // Invalidation makes the kernel write back its dirty pages.
+    if (inode !== undefined && this.#hasKernelWriteback) await this.#namespace.kernel?.invalidateInode(inode.ino);
+    if (inode?.needsWriteOut === true && !inode.isOrphan) await this.#writer.writeOut(this.#namespace, inode, false);
+    if (this.#namespace.shard.isUnsent(number)) await this.#namespace.shard.flush();
+  }
+
+  isUnpublished(number: number): boolean {
+    const inode = this.#namespace.peek(number);
+    const isDirty = inode !== undefined && (inode.needsWriteOut || (this.#hasKernelWriteback && inode.openCount > 0));
+    return isDirty || this.#namespace.shard.isUnsent(number);
+  }
+
+  async refresh(number: number): Promise<void> {
+    const inode = this.#namespace.peek(number);
+    if (inode === undefined || inode.isUnchangedOrphan) return;
+    const isCurrent = this.#namespace.isCurrent(inode);
+    if (isCurrent && inode.arePagesCurrent) return;
+    try {
+      if (!isCurrent) await this.#namespace.fetch(number);
+    } catch (error) {
+      // A file that another mount has deleted can still be locked.
+      if (!isStale(error)) throw error;
+    }
+    const { generation } = inode.stored;
+    await this.#namespace.kernel?.invalidateInode(inode.ino);
+    inode.pagesMatch(generation);
+  }
+
+  async giveUp(number: number): Promise<boolean> {
+    // The node refuses the file's buffered changes only until the file is returned, so it must have seen them.
+    if (this.#namespace.shard.isUnsent(number))
+      await this.#namespace.shard.flush().catch((error) => (error?.cause instanceof TransportError ? Promise.reject(error) : undefined));
+    const inode = this.#namespace.peek(number);
+    if (inode === undefined) return false;
+    const wasDirty = await inode.locked(async () => {
+      if (!inode.needsWriteOut) return false;
+      this.#writer.lose(inode);
+      return true;
+    });
+    inode.markStale();
+    // Reads must bypass the page cache, so that they fail here.
+    await this.#namespace.kernel?.invalidateInode(inode.ino);
+    return wasDirty;
+  }
+}

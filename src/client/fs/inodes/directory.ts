@@ -1,0 +1,238 @@
+/** The cached entries of a directory: some names, negative entries, or the complete listing. */
+
+import type { FileId } from "../../crypto/file-id.ts";
+import type { Counters } from "../../../common/protocol/messages.ts";
+import type { Name } from "../posix/vfs.ts";
+import { DirectoryContention } from "./directory-contention.ts";
+
+/** An entry; `number` 0: the name is known to be absent. */
+export interface DirectoryEntry {
+  readonly number: number;
+  readonly fileId: FileId;
+  readonly type: number;
+  readonly version: number;
+  readonly cookie: number;
+}
+
+/** Negative entries per directory. At the limit all are evicted. */
+const ABSENT_NAMES_MAX = 4_096;
+/** Entries that one directory keeps in memory (some 150 bytes each); larger directories are read page by page. */
+export const DIRECTORY_ENTRIES_MAX = 131_072;
+
+/** After this many misses, a small directory is listed. */
+export const LOOKUPS_BEFORE_LISTING = 2;
+
+/** Counts the entries that all directories of a namespace hold. */
+export interface DirectoryMemory {
+  entries: number;
+}
+
+export class Directory {
+  readonly #memory: DirectoryMemory;
+  #entries = new Map<Name, DirectoryEntry>();
+  /** Expired entries, which are used again during an outage. */
+  #expired: { readonly entries: Map<Name, DirectoryEntry>; isComplete: boolean } | null = null;
+  #absentCount = 0;
+  /** Lookup misses since the cache was last cleared. After a few, a listing is cheaper. */
+  missCount = 0;
+  /** How often all entries were dropped or expired. */
+  resets = 0;
+  /** How often its files were opened for reading. */
+  readOpenCount = 0;
+  /** It was or is being prefetched, and has not been used yet. */
+  isPrefetched = false;
+  /** A listing in progress that others may wait for. */
+  listing: Promise<void> | null = null;
+  /** The node recalls the entries before it responds to another mount's change. */
+  isLeased = false;
+  /** Incremented by each local change and each invalidation, so that responses to older requests are ignored. */
+  changes = 0;
+  #isComplete = false;
+  /** The cursor of nextToLease. */
+  #toLease: Iterator<DirectoryEntry, undefined> | null = null;
+  /** The bump counter at the last complete listing, this client's bumps since, and the highest counter seen. */
+  #baseBumps = 0;
+  #ownBumps = 0;
+  #seenBumps = 0;
+  /** null: no change of this mount has ever had to wait for that of another. */
+  contention: DirectoryContention | null = null;
+
+  constructor(memory: DirectoryMemory) {
+    this.#memory = memory;
+  }
+
+  /** The node has refused a change, because that of another mount comes first. */
+  contended(): void {
+    this.contention ??= new DirectoryContention();
+    this.contention.renew();
+  }
+
+  /** Every entry is known: a name that isn't here does not exist. */
+  get isComplete(): boolean {
+    return this.#isComplete && !this.#hasForeignBumps;
+  }
+
+  /** A response has shown that another mount changed the names after the last complete listing. */
+  get #hasForeignBumps(): boolean {
+    return this.#baseBumps + this.#ownBumps < this.#seenBumps;
+  }
+
+  /** Nothing is cached that could be stale. */
+  get isEmpty(): boolean {
+    return this.#entries.size === 0 && !this.#isComplete && !this.isLeased;
+  }
+
+  get entries(): ReadonlyMap<Name, DirectoryEntry> {
+    return this.#entries;
+  }
+
+  get presentCount(): number {
+    return this.#entries.size - this.#absentCount;
+  }
+
+  /** Returns the entry, one with number 0 if the name is known to be absent, or undefined on a cache miss. */
+  find(name: Name): DirectoryEntry | undefined {
+    return this.#entries.get(name) ?? (this.isComplete ? ABSENT : undefined);
+  }
+
+  /** The inode numbers of the next `count` entries, each once per listing. For lease-ahead.ts. */
+  nextToLease(count: number): number[] {
+    this.#toLease ??= this.#entries.values();
+    const numbers: number[] = [];
+    while (numbers.length < count) {
+      const entry = this.#toLease.next().value;
+      if (entry === undefined) break;
+      if (entry.number !== 0) numbers.push(entry.number);
+    }
+    return numbers;
+  }
+
+  /** Like find, among the expired entries. */
+  findExpired(name: Name): DirectoryEntry | undefined {
+    return this.#expired?.entries.get(name) ?? (this.expiredEntries === null ? undefined : ABSENT);
+  }
+
+  /** All names that the kernel may have cached, including negative and expired entries. */
+  *everKnown(): Generator<[Name, DirectoryEntry]> {
+    yield* this.#entries;
+    if (this.#expired !== null) for (const known of this.#expired.entries) if (!this.#entries.has(known[0])) yield known;
+  }
+
+  /** The expired entries; null unless they were complete, and are not known to be outdated. */
+  get expiredEntries(): ReadonlyMap<Name, DirectoryEntry> | null {
+    return this.#expired?.isComplete === true && !this.#hasForeignBumps ? this.#expired.entries : null;
+  }
+
+  /** Caches an entry from a response, unless the directory has changed since the request. `askedAt` is `changes` at that time. */
+  learn(name: Name, entry: DirectoryEntry | null, askedAt: number): void {
+    if (askedAt === this.changes) this.#put(name, entry);
+  }
+
+  /** Applies this client's own change. A null `entry` removes the name. */
+  apply(name: Name, entry: DirectoryEntry | null): void {
+    this.changes++;
+    this.#put(name, entry);
+  }
+
+  #put(name: Name, entry: DirectoryEntry | null): void {
+    const count = this.#entries.size;
+    this.#place(name, entry);
+    this.#memory.entries += this.#entries.size - count;
+    if (this.presentCount > DIRECTORY_ENTRIES_MAX) this.forget();
+  }
+
+  #place(name: Name, entry: DirectoryEntry | null): void {
+    const before = this.#entries.get(name);
+    if (before?.number === 0) this.#absentCount--;
+    if (entry !== null) {
+      this.#entries.set(name, entry);
+      return;
+    }
+    if (before !== undefined) this.#entries.delete(name);
+    if (this.isComplete) return;
+    if (this.#absentCount >= ABSENT_NAMES_MAX) this.#dropAbsent();
+    this.#entries.set(name, ABSENT);
+    this.#absentCount++;
+  }
+
+  /** Invalidates one name. */
+  forgetName(name: Name): void {
+    const before = this.#entries.get(name);
+    this.changes++;
+    this.#isComplete = false;
+    if (before === undefined) return;
+    if (before.number === 0) this.#absentCount--;
+    this.#entries.delete(name);
+    this.#memory.entries--;
+  }
+
+  /** Marks the listing as complete for this value of the bump counter. */
+  markComplete(bumps: number): void {
+    this.#memory.entries -= this.#absentCount;
+    this.#dropAbsent();
+    this.#isComplete = true;
+    this.#toLease = null;
+    this.#baseBumps = bumps;
+    this.#ownBumps = 0;
+    this.#seenBumps = bumps;
+    this.#dropExpired();
+  }
+
+  /** Records the counters after this client's own change. */
+  ownChange(counters: Counters): void {
+    this.#ownBumps++;
+    this.seen(counters);
+  }
+
+  /** Records the counters of any response. A bump that is not ours means that names have changed. */
+  seen(counters: Counters): void {
+    if (counters.bumps > this.#seenBumps) this.#seenBumps = counters.bumps;
+  }
+
+  forget(): void {
+    this.#dropExpired();
+    this.#memory.entries -= this.#entries.size;
+    this.#entries.clear();
+    this.#begin();
+  }
+
+  /** Expires the entries. They are kept for use during an outage. */
+  expire(): void {
+    const before = this.#expired;
+    if (before === null || this.isComplete) {
+      this.#dropExpired();
+      this.#expired = { entries: this.#entries, isComplete: this.isComplete };
+      this.#entries = new Map();
+    } else {
+      this.#memory.entries -= before.entries.size + this.#entries.size;
+      for (const [name, entry] of this.#entries) before.entries.set(name, entry);
+      this.#memory.entries += before.entries.size;
+      this.#entries.clear();
+    }
+    this.#begin();
+  }
+
+  #dropExpired(): void {
+    this.#memory.entries -= this.#expired?.entries.size ?? 0;
+    this.#expired = null;
+  }
+
+  #begin(): void {
+    this.#toLease = null;
+    this.#absentCount = 0;
+    this.#isComplete = false;
+    this.isLeased = false;
+    this.missCount = 0;
+    this.resets++;
+    this.readOpenCount = 0;
+    this.changes++;
+  }
+
+  #dropAbsent(): void {
+    if (this.#absentCount === 0) return;
+    for (const [name, entry] of this.#entries) if (entry.number === 0) this.#entries.delete(name);
+    this.#absentCount = 0;
+  }
+}
+
+const ABSENT: DirectoryEntry = { number: 0, fileId: "", type: 0, version: 0, cookie: 0 };

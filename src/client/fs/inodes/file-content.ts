@@ -1,0 +1,574 @@
+/**
+ * This client's view of a file's bytes, in three layers, each hiding those below: writes since the last write-out began (active), writes
+ * that the running write-out is committing (frozen), and stored extents.
+ */
+import type { BlockArena } from "../../cache/memory/block-arena.ts";
+import { CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { addOffset, distance, maxOffset, offsetInRegion, REGION_BYTES, regionOf, regionSpans, withinRegion } from "../posix/offsets.ts";
+import type { Offset } from "../posix/vfs.ts";
+import { inlineBytes, type StoredMap } from "../records/composition.ts";
+import { type Extent, ExtentMap } from "../records/extent-map.ts";
+import type { StoredRegion } from "../shard/loaded.ts";
+import { type Base, type BaseMap, StalePages, setBase } from "./page-bases.ts";
+import { Segment, type Source } from "./segment.ts";
+
+/** A run of at least this size is cut at the file's next 4 MiB boundary, so that later chunks are aligned. */
+const ALIGN_AFTER_BYTES = CHUNK_MAX_BYTES / 4;
+/** A file that is written sequentially beyond this size is rarely read back soon, and would evict the data that is: a checkpoint. */
+export const STREAM_AFTER_BYTES = 8 * CHUNK_MAX_BYTES;
+
+/** A range in which a write-out has merged another mount's bytes. The kernel still has `cached` there. */
+export interface MergedRange {
+  readonly region: number;
+  readonly start: number;
+  readonly cached: Uint8Array;
+}
+
+/** Dirty extents, and the segments that hold their bytes. */
+export class DirtyLayer {
+  readonly regions = new Map<number, ExtentMap<Source>>();
+  readonly segments: Set<Segment>;
+  /** By region, for ranges that only a shared mapping has written: see page-bases.ts. */
+  readonly bases = new Map<number, BaseMap>();
+  /** Only used in a fork. */
+  readonly merged: MergedRange[] = [];
+  /** The last segment, until it is full. */
+  open: Segment | null = null;
+  /** The file offset that would continue the open segment's run. */
+  runEnd: Offset = 0;
+  bytes = 0;
+  /** The number of writes. Each may add extents to a region's record. */
+  writes = 0;
+  /** One past the last dirty byte of the file. */
+  end: Offset = 0;
+  /** Bytes from this offset on were written with O_APPEND. They belong at the end of the file as it is at commit time. */
+  appendFrom: Offset | null = null;
+  /** Of a fork: ranges that the write-out has copied from stored content, valid only for the version that it was prepared on. */
+  readonly copied: { region: number; start: number; end: number }[] = [];
+
+  constructor(segments = new Set<Segment>()) {
+    this.segments = segments;
+  }
+
+  get isEmpty(): boolean {
+    return this.segments.size === 0;
+  }
+
+  /** A copy for one commit attempt, which readers do not see. It shares the segments, so that this layer releases those that the attempt adds. */
+  fork(): DirtyLayer {
+    const fork = new DirtyLayer(this.segments);
+    for (const [region, map] of this.regions) fork.regions.set(region, map.clone());
+    fork.end = this.end;
+    fork.appendFrom = this.appendFrom;
+    return fork;
+  }
+
+  endBelow(offset: Offset): Offset {
+    let end: Offset = 0;
+    for (const [region, map] of this.regions) {
+      const limit = distance(offsetInRegion(region, 0), offset, REGION_BYTES);
+      const below = limit > 0 && map.at(limit - 1) !== undefined ? limit : map.extents[map.indexAfter(limit) - 1]?.end;
+      if (below !== undefined) end = maxOffset(end, offsetInRegion(region, below));
+    }
+    return end;
+  }
+
+  /** Drops the bytes from `size` on. */
+  truncate(size: Offset): void {
+    for (const maps of [this.regions, this.bases]) {
+      for (const [region, map] of maps) {
+        if (region > regionOf(size)) maps.delete(region);
+        else if (region === regionOf(size)) map.clear(withinRegion(size), REGION_BYTES);
+      }
+    }
+    this.open = null;
+    if (this.end > size) this.end = size;
+  }
+
+  /** Shifts everything at or after `from` by `bytes`. */
+  move(from: Offset, bytes: number): void {
+    const { end } = this;
+    if (end <= from) return;
+    const moved: { position: Offset; length: number; source: Source; offset: number }[] = [];
+    for (const [region, map] of this.regions) {
+      const base = offsetInRegion(region, 0);
+      map.visit(distance(base, from, REGION_BYTES), REGION_BYTES, (start, stop, extent) => {
+        if (extent === null) return;
+        const offset = extent.offset + (start - extent.start);
+        moved.push({ position: addOffset(addOffset(base, start), bytes), length: stop - start, source: extent.source, offset });
+      });
+    }
+    this.truncate(from);
+    for (const [region, map] of this.regions) if (map.isEmpty) this.regions.delete(region);
+    for (const { position, length, source, offset } of moved) {
+      let done = 0;
+      for (const { region, start, end: stop } of regionSpans(position, length)) {
+        mapOf(this.regions, region).set(start, stop, source, offset + done);
+        this.bases.get(region)?.clear(start, stop);
+        done += stop - start;
+      }
+    }
+    if (this.appendFrom !== null) this.appendFrom = addOffset(this.appendFrom, bytes);
+    this.end = addOffset(end, bytes);
+  }
+}
+
+/** The active layer of every file that has no buffered writes. It is never changed. Most files are only read, and a layer is six objects. */
+const CLEAN = Object.freeze(new DirtyLayer()) as DirtyLayer;
+
+/** Likewise the stored maps of every file that caches none. A small file is read straight from L1. */
+const NO_REGIONS = new Map<number, StoredMap>();
+
+/** The memory used by the stored maps of a namespace's files, including inline data. */
+export interface ContentMemory {
+  readonly namespace: string;
+  bytes: number;
+}
+
+/** About 80 bytes per extent, plus the inline data. */
+function weightOf(map: StoredMap): number {
+  return map.extents.length * 80 + inlineBytes(map);
+}
+
+export class FileContent {
+  readonly #memory: ContentMemory;
+  /** Every stored region is cached, because this mount created or emptied the file. */
+  allRegionsKnown = false;
+  #stored = NO_REGIONS;
+  #active = CLEAN;
+  #frozen: DirtyLayer | null = null;
+  /** Incremented when stored regions are replaced or invalidated, so that responses to older requests are ignored. */
+  changes = 0;
+  /** performance.now() when the oldest byte of the active layer was written. */
+  dirtySinceMs = 0;
+  /** Open read-only handles. */
+  readerCount = 0;
+  /** A reader on this mount has needed an append to be committed. */
+  areAppendsRead = false;
+  #isHidden = false;
+  #mappableCount = 0;
+  #stalePages: StalePages | null = null;
+
+  constructor(memory: ContentMemory) {
+    this.#memory = memory;
+  }
+
+  get isDirty(): boolean {
+    return !this.#active.isEmpty || this.#frozen !== null;
+  }
+
+  get namespace(): string {
+    return this.#memory.namespace;
+  }
+
+  get active(): Readonly<DirtyLayer> {
+    return this.#active;
+  }
+
+  /** Call it before changing the active layer. */
+  #ownActive(): DirtyLayer {
+    if (this.#active === CLEAN) this.#active = new DirtyLayer();
+    return this.#active;
+  }
+
+  get frozen(): DirtyLayer | null {
+    return this.#frozen;
+  }
+
+  /** Some dirty bytes are already uploaded, in chunks that no record references yet. */
+  get hasSent(): boolean {
+    for (const layer of [this.#active, this.#frozen])
+      for (const { stored, receipt } of layer?.segments ?? []) if (stored !== null || receipt !== null) return true;
+    return false;
+  }
+
+  get dirtyBytes(): number {
+    return this.#active.bytes + (this.#frozen?.bytes ?? 0);
+  }
+
+  /** Dirty bytes over holes or uncached regions: the growth of the file's allocation at the next write-out. */
+  get newBytes(): number {
+    let sum = 0;
+    for (const region of new Set([...this.#active.regions.keys(), ...(this.#frozen?.regions.keys() ?? [])])) {
+      const layers = this.#dirtyMaps(region);
+      const stored = this.storedRegion(region);
+      visitLayers(layers, 0, 0, REGION_BYTES, (start, end, dirty) => {
+        if (dirty === null) return;
+        stored.visit(start, end, (from, to, extent) => {
+          if (extent === null) sum += to - from;
+        });
+      });
+    }
+    return sum;
+  }
+
+  get dirtyWrites(): number {
+    return this.#active.writes + (this.#frozen?.writes ?? 0);
+  }
+
+  // ---- stored ----
+
+  isRegionKnown(region: number): boolean {
+    return this.allRegionsKnown || this.#stored.has(region);
+  }
+
+  /** The stored map of a known region; shared, not to be changed. */
+  storedRegion(region: number): StoredMap {
+    return this.#stored.get(region) ?? EMPTY;
+  }
+
+  adoptStored(region: number, { map }: Pick<StoredRegion, "map">): void {
+    this.#store(region, map);
+  }
+
+  #store(region: number, map: StoredMap): void {
+    this.#drop(region);
+    if (this.#stored === NO_REGIONS) this.#stored = new Map();
+    this.#stored.set(region, map);
+    this.#memory.bytes += weightOf(map);
+  }
+
+  #drop(region: number): void {
+    const map = this.#stored.get(region);
+    if (map === undefined) return;
+    this.#memory.bytes -= weightOf(map);
+    this.#stored.delete(region);
+  }
+
+  /** This client has committed new maps of these regions. */
+  replaceStored(stored: ReadonlyMap<number, StoredMap>): void {
+    this.changes++;
+    for (const [region, map] of stored) this.#store(region, map);
+  }
+
+  /** Another mount changed the content. */
+  forgetStored(): void {
+    if (this.#mappableCount > 0) this.#rememberCached();
+    this.changes++;
+    for (const region of [...this.#stored.keys()]) this.#drop(region);
+    this.#stored = NO_REGIONS;
+    this.allRegionsKnown = false;
+  }
+
+  /** Drops all clean content. The kernel's pages are invalidated too. */
+  wipe(): void {
+    this.forgetStored();
+    this.#stalePages = null;
+  }
+
+  /** Every stored region from `region` on is gone. */
+  dropStoredFrom(region: number): void {
+    this.changes++;
+    for (const known of this.#stored.keys()) if (known >= region) this.#drop(known);
+  }
+
+  // ---- reading ----
+
+  /** Visits bytes [start, end) of a known region in order, each piece with the extent of the uppermost layer that has it. */
+  visit(region: number, start: number, end: number, visitor: (start: number, end: number, extent: Extent<Source> | null) => void): void {
+    const layers = this.#isHidden ? [] : this.#dirtyMaps(region);
+    const stored = this.#stored.get(region) as ExtentMap<Source> | undefined;
+    if (stored !== undefined) layers.push(stored);
+    visitLayers(layers, 0, start, end, visitor);
+  }
+
+  /** The uppermost first. */
+  #dirtyMaps(region: number): ExtentMap<Source>[] {
+    if (this.#active === CLEAN && this.#frozen === null) return [];
+    return [this.#active.regions.get(region), this.#frozen?.regions.get(region)].filter((layer) => layer !== undefined);
+  }
+
+  /** Whether the dirty layers cover all of [start, end). */
+  isDirtyThroughout(region: number, start: number, end: number): boolean {
+    let whole = !this.#isHidden;
+    const layers = this.#dirtyMaps(region);
+    visitLayers(layers, 0, start, end, (_from, _to, extent) => {
+      if (extent === null) whole = false;
+    });
+    return whole;
+  }
+
+  // ---- writing ----
+
+  /**
+   * Buffers a write. `cells` are enough pinned cells for the data; unused ones stay in the array.
+   * Returns the single-run segments that are complete and can be uploaded already.
+   */
+  write(offset: Offset, data: Uint8Array, cells: number[], arena: BlockArena): Segment[] {
+    const complete: Segment[] = [];
+    if (this.#ownActive().isEmpty) this.dirtySinceMs = performance.now();
+    this.#active.writes++;
+    this.#isHidden = false;
+    let done = 0;
+    for (const { region, start, end } of regionSpans(offset, data.length)) {
+      const map = mapOf(this.#active.regions, region);
+      const bytes = data.subarray(done, done + (end - start));
+      done += end - start;
+      if (start >= map.end) {
+        this.#append(map, region, start, bytes, cells, arena, complete);
+        continue;
+      }
+      const pieces: { from: number; to: number; extent: Extent<Source> | null }[] = [];
+      map.visit(start, end, (from, to, extent) => pieces.push({ from, to, extent }));
+      for (const { from, to, extent } of pieces) {
+        const part = bytes.subarray(from - start, to - start);
+        if (extent?.source.kind === "segment" && extent.source.isMutable) {
+          extent.source.overwrite(extent.offset + (from - extent.start), part);
+        } else {
+          this.#append(map, region, from, part, cells, arena, complete);
+        }
+      }
+    }
+    this.#active.end = maxOffset(this.#active.end, addOffset(offset, data.length));
+    return complete;
+  }
+
+  #append(
+    map: ExtentMap<Source>,
+    region: number,
+    start: number,
+    bytes: Uint8Array,
+    cells: number[],
+    arena: BlockArena,
+    complete: Segment[],
+  ): void {
+    const layer = this.#active;
+    for (let done = 0; done < bytes.length; ) {
+      let segment = layer.open;
+      if (segment === null || !segment.isMutable) {
+        segment = new Segment(arena, this.namespace);
+        layer.open = segment;
+        layer.segments.add(segment);
+      }
+      const position = offsetInRegion(region, start + done);
+      if (segment.length > 0 && layer.runEnd !== position) segment.isOneRun = false;
+      let count = Math.min(bytes.length - done, segment.spareBytes);
+      const toBoundary = CHUNK_MAX_BYTES - ((start + done) % CHUNK_MAX_BYTES);
+      const endsAtBoundary = segment.isOneRun && count >= toBoundary && segment.length + toBoundary >= ALIGN_AFTER_BYTES;
+      if (endsAtBoundary) count = toBoundary;
+      const needed = segment.cellsNeeded(count);
+      segment.addCells(cells.splice(cells.length - needed, needed));
+      const at = segment.append(bytes.subarray(done, done + count));
+      map.set(start + done, start + done + count, segment, at);
+      layer.runEnd = addOffset(position, count);
+      layer.bytes += count;
+      done += count;
+      segment.isOfStream = position >= STREAM_AFTER_BYTES && segment.isOneRun && segment.length >= ALIGN_AFTER_BYTES;
+      if (segment.spareBytes === 0 || endsAtBoundary) {
+        layer.open = null;
+        if (segment.isOneRun) complete.push(segment);
+      }
+    }
+  }
+
+  /** Call it before the write of an append. */
+  noteAppend(offset: Offset): void {
+    this.#ownActive().appendFrom ??= offset;
+  }
+
+  /** The start of the uncommitted appends; null: there are none. */
+  get appendedFrom(): Offset | null {
+    return this.#frozen?.appendFrom ?? this.#active.appendFrom;
+  }
+
+  /** The end of the uncommitted appends; null: there are none. */
+  get appendedEnd(): Offset | null {
+    return this.appendedFrom === null ? null : maxOffset(this.#frozen?.end ?? 0, this.#active.end);
+  }
+
+  /** One past the last dirty byte below an offset. */
+  endBelow(offset: Offset): Offset {
+    return maxOffset(this.#active.endBelow(offset), this.#frozen?.endBelow(offset) ?? 0);
+  }
+
+  /** Another mount has moved the end of the file by `bytes`, backwards if negative: moves the uncommitted appends with it. */
+  moveAppended(bytes: number): void {
+    const from = this.appendedFrom;
+    if (from === null) return;
+    if (this.#frozen?.appendFrom != null) this.#frozen.move(from, bytes);
+    this.#ownActive().move(from, bytes);
+  }
+
+  /** If the last append is the only dirty write, readers do not see it before it is committed, its commit fails or another write arrives. */
+  hideOnlyAppend(): void {
+    this.#isHidden = this.dirtyWrites === 1 && this.appendedFrom !== null;
+  }
+
+  get isHidden(): boolean {
+    return this.#isHidden;
+  }
+
+  /** Begins a write-out by freezing the active layer. Throws if one is running. */
+  freeze(): DirtyLayer {
+    if (this.#frozen !== null) throw new Error("content: a write-out is already running");
+    const layer = this.#ownActive();
+    layer.open = null;
+    this.#frozen = layer;
+    this.#active = CLEAN;
+    return layer;
+  }
+
+  /** Ends a committed write-out. Call replaceStored() with its regions first. */
+  commitFrozen(merged: readonly MergedRange[] = []): void {
+    this.#frozen = null;
+    // A hidden write may have arrived behind a commit of attributes alone.
+    this.#isHidden &&= this.isDirty;
+    if (merged.length === 0 || this.#mappableCount === 0) return;
+    this.#stalePages ??= new StalePages();
+    for (const { region, start, cached } of merged) {
+      const stale = this.#stalePages.of(region);
+      const end = start + cached.length;
+      stale.set(start, end, { kind: "inline", data: cached }, 0);
+      this.#active.regions.get(region)?.visit(start, end, (from, to, dirty) => {
+        if (dirty !== null) stale.clear(from, to);
+      });
+    }
+  }
+
+  /** Ends a failed write-out: the frozen layer becomes dirty again, below the newer writes. */
+  thaw(): void {
+    const lower = this.#frozen;
+    if (lower === null) return;
+    const upper = this.#active;
+    this.#isHidden = false;
+    for (const [region, map] of upper.regions) {
+      if (lower.bases.size + upper.bases.size > 0) combineBases(lower, region, map, upper.bases.get(region));
+      const below = lower.regions.get(region);
+      if (below === undefined) lower.regions.set(region, map);
+      else below.overlay(map);
+    }
+    for (const segment of upper.segments) lower.segments.add(segment);
+    lower.open = upper.open;
+    lower.runEnd = upper.runEnd;
+    lower.bytes += upper.bytes;
+    lower.writes += upper.writes;
+    lower.end = maxOffset(lower.end, upper.end);
+    lower.appendFrom ??= upper.appendFrom;
+    this.#active = lower;
+    this.#frozen = null;
+  }
+
+  /** Discards all dirty bytes. Returns the segments, whose cells the caller releases. */
+  discardDirty(): Segment[] {
+    const segments = [...this.#active.segments, ...(this.#frozen?.segments ?? [])];
+    this.#active = CLEAN;
+    this.#frozen = null;
+    this.#isHidden = false;
+    return segments;
+  }
+
+  // ---- shared mappings (page-bases.ts) ----
+
+  /** A writable handle was opened or released. A mapping keeps its handle open. */
+  countMappable(change: 1 | -1): void {
+    this.#mappableCount += change;
+    if (this.#mappableCount === 0) this.#stalePages = null;
+  }
+
+  /** A shared mapping may dirty its pages. Their bases must then be among the known regions. */
+  get isMappable(): boolean {
+    return this.#mappableCount > 0;
+  }
+
+  /** Some open handle can fill the kernel's page cache. */
+  get hasReaders(): boolean {
+    return this.readerCount > 0 || this.#mappableCount > 0;
+  }
+
+  /** The kernel's pages in this range equal the mount's view. */
+  noteCached(offset: Offset, length: number): void {
+    if (this.#stalePages === null) return;
+    for (const { region, start, end } of regionSpans(offset, length)) this.#stalePages.of(region).clear(start, end);
+  }
+
+  /** The same for a range of any length that the kernel and the mount have both zeroed. */
+  noteZeroed(offset: Offset, end: Offset): void {
+    for (const [region, map] of this.#stalePages?.regions ?? []) {
+      const base = offsetInRegion(region, 0);
+      map.clear(distance(base, offset, REGION_BYTES), distance(base, end, REGION_BYTES));
+    }
+  }
+
+  /** Before an ordinary write: all of its bytes are the application's. */
+  noteWrite(offset: Offset, length: number): void {
+    this.noteCached(offset, length);
+    if (this.#active.bases.size === 0) return;
+    for (const { region, start, end } of regionSpans(offset, length)) this.#active.bases.get(region)?.clear(start, end);
+  }
+
+  /** Before a writeback of mapped pages: records their bases. A range that is dirty already keeps its base, or stays without one. */
+  noteWriteback(offset: Offset, length: number): void {
+    if (this.#mappableCount === 0) return;
+    for (const { region, start, end } of regionSpans(offset, length)) {
+      const bases = mapOf(this.#ownActive().bases, region);
+      const layers = [this.#stalePages?.of(region), this.#frozen?.regions.get(region), this.#stored.get(region)];
+      const known = layers.filter((layer) => layer !== undefined) as ExtentMap<Source | Base>[];
+      mapOf(this.#active.regions, region).visit(start, end, (cleanStart, cleanEnd, dirty) => {
+        if (dirty !== null) return;
+        bases.clear(cleanStart, cleanEnd);
+        visitLayers(known, 0, cleanStart, cleanEnd, (from, to, extent) => {
+          if (extent !== null || this.isRegionKnown(region)) setBase(bases, from, to, extent);
+        });
+      });
+    }
+    this.noteCached(offset, length);
+  }
+
+  #rememberCached(): void {
+    this.#stalePages ??= new StalePages();
+    const regions = new Set([...this.#stored.keys(), ...this.#active.regions.keys(), ...(this.#frozen?.regions.keys() ?? [])]);
+    if (this.allRegionsKnown) for (const region of this.#stalePages.regions.keys()) regions.add(region);
+    for (const region of regions) {
+      if (this.isRegionKnown(region)) this.#stalePages.remember(region, this.storedRegion(region), this.#dirtyMaps(region));
+    }
+    this.#stalePages.restWasHole ||= this.allRegionsKnown;
+  }
+}
+
+const EMPTY: StoredMap = new ExtentMap();
+
+function mapOf<S>(maps: Map<number, ExtentMap<S>>, region: number): ExtentMap<S> {
+  let map = maps.get(region);
+  if (map === undefined) {
+    map = new ExtentMap();
+    maps.set(region, map);
+  }
+  return map;
+}
+
+/** Before newer dirty bytes are laid over a layer: the older base counts, and an ordinary write in either layer leaves a range without one. */
+function combineBases(lower: DirtyLayer, region: number, dirty: ExtentMap<Source>, newer: BaseMap = new ExtentMap()): void {
+  const bases = mapOf(lower.bases, region);
+  const older = mapOf(lower.regions, region);
+  for (const extent of dirty.extents) {
+    newer.visit(extent.start, extent.end, (start, end, base) => {
+      if (base === null) return bases.clear(start, end);
+      older.visit(start, end, (from, to, below) => {
+        if (below === null) setBase(bases, from, to, base);
+      });
+    });
+  }
+}
+
+/** Visits bytes [start, end) of a region in order, each piece with the extent of the first layer, from `depth` on, that has it. */
+export function visitLayers<S>(
+  layers: readonly ExtentMap<S>[],
+  depth: number,
+  start: number,
+  end: number,
+  visitor: (start: number, end: number, extent: Extent<S> | null) => void,
+): void {
+  const layer = layers[depth];
+  if (layer === undefined) {
+    visitor(start, end, null);
+    return;
+  }
+  if (depth === layers.length - 1) {
+    layer.visit(start, end, visitor);
+    return;
+  }
+  layer.visit(start, end, (from, to, extent) => {
+    if (extent === null) visitLayers(layers, depth + 1, from, to, visitor);
+    else visitor(from, to, extent);
+  });
+}

@@ -1,0 +1,57 @@
+/** Optimistic update of one inode's record: build the change from the cached state, commit it, and rebuild it after a conflict. */
+import { inodeKey } from "../../../common/protocol/model/record-keys.ts";
+import { encodeInode, type InodeAttributes } from "../records/inode-record.ts";
+import type { BufferedEffect, Change, PlainPut } from "../shard/change.ts";
+import { CorruptionError } from "../shard/corruption.ts";
+import type { Inode } from "./inode.ts";
+import type { NamespaceCache } from "./namespace.ts";
+
+export interface InodeChange {
+  attributes: InodeAttributes;
+  puts?: PlainPut[];
+  deletes?: Uint8Array[];
+  deletePrefixes?: Uint8Array[];
+  /** See Change. */
+  buffered?: BufferedEffect;
+  request?: number;
+}
+
+/** The put of an inode's record. */
+export function inodePut(number: number, attributes: InodeAttributes): PlainPut {
+  return { key: inodeKey(number), fileId: attributes.fileId, link: 0, chunks: [], plaintext: encodeInode(attributes) };
+}
+
+/** A check that the inode's record still has the cached version. */
+export function unchanged(inode: Inode): Change["checks"][number] {
+  const key = inodeKey(inode.number);
+  if (inode.corruptVersion === 0) return { kind: "absent", key };
+  return { kind: "version", key, version: inode.corruptVersion ?? inode.version };
+}
+
+/**
+ * Commits the change that `build` returns, and rebuilds it after each conflict. The caller holds the inode's lock.
+ * Throws ESTALE if the inode is gone.
+ */
+export async function changeInode(namespace: NamespaceCache, inode: Inode, build: () => InodeChange | Promise<InodeChange>): Promise<void> {
+  using retry = namespace.shard.queue.retrier(inode.isDirectory);
+  for (;;) {
+    // Take the version first: another mount's change can arrive while build() waits.
+    const basis = unchanged(inode);
+    if (inode.isCorrupt) throw new CorruptionError(`inode ${inode.ino}`);
+    const { attributes, puts = [], ...rest } = await build();
+    const isKnown = namespace.isCurrent(inode);
+    const result = await namespace.shard.commit({
+      ...rest,
+      checks: inode.isDirectory ? [basis, { kind: "present", key: inodeKey(inode.number) }] : [basis],
+      puts: [...puts, inodePut(inode.number, attributes)],
+      leases: inode.isLeased ? [] : [inode.number],
+      isKnown,
+    });
+    if (result.ok) {
+      if (inode.committed(result.seq, attributes) && result.leased.length > 0) inode.leaseGranted();
+      return;
+    }
+    await retry.afterConflict([inode]);
+    await namespace.fetch(inode.number);
+  }
+}

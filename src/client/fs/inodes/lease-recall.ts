@@ -1,0 +1,181 @@
+/**
+ * Invalidates a namespace's cache, and the kernel's copy of it, when leases end: the node recalls them, their inodes are evicted, the
+ * connection is lost, or the node rolls back.
+ */
+
+import { withTimeout } from "../../../common/async/timeout.ts";
+import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { FsError } from "../posix/errno.ts";
+import type { KernelCache } from "../posix/vfs.ts";
+import type { FileHolds, HeldNamespace } from "./file-holds.ts";
+import type { Inode } from "./inode.ts";
+import type { InodeTable } from "./inode-table.ts";
+import type { RemovedInodes } from "./removed-inodes.ts";
+import type { WriteOrder } from "./write-order.ts";
+
+/** How often a change that waits for a recall checks whether it must yield. */
+const RECALL_POLL_MS = 1;
+/** Fails a call that must yield to another mount's change. It has had no effect, and the kernel repeats it. */
+export const MUST_YIELD = new FsError("ESTALE");
+
+/** Implemented by NamespaceCache. */
+interface InodeCache extends HeldNamespace {
+  readonly holds: FileHolds | null;
+  readonly ranges: WriteOrder | null;
+  readonly kernel: KernelCache | null;
+  mountIno(number: number): number;
+  invalidate(inode: Inode): void;
+}
+
+export class LeaseRecall {
+  readonly #cache: InodeCache;
+  readonly #table: InodeTable;
+  readonly #removed: RemovedInodes;
+  /** Recalls in progress. */
+  readonly #running = new Map<readonly number[], Promise<void>>();
+
+  constructor(cache: InodeCache, table: InodeTable, removed: RemovedInodes) {
+    this.#cache = cache;
+    this.#table = table;
+    this.#removed = removed;
+  }
+
+  /** Handles a recall. Resolves when neither this cache nor the kernel uses the old state of these inodes. */
+  async recall(numbers: readonly number[]): Promise<void> {
+    const done = this.#invalidate(numbers);
+    this.#running.set(numbers, done);
+    try {
+      await done;
+    } finally {
+      this.#running.delete(numbers);
+    }
+  }
+
+  async #invalidate(numbers: readonly number[]): Promise<void> {
+    this.#cache.shard.recalled(numbers);
+    this.#cache.ranges?.changed(numbers);
+    // Let the responses that arrived before the recall be processed first, because they are older.
+    await new Promise((resolve) => setImmediate(resolve));
+    const waits: Promise<void>[] = [];
+    for (const number of numbers) {
+      const inode = this.#table.get(number);
+      inode?.markStale();
+      inode?.laggingSize?.invalidated();
+      const ino = this.#cache.mountIno(number);
+      if (this.#cache.kernel !== null) waits.push(this.#cache.kernel.invalidateInode(ino), this.#cache.kernel.endNames(ino));
+    }
+    await Promise.all([this.#cache.holds?.recalled(this.#cache, numbers), Promise.allSettled(waits)]);
+  }
+
+  /**
+   * The node refuses our change to these inodes until another mount's earlier change completes. That can deadlock: the other change waits
+   * for this client's recall, the recall for the kernel, and the kernel for our call. `mayFail`: the call has no reply yet.
+   * @throws MUST_YIELD
+   */
+  async awaitRecalls(numbers: readonly number[], mayFail: boolean): Promise<void> {
+    const blocking = (): Promise<void> | undefined =>
+      this.#running.entries().find(([recalled]) => numbers.some((number) => recalled.includes(number)))?.[1];
+    const inos = numbers.map((number) => this.#cache.mountIno(number));
+    for (let recall = blocking(); recall !== undefined; recall = blocking()) {
+      if (this.#cache.kernel?.yieldTo(inos, mayFail) === true) throw MUST_YIELD;
+      // Not the timer alone: the request loop lets timers be some milliseconds late (client/fuse/loop/reactor.ts).
+      await withTimeout(recall, RECALL_POLL_MS);
+    }
+  }
+
+  /** Releases the leases of evicted inodes. Invalidates the kernel's names first, because no recall will cover them afterwards. */
+  async release(numbers: readonly number[]): Promise<void> {
+    for (const number of numbers) this.#cache.kernel?.endLeasedAttributes?.(this.#cache.mountIno(number));
+    await Promise.all([
+      this.#flushBatches(numbers),
+      ...numbers.map((number) => this.#cache.kernel?.endNames(this.#cache.mountIno(number))),
+    ]);
+    // Some may have been fetched meanwhile.
+    this.#cache.shard.releaseLeases(numbers.filter((number) => this.#table.get(number) === undefined));
+  }
+
+  /** A staged dataset came or went. It may be far larger than this cache, so its inodes are given as a predicate. */
+  datasetChanged(contains: (number: number) => boolean): void {
+    this.#cache.shard.recalledAll();
+    this.stateChanged(Array.from(this.#table.values(), ({ number }) => number).filter(contains));
+  }
+
+  /** Invalidates inodes that enter or leave a staged dataset, because later responses may show another state. */
+  stateChanged(numbers: readonly number[]): void {
+    this.#cache.shard.recalled(numbers);
+    // For an uncached inode the kernel drops its pages at the next open, and its attributes expire.
+    for (const number of numbers) {
+      const inode = this.#table.get(number);
+      if (inode === undefined) continue;
+      inode.markStale();
+      this.#cache.invalidate(inode);
+      this.#cache.kernel?.endNames(inode.ino).catch(() => undefined);
+    }
+  }
+
+  /** Another mount needs these exclusively leased inodes. Resolves when the node has their batches, and knows their dirty ranges. */
+  async share(numbers: readonly number[]): Promise<void> {
+    await Promise.all([this.#flushBatches(numbers), this.#cache.ranges?.share(numbers)]);
+  }
+
+  async #flushBatches(numbers: readonly number[]): Promise<void> {
+    // A failed flush is reported to this mount's applications, now or later.
+    await this.#cache.shard.giveUpExclusive(numbers).catch(() => undefined);
+  }
+
+  /** Call it after a reconnect: recalls may have been lost. */
+  markAllStale(): void {
+    this.#cache.shard.recalledAll();
+    for (const inode of this.#table.values()) {
+      inode.requireRevalidation();
+      if (inode.isShared) void this.#cache.kernel?.invalidateAttributes(inode.ino);
+      else this.#cache.kernel?.endLeasedAttributes?.(inode.ino);
+      // The kernel may serve rewinddir(3) from its cached listing.
+      if (inode.openCount > 0 && inode.isDirectory) this.#cache.invalidate(inode);
+      if (inode.openCount > 0 && inode.isRegular && !inode.isOrphan) void this.#revalidatePages(inode);
+    }
+    this.#endUnreleased();
+    this.#cache.kernel?.endAllNames();
+  }
+
+  /** Reads of cached pages never come here. The fetch invalidates them if the file has changed, and renews its lease. */
+  async #revalidatePages(inode: Inode): Promise<void> {
+    const fetched = await this.#cache.fetch(inode.number).catch(() => null);
+    if (fetched === null || fetched.isShared) this.#cache.invalidate(inode);
+  }
+
+  #endUnreleased(): void {
+    for (const number of this.#table.unreleased) this.#cache.kernel?.endLeasedAttributes?.(this.#cache.mountIno(number));
+  }
+
+  /**
+   * The node has lost the deltas after `survivedSeq`, so any cached state may be invalid. Dirty bytes stay and are written over the
+   * surviving state. Returns the files that lost changes of this client, whose dirty bytes the caller must discard.
+   */
+  tailLost(survivedSeq: number): Inode[] {
+    for (const inode of this.#table.values()) inode.tailLost(survivedSeq);
+    this.wipe().catch(() => undefined);
+    return [...this.#table.values()].filter(({ isWriteLost }) => isWriteLost);
+  }
+
+  /**
+   * Drops all clean state, here and in the kernel. Dirty bytes stay, as they have no other copy. Resolves when the kernel has dropped its
+   * caches.
+   */
+  async wipe(): Promise<void> {
+    this.#cache.shard.recalledAll();
+    this.#removed.clear();
+    this.#endUnreleased();
+    const waits: Promise<void>[] = [];
+    for (const inode of this.#table.values()) {
+      if (this.#cache.kernel !== null) {
+        for (const [name] of inode.cachedDirectory?.everKnown() ?? []) waits.push(this.#cache.kernel.invalidateEntry(inode.ino, name));
+        waits.push(this.#cache.kernel.invalidateInode(inode.ino));
+      }
+      inode.wipe();
+      if (!inode.isPinned && inode.number !== ROOT_INO) this.#table.drop(inode.number);
+    }
+    await Promise.allSettled(waits);
+    this.#cache.kernel?.forgetRequests();
+  }
+}

@@ -1,0 +1,508 @@
+/**
+ * The metadata cache of one namespace. This file holds its inodes: their validity, and the requests that fill misses.
+ *
+ * A leased inode or directory is current while the session's leases hold, because the node recalls it before it responds to another
+ * client's change. If the leases expire because the node is silent, attributes stay usable until meta_ttl_ms after their fetch, except for
+ * open(), which revalidates. An inode without a lease is fetched on every use.
+ *
+ *   inode.ts, dirty-state.ts                one inode, and its part that only this mount has
+ *   inode-table.ts                          the bounded table of inodes
+ *   file-holds.ts, removed-inodes.ts        keep inodes usable after another mount deletes them
+ *   directory-cache.ts                      lookup and listing
+ *   directory.ts, listing-credit.ts         a directory's cached entries, and the limit on listings for lookups
+ *   directory-contention.ts                 does without leases while several mounts change a directory
+ *   lease-recall.ts                         invalidation when leases end: recall, eviction, reconnect and rollback
+ *   write-behind-hooks.ts, lease-ahead.ts   the cache's side of write-behind
+ *   write-order.ts                          its view of the leases on byte ranges
+ *   file-content.ts, segment.ts             a file's stored extents and dirty bytes
+ *   inode-change.ts, attributes.ts          optimistic updates: setattr and extended attributes
+ *
+ * A miss goes to ../shard, and absorb() caches the response. ../names, ../write and ../file change the cached inodes.
+ */
+
+import { withTimeout } from "../../../common/async/timeout.ts";
+import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
+import type { Logger } from "../../../common/log.ts";
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { requestNowMs } from "../../../common/process/request-clock.ts";
+import { INO_MAX, ROOT_INO } from "../../../common/protocol/limits.ts";
+import type { InodeWant } from "../../../common/protocol/messages.ts";
+import type { NamespaceJournal } from "../journal/journal.ts";
+import type { CrashNotes } from "../posix/crash-notes.ts";
+import { FsError, isStale } from "../posix/errno.ts";
+import { after, type Caller, type KernelCache, type Offset } from "../posix/vfs.ts";
+import { FileType } from "../records/inode-record.ts";
+import type { BatchRebaser } from "../shard/batch-rebaser.ts";
+import { CorruptionError, isPlaceholderNumber } from "../shard/corruption.ts";
+import { InodeNumbers } from "../shard/inode-numbers.ts";
+import type { LoadedInode } from "../shard/loaded.ts";
+import { type NodeCalls, toFsError } from "../shard/node-calls.ts";
+import { withOutageFallback } from "../shard/outage-fallback.ts";
+import { type ShardCache, ShardClient } from "../shard/shard-client.ts";
+import { DirectoryCache, type DirectoryUse } from "./directory-cache.ts";
+import type { FileHolds } from "./file-holds.ts";
+import { Inode } from "./inode.ts";
+import { InodeTable } from "./inode-table.ts";
+import { LeaseRecall } from "./lease-recall.ts";
+import { RemovedInodes } from "./removed-inodes.ts";
+import { WriteBehindHooks } from "./write-behind-hooks.ts";
+import type { WriteOrder } from "./write-order.ts";
+
+/** The mount's inode number is index * NAMESPACE_SPAN + number. */
+export const NAMESPACE_SPAN = INO_MAX + 1;
+/** Region 0 is fetched with the inode up to this size, which saves small files a round trip. */
+const REGION0_WANTED_BYTES = 36 * 1024;
+/** How long a stat of the root waits for an unresponsive node. */
+const ROOT_TIMEOUT_MS = 1_000;
+/**
+ * The kernel evicts pages silently, and a write keeps an uncached page locked until the reply. An invalidation that takes this long is
+ * waiting for such a page, which needs no repair.
+ */
+const ZEROED_PAGE_TIMEOUT_MS = 500;
+
+/** A subscriber to the use of directories. */
+export interface DirectoryListener {
+  /** A directory is listed on demand, or a prefetched one is first used. */
+  onDirectoryUsed(namespace: NamespaceCache, dir: Inode, use: DirectoryUse, wasPrefetched: boolean): void;
+}
+
+export interface NamespaceOptions {
+  index: number;
+  metaTtlMs: number;
+  /** Inodes kept in memory (some 700 bytes each). */
+  inodesMax: number;
+  /** Evicted inodes whose identity is remembered. Default: enough for those that a kernel still references. */
+  evictedMax?: number | undefined;
+  /** The namespace is all of a snapshot mount, whose kernel keeps what it is told until a wipe. */
+  isImmutable?: boolean;
+  /** A snapshot's address. Default: the namespace of the keys. */
+  name?: string;
+  /** Gets one message for each corrupt record. */
+  log?: Logger;
+  /** Absent: no file is written through this namespace, and no change is buffered. */
+  writes?: {
+    /** Enables write-behind for exclusively leased inodes. */
+    readonly buffersChanges: boolean;
+    readonly journal: NamespaceJournal | null;
+    readonly rebaserOf: (namespace: NamespaceCache) => BatchRebaser;
+    readonly rangesOf?: (namespace: NamespaceCache) => WriteOrder;
+  };
+  /** State for the mount's next process, in case this one dies. */
+  notes?: CrashNotes | null;
+  /** Absent: no application opens files through this namespace. */
+  holds?: FileHolds;
+  listener?: DirectoryListener;
+}
+
+export class NamespaceCache {
+  readonly shard: ShardClient;
+  /** Preserves acknowledged, uncommitted changes across a crash of the process; null: disabled. */
+  readonly journal: NamespaceJournal | null;
+  readonly index: number;
+  readonly isImmutable: boolean;
+  readonly holds: FileHolds | null;
+  readonly directories: DirectoryCache;
+  readonly leases: LeaseRecall;
+  /** null: no file is written through this namespace. */
+  readonly ranges: WriteOrder | null;
+  /** null until the volume is attached to a FUSE session. */
+  kernel: KernelCache | null = null;
+  /** The highest directory that the mount shows: the root, or the one that the subdir option names. */
+  topNumber = ROOT_INO;
+  readonly #removed = new RemovedInodes();
+  readonly #calls: NodeCalls;
+  readonly #metaTtlMs: number;
+  readonly #inodes: InodeTable;
+  readonly #numbers: InodeNumbers;
+  readonly #fetching = new Map<number, Promise<Inode>>();
+
+  constructor(calls: NodeCalls, keys: NamespaceKeys, options: NamespaceOptions) {
+    const { writes } = options;
+    this.journal = writes?.journal ?? null;
+    this.index = options.index;
+    this.isImmutable = options.isImmutable === true;
+    this.holds = options.holds ?? null;
+    this.#calls = calls;
+    this.#metaTtlMs = options.metaTtlMs;
+    const release = (numbers: number[]): void => void this.leases.release(numbers);
+    this.#inodes = new InodeTable(keys.namespace, options.inodesMax, options.notes ?? null, release, options.evictedMax);
+    const cache: ShardCache | undefined = writes && {
+      host: new WriteBehindHooks(this, this.#inodes),
+      rebaser: writes.rebaserOf(this),
+      journal: writes.journal,
+      buffersChanges: writes.buffersChanges,
+      awaitRecalls: (numbers, isBuffered) => {
+        for (const number of numbers) this.#inodes.get(number)?.cachedDirectory?.contended();
+        return this.leases.awaitRecalls(numbers, !isBuffered);
+      },
+    };
+    const shard = new ShardClient(calls, keys, options.log, options.name, cache);
+    this.shard = shard;
+    this.ranges = writes?.rangesOf?.(this) ?? null;
+    this.#inodes.memory.ranges = this.ranges;
+    this.directories = new DirectoryCache(this, this.#inodes, calls, (dir, use, wasPrefetched) =>
+      options.listener?.onDirectoryUsed(this, dir, use, wasPrefetched),
+    );
+    this.leases = new LeaseRecall(this, this.#inodes, this.#removed);
+    this.#numbers = new InodeNumbers(
+      (count) => shard.grantInos(count),
+      (first) => shard.rejectResponse(first, "the granted inode numbers start below the end of an earlier grant"),
+    );
+  }
+
+  /** The inode number that the mount shows. */
+  mountIno(number: number): number {
+    return this.index * NAMESPACE_SPAN + number;
+  }
+
+  get topIno(): number {
+    return this.mountIno(this.topNumber);
+  }
+
+  /** The inverse of mountIno. */
+  numberOf(ino: number): number {
+    return ino % NAMESPACE_SPAN;
+  }
+
+  get isConnected(): boolean {
+    return this.#calls.connected;
+  }
+
+  get isInOutage(): boolean {
+    return this.#calls.outage.isOn;
+  }
+
+  /** Waits for a request, except during an outage or once one begins. */
+  unlessOutage(request: () => Promise<void>): MaybePromise<void> {
+    return withOutageFallback(this.#calls.outage, request, () => undefined);
+  }
+
+  get wants(): InodeWant {
+    return { lease: true, region0MaxBytes: REGION0_WANTED_BYTES };
+  }
+
+  // ---- validity ----
+
+  /** The node has responded recently enough that it cannot have revoked the session's leases. */
+  leasesHold(): boolean {
+    return requestNowMs() < this.#calls.leaseValidUntilMs;
+  }
+
+  /** No other mount can have changed the inode since it was fetched. */
+  isCurrent(inode: Inode): boolean {
+    return inode.isLeased && this.leasesHold();
+  }
+
+  /** Valid for lookup and stat. An inode whose lease has expired stays so until meta_ttl_ms after its fetch. */
+  isUsable(inode: Inode): boolean {
+    if (this.isCurrent(inode) || this.#isUsableInOutage(inode) || this.ranges?.isUsable(inode) === true) return true;
+    return inode.isLeased && performance.now() - inode.fetchedAtMs < this.#metaTtlMs;
+  }
+
+  /** During an outage, an inode is usable unless it is known to be outdated. */
+  #isUsableInOutage(inode: Inode): boolean {
+    return this.#calls.outage.isOn && !inode.isStale;
+  }
+
+  // ---- inodes ----
+
+  /** The cached inode, however old. */
+  peek(number: number): Inode | undefined {
+    const inode = this.#inodes.get(number);
+    inode?.markReferenced();
+    return inode;
+  }
+
+  /** The inode, at most meta_ttl_ms old. Throws ESTALE when there is none. */
+  get(number: number): MaybePromise<Inode> {
+    const inode = this.getStored(number);
+    return inode instanceof Inode ? inode : inode.catch((error) => this.#removed.instead(number, error));
+  }
+
+  /** Like get(), with the size that other mounts' buffered writes give a file. */
+  getWithSize(number: number): MaybePromise<Inode> {
+    const known = this.peek(number);
+    if (known?.isShared === true) return this.#withSize(known);
+    const inode = this.get(number);
+    return inode instanceof Inode ? inode : inode.then((fetched) => (fetched.isShared ? this.#withSize(fetched) : fetched));
+  }
+
+  async #withSize(inode: Inode): Promise<Inode> {
+    try {
+      await this.ranges?.collect(inode);
+      if (!this.isInOutage && !inode.isFreed && this.#inodes.get(inode.number) === inode) return inode;
+    } catch (error) {
+      if (!isStale(error)) throw error;
+    }
+    return await this.get(inode.number);
+  }
+
+  /** Like get(), but throws ESTALE for an inode that another mount has removed. */
+  getStored(number: number): MaybePromise<Inode> {
+    const inode = this.peek(number);
+    if (inode !== undefined && (inode.isUnchangedOrphan || this.isUsable(inode))) return inode;
+    if (inode !== undefined && number === this.topNumber) return this.#rootOrStale(inode);
+    return inode === undefined ? this.#getUnknown(number) : this.refetch(inode);
+  }
+
+  /** A directory that a rebase has merged into another one may still be a working directory. */
+  #getUnknown(number: number): MaybePromise<Inode> {
+    const target = this.shard.batches?.mergedInto(number) ?? number;
+    if (target === number) {
+      const staged = this.shard.stagedInode(number);
+      return staged === null ? this.fetch(number) : this.#absorbByNumber(staged, true);
+    }
+    // The kernel treats them as two directories, and would keep names that this call changes.
+    this.kernel?.endNames(this.mountIno(target)).catch(() => undefined);
+    return after(this.get(target), (directory) => {
+      directory.standInForMerged();
+      return directory;
+    });
+  }
+
+  /** Fetches the inode. During an outage, returns the cached one unless it is outdated. */
+  refetch(inode: Inode): MaybePromise<Inode> {
+    if (inode.isStale) return this.fetch(inode.number);
+    return withOutageFallback(
+      this.#calls.outage,
+      () => this.fetch(inode.number),
+      () => (inode.isStale ? this.fetch(inode.number) : inode),
+    );
+  }
+
+  /** The inode with all changes of other mounts, as open() needs it. */
+  getCurrent(number: number): MaybePromise<Inode> {
+    const inode = this.peek(number);
+    if (inode !== undefined && (inode.isUnchangedOrphan || this.isCurrent(inode))) return inode;
+    return inode === undefined ? this.fetch(number) : this.refetch(inode);
+  }
+
+  /** A directory, at most meta_ttl_ms old. Throws ENOTDIR. */
+  getDirectory(number: number): MaybePromise<Inode> {
+    const inode = this.get(number);
+    return inode instanceof Inode ? requireDirectory(inode) : inode.then(requireDirectory);
+  }
+
+  /** A directory for a lookup. That goes to the node if the directory is contended, and needs only its identity. */
+  getForLookup(number: number): MaybePromise<Inode> {
+    const dir = this.#inodes.get(number);
+    return dir?.cachedDirectory?.contention?.isOn === true ? dir : this.getDirectory(number);
+  }
+
+  /** Serves a stale root while the node is unreachable, so that umount(8) can stat the mountpoint. */
+  async #rootOrStale(root: Inode): Promise<Inode> {
+    if (!this.#calls.connected) return root;
+    try {
+      return await withTimeout(this.fetch(root.number), ROOT_TIMEOUT_MS, () => root);
+    } catch (error) {
+      if (error instanceof FsError && error.code === "EIO") return root;
+      throw error;
+    }
+  }
+
+  /** Fetches an inode from the node. Concurrent callers share one request. */
+  fetch(number: number): Promise<Inode> {
+    // Without a lease, another mount can complete a change before the response to a running request arrives.
+    if (this.#inodes.get(number)?.cachedDirectory?.contention != null) return this.fetchAgain(number);
+    const running = this.#fetching.get(number);
+    if (running !== undefined) return running;
+    const fetching = this.fetchAgain(number).finally(() => this.#fetching.delete(number));
+    this.#fetching.set(number, fetching);
+    return fetching;
+  }
+
+  /** The same with a request of its own, whose response has every change that was complete before this call. */
+  async fetchAgain(number: number): Promise<Inode> {
+    const askedAt = this.ranges?.now ?? 0;
+    if (isPlaceholderNumber(number)) throw new CorruptionError(`inode ${number}`);
+    const known = this.#inodes.get(number);
+    const isRoot = number === ROOT_INO;
+    const want = { ...this.wants, lease: known?.cachedDirectory?.contention?.wantsLease() ?? true };
+    const loaded = await this.shard.inode(number, want, {
+      type: isRoot ? FileType.DIRECTORY : (known?.type ?? FileType.REGULAR),
+      parent: known?.stored.parent ?? 0,
+      fileId: isRoot ? this.shard.rootFileId : (known?.fileId ?? ""),
+    });
+    // This mount has deleted it meanwhile, and the response would revive it.
+    if (loaded !== null && known?.isOrphan === true && this.#inodes.get(number) !== known) return await this.fetchAgain(number);
+    if (loaded !== null && isRoot && loaded.attributes.fileId !== this.shard.rootFileId) {
+      throw this.shard.rejectResponse(number, "file id is not the root directory's");
+    }
+    if (loaded === null) {
+      // A directory entry refers to this inode, but its record is missing.
+      if (this.#inodes.get(number)?.corruptVersion === 0) throw new CorruptionError(`inode ${number}`);
+      if (known !== undefined) this.#removed.add(known);
+      // Its readers have only the cached content.
+      if (known?.isGone !== true || known.openCount === 0) this.drop(number);
+      throw new FsError("ESTALE");
+    }
+    // Its placeholder has no file id. In the cache it would contradict the inode's entries, and nobody could remove those.
+    if (loaded.isCorrupt && known === undefined && !isRoot) throw new CorruptionError(`inode ${number}`);
+    const inode = this.#absorbByNumber(loaded, known === undefined);
+    this.ranges?.fetched(inode, askedAt);
+    // Only a directory is usable without its attributes.
+    if (inode.isCorrupt && !inode.isDirectory) throw new CorruptionError(`inode ${number}`);
+    return inode;
+  }
+
+  #absorbByNumber(loaded: LoadedInode, wasUnknown: boolean): Inode {
+    const inode = this.absorb(loaded);
+    if (wasUnknown && inode.isRegular) inode.kernelSizeUnknown();
+    return inode;
+  }
+
+  /** Caches an inode from a response. */
+  absorb(loaded: LoadedInode, nowMs = performance.now()): Inode {
+    const known = this.peek(loaded.number);
+    if (known !== undefined) {
+      if (known.fileId !== loaded.attributes.fileId)
+        throw this.shard.rejectResponse(loaded.number, "the inode number now belongs to another file");
+      if (loaded.version > known.version && loaded.attributes.generation < known.stored.generation) {
+        throw this.shard.rejectResponse(loaded.number, "attributes are older than in an earlier response");
+      }
+      // A change comes without a recall if, for example, the node has reached its lease limit. Pages under ranges have their own recalls.
+      const isAnnounced = known.isStale || (known.isShared && !known.hasUnleasedPages);
+      if (known.openCount > 0 && !isAnnounced && loaded.attributes.generation > known.stored.generation) this.invalidate(known);
+      if (loaded.leased) known.hasUnleasedPages = false;
+      known.absorb(loaded, nowMs);
+      if (loaded.counters !== null) known.cachedDirectory?.seen(loaded.counters);
+      return known;
+    }
+    if (!this.#inodes.wasOrIsNew(loaded.number, loaded.attributes.fileId)) {
+      throw this.shard.rejectResponse(loaded.number, "the inode number now belongs to another file");
+    }
+    const inode = new Inode(this.mountIno(loaded.number), loaded, nowMs, this.#inodes.memory);
+    this.#inodes.add(inode);
+    return inode;
+  }
+
+  /** Caches an inode that this client has just created. */
+  adopt(loaded: LoadedInode): Inode {
+    const inode = new Inode(this.mountIno(loaded.number), loaded, performance.now(), this.#inodes.memory);
+    inode.setCommittedSeq(loaded.version);
+    this.#inodes.add(inode, 2); // creating an inode leaves more garbage than fetching one
+    return inode;
+  }
+
+  /** Caches a removed inode from the previous process. The node no longer stores it, but it may still be in use. */
+  adoptRemoved(loaded: LoadedInode): Inode {
+    const inode = this.adopt(loaded);
+    if (inode.isDirectory) {
+      inode.markOrphan();
+      inode.directory.isLeased = true;
+      inode.directory.markComplete(0);
+    } else {
+      inode.markGone();
+    }
+    return inode;
+  }
+
+  /** The inode is gone. */
+  drop(number: number): void {
+    this.#inodes.drop(number);
+  }
+
+  /** Cached inodes. */
+  get inodeCount(): number {
+    return this.#inodes.size;
+  }
+
+  get inodes(): Iterable<Inode> {
+    return this.#inodes.values();
+  }
+
+  /** Keeps small files' data and extents within bounds. */
+  trimContents(): void {
+    this.#inodes.trimContents();
+  }
+
+  /** Discards the granted inode numbers, because the node has granted them to others too. */
+  forgetNumbers(): void {
+    this.#numbers.forget();
+  }
+
+  /** A number for a new inode. */
+  nextNumber(): MaybePromise<number> {
+    return this.#numbers.next();
+  }
+
+  // ---- staging ----
+
+  /** Requests about a staged inode need no round trip. */
+  isStaged(inode: Inode): boolean {
+    return this.shard.staged?.has(inode.number) === true;
+  }
+
+  /**
+   * The directory's files are served from its staged dataset each time, and not cached here. An epoch uses each file once, so caching them
+   * costs more than it saves. Only an immutable mount can do that: any other needs the inodes to invalidate the kernel's copies.
+   */
+  bypassesCache(directory: number): boolean {
+    return this.isImmutable && this.shard.staged?.has(directory) === true;
+  }
+
+  /** The inode for one reply. */
+  uncached(loaded: LoadedInode): Inode {
+    return new Inode(this.mountIno(loaded.number), loaded, 0, this.#inodes.memory);
+  }
+
+  /** The inode is staged, and the node has another version of it, or none. Its chunks may then be gone. @throws FsError */
+  async isStagedOutdated({ number, version }: Inode): Promise<boolean> {
+    try {
+      return (await this.shard.staged?.isOutdated(number, version)) ?? false;
+    } catch (error) {
+      throw toFsError(error, "checking a staged file");
+    }
+  }
+
+  /** The plaintext of a staged file's region 0; null if there is none, or this client has buffered changes of the file. */
+  stagedRegion(inode: Inode): Uint8Array | null {
+    const { staged } = this.shard;
+    if (staged === null || this.shard.isUnsent(inode.number)) return null;
+    const inline = staged.inlineRegion(inode.number);
+    const record = inline === null ? staged.firstRegion(inode.number) : null;
+    return record === null ? inline : this.shard.decryptFirstRegion(inode, record);
+  }
+
+  /** Stops using the inode's staged state, because its content is unreadable. */
+  giveUpStaged(inode: Inode): void {
+    this.shard.staged?.giveUp(inode.number);
+  }
+
+  // ---- the kernel's cache ----
+
+  /** Invalidates the kernel's cache of an inode without waiting. */
+  invalidate(inode: Inode): void {
+    inode.hasUnleasedPages = false;
+    this.kernel?.invalidateInode(inode.ino).catch(() => undefined);
+  }
+
+  /** Before the reply to the GETATTR of a read or seek, which the kernel may ignore: see LaggingSize. */
+  raiseKernelSize(inode: Inode): MaybePromise<Inode> {
+    if (this.ranges?.isOn !== true) return inode;
+    return inode.laggingSize?.raiseTo(inode.size, () => this.kernel?.raiseSize?.(inode))?.then(() => inode) ?? inode;
+  }
+
+  /** Wrap it around each wait of a read that may depend on another mount: see KernelCache. */
+  whileReadWaits<T>({ ino }: Inode, { isCached }: Caller, offset: Offset, bytes: number, waiting: Promise<T>): Promise<T> {
+    return (isCached === true ? this.kernel?.whileReadWaits?.(ino, offset, bytes, waiting) : undefined) ?? waiting;
+  }
+
+  /**
+   * For a write or fallocate that has been applied and not replied to: invalidates the pages that the kernel may have zeroed for it (see LaggingSize).
+   * undefined: the reply has nothing to wait for.
+   */
+  invalidateZeroed(inode: Inode, holeEnd: Offset, end: Offset): Promise<unknown> | undefined {
+    if (this.kernel === null) return undefined;
+    const zeroed = inode.laggingSize?.extend(holeEnd, end, this.kernel.pageEpoch(inode.ino)) ?? null;
+    if (zeroed === null) return undefined;
+    inode.pagesUnknown();
+    const invalidated = this.kernel.invalidateRange(inode.ino, zeroed.start, zeroed.end);
+    return zeroed.isCached ? withTimeout(invalidated, ZEROED_PAGE_TIMEOUT_MS) : undefined;
+  }
+}
+
+function requireDirectory(inode: Inode): Inode {
+  if (!inode.isDirectory) throw new FsError("ENOTDIR");
+  return inode;
+}

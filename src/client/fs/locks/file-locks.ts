@@ -1,0 +1,251 @@
+/** This mount's locks on one file, and their waiters. */
+
+import { LOCKS_PER_FILE_MAX } from "../../../common/protocol/limits.ts";
+import type { DeclaredLocks } from "../../../common/protocol/messages.ts";
+import { conflictsWith, type RangeLock, withLock, withoutRange } from "../../../common/protocol/model/lock-ranges.ts";
+import type { CrashNotes } from "../posix/crash-notes.ts";
+import { FsError } from "../posix/errno.ts";
+import type { HandleId } from "../posix/vfs.ts";
+
+/** The lock state of an open file. */
+export interface LockHandle {
+  /** The kernel's handle id. */
+  id: HandleId;
+  /** lost: a lock that was taken through it went to another mount while this one was cut off. */
+  lockState: "none" | "held" | "lost";
+}
+
+export interface HeldLock extends RangeLock {
+  readonly handle: LockHandle;
+  /** The process that took it. */
+  readonly pid: number;
+}
+
+/** A placeholder handle for a lock that its application has released, and that is kept until the writes under it are on the node. */
+export function releasedHandle(): LockHandle {
+  return { id: 0, lockState: "none" };
+}
+
+/** State shared by all locked files of a mount. */
+export interface LockLedger {
+  readonly notes: Pick<CrashNotes, "lockNotes" | "fenced"> | null;
+  lockCount: number;
+  /** The file may have become unused. */
+  onRest(file: FileLocks): void;
+}
+
+export class FileLocks {
+  readonly ns: string;
+  readonly number: number;
+  flocks: readonly HeldLock[] = [];
+  ranges: readonly HeldLock[] = [];
+  #isDelegated = false;
+  /** Incremented whenever a lock may have become free. */
+  changes = 0;
+  readonly #waiting = new Set<() => void>();
+  #queueTail: Promise<unknown> = Promise.resolve();
+  #queued = 0;
+
+  readonly #ledger: LockLedger;
+  /** Numbers of the entries in the crash notes; null stands for the delegation. */
+  readonly #entries = new Map<HeldLock | null, number>();
+  /** An exclusive lock was released here without publishing the writes under it. Only the delegation protects them. */
+  hasDeferredWrites = false;
+
+  constructor(ns: string, number: number, ledger: LockLedger) {
+    this.ns = ns;
+    this.number = number;
+    this.#ledger = ledger;
+  }
+
+  get key(): string {
+    return fileKey(this.ns, this.number);
+  }
+
+  get lockCount(): number {
+    return this.flocks.length + this.ranges.length;
+  }
+
+  isFull(isFlock: boolean): boolean {
+    return this.of(isFlock).length >= LOCKS_PER_FILE_MAX;
+  }
+
+  /** No other mount uses locks on the file, so they are granted locally. */
+  get isDelegated(): boolean {
+    return this.#isDelegated;
+  }
+
+  set isDelegated(is: boolean) {
+    if (is === this.#isDelegated) return;
+    this.#isDelegated = is;
+    if (is) this.#note(false, null);
+    else {
+      this.hasDeferredWrites = false;
+      this.#unnote(null);
+    }
+  }
+
+  /** Restores the previous process's locks. It may have died between noting a lock and removing the one that it replaces. */
+  restore(isFlock: boolean, locks: readonly HeldLock[]): void {
+    const sorted = locks.toSorted((a, b) => (a.owner < b.owner ? -1 : a.owner > b.owner ? 1 : a.start < b.start ? -1 : 1));
+    const overlaps = sorted.some((lock, i) => sorted[i - 1]?.owner === lock.owner && lock.start < (sorted[i - 1] as HeldLock).end);
+    const strongestLast = (): HeldLock[] => locks.toSorted((a, b) => Number(a.isExclusive) - Number(b.isExclusive));
+    this.#set(isFlock, overlaps ? strongestLast().reduce(withLock<HeldLock>, []) : locks);
+    for (const { handle } of locks) if (handle.lockState === "none") handle.lockState = "held";
+  }
+
+  of(isFlock: boolean): readonly HeldLock[] {
+    return isFlock ? this.flocks : this.ranges;
+  }
+
+  #set(isFlock: boolean, locks: readonly HeldLock[]): void {
+    const before = this.of(isFlock);
+    if (isFlock) this.flocks = locks;
+    else this.ranges = locks;
+    this.#ledger.lockCount += locks.length - before.length;
+    if (this.#ledger.notes === null) return;
+    // New entries first: a crash in between must not lose a lock.
+    for (const lock of locks) if (!this.#entries.has(lock)) this.#note(isFlock, lock);
+    const kept = new Set(locks);
+    for (const lock of before) if (!kept.has(lock)) this.#unnote(lock);
+  }
+
+  #note(isFlock: boolean, lock: HeldLock | null): void {
+    const entry = this.#ledger.notes?.lockNotes.add(this.ns, this.number, lock && { ...lock, isFlock, handle: lock.handle.id });
+    if (entry !== undefined) this.#entries.set(lock, entry);
+  }
+
+  #unnote(lock: HeldLock | null): void {
+    const entry = this.#entries.get(lock);
+    if (entry === undefined) return;
+    this.#entries.delete(lock);
+    this.#ledger.notes?.lockNotes.remove(entry);
+  }
+
+  conflicts(isFlock: boolean, wanted: RangeLock): HeldLock[] {
+    return conflictsWith(this.of(isFlock), wanted);
+  }
+
+  lock(isFlock: boolean, granted: HeldLock): void {
+    if (!granted.isExclusive) this.#deferWrites(isFlock, granted);
+    this.#set(isFlock, withLock(this.of(isFlock), granted));
+    granted.handle.lockState = "held";
+    // A downgrade can unblock others, and so can a grant for which other threads of the process wait.
+    this.changed();
+  }
+
+  #deferWrites(isFlock: boolean, range: RangeLock): void {
+    if (this.#isDelegated && this.#within(isFlock, range).some(({ isExclusive }) => isExclusive)) this.hasDeferredWrites = true;
+  }
+
+  /** The parts of the owner's locks that lie in the range. */
+  #within(isFlock: boolean, { owner, start, end }: RangeLock): HeldLock[] {
+    return this.of(isFlock)
+      .filter((lock) => lock.owner === owner && lock.start < end && start < lock.end)
+      .map((lock) => ({ ...lock, start: lock.start > start ? lock.start : start, end: lock.end < end ? lock.end : end }));
+  }
+
+  /** Keeps the range locked, but no longer for the handles through which it was taken. */
+  disown(isFlock: boolean, range: RangeLock): void {
+    const handle = releasedHandle();
+    const kept = this.#within(isFlock, range).map((lock) => ({ ...lock, handle }));
+    this.#replace(isFlock, range, kept);
+  }
+
+  unlock(isFlock: boolean, range: RangeLock): void {
+    this.#deferWrites(isFlock, range);
+    this.#replace(isFlock, range, []);
+    this.#ledger.onRest(this);
+  }
+
+  #replace(isFlock: boolean, range: RangeLock, locks: readonly HeldLock[]): void {
+    const before = this.of(isFlock);
+    this.#set(isFlock, [...withoutRange(before, range.owner, range), ...locks]);
+    const held = new Set([...this.flocks, ...this.ranges].map(({ handle }) => handle));
+    for (const { handle } of before) if (!held.has(handle) && handle.lockState === "held") handle.lockState = "none";
+    this.changed();
+  }
+
+  has(isFlock: boolean, { owner, start, end }: RangeLock): boolean {
+    return this.of(isFlock).some((lock) => lock.owner === owner && lock.start < end && start < lock.end);
+  }
+
+  /** Whether releasing the range would split a lock. */
+  isSplitBy(isFlock: boolean, { owner, start, end }: RangeLock): boolean {
+    return this.of(isFlock).some((lock) => lock.owner === owner && lock.start < start && end < lock.end);
+  }
+
+  /** Whether the owner already holds the whole range in this mode. */
+  covers(isFlock: boolean, { owner, isExclusive, start, end }: RangeLock): boolean {
+    return this.of(isFlock).some(
+      (lock) => lock.owner === owner && lock.isExclusive === isExclusive && lock.start <= start && lock.end >= end,
+    );
+  }
+
+  /** Drops all locks and fences their handles. Returns whether there were any. */
+  lose(): boolean {
+    const held = [...this.flocks, ...this.ranges];
+    for (const { handle } of held) fence(handle, this.#ledger);
+    this.#set(true, []);
+    this.#set(false, []);
+    this.isDelegated = false;
+    this.changed();
+    this.#ledger.onRest(this);
+    return held.length > 0;
+  }
+
+  /** A request to the node or a recall is in progress, and no lock may be granted concurrently. */
+  get isBusy(): boolean {
+    return this.#queued > 0;
+  }
+
+  get isUnused(): boolean {
+    return this.flocks.length + this.ranges.length + this.#waiting.size + this.#queued === 0;
+  }
+
+  /** Runs `action` after all earlier ones have finished. */
+  serialized<T>(action: () => Promise<T>): Promise<T> {
+    this.#queued++;
+    const done = this.#queueTail.then(action).finally(() => {
+      this.#queued--;
+      this.#ledger.onRest(this);
+    });
+    this.#queueTail = done.catch(() => undefined);
+    return done;
+  }
+
+  changed(): void {
+    this.changes++;
+    for (const wake of this.#waiting) wake();
+    this.#waiting.clear();
+  }
+
+  /** Resolves once `changes` differs from `seen`. */
+  async changeAfter(seen: number): Promise<void> {
+    if (this.changes !== seen) return;
+    await new Promise<void>((resolve) => this.#waiting.add(resolve));
+  }
+
+  /** The locks as they are sent to the node, without handles and pids. */
+  get tables(): Pick<DeclaredLocks, "flocks" | "ranges"> {
+    return { flocks: this.flocks.map(plain), ranges: this.ranges.map(plain) };
+  }
+}
+
+export function fileKey(ns: string, number: number): string {
+  return `${number}/${ns}`;
+}
+
+/** Calls through the handle fail from now on, also after a restart of the process. */
+export function fence(handle: LockHandle, { notes }: LockLedger): void {
+  handle.lockState = "lost";
+  notes?.fenced(handle.id);
+}
+
+function plain({ owner, isExclusive, start, end }: RangeLock): RangeLock {
+  return { owner, isExclusive, start, end };
+}
+
+export function lockLostError(ino: number): FsError {
+  return new FsError("EIO", `inode ${ino}: its lock went to another mount; reopen the file`);
+}

@@ -1,0 +1,152 @@
+/**
+ * readdir. Entries are in the order of their name hashes, so an offset stays valid while entries are added and removed. A directory that
+ * fits in memory is read from a snapshot taken at the start, a larger one page by page.
+ */
+
+import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { DIRECTORY_ENTRIES_MAX } from "../inodes/directory.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import { type FillEntry, RESERVED_NAME } from "../posix/vfs.ts";
+import { FileType } from "../records/inode-record.ts";
+import { COOKIE_MIN, hashAfterCookie } from "../shard/loaded.ts";
+import type { ListedEntry, StagedTree } from "../shard/staged-tree.ts";
+
+const COOKIE_DOT = 1;
+const COOKIE_DOT_DOT = 2;
+/** Entries read from a staged dataset at once: about as many as a large reply holds. */
+const STAGED_PAGE_ENTRIES = 512;
+
+/** Entries from one cookie to another, in order. */
+interface Page {
+  items: ListedEntry[];
+  /** The page has every entry with a cookie above this one, up to its last item's. */
+  after: number;
+  /** There are entries beyond the last item. */
+  more: boolean;
+  /** Directory.changes when the page was read, and whether a lease covers it. */
+  changes: number;
+  isLeased: boolean;
+}
+
+export class DirectoryReader {
+  readonly #namespace: NamespaceCache;
+  readonly #dir: Inode;
+  #page: Page | null = null;
+
+  constructor(namespace: NamespaceCache, dir: Inode) {
+    this.#namespace = namespace;
+    this.#dir = dir;
+  }
+
+  /** Passes the entries after `offset` to `fill` until it is full or none remain. Synchronous if all are cached. */
+  read(offset: number, withAttr: boolean, parentIno: number, fill: FillEntry): Promise<void> | undefined {
+    if (offset === 0) {
+      this.#page = null;
+      if (this.#dir.directory.isPrefetched) this.#namespace.directories.noteUse(this.#dir, "readdir");
+    }
+    const attr = withAttr ? this.#dir : null;
+    if (offset < COOKIE_DOT && !fill(".", this.#dir.ino, FileType.DIRECTORY, COOKIE_DOT, attr)) return undefined;
+    if (offset < COOKIE_DOT_DOT && !fill("..", parentIno, FileType.DIRECTORY, COOKIE_DOT_DOT, null)) return undefined;
+    const after = Math.max(offset, COOKIE_MIN - 1);
+    this.#page ??= this.#snapshot() ?? this.#stagedPage(after);
+    if (this.#page === null || after < this.#page.after) return this.#readPages(after, withAttr, fill);
+    const next = this.#offer(this.#page, after, withAttr, fill);
+    return next === null ? undefined : this.#readPages(next, withAttr, fill);
+  }
+
+  async #readPages(after: number, withAttr: boolean, fill: FillEntry): Promise<void> {
+    const entries = this.#dir.counters?.entries ?? 0;
+    if (this.#page === null && entries <= DIRECTORY_ENTRIES_MAX) {
+      const listed = this.#namespace.directories.listUnlessOutage(this.#dir);
+      this.#namespace.directories.noteUse(this.#dir, "readdir");
+      await listed;
+      this.#page = this.#snapshot();
+    }
+    for (let next: number | null = after; next !== null; ) {
+      if (this.#page === null || next < this.#page.after || isUsedUp(this.#page, next))
+        this.#page = this.#stagedPage(next) ?? (await this.#fetch(next));
+      next = this.#offer(this.#page, next, withAttr, fill);
+    }
+  }
+
+  /** The whole directory, if it is cached. */
+  #snapshot(): Page | null {
+    const entries = this.#namespace.directories.wholeDirectory(this.#dir);
+    if (entries === null) return null;
+    const items: ListedEntry[] = [];
+    for (const [name, { number, type, cookie }] of entries) if (number !== 0) items.push({ name, number, type, cookie });
+    // A directory that was listed and not changed since is in order already.
+    if (!isSorted(items)) items.sort((a, b) => a.cookie - b.cookie);
+    return { items, after: 0, more: false, changes: this.#dir.directory.changes, isLeased: this.#dir.directory.isLeased };
+  }
+
+  /** null: the entries are to be cached. */
+  #stagedPage(after: number): Page | null {
+    const { number, directory } = this.#dir;
+    const items = this.#namespace.bypassesCache(number) ? this.#namespace.shard.staged?.entries(number, after, STAGED_PAGE_ENTRIES) : null;
+    return items == null ? null : { items, after, more: items.length === STAGED_PAGE_ENTRIES, changes: directory.changes, isLeased: true };
+  }
+
+  async #fetch(after: number): Promise<Page> {
+    const hash = after < COOKIE_MIN ? new Uint8Array() : hashAfterCookie(after);
+    const { changes } = this.#dir.directory;
+    const { entries, more, dirLeased } = await this.#namespace.directories.listPage(this.#dir, hash);
+    const items = entries.map(({ dentry }) => ({ name: dentry.name, number: dentry.number, type: dentry.type, cookie: dentry.cookie }));
+    return { items, after, more, changes, isLeased: dirLeased };
+  }
+
+  /** Offers a page's entries after a cookie. Returns the cookie at which the next page resumes, or null when done or full. */
+  #offer(page: Page, after: number, withAttr: boolean, fill: FillEntry): number | null {
+    const { items } = page;
+    const directory = this.#namespace.directories.directoryOf(this.#dir);
+    const isHeld = this.#namespace.directories.isDirectoryHeld(this.#dir);
+    const isPageHeld = page.isLeased && page.changes === directory.changes;
+    const isRoot = this.#dir.number === ROOT_INO;
+    const staged = this.#namespace.bypassesCache(this.#dir.number) ? this.#namespace.shard.staged : null;
+    let last = after;
+    for (let i = firstAfter(items, after); i < items.length; i++) {
+      const { name, number, type, cookie } = items[i] as ListedEntry;
+      last = cookie;
+      if (isRoot && name === RESERVED_NAME) continue;
+      const known = directory.find(name);
+      // Removed since the page was read, by this mount or another.
+      if (known !== undefined && known.number !== number) continue;
+      const attr = withAttr ? this.#attrOf(number, staged) : null;
+      if (!fill(name, this.#namespace.mountIno(number), type, cookie, attr, known === undefined ? isPageHeld : isHeld)) return null;
+    }
+    return page.more ? last : null;
+  }
+
+  #attrOf(number: number, staged: StagedTree | null): Inode | null {
+    const loaded = staged?.inode(number) ?? null;
+    if (loaded !== null) return this.#namespace.uncached(loaded);
+    const inode = this.#namespace.peek(number);
+    return inode !== undefined && this.#namespace.isUsable(inode) ? inode : null;
+  }
+}
+
+function isSorted(items: readonly ListedEntry[]): boolean {
+  let last = 0;
+  for (const { cookie } of items) {
+    if (cookie < last) return false;
+    last = cookie;
+  }
+  return true;
+}
+
+function isUsedUp(page: Page, after: number): boolean {
+  return page.more && (page.items.at(-1)?.cookie ?? page.after) <= after;
+}
+
+/** Index of the first item with a cookie above `after`. */
+export function firstAfter(items: readonly ListedEntry[], after: number): number {
+  let low = 0;
+  let high = items.length;
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if ((items[middle] as ListedEntry).cookie > after) high = middle;
+    else low = middle + 1;
+  }
+  return low;
+}

@@ -1,0 +1,56 @@
+/** All limits of prefetching. */
+import { CHUNK_MAX_BYTES, KIB, MIB } from "../../../common/protocol/limits.ts";
+
+export const LIMITS = {
+  streams: {
+    /** The fraction of L1 for all windows. It stays below half, because a block remains cached as long again after it is read. */
+    l1Part: 1 / 3,
+    /** The first window of a stream. With O_DIRECT it is a chunk. */
+    windowMinBytes: 256 * KIB,
+    /** Up to 32 chunks in flight: 6 GiB/s from a store with 20 ms of latency. */
+    windowMaxBytes: 128 * MIB,
+    /** From this window on, it ends at a multiple of the chunk size, so that each chunk takes one request. */
+    wholeChunksFromBytes: 4 * CHUNK_MAX_BYTES,
+  },
+  strides: {
+    /** The window, as a fraction of the records read so far. At most that is fetched in vain when a stride ends. */
+    windowPart: 1 / 4,
+    /** Each is a request. A stride also stays within the bytes of a stream's window. */
+    recordsMax: 32,
+  },
+  siblings: {
+    /** The fraction of L1 for unread records and chunks together. */
+    l1Part: 1 / 2,
+    /** Chunks stop earlier. They would otherwise leave no space for records, each of which also saves a round trip. */
+    chunksL1Part: 3 / 8,
+    /** When that is full, each miss gives up this fraction of its size in unread data, so that a later workload can prefetch again. */
+    retiredPart: 1 / 32,
+    /** Records in one request, by the number of misses in their directory. The last value holds for all further misses. */
+    filesByMiss: [0, 32, 128, 256],
+    /** Of those records. A response has at most 4 MiB. */
+    requestBytes: MIB,
+    /** Entries examined for each miss. Bounds the cost when few of them can be prefetched. */
+    lookedAtMax: 1_024,
+    /** Entries that are put into their stored order together. Their data fits the budget of a small L1. */
+    sortedEntries: 2_048,
+    /** Misses after a complete pass through a directory that start the next pass, as in a second epoch. */
+    missesBeforeNextPass: 8,
+    /** Chunks in flight. They are few, so that they fill the time in which the readers wait for the node. */
+    chunksAtOnce: 4,
+    /** Files that wait for the prefetch of their chunk. They may have left the inode cache, so this bounds their memory. */
+    waitingFilesMax: 16_384,
+  },
+  directories: {
+    /** The window of a walk, in directories. It doubles after each hit. */
+    windowMin: 4,
+    windowMax: 16,
+    /** The window's entries: about 2 MiB of responses. */
+    windowEntries: 4_096,
+    /** Larger directories are neither prefetched nor searched for subdirectories. */
+    entriesMax: 2_048,
+    /** Directories examined for each step of a walk. Bounds the cost when most are cached. */
+    lookedAtMax: 64,
+    /** Lookups prefetch no directories for this long after a sign of shuffled reads. */
+    shuffledMs: 1_000,
+  },
+} as const;

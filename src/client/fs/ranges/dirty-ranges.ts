@@ -1,0 +1,64 @@
+/** Where a file has buffered writes, and whether they would replace another mount's newer ones. */
+import { RangeSet, rangeAt, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
+import type { DirtyLayer } from "../inodes/file-content.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import { distance, offsetInRegion, REGION_BYTES } from "../posix/offsets.ts";
+import { loadRegionList } from "../read/regions.ts";
+import { ExtentMap } from "../records/extent-map.ts";
+import { REGIONS_TRACKED_MAX } from "../records/inode-record.ts";
+import type { WriteBase } from "../records/write-base.ts";
+
+function layersOf({ content: { frozen, active } }: Inode): Readonly<DirtyLayer>[] {
+  return frozen === null ? [active] : [frozen, active];
+}
+
+/** An append can land anywhere, because another mount may truncate the file. */
+export function dirtyRanges(inode: Inode): RangeSet {
+  const dirty = new RangeSet();
+  if (inode.content.appendedFrom !== null) dirty.add(WHOLE_FILE);
+  for (const layer of layersOf(inode)) {
+    for (const [region, { extents }] of layer.regions)
+      for (const { start, end } of extents) dirty.add(rangeAt(offsetInRegion(region, start), end - start));
+    // A flush extends the file to here, even if a truncate has cut the write that reached so far.
+    if (layer.end > 0) dirty.add(rangeAt(Number(layer.end) - 1, 1));
+  }
+  return dirty;
+}
+
+/** The dirty bytes that a flush lays over the stored ones. Appends move instead, and mapped pages are merged. */
+function overwrites(inode: Inode): { region: number; start: number; end: number }[] {
+  const found: ReturnType<typeof overwrites> = [];
+  const { appendedFrom } = inode.content;
+  for (const { regions, bases } of layersOf(inode)) {
+    for (const [region, { extents }] of regions) {
+      const limit = appendedFrom === null ? REGION_BYTES : distance(offsetInRegion(region, 0), appendedFrom, REGION_BYTES);
+      const mapped = bases.get(region) ?? new ExtentMap();
+      for (const extent of extents) {
+        mapped.visit(extent.start, Math.min(extent.end, limit), (start, end, base) => {
+          if (base === null) found.push({ region, start, end });
+        });
+      }
+    }
+  }
+  return found;
+}
+
+/**
+ * Whether a buffered write lies on stored bytes of a region that has changed since `base`, or the file was cut since. Records do not say
+ * when each byte was written, so this can be a false alarm. It misses a hole if later writes have made up for the cut.
+ */
+export async function meetsNewerData(namespace: NamespaceCache, inode: Inode, base: WriteBase): Promise<boolean> {
+  const { size, allocated, generation, regionGenerations } = inode.stored;
+  // A write leaves its generation in a region. A truncate or a hole may leave no other trace.
+  const wasWrittenLast = regionGenerations.includes(generation) || size > REGIONS_TRACKED_MAX * REGION_BYTES;
+  const wasCut = size < base.size || allocated < base.allocated || (generation > base.generation && !wasWrittenLast);
+  for (const { region, start, end } of overwrites(inode)) {
+    if (wasCut) return true;
+    if ((regionGenerations[region] ?? generation) <= base.generation) continue;
+    while (!inode.content.isRegionKnown(region)) await loadRegionList(namespace, inode, [region]);
+    const stored = inode.content.storedRegion(region);
+    if ((stored.extents[stored.indexAfter(start)]?.start ?? end) < end) return true;
+  }
+  return false;
+}

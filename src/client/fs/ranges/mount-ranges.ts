@@ -1,0 +1,70 @@
+/** Passes the events of a mount's session to the ranges of its namespaces. */
+
+import { Ticker } from "../../../common/async/ticker.ts";
+import { withTimeout } from "../../../common/async/timeout.ts";
+import type { RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
+import { type ByteRange, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
+import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import { NamespaceRanges } from "./namespace-ranges.ts";
+import { type Flusher, RangeSession } from "./range-session.ts";
+
+/** How often unused ranges are looked for. */
+const CHECK_MS = 1_000;
+/** A flush can take any time. Its recall gets an interim response this soon, well before the node would cut the mount off. */
+const INTERIM_RESPONSE_MS = 3_000;
+
+export class MountRanges {
+  readonly #session: RangeSession;
+  readonly #writer: Flusher;
+  readonly #namespaces = new Map<string, NamespaceRanges>();
+  /** Recalls without a final response, by id. */
+  #recalls = new Map<number, Promise<ByteRange>>();
+  readonly #ticker: Ticker;
+
+  constructor(node: NodeClient, writer: Flusher) {
+    this.#session = new RangeSession(node, writer);
+    this.#writer = writer;
+    this.#ticker = new Ticker(CHECK_MS, () => {
+      this.#session.settle();
+      for (const ranges of this.#namespaces.values()) ranges.releaseUnused();
+    });
+  }
+
+  open(namespace: NamespaceCache): NamespaceRanges {
+    const ranges = new NamespaceRanges(namespace, this.#session, this.#writer);
+    this.#namespaces.set(namespace.shard.name, ranges);
+    return ranges;
+  }
+
+  /** See RangeSession. */
+  start(): void {
+    this.#session.start();
+  }
+
+  connected(): void {
+    this.#session.connected();
+    for (const ranges of this.#namespaces.values()) ranges.connected();
+  }
+
+  disconnected(): void {
+    this.#recalls = new Map();
+    this.#session.disconnected();
+    for (const ranges of this.#namespaces.values()) ranges.disconnected();
+  }
+
+  async recall(recall: RequestOf<"rangeRecall">): Promise<ResponseOf<"rangeRecall">> {
+    const recalls = this.#recalls;
+    const yielding = recalls.getOrInsertComputed(recall.id, async () => {
+      await this.#session.declared();
+      return (await this.#namespaces.get(recall.ns)?.recall(recall)) ?? WHOLE_FILE;
+    });
+    const yielded = await withTimeout(yielding, INTERIM_RESPONSE_MS, () => null);
+    if (yielded !== null) recalls.delete(recall.id);
+    return { yielded };
+  }
+
+  close(): void {
+    this.#ticker.stop();
+  }
+}

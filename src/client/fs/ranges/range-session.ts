@@ -1,0 +1,167 @@
+/**
+ * A mount's ranges last for one connection. On the next, it first declares where it has buffered writes, and the node says which of them
+ * other mounts may have overtaken meanwhile. Until then they are in doubt. One for each mount.
+ */
+import { CLAIMED_FILES_MAX, CLAIMED_RANGES_MAX, IN_FLIGHT_MAX } from "../../../common/protocol/limits.ts";
+import type { RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
+import { hull } from "../../../common/protocol/model/byte-ranges.ts";
+import { Slots } from "../../../common/async/slots.ts";
+import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import type { WriteBase } from "../records/write-base.ts";
+import { toFsError } from "../shard/node-calls.ts";
+import { dirtyRanges } from "./dirty-ranges.ts";
+
+/** In one claim, which keeps it near 1 MiB. */
+const CLAIMED_TOTAL_MAX = 65_536;
+/** Requests that wait for other mounts must leave the connection free for the flushes that those wait for. */
+const WAITING_MAX = IN_FLIGHT_MAX / 4;
+
+/** Implemented by FileWriter. */
+export interface Flusher {
+  readonly space: { readonly dirtyFiles: ReadonlyMap<Inode, { readonly namespace: NamespaceCache }> };
+  writeOut(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void>;
+}
+
+/** About a file's buffered writes. */
+interface Doubt {
+  base: WriteBase;
+  /** They have lost their ranges, or never had any. Only their flush ends the doubt. */
+  isLate: boolean;
+}
+
+type RangeOp = "rangeLease" | "rangeFlush" | "rangeClaim" | "rangeRelease";
+
+export class RangeSession {
+  readonly #node: Pick<NodeClient, "call" | "connected" | "terms">;
+  readonly #writer: Flusher;
+  readonly #doubts = new Map<Inode, Doubt>();
+  readonly #waiting = new Slots(WAITING_MAX);
+  readonly #started = Promise.withResolvers<void>();
+  /** Ends the requests of a connection with it. */
+  #connection = new AbortController();
+  #declaring: Promise<void> | null = null;
+  #isDeclared = false;
+  #isOn: boolean;
+  /** The node doubts later declarations until it hears that the late writes are flushed. */
+  #mustSettle = false;
+
+  constructor(node: Pick<NodeClient, "call" | "connected" | "terms">, writer: Flusher) {
+    this.#node = node;
+    this.#writer = writer;
+    this.#isOn = this.#hasFeature;
+  }
+
+  get #hasFeature(): boolean {
+    return this.#node.terms?.features.includes("ranges") === true;
+  }
+
+  get isOn(): boolean {
+    return this.#isOn;
+  }
+
+  get isDeclared(): boolean {
+    return this.#isDeclared;
+  }
+
+  /** Call it once the buffered writes of a previous process are restored. */
+  start(): void {
+    this.#started.resolve();
+    if (this.#node.connected) this.connected();
+  }
+
+  connected(): void {
+    this.#isOn = this.#hasFeature;
+    // The next call that needs the declaration repeats it.
+    if (this.#isOn) this.declared().catch(() => undefined);
+    else this.#doubts.clear();
+  }
+
+  disconnected(): void {
+    this.#isDeclared = false;
+    this.#connection.abort();
+    this.#connection = new AbortController();
+    if (this.#isOn) for (const inode of this.#writer.space.dirtyFiles.keys()) this.doubt(inode, false);
+  }
+
+  /** Resolves when the present connection has its declaration, or needs none. @throws FsError */
+  async declared(): Promise<void> {
+    while (this.#isOn && !this.#isDeclared) {
+      this.#declaring ??= this.#declare().finally(() => {
+        this.#declaring = null;
+      });
+      await this.#declaring;
+    }
+  }
+
+  async #declare(): Promise<void> {
+    await this.#started.promise;
+    if (this.#node.connected) await this.claim("declare", [...this.#writer.space.dirtyFiles.keys()]);
+    else await this.#node.call("ping", {}).catch((error) => Promise.reject(toFsError(error, "waiting for the storage node")));
+  }
+
+  /** Tells the node where these files have buffered writes, and starts to flush those for which it is too late. @throws FsError */
+  async claim(kind: "declare" | "add", inodes: readonly Inode[]): Promise<void> {
+    const dirty = inodes.flatMap((inode) => {
+      const namespace = this.#writer.space.dirtyFiles.get(inode)?.namespace;
+      return namespace !== undefined && inode.content.isDirty ? [{ inode, namespace, base: inode.stored }] : [];
+    });
+    const rangesMax = Math.min(CLAIMED_RANGES_MAX, CLAIMED_TOTAL_MAX / Math.min(dirty.length, CLAIMED_FILES_MAX));
+    const files = dirty.slice(0, CLAIMED_FILES_MAX).map(({ inode, namespace }) => {
+      const { ranges } = dirtyRanges(inode);
+      return { ns: namespace.shard.name, ino: inode.number, ranges: ranges.length > rangesMax ? [ranges.reduce(hull)] : [...ranges] };
+    });
+    const response = await this.call("rangeClaim", { kind, files });
+    if (response === null) return;
+    const lost = new Set(response.lost);
+    for (const [index, { inode, namespace, base }] of dirty.entries()) {
+      if (lost.has(index) || index >= CLAIMED_FILES_MAX) this.doubt(inode, true, base);
+      // A failed flush is repeated in the background, and reported to fsync.
+      if (this.doubtOf(inode)?.isLate === true) this.#writer.writeOut(namespace, inode, false).catch(() => undefined);
+      else this.#doubts.delete(inode);
+    }
+    if (kind === "add") return;
+    this.#isDeclared = true;
+    this.#mustSettle = lost.size > 0;
+  }
+
+  /** null: the connection has ended, and the request with it. @throws FsError */
+  async call<O extends RangeOp>(op: O, request: RequestOf<O>): Promise<ResponseOf<O> | null> {
+    if (!this.#node.connected || !this.#isOn) return null;
+    const { signal } = this.#connection;
+    const mayWait = op === "rangeLease" || op === "rangeFlush";
+    if (mayWait && !this.#waiting.tryTake()) await this.#waiting.take();
+    try {
+      const { response } = await this.#node.call(op, request, { signal });
+      return signal.aborted ? null : response;
+    } catch (error) {
+      if (signal.aborted) return null;
+      throw toFsError(error, "waiting for other mounts");
+    } finally {
+      if (mayWait) this.#waiting.give();
+    }
+  }
+
+  /** An earlier doubt keeps its base. */
+  doubt(inode: Inode, isLate: boolean, base: WriteBase = inode.stored): void {
+    this.#doubts.getOrInsertComputed(inode, () => ({ base, isLate })).isLate ||= isLate;
+  }
+
+  doubtOf(inode: Inode): Doubt | undefined {
+    return this.#doubts.size > 0 && inode.content.isDirty ? this.#doubts.get(inode) : undefined;
+  }
+
+  /** The file's earlier writes are all flushed or discarded. */
+  endDoubt(inode: Inode): void {
+    this.#doubts.delete(inode);
+  }
+
+  /** Call it regularly. */
+  settle(): void {
+    for (const inode of this.#doubts.keys()) if (!inode.content.isDirty) this.endDoubt(inode);
+    if (!this.#mustSettle || !this.#isDeclared || this.#doubts.size > 0) return;
+    this.#mustSettle = false;
+    this.call("rangeClaim", { kind: "settle", files: [] }).catch(() => undefined);
+  }
+}

@@ -1,0 +1,110 @@
+/** Acknowledged changes that go to the node as one delta (write-behind.ts). */
+import { COMMIT_TARGET_CHUNKS } from "../../../common/protocol/limits.ts";
+import type { Change, UnsentChunk } from "./change.ts";
+import { BufferedChange, touchesContent } from "./changes.ts";
+import type { Origin } from "./origin.ts";
+import type { RebaseOutcome } from "./rebase-outcome.ts";
+
+/** A batch is sent when its first change is this old. */
+const AGE_MAX_MS = 1_000;
+/** It is also sent when its records reach this size. */
+const BATCH_MAX_BYTES = 1024 * 1024;
+
+export interface EarlierDelta {
+  readonly id: number;
+  /** null: the delta was the batch itself. */
+  readonly outcome: RebaseOutcome | null;
+  /** The node has forgotten which deltas of the session it applied. */
+  readonly isForgotten: boolean;
+}
+
+export class Batch {
+  /** The provisional version of the records that it writes. */
+  readonly version: number;
+  readonly change = new BufferedChange();
+  /** The origins of the inodes that it touches and does not create. */
+  readonly origins = new Map<number, Origin>();
+  readonly timer: Timer;
+  /** Chunks that must be uploaded before it. */
+  readonly unsent: Pick<UnsentChunk, "upload" | "send" | "discard">[] = [];
+  isWanted = false;
+  isDurable = false;
+  /** It comes from the journal of a process that has died, so the inodes in memory do not reflect it. */
+  isAdopted = false;
+  /** For a batch from the journal: the delta that the dead process sent for it. */
+  earlierDelta: EarlierDelta | null = null;
+  /** Whether the node may have applied it in a session that it has forgotten. null before it is sent. */
+  isInDoubt: (() => boolean) | null = null;
+  /** Files whose content its rebase has not applied. */
+  dropped: readonly number[] = [];
+  readonly onSettled: () => void;
+  /** The outcome of the next attempt to send it. */
+  outcome = newOutcome();
+  /** The number of chunks that its records reference, and the files that have them. */
+  #chunks = 0;
+  readonly #withChunks = new Set<number>();
+  readonly #onWanted: () => void;
+
+  constructor(version: number, { onWanted = nothing, onSettled = nothing } = {}) {
+    this.onSettled = onSettled;
+    this.version = version;
+    this.#onWanted = onWanted;
+    this.timer = setTimeout(() => this.want(), AGE_MAX_MS);
+  }
+
+  /**
+   * Whether a change can join it. A record with chunks is never replaced in a batch: the node holds them for the session until a commit
+   * references them.
+   */
+  takes(change: Change, numbers: readonly number[]): boolean {
+    if (this.change.bytes >= BATCH_MAX_BYTES || this.#chunks >= COMMIT_TARGET_CHUNKS || !this.change.hasSpaceFor(change)) return false;
+    return this.#chunks === 0 || !touchesContent(change) || !numbers.some((number) => this.#withChunks.has(number));
+  }
+
+  /** `numbers`: the inodes that the change touches; `chunks`: how many it references. */
+  add(change: Change, numbers: number[], chunks: number): void {
+    this.change.add(change, numbers);
+    if (chunks === 0) return;
+    // The node keeps a disconnected mount's uncommitted chunks only for a limited time, so send the batch right after the reply.
+    if (this.#chunks === 0) setImmediate(() => this.want());
+    this.#chunks += chunks;
+    for (const number of numbers) this.#withChunks.add(number);
+    if (change.unsent === undefined) return;
+    this.unsent.push(change.unsent);
+    change.unsent.buffered();
+  }
+
+  /** False: a chunk has got another id. The uploads end first, so that their receipts share one request. @throws FsError */
+  async sendChunks(): Promise<boolean> {
+    await Promise.all(this.unsent.map((chunk) => chunk.upload?.()));
+    return !(await Promise.all(this.unsent.map((chunk) => chunk.send()))).includes(false);
+  }
+
+  /** Sends it as soon as the previous batch is committed. */
+  want(): void {
+    this.isWanted = true;
+    this.#onWanted();
+  }
+
+  /** Like want(), and resolves when it is committed. @throws FsError */
+  flush(): Promise<void> {
+    const { promise } = this.outcome;
+    this.want();
+    return promise;
+  }
+
+  /** Rejects the current waiters. The batch will be retried. */
+  failedOnce(error: unknown): void {
+    this.outcome.reject(error);
+    this.outcome = newOutcome();
+  }
+}
+
+function nothing(): void {}
+
+/** A promise whose rejection may go unhandled. */
+function newOutcome(): PromiseWithResolvers<void> {
+  const resolvers = Promise.withResolvers<void>();
+  resolvers.promise.catch(() => undefined);
+  return resolvers;
+}

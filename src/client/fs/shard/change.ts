@@ -1,0 +1,105 @@
+/** The changes that the filesystem passes to a shard, and their results. */
+import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { FileId } from "../../crypto/file-id.ts";
+import type { Bump, Check, ChunkReceipt, Counters } from "../../../common/protocol/messages.ts";
+import type { Offset } from "../posix/vfs.ts";
+import type { Origin } from "./origin.ts";
+
+/** A record to write, not yet encrypted. */
+export interface PlainPut {
+  key: Uint8Array;
+  /** The file id of the key's inode. For a directory entry, that is the directory. */
+  fileId: FileId;
+  link: number;
+  chunks: Uint8Array[];
+  plaintext: Uint8Array;
+}
+
+/** An incremental update of a region record that is likely to change again (record-appends.ts). */
+export interface RegionPatch {
+  /** The file's generation before and after the change. */
+  readonly baseGeneration: number;
+  readonly generation: number;
+  /** The new extents, all inline; null if the change does more than add those, or the region is new. */
+  readonly plaintext: Uint8Array | null;
+}
+
+/** A change's effect on a file's journaled writes below a position: they are stored, or truncated. */
+export interface BufferedEffect {
+  readonly number: number;
+  readonly below: number;
+  /** null: stored. */
+  readonly cutAt: Offset | null;
+}
+
+/** A chunk that the owner must hold before it gets the change that references it. */
+export interface UnsentChunk {
+  readonly ref: ChunkRef;
+  /** Its plaintext. Empty once the owner holds it, or its file's dirty bytes were discarded. */
+  readonly blocks: readonly Uint8Array[];
+  /** The change was buffered: starts the upload. Readers find the chunk in memory until that completes. */
+  buffered(): void;
+  /** The part of send() that needs no request to the owner for a receipt. @throws FsError */
+  upload?(): Promise<unknown>;
+  /** Resolves when the owner holds it; may be called again. False: it has got another id, so the change is wrong. @throws FsError */
+  send(): Promise<boolean>;
+  /** The buffered change is lost. */
+  discard(): void;
+}
+
+/** The file of a write-out, for a rebase in the cases that a retry cannot resolve. */
+export interface WrittenFile {
+  readonly number: number;
+  /** The change has O_APPEND writes, which a retry would store at another offset. */
+  readonly hasAppends: boolean;
+  /** The change would replace another mount's newer data, so it must be saved as a conflict. */
+  readonly isOvertaken?: boolean;
+  origin(): Origin;
+}
+
+/** A delta before encryption. Omitted lists are empty. */
+export interface Change {
+  checks: Check[];
+  puts?: PlainPut[];
+  /** May be sent in place of the first put. */
+  patch?: RegionPatch | undefined;
+  deletes?: Uint8Array[];
+  deletePrefixes?: Uint8Array[];
+  bumps?: Bump[];
+  leases?: number[];
+  durable?: boolean;
+  /** Its effect on earlier buffered writes. */
+  buffered?: BufferedEffect;
+  /** The FUSE id of the request that it executes. Absent or 0 if there is none, or the request is idempotent. */
+  request?: number;
+  /** Leases guarantee its checks, so it may be buffered (write-behind.ts). */
+  isKnown?: boolean;
+  /**
+   * This session uploaded each of its chunks, or the same record already references it, so none can be garbage-collected while it is
+   * buffered.
+   */
+  holdsChunks?: boolean;
+  unsent?: UnsentChunk | undefined;
+  /** For chunks that the owner does not hold yet. Such a change is never buffered, and fails like a conflict if a receipt is refused. */
+  receipts?: readonly ChunkReceipt[] | undefined;
+  /** It only adds O_APPEND writes at the end of a file, so a rebase may move them to a new end. */
+  isAppend?: boolean;
+  /** See Delta. */
+  isWithinRanges?: boolean;
+  written?: WrittenFile;
+}
+
+export type ChangeResult =
+  | { ok: true; seq: number; counters: Counters[]; leased: number[]; exclusive?: number[]; replayed?: boolean }
+  | {
+      ok: false;
+      /** The checks that do not hold. They are the objects in Change.checks, so a caller tells them apart by identity. */
+      failed: Check[];
+    };
+
+/** A change with all its lists, for appending to. */
+export type FullChange = Required<Pick<Change, "checks" | "puts" | "deletes" | "deletePrefixes" | "bumps">>;
+
+export function emptyChange(): FullChange {
+  return { checks: [], puts: [], deletes: [], deletePrefixes: [], bumps: [] };
+}

@@ -1,0 +1,33 @@
+/**
+ * The staged datasets of one namespace (src/client/staging). Every request about a staged inode is served from them. The common ones need not be
+ * requests at all: staging has decoded these records, and they are read in the caller's tick.
+ *
+ * A result of null only means that a request is needed: for a directory's attributes, an absent name, an inode that is not staged, or a
+ * dataset of an earlier release.
+ */
+import type { StagedFile } from "../../cache/disk/staging-disk.ts";
+import type { StoredRecord } from "../../../common/protocol/messages.ts";
+import type { Name } from "../posix/vfs.ts";
+import type { LoadedDentry, LoadedInode } from "./loaded.ts";
+
+export type ListedEntry = Pick<LoadedDentry, "name" | "number" | "type" | "cookie">;
+
+export interface StagedTree {
+  readonly isEmpty: boolean;
+  has(number: number): boolean;
+  /** Stops using an inode's staged state. Later requests about it go to the node. */
+  giveUp(number: number): void;
+  /** Asks the node whether it has changed or deleted a staged inode since this version. False if it is not staged. */
+  isOutdated(number: number, version: number): Promise<boolean>;
+  inode(number: number): LoadedInode | null;
+  /** `cookie`: of the name's hash. */
+  entry(dir: number, name: Name, cookie: number): { dentry: LoadedDentry; inode: LoadedInode } | null;
+  /** Up to `limit` entries after a cookie, in order. */
+  entries(dir: number, after: number, limit: number): ListedEntry[] | null;
+  /** The plaintext of a region record that is all of its file (WHOLE_FILE_AT). The caller must zero it after use. */
+  inlineRegion(number: number): Uint8Array | null;
+  /** The place of a small chunk that is all of its file. */
+  wholeChunk(number: number): StagedFile | null;
+  /** Region 0 of any other file, encrypted. */
+  firstRegion(number: number): StoredRecord | null;
+}

@@ -1,0 +1,99 @@
+/**
+ * On an immutable mount the kernel sends no OPEN or OPENDIR, so reads arrive without a handle. This keeps handles for the files and
+ * directories that were read last, because read-ahead and a listing's position need state between requests.
+ */
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import type { DiskRange } from "../../../common/process/disk-range.ts";
+import { after, type HandleId, type Offset, OpenFlag, type ReadResult } from "../posix/vfs.ts";
+import { readOnce } from "../read/small-files.ts";
+import type { DirectoryHandle, FileHandle } from "../volume.ts";
+import { numberOf, type VolumeTable } from "../volume-table.ts";
+
+/** A stream loses its read-ahead window if this many other files are read between two of its requests. */
+const FILES_MAX = 512;
+/** Each holds up to a whole listing. */
+const LISTINGS_MAX = 32;
+
+export class UnopenedFiles {
+  readonly #volumes: VolumeTable;
+  readonly #files = new RecentHandles<number, FileHandle>(FILES_MAX);
+  readonly #listings = new RecentHandles<string, DirectoryHandle>(LISTINGS_MAX);
+
+  constructor(volumes: VolumeTable) {
+    this.#volumes = volumes;
+  }
+
+  file(ino: number): MaybePromise<FileHandle> {
+    const known = this.#files.get(ino);
+    if (known !== undefined) return known;
+    const volume = this.#volumes.of(ino);
+    return after(
+      volume.namespace.get(numberOf(ino)),
+      (inode) => this.#files.get(ino) ?? this.#files.add(ino, volume.openHandle(inode, OpenFlag.O_RDONLY)),
+    );
+  }
+
+  /** Reads a small staged file, which needs neither a handle nor its inode. null: it is another file. */
+  readStaged(ino: number, offset: Offset, size: number): ReadResult | null {
+    const region = this.#volumes.of(ino).namespace.shard.staged?.inlineRegion(numberOf(ino)) ?? null;
+    return region && readOnce(region, Number(offset), size);
+  }
+
+  /** The same for a staged file that is one small chunk. Its bytes pass through neither L1 nor this thread. */
+  locateStaged(ino: number, offset: Offset, size: number): MaybePromise<DiskRange | null> {
+    const { namespace, smallFiles } = this.#volumes.of(ino);
+    return smallFiles.locateStaged(namespace, numberOf(ino), Number(offset), size);
+  }
+
+  /** `reader` separates the threads that list one directory, which would otherwise evict each other's page of a large one. */
+  directory(ino: number, reader: HandleId): MaybePromise<DirectoryHandle> {
+    const key = `${ino} ${reader}`;
+    const volume = this.#volumes.of(ino);
+    return after(
+      volume.namespace.getDirectory(numberOf(ino)),
+      (inode) => this.#listings.get(key) ?? this.#listings.add(key, volume.openDirectory(inode)),
+    );
+  }
+
+  /** Releases all handles, with the names that they hold. */
+  clear(): void {
+    this.#files.clear();
+    this.#listings.clear();
+  }
+}
+
+/** Two generations approximate LRU order, without moving an entry on each use. */
+class RecentHandles<K, H extends FileHandle | DirectoryHandle> {
+  readonly #max: number;
+  #young = new Map<K, H>();
+  #old = new Map<K, H>();
+
+  /** `max`: the size of one generation. */
+  constructor(max: number) {
+    this.#max = max;
+  }
+
+  get(key: K): H | undefined {
+    const old = this.#old.get(key);
+    if (old === undefined) return this.#young.get(key);
+    this.#old.delete(key);
+    return this.add(key, old);
+  }
+
+  add(key: K, handle: H): H {
+    if (this.#young.size >= this.#max) this.#age();
+    this.#young.set(key, handle);
+    return handle;
+  }
+
+  #age(): void {
+    for (const handle of this.#old.values()) handle.volume.release(handle);
+    this.#old = this.#young;
+    this.#young = new Map();
+  }
+
+  clear(): void {
+    this.#age();
+    this.#age();
+  }
+}

@@ -1,0 +1,274 @@
+/**
+ * Accounts for the node space that a mount's accepted writes and reservations will need, and obtains credit for it: the tenant's
+ * (space-credit.ts) and each namespace's (namespace-credit.ts).
+ */
+import { BLOCK_BYTES, KIB, TAG_BYTES } from "../../../common/protocol/limits.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import { FsError } from "../posix/errno.ts";
+import type { Offset } from "../posix/vfs.ts";
+import type { NodeCalls } from "../shard/node-calls.ts";
+import { NamespaceCredit, quotaFor } from "./namespace-credit.ts";
+import { Reservations } from "./reservations.ts";
+import { type Owed, SpaceCredit } from "./space-credit.ts";
+
+/** A write may end one segment and start another, each with an extra partial cell. */
+const SPARE_CELLS = 2;
+/**
+ * Upper bounds on the node space that dirty data needs. Per cell: its bytes, a tag, and its share of the chunk's header and reference. Per
+ * file: its other records, and inline data that moves into a chunk. Per write: the extents that it adds or splits, 16 bytes each.
+ */
+const CELL_OWES_BYTES = BLOCK_BYTES + TAG_BYTES + 240;
+const FILE_OWES_BYTES = 128 * KIB;
+const WRITE_OWES_BYTES = 64;
+/** Reservations assume writes of 4 KiB. */
+const WRITES_PER_CELL = 16;
+
+interface DirtyFile {
+  readonly namespace: NamespaceCache;
+  /** The number of uncommitted writes. */
+  writes: number;
+  /** What they may use of the namespace's quota. */
+  quotaBytes: number;
+}
+
+/** Implemented by WriteBuffer. */
+interface CellCounts {
+  readonly dirtyCells: number;
+  readonly releasedCells: number;
+}
+
+export class WriteSpace implements Owed {
+  /** The tenant's. */
+  readonly credit: SpaceCredit;
+  readonly #calls: Pick<NodeCalls, "call">;
+  readonly #cells: CellCounts;
+  readonly #writeOutAll: () => Promise<void>;
+  readonly #dirty = new Map<Inode, DirtyFile>();
+  /** Of each namespace that this mount has written to. */
+  readonly #quotas = new Map<NamespaceCache, NamespaceCredit>();
+  /** The quota that each file's reservation counts against. */
+  readonly #reservedUnder = new WeakMap<Inode, NamespaceCredit>();
+  readonly #reservations = new Reservations({
+    blockBytes: CELL_OWES_BYTES + WRITES_PER_CELL * WRITE_OWES_BYTES,
+    onceBytes: owedFor(SPARE_CELLS + 1),
+  });
+  #flush: Promise<void> | null = null;
+  /** Uncommitted writes of all files, and running totals of settled writes and files. */
+  #writes = 0;
+  #settledWrites = 0;
+  #settledFiles = 0;
+
+  constructor(calls: Pick<NodeCalls, "call">, cells: CellCounts, writeOutAll: () => Promise<void>) {
+    this.credit = new SpaceCredit(async (bytes, needed) => (await calls.call("credit", { bytes, needed })).response, this, "tenant");
+    this.#calls = calls;
+    this.#cells = cells;
+    this.#writeOutAll = writeOutAll;
+  }
+
+  /** The files with uncommitted writes or attributes. */
+  get dirtyFiles(): ReadonlyMap<Inode, Readonly<DirtyFile>> {
+    return this.#dirty;
+  }
+
+  get dirtyWrites(): number {
+    return this.#writes;
+  }
+
+  get bytes(): number {
+    return this.writtenBytes + this.#reservations.owedBytes;
+  }
+
+  get writtenBytes(): number {
+    return this.#cells.dirtyCells * CELL_OWES_BYTES + this.#dirty.size * FILE_OWES_BYTES + this.#writes * WRITE_OWES_BYTES;
+  }
+
+  get settledBytes(): number {
+    return this.#cells.releasedCells * CELL_OWES_BYTES + this.#settledFiles * FILE_OWES_BYTES + this.#settledWrites * WRITE_OWES_BYTES;
+  }
+
+  /** There is a new connection to the node. */
+  onConnected(): void {
+    for (const { credit } of this.#quotas.values()) credit.declare();
+    this.credit.declare();
+  }
+
+  #quotaOf(namespace: NamespaceCache): NamespaceCredit {
+    let quota = this.#quotas.get(namespace);
+    if (quota === undefined) {
+      quota = new NamespaceCredit(this.#calls, namespace.shard);
+      this.#quotas.set(namespace, quota);
+    }
+    return quota;
+  }
+
+  /** Whether the mount has the credit for a write. */
+  covers(namespace: NamespaceCache, inode: Inode, position: Offset, length: number): boolean {
+    return (
+      this.credit.spare >= this.#needed(inode, position, length) &&
+      this.#quotaOf(namespace).credit.spare >= this.#quotaNeeded(inode, position, length)
+    );
+  }
+
+  /** Requests the credit for a write. The caller must check covers() again. @throws FsError EDQUOT, ENOSPC */
+  obtainFor(namespace: NamespaceCache, inode: Inode, position: Offset, length: number): Promise<void> {
+    return this.#obtainBoth(namespace, this.#needed(inode, position, length), this.#quotaNeeded(inode, position, length));
+  }
+
+  /** Requests credit for the stored data that a write-out has copied. Returns whether there is enough. */
+  async coverCopies(): Promise<boolean> {
+    // If no credit is available, the write-out itself gets the error.
+    if (this.credit.spare < 0) await this.credit.obtain(0).catch(() => undefined);
+    return this.credit.spare >= 0;
+  }
+
+  /** Call it after accepting a write, so that more credit is requested in time. */
+  used(namespace: NamespaceCache): void {
+    this.credit.used();
+    this.#quotaOf(namespace).credit.used();
+  }
+
+  /** Returns idle credit to the node. */
+  rest(): void {
+    this.credit.rest();
+    for (const quota of this.#quotas.values()) {
+      quota.settle();
+      quota.credit.rest();
+    }
+  }
+
+  /** The credit that a write needs beyond its reservation, in bytes. Negative if the reservation is larger. */
+  #needed(inode: Inode, position: Offset, length: number): number {
+    return owedFor(cellsFor(length)) - this.#reservations.owedIn(inode, position, length);
+  }
+
+  /** The same for the namespace's credit. A write within a reservation always proceeds. */
+  #quotaNeeded(inode: Inode, position: Offset, length: number): number {
+    const isReserved = inode.reservedBytes > 0 && typeof position === "number";
+    const missing = isReserved ? this.#reservations.missingIn(inode, position, position + length) : length;
+    return missing === 0 ? Number.NEGATIVE_INFINITY : quotaFor(missing, !this.#dirty.has(inode));
+  }
+
+  /** See SpaceCredit. */
+  get refusals(): number {
+    let { refusals } = this.credit;
+    for (const { credit } of this.#quotas.values()) refusals += credit.refusals;
+    return refusals;
+  }
+
+  /** The space reserved in all files, which df must not show as free. */
+  get reservedBytes(): number {
+    return this.#reservations.owedBytes;
+  }
+
+  /**
+   * Reserves space for these holes of a file. The caller holds the inode's lock.
+   * @throws FsError EDQUOT, ENOSPC
+   */
+  async reserve(namespace: NamespaceCache, inode: Inode, holes: readonly { start: number; end: number }[]): Promise<void> {
+    const missing = holes.reduce((sum, { start, end }) => sum + this.#reservations.missingIn(inode, start, end), 0);
+    if (missing === 0) return;
+    const wanted = this.#reservations.owedForMore(missing);
+    const quota = this.#quotaOf(namespace);
+    const quotaWanted = quotaFor(missing, true);
+    while (this.credit.spare < wanted || quota.credit.spare < quotaWanted) await this.#obtainBoth(namespace, wanted, quotaWanted);
+    const before = inode.reservedBytes;
+    for (const { start, end } of holes) this.#reservations.add(inode, start, end);
+    quota.reservedBytes += inode.reservedBytes - before;
+    this.#reservedUnder.set(inode, quota);
+  }
+
+  /** Releases the reservation of a range. */
+  unreserve(inode: Inode, start: Offset, end: Offset): void {
+    if (inode.reservedBytes === 0) return;
+    this.useReservation(inode, start, end);
+    this.credit.released();
+    this.#reservedUnder.get(inode)?.credit.released();
+  }
+
+  /** A write has filled a range, and now pays for it. */
+  useReservation(inode: Inode, start: Offset, end: Offset): void {
+    const before = inode.reservedBytes;
+    if (before === 0) return;
+    this.#reservations.remove(inode, start, end);
+    const quota = this.#reservedUnder.get(inode);
+    if (quota !== undefined) quota.reservedBytes += inode.reservedBytes - before;
+  }
+
+  /** Requests whichever credit is short, the tenant's and the namespace's in one round trip. */
+  async #obtainBoth(namespace: NamespaceCache, bytes: number, quotaBytes: number): Promise<void> {
+    const quota = this.#quotaOf(namespace);
+    await Promise.all([
+      quota.credit.spare < quotaBytes ? this.#obtain(quota.credit, quotaBytes, quota) : null,
+      this.credit.spare < bytes ? this.#obtain(this.credit, bytes, null) : null,
+    ]);
+  }
+
+  /** Requests credit. If that is refused, writes everything out and retries, because stored data needs less than its upper bound. */
+  async #obtain(credit: SpaceCredit, bytes: number, quota: NamespaceCredit | null): Promise<void> {
+    try {
+      await credit.obtain(bytes);
+      return;
+    } catch (error) {
+      if (!(error instanceof FsError && (error.code === "EDQUOT" || error.code === "ENOSPC"))) throw error;
+    }
+    // A failed write-out is reported to that file's own writer.
+    this.#flush ??= this.#writeOutAll()
+      .catch(() => undefined)
+      .finally(() => {
+        this.#flush = null;
+      });
+    await this.#flush;
+    await quota?.flushAndSettle();
+    await credit.obtain(bytes);
+  }
+
+  /** A write was buffered. */
+  written(namespace: NamespaceCache, inode: Inode, bytes: number): void {
+    let dirty = this.#dirty.get(inode);
+    const quotaBytes = quotaFor(bytes, dirty === undefined);
+    if (dirty === undefined) {
+      dirty = { namespace, writes: 0, quotaBytes: 0 };
+      this.#dirty.set(inode, dirty);
+    }
+    dirty.quotaBytes += quotaBytes;
+    this.#quotaOf(namespace).writtenBytes += quotaBytes;
+    dirty.writes++;
+    this.#writes++;
+  }
+
+  /** Updates the counts after some of an inode's writes were committed. Those had needed `quotaBytes`. */
+  partlySettled(inode: Inode, quotaBytes: number): void {
+    const dirty = this.#dirty.get(inode);
+    if (dirty === undefined) return;
+    const writtenOut = Math.min(quotaBytes, dirty.quotaBytes);
+    dirty.quotaBytes -= writtenOut;
+    this.#quotaOf(dirty.namespace).writtenOut(inode.number, writtenOut);
+    const settled = Math.max(0, dirty.writes - inode.content.dirtyWrites);
+    dirty.writes -= settled;
+    this.#writes -= settled;
+    this.#settledWrites += settled;
+  }
+
+  /** The file has nothing left to commit. Returns whether it was dirty. */
+  settled(inode: Inode): boolean {
+    const dirty = this.#dirty.get(inode);
+    if (dirty === undefined) return false;
+    this.#dirty.delete(inode);
+    this.#quotaOf(dirty.namespace).writtenOut(inode.number, dirty.quotaBytes);
+    this.#writes -= dirty.writes;
+    this.#settledWrites += dirty.writes;
+    this.#settledFiles++;
+    return true;
+  }
+}
+
+/** The most cells that a write can take. */
+export function cellsFor(bytes: number): number {
+  return Math.ceil(bytes / BLOCK_BYTES) + SPARE_CELLS;
+}
+
+/** The most credit that a write of this many cells can need. */
+function owedFor(cells: number): number {
+  return cells * CELL_OWES_BYTES + FILE_OWES_BYTES + WRITE_OWES_BYTES;
+}

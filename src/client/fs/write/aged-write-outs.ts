@@ -1,0 +1,68 @@
+/** Commits dirty data in the background once it is some seconds old. */
+import type { Logger } from "../../../common/log.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import { FsError, isStale } from "../posix/errno.ts";
+import type { WriteSpace } from "../space/write-space.ts";
+import { WriteOutQueue } from "./write-out-queue.ts";
+
+/** Dirty data is written out at this age, which bounds the loss in a client crash. */
+const DIRTY_MAX_MS = 5_000;
+export const DIRTY_CHECK_MS = 1_000;
+/** Failed background write-outs are logged this often for each errno. In an outage every dirty file fails once a second. */
+const FAILURE_LOG_MS = 60_000;
+
+/** Implemented by FileWriter. */
+interface Writer {
+  writeOut(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void>;
+  untrack(inode: Inode): void;
+  discard(inode: Inode): void;
+}
+
+export class AgedWriteOuts {
+  readonly #writer: Writer;
+  readonly #dirty: WriteSpace["dirtyFiles"];
+  readonly #log: Logger;
+  readonly #queue = new WriteOutQueue();
+  /** By errno: performance.now() of the last warning. */
+  readonly #warnedAtMs = new Map<string, number>();
+
+  constructor(writer: Writer, dirtyFiles: WriteSpace["dirtyFiles"], log: Logger) {
+    this.#writer = writer;
+    this.#dirty = dirtyFiles;
+    this.#log = log;
+  }
+
+  /** Starts the write-outs that are due. Call it every DIRTY_CHECK_MS. */
+  start(): void {
+    for (const [inode, { namespace }] of this.#dirty) {
+      if (!inode.needsWriteOut) this.#writer.untrack(inode);
+      else if (isDue(inode)) this.#queue.add(inode, () => this.#writeOutIfDue(namespace, inode));
+    }
+  }
+
+  async #writeOutIfDue(namespace: NamespaceCache, inode: Inode): Promise<void> {
+    if (!isDue(inode)) return;
+    await this.#writer.writeOut(namespace, inode, false).catch((error) => {
+      // Another mount has deleted the file, so the data is unreachable.
+      if (isStale(error)) this.#writer.discard(inode);
+      const code = error instanceof FsError ? error.code : "";
+      if (performance.now() - (this.#warnedAtMs.get(code) ?? Number.NEGATIVE_INFINITY) < FAILURE_LOG_MS) return;
+      this.#warnedAtMs.set(code, performance.now());
+      this.#log.warn(
+        { ino: inode.ino, dirtyFiles: this.#dirty.size, err: error },
+        "writing out in the background failed; the data stays in memory and will be retried",
+      );
+    });
+  }
+}
+
+function isDue(inode: Inode): boolean {
+  const oldest = performance.now() - DIRTY_MAX_MS;
+  if (!inode.needsWriteOut || inode.isLocked || inode.content.dirtySinceMs > oldest) return false;
+  // Another mount's append must not land between the two parts. A stream of page-aligned appends is still written out, a little later.
+  const isMidAppend = inode.appendMayContinueAtMs !== null && performance.now() - inode.appendMayContinueAtMs < DIRTY_CHECK_MS;
+  if (isMidAppend && inode.content.dirtySinceMs > oldest - DIRTY_MAX_MS) return false;
+  // A deleted file's bytes need not be uploaded, but chunks that already were are waiting for their commit.
+  return !inode.isOrphan || inode.content.hasSent;
+}

@@ -1,0 +1,387 @@
+/**
+ * The write path: buffers an application's bytes, bounds the amount of dirty data, and schedules write-outs. One per mount.
+ *
+ *   write-buffer.ts, shared-cells.ts   the cells of L1 that hold dirty bytes
+ *   journal-space.ts                   makes writers wait while the journal is full
+ *   aged-write-outs.ts                 commits dirty data after some seconds
+ *   write-out.ts                       uploads segments as chunks, and commits their extents through the shard
+ *   segment-uploads.ts                 the states of an upload, until the tenant's owner holds its chunk
+ *   compaction.ts, page-merge.ts       before a commit: defragment regions, and merge mapped pages
+ *   appends.ts                         O_APPEND across mounts
+ */
+
+import { Ticker } from "../../../common/async/ticker.ts";
+import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { Logger } from "../../../common/log.ts";
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { violated } from "../../../common/metrics/invariants.ts";
+import { type ByteRange, rangeAt, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
+import type { FileContent } from "../inodes/file-content.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import { modeAfterWrite } from "../inodes/set-id.ts";
+import type { CrashJournal } from "../journal/journal.ts";
+import type { Losses } from "../journal/losses.ts";
+import type { BufferedFile, BufferedWrite } from "../journal/past.ts";
+import { now } from "../posix/clock.ts";
+import { FsError, isStale } from "../posix/errno.ts";
+import { addOffset } from "../posix/offsets.ts";
+import type { Caller, Offset } from "../posix/vfs.ts";
+import type { BlockFetcher } from "../read/fetch.ts";
+import type { PendingAttributes } from "../records/pending-attributes.ts";
+import { CorruptionError } from "../shard/corruption.ts";
+import type { NodeCalls } from "../shard/node-calls.ts";
+import { cellsFor, WriteSpace } from "../space/write-space.ts";
+import { AgedWriteOuts, DIRTY_CHECK_MS } from "./aged-write-outs.ts";
+import { placeAppended } from "./appends.ts";
+import { JournalSpace } from "./journal-space.ts";
+import { WriteBuffer } from "./write-buffer.ts";
+import { writeOutLocked } from "./write-out.ts";
+import { writeOutEach } from "./write-out-queue.ts";
+
+/**
+ * Above this fraction of the dirty limit, full segments are uploaded early, a few at a time. Any sooner would upload data that a random
+ * writer still overwrites; any later would block writers.
+ */
+const EARLY_UPLOAD_PART = 0.5;
+const EARLY_UPLOADS_MAX = 3;
+/** When buffers are full, this part of the dirty files is flushed, so that one sort serves many writes. */
+const RELIEF_PART = 1 / 8;
+/**
+ * With this many dirty files, a garbage collection is forced periodically. A write-out leaves about 15 KiB: see ../inodes/inode-table.ts.
+ */
+const MANY_FILES = 256;
+const WRITE_OUTS_BEFORE_COLLECTING = 4_096;
+
+export interface FileWriterOptions {
+  readonly calls: Pick<NodeCalls, "call">;
+  readonly log: Logger;
+  /** Preserves dirty data across a crash of the process. */
+  readonly journal: CrashJournal | null;
+  readonly losses: Losses;
+}
+
+export class FileWriter {
+  readonly buffer: WriteBuffer;
+  readonly space: WriteSpace;
+  readonly #log: Logger;
+  readonly #losses: Losses;
+  readonly #journal: JournalSpace;
+  readonly #ticker: Ticker;
+  #runningWriteOuts = 0;
+  #writeOutsOfMany = 0;
+  #relief: Promise<void> | null = null;
+
+  constructor(fetcher: BlockFetcher, { calls, log, journal, losses }: FileWriterOptions) {
+    this.buffer = new WriteBuffer(fetcher, () => this.space.coverCopies());
+    this.space = new WriteSpace(calls, this.buffer, () => this.writeOutAll());
+    this.#log = log;
+    this.#losses = losses;
+    this.#journal = new JournalSpace(journal, (inode) => {
+      const dirty = this.space.dirtyFiles.get(inode);
+      return dirty === undefined ? null : this.#writeOutOrGiveUp(dirty.namespace, inode);
+    });
+    const aged = new AgedWriteOuts(this, this.space.dirtyFiles, log);
+    const check = (): void => {
+      aged.start();
+      this.#checkCounts();
+      this.space.rest();
+    };
+    this.#ticker = new Ticker(DIRTY_CHECK_MS, check, { keepsAlive: true });
+  }
+
+  /**
+   * Buffers a write, copying the bytes before it returns. `append`: they go to the end of the file.
+   * @throws FsError EDQUOT, ENOSPC. An accepted write has its space reserved.
+   */
+  write(namespace: NamespaceCache, inode: Inode, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
+    const cellsWanted = cellsFor(data.length);
+    if (
+      missingRange(namespace, inode, rangeOf(caller, offset, data.length, append)) === null &&
+      this.#journal.admits(inode, offset, data.length) &&
+      this.buffer.dirtyCells + cellsWanted <= this.buffer.dirtyCellsMax &&
+      this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length)
+    ) {
+      const cells = this.buffer.arena.tryTake(cellsWanted);
+      if (cells !== null) return this.#apply(namespace, inode, caller, offset, data, append, cells);
+    }
+    // Copy with the constructor: slice() of a Buffer would be a view of the request's memory.
+    return this.#writeSlowly(namespace, inode, caller, offset, new Uint8Array(data), append, cellsWanted);
+  }
+
+  /** `data` is a private copy, and is zeroed afterwards. */
+  async #writeSlowly(
+    namespace: NamespaceCache,
+    inode: Inode,
+    caller: Caller,
+    offset: Offset,
+    data: Uint8Array,
+    append: boolean,
+    cellsWanted: number,
+  ): Promise<number> {
+    const { writeLosses } = inode;
+    const range = rangeOf(caller, offset, data.length, append);
+    let isWriteThrough = false;
+    try {
+      for (;;) {
+        while (this.buffer.dirtyCells + cellsWanted > this.buffer.dirtyCellsMax) await this.#relieve();
+        await this.#journal.wait(inode, offset, data.length);
+        while (!this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length))
+          await this.space.obtainFor(namespace, inode, positionOf(inode, offset, append), data.length);
+        // Last, because another mount can recall the range during any wait.
+        const missing: ByteRange | null = isWriteThrough ? null : missingRange(namespace, inode, range);
+        if (missing !== null) isWriteThrough = (await namespace.ranges?.beforeWrite(inode, missing)) === false;
+        const cells = await this.buffer.arena.take(cellsWanted);
+        if (inode.writeLosses !== writeLosses) {
+          this.buffer.arena.unpinUnused(cells);
+          throw new FsError("EIO", `inode ${inode.ino}: earlier writes were lost while this one waited; reopen the file`);
+        }
+        // Other writers may have used the space meanwhile.
+        const hasSpace =
+          this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length) && this.#journal.hasSpaceFor(data.length);
+        if (hasSpace && (isWriteThrough || missingRange(namespace, inode, range) === null)) {
+          const bytes = this.#apply(namespace, inode, caller, offset, data, append, cells);
+          if (isWriteThrough) await this.writeOut(namespace, inode, false);
+          return bytes;
+        }
+        this.buffer.arena.unpinUnused(cells);
+      }
+    } finally {
+      // Freed memory keeps its plaintext.
+      data.fill(0);
+    }
+  }
+
+  #apply(
+    namespace: NamespaceCache,
+    inode: Inode,
+    caller: Caller,
+    offset: Offset,
+    data: Uint8Array,
+    append: boolean,
+    cells: number[],
+  ): number {
+    const { content } = inode;
+    try {
+      caller.requireLock?.();
+      caller.beforeEffect?.();
+      if (append && content.frozen === null) placeAppended(namespace, inode);
+      const position = positionOf(inode, offset, append);
+      const end = addOffset(position, data.length);
+      // After another mount's truncate the kernel expects the bytes further on, and keeps the page that they land in.
+      if (position < offset) namespace.invalidate(inode);
+      if (caller.isWriteback === true) content.noteWriteback(position, data.length);
+      else content.noteWrite(position, data.length);
+      this.#lay(namespace, inode, { offset: position, data, isAppended: append }, cells);
+      const time = now();
+      const mode = caller.killPriv === true ? modeAfterWrite(inode, caller) : inode.mode;
+      const changedMode = mode === inode.mode ? null : mode;
+      inode.wrote(end, time, changedMode);
+      const write = {
+        number: inode.number,
+        offset: position,
+        data,
+        isAppended: append,
+        request: caller.request ?? 0,
+        time,
+        mode: changedMode,
+      };
+      namespace.journal?.wrote(inode, write);
+      namespace.ranges?.wrote(inode, rangeOf(caller, offset, data.length, append));
+      this.space.useReservation(inode, position, end);
+      return data.length;
+    } finally {
+      this.buffer.arena.unpinUnused(cells);
+      this.space.used(namespace);
+    }
+  }
+
+  /** Puts bytes into a file's dirty layer. Cells that are not needed stay in the array. */
+  #lay(namespace: NamespaceCache, inode: Inode, { offset, data, isAppended }: BufferedWrite, cells: number[]): void {
+    const { content } = inode;
+    const taken = cells.length;
+    try {
+      if (isAppended) content.noteAppend(offset);
+      const complete = content.write(offset, data, cells, this.buffer.arena);
+      this.space.written(namespace, inode, data.length);
+      this.buffer.sharedCells.written(content.active.open);
+      // The write-out retries a failed upload, and reports the error.
+      for (const segment of complete) this.buffer.uploads.send(segment).catch(() => undefined);
+      // Flush now: a stream fills the journal long before the batch times out, and would then stall in the middle of a chunk.
+      if (complete.length > 0) namespace.shard.flush().catch(() => undefined);
+    } finally {
+      this.buffer.dirtyCells += taken - cells.length;
+    }
+    if (this.buffer.dirtyCells > this.buffer.dirtyCellsMax * EARLY_UPLOAD_PART) this.#uploadEarly(content);
+  }
+
+  /** Restores a file's buffered writes from the previous process. They are already in the journal. */
+  async restore(namespace: NamespaceCache, inode: Inode, { position, writes, pending, bases }: BufferedFile): Promise<void> {
+    for (const write of writes) {
+      const cells = await this.buffer.arena.take(cellsFor(write.data.length));
+      try {
+        this.#lay(namespace, inode, write, cells);
+      } finally {
+        this.buffer.arena.unpinUnused(cells);
+      }
+    }
+    // Register the file even if only attributes are pending. Otherwise they would never be written out, and would block the journal.
+    if (writes.length === 0) this.space.written(namespace, inode, 0);
+    inode.resetPending(pending);
+    namespace.ranges?.restored(inode, bases);
+    this.#journal.hold(inode, position);
+    this.space.credit.used();
+  }
+
+  /** Frees buffer space. Discards the writes of a file whose records are corrupt or gone, as they would block other writers forever. */
+  async #writeOutOrGiveUp(namespace: NamespaceCache, inode: Inode): Promise<void> {
+    try {
+      await this.writeOut(namespace, inode, false);
+    } catch (error) {
+      if (inode.isWriteLost) return;
+      const isCorrupt = error instanceof CorruptionError;
+      if (!isCorrupt && !isStale(error)) throw error;
+      this.#log.warn(
+        { ino: inode.ino, err: error },
+        "discarded a file's buffered writes: they can't be stored, and other files need the buffer",
+      );
+      if (isCorrupt) this.lose(inode);
+      else this.discard(inode);
+      namespace.invalidate(inode);
+    }
+  }
+
+  /** Uploads the oldest full segment, unless enough uploads are running. */
+  #uploadEarly(content: FileContent): void {
+    if (this.buffer.uploads.count >= EARLY_UPLOADS_MAX) return;
+    for (const segment of content.active.segments) {
+      if (segment.spareBytes > 0 || !segment.isMutable) continue;
+      this.buffer.uploads.hold(segment).catch(() => undefined);
+      return;
+    }
+  }
+
+  /** Commits an inode's dirty bytes and pending attributes. */
+  writeOut(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void> {
+    return inode.locked(() => this.writeOutLocked(namespace, inode, durable));
+  }
+
+  /** The same for a caller that holds the inode's lock. */
+  async writeOutLocked(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void> {
+    const quotaBytes = this.space.dirtyFiles.get(inode)?.quotaBytes ?? 0;
+    this.#runningWriteOuts++;
+    try {
+      await writeOutLocked(namespace, this.buffer, inode, durable, this.space.credit);
+    } catch (error) {
+      // The writes can never be stored, and would hold journal and buffer space that other files need.
+      if (inode.isWriteLost) this.discard(inode);
+      throw error;
+    } finally {
+      this.#runningWriteOuts--;
+    }
+    if (inode.needsWriteOut) this.space.partlySettled(inode, quotaBytes);
+    else this.untrack(inode);
+    if (this.dirtyCount < MANY_FILES) return;
+    namespace.trimContents();
+    if (++this.#writeOutsOfMany % WRITE_OUTS_BEFORE_COLLECTING === 0) Bun.gc(true);
+  }
+
+  /** The same, together with a setattr. If the commit fails, the setattr has no effect. */
+  async writeOutWith(namespace: NamespaceCache, inode: Inode, change: PendingAttributes): Promise<void> {
+    const before = inode.pending;
+    inode.addPending(change);
+    try {
+      await this.writeOutLocked(namespace, inode, false);
+    } catch (error) {
+      inode.undoPending(change, before);
+      throw error;
+    }
+  }
+
+  /** Stops tracking a file that has nothing left to commit. */
+  untrack(inode: Inode): void {
+    if (this.space.settled(inode)) this.#journal.release(inode);
+  }
+
+  /** Discards acknowledged writes. The file's open descriptors fail from now on. */
+  lose(inode: Inode): void {
+    this.discard(inode);
+    inode.fenceIfOpen();
+    this.#losses.addDiscarded();
+  }
+
+  /** Discards a file's dirty bytes and pending attributes. */
+  discard(inode: Inode): void {
+    const { shard, journal } = this.space.dirtyFiles.get(inode)?.namespace ?? {};
+    journal?.discarded(inode.number);
+    const sent: ChunkRef[] = [];
+    for (const segment of inode.content.discardDirty()) {
+      if (segment.stored !== null) sent.push(segment.stored.ref);
+      else void this.buffer.uploads.abandon(segment).then((ref) => ref === null || shard?.releaseChunks([ref]));
+    }
+    shard?.releaseChunks(sent);
+    inode.resetPending(null);
+    this.space.unreserve(inode, 0, Number.MAX_SAFE_INTEGER);
+    this.untrack(inode);
+  }
+
+  /** Discards all dirty data. Returns the number of files affected. */
+  discardAll(): number {
+    const inodes = [...this.space.dirtyFiles.keys()].filter((inode) => inode.needsWriteOut);
+    for (const inode of inodes) this.discard(inode);
+    for (const inode of [...this.space.dirtyFiles.keys()]) this.untrack(inode);
+    return inodes.length;
+  }
+
+  /** Commits all dirty files. Throws the first failure after trying all of them. */
+  async writeOutAll(): Promise<void> {
+    await writeOutEach([...this.space.dirtyFiles], ([inode, { namespace }]) => this.writeOut(namespace, inode, false));
+  }
+
+  /** Inodes with bytes that the node does not have. */
+  get dirtyCount(): number {
+    return this.space.dirtyFiles.size;
+  }
+
+  close(): void {
+    this.#ticker.stop();
+  }
+
+  /** Writes out the files with the most dirty data. Concurrent callers share the work. Throws if a write-out fails. */
+  #relieve(): Promise<void> {
+    this.#relief ??= this.#writeOutLargest().finally(() => {
+      this.#relief = null;
+    });
+    return this.#relief;
+  }
+
+  async #writeOutLargest(): Promise<void> {
+    if (this.buffer.sharedCells.share() || (await this.buffer.uploads.oneDone())) return;
+    if (this.dirtyCount === 0) return await Bun.sleep(1);
+    const files = [...this.space.dirtyFiles].sort(([a], [b]) => b.content.dirtyBytes - a.content.dirtyBytes);
+    const largest = files.slice(0, Math.ceil(files.length * RELIEF_PART));
+    await writeOutEach(largest, ([inode, { namespace }]) => this.#writeOutOrGiveUp(namespace, inode));
+  }
+
+  /** Every dirty cell is pinned, and none is left once all is stored. A leak would shrink the buffer until writers wait for ever. */
+  #checkCounts(): void {
+    const { dirtyCells, arena, uploads, cache } = this.buffer;
+    const isIdle = this.dirtyCount + this.#runningWriteOuts + uploads.count + cache.unsent.size === 0;
+    if (dirtyCells < 0 || dirtyCells > arena.pinnedCount || (isIdle && (dirtyCells > 0 || this.space.dirtyWrites !== 0)))
+      violated("dirty cells", { dirtyCells, pinnedCells: arena.pinnedCount, dirtyFiles: this.dirtyCount, writes: this.space.dirtyWrites });
+  }
+}
+
+/** The range that a write needs. null: a writeback needs none, because the recall of a range waits for it. */
+function rangeOf({ isWriteback }: Caller, offset: Offset, bytes: number, append: boolean): ByteRange | null {
+  if (isWriteback === true) return null;
+  return append ? WHOLE_FILE : rangeAt(offset, bytes);
+}
+
+function missingRange({ ranges }: NamespaceCache, inode: Inode, range: ByteRange | null): ByteRange | null {
+  return range !== null && ranges?.mayBuffer(inode, range) === false ? range : null;
+}
+
+function positionOf(inode: Inode, offset: Offset, append: boolean): Offset {
+  return append ? (inode.content.appendedEnd ?? inode.size) : offset;
+}

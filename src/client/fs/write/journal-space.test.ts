@@ -1,0 +1,37 @@
+import { expect, test } from "bun:test";
+import { CHUNK_MAX_BYTES, MIB } from "../../../common/protocol/limits.ts";
+import { Inode } from "../inodes/inode.ts";
+import { CrashJournal, journalBytes } from "../journal/journal.ts";
+import { JournalSpace } from "./journal-space.ts";
+
+const LARGE_FILE_BYTES = 100 * CHUNK_MAX_BYTES;
+
+/** Extends a file until the journal refuses a write. No write-out ends. Returns the bytes written by the first write-out, and in all. */
+function fill(journalMib: number, writeBytes: number, isSequential = true): { writtenOutAt: number; blockedAt: number } {
+  const journal = new CrashJournal(new Uint8Array(journalBytes(4 * journalMib * MIB)));
+  const entries = journal.of("default");
+  let written = 0;
+  let writtenOutAt = -1;
+  const file = Object.create(Inode.prototype, { size: { get: () => LARGE_FILE_BYTES + (isSequential ? written : LARGE_FILE_BYTES) } });
+  const space = new JournalSpace(journal, () => {
+    writtenOutAt = written;
+    return new Promise(() => {});
+  });
+  const write = { number: 2, data: new Uint8Array(writeBytes), isAppended: false, request: 0, time: { sec: 0, nsec: 0 }, mode: null };
+  for (; space.admits(file, LARGE_FILE_BYTES + written, writeBytes); written += writeBytes)
+    entries.wrote(file, { ...write, offset: LARGE_FILE_BYTES + written });
+  return { writtenOutAt, blockedAt: written };
+}
+
+test.each([MIB, MIB / 8])("a stream of %d-byte writes is written out before half of the journal, and waits between two chunks", (bytes) => {
+  expect(fill(64, bytes)).toEqual({ writtenOutAt: 28 * MIB, blockedAt: 60 * MIB });
+  expect(fill(256, bytes)).toEqual({ writtenOutAt: 112 * MIB, blockedAt: 252 * MIB });
+});
+
+test("overwrites are written out at half of the journal, and use all of it", () => {
+  expect(fill(64, MIB, false)).toEqual({ writtenOutAt: 32 * MIB, blockedAt: 61 * MIB });
+});
+
+test("the smallest journal, which holds no whole chunk, admits a stream", () => {
+  expect(fill(4, MIB).blockedAt).toBe(3 * MIB);
+});

@@ -1,0 +1,90 @@
+/** Frees journal space for writers by writing out the files and batches that hold the oldest entries. */
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { STREAM_AFTER_BYTES } from "../inodes/file-content.ts";
+import { Inode } from "../inodes/inode.ts";
+import type { CrashJournal } from "../journal/journal.ts";
+import type { Offset } from "../posix/vfs.ts";
+import { Batch } from "../shard/batch.ts";
+import { writeOutEach } from "./write-out-queue.ts";
+
+/** The poll interval while a delta in flight, rather than a file or batch, holds the journal's head. */
+const REST_MS = 1;
+/** Above this fill level, the holder of the head is written out, so that later writers need not wait. */
+const FULL_PART = 1 / 2;
+/**
+ * The same for a stream, which commits once in this many bytes. Two such parts fit, so the writer fills the second while the write-out of
+ * the first waits for its newest chunk. With larger ones, writer, network and disk would take turns.
+ */
+const STREAM_FULL_PART = 7 / 16;
+/** A stream begins a chunk when this much is free: the chunk and the entries' headers, or this part of a small journal. */
+const STREAM_STEP_BYTES = CHUNK_MAX_BYTES + BLOCK_BYTES;
+const STREAM_STEP_PART = 1 / 4;
+/** Two write-outs and their batches. A stream then stops waiting for a whole chunk's space, which smaller writers may keep taking. */
+const STREAM_WAITS_MAX = 4;
+
+export class JournalSpace {
+  readonly #journal: CrashJournal | null;
+  readonly #writeOut: (inode: Inode) => Promise<void> | null;
+  #relief: Promise<void> | null = null;
+
+  /** A null `journal` always has space. `writeOut` returns null for a clean inode. */
+  constructor(journal: CrashJournal | null, writeOut: (inode: Inode) => Promise<void> | null) {
+    this.#journal = journal;
+    this.#writeOut = writeOut;
+  }
+
+  /** Whether a write may proceed. A stream waits, and is written out, only between two chunks, so that they stay whole. */
+  admits(inode: Inode, offset: Offset, bytes: number): boolean {
+    const journal = this.#journal;
+    if (journal === null) return true;
+    const isStream = bytes >= BLOCK_BYTES && typeof offset === "number" && offset >= STREAM_AFTER_BYTES && offset === inode.size;
+    if (isStream && (offset + bytes - 1) % CHUNK_MAX_BYTES >= bytes) return journal.hasSpaceFor(bytes);
+    const fullBytes = journal.capacityBytes * (isStream ? STREAM_FULL_PART : FULL_PART);
+    const hasSpace = journal.hasSpaceFor(
+      isStream ? Math.max(bytes, Math.min(STREAM_STEP_BYTES, journal.capacityBytes * STREAM_STEP_PART)) : bytes,
+    );
+    if (this.#relief === null && journal.exceeds(fullBytes)) this.#relieve().catch(() => undefined);
+    return hasSpace;
+  }
+
+  /** Whether a write fits. */
+  hasSpaceFor(bytes: number): boolean {
+    return this.#journal?.hasSpaceFor(bytes) ?? true;
+  }
+
+  /** Resolves once a write fits. Throws if the oldest holder cannot be written out. */
+  async wait(inode: Inode, offset: Offset, bytes: number): Promise<void> {
+    for (let waits = 0; waits < STREAM_WAITS_MAX && !this.admits(inode, offset, bytes); waits++) await this.#relieve();
+    while (!this.hasSpaceFor(bytes)) await this.#relieve();
+  }
+
+  /** Concurrent callers share the work. */
+  #relieve(): Promise<void> {
+    this.#relief ??= this.#writeOutOldest().finally(() => {
+      this.#relief = null;
+    });
+    return this.#relief;
+  }
+
+  async #writeOutOldest(): Promise<void> {
+    const oldest = this.#journal?.oldest;
+    if (oldest instanceof Batch) return await oldest.flush();
+    if (!(oldest instanceof Inode)) return await Bun.sleep(REST_MS);
+    const files = this.#journal?.nearHead.filter((holder) => holder instanceof Inode) ?? [];
+    // Only the oldest file blocks the waiting writers. The other files' failures are reported to their own writers.
+    const writeOut = async (inode: Inode): Promise<void> => {
+      if (inode === oldest) await (this.#writeOut(inode) ?? Bun.sleep(REST_MS));
+      else if (!inode.isLocked) await this.#writeOut(inode)?.catch(() => undefined);
+    };
+    await writeOutEach([oldest, ...files.filter((inode) => inode !== oldest)], writeOut);
+  }
+
+  /** See CrashJournal. */
+  hold(inode: Inode, position: number): void {
+    this.#journal?.hold(inode, position);
+  }
+
+  release(inode: Inode): void {
+    this.#journal?.release(inode);
+  }
+}

@@ -1,0 +1,108 @@
+/**
+ * The part of L1 that holds written bytes. A write stays in its segment until close, fsync, a timeout or memory pressure starts a
+ * write-out. Once the owner holds a segment's chunk, its cells become cached blocks. One per mount.
+ */
+import type { BlockArena } from "../../cache/memory/block-arena.ts";
+import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import { MIB } from "../../../common/protocol/limits.ts";
+import { digestOf } from "../../../common/protocol/model/chunk-ids.ts";
+import { Segment } from "../inodes/segment.ts";
+import type { BlockFetcher } from "../read/fetch.ts";
+import { type ChunkSource, chunkSource } from "../records/composition.ts";
+import { SegmentUploads } from "./segment-uploads.ts";
+import { SharedCells } from "./shared-cells.ts";
+
+/** A larger chunk is uploaded before the reply: the node's disk latency is small compared with its transfer time. */
+const UNSENT_MAX_BYTES = MIB;
+/** The same with more than this in flight: a recall waits for all uploads, and must finish before the lease expires. */
+const UNSENT_BEHIND_MAX_BYTES = 4 * MIB;
+/** Chunks of buffered records whose receipts wait for their batch. After a failover, a recall may wait for all to be uploaded again. */
+const UNPRESENTED_MAX_BYTES = 8 * MIB;
+
+export class WriteBuffer {
+  readonly cache: BlockFetcher;
+  readonly arena: BlockArena;
+  readonly uploads: SegmentUploads;
+  readonly sharedCells: SharedCells;
+  /** By digestOf: chunks that were stored under another id than a record had named beforehand. A rebase corrects such records. */
+  readonly substitutes = new Map<string, ChunkSource>();
+  readonly dirtyCellsMax: number;
+  /** Cells that hold bytes which the node does not have yet. */
+  dirtyCells = 0;
+  /** The total number of cells that have ceased to be dirty. */
+  releasedCells = 0;
+  readonly #coverCopies: () => Promise<boolean>;
+
+  /** `coverCopies`: see WriteSpace. */
+  constructor(cache: BlockFetcher, coverCopies: () => Promise<boolean>) {
+    this.#coverCopies = coverCopies;
+    this.cache = cache;
+    this.arena = cache.arena;
+    this.sharedCells = new SharedCells(this.arena, () => this.dirtyCells--);
+    this.uploads = new SegmentUploads(cache.transfer, {
+      unshare: (segment) => this.#unshare(segment),
+      release: (segment) => this.release(segment),
+    });
+    this.dirtyCellsMax = Math.floor(this.arena.cellCount / 2);
+  }
+
+  /** Whether a record may reference this segment before its upload. False while another such upload awaits a retry. */
+  maySendLater({ length }: Segment): boolean {
+    if (length > UNSENT_MAX_BYTES || this.uploads.bytes + length > UNSENT_BEHIND_MAX_BYTES) return false;
+    return this.cache.unsent.keys().every(({ upload, receipt }) => upload !== null || receipt !== null);
+  }
+
+  /** Whether a record may reference this receipted segment before the owner holds its chunk. */
+  mayPresentLater({ length }: Segment): boolean {
+    return (
+      length <= UNSENT_MAX_BYTES && this.cache.unsent.keys().reduce((sum, other) => sum + other.length, length) <= UNPRESENTED_MAX_BYTES
+    );
+  }
+
+  /** The reference that the segment gets if it is uploaded under the newest epoch. */
+  refOf(segment: Segment): ChunkRef {
+    return this.cache.transfer.refOf(segment.blocks, segment.namespace);
+  }
+
+  /** Uploads a chunk that a record of the previous process references. @throws FsError */
+  async putAgain(blocks: readonly Uint8Array[], namespace: string, epoch: number): Promise<ChunkRef> {
+    const segment = new Segment(this.arena, namespace);
+    segment.addCells(await this.arena.take(blocks.length));
+    this.dirtyCells += blocks.length;
+    try {
+      for (const block of blocks) segment.append(block);
+      return (await this.uploads.hold(segment, epoch)).ref;
+    } finally {
+      this.release(segment);
+    }
+  }
+
+  /** Whether an upload has got one of the ids that records name. If not, it becomes their substitute. */
+  isStoredAs(ref: ChunkRef, named: readonly Uint8Array[]): boolean {
+    if (named.some((id) => Buffer.compare(id, ref.id) === 0)) return true;
+    this.substitutes.set(digestOf(ref.id), chunkSource(ref));
+    return false;
+  }
+
+  async #unshare(segment: Segment): Promise<void> {
+    segment.addCells(await this.arena.take(1));
+    this.dirtyCells++;
+  }
+
+  /** Counts a segment into which a write-out copies stored data. Returns whether the node has space for it and all other dirty data. */
+  async copies(segment: Segment): Promise<boolean> {
+    this.dirtyCells += segment.cells.length;
+    return await this.#coverCopies();
+  }
+
+  /** Releases a segment's cells, to the cache if it was uploaded. */
+  release(segment: Segment): void {
+    this.cache.unsent.delete(segment);
+    this.sharedCells.released(segment);
+    // It has no cell of its own, but has used space at the node.
+    if (segment.isInSharedCell) this.releasedCells++;
+    const released = segment.releaseCells(this.cache.caches);
+    this.dirtyCells -= released;
+    this.releasedCells += released;
+  }
+}

@@ -1,0 +1,114 @@
+/**
+ * Invalidates attributes and pages, by the rule of locked-pages.ts. The kernel locks a page before we see its request, so a thread can still
+ * run into one, and nothing interrupts it there. Another thread then takes over its work.
+ */
+import { pageBytes } from "../../../../ffi/libc/libc.ts";
+import { FILE_MAX_BYTES } from "../../fs/posix/offsets.ts";
+import type { Offset } from "../../fs/posix/vfs.ts";
+import type { Logger } from "../../../common/log.ts";
+import { type NodeIdTable, swapRoot } from "../wire/node-ids.ts";
+import { LockedPages, type PageSpan } from "./locked-pages.ts";
+import { putInvalidateInode, putSize } from "./notifications.ts";
+import { NotifierThread, type Outcome } from "./notifier-thread.ts";
+
+/** How often the thread is checked while both requests and invalidations wait. */
+const CHECK_MS = 1;
+/** Each takes a few MiB until its request has its reply. Beyond this, invalidations wait. */
+const BLOCKED_THREADS_MAX = 64;
+/** Kept for the next time, because a thread takes some 20 ms to start. One write can block two. */
+const SPARE_THREADS_MAX = 2;
+
+export class InodeNotifier {
+  readonly #fd: number;
+  readonly #nodeIds: NodeIdTable;
+  readonly #log: Logger;
+  readonly #locked = new LockedPages(pageBytes());
+  readonly #blocked = new Set<NotifierThread>();
+  readonly #spare: NotifierThread[] = [];
+  #thread: NotifierThread;
+  #timer: Timer | null = null;
+  #isClosed = false;
+
+  constructor(fd: number, nodeIds: NodeIdTable, log: Logger) {
+    this.#fd = fd;
+    this.#nodeIds = nodeIds;
+    this.#log = log;
+    this.#thread = new NotifierThread(fd, log);
+  }
+
+  async attributes(ino: number, generation: number): Promise<void> {
+    for (let isSent = false; !isSent; ) isSent = await this.#send(ino, generation, null);
+  }
+
+  /** Invalidates the attributes too. */
+  async pages(span: PageSpan, generation: number): Promise<void> {
+    const parts = this.#locked.around(span);
+    if (parts.length === 0) return await this.attributes(span.ino, generation);
+    await Promise.all(parts.map(async (part) => (await this.#send(span.ino, generation, part)) || (await this.pages(part, generation))));
+  }
+
+  /** Raises the kernel's size of a file. */
+  async size(ino: number, generation: number, size: bigint): Promise<void> {
+    const span = { ino, start: size - 1n, end: size };
+    const put = (view: DataView, at: number): number => putSize(view, at, swapRoot(ino, this.#nodeIds.rootIno), generation, size);
+    // It has had its effect by the time that it blocks.
+    for (let outcome: Outcome = "unsent"; outcome === "unsent"; )
+      outcome = await this.#enqueue(`size ${ino} ${generation} ${size}`, put, span);
+  }
+
+  /** See LockedPages.add. */
+  requestWaits(kind: "read" | "write", ino: number, offset: Offset, bytes: number): () => PageSpan[] {
+    const end = this.#locked.add(kind, ino, offset, bytes);
+    this.#watch();
+    return end;
+  }
+
+  async #send(ino: number, generation: number, span: PageSpan | null): Promise<boolean> {
+    const from = span?.start ?? null;
+    const bytes = span === null || span.end >= FILE_MAX_BYTES ? 0 : span.end - span.start;
+    const put = (view: DataView, at: number): number =>
+      putInvalidateInode(view, at, swapRoot(ino, this.#nodeIds.rootIno), generation, from, bytes);
+    return (await this.#enqueue(`${ino} ${generation} ${from} ${bytes}`, put, span)) === "done";
+  }
+
+  #enqueue(key: string, put: (view: DataView, at: number) => number, span: PageSpan | null): Promise<Outcome> {
+    const sent = this.#thread.enqueue(key, put, span);
+    this.#watch();
+    return sent;
+  }
+
+  #watch(): void {
+    if (this.#timer !== null || this.#locked.isEmpty || !this.#thread.isBusy || this.#isClosed) return;
+    this.#timer = setTimeout(() => {
+      this.#timer = null;
+      this.#replaceIfBlocked();
+      this.#watch();
+    }, CHECK_MS);
+  }
+
+  #replaceIfBlocked(): void {
+    const thread = this.#thread;
+    const { span } = thread;
+    if (span === null || !this.#locked.mayBlock(span) || this.#blocked.size >= BLOCKED_THREADS_MAX) return;
+    if (!thread.isBlocked || thread.span !== span) return;
+    this.#locked.blocked(span);
+    this.#blocked.add(thread);
+    this.#thread = this.#spare.pop() ?? new NotifierThread(this.#fd, this.#log);
+    void thread.abandon(span).then(() => {
+      this.#blocked.delete(thread);
+      if (this.#spare.length < SPARE_THREADS_MAX) this.#spare.push(thread);
+      else void thread.close();
+    });
+  }
+
+  /** See Notifier. */
+  unmount(mountpoint: string, flags: number): Promise<boolean> {
+    return this.#thread.unmount(mountpoint, flags);
+  }
+
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    if (this.#timer !== null) clearTimeout(this.#timer);
+    await Promise.all([this.#thread, ...this.#blocked, ...this.#spare].map((thread) => thread.close()));
+  }
+}

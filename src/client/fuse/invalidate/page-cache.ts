@@ -1,0 +1,202 @@
+/**
+ * Keeps the kernel's page cache coherent with the filesystem, on every kernel. Four rules:
+ *
+ * 1. Descriptors write through the page cache wherever they can, so that the kernel updates its own pages (see bypassesPageCache). The
+ *    exception is a writer whose pages nobody reads (see writesPastPageCache).
+ * 2. A write that bypasses it gets its reply only after the pages from its offset on are invalidated. Kernels do not do this reliably:
+ *    before 6.6 not at all, later only before the write, when a concurrent reader can load the old page again.
+ * 3. The kernel does not learn a file's size while it may have stale pages. It would serve the zeros past the old end of the file as data.
+ * 4. From when such a write is buffered until its reply, the writeback of a mapped page skips the written range, where the page has older
+ *    bytes. Before 6.6 the kernel does not write dirty pages back first, and later a mapping can dirty them again.
+ */
+import { addOffset, distance } from "../../fs/posix/offsets.ts";
+import { type Attr, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
+import { FileType } from "../../fs/records/inode-record.ts";
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+
+export interface PageCacheSettings {
+  readonly writebackCache: boolean;
+  /** False: descriptors that read and write must refuse shared mappings. */
+  readonly sharedMappings: boolean;
+}
+
+/**
+ * Whether a descriptor gets FOPEN_DIRECT_IO. `hasDirectIoMappings`: the kernel can map such a descriptor, and writes dirty pages back before it
+ * reads or writes through one. Without the flag, O_DIRECT still reaches the filesystem, by the kernel's generic direct I/O.
+ */
+export function bypassesPageCache(flags: number, settings: PageCacheSettings, hasDirectIoMappings: boolean): boolean {
+  // Any write can then be a dirty page, which such a descriptor would not see.
+  if (settings.writebackCache && !hasDirectIoMappings) return false;
+  const access = flags & OpenFlag.O_ACCMODE;
+  // With its writeback cache the kernel ignores the sizes that other mounts give a file.
+  if (access === OpenFlag.O_RDWR && (!settings.sharedMappings || settings.writebackCache)) return true;
+  // Only the filesystem knows where the end is, and the page cache would split the append at a page boundary.
+  const appends = access !== OpenFlag.O_RDONLY && (flags & OpenFlag.O_APPEND) !== 0;
+  if (appends && access === OpenFlag.O_WRONLY) return true;
+  return hasDirectIoMappings && (appends || (flags & OpenFlag.O_DIRECT) !== 0);
+}
+
+/**
+ * Whether a write-only descriptor gets FOPEN_DIRECT_IO for speed: filling the page cache costs the writer 0.4 s for each GiB. That would
+ * slow down small writes if the kernel buffers them, or if each has to invalidate a reader's pages. With O_DSYNC it would sync each MiB of
+ * a write instead of the whole.
+ */
+export function writesPastPageCache(flags: number, { writebackCache }: PageCacheSettings, hasReaders: boolean): boolean {
+  const isPlain = (flags & (OpenFlag.O_ACCMODE | OpenFlag.O_APPEND | OpenFlag.O_DIRECT | OpenFlag.O_DSYNC)) === OpenFlag.O_WRONLY;
+  return isPlain && !writebackCache && !hasReaders;
+}
+
+/** Bytes [start, end) of a request's data. */
+export interface DataPart {
+  readonly start: number;
+  readonly end: number;
+}
+
+/** The bytes that a write past the page cache replaces. */
+export interface Replacement {
+  /** 0 for an append. */
+  readonly bytes: number;
+  /** `hasEffect` is set once the bytes are buffered. The write may then still wait for the node. */
+  readonly caller: { readonly hasEffect: boolean };
+}
+
+interface FileRange {
+  readonly start: Offset;
+  readonly end: Offset;
+  /** null: the write has succeeded. */
+  caller: Replacement["caller"] | null;
+}
+
+/** Invalidates a file's pages from an offset on. Resolves when done, and never rejects. */
+export type DropPages = (ino: number, from: Offset) => Promise<void>;
+
+export class PageCache {
+  readonly dropPages: DropPages;
+  /** By inode: the kernel has no page from this offset on, so appends to an unread file need no invalidation. Absent: unknown. */
+  readonly #emptyFrom = new Map<number, Offset>();
+  /** By inode: the offsets of writes in flight that bypass the page cache. */
+  readonly #writing = new Map<number, Offset[]>();
+  readonly #invalidating = new Map<number, Promise<void>>();
+  /** By inode: a handle whose open makes the kernel drop all pages. They are gone once a write comes through it. */
+  readonly #emptiedBy = new Map<number, HandleId>();
+  /** By inode: the ranges of rule 4. */
+  readonly #replaced = new Map<number, Set<FileRange>>();
+
+  constructor(dropPages: DropPages) {
+    this.dropPages = dropPages;
+  }
+
+  /** The kernel may be adding pages to the file, or has closed it. */
+  forget(ino: number): void {
+    if (this.#emptyFrom.size > 0) this.#emptyFrom.delete(ino);
+    if (this.#emptiedBy.size > 0) this.#emptiedBy.delete(ino);
+  }
+
+  /** The reply to this open lacks FOPEN_KEEP_CACHE. That spares its first write an invalidation, which takes longer than a small write. */
+  openedEmpty(ino: number, handle: HandleId): void {
+    this.#emptiedBy.set(ino, handle);
+  }
+
+  /** Call it before `bypassed`. */
+  writesThrough(ino: number, handle: HandleId): void {
+    if (this.#emptiedBy.get(ino) !== handle) return;
+    this.#emptiedBy.delete(ino);
+    this.#emptyFrom.set(ino, 0);
+  }
+
+  /** `done` resolves when the kernel has dropped stale pages of the file. */
+  invalidating(ino: number, done: Promise<void>): Promise<void> {
+    const before = this.#invalidating.get(ino);
+    const all: Promise<void> = Promise.all([before, done]).then(() => {
+      if (this.#invalidating.get(ino) === all) this.#invalidating.delete(ino);
+    });
+    this.#invalidating.set(ino, all);
+    return all;
+  }
+
+  /** Applies rules 2 and 4 to a write in flight. The kernel holds no page lock for such a write, so the reply can wait. */
+  bypassed(ino: number, offset: Offset, written: MaybePromise<number>, { bytes, caller }: Replacement): MaybePromise<number> {
+    if (typeof written !== "number") return this.#bypassedLater(ino, offset, written, { bytes, caller });
+    const dropped = this.#drop(ino, offset);
+    if (dropped === undefined) return written;
+    const range = this.#protect(ino, { start: offset, end: addOffset(offset, bytes), caller: null });
+    return dropped.then(() => {
+      this.#unprotect(ino, range);
+      return written;
+    });
+  }
+
+  async #bypassedLater(ino: number, offset: Offset, writing: Promise<number>, { bytes, caller }: Replacement): Promise<number> {
+    const offsets = this.#writing.get(ino) ?? [];
+    offsets.push(offset);
+    this.#writing.set(ino, offsets);
+    const range = this.#protect(ino, { start: offset, end: addOffset(offset, bytes), caller });
+    try {
+      const written = await writing;
+      range.caller = null;
+      return written;
+    } finally {
+      offsets.splice(offsets.indexOf(offset), 1);
+      if (offsets.length === 0) this.#writing.delete(ino);
+      // Also after a failure: the bytes may have been buffered before the node refused them.
+      await this.#drop(ino, offset);
+      this.#unprotect(ino, range);
+    }
+  }
+
+  #protect(ino: number, range: FileRange): FileRange {
+    if (range.start < range.end) this.#replaced.set(ino, (this.#replaced.get(ino) ?? new Set<FileRange>()).add(range));
+    return range;
+  }
+
+  #unprotect(ino: number, range: FileRange): void {
+    const ranges = this.#replaced.get(ino);
+    ranges?.delete(range);
+    if (ranges?.size === 0) this.#replaced.delete(ino);
+  }
+
+  /** Rule 4: the parts of a writeback that no other write has replaced. null: all of it. */
+  currentParts(ino: number, offset: Offset, length: number): DataPart[] | null {
+    const ranges = this.#replaced.get(ino);
+    if (ranges === undefined) return null;
+    let parts: DataPart[] = [{ start: 0, end: length }];
+    for (const range of ranges) {
+      // That write may still fail.
+      if (range.caller?.hasEffect === false) continue;
+      const [from, to] = [distance(offset, range.start, length), distance(offset, range.end, length)];
+      parts = parts
+        .flatMap(({ start, end }) => [
+          { start, end: Math.min(end, from) },
+          { start: Math.max(start, to), end },
+        ])
+        .filter(({ start, end }) => start < end);
+    }
+    return parts;
+  }
+
+  /** Resolves when the kernel has no page from the offset on; undefined: it has none now. */
+  #drop(ino: number, from: Offset): Promise<void> | undefined {
+    const emptyFrom = this.#emptyFrom.get(ino);
+    if (emptyFrom !== undefined && emptyFrom <= from) return this.#invalidating.get(ino);
+    this.#emptyFrom.set(ino, from);
+    return this.invalidating(ino, this.dropPages(ino, from));
+  }
+
+  /** The kernel may have stale pages of the file. */
+  mayBeStale(ino: number): boolean {
+    return (this.#invalidating.size > 0 && this.#invalidating.has(ino)) || (this.#writing.size > 0 && this.#writing.has(ino));
+  }
+
+  /** Rule 3: await this before replying with these attributes (null: no need). It waits for the kernel, never for a write. */
+  beforeSize(attr: Attr): Promise<void> | null {
+    return this.mayBeStale(attr.ino) && (attr.mode & FileType.MASK) === FileType.REGULAR ? this.#untilCoherent(attr) : null;
+  }
+
+  async #untilCoherent(attr: Attr): Promise<void> {
+    for (let size: Offset | null = null; size !== attr.size; ) {
+      size = attr.size;
+      for (const offset of this.#writing.get(attr.ino) ?? []) this.#drop(attr.ino, offset);
+      await this.#invalidating.get(attr.ino);
+    }
+  }
+}

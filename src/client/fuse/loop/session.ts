@@ -1,0 +1,192 @@
+/** One FUSE session: reads the device's requests, handles those that are no operation, and passes the others to the dispatcher. */
+import { EAGAIN, EINTR, ENODEV, ENOENT } from "../../../../ffi/libc/constants.ts";
+import { read } from "../../../../ffi/libc/libc.ts";
+import { FUSE_BATCH_FORGET, FUSE_FORGET, FUSE_INIT, FUSE_INTERRUPT, fuse_interrupt_in } from "../../../../ffi/libfuse3/kernel.ts";
+import type { BackingFile } from "../../cache/images/backing-file.ts";
+import type { HandedModes } from "../passthrough/io-modes.ts";
+import { BODY, type RequestReader } from "../wire/requests.ts";
+import type { FuseDevice } from "./device.ts";
+import { Dispatcher } from "./dispatcher.ts";
+import type { RequestSource } from "./reactor.ts";
+import { RequestWatch } from "./request-watch.ts";
+import type { Responder } from "./responder.ts";
+import { type ContextParts, SessionContext } from "./session-context.ts";
+import type { SessionSettings } from "./settings.ts";
+
+/** For this long after a large read or write, more of them are likely to follow. */
+const MOVING_DATA_MS = 20;
+
+/** The state shared by the kernel and a session, for a handover. */
+export interface HandedSession {
+  /** The kernel's raw INIT request, in base64. */
+  readonly init: string;
+  /** FUSE_SETXATTR_EXT or FUSE_ALLOW_IDMAP was negotiated. A release before 0.4.0 would misread the requests. */
+  readonly hasNewRequests?: boolean | undefined;
+  /** null: passthrough is disabled. */
+  readonly modes: HandedModes | null;
+  /** See NodeIdTable. */
+  readonly moved: readonly (readonly [ino: number, generation: number])[];
+  /** Raw blocked lock requests, in base64. The kernel accepts the reply from any process that has the device. */
+  readonly waiting: readonly string[];
+  /** KnownInodes of an immutable mount, in base64. Absent after a crash, which leaves them in the notes. */
+  readonly knownInodes?: string | undefined;
+}
+
+export interface SessionParts extends ContextParts {
+  /** Called after the reply to the kernel's INIT. */
+  onStarted(): void;
+}
+
+export class FuseSession implements RequestSource, AsyncDisposable {
+  readonly device: FuseDevice;
+  readonly fd: number;
+  readonly context: SessionContext;
+  onStateChange = (): void => {};
+  /** Another process serves the mount. */
+  isHandedOver = false;
+  readonly #settings: SessionSettings;
+  readonly #onStarted: () => void;
+  readonly #request: RequestReader;
+  readonly #responder: Responder;
+  readonly #dispatcher: Dispatcher;
+  /** Requests that the previous process had read: handled before any from the device. */
+  #inherited: Uint8Array[] = [];
+  #ended = false;
+  #isPaused = false;
+
+  constructor(parts: SessionParts, settings: SessionSettings) {
+    const { watch = new RequestWatch() } = settings;
+    this.device = parts.device;
+    this.fd = parts.device.fd;
+    this.context = new SessionContext(parts, settings);
+    this.#settings = settings;
+    this.#onStarted = parts.onStarted;
+    this.#request = this.context.request;
+    this.#dispatcher = new Dispatcher(this.context, watch, settings);
+    this.#responder = this.#dispatcher.responder;
+  }
+
+  /** Restores the state of the process whose device was adopted. */
+  adopt({ modes, moved, waiting, knownInodes }: HandedSession, fileAt: (path: string, bytes: number) => BackingFile): void {
+    const { context } = this;
+    context.start(modes !== null, this.#settings);
+    context.nodeIds.adopt(moved);
+    if (knownInodes !== undefined) context.immutable?.inodes.bytes.set(Uint8Array.fromBase64(knownInodes));
+    context.immutable
+      ?.inheritNames()
+      .catch((err: unknown) =>
+        this.#settings.log.warn({ err }, "cannot list the mount's root; a cache wipe may leave names in the kernel"),
+      );
+    this.#inherited = waiting.map((request) => Buffer.from(request, "base64"));
+    if (modes !== null) context.modes?.adopt(modes, fileAt);
+  }
+
+  /** Exports the state for a handover. Only blocked lock requests may be in flight. */
+  handOver(): HandedSession {
+    const { modes, nodeIds, immutable } = this.context;
+    const waiting = Array.from(this.#dispatcher.lockWaits.values(), (request) => request.toBase64());
+    const knownInodes = immutable?.inodes.bytes.toBase64();
+    const { init, hasNewRequests } = this.device;
+    return { init, hasNewRequests, modes: modes?.describe() ?? null, moved: nodeIds.moved, waiting, knownInodes };
+  }
+
+  get inFlight(): number {
+    const { workerReplies } = this.#responder;
+    // The request loop no longer collects them.
+    if (this.#ended) workerReplies?.collect();
+    const count = this.#dispatcher.inFlight + (workerReplies?.pendingCount ?? 0);
+    return this.isHandedOver ? count - this.#dispatcher.lockWaits.size : count;
+  }
+
+  get isMovingData(): boolean {
+    return performance.now() - this.#responder.movedAtMs < MOVING_DATA_MS;
+  }
+
+  /** Unmounted, or the device was closed. */
+  get ended(): boolean {
+    return this.#ended;
+  }
+
+  /** No further request is read. */
+  end(): void {
+    this.#ended = true;
+    this.onStateChange();
+  }
+
+  /** Requests stay queued in the kernel during a handover. */
+  get isPaused(): boolean {
+    return this.#isPaused;
+  }
+
+  set isPaused(isPaused: boolean) {
+    this.#isPaused = isPaused;
+    this.onStateChange();
+  }
+
+  handleOne(): boolean {
+    this.#responder.workerReplies?.collect();
+    if (this.#ended || this.#isPaused) return false;
+    const memory = this.#request.memory;
+    const inherited = this.#inherited.shift();
+    if (inherited !== undefined) memory.bytes.set(inherited);
+    const length = inherited?.length ?? read(this.fd, memory.address, memory.length);
+    if (length > 0) {
+      this.#handle(length);
+      return true;
+    }
+    switch (-length) {
+      case EAGAIN:
+        return false;
+      case EINTR:
+      // The caller was interrupted before its request was read.
+      case ENOENT:
+        return true;
+      case 0:
+      case ENODEV:
+        this.#ended = true;
+        return false;
+      default:
+        throw new Error(`reading the FUSE device failed: errno ${-length}`);
+    }
+  }
+
+  #handle(length: number): void {
+    const request = this.#request;
+    const { opcode } = request;
+    switch (opcode) {
+      // Lookups are not counted and neither request has a reply.
+      case FUSE_FORGET:
+      case FUSE_BATCH_FORGET:
+        // They consume request ids, and the next process may have to guess the id of a request that this one read.
+        this.#settings.notes?.begun(request.unique, 0);
+        this.context.pageStore?.forgotten(request);
+        return;
+      case FUSE_INTERRUPT:
+        this.#dispatcher.interrupt(request.requestAt(BODY + fuse_interrupt_in.unique));
+        return;
+      case FUSE_INIT:
+        this.#start(length);
+        return;
+      default:
+        this.#dispatcher.dispatch();
+    }
+  }
+
+  #start(length: number): void {
+    const { isAccepted, passthrough } = this.device.negotiate(this.#request, length);
+    if (!isAccepted) this.#ended = true;
+    this.context.start(passthrough, this.#settings);
+    this.#onStarted();
+  }
+
+  /** Frees everything but the device. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#ended = true;
+    await this.context.notifier.close();
+    this.#dispatcher.close();
+    this.#responder.workerReplies?.close();
+    // The next process uses the backing ids.
+    if (!this.isHandedOver) this.context.modes?.close();
+    this.context.close();
+  }
+}

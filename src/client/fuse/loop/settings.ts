@@ -1,0 +1,51 @@
+import type { Logger } from "../../../common/log.ts";
+import type { ReplyWorkers } from "../../../common/process/reply-slots.ts";
+import type { CommandHandler } from "../ops/operation-context.ts";
+import type { LockOptions } from "../wire/init.ts";
+import type { Account } from "../wire/requests.ts";
+import type { RequestWatch } from "./request-watch.ts";
+import type { SessionNotes } from "./session-notes.ts";
+import type { NodeState } from "./waiting-calls.ts";
+
+/** How a session serves its Vfs. The object has no fixed shape, so requests read copies of its fields. */
+export interface SessionSettings {
+  /** How long the kernel may cache attributes, dentries and negative dentries, in seconds. */
+  readonly attrTimeoutSec: number;
+  readonly entryTimeoutSec: number;
+  readonly negativeTimeoutSec: number;
+  /** All files appear to belong to this user or group. */
+  readonly uid?: number | null;
+  readonly gid?: number | null;
+  /** Root acts as this account (root_squash). */
+  readonly anonymous?: Account | null;
+  /** Nothing ever changes: the timeouts are endless, and the Vfs gets reads without a handle. Needs readOnly, and no locks or passthrough. */
+  readonly isImmutable?: boolean;
+  /** With isImmutable: lets the kernel skip OPEN, even if its version does not show that this is safe. */
+  readonly skipsOpen?: boolean;
+  readonly allowOther?: boolean;
+  /** See InitWishes. Not with `anonymous`. */
+  readonly allowIdmap?: boolean;
+  /** The kernel enforces POSIX ACLs, and applications can read and set them. */
+  readonly acls?: boolean;
+  readonly writebackCache?: boolean;
+  /** The lock types forwarded to the Vfs. The kernel handles the others locally. Default: none. */
+  readonly locks?: LockOptions;
+  /** The kernel reads the backing files from Vfs.open directly. Needs root, Linux 6.9 or later, and no writebackCache. */
+  readonly passthrough?: boolean;
+  /** Allows shared mappings of read-write handles. Their dirty pages reach the Vfs later. */
+  readonly sharedMappings?: boolean;
+  readonly log: Logger;
+  /** State for the next process, after a crash. null: the mount is not supervised. */
+  readonly notes?: SessionNotes | null;
+  /** For calls that wait for the storage node; null: the Vfs needs none. */
+  readonly node?: NodeState | null;
+  /** They write the replies to large reads. */
+  readonly replyWorkers?: ReplyWorkers;
+  /** The value of LINEAGE_XATTR. */
+  readonly lineage?: (ino: number) => Promise<string>;
+  /** The value of REPORT_XATTR for this user. */
+  readonly report?: (uid: number) => Promise<string>;
+  readonly command?: CommandHandler;
+  /** Counts and traces the kernel's requests. */
+  readonly watch?: RequestWatch;
+}

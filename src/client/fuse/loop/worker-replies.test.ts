@@ -1,0 +1,166 @@
+import { afterEach, beforeEach, expect, mock, test } from "bun:test";
+import { closeSync, mkdtempSync, openSync, readSync, rmSync, writeSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { seqpacketPair } from "../../../../ffi/libc/libc.ts";
+import { until } from "../../../../test/support/deadline.ts";
+import type { DiskRange } from "../../../common/process/disk-range.ts";
+import { NOT_WRITTEN, REPLY_SLOTS, ReplySlots } from "../../../common/process/reply-slots.ts";
+import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import { WorkerReplies } from "./worker-replies.ts";
+
+const UNIQUE = 2 ** 40 + 6;
+const BODY = new Uint8Array(new SharedArrayBuffer(4_096)).fill(7);
+
+/** Two blocks beyond 4 GiB of a sparse file. The reply's five bytes lie across their boundary. */
+const BLOCKS = new Uint8Array(BLOCK_BYTES + 100).fill(1).fill(7, BLOCK_BYTES - 2, BLOCK_BYTES + 3);
+const directory = mkdtempSync(join(tmpdir(), "replies-"));
+const RANGE = {
+  fd: openSync(join(directory, "pack"), "w+"),
+  position: 2 ** 32 + 2 ** 31,
+  bytes: BLOCKS.length,
+  paddedBytes: BLOCK_BYTES + 4_096,
+  crcs: [BLOCKS.subarray(0, BLOCK_BYTES), BLOCKS.subarray(BLOCK_BYTES)].map((block) => Bun.hash.crc32(block)),
+  start: BLOCK_BYTES - 2,
+  length: 5,
+};
+writeSync(RANGE.fd, BLOCKS, 0, BLOCKS.length, RANGE.position);
+rmSync(directory, { recursive: true });
+
+let device: number;
+let kernel: number;
+beforeEach(() => {
+  [device, kernel] = seqpacketPair();
+});
+afterEach(() => {
+  for (const fd of [device, kernel]) closeSync(fd);
+});
+
+function setUp(hasWorker: boolean, fd = device) {
+  const replySlots = new ReplySlots();
+  const events: string[] = [];
+  const wakeForReply = mock(() => hasWorker);
+  const replies = new WorkerReplies({ replySlots, wakeForReply }, fd);
+  const onWritten = (result: number): void => void events.push(`${UNIQUE}: ${result}`);
+  const pass = (): boolean =>
+    replies.pass(UNIQUE, { pieces: [BODY.subarray(0, 3), BODY.subarray(9, 11)], release: () => events.push("released") }, 5, onWritten);
+  const passFromDisk = (change: Partial<DiskRange> = {}): boolean =>
+    replies.passFromDisk(UNIQUE, { ...RANGE, ...change, release: (isServed) => events.push(`served: ${isServed}`) }, true, onWritten);
+  const settled = (): Promise<unknown> =>
+    until(() => {
+      replies.collect();
+      return replies.pendingCount === 0;
+    });
+  return { replies, pass, passFromDisk, settled, events, wakeForReply, worker: new ReplySlots(replySlots.memory) };
+}
+
+function received(): { length: number; error: number; unique: bigint; body: number[] } {
+  const bytes = Buffer.alloc(64);
+  const body = [...bytes.subarray(16, readSync(kernel, bytes))];
+  return { length: bytes.readUInt32LE(0), error: bytes.readInt32LE(4), unique: bytes.readBigUInt64LE(8), body };
+}
+
+const REPLY = { length: 21, error: 0, unique: BigInt(UNIQUE), body: [7, 7, 7, 7, 7] };
+
+test("a request is pending, and its memory reserved, until a worker has written the reply once", () => {
+  const { replies, pass, events, worker } = setUp(true);
+  expect(pass()).toBeTrue();
+  expect([replies.pendingCount, events]).toEqual([1, []]);
+  worker.writeQueued();
+  worker.writeQueued();
+  replies.collect();
+  expect([replies.pendingCount, events]).toEqual([0, [`${UNIQUE}: 21`, "released"]]);
+  expect(received()).toEqual(REPLY);
+  expect(received).toThrow("EAGAIN");
+  replies.close();
+});
+
+test("without a descriptor of its own it leaves the reply, and its memory, to the caller", () => {
+  const { replies, pass, events } = setUp(true, -1);
+  expect(pass()).toBeFalse();
+  expect([replies.pendingCount, events]).toEqual([0, []]);
+  replies.close();
+});
+
+test("the main thread writes a reply if no worker is free, or if none claims it", async () => {
+  for (const hasWorker of [false, true]) {
+    const { replies, pass, settled } = setUp(hasWorker);
+    pass();
+    await settled();
+    expect(received()).toEqual(REPLY);
+    replies.close();
+  }
+});
+
+test("a reply is refused while all slots are taken, and closing writes the queued ones", () => {
+  const { replies, pass, events } = setUp(true);
+  for (let i = 0; i < REPLY_SLOTS; i++) expect(pass()).toBeTrue();
+  expect(pass()).toBeFalse();
+  replies.close();
+  expect(events.filter((event) => event === "released")).toHaveLength(REPLY_SLOTS);
+});
+
+test("the reply of a worker that has died is written again, and its memory stays reserved", async () => {
+  const { pass, settled, events, worker } = setUp(true);
+  pass();
+  worker.writeAgain = () => {
+    throw new Error("terminated");
+  };
+  expect(worker.writeQueued).toThrow("terminated");
+  await settled();
+  expect(events).toEqual([`${UNIQUE}: 21`]);
+  expect(received()).toEqual(REPLY);
+});
+
+test("the replies of one tick share a wake-up, and are a backlog only until they are written", async () => {
+  const { replies, pass, wakeForReply, worker } = setUp(true);
+  for (let i = 0; i < 3; i++) pass();
+  await Promise.resolve();
+  expect([wakeForReply.mock.calls.length, replies.isAwaited]).toEqual([1, true]);
+  worker.writeQueued();
+  expect(replies.isAwaited).toBeFalse();
+  replies.close();
+});
+
+test("a worker replies from the disk, and leaves no plaintext in memory", async () => {
+  const { replies, passFromDisk, settled, events, worker } = setUp(true);
+  passFromDisk();
+  worker.writeQueued();
+  await settled();
+  expect([events, received()]).toEqual([[`${UNIQUE}: 21`, "served: true"], REPLY]);
+  expect(Buffer.from(worker.memory).includes(BLOCKS.subarray(-32))).toBeFalse();
+  replies.close();
+});
+
+test.each([
+  ["corrupt", { crcs: RANGE.crcs.with(1, 5) }],
+  ["truncated", { position: RANGE.position + BLOCK_BYTES }],
+  ["unreadable", { fd: 2 ** 30 }],
+])("blocks that are %s give no reply", async (_what, change) => {
+  const { replies, passFromDisk, settled, events, worker } = setUp(true);
+  passFromDisk(change);
+  worker.writeQueued();
+  await settled();
+  expect(events).toEqual([`${UNIQUE}: ${NOT_WRITTEN}`, "served: false"]);
+  expect(received).toThrow("EAGAIN");
+  replies.close();
+});
+
+test("an overdue read of the disk goes back to the caller once, and keeps its descriptor until it ends", async () => {
+  const { replies, passFromDisk, events, worker } = setUp(true);
+  passFromDisk();
+  worker.writeQueued();
+  // The read cannot end while this thread stays out of the event loop.
+  while (replies.pendingCount > 0) {
+    Bun.sleepSync(50);
+    replies.collect();
+  }
+  expect(events).toEqual([`${UNIQUE}: ${NOT_WRITTEN}`]);
+  expect(received).toThrow("EAGAIN");
+  await until(() => {
+    replies.collect();
+    return events.length > 1;
+  });
+  expect(events.slice(1)).toEqual(["served: true"]);
+  replies.close();
+});

@@ -1,0 +1,156 @@
+/**
+ * Passes the replies of reads to the chunk Workers, so that the main thread copies no bulk data. A request counts as unanswered, for
+ * the supervisor and for a handover, until its reply is written.
+ *
+ * A late reply cannot overtake an invalidation. The kernel keeps the pages of a read locked until the reply, and an invalidation waits for
+ * that lock.
+ */
+import { close, duplicate } from "../../../../ffi/libc/libc.ts";
+import { fuse_out_header } from "../../../../ffi/libfuse3/kernel.ts";
+import type { ReadResult } from "../../fs/posix/vfs.ts";
+import type { DiskRange } from "../../../common/process/disk-range.ts";
+import { NOT_WRITTEN, REPLY_HEAD_BYTES, REPLY_PIECES_MAX, REPLY_SLOTS, type ReplyWorkers } from "../../../common/process/reply-slots.ts";
+import { KIB } from "../../../common/protocol/limits.ts";
+
+/** The replies of one tick share a wake-up, until they have this size. Another Worker then takes the next ones. */
+const BATCH_BYTES = 512 * KIB;
+/** The main thread writes a reply that no Worker has claimed for this long. */
+const UNCLAIMED_MS = 4;
+/** A Worker that has not finished a reply for this long may have died, or its disk hangs. The kernel refuses the second of two replies. */
+const UNFINISHED_MS = 1_000;
+const TWO_TO_32 = 2 ** 32;
+
+type Workers = Pick<ReplyWorkers, "replySlots" | "wakeForReply">;
+
+/** Gets the result of writev(2), once. After NOT_WRITTEN it must reply in another way. */
+type OnWritten = (result: number) => void;
+
+interface Passed {
+  readonly slot: number;
+  /** One of the two is null. */
+  readonly result: ReadResult | null;
+  readonly range: DiskRange | null;
+  readonly onWritten: OnWritten;
+  readonly atMs: number;
+  /** The main thread has replied instead. The slot and the body stay reserved, in case the Worker still runs. */
+  isRepeated: boolean;
+}
+
+export class WorkerReplies {
+  readonly #workers: Workers;
+  readonly #sessionDevice: number;
+  /** The last one is used next, so that few of the slots' buffers become resident. */
+  readonly #free = Array.from({ length: REPLY_SLOTS }, (_, slot) => slot);
+  readonly #passed: Passed[] = [];
+  #repeatedCount = 0;
+  /** Of the replies for which no Worker has been woken yet. */
+  #batchBytes = 0;
+  readonly #head = new Int32Array(REPLY_HEAD_BYTES / 4);
+  /** A descriptor of its own: the number of the session's could be reused while a Worker is about to write. */
+  #device: number | null = null;
+
+  constructor(workers: Workers, device: number) {
+    this.#workers = workers;
+    this.#sessionDevice = device;
+  }
+
+  /** Replies that may not have reached the kernel. */
+  get pendingCount(): number {
+    return this.#passed.length - this.#repeatedCount;
+  }
+
+  /** Whether an application waits for one of them. */
+  get isAwaited(): boolean {
+    return this.#passed.some(({ slot, isRepeated }) => !isRepeated && this.#workers.replySlots.isAwaited(slot));
+  }
+
+  /** Takes over a result of `bytes` bytes, and releases it later. Returns false if the caller must reply itself. */
+  pass(unique: number, result: ReadResult, bytes: number, onWritten: OnWritten): boolean {
+    const device = this.#ownDevice();
+    if (device === null || result.pieces.length > REPLY_PIECES_MAX) return false;
+    const slot = this.#free.pop();
+    if (slot === undefined) return false;
+    this.#passed.push({ slot, result, range: null, onWritten, atMs: performance.now(), isRepeated: false });
+    this.#workers.replySlots.queue(slot, device, this.#headOf(unique, bytes), result.pieces);
+    this.#addToBatch(bytes);
+    return true;
+  }
+
+  /** Like pass, for a body on the disk. Unless `isForWorker`, this thread reads and writes it. */
+  passFromDisk(unique: number, range: DiskRange, isForWorker: boolean, onWritten: OnWritten): boolean {
+    const device = this.#ownDevice();
+    if (device === null) return false;
+    const slot = this.#free.pop();
+    if (slot === undefined) return false;
+    this.#passed.push({ slot, result: null, range, onWritten, atMs: performance.now(), isRepeated: false });
+    this.#workers.replySlots.queueFromDisk(slot, device, this.#headOf(unique, range.length), range);
+    if (isForWorker) this.#addToBatch(range.bytes);
+    else this.#workers.replySlots.write(slot);
+    return true;
+  }
+
+  #ownDevice(): number | null {
+    try {
+      this.#device ??= duplicate(this.#sessionDevice);
+    } catch {
+      // The process has no descriptor to spare, and the caller's own reply needs none.
+    }
+    return this.#device;
+  }
+
+  #headOf(unique: number, bytes: number): Int32Array {
+    this.#head[fuse_out_header.len / 4] = REPLY_HEAD_BYTES + bytes;
+    this.#head[fuse_out_header.unique / 4] = unique % TWO_TO_32;
+    this.#head[fuse_out_header.unique / 4 + 1] = unique / TWO_TO_32;
+    return this.#head;
+  }
+
+  #addToBatch(bytes: number): void {
+    this.#batchBytes += bytes;
+    if (this.#batchBytes >= BATCH_BYTES) this.#endBatch();
+    else if (this.#batchBytes === bytes) queueMicrotask(this.#endBatch);
+  }
+
+  readonly #endBatch = (): void => {
+    if (this.#batchBytes > 0 && !this.#workers.wakeForReply()) this.#workers.replySlots.writeQueued();
+    this.#batchBytes = 0;
+  };
+
+  /** Releases the replies that are written, and writes those that are overdue. */
+  collect(): void {
+    if (this.#passed.length > 0) this.#collectAt(performance.now());
+  }
+
+  #collectAt(nowMs: number): void {
+    let left = 0;
+    for (const passed of this.#passed) if (!this.#finish(passed, nowMs - passed.atMs)) this.#passed[left++] = passed;
+    this.#passed.length = left;
+  }
+
+  /** Returns whether the slot is free again. */
+  #finish(passed: Passed, ageMs: number): boolean {
+    const { replySlots } = this.#workers;
+    if (ageMs >= UNCLAIMED_MS) replySlots.write(passed.slot);
+    const written = replySlots.resultOf(passed.slot);
+    if (written === null) {
+      if (ageMs < UNFINISHED_MS || passed.isRepeated) return false;
+      passed.isRepeated = true;
+      this.#repeatedCount++;
+      // A slot's buffer may be unverified, or be zeroed during the write.
+      passed.onWritten(passed.range === null ? replySlots.writeAgain(passed.slot) : NOT_WRITTEN);
+      return false;
+    }
+    if (passed.isRepeated) this.#repeatedCount--;
+    else passed.onWritten(written);
+    passed.result?.release?.();
+    passed.range?.release(written !== NOT_WRITTEN);
+    this.#free.push(passed.slot);
+    return true;
+  }
+
+  /** A Worker that is still writing keeps the descriptor until the process exits. */
+  close(): void {
+    this.#collectAt(performance.now() + UNCLAIMED_MS);
+    if (this.#device !== null && this.#passed.length === 0) close(this.#device);
+  }
+}

@@ -1,0 +1,55 @@
+/** READ, on a mount that can change and on an immutable one. */
+import { FUSE_READ_LOCKOWNER, fuse_read_in } from "../../../../ffi/libfuse3/kernel.ts";
+import { after, NO_HANDLE, type ReadResult } from "../../fs/posix/vfs.ts";
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import type { DiskRange } from "../../../common/process/disk-range.ts";
+import { BODY } from "../wire/requests.ts";
+import type { OperationContext } from "./operation-context.ts";
+
+/** A read whose bytes are still on the cache disk. */
+export interface DiskRead {
+  readonly range: DiskRange;
+  /** For the case that the range cannot be read. */
+  readAsUsual(): MaybePromise<ReadResult>;
+  /** As in ReadResult, for a result that is never sent. */
+  release(): void;
+}
+
+export function bytesOf({ pieces }: ReadResult): number {
+  let total = 0;
+  for (const piece of pieces) total += piece.length;
+  return total;
+}
+
+/** The kernel rejects a reply of more than the requested `size`. */
+function checked(result: ReadResult, size: number, canResize: boolean): ReadResult {
+  const total = bytesOf(result);
+  // A short reply tells the kernel the file's size, so it keeps its order with other replies.
+  if (total < size && canResize) result.isStable = false;
+  if (total <= size) return result;
+  result.release?.();
+  throw new RangeError(`read returned ${total} bytes: expected at most ${size}`);
+}
+
+export function read({ vfs, request, caller, pages, notifier }: OperationContext): MaybePromise<ReadResult> {
+  const at = fuse_read_in;
+  const who = caller();
+  who.isCached = (request.u32(BODY + at.read_flags) & FUSE_READ_LOCKOWNER) === 0;
+  if (who.isCached) pages.forget(request.ino);
+  const size = request.u32(BODY + at.size);
+  if (who.isCached) notifier.refills.read(request.ino, request.offset(BODY + at.offset), size);
+  const result = vfs.read(who, request.ino, request.u64(BODY + at.fh), request.offset(BODY + at.offset), size);
+  return result instanceof Promise ? result.then((read) => checked(read, size, true)) : checked(result, size, true);
+}
+
+export function readImmutable({ vfs, request, caller }: OperationContext): MaybePromise<ReadResult | DiskRead> {
+  const { ino } = request;
+  const offset = request.offset(BODY + fuse_read_in.offset);
+  const size = request.u32(BODY + fuse_read_in.size);
+  const who = caller();
+  const readAsUsual = (): MaybePromise<ReadResult> =>
+    after(vfs.read(who, ino, NO_HANDLE, offset, size), (read) => checked(read, size, false));
+  return after<DiskRange | null, ReadResult | DiskRead>(vfs.locateOnDisk?.(ino, offset, size) ?? null, (range) =>
+    range === null ? readAsUsual() : { range, readAsUsual, release: () => range.release(false) },
+  );
+}

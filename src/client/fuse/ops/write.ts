@@ -1,0 +1,116 @@
+/** Requests that replace content: writes through the page cache or past it, the writeback of dirty pages, copies and holes. */
+import { pageBytes } from "../../../../ffi/libc/libc.ts";
+import * as k from "../../../../ffi/libfuse3/kernel.ts";
+import { FsError } from "../../fs/posix/errno.ts";
+import { addOffset } from "../../fs/posix/offsets.ts";
+import { after, type Caller, FallocateMode, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { BODY, type RequestCaller } from "../wire/requests.ts";
+import type { OperationContext } from "./operation-context.ts";
+
+/** Every page size is a multiple of it. */
+const SMALLEST_PAGE_BYTES = 4096n;
+/** Limit of one copy_file_range: the kernel's result has 32 bits, and it expects whole pages. */
+const MAX_COPY_BYTES = 0xffff_f000;
+
+export function write(context: OperationContext): MaybePromise<number> {
+  const { vfs, request, caller, pages, killsPrivileges } = context;
+  const at = k.fuse_write_in;
+  const { ino } = request;
+  const writeFlags = request.u32(BODY + at.write_flags);
+  const who = caller(0, killsPrivileges((writeFlags & k.FUSE_WRITE_KILL_SUIDGID) !== 0));
+  const handle = request.u64(BODY + at.fh);
+  const offset = request.offset(BODY + at.offset);
+  const data = request.data(BODY + at.SIZE, request.u32(BODY + at.size));
+  // The descriptor's current flags. Page writeback has none, and its offset is final.
+  const flags = request.u32(BODY + at.flags);
+  const append = (flags & OpenFlag.O_APPEND) !== 0;
+  if ((writeFlags & k.FUSE_WRITE_LOCKOWNER) !== 0) {
+    pages.writesThrough(ino, handle);
+    const replacement = { bytes: append ? 0 : data.length, caller: who };
+    const written = pages.bypassed(ino, offset, vfs.write(who, ino, handle, offset, data, append), replacement);
+    // With FOPEN_DIRECT_IO the kernel sends no FSYNC for O_SYNC, O_DSYNC and RWF_DSYNC.
+    if ((flags & OpenFlag.O_DSYNC) === 0) return written;
+    return after(written, (bytes) => after(vfs.fsync(who, ino, handle, false), () => bytes));
+  }
+  pages.forget(ino);
+  who.isCached = true;
+  who.isWriteback = (writeFlags & k.FUSE_WRITE_CACHE) !== 0;
+  const written = who.isWriteback
+    ? writeBack(context, who, handle, offset, data)
+    : context.notifier.unlessRefilled(ino, offset, data.length, writeCached(context, who, handle, offset, data, append));
+  return typeof written === "number" ? written : context.notifier.whileWriteWaits(ino, offset, data.length, written);
+}
+
+function writeCached(
+  { vfs, pages, request: { ino } }: OperationContext,
+  who: RequestCaller,
+  handle: HandleId,
+  offset: Offset,
+  data: Uint8Array,
+  append: boolean,
+): MaybePromise<number> {
+  if (!append) return vfs.write(who, ino, handle, offset, data, false);
+  const end = BigInt(offset) + BigInt(data.length);
+  who.mayContinue = end % SMALLEST_PAGE_BYTES === 0n;
+  return after(vfs.write(who, ino, handle, offset, data, true), (written) => {
+    // Where another mount has moved the end, the kernel has cached the bytes at the wrong offset. It holds a page lock until the reply.
+    if (BigInt(vfs.knownSize?.(handle) ?? end) !== end) void pages.invalidating(ino, pages.dropPages(ino, 0));
+    return written;
+  });
+}
+
+/** Skips the bytes that a write past the page cache has replaced: see rule 4 in page-cache.ts. */
+function writeBack(context: OperationContext, who: Caller, handle: HandleId, offset: Offset, data: Uint8Array): MaybePromise<number> {
+  const { vfs, pages } = context;
+  const { ino } = context.request;
+  const { length } = data;
+  const parts = pages.currentParts(ino, offset, length);
+  if (parts === null) return vfs.write(who, ino, handle, offset, data, false);
+  const writes = parts.map(
+    async ({ start, end }) => await vfs.write(who, ino, handle, addOffset(offset, start), data.subarray(start, end), false),
+  );
+  return Promise.all(writes).then(() => length);
+}
+
+/**
+ * Applies the rules of page-cache.ts to bytes that were just replaced. The kernel updates its pages only after the reply, and a mapping's
+ * writeback could bring the old bytes back until then.
+ */
+function replaced({ pages }: OperationContext, ino: number, handle: HandleId, offset: Offset, bytes: number): MaybePromise<number> {
+  pages.writesThrough(ino, handle);
+  return pages.bypassed(ino, offset, bytes, { bytes, caller: { hasEffect: true } });
+}
+
+/** Whether the range begins or ends within a page whose other bytes a mapping may change. */
+function sharesMappedPage({ vfs }: OperationContext, handle: HandleId, offset: Offset, bytes: number): boolean {
+  if (vfs.mayBeMapped?.(handle) !== true) return false;
+  const page = BigInt(pageBytes());
+  const end = BigInt(offset) + BigInt(bytes);
+  return BigInt(offset) % page !== 0n || (end % page !== 0n && end < (vfs.knownSize?.(handle) ?? end));
+}
+
+export function copyFileRange(context: OperationContext): MaybePromise<number> {
+  const { vfs, request, caller } = context;
+  const at = k.fuse_copy_file_range_in;
+  const from = { ino: request.ino, handle: request.u64(BODY + at.fh_in), offset: request.offset(BODY + at.off_in) };
+  const to = { ino: request.inoAt(BODY + at.nodeid_out), handle: request.u64(BODY + at.fh_out), offset: request.offset(BODY + at.off_out) };
+  const length = Math.min(request.u64(BODY + at.len), MAX_COPY_BYTES);
+  // After the reply, the kernel discards every page that the copy touches, even a dirty one. This error makes it copy through its pages.
+  if (sharesMappedPage(context, to.handle, to.offset, length)) throw new FsError("EOPNOTSUPP");
+  const copied = vfs.copyFileRange(caller(), from, to, length);
+  return after(copied, (bytes) => (bytes === 0 ? 0 : replaced(context, to.ino, to.handle, to.offset, bytes)));
+}
+
+export function fallocate(context: OperationContext): MaybePromise<void> {
+  const { vfs, request, caller } = context;
+  const at = k.fuse_fallocate_in;
+  const { ino } = request;
+  const [handle, mode] = [request.u64(BODY + at.fh), request.u32(BODY + at.mode)];
+  const [offset, length] = [request.offset(BODY + at.offset), request.offset(BODY + at.length)];
+  const done = vfs.fallocate(caller(), ino, handle, mode, offset, length);
+  // A hole of whole pages shares none with bytes that a mapping may change meanwhile. It must not cost the file its later pages.
+  const sharesPage = (BigInt(offset) | BigInt(length)) % SMALLEST_PAGE_BYTES !== 0n;
+  if ((mode & (FallocateMode.PUNCH_HOLE | FallocateMode.ZERO_RANGE)) === 0 || !sharesPage || typeof length !== "number") return done;
+  return after(done, () => after(replaced(context, ino, handle, offset, length), () => undefined));
+}

@@ -1,0 +1,350 @@
+/**
+ * The first phase of staging: lists a dataset's directories and copies their records into a manifest: entries, attributes, and extents with
+ * inline data. Each file is consistent, but the tree may change during the walk. The targets of symbolic links are part of the dataset,
+ * wherever they are in the namespace. The remaining work and the inodes seen are in the manifest too, not in memory.
+ */
+
+import { pushAll } from "../../../common/arrays.ts";
+import { StagingError } from "../../cache/disk/staging-error.ts";
+import { fileIdTag } from "../../crypto/file-id.ts";
+import { REGION_BYTES } from "../../fs/posix/offsets.ts";
+import { RESERVED_NAME } from "../../fs/posix/vfs.ts";
+import { FileType, type InodeAttributes } from "../../fs/records/inode-record.ts";
+import { cookieOf } from "../../fs/shard/loaded.ts";
+import { pathBytes, pathText } from "../../../common/protocol/codec/path-text.ts";
+import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import type { InodeBundle, ListEntry, StoredRecord } from "../../../common/protocol/messages.ts";
+import { dentryKey, inodeKey, inodePrefix, NAME_HASH_BYTES, regionKey } from "../../../common/protocol/model/record-keys.ts";
+import type { Canonical, WholeInode } from "../canonical/canonical.ts";
+import { DataKind, hasDataOutside, type InodeRow, type Manifest } from "../manifest/manifest.ts";
+import { copyWhole, putWhole } from "../manifest/put-whole.ts";
+import type { WalkItems } from "../manifest/walk-queue.ts";
+import { Pacer } from "../pacer.ts";
+import type { UnstagedLink } from "../reports.ts";
+import { LinkResolver, type MountedTree, type Step, typeOf } from "./links.ts";
+
+/** Directories listed and files fetched concurrently, to hide latency. */
+const DIRECTORIES_AT_ONCE = 8;
+const FILES_AT_ONCE = 32;
+const PAGE_ENTRIES = 1_024;
+/** Entries per transaction: about 5 ms. */
+const SLICE_ENTRIES = 128;
+/** Messages show this much of the end of a path, which has no limit of its own. */
+const PATH_SHOWN_BYTES = 1_024;
+/** Region 0 comes with the listing when it is at most this large: inline data, or the extents of up to 64 MiB. */
+const REGION0_WANTED_BYTES = 36 * 1024;
+/** Attempts to list a directory that changes between pages. The last listing is used regardless. */
+const LISTINGS_MAX = 4;
+/** Links with unstaged targets are listed up to this number, and only counted beyond it. */
+const LINKS_NAMED_MAX = 20;
+
+/** The totals found so far. */
+export interface Found {
+  files: number;
+  bytes: number;
+  /** The part that needs no fetch, because its data is inline. */
+  filesDone: number;
+  bytesDone: number;
+}
+
+export interface WalkOptions {
+  readonly canonical: Canonical;
+  /** The manifest to fill. */
+  readonly manifest: Manifest;
+  /** The dataset's current manifest, from which unchanged inodes are copied. */
+  readonly previous: Manifest | null;
+  /** For absolute symbolic links. Absent or null: the namespace is not mounted. */
+  readonly mounted?: MountedTree | null;
+  readonly signal: AbortSignal;
+  /** Resolves when the manifest has space for a page. */
+  readonly beforePage: () => Promise<void>;
+  /** Called after each page. */
+  readonly onFound: (found: Readonly<Found>) => void;
+}
+
+export class Walk {
+  readonly found: Found = { files: 0, bytes: 0, filesDone: 0, bytesDone: 0 };
+  readonly unstagedLinks: { count: number; first: UnstagedLink[] } = { count: 0, first: [] };
+  readonly #options: WalkOptions;
+  readonly #resolver: LinkResolver;
+  readonly #pacer: Pacer;
+  /** The directories that contain the dataset. */
+  readonly #ancestors = new Set<number>();
+
+  constructor(options: WalkOptions) {
+    this.#options = options;
+    const { canonical, signal, mounted = null } = options;
+    this.#pacer = new Pacer(signal);
+    this.#resolver = new LinkResolver(canonical, mounted);
+  }
+
+  /** Reads the whole dataset. @throws StagingError not_found; errors of beforePage */
+  async run(): Promise<void> {
+    const { manifest } = this.#options;
+    const isResumed = !manifest.startPass();
+    for (const kind of ["directory", "link", "inode"] as const) while (manifest.queue.take(kind).length > 0) await this.#pacer.pace();
+    while (manifest.ancestors.deleteSome()) await this.#pacer.pace();
+    await this.#findRoot();
+    // Links can lead to further directories.
+    while (await this.#all("directory", DIRECTORIES_AT_ONCE, (dir) => this.#readDirectory(dir)))
+      await this.#all("link", FILES_AT_ONCE, (link) => this.#follow(link));
+    await this.#all("inode", FILES_AT_ONCE, ({ ino }) => this.#readInode(ino));
+    if (isResumed) await this.#dropUnseen();
+  }
+
+  /** Processes a growing queue with bounded concurrency. Returns whether it had any item. */
+  async #all<Kind extends keyof WalkItems>(kind: Kind, atOnce: number, work: (item: WalkItems[Kind]) => Promise<void>): Promise<boolean> {
+    const running = new Set<Promise<void>>();
+    const failures: unknown[] = [];
+    const taken: WalkItems[Kind][] = [];
+    let wake = (): void => undefined;
+    let hadAny = false;
+    try {
+      while (failures.length === 0) {
+        if (taken.length === 0) pushAll(taken, this.#options.manifest.queue.take(kind));
+        if (taken.length === 0 && running.size === 0) break;
+        const item = running.size < atOnce ? taken.shift() : undefined;
+        if (item === undefined) {
+          await new Promise<void>((resolve) => {
+            wake = resolve;
+          });
+          continue;
+        }
+        hadAny = true;
+        const task: Promise<void> = this.#checked(() => work(item))
+          .catch((error) => void failures.push(error))
+          .finally(() => {
+            running.delete(task);
+            wake();
+          });
+        running.add(task);
+      }
+    } finally {
+      await Promise.all(running);
+    }
+    if (failures.length > 0) throw failures[0];
+    return hadAny;
+  }
+
+  async #checked(work: () => Promise<void>): Promise<void> {
+    await this.#pacer.pace();
+    await work();
+    this.#options.onFound(this.found);
+  }
+
+  // ---- the path to the dataset ----
+
+  async #findRoot(): Promise<void> {
+    const { canonical, manifest } = this.#options;
+    const missing = (): StagingError => new StagingError("not_found", `${manifest.name.path}: no such file or directory`);
+    const names = componentsOf(manifest.name);
+    let at = await canonical.inode(ROOT_INO);
+    let attributes = at?.attr == null ? null : canonical.rootAttributes(at.attr);
+    const above: Step[] = [];
+    for (const name of names) {
+      if (at === null || attributes === null || !isDirectory(attributes)) throw missing();
+      const found = await canonical.lookup({ number: at.ino, fileId: attributes.fileId }, name);
+      if (found === null) throw missing();
+      above.push({ directory: at, entry: found });
+      this.#ancestors.add(at.ino);
+      at = found.inode;
+      attributes = found.attributes;
+    }
+    if (at === null || attributes === null) throw missing();
+    const root = at;
+    const rootAttributes = attributes;
+    if ((attributes.mode & FileType.MASK) === FileType.SYMLINK) {
+      throw new StagingError("not_found", `${manifest.name.path}: is a symbolic link; give the path of its target`);
+    }
+    manifest.transaction(() => {
+      for (const step of above) this.#putAbove(step);
+      this.#takeInode(root, rootAttributes, pathBytes(manifest.name.path).toString("latin1"));
+    });
+  }
+
+  /** A lookup outside the dataset that must also work without a node. */
+  #putAbove({ directory, entry }: Step): void {
+    const { manifest } = this.#options;
+    if (directory.attr !== null) manifest.ancestors.put(inodeKey(directory.ino), directory.attr);
+    if (directory.counters !== null) manifest.ancestors.putCounters(directory.ino, directory.counters);
+    manifest.ancestors.put(entry.key, entry.dentry);
+    // A path may leave this directory again by "..".
+    if (!isDirectory(entry.attributes) || entry.inode.attr === null) return;
+    manifest.ancestors.put(inodeKey(entry.inode.ino), entry.inode.attr);
+    if (entry.inode.counters !== null) manifest.ancestors.putCounters(entry.inode.ino, entry.inode.counters);
+  }
+
+  // ---- symbolic links ----
+
+  async #follow({ ino: parent, target, path }: WalkItems["link"]): Promise<void> {
+    const resolved = await this.#resolver.resolve(parent, target);
+    const skip = (reason: UnstagedLink["reason"]): void => {
+      if (++this.unstagedLinks.count <= LINKS_NAMED_MAX)
+        this.unstagedLinks.first.push({ path: shown(path), target: shown(target), reason });
+    };
+    if ("reason" in resolved) return skip(resolved.reason);
+    if (this.#ancestors.has(resolved.target.inode.ino)) return skip("ancestor");
+    await this.#options.beforePage();
+    this.#options.manifest.transaction(() => {
+      for (const step of resolved.steps) {
+        if (!this.#isSeen(step.directory.ino)) this.#putAbove(step);
+        if (typeOf(step.entry) === FileType.SYMLINK) this.#takeInode(step.entry.inode, step.entry.attributes, path);
+      }
+      this.#takeInode(resolved.target.inode, resolved.target.attributes, path);
+    });
+  }
+
+  // ---- directories ----
+
+  async #readDirectory(dir: WalkItems["directory"]): Promise<void> {
+    const { canonical, manifest } = this.#options;
+    const list = (after: Uint8Array): ReturnType<Canonical["list"]> => {
+      const asked = canonical.list(dir.ino, after, PAGE_ENTRIES, this.#wantedRegion0());
+      // Nothing awaits it if the page before it fails.
+      asked.catch(() => undefined);
+      return asked;
+    };
+    for (let tries = 1; ; tries++) {
+      while (manifest.deleteSomeEntries(dir.ino)) await this.#pacer.pace();
+      let page = await list(new Uint8Array());
+      const { bumps } = page.counters;
+      for (;;) {
+        const last = page.more ? page.entries.at(-1) : undefined;
+        const next = last === undefined ? null : list(last.hash);
+        await this.#takePage(dir, page.entries);
+        if (next === null) break;
+        page = await next;
+      }
+      manifest.putCounters(dir.ino, page.counters);
+      if (page.counters.bumps === bumps || tries === LISTINGS_MAX) return;
+    }
+  }
+
+  /** Skips inline data when restaging, because the previous manifest has most of it. */
+  #wantedRegion0(): number {
+    return this.#options.previous === null ? REGION0_WANTED_BYTES : 0;
+  }
+
+  async #takePage(dir: WalkItems["directory"], entries: readonly ListEntry[]): Promise<void> {
+    const { manifest, beforePage, onFound } = this.#options;
+    for (let at = 0; at < entries.length; at += SLICE_ENTRIES) {
+      await this.#pacer.pace();
+      await beforePage();
+      manifest.transaction(() => {
+        for (const entry of entries.slice(at, at + SLICE_ENTRIES)) this.#takeEntry(dir, entry);
+      });
+      onFound(this.found);
+    }
+  }
+
+  #takeEntry(dir: WalkItems["directory"], { hash, dentry, inode }: ListEntry): void {
+    const { canonical, manifest } = this.#options;
+    // The entry is being removed, and its inode is already gone.
+    if (inode === null || inode.attr === null) return;
+    const key = dentryKey(dir.ino, hash.length === NAME_HASH_BYTES ? hash : hash.slice(0, NAME_HASH_BYTES));
+    const { name, attributes } = canonical.entry({ number: dir.ino, fileId: dir.fileId }, key, dentry, inode.attr);
+    const type = typeOf({ attributes });
+    manifest.putRecord(key, dentry);
+    const { link: number, version } = dentry;
+    manifest.decoded?.putEntry(dir.ino, { cookie: cookieOf(hash), name, number, type, version, tag: fileIdTag(attributes.fileId) });
+    // The trash is not part of the dataset. With its entry alone, paths into it lead to the node.
+    if (dir.ino === ROOT_INO && name === RESERVED_NAME) return;
+    const whole = `${dir.path === "/" ? "" : dir.path}/${name}`;
+    const path = whole.length > PATH_SHOWN_BYTES ? `...${whole.slice(-PATH_SHOWN_BYTES)}` : whole;
+    this.#takeInode(inode, attributes, path);
+    if (type === FileType.SYMLINK) manifest.queue.add("link", { ino: dir.ino, target: attributes.target, path }, hash);
+  }
+
+  #isSeen(ino: number, known = this.#options.manifest.inode(ino)): boolean {
+    const { manifest } = this.#options;
+    return known?.mark === manifest.mark || manifest.queue.hasInode(ino);
+  }
+
+  /** Adds an inode from a listing. `path` is for messages, with one character per byte. */
+  #takeInode(inode: InodeBundle, attributes: InodeAttributes, path: string): void {
+    const { manifest } = this.#options;
+    const { ino, attr } = inode;
+    const known = manifest.inode(ino);
+    if (attr === null || this.#isSeen(ino, known)) return;
+    if (isDirectory(attributes)) manifest.queue.add("directory", { ino, fileId: attributes.fileId, path });
+    else this.found.files++;
+    if (inode.counters !== null) manifest.putCounters(ino, inode.counters);
+    if (this.#takeKnown(ino, attr, attributes, known)) return;
+    const size = Number(attributes.size);
+    const isRegular = (attributes.mode & FileType.MASK) === FileType.REGULAR;
+    const isAllHere = attributes.xattrSum === "" && (!isRegular || size === 0 || (inode.region0 !== null && size <= REGION_BYTES));
+    if (!isAllHere) {
+      manifest.queue.add("inode", { ino });
+      return;
+    }
+    const records = [{ key: inodeKey(ino), record: attr }];
+    if (inode.region0 !== null) records.push({ key: regionKey(ino, 0), record: inode.region0 });
+    this.#takeWhole(ino, { attr, attributes, records }, known);
+  }
+
+  /** Reuses this version of an inode from an interrupted run or the previous manifest. Returns false if neither has it. */
+  #takeKnown(ino: number, attr: StoredRecord, attributes: InodeAttributes, known: InodeRow | null): boolean {
+    const { manifest, previous } = this.#options;
+    const row = known?.version === attr.version ? known : previous?.inode(ino);
+    if (row?.version !== attr.version) return false;
+    if (previous === null || row === known) manifest.putInode(row);
+    else if (previous.decoded !== null) copyWhole(manifest, previous, row, attributes);
+    else {
+      // An earlier release has left its records encrypted.
+      const records = Array.from(previous.all(inodePrefix(ino)));
+      this.#takeWhole(ino, { attr: records[0]?.record ?? attr, attributes, records }, row);
+      return true;
+    }
+    this.#count(row);
+    return true;
+  }
+
+  // ---- files ----
+
+  async #readInode(ino: number): Promise<void> {
+    const { canonical, manifest } = this.#options;
+    const whole = await canonical.whole(ino);
+    await this.#options.beforePage();
+    // Otherwise it was deleted since the listing, and its entry dangles.
+    if (whole !== null) manifest.transaction(() => this.#takeWhole(ino, whole, manifest.inode(ino)));
+  }
+
+  #takeWhole(ino: number, whole: WholeInode, known: InodeRow | null): void {
+    const { canonical, manifest, previous } = this.#options;
+    this.#count(putWhole(manifest, canonical, ino, whole, known ?? previous?.inode(ino) ?? null));
+  }
+
+  #count({ kind, bytes }: InodeRow): void {
+    this.found.bytes += bytes;
+    if (kind === DataKind.directory || hasDataOutside(kind)) return;
+    this.found.filesDone++;
+    this.found.bytesDone += bytes;
+  }
+
+  /** Deletes the inodes that an interrupted run found and this one did not. */
+  async #dropUnseen(): Promise<void> {
+    const { manifest } = this.#options;
+    for (const { ino, mark } of manifest.inodes()) {
+      await this.#pacer.pace();
+      if (mark === manifest.mark) continue;
+      while (manifest.deleteSomeEntries(ino)) await this.#pacer.pace();
+      manifest.deleteInode(ino);
+    }
+  }
+}
+
+function shown(path: string): string {
+  return pathText(Buffer.from(path, "latin1"));
+}
+
+function isDirectory({ mode }: InodeAttributes): boolean {
+  return (mode & FileType.MASK) === FileType.DIRECTORY;
+}
+
+/** The path's components from the namespace's root, with one character per byte. */
+function componentsOf({ inNamespace }: Manifest["name"]): string[] {
+  return inNamespace
+    .split("/")
+    .filter((name) => name !== "")
+    .map((name) => pathBytes(name).toString("latin1"));
+}

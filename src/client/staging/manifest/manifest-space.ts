@@ -1,0 +1,59 @@
+/** Reserves pool space for a manifest before it grows. */
+import { statSync } from "node:fs";
+import type { Space } from "../../cache/pool/space.ts";
+import { MIB } from "../../../common/protocol/limits.ts";
+import { INLINE_SUFFIX } from "./inline-file.ts";
+
+/** The most that one page of a listing can add to the database and its journal. */
+const HEADROOM_BYTES = 4 * MIB;
+const STAT_BLOCK_BYTES = 512;
+
+/** The disk usage of a manifest, its journal and its inline file. */
+function manifestBytes(path: string): number {
+  let bytes = 0;
+  for (const file of [path, `${path}-wal`, path + INLINE_SUFFIX])
+    bytes += (statSync(file, { throwIfNoEntry: false })?.blocks ?? 0) * STAT_BLOCK_BYTES;
+  return bytes;
+}
+
+export class ManifestSpace {
+  readonly #path: string;
+  readonly #space: Space;
+  readonly #freeSpace: (bytes: number) => Promise<boolean>;
+  /** The bytes charged to the pool for this manifest. */
+  #bytes: number;
+  #growing: Promise<void> | null = null;
+
+  /** @param path a manifest whose current size is already charged to the pool */
+  constructor(path: string, space: Space, freeSpace: (bytes: number) => Promise<boolean>) {
+    this.#path = path;
+    this.#space = space;
+    this.#freeSpace = freeSpace;
+    this.#bytes = manifestBytes(path);
+  }
+
+  /** Resolves when a page may be written. @throws Error if the pool is full */
+  async ensure(full: () => Error): Promise<void> {
+    while (this.#growing !== null) await this.#growing;
+    if (manifestBytes(this.#path) + HEADROOM_BYTES <= this.#bytes) return;
+    this.#growing = this.#grow(full).finally(() => {
+      this.#growing = null;
+    });
+    await this.#growing;
+  }
+
+  async #grow(full: () => Error): Promise<void> {
+    const bytes = Math.max(0, manifestBytes(this.#path) - this.#bytes) + 2 * HEADROOM_BYTES;
+    const had = (await this.#space.reserveSoon(bytes)) || ((await this.#freeSpace(bytes)) && (await this.#space.reserveSoon(bytes)));
+    if (!had) throw full();
+    this.#space.settle(bytes);
+    this.#bytes += bytes;
+  }
+
+  /** Releases the unused part of the reservation. */
+  settle(): void {
+    const bytes = manifestBytes(this.#path);
+    if (bytes < this.#bytes) this.#space.release(this.#bytes - bytes);
+    this.#bytes = Math.min(this.#bytes, bytes);
+  }
+}

@@ -1,0 +1,93 @@
+/** Puts an inode with all its records into a manifest. */
+
+import { IntegrityError } from "../../crypto/integrity-error.ts";
+import { wholeFileGeneration } from "../../fs/records/composition.ts";
+import { FileType, type InodeAttributes } from "../../fs/records/inode-record.ts";
+import { xattrSum } from "../../fs/records/xattr-sum.ts";
+import { freeMemory } from "../../../common/process/free-memory.ts";
+import { inodePrefix, isRegionKey, regionOfKey } from "../../../common/protocol/model/record-keys.ts";
+import type { Canonical, WholeInode } from "../canonical/canonical.ts";
+import type { InlinePlace } from "./decoded-records.ts";
+import { layoutOf, type Region } from "./layout.ts";
+import { DataKind, hasDataOutside, type InodeRow, type Manifest, StageState } from "./manifest.ts";
+import { wholeChunkOf } from "./whole-chunks.ts";
+
+/** The value of a record whose plaintext is in the inline file. */
+const NO_VALUE = new Uint8Array();
+
+/**
+ * Decrypts every record to verify it; `attributes` is the decrypted `attr`. Call it in a transaction.
+ * @param image an earlier row of the same inode, whose image is reused if the content is unchanged
+ */
+export function putWhole(
+  manifest: Manifest,
+  canonical: Canonical,
+  ino: number,
+  { attr, attributes, records }: WholeInode,
+  image: InodeRow | null,
+): InodeRow {
+  manifest.deleteRecords(ino);
+  const xattrs = new Map<string, Uint8Array>();
+  const regions: Region[] = [];
+  let inline: InlinePlace | undefined;
+  for (const { key, record } of records) {
+    let { value } = record;
+    if (isRegionKey(key)) {
+      const region = regionOfKey(key);
+      const { map, plaintext } = canonical.region(ino, attributes, region, record);
+      regions.push({ region, map });
+      if (region === 0 && wholeFileGeneration(plaintext, attributes.size) !== null && manifest.decoded !== null) {
+        inline = manifest.decoded.putInlineRegion(ino, attr.version, plaintext);
+        value = NO_VALUE;
+      }
+    }
+    manifest.putRecord(key, { ...record, value });
+    // The attributes are already verified.
+    if (!isRegionKey(key) && record !== attr) {
+      const xattr = canonical.xattr(key, attributes, record);
+      xattrs.set(xattr.name, xattr.value);
+    }
+  }
+  const missing = attributes.regionGenerations.findIndex(
+    (generation, region) => generation !== 0 && !regions.some((one) => one.region === region),
+  );
+  if (missing >= 0) throw new IntegrityError(`inode ${ino}: its extents from region ${missing} are missing`);
+  if (xattrSum(xattrs) !== attributes.xattrSum)
+    throw new IntegrityError(`inode ${ino}: its extended attributes do not match the inode's generation`);
+  const layout = layoutOf(attributes.size, regions);
+  const kind = (attributes.mode & FileType.MASK) === FileType.DIRECTORY ? DataKind.directory : layout.kind;
+  // If only the attributes have changed, the image is still valid.
+  const same = image !== null && kind === DataKind.image && image.kind === kind && image.generation === attributes.generation;
+  const row: InodeRow = {
+    ino,
+    version: attr.version,
+    bytes: layout.dataBytes,
+    kind,
+    state: StageState.staged,
+    imageVersion: same ? image.imageVersion : attr.version,
+    generation: attributes.generation,
+    ...inline,
+  };
+  putRow(manifest, row, attributes);
+  const chunk = regions[0]?.region === 0 ? wholeChunkOf(attributes.size, regions[0].map) : null;
+  if (chunk?.bytes === row.bytes) manifest.wholeChunks?.put(row, chunk.id);
+  return row;
+}
+
+/** Copies an unchanged inode from another manifest with decoded records. Call it in a transaction. */
+export function copyWhole(manifest: Manifest, from: Manifest, row: InodeRow, attributes: InodeAttributes): void {
+  const { ino, version } = row;
+  manifest.deleteRecords(ino);
+  for (const { key, record } of from.all(inodePrefix(ino))) manifest.putRecord(key, record);
+  const plaintext = from.decoded?.inlineRegion(row) ?? null;
+  const inline = plaintext && manifest.decoded?.putInlineRegion(ino, version, plaintext);
+  if (plaintext !== null) freeMemory(plaintext.fill(0));
+  putRow(manifest, { ...row, ...inline }, attributes);
+  const id = hasDataOutside(row.kind) ? from.wholeChunks?.idOf(row) : null;
+  if (id != null) manifest.wholeChunks?.put(row, id);
+}
+
+function putRow(manifest: Manifest, row: InodeRow, attributes: InodeAttributes): void {
+  if (row.kind !== DataKind.directory) manifest.decoded?.putAttributes(row.ino, row.version, attributes);
+  manifest.putInode(row);
+}

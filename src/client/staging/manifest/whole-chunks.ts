@@ -1,0 +1,74 @@
+/**
+ * The table of a manifest that names the chunk of each file that is one small chunk, such as a picture. A read then finds its place with
+ * one query, and decrypts no record. The table is only a shortcut: a file without a valid row is read through its records.
+ */
+import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { Offset } from "../../fs/posix/vfs.ts";
+import type { StoredMap } from "../../fs/records/composition.ts";
+import { DISK_RANGE_MAX_BYTES } from "../../../common/process/disk-range.ts";
+import { type Place, tagOf } from "./chunk-places.ts";
+import type { Tables } from "./tables.ts";
+
+/** Release 0.4.0 has the same version of manifests without this table, and ignores it. */
+export const WHOLE_CHUNKS_SCHEMA =
+  "CREATE TABLE whole (ino INTEGER PRIMARY KEY, tag INTEGER NOT NULL, id BLOB NOT NULL, crc INTEGER NOT NULL);";
+
+/** Without the plus sign, this join takes four times as long. */
+const FIND_PLACE = "SELECT file, offset, version, crcs, tag, crc FROM whole JOIN place USING (tag, id) WHERE ino = +?";
+
+/** The required part of InodeRow. */
+interface Row {
+  readonly ino: number;
+  readonly version: number;
+  readonly bytes: number;
+}
+
+type WholePlace = Pick<Place, "file" | "version" | "offset" | "crcs">;
+
+/** The chunk that holds exactly the `size` bytes of a small file with this first region. */
+export function wholeChunkOf(size: Offset, { extents: [extent] }: StoredMap): ChunkRef | null {
+  if (size > DISK_RANGE_MAX_BYTES || extent?.source.kind !== "chunk") return null;
+  const { ref } = extent.source;
+  return extent.start === 0 && extent.offset === 0 && extent.end === size && ref.bytes === size ? ref : null;
+}
+
+export class WholeChunks {
+  readonly #tables: Tables;
+
+  constructor(tables: Tables) {
+    this.#tables = tables;
+  }
+
+  placeOf(row: Row): WholePlace | null {
+    if (row.bytes > DISK_RANGE_MAX_BYTES) return null;
+    const found = this.#tables.get<WholePlace & { tag: number; crc: number }>(FIND_PLACE, row.ino);
+    if (found === null || found.crc !== checksum(row, found.tag)) return null;
+    // SQLite does not check its pages. The block checksums reject any other corruption of the place.
+    return found.crcs instanceof Uint8Array && Number.isSafeInteger(found.offset) && found.offset >= 0 ? found : null;
+  }
+
+  idOf(row: Row): Uint8Array | null {
+    const found = this.#tables.get<{ id: unknown; crc: number }>("SELECT id, crc FROM whole WHERE ino = ?", row.ino);
+    return found?.id instanceof Uint8Array && found.crc === checksum(row, tagOf(found.id)) ? found.id : null;
+  }
+
+  put(row: Row, id: Uint8Array): void {
+    const tag = tagOf(id);
+    this.#tables.run("INSERT OR REPLACE INTO whole VALUES (?, ?, ?, ?)", row.ino, tag, id, checksum(row, tag));
+  }
+
+  delete(ino: number): void {
+    this.#tables.run("DELETE FROM whole WHERE ino = ?", ino);
+  }
+}
+
+const numbers = new Float64Array(4);
+
+/** Binds a row to one version of its inode. */
+function checksum({ ino, version, bytes }: Row, tag: number): number {
+  numbers[0] = ino;
+  numbers[1] = version;
+  numbers[2] = bytes;
+  numbers[3] = tag;
+  return Bun.hash.crc32(numbers);
+}

@@ -1,0 +1,212 @@
+/**
+ * One namespace's staged inodes. Each is served from its complete manifest until this client changes it or the dataset is released. If two
+ * datasets contain an inode, the one staged last wins.
+ */
+import type { StagedFile } from "../../cache/disk/staging-disk.ts";
+import { fileIdTag } from "../../crypto/file-id.ts";
+import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
+import { sealRecord } from "../../crypto/record-seal.ts";
+import type { Name } from "../../fs/posix/vfs.ts";
+import type { LoadedInode } from "../../fs/shard/loaded.ts";
+import type { ListedEntry, StagedTree } from "../../fs/shard/staged-tree.ts";
+import type { InodeBundle, ResponseOf, StoredRecord } from "../../../common/protocol/messages.ts";
+import { inodeKey, regionKey } from "../../../common/protocol/model/record-keys.ts";
+import type { PoolFiles } from "../data/pool-files.ts";
+import { DataKind, hasDataOutside, type InodeRow, type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
+
+/** Slots for recent results of find(), which one request calls several times. */
+const RECENT_SLOTS = 1_024;
+
+/** A staged inode's dataset, and the location of its data. */
+export interface StagedInode {
+  readonly manifest: Manifest;
+  readonly row: InodeRow;
+}
+
+export interface ViewParts {
+  readonly files: PoolFiles;
+  /** These inodes left the view, so their cached state must be invalidated. */
+  onLeft(inos: readonly number[]): void;
+  /** A manifest is unreadable, and must be removed from its view. */
+  onFault(error: ManifestError): void;
+  /** The node's version of an inode; undefined: it has none. */
+  versionOnNode(ino: number): Promise<number | undefined>;
+  keys(): NamespaceKeys;
+}
+
+export class StagedView implements StagedTree {
+  /** The newest first. Replaced, not changed, so that a loop over it survives the removal of a corrupt manifest. */
+  #manifests: readonly Manifest[] = [];
+  readonly #recent = new Array<{ ino: number; staged: StagedInode | undefined } | null>(RECENT_SLOTS).fill(null);
+  readonly #parts: ViewParts;
+
+  constructor(parts: ViewParts) {
+    this.#parts = parts;
+  }
+
+  get isEmpty(): boolean {
+    return this.#manifests.length === 0;
+  }
+
+  /** Adds a complete dataset. */
+  add(manifest: Manifest): void {
+    this.#manifests = [manifest, ...this.#manifests];
+    this.forgetRecent();
+  }
+
+  remove(manifest: Manifest): void {
+    this.#manifests = this.#manifests.filter((other) => other !== manifest);
+    this.forgetRecent();
+  }
+
+  /** Call it after another process has changed a manifest. */
+  forgetRecent(): void {
+    this.#recent.fill(null);
+  }
+
+  /** Removes inodes that this client changes, so that they come from the node. */
+  leave(inos: readonly number[]): void {
+    const left = inos.filter((ino) => this.#leave(ino));
+    if (left.length > 0) this.#parts.onLeft(left);
+  }
+
+  giveUp(ino: number): void {
+    this.leave([ino]);
+  }
+
+  /** Returns whether it was staged. */
+  #leave(ino: number): boolean {
+    if (!this.has(ino)) return false;
+    this.#recent[ino % RECENT_SLOTS] = null;
+    // A manifest that cannot record it is dropped, because a process that adopts the pool would serve the old state.
+    for (const manifest of this.#manifests)
+      if (manifest.inodeFilter.mayHave(ino)) this.#guarded(() => manifest.setState(ino, StageState.left));
+    return true;
+  }
+
+  #guarded<T>(work: () => T): T | null {
+    try {
+      return work();
+    } catch (error) {
+      if (!(error instanceof ManifestError)) throw error;
+      this.#parts.onFault(error);
+      return null;
+    }
+  }
+
+  find(ino: number): StagedInode | undefined {
+    if (this.isEmpty) return undefined;
+    const recent = this.#recent[ino % RECENT_SLOTS];
+    if (recent?.ino === ino) return recent.staged;
+    let staged: StagedInode | undefined;
+    for (const manifest of this.#manifests) {
+      const row = manifest.inodeFilter.mayHave(ino) ? this.#guarded(() => manifest.inode(ino)) : null;
+      if (row === null || row.state === StageState.left) continue;
+      staged = { manifest, row };
+      break;
+    }
+    this.#recent[ino % RECENT_SLOTS] = { ino, staged };
+    return staged;
+  }
+
+  has(ino: number): boolean {
+    return this.find(ino) !== undefined;
+  }
+
+  async isOutdated(ino: number, version: number): Promise<boolean> {
+    return this.has(ino) && (await this.#parts.versionOnNode(ino)) !== version;
+  }
+
+  // ---- without a request: see StagedTree ----
+
+  inode(number: number): LoadedInode | null {
+    const staged = this.find(number);
+    if (staged === undefined || staged.row.kind === DataKind.directory) return null;
+    const { manifest, row } = staged;
+    const attributes = this.#guarded(() => manifest.decoded?.attributes(row) ?? null);
+    return attributes && { number, version: row.version, isCorrupt: false, attributes, counters: null, region0: null, leased: true };
+  }
+
+  entry(dir: number, name: Name, cookie: number): ReturnType<StagedTree["entry"]> {
+    const entry = this.#guarded(() => this.find(dir)?.manifest.decoded?.entry(dir, name, cookie) ?? null);
+    const inode = entry && this.inode(entry.number);
+    // The inode may come from another dataset.
+    if (entry === null || inode === null || fileIdTag(inode.attributes.fileId) !== entry.tag) return null;
+    const { number, type, version } = entry;
+    return { dentry: { name, type, fileId: inode.attributes.fileId, number, version, isCorrupt: false, cookie }, inode };
+  }
+
+  entries(dir: number, after: number, limit: number): ListedEntry[] | null {
+    return this.#guarded(() => this.find(dir)?.manifest.decoded?.entries(dir, after, limit) ?? null);
+  }
+
+  inlineRegion(ino: number): Uint8Array | null {
+    const staged = this.find(ino);
+    return this.#guarded(() => staged?.manifest.decoded?.inlineRegion(staged.row) ?? null);
+  }
+
+  wholeChunk(ino: number): StagedFile | null {
+    const staged = this.find(ino);
+    if (staged === undefined || !hasDataOutside(staged.row.kind)) return null;
+    const { manifest, row } = staged;
+    const place = this.#guarded(() => manifest.wholeChunks?.placeOf(row) ?? null);
+    return place && { path: this.#parts.files.pathOf(manifest.name, place), offset: place.offset, crcs: place.crcs, bytes: row.bytes };
+  }
+
+  firstRegion(ino: number): StoredRecord | null {
+    const staged = this.find(ino);
+    return staged === undefined || staged.row.inlineAt != null ? null : this.#guarded(() => staged.manifest.record(regionKey(ino, 0)));
+  }
+
+  // ---- for requests ----
+
+  /** null: it is not staged. @throws ManifestError, as do all methods below */
+  bundle(ino: number, region0MaxBytes: number): InodeBundle | null {
+    const staged = this.find(ino);
+    return staged === undefined ? null : staged.manifest.bundle(staged.row, region0MaxBytes);
+  }
+
+  /** A record of the inode, as a node would send it. The content of a small file is encrypted again, for the rare uses other than a read. */
+  encrypted({ manifest: { decoded }, row }: StagedInode, key: Uint8Array, record: StoredRecord): StoredRecord {
+    const plaintext = record.value.length === 0 ? decoded?.inlineRegion(row) : null;
+    if (plaintext == null || decoded === null) return record;
+    const value = sealRecord(this.#parts.keys(), key, record.link, decoded.attributes(row).fileId, plaintext);
+    plaintext.fill(0);
+    return { ...record, value };
+  }
+
+  /** The namespace's size and free space when its newest dataset was staged; null: unknown. */
+  get space(): ResponseOf<"statfs"> | null {
+    return this.#manifests[0]?.space ?? null;
+  }
+
+  // ---- ancestor directories ----
+
+  isAbove(ino: number): boolean {
+    return this.#below(ino) !== undefined;
+  }
+
+  /** The newest dataset that has this ancestor. */
+  #below(ino: number): Manifest | undefined {
+    return this.#manifests.find(({ ancestors }) => ancestors.has(ino));
+  }
+
+  /** A staged inode, or an unleased ancestor as it was at staging time. */
+  offlineBundle(ino: number, region0MaxBytes: number): InodeBundle | null {
+    const staged = this.bundle(ino, region0MaxBytes);
+    if (staged !== null) return staged;
+    const manifest = this.#below(ino);
+    // A dataset's top directory is also among the ancestors. Once it has left, that copy would undo this client's change.
+    if (manifest === undefined || manifest.inode(ino)?.state === StageState.left) return null;
+    const { ancestors } = manifest;
+    return { ino, attr: ancestors.record(inodeKey(ino)), counters: ancestors.counters(ino), region0: null, leased: false };
+  }
+
+  aboveEntry(key: Uint8Array): StoredRecord | null {
+    for (const { ancestors } of this.#manifests) {
+      const dentry = ancestors.record(key);
+      if (dentry !== null) return dentry;
+    }
+    return null;
+  }
+}

@@ -1,0 +1,40 @@
+/** The parts of a client that staging uses. */
+import type { StagingDisk } from "../cache/disk/staging-disk.ts";
+import type { BlockArena } from "../cache/memory/block-arena.ts";
+import type { Pool } from "../cache/pool/pool.ts";
+import type { ChunkRef } from "../crypto/chunk-seal.ts";
+import type { KeyRing } from "../crypto/key-ring.ts";
+import type { Logger } from "../../common/log.ts";
+import type { AnyCalls } from "./any-calls.ts";
+import type { CalledNamespaces, Namespaces } from "./datasets.ts";
+import type { MountedTree } from "./fetch/links.ts";
+
+export interface StagingHooks {
+  /** These inodes are no longer staged, so their cached state must be invalidated. */
+  readonly onChange: (namespace: string, inos: readonly number[]) => void;
+  /** A dataset came or went. The responses in flight and the affected cached inodes must be invalidated. */
+  readonly onSwitch?: (namespace: string, isAffected: (ino: number) => boolean) => void;
+  /** The inodes that this client has cached, with their newest state. */
+  readonly cached?: (namespace: string) => Iterable<{ ino: number; version: number; bumps: number }>;
+  /** Flushes this client's buffered changes. */
+  readonly beforeStage?: () => Promise<void>;
+}
+
+export interface StagingOptions {
+  readonly pool: Pool;
+  readonly disk: StagingDisk;
+  readonly node: AnyCalls;
+  readonly keys: KeyRing;
+  readonly arena: BlockArena;
+  /** Fetches blocks from the node, and decrypts and verifies them. */
+  readonly get: (ref: ChunkRef, first: number, cells: readonly number[]) => Promise<void>;
+  /** By their original names. */
+  readonly namespaces: Namespaces;
+  readonly names: CalledNamespaces;
+  /** Absolute symbolic links below the mountpoint are followed. Absent or null: nothing is mounted. */
+  readonly mounted?: Omit<MountedTree, "namespacePath"> | null;
+  readonly hooks: StagingHooks;
+  /** The process that lends the pool has verified all staged data in it. */
+  readonly areImagesVerified?: boolean;
+  readonly log: Logger;
+}

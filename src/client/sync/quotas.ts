@@ -1,0 +1,35 @@
+/** The space that is left below the quotas of a namespace and of its tenant. */
+import { excludesSnapshots } from "../admin/namespace-limits.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
+import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+
+export interface Space {
+  bytes: number;
+  inodes: number;
+}
+
+/** Negative above a limit, and infinite without one. */
+export interface QuotasLeft {
+  readonly tenant: Space;
+  readonly namespace: Space;
+  /** The namespace's quota does not count the chunks of its snapshots, until they are restored. */
+  readonly excludesSnapshots: boolean;
+}
+
+/** `ns`: the original name. @throws TransportError, NodeError */
+export async function quotasLeft(node: Pick<NodeClient, "call" | "terms">, ns: string): Promise<QuotasLeft> {
+  const unchanged = { bytes: undefined, inodes: undefined };
+  const tenant = await node.call("tenantLimit", { ...unchanged, namespaces: undefined });
+  const namespace =
+    node.terms?.features.includes("namespace-quota") === true ? await node.call("namespaceLimit", { ...unchanged, ns }) : null;
+  return { tenant: leftOf(tenant.response), namespace: leftOf(namespace?.response), excludesSnapshots: excludesSnapshots(node, ns) };
+}
+
+export function isLimited({ tenant, namespace }: QuotasLeft): boolean {
+  return [tenant.bytes, tenant.inodes, namespace.bytes, namespace.inodes].some(Number.isFinite);
+}
+
+function leftOf(quota: ResponseOf<"namespaceLimit"> | undefined): Space {
+  const left = (what: keyof Space): number => (quota?.limits[what] ?? Number.POSITIVE_INFINITY) - (quota?.used[what] ?? 0);
+  return { bytes: left("bytes"), inodes: left("inodes") };
+}

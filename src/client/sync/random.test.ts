@@ -1,0 +1,196 @@
+/** Syncs and restores generated pairs of trees, with links, changes of type, overlaps, quotas and injected errors. */
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { FsError } from "../fs/posix/errno.ts";
+import { TestNode } from "../../node/testing/node.ts";
+import { CommandError } from "../../common/process/failure.ts";
+import { openDestination, openSource, parseEndpoint } from "./endpoints.ts";
+import { isFull } from "./failures.ts";
+import { parseLocation } from "./location.ts";
+import type { OpenNamespaces } from "./open-locations.ts";
+import { Restore } from "./restore.ts";
+import type { SyncOptions } from "./run.ts";
+import type { SyncResult } from "./sync.ts";
+import { syncEndpoints } from "./sync-endpoints.ts";
+import { type Description, describeTree, fillRandomly, inodesOf, NAMES, pick, withLinkGroups } from "./testing/random-trees.ts";
+import { TestTenant } from "./testing/tenant.ts";
+import type { Directory } from "./tree.ts";
+import { VfsTree } from "./vfs-tree.ts";
+
+const ROUNDS = process.env.KISEKI_TEST_LONG === undefined ? 60 : 1_000;
+const TIMEOUT_MS = ROUNDS * 3_000;
+
+const top = mkdtempSync(join(tmpdir(), "sync-random-"));
+let node: TestNode;
+let tenant: TestTenant;
+let namespaces: OpenNamespaces;
+let count = 0;
+beforeAll(async () => {
+  node = await TestNode.start();
+  tenant = await TestTenant.create(node);
+  namespaces = await tenant.open("kiseki://default");
+  // Deleted inodes are free at once.
+  spyOn(VfsTree.prototype, "freeingDelayMs").mockResolvedValue(0);
+});
+afterAll(async () => {
+  await namespaces[Symbol.asyncDispose]();
+  await node.stop();
+  rmSync(top, { recursive: true });
+});
+
+const local = (): string => join(top, String(count++));
+const remote = (): string => `kiseki://default/${count++}`;
+const create = (path: string): Promise<Directory> => openDestination(parseEndpoint(path), namespaces, { isDryRun: false, isPrivate: true });
+
+async function described(path: string): Promise<Description> {
+  using directory = (await openSource(parseEndpoint(path), namespaces)).directory;
+  return await describeTree(directory);
+}
+
+async function generated(path: string): Promise<Description> {
+  using directory = await create(path);
+  await fillRandomly(directory);
+  return await describeTree(directory);
+}
+
+async function sync(from: string, to: string, options: SyncOptions): Promise<SyncResult> {
+  const source = parseEndpoint(from);
+  const opened = await openSource(source, namespaces);
+  using _closed = opened.directory;
+  return await syncEndpoints({ source, destination: parseEndpoint(to), namespaces, options, isForced: true }, opened);
+}
+
+type Outcome = "ok" | "failed" | "full" | "refused";
+
+async function outcomeOf(run: Promise<SyncResult>): Promise<Outcome> {
+  try {
+    return (await run).failures === 0 ? "ok" : "failed";
+  } catch (error) {
+    if (isFull(error)) return "full";
+    if (error instanceof CommandError) return "refused";
+    throw error;
+  }
+}
+
+/** Until it is disposed, one kind of call fails in all trees like that of `path`. Only a verification can find lost writes. */
+async function injectError(path: string, mayLoseWrites: boolean): Promise<Disposable> {
+  using sample = await create(path);
+  const prototype = Object.getPrototypeOf(sample);
+  const [call, victim] = [pick(["openFile", "openDirectory", "createFile", "mkdir", "symlink", "link"]), pick(NAMES)];
+  const original = prototype[call];
+  prototype[call] = async function (name: string, ...rest: unknown[]) {
+    if (call.startsWith("open") && name !== victim) return await original.call(this, name, ...rest);
+    if (call !== "createFile" || !mayLoseWrites) throw new FsError("EIO");
+    return Object.assign(await original.call(this, name), { write: async () => {} });
+  };
+  return { [Symbol.dispose]: () => void Object.assign(prototype, { [call]: original }) };
+}
+
+/** Limits the inodes to about those of the result. Returns whether that fits. */
+async function limitInodes(stack: AsyncDisposableStack, wanted: Description, before: Description): Promise<boolean> {
+  await namespaces.opened.filesystem.syncAll();
+  const spare = pick([-1, 0, 0, 1, 3]);
+  const used = await tenant.limitInodes("default", null);
+  await tenant.limitInodes("default", used - inodesOf(before) + inodesOf(wanted) + spare);
+  stack.defer(async () => void (await tenant.limitInodes("default", null)));
+  return spare >= 0;
+}
+
+/** A file may have been replaced by its new version. */
+function expectNothingDeleted(before: Description, after: Description, wanted: Description, context: string): void {
+  for (const [path, { isDirectory, content }] of Object.entries(before)) {
+    expect(after[path]?.isDirectory, `${context}: ${path}`).toBe(isDirectory);
+    if (wanted[path]?.isDirectory !== false) expect(after[path].content, `${context}: ${path}`).toBe(content);
+  }
+}
+
+test(
+  "[SYNC-1, SYNC-4, SYNC-8] success means equal trees, the source never changes, and a failure deletes nothing",
+  async () => {
+    const seen = new Set<Outcome>();
+    for (let round = 0; round < 2 * ROUNDS; round++) {
+      const trouble = pick(["none", "error", "error", "quota", "few deletions"]);
+      const [from, to] = [pick([local, remote])(), trouble === "quota" ? remote() : pick([local, remote])()];
+      const [wanted, before] = [await generated(from), await generated(to)];
+      const deletion = pick([{}, { deletes: true }, { deletes: true }, { deletes: true, deletesBefore: true }]);
+      const deletionsMax = trouble === "few deletions" ? pick([0, 3, 9]) : undefined;
+      const options: SyncOptions = { ...deletion, deletionsMax, verifies: pick([true, false]), checksum: pick([true, false]) };
+      const context = `round ${round}, ${trouble}: ${from} ${to} ${JSON.stringify(options)}`;
+      await using limits = new AsyncDisposableStack();
+      const fits = trouble !== "quota" || (await limitInodes(limits, wanted, before));
+      const error = trouble === "error" ? await injectError(pick([from, to]), options.verifies) : null;
+      const outcome = await outcomeOf(sync(from, to, options)).finally(() => error?.[Symbol.dispose]());
+      seen.add(outcome);
+
+      const after = await described(to);
+      expect(await described(from), context).toEqual(wanted);
+      if (trouble === "none" && options.deletes) expect(outcome, context).toBe("ok");
+      if (outcome === "ok") {
+        expect(withLinkGroups(after, options.deletes ? after : wanted), context).toEqual(withLinkGroups(wanted));
+        const deleted = Object.keys(before).filter((path) => !(path in after));
+        expect(deleted.length, context).toBeLessThanOrEqual(options.deletes ? (deletionsMax ?? Number.POSITIVE_INFINITY) : 0);
+        continue;
+      }
+      if (!options.deletesBefore) expectNothingDeleted(before, after, wanted, context);
+      if (!fits) continue;
+      expect(await outcomeOf(sync(from, to, { deletes: true, deletesBefore: outcome === "full" })), context).toBe("ok");
+      expect(withLinkGroups(await described(to)), context).toEqual(withLinkGroups(wanted));
+    }
+    expect([...seen].sort()).toEqual(["failed", "full", "ok"]);
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "[SYNC-7] a sync between any two paths of one tree leaves its source as it was",
+  async () => {
+    const seen = new Set<Outcome>();
+    for (let round = 0; round < 2 * ROUNDS; round++) {
+      const root = pick([local, remote])();
+      const tree = await generated(root);
+      const directories = Object.keys(tree).filter((path) => tree[path].isDirectory);
+      const [from, to] = [pick(Object.keys(tree).filter((path) => !tree[path].isLink)), pick(directories)];
+      using aliases = await create(`${root}-aliases`);
+      await aliases.symlink("to", `../${root.split("/").at(-1)}${to}`);
+      const destination = pick([root + to, `${root}-aliases/to`]) + pick(["", "", "/new"]);
+      const outcome = await outcomeOf(sync(root + from, destination, { deletes: true, deletesBefore: pick([true, false]) }));
+      seen.add(outcome);
+      const sourceIn = (whole: Description) => Object.entries(whole).filter(([path]) => `${path}/`.startsWith(`${from}/`));
+      expect(sourceIn(await described(root)), `round ${round}: ${root}${from} ${destination} (${to})`).toEqual(sourceIn(tree));
+    }
+    expect([...seen]).toEqual(expect.arrayContaining(["ok", "refused"]));
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "[SNAP-10, SYNC-8] a restore succeeds if its result fits, and otherwise deletes nothing",
+  async () => {
+    for (let round = 0; round < ROUNDS; round++) {
+      const [live, later] = [remote(), local()];
+      const snapshot = live.replace("default", `default@v${round}`);
+      const wanted = await generated(live);
+      await tenant.snapshot("default", `v${round}`);
+      await generated(later);
+      await sync(later, live, { deletes: pick([true, false]) });
+      const [before, stored] = [await described(live), await described(snapshot)];
+      const trouble = pick(["none", "error", "quota", "quota"]);
+      const context = `round ${round}, ${trouble}`;
+      await using limits = new AsyncDisposableStack();
+      const fits = trouble !== "quota" || (await limitInodes(limits, wanted, before));
+      const error = trouble === "error" ? await injectError(live, false) : null;
+      const outcome = await outcomeOf(new Restore(namespaces, parseLocation(snapshot), true).run({})).finally(() =>
+        error?.[Symbol.dispose](),
+      );
+
+      const after = await described(live);
+      expect(await described(snapshot), context).toEqual(stored);
+      if (fits && error === null) expect(outcome, context).toBe("ok");
+      if (outcome === "ok") expect(withLinkGroups(after), context).toEqual(withLinkGroups(wanted));
+      else expectNothingDeleted(before, after, wanted, context);
+    }
+  },
+  TIMEOUT_MS,
+);

@@ -1,0 +1,172 @@
+/**
+ * Chooses the chunk server of each transfer, on the main thread, and another one if that fails.
+ *
+ * A get goes to the chunk's server in hash order (server-ring.ts), whose cache then has the chunk. No cache keeps an upload, so puts go to
+ * the servers in turn. The tenant's owner is the last resort, and has the last word on whether a chunk exists or fits a quota.
+ */
+
+import { IntegrityError } from "../crypto/integrity-error.ts";
+import { NodeError, type NodeErrorCode, TransportError } from "../../common/protocol/errors.ts";
+import type { ChunkServer } from "../../common/protocol/messages.ts";
+import type { ServerAddress } from "./chunk-node.ts";
+import { ServerHealth, type ServerHealthOptions, ServerState } from "./server-health.ts";
+import { ServerRing } from "./server-ring.ts";
+import { type Share, shareOf, uploadOrder } from "./server-shares.ts";
+import type { TransferCounts } from "./transfer-counts.ts";
+
+/** Servers that one transfer tries before the owner. */
+const TRIES_MAX = 3;
+/** With this many servers, the owner's own process gets no uploads: they would be half of its requests, and add at most a fifth of the bandwidth. */
+const OWNER_SPARED_FROM = 6;
+/** These concern the chunk or the tenant, so another server would respond alike. */
+const FOR_THE_OWNER: readonly NodeErrorCode[] = ["over_quota", "exists", "damaged", "not_authorized", "key_revoked"];
+
+export interface ListedServer extends ChunkServer {
+  /** The address as the node lists it, which all mounts hash. `address` always has a host. */
+  readonly name: string;
+}
+
+/** Where one attempt at a transfer goes. */
+export interface Route extends Share {
+  readonly server: ServerAddress;
+  /** See ServerHealth. */
+  readonly expectedMs: number;
+  readonly limitMs: number;
+}
+
+/** The timeout of an attempt that starts with `leftMs` to go. A chunk server leaves half the time for the others, unless all are slow. */
+export function attemptMs({ server, expectedMs, limitMs }: Route, leftMs: number): number {
+  return server === null ? leftMs : Math.min(leftMs, limitMs, Math.max(leftMs / 2, expectedMs));
+}
+
+export interface ChunkRouterOptions extends ServerHealthOptions {
+  readonly workers: number;
+  /** Selects this mount's upload servers and shares. */
+  readonly sessionId: Uint8Array;
+  readonly counts: TransferCounts;
+}
+
+interface Server extends ListedServer {
+  readonly share: Share;
+  readonly state: ServerState;
+}
+
+export class ChunkRouter {
+  /** Through any thread. */
+  readonly toOwner: Route;
+  /** The owner's address while the session is connected. If that process is a chunk server too, it holds its uploads without a receipt. */
+  owner: string | null = null;
+  readonly #options: ChunkRouterOptions;
+  readonly #health: ServerHealth;
+  #servers: readonly Server[] = [];
+  #ring = new ServerRing<Server>([]);
+  #uploadServers: readonly Server[] = [];
+  #uploadTurn = 0;
+
+  constructor(options: ChunkRouterOptions) {
+    this.#options = options;
+    this.#health = new ServerHealth(options);
+    this.toOwner = { ...shareOf(0, 1, options.workers), server: null, expectedMs: 0, limitMs: Number.POSITIVE_INFINITY };
+  }
+
+  /** false: the owner serves every chunk. */
+  get hasServers(): boolean {
+    return this.#servers.length > 0;
+  }
+
+  setServers(listed: readonly ListedServer[]): void {
+    const former = new Map(this.#servers.map(({ address, state }) => [address, state]));
+    const seed = Bun.hash.xxHash32(this.#options.sessionId);
+    // Each mount has its own order, so that together they use the servers evenly.
+    const ordered = listed.map((server) => ({ server, rank: Bun.hash.xxHash32(server.name, seed) })).sort((a, b) => a.rank - b.rank);
+    this.#servers = ordered.map(({ server }, index) => ({
+      ...server,
+      share: shareOf(index, listed.length, this.#options.workers),
+      state: former.get(server.address) ?? new ServerState(server.address),
+    }));
+    this.#ring = new ServerRing(this.#servers);
+    this.#uploadServers = uploadOrder(this.#servers.filter(({ takesUploads }) => takesUploads));
+    for (const { address } of listed) former.delete(address);
+    for (const state of former.values()) this.#health.forget(state);
+  }
+
+  /**
+   * Calls `attempt` until a server or the owner has served the transfer.
+   * @param id the chunk of a get; null for a put
+   * @throws the owner's error; TransportError "timeout" at the deadline, or "closed"
+   */
+  async run<T>(id: Uint8Array | null, timeoutMs: number, attempt: (route: Route, leftMs: number) => Promise<T>): Promise<T> {
+    const deadlineMs = performance.now() + timeoutMs;
+    const tried: Server[] = [];
+    const first = id === null ? this.#nextForUpload() : this.#ring.best(id);
+    let server = first === null || this.#isUsable(first, id) ? first : this.#next(id, tried);
+    let overQuota: Server | null = null;
+    for (;;) {
+      if (server !== null && server.address !== this.owner && !this.#health.admits(server.state)) server = null;
+      const route = this.#routeTo(server);
+      const startMs = performance.now();
+      try {
+        const result = await attempt(route, deadlineMs - startMs);
+        this.#health.succeeded(route.server === null ? null : (server?.state ?? null), performance.now() - startMs);
+        if (id === null && server !== null) server.state.refusals = 0;
+        if (overQuota !== null) this.#health.refused(overQuota.state);
+        if (server?.state !== first?.state) this.#options.counts.wentRound();
+        return result;
+      } catch (error) {
+        if (server === null || route.server === null || !isOfServer(error)) throw error;
+        // Another server could have succeeded, as after this process was frozen. A mount that still waits retries a timeout.
+        if (performance.now() >= deadlineMs) throw new TransportError("timeout", error.message);
+        if (error instanceof NodeError && error.code === "over_quota") overQuota = server;
+        server = this.#after(error, server, id, tried);
+      }
+    }
+  }
+
+  /** Draws the consequence of a server's failure, and returns the server to try next. null: the owner. */
+  #after(error: Error, server: Server, id: Uint8Array | null, tried: Server[]): Server | null {
+    if (error instanceof IntegrityError || (error instanceof NodeError && FOR_THE_OWNER.includes(error.code))) return null;
+    if (error instanceof TransportError && error.kind === "aborted") return this.#next(id, tried);
+    // A server also says "not_found" if it cannot check a grant, or has yet to hear of the chunk.
+    if (!(error instanceof NodeError && error.code === "not_found")) this.#health.failed(server.state, error.message);
+    else if (id === null) this.#health.refused(server.state);
+    return tried.push(server) < TRIES_MAX ? this.#next(id, tried) : null;
+  }
+
+  #next(id: Uint8Array | null, tried: readonly Server[]): Server | null {
+    const isNext = (server: Server): boolean => this.#isUsable(server, id) && !tried.some(({ state }) => state === server.state);
+    if (id !== null) return this.#ring.best(id, isNext);
+    for (let left = this.#uploadServers.length; left > 0; left--) {
+      const server = this.#nextForUpload();
+      if (server !== null && isNext(server)) return server;
+    }
+    return this.#servers.find((server) => server.takesUploads && isNext(server)) ?? null;
+  }
+
+  #nextForUpload(): Server | null {
+    const servers = this.#uploadServers;
+    const next = (): Server | null => servers[this.#uploadTurn++ % servers.length] ?? null;
+    const server = next();
+    return server?.address === this.owner && servers.length >= OWNER_SPARED_FROM ? next() : server;
+  }
+
+  #isUsable({ address, state }: Server, id: Uint8Array | null): boolean {
+    return address === this.owner || !(state.isSkipped || (id === null && performance.now() < state.refusesUploadsUntilMs));
+  }
+
+  #routeTo(server: Server | null): Route {
+    if (server === null) return this.toOwner;
+    const { address, state, share } = server;
+    const { firstWorker, lastWorker, isInline } = share;
+    const [expectedMs, limitMs] = [this.#health.expectedMs, this.#health.limitMs(state)];
+    return { firstWorker, lastWorker, isInline, server: address === this.owner ? null : address, expectedMs, limitMs };
+  }
+
+  close(): void {
+    this.#health.close();
+  }
+}
+
+/** Whether another server might do better. Not if the arguments are wrong, a Worker has died, or the pool was closed. */
+function isOfServer(error: unknown): error is Error {
+  return !(error instanceof RangeError || (error instanceof TransportError && error.kind === "closed")) && error instanceof Error;
+}

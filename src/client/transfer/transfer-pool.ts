@@ -1,0 +1,462 @@
+/**
+ * Moves chunks between the L1 arena and the storage nodes, on a pool of Workers. This is the entry to src/client/transfer.
+ *
+ * put and get take cell numbers, so no content is copied between threads. chunk-router.ts picks a chunk server, from the list that
+ * server-list.ts fetches. The job goes to the freest of the Workers that connect to this server (worker-thread.ts, chunk-worker.ts), or
+ * waits in a FIFO queue that is bounded by the cells that jobs hold. In the Worker, chunk-pipeline.ts encrypts or decrypts, and
+ * server-connection.ts moves the bytes over a fabric (rdma-path.ts) or TLS.
+ *
+ * A round trip to a Worker delays a small transfer by two wake-ups. So the calling thread runs it over its own connections, unless other
+ * work waits for that thread.
+ *
+ * The Workers also write the replies to reads to the kernel (src/common/process/reply-slots.ts).
+ */
+import { availableParallelism } from "node:os";
+import { type ChunkKeyName, type ChunkRef, chunkRefOf } from "../crypto/chunk-seal.ts";
+import { type KeyMaterial, KeyRing } from "../crypto/key-ring.ts";
+import { ReplySlots, type ReplyWorkers } from "../../common/process/reply-slots.ts";
+import { TransportError } from "../../common/protocol/errors.ts";
+import type { TlsIdentity } from "../../common/transport/transport.ts";
+import { ChunkPipeline, type PipelineBuffers, SMALL_BLOCKS_MAX, type Upload } from "./chunk-pipeline.ts";
+import { attemptMs, ChunkRouter, type ListedServer, type Route } from "./chunk-router.ts";
+import type { FabricChoice } from "./fabric-candidates.ts";
+import { type Lender, PutBuffers } from "./put-buffers.ts";
+import { type NodeSettings, probeServer } from "./server-connection.ts";
+import { slotsFor } from "./slot-memory.ts";
+import { type SettingsChange, ThreadConnections } from "./thread-connections.ts";
+import { sumCounts, TransferCounts, type TransferTotals } from "./transfer-counts.ts";
+import type { Job, JobKind, JobLimits } from "./worker-messages.ts";
+import { spawnChunkWorker, type WorkerLike, WorkerThread } from "./worker-thread.ts";
+
+/**
+ * For each Worker: the whole chunks that a node takes, and sends, on one connection at a time. A put also needs a buffer (put-buffers.ts),
+ * and a get its cells, so cache_l1_max decides how many there really are.
+ */
+const WORKER_LIMITS = { put: 64, get: 32 };
+/** Small transfers of all Workers together, with up to 10 MiB of buffers, and of each at least: their servers are not evenly busy. */
+const SMALL_IN_FLIGHT_MAX = 80;
+const WORKER_SMALL_MIN = 16;
+/** The small transfers of a lone reader, with its prefetches. More are a backlog: of write-behind, staging or kiseki sync. */
+const LONE_TRANSFERS_MAX = 6;
+const INLINE_BUFFERS: PipelineBuffers = { large: 0, small: LONE_TRANSFERS_MAX };
+/** This many small transfers of one tick go to the same Worker. They share its wake-ups, messages and system calls. */
+const SMALL_BATCH = 4;
+/** Each Worker costs 19 MiB, and the job needs the other cores. */
+const DEFAULT_WORKERS_MAX = 8;
+/** A Worker that keeps dying is given up after this many restarts within the window. */
+const RESTARTS_MAX = 5;
+const RESTART_WINDOW_MS = 60_000;
+/** A job whose Worker died is retried only once, since the job may be the cause. */
+const ATTEMPTS_MAX = 2;
+
+/** One Worker for each core, except the request loop's. */
+export function defaultWorkerCount(): number {
+  return Math.max(1, Math.min(DEFAULT_WORKERS_MAX, availableParallelism() - 1));
+}
+
+/** Where a put may go: to any chunk server, or only to the tenant's owner, which has refused a receipt for it. */
+export type PutTarget = "any" | "owner";
+
+/** The node to which the session is connected. */
+export interface Owner extends Pick<NodeSettings, "addrs" | "knownStore"> {
+  /** As a list of chunk servers would name its process. */
+  readonly address: string;
+}
+
+export interface TransferPoolOptions {
+  /** Divided in cells of BLOCK_BYTES. */
+  readonly arena: SharedArrayBuffer;
+  /** Memory for more puts in flight. Absent: there is none. */
+  readonly lend?: Lender;
+  /** See defaultWorkerCount(). */
+  readonly workers: number;
+  /** Default: SMALL_IN_FLIGHT_MAX. */
+  readonly smallInFlightMax?: number | undefined;
+  readonly node: Omit<NodeSettings, "rdma"> & { readonly rdma: FabricChoice | null };
+  /** KeyRing.export(); copied. */
+  readonly keys: KeyMaterial;
+  /** Presents a receipt to the tenant's owner. false: it was refused. Absent: put() uploads at the owner. */
+  readonly present?: (id: Uint8Array, receipt: Uint8Array, timeoutMs: number) => Promise<boolean>;
+  /** A Worker was lost or can't connect, or a chunk server is skipped. */
+  readonly onWarning?: (message: string) => void;
+  /** false: no connection on the calling thread, everything goes to Workers. */
+  readonly inline?: boolean;
+  /** For tests: another way to start a Worker. */
+  readonly spawn?: () => WorkerLike;
+}
+
+interface Waiting {
+  readonly job: Job;
+  readonly kind: JobKind;
+  readonly route: Route;
+  readonly deadlineMs: number;
+  readonly timeoutMs: number;
+  attempts: number;
+  resolve(upload: Upload | null): void;
+  reject(error: Error): void;
+}
+
+export class TransferPool implements ReplyWorkers {
+  readonly replySlots = new ReplySlots();
+  #options: TransferPoolOptions;
+  readonly #limits: JobLimits;
+  readonly #putBuffers: PutBuffers;
+  readonly #keys: KeyRing;
+  readonly #router: ChunkRouter;
+  readonly #threads = new Set<WorkerThread>();
+  /** By the number in a route. null: that Worker was given up. */
+  readonly #numbered: (WorkerThread | null)[] = [];
+  readonly #waiting: Record<JobKind, Waiting[]> = { small: [], get: [], put: [] };
+  readonly #restartsAtMs: number[] = [];
+  #inline: { readonly connections: ThreadConnections; readonly pipeline: ChunkPipeline } | null = null;
+  #inlineInFlight = 0;
+  #hasBacklog = (): boolean => false;
+  #replyTurn = 0;
+  /** The counters of all threads, including dead ones. */
+  readonly #counts: TransferCounts[] = [];
+  #state: "new" | "running" | "closed" = "new";
+
+  constructor(options: TransferPoolOptions) {
+    const { workers, smallInFlightMax = SMALL_IN_FLIGHT_MAX } = options;
+    if (!Number.isInteger(workers) || workers < 1) throw new RangeError(`workers: expected at least 1, got ${workers}`);
+    this.#options = options;
+    this.#limits = { ...WORKER_LIMITS, small: Math.max(WORKER_SMALL_MIN, Math.ceil(smallInFlightMax / workers)) };
+    this.#putBuffers = new PutBuffers(workers, options.lend ?? (() => null));
+    this.#keys = KeyRing.fromMaterial(options.keys);
+    this.#router = new ChunkRouter({
+      workers,
+      sessionId: options.node.sessionId,
+      counts: this.#newCounts(),
+      probe: (address, signal) => probeServer({ ...this.#options.node, rdma: null }, address, signal),
+      drop: (address) => this.#drop(address),
+      log: (message) => options.onWarning?.(message),
+    });
+  }
+
+  /** Starts the Workers, and resolves when they accept jobs. They connect when a job needs it. */
+  async start(): Promise<void> {
+    if (this.#state !== "new") throw new Error("start: already called");
+    this.#state = "running";
+    if (this.#options.inline !== false) this.#startInline();
+    const threads = Array.from({ length: this.#options.workers }, (_, number) => this.#startThread(number));
+    try {
+      await Promise.all(threads.map((thread) => thread.ready));
+    } catch (error) {
+      await this.close();
+      throw error;
+    }
+  }
+
+  /**
+   * Encrypts the `bytes` of plaintext in `cells` as one chunk and stores it. Resolves when it is durable. The cells must not change
+   * meanwhile.
+   * @throws NodeError, TransportError ("timeout" includes the wait for a Worker), RangeError
+   */
+  async upload(
+    cells: ArrayLike<number>,
+    bytes: number,
+    timeoutMs: number,
+    under: ChunkKeyName | undefined,
+    target: PutTarget,
+  ): Promise<Upload> {
+    const job: Job = { kind: "put", cells: Array.from(cells), bytes, under };
+    const upload = await (target === "owner" ? this.#run(job, this.#router.toOwner, timeoutMs) : this.#route(job, null, timeoutMs));
+    if (upload === null) throw new Error("a put returned no chunk reference");
+    return upload;
+  }
+
+  /** Like upload(), and resolves when the tenant's owner holds the chunk for the session. */
+  async put(
+    cells: ArrayLike<number>,
+    bytes: number,
+    timeoutMs = this.#options.node.requestTimeoutMs,
+    under?: ChunkKeyName,
+  ): Promise<ChunkRef> {
+    const { present } = this.#options;
+    const deadlineMs = performance.now() + timeoutMs;
+    if (present !== undefined) {
+      const { ref, receipt } = await this.upload(cells, bytes, timeoutMs, under, "any");
+      if (receipt === null || (await present(ref.id, receipt, deadlineMs - performance.now()))) return ref;
+    }
+    return (await this.upload(cells, bytes, deadlineMs - performance.now(), under, "owner")).ref;
+  }
+
+  /**
+   * Fetches blocks `firstBlock` to `firstBlock + cells.length - 1` of a chunk in one round trip, and decrypts each into its cell. The
+   * transfer owns the cells until it settles, and may have written to them if it rejects.
+   * @throws NodeError, TransportError, IntegrityError, RangeError
+   */
+  async get(ref: ChunkRef, firstBlock: number, cells: ArrayLike<number>, timeoutMs = this.#options.node.requestTimeoutMs): Promise<void> {
+    await this.#route({ kind: "get", ref, firstBlock, cells: Array.from(cells) }, ref.id, timeoutMs);
+  }
+
+  /** The ref that put() would return for this plaintext under the newest epoch. @throws TransportError "closed", RangeError */
+  refOf(blocks: readonly Uint8Array[], namespace: string): ChunkRef {
+    this.#requireRunning();
+    return { ...chunkRefOf(this.#keys.forChunk({ namespace }), blocks), namespace };
+  }
+
+  /** Copies the keys of new epochs. Later chunks are encrypted under the newest. */
+  addKeys(keys: KeyMaterial): void {
+    if (this.#state === "closed") return;
+    this.#keys.addMaterial(keys);
+    for (const thread of this.#threads) thread.addKeys(this.#keys.export());
+  }
+
+  /** Reconnects every thread with other credentials. Transfers in flight are repeated. */
+  useIdentity(tls: TlsIdentity): void {
+    this.#change({ tls });
+  }
+
+  /** null: the session is disconnected. */
+  setOwner(owner: Owner | null): void {
+    this.#router.owner = owner?.address ?? null;
+    if (owner !== null) this.#change({ addrs: owner.addrs, knownStore: owner.knownStore ?? null });
+  }
+
+  /** With none, the owner serves every chunk. So it does if a fabric leads to it, and `lackFabrics` says that none leads to the others. */
+  setServers(servers: readonly ListedServer[], lackFabrics = false): void {
+    this.#router.setServers(lackFabrics && this.#options.node.rdma?.probed != null ? [] : servers);
+  }
+
+  #change(change: SettingsChange): void {
+    this.#options = { ...this.#options, node: { ...this.#options.node, ...change } };
+    this.#inline?.connections.change(change);
+    for (const thread of this.#threads) thread.change(change);
+  }
+
+  /** Returns the jobs for a server to the router, whether they run or wait. */
+  #drop(server: string): void {
+    this.#inline?.connections.drop(server);
+    for (const thread of this.#threads) thread.drop(server);
+    this.#rejectWaiting(new TransportError("aborted", `chunk server ${server} is no longer used`), ({ route }) => route.server === server);
+  }
+
+  /** Fails pending jobs as "closed", wipes the keys and terminates the Workers. */
+  async close(): Promise<void> {
+    if (this.#state === "closed") return;
+    this.#state = "closed";
+    this.#router.close();
+    this.#rejectWaiting(new TransportError("closed", "the transfer pool was closed"));
+    await Promise.all([...[...this.#threads].map((thread) => thread.close()), this.#inline?.connections.close()]);
+    for (const thread of this.#threads) this.#putBuffers.forget(thread);
+    this.#threads.clear();
+    this.#keys.wipe();
+  }
+
+  relieveWhile(hasBacklog: () => boolean): void {
+    this.#hasBacklog = hasBacklog;
+  }
+
+  /**
+   * Picks the Worker with the fewest large gets. Among equals it prefers one that is awake, and otherwise takes turns. One that encrypts a
+   * chunk would not look for milliseconds.
+   */
+  wakeForReply(): boolean {
+    const threads = this.#numbered;
+    let best: WorkerThread | null = null;
+    this.#replyTurn++;
+    for (let i = 0; i < threads.length; i++) {
+      const thread = threads[(this.#replyTurn + i) % threads.length];
+      if (thread?.free("put") !== this.#limits.put) continue;
+      const lead: number = best === null ? 1 : thread.free("get") - best.free("get");
+      if (lead > 0 || (lead === 0 && thread.isWoken)) best = thread;
+    }
+    best?.wakeForReply();
+    return best !== null;
+  }
+
+  /** Transfer totals of all threads. */
+  get totals(): TransferTotals {
+    return sumCounts(this.#counts);
+  }
+
+  /** The fabric that is in use, or was last. null: TLS only. */
+  get fabric(): string | null {
+    const used = this.#counts.find((counts) => counts.get("openPaths") > 0) ?? this.#counts.find(({ provider }) => provider !== null);
+    return used?.provider ?? this.#options.node.rdma?.probed ?? null;
+  }
+
+  #newCounts(): TransferCounts {
+    const counts = new TransferCounts();
+    this.#counts.push(counts);
+    return counts;
+  }
+
+  /** Live Workers, for statistics and tests. */
+  get workerCount(): number {
+    return this.#threads.size;
+  }
+
+  #startInline(): void {
+    // Small bodies gain nothing by a fabric.
+    const connections = new ThreadConnections({ ...this.#options.node, rdma: null }, this.#newCounts(), (message) =>
+      this.#options.onWarning?.(message),
+    );
+    const pipeline = new ChunkPipeline({ arena: this.#options.arena, keys: this.#keys, node: connections, buffers: INLINE_BUFFERS });
+    this.#inline = { connections, pipeline };
+  }
+
+  #startThread(number: number): WorkerThread {
+    const { arena, onWarning, spawn = spawnChunkWorker } = this.#options;
+    const { rdma } = this.#options.node;
+    const slots = slotsFor(arena.byteLength, this.#options.workers);
+    const node = { ...this.#options.node, rdma: rdma === null ? null : { ...rdma, slots, worker: number } };
+    const keys = this.#keys.export();
+    const counts = this.#newCounts();
+    const thread = new WorkerThread(
+      spawn(),
+      { kind: "start", arena, keys, node, limits: this.#limits, counts: counts.memory, replies: this.replySlots.memory },
+      {
+        onLost: (lost, reason) => {
+          counts.isOpen = false;
+          this.#lost(lost, number, reason);
+        },
+        onLog: (message) => onWarning?.(`chunk worker: ${message}`),
+      },
+    );
+    this.#threads.add(thread);
+    this.#numbered[number] = thread;
+    thread.ready.then(
+      () => this.#dispatch(),
+      () => {},
+    );
+    return thread;
+  }
+
+  /** @param id see ChunkRouter.run */
+  #route(job: Job, id: Uint8Array | null, timeoutMs: number): Promise<Upload | null> {
+    if (!this.#router.hasServers) return this.#run(job, this.#router.toOwner, timeoutMs);
+    return this.#router.run(id, timeoutMs, (route, leftMs) => this.#run(job, route, leftMs));
+  }
+
+  #run(job: Job, route: Route, timeoutMs: number): Promise<Upload | null> {
+    const fitsInline = route.isInline && job.cells.length <= SMALL_BLOCKS_MAX;
+    return fitsInline && this.#inline !== null && !this.#needsRelief()
+      ? this.#runInline(this.#inline.pipeline, job, route, attemptMs(route, timeoutMs))
+      : this.#submit(job, route, timeoutMs);
+  }
+
+  /** Whether other work waits for this thread, and a Worker can relieve it. */
+  #needsRelief(): boolean {
+    let smallCount = this.#inlineInFlight + this.#waiting.small.length;
+    for (const thread of this.#numbered) smallCount += thread?.running("small") ?? 0;
+    return this.#threads.size > 0 && (smallCount >= LONE_TRANSFERS_MAX || this.#hasBacklog());
+  }
+
+  async #runInline(pipeline: ChunkPipeline, job: Job, { server }: Route, timeoutMs: number): Promise<Upload | null> {
+    this.#requireRunning();
+    this.#inlineInFlight++;
+    try {
+      if (job.kind === "put") return await pipeline.put(job.cells, job.bytes, timeoutMs, job.under, server);
+      await pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs, server);
+      return null;
+    } finally {
+      this.#inlineInFlight--;
+    }
+  }
+
+  #requireRunning(): void {
+    if (this.#state === "closed") throw new TransportError("closed", "the transfer pool was closed");
+    if (this.#state === "new") throw new Error("the transfer pool was not started");
+  }
+
+  #submit(job: Job, route: Route, timeoutMs: number): Promise<Upload | null> {
+    return new Promise((resolve, reject) => {
+      this.#requireRunning();
+      if (this.#threads.size === 0) throw new TransportError("closed", "all chunk workers have failed");
+      const kind = job.cells.length > SMALL_BLOCKS_MAX ? job.kind : "small";
+      const waiting: Waiting = { job, kind, route, deadlineMs: performance.now() + timeoutMs, timeoutMs, attempts: 0, resolve, reject };
+      this.#waiting[kind].push(waiting);
+      this.#dispatch();
+    });
+  }
+
+  #dispatch(): void {
+    this.#dispatchKind("small");
+    this.#dispatchKind("get");
+    this.#dispatchKind("put");
+  }
+
+  #dispatchKind(kind: JobKind): void {
+    const queue = this.#waiting[kind];
+    // A job whose Workers are busy must not hold up those of other servers.
+    for (let at = 0; at < queue.length && this.#freest(kind, this.#router.toOwner) !== null; ) {
+      const thread = this.#freest(kind, (queue[at] as Waiting).route);
+      if (thread === null || (kind === "put" && !this.#putBuffers.take(thread))) at++;
+      else this.#give(queue.splice(at, 1)[0] as Waiting, thread);
+    }
+  }
+
+  /** null: the route's Workers are busy. */
+  #freest(kind: JobKind, { firstWorker, lastWorker }: Route): WorkerThread | null {
+    const isWhole = this.#threads.size === this.#numbered.length;
+    // Once a Worker was given up, the others share all servers.
+    const [first, last] = isWhole ? [firstWorker, lastWorker] : [0, this.#numbered.length - 1];
+    let best: WorkerThread | null = null;
+    for (let number = first; number <= last; number++) {
+      const thread = this.#numbered[number] ?? null;
+      if (thread === null) continue;
+      if (kind === "small" && thread.unsentCount % SMALL_BATCH > 0 && thread.free(kind) > 0) return thread;
+      if (thread.free(kind) > (best?.free(kind) ?? 0)) best = thread;
+    }
+    return best;
+  }
+
+  #give(waiting: Waiting, thread: WorkerThread): void {
+    const leftMs = waiting.deadlineMs - performance.now();
+    const releaseBuffer = (): void => {
+      if (waiting.kind === "put") this.#putBuffers.release(thread);
+    };
+    if (leftMs <= 0) {
+      releaseBuffer();
+      waiting.reject(new TransportError("timeout", `no chunk worker was free within ${waiting.timeoutMs} ms`));
+      return;
+    }
+    waiting.attempts++;
+    thread.run(waiting.job, waiting.kind, waiting.route.server, attemptMs(waiting.route, leftMs), {
+      done: (upload) => {
+        releaseBuffer();
+        waiting.resolve(upload);
+        this.#dispatch();
+      },
+      failed: (error) => {
+        releaseBuffer();
+        waiting.reject(error);
+        this.#dispatch();
+      },
+      lost: () => {
+        if (this.#state !== "running") waiting.reject(new TransportError("closed", "the transfer pool was closed"));
+        else if (waiting.attempts >= ATTEMPTS_MAX) waiting.reject(new TransportError("closed", "the chunk worker failed"));
+        else this.#waiting[waiting.kind].unshift(waiting);
+      },
+    });
+  }
+
+  #lost(thread: WorkerThread, number: number, reason: string): void {
+    this.#threads.delete(thread);
+    this.#putBuffers.forget(thread);
+    this.#numbered[number] = null;
+    if (this.#state !== "running") return;
+    const nowMs = performance.now();
+    while (this.#restartsAtMs.length > 0 && nowMs - (this.#restartsAtMs[0] as number) > RESTART_WINDOW_MS) this.#restartsAtMs.shift();
+    if (this.#restartsAtMs.length < RESTARTS_MAX) {
+      this.#restartsAtMs.push(nowMs);
+      this.#options.onWarning?.(`a chunk worker failed and is restarted: ${reason}`);
+      this.#startThread(number);
+    } else {
+      this.#options.onWarning?.(`a chunk worker failed for the ${RESTARTS_MAX + 1}th time within a minute and is not restarted: ${reason}`);
+    }
+    if (this.#threads.size === 0) this.#rejectWaiting(new TransportError("closed", "all chunk workers have failed"));
+    else this.#dispatch();
+  }
+
+  #rejectWaiting(error: Error, isMeant: (waiting: Waiting) => boolean = () => true): void {
+    for (const queue of Object.values(this.#waiting)) {
+      for (const waiting of queue.splice(0)) {
+        if (isMeant(waiting)) waiting.reject(error);
+        else queue.push(waiting);
+      }
+    }
+  }
+}
