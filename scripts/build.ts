@@ -42,7 +42,7 @@ const WORKERS = [
   "src/client/cache/disk/disk-worker.ts",
   "src/client/sync/local-worker.ts",
   "src/node/metadata/checkpoint/checkpoint-worker.ts",
-  "src/node/fabric/rdma-worker.ts",
+  "src/node/serving/fabric/rdma-worker.ts",
   "src/node/chunks/rados/rados-worker.ts",
 ];
 

@@ -10,7 +10,7 @@ import { dentryKey, inodeKey, inodePrefix, orphanKey, regionKey, regionPrefix } 
 import type { NodeClient } from "../common/transport/rpc-client/node-client.ts";
 import { GarbageCollector } from "./maintenance/gc.ts";
 import { makeDelta } from "./metadata/testing/deltas.ts";
-import { DORMANT_AFTER_MS } from "./tenant/sessions.ts";
+import { DORMANT_AFTER_MS } from "./coherence/sessions/sessions.ts";
 import { randomSessionId, TestNode } from "./testing/node.ts";
 
 const NS = "default";

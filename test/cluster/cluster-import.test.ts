@@ -3,7 +3,7 @@
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { clusterSource } from "../../src/node/backup/cluster-snapshot.ts";
+import { clusterSource } from "../../src/node/recovery/backup/cluster-snapshot.ts";
 import { etcdOf, prefixOf, readClusterFile } from "../../src/node/cluster/cluster-file.ts";
 import { DataDirectory } from "../../src/node/datadir/data-directory.ts";
 import { kiseki, mountArguments } from "../support/cli.ts";

@@ -49,7 +49,7 @@ test("[CRED-11] a replaced file renews the session under a writer; it outlasts t
     const stop = join(dirname(file), "stop");
     const writer = sh(`i=0; until [ -e ${stop} ]; do i=$((i + 1)); seq $i 300000 > stream; sync stream; done; echo $i`, mount.path);
     const old = serialIn(file);
-    // After an earlier revocation the mount would have only a second to renew. src/node/grants/grants.test.ts covers that second.
+    // After an earlier revocation the mount would have only a second to renew. src/node/access/grants.test.ts covers that second.
     await mount.renew(file, await newGrant(node));
     await revoke(node, old);
     await requireState();

@@ -140,7 +140,7 @@ const NOT_QUICK = [
   "scripts/architectures.test.ts",
   "src/node/cluster/**",
   "src/node/recovery/**",
-  "src/node/chunk-server/{chunk-server,grants-and-quotas}.test.ts",
+  "src/node/serving/chunk-server/{chunk-server,grants-and-quotas}.test.ts",
   "src/client/transfer/{rdma-path,thread-fabric}.test.ts",
   "src/**/*crash.test.ts",
   "src/client/cache/pool/{pool-races,space,zeroize}.test.ts",

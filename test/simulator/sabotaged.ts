@@ -2,9 +2,9 @@
 import "./runtime/install.ts";
 
 const { Filesystem } = await import("../../src/client/fs/filesystem.ts");
-const { ChunkHolds } = await import("../../src/node/references/chunk-holds.ts");
+const { ChunkHolds } = await import("../../src/node/tenant/references/chunk-holds.ts");
 const { NamespaceRanges } = await import("../../src/client/fs/ranges/namespace-ranges.ts");
-const { Session } = await import("../../src/node/sessions/session.ts");
+const { Session } = await import("../../src/node/coherence/sessions/session.ts");
 const { Tenant } = await import("../../src/node/tenant/tenant.ts");
 
 const BUGS: Record<string, () => void> = {

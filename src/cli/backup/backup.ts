@@ -1,8 +1,8 @@
 /** Implements `kiseki backup`. */
 import { resolve } from "node:path";
-import { clusterSource } from "../../node/backup/cluster-snapshot.ts";
-import { createBackup, directorySource } from "../../node/backup/create-backup.ts";
-import { DirectoryStore } from "../../node/backup/directory-store.ts";
+import { clusterSource } from "../../node/recovery/backup/cluster-snapshot.ts";
+import { createBackup, directorySource } from "../../node/recovery/backup/create-backup.ts";
+import { DirectoryStore } from "../../node/recovery/backup/directory-store.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";

@@ -2,8 +2,8 @@
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { parseChunksPlace } from "../../common/config/chunks-place.ts";
-import { DirectoryStore } from "../../node/backup/directory-store.ts";
-import type { BackupStore } from "../../node/backup/store.ts";
+import { DirectoryStore } from "../../node/recovery/backup/directory-store.ts";
+import type { BackupStore } from "../../node/recovery/backup/store.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
@@ -32,7 +32,7 @@ export async function openPlace(option: "--to" | "--from", text: string, options
   // Loaded only for an S3 store.
   const [{ openBucket }, { S3Store }] = await Promise.all([
     import("../../node/chunks/s3/open-bucket.ts"),
-    import("../../node/backup/s3-store.ts"),
+    import("../../node/recovery/backup/s3-store.ts"),
   ]);
   return { store: new S3Store(openBucket(place.store, access), place.path), name: text };
 }

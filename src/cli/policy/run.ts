@@ -9,10 +9,10 @@ import { describeEffective, parsePolicyKey, parsePolicyWords } from "../../commo
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { setPolicy } from "../../node/maintenance/settings.ts";
 import { SqliteEngine } from "../../node/metadata/sqlite/engine.ts";
-import { levelPath, levelsDownTo, type PolicyScope, policyOfLevels } from "../../node/policy/policy-document.ts";
-import { policyPathOf } from "../../node/policy/policy-file.ts";
-import { nameOf, originsOf, said } from "../../node/policy/policy-levels.ts";
-import { readPolicyDocument } from "../../node/policy/policy-store.ts";
+import { levelPath, levelsDownTo, type PolicyScope, policyOfLevels } from "../../node/tenant/policy/policy-document.ts";
+import { policyPathOf } from "../../node/tenant/policy/policy-file.ts";
+import { nameOf, originsOf, said } from "../../node/tenant/policy/policy-levels.ts";
+import { readPolicyDocument } from "../../node/tenant/policy/policy-store.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { TransportError } from "../../common/protocol/errors.ts";
 import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN, WORKLOAD_NAME_PATTERN } from "../../common/protocol/limits.ts";

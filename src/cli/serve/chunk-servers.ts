@@ -1,5 +1,5 @@
 /** The number and the ports of a node's chunk servers, from --chunk-servers and --chunk-server-port. */
-import type { ChildServerOptions } from "../../node/child-servers/child-servers.ts";
+import type { ChildServerOptions } from "../../node/serving/child-servers/child-servers.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import type { MachineSize } from "../../common/process/system/machine-size.ts";
 import { parseAddress } from "../../common/protocol/address.ts";

@@ -77,7 +77,7 @@ export function registerServe(program: Command): void {
     .command("chunk-server", { hidden: true })
     .argument("<index>")
     .action(async () => {
-      const { runServer } = await import("../../node/child-servers/child-process.ts");
+      const { runServer } = await import("../../node/serving/child-servers/child-process.ts");
       await runServer();
     });
 }

@@ -1,7 +1,7 @@
 /** The fabrics that `kiseki serve` opens, from --transports and the options of fabrics. */
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
-import type { ProviderStart } from "../../node/fabric/messages.ts";
+import type { ProviderStart } from "../../node/serving/fabric/messages.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { hasDevices } from "../../common/process/system/kernel-devices.ts";
 import { parseAddress } from "../../common/protocol/address.ts";

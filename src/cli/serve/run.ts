@@ -11,7 +11,7 @@ import { parseSeconds, parseSize } from "../../common/config/syntax/units.ts";
 import { pageFailure } from "../../common/dashboard/page-failure.ts";
 import { createLogger, reopenLog } from "../../common/log.ts";
 import { messageOf } from "../../common/message-of.ts";
-import { spawnServer } from "../../node/child-servers/child-process.ts";
+import { spawnServer } from "../../node/serving/child-servers/child-process.ts";
 import { type ClusterFile, readClusterFile } from "../../node/cluster/cluster-file.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { divideDescriptors } from "../../node/datadir/descriptors.ts";
@@ -60,7 +60,7 @@ function startFailure(error: unknown, listen: string): unknown {
 async function findCorruptions(dataDir: string, cluster: string | undefined): Promise<VerifyReport> {
   const print = (line: string): void => void process.stdout.write(`${line}\n`);
   if (cluster === undefined) return await verifyDataDirectory(dataDir, print);
-  const { verifyCluster } = await import("../../node/backup/verify-cluster.ts");
+  const { verifyCluster } = await import("../../node/recovery/backup/verify-cluster.ts");
   const { withEtcdErrors, fileOf } = await import("../shared/connect/cluster-file.ts");
   const file = fileOf({ cluster });
   const stop = untilStopped();

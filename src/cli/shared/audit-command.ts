@@ -4,7 +4,7 @@ import { hostname } from "node:os";
 import { resolve } from "node:path";
 import type { Command } from "commander";
 import { messageOf } from "../../common/message-of.ts";
-import { appendAuditLine } from "../../node/audit/audit-log.ts";
+import { appendAuditLine } from "../../node/access/audit-log.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { withoutPasswords } from "../../common/process/failure.ts";
 import { dataDirectoryOf } from "./connect/own-node.ts";

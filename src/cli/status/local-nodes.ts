@@ -3,7 +3,7 @@
 import { existsSync, readdirSync, readFileSync, readlinkSync, statSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { expandHome } from "../../common/config/syntax/accounts.ts";
-import type { ServerStatus } from "../../node/child-servers/server-view.ts";
+import type { ServerStatus } from "../../node/serving/child-servers/server-view.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import type { Membership } from "../../node/monitoring/node-view.ts";
 import { withSocketPath } from "../../common/process/socket-path.ts";

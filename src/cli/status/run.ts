@@ -9,7 +9,7 @@ import { ControlUnsupported, type PoolStatus } from "../../client/control/contro
 import type { MountReport } from "../../client/control/mount-report.ts";
 import type { MountActivity } from "../../client/control/mount-view.ts";
 import { type CacheStats, cacheStatsSchema, type ReportedStats } from "../../client/control/stats.ts";
-import type { ServerStatus } from "../../node/child-servers/server-view.ts";
+import type { ServerStatus } from "../../node/serving/child-servers/server-view.ts";
 import type { Membership } from "../../node/monitoring/node-view.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";

@@ -7,7 +7,7 @@ import { withClient } from "../../client/assembly/with-client.ts";
 import { formatSize } from "../../common/config/syntax/units.ts";
 import { DataDirectory } from "../../node/datadir/data-directory.ts";
 import { setLimits } from "../../node/maintenance/settings.ts";
-import { type LimitsChange, limitsOfNamespace, readLimits, type TenantLimits } from "../../node/policy/limits.ts";
+import { type LimitsChange, limitsOfNamespace, readLimits, type TenantLimits } from "../../node/space/limits.ts";
 import { issueForTenant } from "../../common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "../../common/process/failure.ts";
 import { COUNTED } from "../../common/protocol/messages/space.ts";

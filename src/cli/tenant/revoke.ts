@@ -3,7 +3,7 @@ import { resolve } from "node:path";
 import { batchesOf } from "../../common/async/batches.ts";
 import { listGrants, revokeGrants } from "../../client/admin/grants.ts";
 import { withClient } from "../../client/assembly/with-client.ts";
-import { type Selection, selectsGrants, unknownLabel } from "../../node/grants/revoke.ts";
+import { type Selection, selectsGrants, unknownLabel } from "../../node/access/revoke.ts";
 import { revokeOfTenant } from "../../node/maintenance/settings.ts";
 import { issueForTenant, tenantRecord } from "../../common/pki/cluster.ts";
 import { parseSerial } from "../../common/pki/revocation-lines.ts";

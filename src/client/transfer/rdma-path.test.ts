@@ -5,7 +5,7 @@ import { randomBytes } from "node:crypto";
 import { readdirSync, statSync } from "node:fs";
 import { MappedMemory } from "../../../ffi/libc/memory.ts";
 import { until } from "../../../test/support/deadline.ts";
-import { RdmaService } from "../../node/fabric/rdma-service.ts";
+import { RdmaService } from "../../node/serving/fabric/rdma-service.ts";
 import { TestNode } from "../../node/testing/node.ts";
 import { NodeError } from "../../common/protocol/errors.ts";
 import { BodyMac } from "../../common/protocol/fabric/body-mac.ts";

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { until } from "../../../test/support/deadline.ts";
-import { RdmaPeer } from "../../node/fabric/rdma-peer.ts";
+import { RdmaPeer } from "../../node/serving/fabric/rdma-peer.ts";
 import { TestNode } from "../../node/testing/node.ts";
 import { CHUNK_MAX_BYTES, MIB } from "../../common/protocol/limits.ts";
 import { FabricLibraries } from "../../common/transport/rdma/fabric-libraries.ts";

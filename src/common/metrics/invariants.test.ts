@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ARENA_MIN_BYTES, BlockArena } from "../../client/cache/memory/block-arena.ts";
-import { SpaceCredits } from "../../node/chunks/space-credits.ts";
+import { SpaceCredits } from "../../node/space/space-credits.ts";
 import { SqliteEngine } from "../../node/metadata/sqlite/engine.ts";
 import { makeDelta } from "../../node/metadata/testing/deltas.ts";
 import { regionKey } from "../protocol/model/record-keys.ts";

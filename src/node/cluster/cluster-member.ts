@@ -24,7 +24,7 @@ import type { TlsIdentity } from "../../common/transport/transport.ts";
 import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
-import { Findings } from "../health/findings.ts";
+import { Findings } from "../monitoring/health/findings.ts";
 import { etcdLedgers } from "./chunks/etcd-ledger.ts";
 import { Receipts } from "./chunks/receipts.ts";
 import { type ClusterFile, etcdOf, prefixOf } from "./cluster-file.ts";

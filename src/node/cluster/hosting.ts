@@ -2,7 +2,7 @@
 
 import { DEFAULT_NAMESPACE } from "../metadata/engine.ts";
 import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import type { Sessions } from "../tenant/sessions.ts";
+import type { Sessions } from "../coherence/sessions/sessions.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import type { ClusterHost } from "./cluster-member.ts";
 

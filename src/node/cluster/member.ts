@@ -11,10 +11,10 @@ import type { Connection, TlsIdentity } from "../../common/transport/transport.t
 import type { ChunkStore } from "../chunks/chunk-store.ts";
 import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
 import type { KeyStore } from "../datadir/node-database.ts";
-import type { Findings, ShardName } from "../health/findings.ts";
+import type { Findings, ShardName } from "../monitoring/health/findings.ts";
 import type { MetadataEngine, Shard } from "../metadata/engine.ts";
 import type { SharedLogs, SqliteEngine } from "../metadata/sqlite/engine.ts";
-import type { SessionStore } from "../tenant/sessions.ts";
+import type { SessionStore } from "../coherence/sessions/sessions.ts";
 import type { Tenant, TenantSettings } from "../tenant/tenant.ts";
 import type { Receipts } from "./chunks/receipts.ts";
 import type { ChunkPeerServices, PeerConnection } from "./replication/peer-connection.ts";

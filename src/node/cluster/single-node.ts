@@ -8,7 +8,7 @@ import type { ChunkServer } from "../../common/protocol/messages.ts";
 import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
-import { Findings } from "../health/findings.ts";
+import { Findings } from "../monitoring/health/findings.ts";
 import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
 import { Tenant } from "../tenant/tenant.ts";
 import { Receipts } from "./chunks/receipts.ts";

@@ -3,20 +3,20 @@
  *
  *     DIR/node.db                                sessions and wrapped keys (node-database.ts); its lock excludes other processes
  *     DIR/pki/                                   see common/pki/cluster.ts
- *     DIR/audit.log  audit.log.1 ...             see audit/audit-log.ts
+ *     DIR/audit.log  audit.log.1 ...             see access/audit-log.ts
  *     DIR/listen                                 address of the running node, for scripts
- *     DIR/policy.json  policy.json.lock          cache policy, written by kiseki policy; see policy/policy-document.ts
- *     DIR/limits.json                            tenant quotas, written by kiseki tenant limit; see policy/limits.ts
+ *     DIR/policy.json  policy.json.lock          cache policy, written by kiseki policy; see tenant/policy/policy-document.ts
+ *     DIR/limits.json                            tenant quotas, written by kiseki tenant limit; see space/limits.ts
  *     DIR/chunks.json                            the chunks' object store, if any; see chunks/place-file.ts
  *     DIR/chunk-names.db                         deletions that this store may still execute; see chunks/fence/own-ledger.ts
  *     DIR/stores.json                            access to the stores of placed tenants; see chunks/placement/
  *     DIR/verify-work/                           a cluster's metadata, while kiseki serve --verify reads it
  *     DIR/chunk-cache/<tenant>/                  cached chunks of the object store; may be deleted while the node is stopped
  *     DIR/chunk-cache-dirs.json                  the cache's directories on other disks; see chunks/disk-cache/cache-directories.ts
- *     DIR/history.json  DIR/etcd-seen.json       the metadata's position, for a single node and a cluster; see timeline/timeline.ts
+ *     DIR/history.json  DIR/etcd-seen.json       the metadata's position, for a single node and a cluster; see datadir/timeline.ts
  *     DIR/catalog.json                           facts from etcd that a recovery needs; see cluster/witness/catalog.ts
  *     DIR/shared-files.json                      the settings as etcd last had them; see cluster/replication/shared-files.ts
- *     DIR/proven-time.json                       a time that has certainly passed; see grants/proven-time.ts
+ *     DIR/proven-time.json                       a time that has certainly passed; see access/proven-time.ts
  *     DIR/metadata-copy                          a namespace's database, while it is backed up to the chunk store
  *     DIR/scrub.json                             scrubbing progress; see maintenance/scrubber.ts
  *     DIR/control.sock                           the socket for local commands; see maintenance/control-socket.ts

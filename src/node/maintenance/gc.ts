@@ -6,7 +6,7 @@
  * A chunk is deleted when it has been neither referenced nor uploaded for the grace period, and no session holds it. The grace period
  * protects readers that got the chunk's id before its record changed. It is short on a nearly full disk.
  *
- * Deleting also needs proof that the store is ours (timeline/store-claim.ts), and a sweep needs proof that the metadata is complete
+ * Deleting also needs proof that the store is ours (chunks/store-claim.ts), and a sweep needs proof that the metadata is complete
  * (sweep-guard.ts). scrubber.ts and verify.ts, in this directory, check the stored data for corruption.
  */
 
@@ -17,7 +17,7 @@ import type { GcReport } from "../../common/protocol/messages.ts";
 import type { ChunkInfo } from "../chunks/chunk-store.ts";
 import { joinPages, pagesOfParts } from "../chunks/listing.ts";
 import { SOLE_OWNER } from "../cluster/single-node.ts";
-import { nodeCounts } from "../health/node-counts.ts";
+import { nodeCounts } from "../monitoring/health/node-counts.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import { Collection } from "./collection.ts";
 import { type DeletionPermit, Disposal, type DisposalOptions, type Outcome, type Returning } from "./disposal.ts";

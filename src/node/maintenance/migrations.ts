@@ -10,7 +10,7 @@ import { migratedChunkId, unmigratedError } from "../../common/protocol/model/mi
 import { pagesOfParts } from "../chunks/listing.ts";
 import type { NodeDatabase } from "../datadir/node-database.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
-import type { Session } from "../sessions/session.ts";
+import type { Session } from "../coherence/sessions/session.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 import type { GarbageCollector } from "./gc.ts";
 

@@ -11,8 +11,8 @@ import { NodeError } from "../../common/protocol/errors.ts";
 import { CHUNK_PARTS, KIB, MIB } from "../../common/protocol/limits.ts";
 import { Serial } from "../../common/async/serial.ts";
 import type { LocalShards } from "../cluster/member.ts";
-import { type Findings, type ShardName, savedFindingsSchema } from "../health/findings.ts";
-import { nodeCounts } from "../health/node-counts.ts";
+import { type Findings, type ShardName, savedFindingsSchema } from "../monitoring/health/findings.ts";
+import { nodeCounts } from "../monitoring/health/node-counts.ts";
 import type { ScrubPosition, ScrubStep } from "../metadata/engine.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 

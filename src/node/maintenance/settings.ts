@@ -1,5 +1,5 @@
 /**
- * The changes of the operator's settings, one function each. A running node applies a change for a client's request (../rpc/handlers/),
+ * The changes of the operator's settings, one function each. A running node applies a change for a client's request (../serving/rpc/handlers/),
  * or for a local command (control-socket.ts). If no node runs, the command applies it in its own process.
  *
  * A node still polls the files, for hand edits and for the commands of earlier releases.
@@ -11,11 +11,11 @@ import { POLICY_KEYS } from "../../common/protocol/model/policy.ts";
 import { accessSchema } from "../chunks/place-file.ts";
 import { writeAccess } from "../chunks/placement/access-file.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
-import { type RevocationHost, revokeSelected, selectionSchema } from "../grants/revoke.ts";
-import { changeLimits, limitsChangeSchema } from "../policy/limits.ts";
-import { levelPath, levelSchema, scopeSchema } from "../policy/policy-document.ts";
-import { changePolicyFile, withLevel } from "../policy/policy-file.ts";
-import { requireNarrowing } from "../policy/policy-levels.ts";
+import { type RevocationHost, revokeSelected, selectionSchema } from "../access/revoke.ts";
+import { changeLimits, limitsChangeSchema } from "../space/limits.ts";
+import { levelPath, levelSchema, scopeSchema } from "../tenant/policy/policy-document.ts";
+import { changePolicyFile, withLevel } from "../tenant/policy/policy-file.ts";
+import { requireNarrowing } from "../tenant/policy/policy-levels.ts";
 import type { Tenant } from "../tenant/tenant.ts";
 
 const tenantName = z.string().regex(TENANT_NAME_PATTERN);

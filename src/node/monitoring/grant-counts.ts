@@ -9,7 +9,7 @@ import { batchesOf } from "../../common/async/batches.ts";
 import type { Logger } from "../../common/log.ts";
 import type { GrantRecords } from "../../common/pki/grant-records.ts";
 import type { RevokedList } from "../../common/pki/revoked.ts";
-import { endingOf } from "../grants/grants.ts";
+import { endingOf } from "../access/grants.ts";
 
 /** Records that are read between other requests: a few milliseconds. */
 const STEP_RECORDS = 256;

@@ -3,8 +3,8 @@
  * In a cluster, only a tenant's owner has them.
  */
 import { isVolume } from "../../common/protocol/model/volumes.ts";
-import { limitsOfNamespace } from "../policy/limits.ts";
-import type { Session } from "../sessions/session.ts";
+import { limitsOfNamespace } from "../space/limits.ts";
+import type { Session } from "../coherence/sessions/session.ts";
 import { OTHERS, type ViewedNode } from "./node-view.ts";
 
 /** This share of a listing's places goes to the namespaces with the fullest quotas, and the rest to the largest. */

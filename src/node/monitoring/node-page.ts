@@ -2,7 +2,7 @@
 
 import type { PageData, PageTable } from "../../common/dashboard/page-data.ts";
 import { mergeOperations } from "../../common/metrics/operation-times.ts";
-import { serverTables, withServers } from "../child-servers/server-view.ts";
+import { serverTables, withServers } from "../serving/child-servers/server-view.ts";
 import { clusterTables } from "../cluster/status/tables.ts";
 import { listNamespaces } from "./namespace-numbers.ts";
 import { diskOf, lastingClients, problemsOf, tenantNumbers, type ViewedNode } from "./node-view.ts";

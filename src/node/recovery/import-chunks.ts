@@ -4,7 +4,7 @@ import { mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { forEachConcurrently } from "../../common/async/concurrently.ts";
 import { parseChunksPlace } from "../../common/config/chunks-place.ts";
-import { openStored } from "../backup/stored-chunks.ts";
+import { openStored } from "./backup/stored-chunks.ts";
 import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
 import { LocalChunkStores } from "../chunks/local/local-stores.ts";
 import { type ChunkStoreOptions, openChunkStores } from "../chunks/open-stores.ts";

@@ -6,8 +6,8 @@ import type { StoreRecords } from "../chunks/store-records.ts";
 import type { ClusterFile } from "../cluster/cluster-file.ts";
 import { EtcdTimeline, type TimelineEtcd } from "../cluster/witness/etcd-timeline.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";
-import { DirectoryTimeline } from "../timeline/directory-timeline.ts";
-import { StoreClaim } from "../timeline/store-claim.ts";
+import { DirectoryTimeline } from "../datadir/directory-timeline.ts";
+import { StoreClaim } from "../chunks/store-claim.ts";
 import { openRecords } from "./cluster-store.ts";
 
 /** No node's name begins with an underscore. */

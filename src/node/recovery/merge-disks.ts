@@ -3,7 +3,7 @@ import { copyFileSync, cpSync, existsSync, mkdirSync, readdirSync, rmSync } from
 import { dirname, join } from "node:path";
 import { readCluster } from "../../common/pki/cluster.ts";
 import { NAMESPACE_NAME_PATTERN } from "../../common/protocol/limits.ts";
-import { mergeRevocations, readRevocationSource } from "../backup/revocations.ts";
+import { mergeRevocations, readRevocationSource } from "./backup/revocations.ts";
 import { type Catalog, readCatalog } from "../cluster/witness/catalog.ts";
 import { readSeen, type Seen } from "../cluster/witness/etcd-timeline.ts";
 import type { DataDirectory } from "../datadir/data-directory.ts";

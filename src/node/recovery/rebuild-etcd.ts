@@ -1,6 +1,6 @@
 /**
  * `kiseki cluster recover`: replaces the cluster's keys in etcd by the metadata on surviving node disks, or by the metadata backup in the chunk store. It
- * changes neither of them, so it can be repeated. The cluster comes back as a guest of its store (../timeline/store-claim.ts), under a new instance id,
+ * changes neither of them, so it can be repeated. The cluster comes back as a guest of its store (../chunks/store-claim.ts), under a new instance id,
  * which makes earlier mounts and node disks unusable.
  */
 
@@ -8,7 +8,7 @@ import { forEachConcurrently } from "../../common/async/concurrently.ts";
 import { pollUntil } from "../../common/async/poll.ts";
 import { parseChunksPlace } from "../../common/config/chunks-place.ts";
 import { INSTANCE_ID_BYTES } from "../../common/protocol/limits.ts";
-import { buildDirectory, type RestoredMetadata, restoreMetadata } from "../backup/restore-metadata.ts";
+import { buildDirectory, type RestoredMetadata, restoreMetadata } from "./backup/restore-metadata.ts";
 import { LocalChunkStores } from "../chunks/local/local-stores.ts";
 import { type ChunkStoreOptions, openStoredChunks } from "../chunks/open-stores.ts";
 import { writePlace } from "../chunks/place-file.ts";
@@ -21,8 +21,8 @@ import { Key } from "../cluster/layout/key-layout.ts";
 import { EtcdTimeline } from "../cluster/witness/etcd-timeline.ts";
 import { DataDirectory } from "../datadir/data-directory.ts";
 import { NodeDatabase } from "../datadir/node-database.ts";
-import { readClaim } from "../timeline/store-claim.ts";
-import { timeOf } from "../timeline/timeline.ts";
+import { readClaim } from "../chunks/store-claim.ts";
+import { timeOf } from "../datadir/timeline.ts";
 import { openRecords } from "./cluster-store.ts";
 import type { ImportedChunks } from "./import-chunks.ts";
 import { type ImportJob, importDirectory } from "./import-directory.ts";

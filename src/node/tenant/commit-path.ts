@@ -1,7 +1,7 @@
 /**
  * The commit path of a tenant's deltas. A client's delta goes through these steps:
  *
- *   1. wait for the grace period after a restart, and reserve space if the tenant or the namespace has limits (quota/commit-space.ts)
+ *   1. wait for the grace period after a restart, and reserve space if the tenant or the namespace has limits (space/commit-space.ts)
  *   2. wait in the write queues of contended inodes, recall other sessions' exclusive leases, and take the turn on its directories
  *   3. pin its chunks, and get the sizes of the new ones, which must exist
  *   4. apply it, and recall other sessions' leases on the changed inodes
@@ -13,16 +13,16 @@ import { NodeError } from "../../common/protocol/errors.ts";
 import type { CommitResult, Delta } from "../../common/protocol/messages.ts";
 import { inodeOfKey, isInodePrefix } from "../../common/protocol/model/record-keys.ts";
 import { inosOfDelta, inosSeen, namedInos, serializedInos, writtenInos } from "../../common/protocol/model/touched-inos.ts";
-import { nodeCounts } from "../health/node-counts.ts";
-import type { TenantLocks } from "../locks/tenant-locks.ts";
+import { nodeCounts } from "../monitoring/health/node-counts.ts";
+import type { TenantLocks } from "../coherence/locks/tenant-locks.ts";
 import { chunkName } from "../metadata/tables/chunk-list.ts";
-import type { Namespace, NamespaceSet } from "../namespaces/namespace-set.ts";
-import type { TenantLimits } from "../policy/limits.ts";
-import { type CommitHooks, commitWithinQuotas } from "../quota/commit-space.ts";
-import type { NamespaceQuotas } from "../quota/namespace-quotas.ts";
-import type { SpaceAccount } from "../quota/space-account.ts";
-import type { Session } from "../sessions/session.ts";
-import type { ChunkReferences } from "./chunk-references.ts";
+import type { Namespace, NamespaceSet } from "./namespace-set.ts";
+import type { TenantLimits } from "../space/limits.ts";
+import { type CommitHooks, commitWithinQuotas } from "../space/commit-space.ts";
+import type { NamespaceQuotas } from "../space/namespace-quotas.ts";
+import type { SpaceAccount } from "../space/space-account.ts";
+import type { Session } from "../coherence/sessions/session.ts";
+import type { ChunkReferences } from "./references/chunk-references.ts";
 
 /** A mount has two batches for each namespace, and its replay after a crash or a conflict can send each again. */
 const EARLIER_BATCHES_MAX = 4;

@@ -1,7 +1,7 @@
 /**
  * One tenant on the node. The rest of the node uses only this class, which connects three parts. The methods are documented there.
  *
- *   ../namespaces/       the life cycle of its namespaces
+ *   ././       the life cycle of its namespaces
  *   commit-path.ts       the steps of a commit
  *   chunk-references.ts  chunk uploads, and which chunks are in use
  */
@@ -12,18 +12,18 @@ import { OperationTimes } from "../../common/metrics/operation-times.ts";
 import type { CommitResult, Delta, OpName, RenamedNamespaces, RetiredNamespace } from "../../common/protocol/messages.ts";
 import { NODE_SESSION_ID } from "../../common/protocol/model/record-keys.ts";
 import type { ChunkStore, StoredElsewhere, UploadRestriction } from "../chunks/chunk-store.ts";
-import { TenantLocks } from "../locks/tenant-locks.ts";
+import { TenantLocks } from "../coherence/locks/tenant-locks.ts";
 import type { MetadataEngine } from "../metadata/engine.ts";
-import { type Namespace, NamespaceSet } from "../namespaces/namespace-set.ts";
-import { Mounts } from "../open-files/mounts.ts";
-import type { TenantLimits } from "../policy/limits.ts";
-import { ChunkUsage } from "../quota/chunk-usage.ts";
-import { NamespaceQuotas } from "../quota/namespace-quotas.ts";
-import { SnapshotUsage } from "../quota/snapshot-usage.ts";
-import { SpaceAccount, type Usage } from "../quota/space-account.ts";
-import { TenantUsage } from "../quota/tenant-usage.ts";
-import { ChunkHolds } from "../references/chunk-holds.ts";
-import { ChunkReferences, type UploadBound } from "./chunk-references.ts";
+import { type Namespace, NamespaceSet } from "./namespace-set.ts";
+import { Mounts } from "../coherence/open-files/mounts.ts";
+import type { TenantLimits } from "../space/limits.ts";
+import { ChunkUsage } from "../space/chunk-usage.ts";
+import { NamespaceQuotas } from "../space/namespace-quotas.ts";
+import { SnapshotUsage } from "../space/snapshot-usage.ts";
+import { SpaceAccount, type Usage } from "../space/space-account.ts";
+import { TenantUsage } from "../space/tenant-usage.ts";
+import { ChunkHolds } from "./references/chunk-holds.ts";
+import { ChunkReferences, type UploadBound } from "./references/chunk-references.ts";
 import { CommitPath, type Committer } from "./commit-path.ts";
 
 /** A command that opens a stopped node's directory has neither. */

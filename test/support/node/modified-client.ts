@@ -1,7 +1,7 @@
 /** A client that ignores the scope of its grant, and the audit log that records it. */
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import type { AuditEvent } from "../../../src/node/audit/audit-log.ts";
+import type { AuditEvent } from "../../../src/node/access/audit-log.ts";
 import { everyRequest, type Target } from "../../../src/node/testing/every-request.ts";
 import { NodeError } from "../../../src/common/protocol/errors.ts";
 import { SESSION_ID_BYTES } from "../../../src/common/protocol/limits.ts";

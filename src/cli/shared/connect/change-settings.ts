@@ -3,7 +3,7 @@
  * no node runs, the node hangs, or its release lacks the change. Such a node finds the changed file when it next reads it.
  */
 import type { DataDirectory } from "../../../node/datadir/data-directory.ts";
-import type { RevocationHost } from "../../../node/grants/revoke.ts";
+import type { RevocationHost } from "../../../node/access/revoke.ts";
 import { askNode, errorOf } from "../../../node/maintenance/control-client.ts";
 import type { Change, FileHost } from "../../../node/maintenance/settings.ts";
 import { GrantRecords } from "../../../common/pki/grant-records.ts";

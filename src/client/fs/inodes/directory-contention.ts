@@ -1,6 +1,6 @@
 /**
  * Decides when a mount requests no lease on a directory. While several mounts change one, each change would recall the leases of the
- * others, and the node would refuse their changes until they have acknowledged (node/leases/change-turns.ts). Without leases, changes of
+ * others, and the node would refuse their changes until they have acknowledged (node/coherence/leases/change-turns.ts). Without leases, changes of
  * different names do not wait for each other. Mounts that only read the directory keep their leases.
  */
 

@@ -9,7 +9,7 @@
  *                  holders are fenced: they get EIO until they reopen the file, and its unpublished writes are discarded.
  *   live upgrade   Waiters are suspended, and the new process's session inherits the locks at the node.
  *
- * file-locks.ts holds the state of one file. The node's side is in src/node/locks.
+ * file-locks.ts holds the state of one file. The node's side is in src/node/coherence/locks.
  */
 
 import type { Logger } from "../../../common/log.ts";

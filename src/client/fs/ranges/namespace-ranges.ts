@@ -1,6 +1,6 @@
 /**
  * POSIX order between mounts, for one namespace. A mount buffers a write only where no other mount caches the file, and reads only where no
- * other mount buffers a write. node/leases/range-leases.ts is the other side.
+ * other mount buffers a write. node/coherence/leases/range-leases.ts is the other side.
  *
  *   to write   it needs an exclusive lease on the inode, or a writable range
  *   to read    it needs a lease on the inode, or a readable range

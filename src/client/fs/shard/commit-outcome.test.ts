@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { until } from "../../../../test/support/deadline.ts";
 import { makeDelta } from "../../../node/metadata/testing/deltas.ts";
-import { changeLimits } from "../../../node/policy/limits.ts";
+import { changeLimits } from "../../../node/space/limits.ts";
 import { TestNode } from "../../../node/testing/node.ts";
 import { NodeError } from "../../../common/protocol/errors.ts";
 import type { Delta } from "../../../common/protocol/messages.ts";

@@ -29,7 +29,7 @@ import type { Origin } from "./origin.ts";
 import { NO_CONFLICTS, type RebaseOutcome } from "./rebase-outcome.ts";
 import { RecallLog } from "./recall-log.ts";
 
-/** A larger change is sent alone: the node reserves space for two batches below a tenant's limits (node/quota/space-account.ts). */
+/** A larger change is sent alone: the node reserves space for two batches below a tenant's limits (node/space/space-account.ts). */
 const CHANGE_MAX_BYTES = 128 * 1024;
 /** The delay before resending a batch after a temporary failure, such as a full or unreachable node. */
 const RETRY_MS = 1_000;

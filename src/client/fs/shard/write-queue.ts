@@ -1,6 +1,6 @@
 /**
  * Retrying after another mount has changed an inode first. An operation tries optimistically, which costs nothing without contention. After a conflict
- * it waits for its turn at the node (node/leases/write-queues.ts), fetches the inode and tries again, as often as needed:
+ * it waits for its turn at the node (node/coherence/leases/write-queues.ts), fetches the inode and tries again, as often as needed:
  *
  *   using retry = shard.queue.retrier();
  *   while (!(await attempt())) {

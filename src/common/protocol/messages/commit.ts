@@ -193,7 +193,7 @@ export const COMMIT_OPS = {
   commit: operation(36, { ns: namespace, delta: mapped(delta, withinLimits, withinLimits), receipts: optional(receipts) }, result),
   /** Responds when every delta acknowledged before is durable. */
   sync: operation(37, { ns: namespace }, { seq: count }),
-  /** Waits for the session's turn to change the inode (node/leases/write-queues.ts). `isWaiting`: not yet; the session keeps its place and asks again. */
+  /** Waits for the session's turn to change the inode (node/coherence/leases/write-queues.ts). `isWaiting`: not yet; the session keeps its place and asks again. */
   queueJoin: operation(105, { ns: namespace, ino: inode, locksDirectory: flag }, { isWaiting: flag }),
   /**
    * queueJoin for a flush. The turn comes with the file's current state: its inode under a lease, and the records of as many leading

@@ -65,7 +65,7 @@ export const PEER_OPS = {
     { seq: count, totalBytes: count },
   ),
   chunkLookup: operation(170, lookup, lookupResult),
-  /** To the owner: see node/quota/allowances.ts. `bytes` may be admitted beyond those kept. `id` is 0 if both are 0. */
+  /** To the owner: see node/space/allowances.ts. `bytes` may be admitted beyond those kept. `id` is 0 if both are 0. */
   allowanceRenew: operation(171, renewal, { id: count, bytes: count, validMs: count }),
   /** From the owner. The node responds when it has returned its allowance. An empty `serial` stands for the tenant's own credentials. */
   allowanceRecall: operation(172, { tenant: namespaceName, serial: word }, {}),

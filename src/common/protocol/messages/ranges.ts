@@ -1,4 +1,4 @@
-/** Leases on byte ranges, which order the reads and writes of several mounts (node/leases/range-leases.ts). */
+/** Leases on byte ranges, which order the reads and writes of several mounts (node/coherence/leases/range-leases.ts). */
 import { bad, count, flag, integer, list, mapped, nullable, oneOf, operation, struct } from "../codec/fields.ts";
 import { CLAIMED_FILES_MAX, CLAIMED_RANGES_MAX, RANGES_AHEAD_MAX } from "../limits.ts";
 import type { ByteRange } from "../model/byte-ranges.ts";

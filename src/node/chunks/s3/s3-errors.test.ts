@@ -4,7 +4,7 @@ import { createServer } from "node:net";
 import { type BucketResponse, s3Error } from "../../../../test/support/stores/memory-bucket.ts";
 import { bucketClient } from "../../../../test/support/stores/s3-buckets.ts";
 import { SCRIPTED_KEYS, ScriptedS3 } from "../../../../test/support/stores/scripted-s3.ts";
-import { S3Store } from "../../backup/s3-store.ts";
+import { S3Store } from "../../recovery/backup/s3-store.ts";
 import { ANY_TIME_MS } from "../chunk-names.ts";
 import { S3Objects } from "./s3-objects.ts";
 

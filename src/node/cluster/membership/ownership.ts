@@ -11,7 +11,7 @@
 import { withTimeout } from "../../../common/async/timeout.ts";
 import type { Logger } from "../../../common/log.ts";
 import { NodeError } from "../../../common/protocol/errors.ts";
-import { clusterCounts } from "../../health/cluster-counts.ts";
+import { clusterCounts } from "../../monitoring/health/cluster-counts.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";
 import { Key } from "../layout/key-layout.ts";

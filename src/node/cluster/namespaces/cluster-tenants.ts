@@ -3,7 +3,7 @@ import { pollUntil } from "../../../common/async/poll.ts";
 import type { GrantedNamespace } from "../../../common/pki/grant-scope.ts";
 import type { ChunkStore } from "../../chunks/chunk-store.ts";
 import type { KeyStore } from "../../datadir/node-database.ts";
-import type { Findings } from "../../health/findings.ts";
+import type { Findings } from "../../monitoring/health/findings.ts";
 import type { MetadataEngine } from "../../metadata/engine.ts";
 import type { SqliteEngine } from "../../metadata/sqlite/engine.ts";
 import type { Tenant, TenantSettings } from "../../tenant/tenant.ts";

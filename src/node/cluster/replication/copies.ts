@@ -6,7 +6,7 @@ import { rmSync } from "node:fs";
 import { join } from "node:path";
 import type { Logger } from "../../../common/log.ts";
 import type { TlsIdentity } from "../../../common/transport/transport.ts";
-import type { Findings } from "../../health/findings.ts";
+import type { Findings } from "../../monitoring/health/findings.ts";
 import { corruptionOfCopy } from "../../metadata/sqlite/scrub.ts";
 import type { Change } from "../etcd/messages.ts";
 import { Key } from "../layout/key-layout.ts";

@@ -8,7 +8,7 @@
  */
 
 import { pushAll } from "../../../common/arrays.ts";
-import { clusterCounts } from "../../health/cluster-counts.ts";
+import { clusterCounts } from "../../monitoring/health/cluster-counts.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { type GrpcError, isOutOfSpace, isPermanent } from "../etcd/grpc.ts";
 import type { Change } from "../etcd/messages.ts";

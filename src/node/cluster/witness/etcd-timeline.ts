@@ -1,5 +1,5 @@
 /**
- * The timeline of a cluster (../../timeline/timeline.ts). A node keeps the latest position and etcd's revision in DIR/etcd-seen.json, and trusts no etcd that
+ * The timeline of a cluster (src/node/datadir/timeline.ts). A node keeps the latest position and etcd's revision in DIR/etcd-seen.json, and trusts no etcd that
  * lacks either.
  */
 import { z } from "zod";
@@ -17,7 +17,7 @@ import {
   runsSchema,
   type Timeline,
   timeOf,
-} from "../../timeline/timeline.ts";
+} from "../../datadir/timeline.ts";
 import { type ClusterFile, prefixOf } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { KeyValue } from "../etcd/messages.ts";

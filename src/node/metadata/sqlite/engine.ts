@@ -7,7 +7,7 @@ import { NodeError } from "../../../common/protocol/errors.ts";
 import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../../../common/protocol/limits.ts";
 import type { RenamedNamespaces } from "../../../common/protocol/messages.ts";
 import type { TenantQueue } from "../../../common/transport/rpc-server/fair-scheduler.ts";
-import type { TenantDisk } from "../../disk/disk-share.ts";
+import type { TenantDisk } from "../../datadir/disk/disk-share.ts";
 import { hasWal } from "../checkpoint/wal.ts";
 import type { MetadataEngine, RetiredShard, Shard } from "../engine.ts";
 import { LazyShard, OpenShards } from "../lazy-shard.ts";

@@ -13,7 +13,7 @@ import { CHUNK_ID_BYTES, INO_MAX, ROOT_INO, SESSION_ID_BYTES } from "../../../co
 import type { Delta, InodeBundle, StoredRecord } from "../../../common/protocol/messages.ts";
 import { inosOfDelta } from "../../../common/protocol/model/touched-inos.ts";
 import type { TenantQueue } from "../../../common/transport/rpc-server/fair-scheduler.ts";
-import { PIECE_BYTES, type TenantDisk } from "../../disk/disk-share.ts";
+import { PIECE_BYTES, type TenantDisk } from "../../datadir/disk/disk-share.ts";
 import type {
   ChunkRow,
   ChunkSize,

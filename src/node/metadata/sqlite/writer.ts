@@ -16,7 +16,7 @@ import type { Database } from "bun:sqlite";
 import { dirname } from "node:path";
 import { syncPath } from "../../../common/process/replace-file.ts";
 import { NodeError } from "../../../common/protocol/errors.ts";
-import { nodeCounts } from "../../health/node-counts.ts";
+import { nodeCounts } from "../../monitoring/health/node-counts.ts";
 import { CommitPace } from "../checkpoint/commit-pace.ts";
 import { CommitTimer } from "../checkpoint/commit-timer.ts";
 import { hasWal, ShardWal } from "../checkpoint/wal.ts";

@@ -1,5 +1,5 @@
 /**
- * The sizes in chunk_refs, and their sums in chunk_sums, which quotas read (quota/chunk-usage.ts).
+ * The sizes in chunk_refs, and their sums in chunk_sums, which quotas read (space/chunk-usage.ts).
  *
  * Earlier releases open a shard with these additions, and write rows without a size. So triggers maintain the sums, and note such rows:
  * they run in every release. A shard gets the additions when it is opened, which reads and rewrites no row.

@@ -1,0 +1,69 @@
+/** The lock state of one session. */
+import { LEASE_MS, LOCK_FILES_MAX } from "../../../common/protocol/limits.ts";
+import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
+
+/** Far more than the clock drift between two machines. */
+const LEASE_MARGIN_MS = 200;
+
+export interface LockSession {
+  readonly id: Uint8Array;
+  readonly lastHeardMs: number;
+  readonly ended: boolean;
+  /** It has been silent for so long that nothing waits for it after a restart. */
+  readonly isDormant: boolean;
+  /** Flags that survive a restart or failover. */
+  readonly marks: ReadonlySet<string>;
+  /** @throws NodeError */
+  mark(name: string, isSet: boolean): void;
+  /** null: it is not connected. */
+  readonly meta: Pick<FrameSession, "call" | "close"> | null;
+}
+
+/** `File` is the type of the locked files. */
+export class Member<File = unknown> {
+  readonly name: string;
+  readonly session: LockSession;
+  /** Counts declarations. The client must repeat a request that predates the latest one. */
+  declarations = 0;
+  /** It has declared its locks since it last connected. */
+  isDeclared = false;
+  /** The session whose locks it has inherited: a repeated request must not find them gone. */
+  heirOf: string | null = null;
+  lockCount = 0;
+  /** The most locks that the client's release can declare. */
+  locksMax = 0;
+  readonly files = new Set<File>();
+  /** Files from which its locks were removed while it was silent, and which it may still reclaim. */
+  readonly revoked = new Set<File>();
+  /** Keys of such files on which another session got a lock. Its commits to them are refused until it declares its locks. */
+  readonly contested = new Set<string>();
+  /** Keys of files whose declared locks were refused. Its commits to them are refused until it returns them. */
+  readonly lost = new Set<string>();
+
+  constructor(session: LockSession) {
+    this.session = session;
+    this.name = session.id.toHex();
+  }
+
+  isFenced(key: string): boolean {
+    return this.contested.has(key) || this.lost.has(key);
+  }
+
+  get hasFences(): boolean {
+    return this.contested.size + this.lost.size > 0;
+  }
+
+  get isFull(): boolean {
+    return this.lockCount >= this.locksMax;
+  }
+
+  get mayHaveMoreFiles(): boolean {
+    return this.files.size < LOCK_FILES_MAX;
+  }
+
+  /** Time until its locks can be revoked. `resumedAtMs`: before this the node itself was stalled, and heard nobody. */
+  leaseLeftMs(resumedAtMs: number): number {
+    if (this.session.ended) return 0;
+    return Math.max(this.session.lastHeardMs, resumedAtMs) + LEASE_MS + LEASE_MARGIN_MS - performance.now();
+  }
+}

@@ -1,0 +1,273 @@
+/**
+ * One client process, across all its connections and reconnections.
+ *
+ * Its leases expire LEASE_MS after the node last heard from it. The client counts from when it sent its last completed request, which is
+ * earlier, so it stops trusting its cache first. A client that reconnects drops its cache, because recalls may have been lost. That also
+ * ends its leases, except exclusive ones and ranges, for which it may still have changes to send.
+ */
+
+import type { Logger } from "../../../common/log.ts";
+import { messageOf } from "../../../common/message-of.ts";
+import { TransportError } from "../../../common/protocol/errors.ts";
+import { LEASE_INOS_MAX, LEASE_MS } from "../../../common/protocol/limits.ts";
+import type { ClientInfo, ClientKind } from "../../../common/protocol/messages.ts";
+import type { ByteRange } from "../../../common/protocol/model/byte-ranges.ts";
+import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
+import { NEW_SESSION, type SessionState } from "../../datadir/session-state.ts";
+import { nodeCounts } from "../../monitoring/health/node-counts.ts";
+import type { ExclusiveHolder } from "../leases/exclusive-leases.ts";
+import type { LeaseHolder } from "../leases/leases.ts";
+import type { RangeHolder, RangeRecall } from "../leases/range-leases.ts";
+import type { StallWatch } from "./stall-watch.ts";
+import type { Grant } from "../../access/grant.ts";
+
+/** Far more than the clock drift between two machines. */
+const LEASE_MARGIN_MS = 200;
+/** A live client that does not acknowledge a recall within this time is disconnected, so that others can proceed. */
+const RECALL_TIMEOUT_MS = 10_000;
+/** The mark of Session.mayHaveLostRanges. Ranges are not stored, so the node's next run could not tell otherwise. */
+const LOST_RANGES = "lost-ranges";
+
+interface RecallSubject {
+  readonly namespace: string;
+  /** The first, for the log. */
+  readonly ino: number | undefined;
+  /** The client may have buffered changes, so the recall outlasts a reconnect. */
+  readonly hasWrites: boolean;
+}
+
+export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
+  readonly id: Uint8Array;
+  readonly tenant: string;
+  /** null: it uses the tenant's own certificate, or has not connected since the node started. */
+  grant: Grant | null = null;
+  leaseCount = 0;
+  exclusiveCount = 0;
+  rangeCount = 0;
+  usesRanges = false;
+  #hasDeclaredRanges = false;
+  #mayHaveLostRanges = false;
+  #rangeRecalls = 0;
+  #isSharingLogged = false;
+  /** The namespaces that it has changed. */
+  readonly namespaces = new Set<string>();
+  /** For each of its applied deltas that has no response yet: resolves when other sessions have invalidated their caches. */
+  readonly invalidations = new Set<Promise<unknown>>();
+  /** It requests exclusive leases, for write-behind. */
+  buffers = false;
+  lastHeardMs = performance.now();
+  /** For status output: the client's description of itself, and its traffic in this run of the node. */
+  readonly about = { kind: "command" as ClientKind, host: "", namespaces: [] as string[], version: "", address: "" };
+  readonly knownSinceMs = performance.now();
+  requests = 0;
+  receivedBytes = 0;
+  sentBytes = 0;
+  ended = false;
+  /** As stored. Change it with update(). */
+  state = NEW_SESSION;
+  /** Meta connections so far. A request that arrived on an earlier one has been sent again, or its process is dead. */
+  generation = 0;
+  readonly #store: (state: SessionState) => void;
+  readonly #stalls: StallWatch | undefined;
+  readonly #logger: Logger | undefined;
+  /** All connections. Recalls go to `meta`. */
+  readonly connections = new Set<FrameSession>();
+  meta: FrameSession | null = null;
+  /** Functions that end pending recalls of shared leases, each mapped to a function that resends the recall. */
+  readonly #cached = new Map<() => void, () => void>();
+  /** The same for exclusive leases and ranges. */
+  readonly #buffered = new Map<() => void, () => void>();
+  /** The client has received the response to its hello, so the connection can carry recalls. */
+  #canRecall = false;
+
+  constructor(id: Uint8Array, tenant: string, store: (state: SessionState) => void, logger?: Logger, stalls?: StallWatch) {
+    this.#stalls = stalls;
+    this.#logger = logger;
+    this.id = id;
+    this.tenant = tenant;
+    this.#store = store;
+  }
+
+  /** Stores the change first. @throws NodeError */
+  update(change: Partial<SessionState>): void {
+    const state = { ...this.state, ...change };
+    // Nobody waits for a dormant session, so its leases can end without a recall.
+    if (state.phase !== "active" && this.buffers) state.marks = new Set(state.marks).add(LOST_RANGES);
+    this.#store(state);
+    this.state = state;
+  }
+
+  /** Silent for more than a minute: nobody waits for it. */
+  get isDormant(): boolean {
+    return this.state.phase !== "active";
+  }
+
+  get marks(): ReadonlySet<string> {
+    return this.state.marks;
+  }
+
+  /** Sets or clears a flag that survives a restart or failover of the node. `name` has no spaces. @throws NodeError */
+  mark(name: string, isSet: boolean): void {
+    if (this.marks.has(name) === isSet) return;
+    this.update({ marks: this.marks.symmetricDifference(new Set([name])) });
+  }
+
+  describe(): ClientInfo {
+    const nowMs = performance.now();
+    return {
+      ...this.about,
+      session: this.id,
+      tenant: this.tenant,
+      sinceMs: Math.floor(nowMs - this.knownSinceMs),
+      silentMs: Math.max(0, Math.floor(nowMs - this.lastHeardMs)),
+      connections: this.connections.size,
+      requests: this.requests,
+      receivedBytes: this.receivedBytes,
+      sentBytes: this.sentBytes,
+    };
+  }
+
+  /** Ends all pending recalls, as if the session had acknowledged them. */
+  endRecalls(): void {
+    for (const finish of [...this.#cached.keys(), ...this.#buffered.keys()]) finish();
+  }
+
+  /** The client has reconnected and dropped its cache. It must still send its batches, even those of a process that died. */
+  reconnected(connection: FrameSession): void {
+    for (const finish of [...this.#cached.keys()]) finish();
+    this.meta = connection;
+    this.generation++;
+    this.#hasDeclaredRanges = false;
+    this.#canRecall = false;
+  }
+
+  /** Records that a request arrived on this connection. */
+  heard(connection: FrameSession | null): void {
+    this.lastHeardMs = performance.now();
+    if (this.#canRecall || connection !== this.meta) return;
+    this.#canRecall = true;
+    // Shared leases too: a request of the previous connection can finish after the hello, and get one.
+    for (const ask of [...this.#buffered.values(), ...this.#cached.values()]) ask();
+  }
+
+  /** Other sessions may have written where it has buffered writes. */
+  get mayHaveLostRanges(): boolean {
+    return this.#mayHaveLostRanges || this.marks.has(LOST_RANGES);
+  }
+
+  /** It has said on its present connection where it has buffered writes. */
+  get hasDeclaredRanges(): boolean {
+    return this.#hasDeclaredRanges;
+  }
+
+  /** Call it after hello. The node knows nothing about the earlier ranges of a session that it has not resumed. */
+  greeted(usesRanges: boolean, isResumed: boolean): void {
+    this.usesRanges = usesRanges;
+    this.#mayHaveLostRanges ||= !isResumed;
+  }
+
+  /** `isSettled`: none of its buffered writes has lost its range. */
+  declaredRanges(isSettled: boolean): void {
+    this.#hasDeclaredRanges = true;
+    this.#setLostRanges(!isSettled);
+  }
+
+  formerLeasesEnded(): void {
+    if (!this.#hasDeclaredRanges && (this.usesRanges || this.generation === 0)) this.#setLostRanges(true);
+  }
+
+  #setLostRanges(isLost: boolean): void {
+    this.#mayHaveLostRanges = isLost;
+    try {
+      if (!this.ended) this.mark(LOST_RANGES, isLost);
+    } catch (error) {
+      // Other sessions cannot wait until the disk has space again.
+      this.#logger?.error({ ...this.#logFields, err: error }, "storing a session's state failed");
+    }
+  }
+
+  /** Another mount has this file open too, and one of the two has written it. */
+  sharesFile(namespace: string, ino: number): void {
+    if (this.usesRanges || this.#isSharingLogged) return;
+    this.#isSharingLogged = true;
+    this.#logger?.warn(
+      { ...this.#logFields, namespace, ino, clientVersion: this.about.version },
+      "a mount with close-to-open consistency shares a file that is being written; for POSIX order it needs release 0.5.0 or later, without consistency=cto or writeback_cache",
+    );
+  }
+
+  /** With `keepsLeases` the client flushes all its batches, for any inode, and keeps caching `inos`. */
+  recall(namespace: string, inos: number[], keepsLeases = false, onAcknowledged?: () => void): Promise<void> {
+    nodeCounts.recalls[keepsLeases ? "exclusive" : "inode"]++;
+    return this.#recall({ namespace, ino: inos[0], hasWrites: keepsLeases }, async (meta) => {
+      const asks: Promise<unknown>[] = [];
+      for (let i = 0; i === 0 || i < inos.length; i += LEASE_INOS_MAX)
+        asks.push(meta.call("recall", { ns: namespace, inos: inos.slice(i, i + LEASE_INOS_MAX), keepsLeases }, RECALL_TIMEOUT_MS));
+      await Promise.all(asks);
+      onAcknowledged?.();
+    });
+  }
+
+  async recallRange(recall: RangeRecall): Promise<ByteRange | null> {
+    nodeCounts.recalls.range++;
+    const request = { ...recall, id: ++this.#rangeRecalls };
+    const isReader = this.grant?.writes(recall.ns) === false;
+    let yielded: ByteRange | null = null;
+    await this.#recall({ namespace: recall.ns, ino: recall.ino, hasWrites: true }, async (meta) => {
+      do ({ yielded } = await meta.call("rangeRecall", request, RECALL_TIMEOUT_MS));
+      while (yielded === null && !isReader);
+    });
+    // A read-only grant that has spent its budget still gets the recall, and keeps its other ranges.
+    return yielded ?? (isReader ? recall.range : null);
+  }
+
+  /** Resolves when `send` has succeeded on some connection, or the session's leases have expired. */
+  #recall(subject: RecallSubject, send: (meta: FrameSession) => Promise<void>): Promise<void> {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const pending = subject.hasWrites ? this.#buffered : this.#cached;
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const finish = (): void => {
+      clearTimeout(timer);
+      pending.delete(finish);
+      resolve();
+    };
+    const ask = (): void => {
+      const meta = this.#canRecall ? this.meta : null;
+      if (meta === null) return;
+      send(meta).then(finish, (error) => {
+        // Closing the connection lets the leases expire.
+        if (!(error instanceof TransportError && error.kind === "closed")) this.#cutOff(meta, subject, messageOf(error));
+      });
+    };
+    const waitForEnd = (): void => {
+      const resumedAtMs = this.isDormant ? undefined : this.#stalls?.check();
+      const leftMs = Math.max(this.lastHeardMs, resumedAtMs ?? this.lastHeardMs) + LEASE_MS + LEASE_MARGIN_MS - performance.now();
+      if (leftMs > 0) {
+        timer = setTimeout(waitForEnd, leftMs);
+        return;
+      }
+      if (subject.hasWrites) this.#expireRanges(subject);
+      finish();
+    };
+    pending.set(finish, ask);
+    waitForEnd();
+    ask();
+    return this.grant?.limitRecall(subject.namespace, promise) ?? promise;
+  }
+
+  /** The client learns of the loss from its declaration on a new connection, before it can flush over newer data. */
+  #expireRanges(subject: RecallSubject): void {
+    if (this.#hasDeclaredRanges) this.#cutOff(this.meta, subject, "it was silent until its leases expired");
+    this.#hasDeclaredRanges = false;
+    this.formerLeasesEnded();
+  }
+
+  #cutOff(meta: FrameSession | null, { namespace, ino }: RecallSubject, cause: string): void {
+    this.#logger?.warn({ ...this.#logFields, namespace, ino, cause }, "cut off a client that did not acknowledge a recall");
+    meta?.close("a recall was not acknowledged");
+  }
+
+  get #logFields(): object {
+    return { tenant: this.tenant, session: this.id.toHex(), remoteAddress: this.about.address, host: this.about.host };
+  }
+}

@@ -1,0 +1,223 @@
+/** Silent sessions on fake timers, with a real tenant and the node's real database. */
+
+import { afterEach, beforeEach, expect, jest, test } from "bun:test";
+import { MIB, SESSION_TIMEOUT_MS } from "../../../common/protocol/limits.ts";
+import type { Delta } from "../../../common/protocol/messages.ts";
+import { inodeKey, orphanKey } from "../../../common/protocol/model/record-keys.ts";
+import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
+import { HOLDS_DUPLICATES } from "../../datadir/session-state.ts";
+import { makeDelta } from "../../metadata/testing/deltas.ts";
+import { ChunkHolds } from "../../tenant/references/chunk-holds.ts";
+import type { Session } from "./session.ts";
+import { randomSessionId, TestNode } from "../../testing/node.ts";
+import { Sessions } from "./sessions.ts";
+import type { Tenant } from "../../tenant/tenant.ts";
+
+const NS = "default";
+const MINUTE_MS = 60_000;
+const HOUR_MS = 60 * MINUTE_MS;
+const SESSIONS_MAX = 3;
+const ORPHAN = 5;
+const CHUNK = new Uint8Array(32).fill(7);
+
+let node: TestNode;
+let tenant: Tenant;
+let sessions: Sessions;
+let errors: object[];
+
+/** Simulates a node restart: the database stays, and all holds are lost. */
+function restart(): void {
+  sessions?.close();
+  Object.assign(tenant, { holds: new ChunkHolds() });
+  const logger = { info: () => {}, error: (fields: object) => void errors.push(fields) };
+  sessions = new Sessions(node.node.database, new Map([[tenant.name, tenant]]), logger, SESSION_TIMEOUT_MS, SESSIONS_MAX);
+  sessions.load();
+}
+
+beforeEach(async () => {
+  node = await TestNode.start({ scrubBytesPerSecond: 0 });
+  // It would pause on a fake timer, and the node could not stop.
+  await node.node.collector.stop();
+  tenant = await node.node.tenant("acme");
+  errors = [];
+  jest.useFakeTimers();
+  restart();
+});
+
+afterEach(async () => {
+  sessions.close();
+  jest.restoreAllMocks();
+  jest.useRealTimers();
+  await node.stop();
+  expect(errors).toEqual([]);
+});
+
+const turn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
+
+/** Advances the clock, and waits for the work that this triggers. */
+async function pass(ms: number): Promise<void> {
+  jest.advanceTimersByTime(ms);
+  do {
+    await turn();
+    jest.advanceTimersByTime(1);
+  } while (sessions.all.some(({ ended }) => ended));
+}
+
+/** Says hello and loses the connection. */
+function visit(id = randomSessionId()): { session: Session; resumed: boolean } {
+  const connection = { connection: { remoteAddress: "127.0.0.1:1" }, close: () => {} } as unknown as FrameSession;
+  const { session, resumed } = sessions.hello(id, tenant.name, "meta", connection);
+  sessions.disconnected(session as Session, connection);
+  return { session: session as Session, resumed };
+}
+
+function commit(session: Session, delta: Delta): ReturnType<Tenant["commit"]> {
+  sessions.uses(session, NS, true);
+  return tenant.commit(tenant.namespace(NS), { id: session.id, session, generation: session.generation }, delta);
+}
+
+function orphanDelta({ id }: Session): Delta {
+  const put = (key: Uint8Array, link: number) => ({ key, link, chunks: [], value: new Uint8Array(1) });
+  const checks = [{ kind: "absent", key: inodeKey(ORPHAN) } as const];
+  return makeDelta(1, { checks, puts: [put(inodeKey(ORPHAN), 0), put(orphanKey(id, ORPHAN), ORPHAN)], leases: [ORPHAN] });
+}
+
+/** A session with a deleted open file and an uncommitted chunk. */
+async function busySession(): Promise<Session> {
+  const { session } = visit();
+  expect(await commit(session, orphanDelta(session))).toMatchObject({ ok: true, replayed: false });
+  tenant.holds.hold(session.id, CHUNK);
+  return session;
+}
+
+async function hasOrphan(): Promise<boolean> {
+  return (await tenant.namespace(NS).shard.get([inodeKey(ORPHAN)], MIB))?.[0] !== null;
+}
+
+test("a new session is stored together with its mark", () => {
+  const id = randomSessionId();
+  const connection = { connection: { remoteAddress: "127.0.0.1:1" }, close: () => {} } as unknown as FrameSession;
+  const laterWrite = jest.spyOn(node.node.database, "setSessionState");
+  expect(sessions.hello(id, tenant.name, "meta", connection, "grant").session?.marks).toEqual(new Set(["grant"]));
+  expect(laterWrite).not.toHaveBeenCalled();
+  restart();
+  expect(sessions.find(id)?.marks).toEqual(new Set(["grant"]));
+});
+
+test("[SHARE-9] a silent session keeps its deleted open files and chunks for a day, and its applied delta ids after that", async () => {
+  const session = await busySession();
+  tenant.space.credits.set(session.id, MIB);
+  await pass(23 * HOUR_MS);
+  expect([await hasOrphan(), tenant.holds.isHeld(CHUNK)]).toEqual([true, true]);
+  expect([session.leaseCount, tenant.space.credits.bytes]).toEqual([1, 0]);
+  await pass(HOUR_MS + MINUTE_MS);
+  await pass(11 * MINUTE_MS);
+  tenant.holds.endOld(false);
+  expect([await hasOrphan(), tenant.holds.isHeld(CHUNK)]).toEqual([false, false]);
+  expect(sessions.describe(null)).toEqual([]);
+  restart();
+  const back = visit(session.id);
+  expect(back.resumed).toBeTrue();
+  expect(await commit(back.session, orphanDelta(session))).toMatchObject({ ok: true, replayed: true });
+  expect(await hasOrphan()).toBeFalse();
+});
+
+test("[SHARE-9] a dormant session survives restarts, delays nobody after them, and still expires after a day", async () => {
+  const putAtMs = Date.now();
+  const session = await busySession();
+  session.mark("kept", true);
+  await pass(12 * HOUR_MS);
+  const grace = jest.spyOn(tenant, "startGrace");
+  restart();
+  restart();
+  expect(grace).not.toHaveBeenCalled();
+  expect(tenant.namespace(NS).leases.exclusive.isEmpty).toBeTrue();
+  expect([...(sessions.all[0]?.marks ?? [])]).toEqual(["kept", "lost-ranges"]);
+  await pass(11 * HOUR_MS);
+  expect([await hasOrphan(), tenant.holds.isExpected(putAtMs), tenant.holds.isExpected(putAtMs + HOUR_MS)]).toEqual([true, true, false]);
+  await pass(HOUR_MS + MINUTE_MS);
+  expect([await hasOrphan(), tenant.holds.isExpected(putAtMs)]).toEqual([false, false]);
+});
+
+test("a session that has returned is waited for again after a restart", async () => {
+  const { session } = visit();
+  await pass(2 * MINUTE_MS);
+  expect(session.isDormant).toBeTrue();
+  visit(session.id);
+  const grace = jest.spyOn(tenant, "startGrace");
+  restart();
+  expect(grace).toHaveBeenCalledTimes(1);
+});
+
+test("[SHARE-9] when space is short, a dormant session loses its deleted open files and chunks; an active one does not", async () => {
+  await busySession();
+  jest.spyOn(tenant.chunks, "space").mockReturnValue({ totalBytes: 100 * MIB, freeBytes: 4 * MIB });
+  await pass(MINUTE_MS / 2);
+  expect([await hasOrphan(), tenant.holds.isHeld(CHUNK)]).toEqual([true, true]);
+  await pass(MINUTE_MS);
+  await pass(MINUTE_MS);
+  expect([await hasOrphan(), tenant.holds.isHeld(CHUNK)]).toEqual([false, false]);
+});
+
+test("a client that is out of space gets the space of a dormant session, unless it asks for more than the disk has", async () => {
+  await busySession();
+  jest.spyOn(tenant.chunks, "space").mockReturnValue({ totalBytes: 100 * MIB, freeBytes: 40 * MIB });
+  await pass(2 * MINUTE_MS);
+  const { session } = visit();
+  const hasOrphanAfter = async (bytes: number): Promise<boolean> => {
+    expect((await tenant.space.credit(session, bytes, bytes)).granted).toBe(40 * MIB);
+    await tenant.space.credit(session, 0, 0);
+    await pass(3_000);
+    return await hasOrphan();
+  };
+  expect([await hasOrphanAfter(200 * MIB), await hasOrphanAfter(50 * MIB)]).toEqual([true, false]);
+});
+
+test("[SHARE-9] at the session limit, the session that has been silent longest is evicted", async () => {
+  const ids = [];
+  for (let i = 0; i < SESSIONS_MAX; i++) {
+    ids.push(visit().session.id);
+    await pass(1_000);
+  }
+  expect(() => visit()).toThrow("unmount the unused ones");
+  await pass(2 * MINUTE_MS);
+  ids.push(visit().session.id);
+  await pass(0);
+  expect(sessions.all.map(({ id }) => id)).toEqual(ids.slice(1));
+});
+
+test("[ATOMIC-7] a delta that arrived on a replaced connection is not applied", async () => {
+  const { session } = visit();
+  const late = commit(session, orphanDelta(session));
+  visit(session.id);
+  expect(await late.catch(({ code }) => code)).toBe("session_lost");
+  expect(await hasOrphan()).toBeFalse();
+});
+
+test("[SPACE-4] a tenant that moves to another node leaves no space reserved on this one", async () => {
+  const { session } = visit();
+  await tenant.space.credit(session, MIB, MIB);
+  expect(tenant.chunks.promised.bytes).toBe(MIB);
+  sessions.drop(tenant.name);
+  expect(tenant.chunks.promised.bytes).toBe(0);
+});
+
+test("[SPACE-2] after a restart, chunks of any age are kept only for a session with an uncommitted duplicate", async () => {
+  const longAgoMs = Date.now() - 100 * HOUR_MS;
+  const uploadDuplicate = (): Session => {
+    const { session } = visit();
+    tenant.holds.hold(session.id, CHUNK);
+    tenant.holds.stored(session.id, CHUNK, true);
+    session.mark(HOLDS_DUPLICATES, true);
+    return session;
+  };
+  const isKeptAfterRestart = async (): Promise<boolean> => {
+    await pass(MINUTE_MS / 2);
+    restart();
+    return tenant.holds.isExpected(longAgoMs);
+  };
+  tenant.holds.settle(uploadDuplicate().id, [CHUNK], true);
+  expect(await isKeptAfterRestart()).toBeFalse();
+  uploadDuplicate();
+  expect([await isKeptAfterRestart(), await isKeptAfterRestart()]).toEqual([true, true]);
+});

@@ -1,0 +1,542 @@
+/**
+ * Starts, resumes and ends the sessions of all tenants; session.ts is one session. Sessions are stored, so that a restarted node knows
+ * whose deleted open files it keeps, and which clients may still hold leases from its previous run.
+ *
+ * A silent session keeps its state for a day or until another client needs it, as on a courteous NFSv4 server. session-state.ts has the
+ * phases.
+ *
+ *   space credit                released after a minute; a client requests it again on every new connection
+ *   leases                      until another client changes the inode, and within a budget
+ *   locks                       until another client requests a conflicting one (locks/)
+ *   deleted open files, chunks  until another client is refused space, or the disk or the tenant's quota is almost full
+ *   applied delta ids           beyond the day, until the tenant's session limit is reached
+ */
+
+import type { Logger } from "../../../common/log.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import { LEASE_MS, MIB, RESPONSE_RECORDS_MAX, ROOT_INO, SESSION_ID_BYTES, SESSION_TIMEOUT_MS } from "../../../common/protocol/limits.ts";
+import type { ClientInfo, ClientRole } from "../../../common/protocol/messages.ts";
+import { KEY_KIND_ORPHAN, NODE_SESSION_ID, orphanPrefix, prefixEnd } from "../../../common/protocol/model/record-keys.ts";
+import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
+import type { NodeDatabase } from "../../datadir/node-database.ts";
+import { formatSessionState, HOLDS_DUPLICATES, NEW_SESSION, parseSessionState, uncommittedTimes } from "../../datadir/session-state.ts";
+import type { Shard } from "../../metadata/engine.ts";
+import { unlessCorrupt } from "../../metadata/tables/errors.ts";
+import type { Namespace } from "../../tenant/namespace-set.ts";
+import type { GrantValidity } from "../../access/grant.ts";
+import { Session } from "./session.ts";
+import { StallWatch } from "./stall-watch.ts";
+import type { Tenant } from "../../tenant/tenant.ts";
+
+const SWEEP_MS = 2_000;
+/** A session without a connection becomes dormant after this much silence. */
+export const DORMANT_AFTER_MS = 60_000;
+/** A connected client that is silent for this long is presumed dead, as after a host crash. */
+const SILENT_CONNECTION_MS = 2 * DORMANT_AFTER_MS;
+/** The stored time of a session that uploads chunks is at most this old. Each update is a write to the node's disk. */
+const PUT_PRECISION_MS = 1_800_000;
+/** Leases that a tenant's dormant sessions may keep: a quarter of its budget (leases.ts). */
+const DORMANT_LEASES_MAX = 524_288;
+/** Sessions whose state one sweep stores, each with an fsync. */
+const UPDATES_PER_SWEEP = 64;
+/** Dormant sessions give up their space when less than this part of the disk or quota is free, and less than SHORT_MAX_BYTES. */
+const SHORT_PART = 0.05;
+const SHORT_MAX_BYTES = 64 * 1024 * MIB;
+/** One for each mount and each running command. */
+const SESSIONS_PER_TENANT_MAX = 16_384;
+/** Orphans deleted per commit. */
+const ORPHANS_PER_DELTA = 256;
+
+/** Persistent storage of sessions. */
+export type SessionStore = Pick<
+  NodeDatabase,
+  | "sessions"
+  | "addSession"
+  | "removeSession"
+  | "addSessionNamespace"
+  | "namespacesOfSession"
+  | "addBuffering"
+  | "isBuffering"
+  | "sessionState"
+  | "setSessionState"
+>;
+
+function nameOf(id: Uint8Array): string {
+  return id.toHex();
+}
+
+export class Sessions {
+  readonly #database: SessionStore;
+  readonly #tenants: ReadonlyMap<string, Tenant>;
+  readonly #logger: Logger;
+  readonly #timeoutMs: number;
+  readonly #dormantAfterMs: number;
+  readonly #perTenantMax: number;
+  readonly #sessions = new Map<string, Session>();
+  readonly #stalls = new StallWatch();
+  readonly #sweeper: ReturnType<typeof setInterval>;
+  /** By tenant: sessions of the previous run that have not reconnected, and a function that ends the wait. */
+  readonly #awaited = new Map<string, { ids: Set<string>; over: () => void }>();
+  /** Found through their deleted open files in a restored backup: their clients are not expected back. */
+  readonly #adopted = new WeakSet<Session>();
+  /** Dormant sessions whose deleted open files and chunks were given up. */
+  readonly #reclaimed = new WeakSet<Session>();
+  /** performance.now() at which a dormant session expires. */
+  readonly #expiresAtMs = new WeakMap<Session, number>();
+  /** Session.receivedBytes when its time was last stored. */
+  readonly #recordedBytes = new WeakMap<Session, number>();
+  #isReclaiming = false;
+
+  constructor(
+    database: SessionStore,
+    tenants: ReadonlyMap<string, Tenant>,
+    logger: Logger,
+    timeoutMs = SESSION_TIMEOUT_MS,
+    perTenantMax = SESSIONS_PER_TENANT_MAX,
+  ) {
+    this.#perTenantMax = perTenantMax;
+    this.#dormantAfterMs = Math.min(DORMANT_AFTER_MS, timeoutMs);
+    this.#database = database;
+    this.#tenants = tenants;
+    this.#logger = logger;
+    this.#timeoutMs = timeoutMs;
+    this.#sweeper = setInterval(() => this.#sweep(), Math.min(SWEEP_MS, timeoutMs));
+    this.#sweeper.unref();
+  }
+
+  /** Restores the sessions of the node's previous run. Call it once, before the first client connects. */
+  load(): void {
+    for (const { session, tenant } of this.#database.sessions()) this.#restore(session, tenant);
+    for (const tenant of this.#tenants.values()) this.#await(tenant);
+  }
+
+  /** Restores one tenant's sessions after a failover to this node. */
+  take(tenant: Tenant): void {
+    for (const stored of this.#database.sessions()) if (stored.tenant === tenant.name) this.#restore(stored.session, tenant.name);
+    this.#await(tenant);
+  }
+
+  /** Forgets a tenant's sessions, which continue on its new owner. */
+  drop(tenant: string): void {
+    for (const [name, session] of [...this.#sessions]) {
+      if (session.tenant !== tenant) continue;
+      session.endRecalls();
+      session.ended = true;
+      // The space that is promised on the store is counted across tenants, and outlives this one.
+      this.#tenants.get(tenant)?.endCredits(session.id);
+      this.#sessions.delete(name);
+    }
+    this.#awaited.get(tenant)?.over();
+  }
+
+  #restore(id: Uint8Array, tenant: string): void {
+    const session = this.#add(id, tenant);
+    for (const name of this.#database.namespacesOfSession(id)) session.namespaces.add(name);
+    session.buffers = this.#database.isBuffering(id);
+    session.state = parseSessionState(this.#database.sessionState(id));
+    const nowMs = Date.now();
+    const { phase, heardAtMs } = session.state;
+    const knownAtMs = Math.min(heardAtMs ?? nowMs, nowMs);
+    if (session.isDormant) session.lastHeardMs -= Math.max(nowMs - knownAtMs, this.#dormantAfterMs);
+    if (phase === "expired") return;
+    // The client gets a minute to return, however long the node was down.
+    if (phase === "dormant")
+      this.#expiresAtMs.set(session, Math.max(session.lastHeardMs + this.#timeoutMs, performance.now() + this.#dormantAfterMs));
+    this.#tenants.get(tenant)?.holds.expect(id, ...uncommittedTimes(session.state));
+  }
+
+  /** Blocks commits until all sessions have reconnected or their leases have expired. Reads wait for the sessions' batches. */
+  #await(tenant: Tenant): void {
+    const { name } = tenant;
+    const own = [...this.#sessions.values()].filter((session) => session.tenant === name);
+    tenant.locks.awaitDeclarations(own);
+    tenant.mounts.awaitReturn(own);
+    // The leases of dormant sessions ended long ago.
+    const active = own.filter((session) => !session.isDormant);
+    const ids = new Set(active.map(({ id }) => nameOf(id)));
+    if (ids.size === 0) return;
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const timer = setTimeout(resolve, LEASE_MS);
+    this.#awaited.set(name, { ids, over: resolve });
+    tenant.startGrace(
+      promise.then(() => {
+        clearTimeout(timer);
+        this.#awaited.delete(name);
+      }),
+    );
+    tenant.space.credits.awaitDeclarations(ids, LEASE_MS);
+    for (const session of active) {
+      if (!session.buffers) continue;
+      for (const namespace of tenant.namespaces())
+        if (session.namespaces.has(namespace.name)) namespace.leases.exclusive.awaitReturn(session);
+    }
+  }
+
+  /**
+   * Call at a namespace's first open in this run. A backup is restored without its sessions, so unknown sessions may have left deleted open
+   * files in it.
+   */
+  async adopt(tenant: string, namespace: string, shard: Shard): Promise<void> {
+    for (const id of await orphanSessions(shard)) {
+      const known = this.#sessions.get(nameOf(id));
+      const session = known ?? this.#add(id, tenant);
+      if (known === undefined) this.#adopted.add(session);
+      session.namespaces.add(namespace);
+    }
+  }
+
+  /** Records that the session is about to change the namespace and, if `buffers`, may get exclusive leases. @throws NodeError */
+  uses(session: Session, namespace: string, buffers: boolean): void {
+    if (!session.namespaces.has(namespace)) {
+      this.#database.addSessionNamespace(session.id, namespace);
+      session.namespaces.add(namespace);
+    }
+    if (!buffers || session.buffers) return;
+    this.#database.addBuffering(session.id);
+    session.buffers = true;
+  }
+
+  #add(id: Uint8Array, tenant: string): Session {
+    const session = new Session(
+      id,
+      tenant,
+      (state) => this.#database.setSessionState(id, formatSessionState(state)),
+      this.#logger,
+      this.#stalls,
+    );
+    this.#sessions.set(nameOf(id), session);
+    return session;
+  }
+
+  /**
+   * Handles hello. A meta connection creates or resumes the session; a data connection joins it if it exists.
+   * @param mark of a new session. It is stored with it, so that no crash leaves the session without.
+   * @throws NodeError "not_authorized" for another tenant's session
+   */
+  hello(
+    id: Uint8Array,
+    tenant: string,
+    role: ClientRole,
+    connection: FrameSession,
+    mark?: string,
+  ): { session: Session | null; resumed: boolean } {
+    const name = nameOf(id);
+    let session = this.#sessions.get(name);
+    if (session !== undefined && session.tenant !== tenant) throw new NodeError("not_authorized", "the session belongs to another tenant");
+    if (id.every((byte) => byte === 0)) throw new NodeError("bad_request", "a session id must be random");
+    if (session?.ended) throw new NodeError("shutting_down", "the session is being ended: try again");
+    const resumed = session !== undefined;
+    if (session !== undefined) this.#wake(session);
+    if (role !== "meta") {
+      if (session !== undefined) this.#join(session, connection);
+      return { session: session ?? null, resumed };
+    }
+    if (session === undefined) {
+      this.#evictIfFull(tenant);
+      const kept = id.slice();
+      const state = mark === undefined ? NEW_SESSION : { ...NEW_SESSION, marks: new Set([mark]) };
+      this.#database.addSession(kept, tenant, mark === undefined ? undefined : formatSessionState(state));
+      session = this.#add(kept, tenant);
+      session.state = state;
+    }
+    this.#tenants.get(tenant)?.holds.returned(id);
+    this.#join(session, connection);
+    // Recalls on the old connection may be lost, so the client has dropped its caches. Drop its leases too.
+    for (const namespace of this.#namespacesOf(session)) namespace.leases.reconnected(session);
+    this.#tenants.get(tenant)?.locks.reconnected(session);
+    session.meta?.close("the session has a new connection");
+    session.reconnected(connection);
+    this.#returned(tenant, name);
+    return { session, resumed };
+  }
+
+  /** Busiest first. A null `tenant` selects all tenants. */
+  describe(tenant: string | null): ClientInfo[] {
+    const found = this.all.filter((session) => tenant === null || session.tenant === tenant);
+    const described = found.map((session) => {
+      const client = session.describe();
+      return { ...client, namespaces: client.namespaces.map((ns) => this.#tenants.get(session.tenant)?.currentName(ns) ?? ns) };
+    });
+    return described.sort((a, b) => b.requests - a.requests);
+  }
+
+  find(id: Uint8Array): Session | undefined {
+    return this.#sessions.get(nameOf(id));
+  }
+
+  /** Without the expired ones. */
+  get all(): Session[] {
+    return [...this.#sessions.values()].filter(({ state }) => state.phase !== "expired");
+  }
+
+  /** At the tenant's limit, ends the session that has been silent longest. @throws NodeError "too_many": none is dormant */
+  #evictIfFull(tenant: string): void {
+    let count = 0;
+    let oldest: Session | null = null;
+    for (const session of this.#sessions.values()) {
+      if (session.tenant !== tenant || session.ended) continue;
+      count++;
+      if (session.isDormant && (oldest === null || session.lastHeardMs < oldest.lastHeardMs)) oldest = session;
+    }
+    if (count < this.#perTenantMax) return;
+    if (oldest === null) throw new NodeError("too_many", `tenant ${tenant} has ${this.#perTenantMax} sessions: unmount the unused ones`);
+    this.#endOrLog(oldest, true);
+  }
+
+  /** Stored before the session gets a lease, or the node's next run would not wait for it. @throws NodeError */
+  #wake(session: Session): void {
+    if (this.#adopted.has(session)) this.#database.addSession(session.id, session.tenant);
+    this.#adopted.delete(session);
+    if (!session.isDormant) return;
+    session.update({ phase: "active", heardAtMs: null });
+    this.#reclaimed.delete(session);
+    this.#logger.info(this.#logFields(session), "silent session resumed");
+  }
+
+  #join(session: Session, connection: FrameSession): void {
+    session.connections.add(connection);
+    session.lastHeardMs = performance.now();
+    session.about.address = connection.connection.remoteAddress;
+  }
+
+  disconnected(session: Session, connection: FrameSession): void {
+    session.connections.delete(connection);
+    if (session.meta === connection) session.meta = null;
+  }
+
+  #returned(tenant: string, name: string): void {
+    const awaited = this.#awaited.get(tenant);
+    if (awaited === undefined) return;
+    awaited.ids.delete(name);
+    if (awaited.ids.size === 0) awaited.over();
+  }
+
+  #namespacesOf(session: Session): Namespace[] {
+    return this.#tenants.get(session.tenant)?.namespaces() ?? [];
+  }
+
+  get #reclaimable(): Session[] {
+    return [...this.#sessions.values()].filter((session) => session.state.phase === "dormant" && !this.#reclaimed.has(session));
+  }
+
+  #sweep(): void {
+    this.#stalls.check();
+    let updates = 0;
+    for (const session of this.#sessions.values()) {
+      if (updates >= UPDATES_PER_SWEEP) break;
+      try {
+        if (!session.ended && this.#age(session)) updates++;
+      } catch (error) {
+        updates++;
+        this.#logger.error({ err: error, tenant: session.tenant }, "storing a session's state failed");
+      }
+    }
+    if (this.#isReclaiming) return;
+    this.#isReclaiming = true;
+    void this.#reclaimSpace().finally(() => {
+      this.#isReclaiming = false;
+    });
+  }
+
+  /** Moves a session to its next phase when that is due. Returns whether it stores anything. @throws NodeError */
+  #age(session: Session): boolean {
+    const nowMs = performance.now();
+    const { phase } = session.state;
+    if (phase === "expired") return false;
+    if (phase === "dormant") {
+      if (nowMs < (this.#expiresAtMs.get(session) ?? 0)) return false;
+      // A session that has never committed has no delta to retry.
+      if (session.namespaces.size === 0) this.#endOrLog(session, true);
+      else this.#expire(session).catch((error: unknown) => this.#logFailure(session, error));
+      return true;
+    }
+    const silentMs = nowMs - session.lastHeardMs;
+    if (silentMs > SILENT_CONNECTION_MS) for (const connection of session.connections) connection.close("silent for too long");
+    if (session.connections.size > 0 || silentMs <= this.#dormantAfterMs)
+      return this.#recordUploads(session) || this.#endDuplicates(session);
+    if (this.#adopted.has(session)) {
+      this.#endOrLog(session, true);
+      return true;
+    }
+    this.#makeDormant(session, silentMs);
+    // With a short timeout it has expired already.
+    this.#age(session);
+    return true;
+  }
+
+  /** The node's next run knows a session's uncommitted chunks only by their time. */
+  #recordUploads(session: Session): boolean {
+    if (session.receivedBytes === (this.#recordedBytes.get(session) ?? 0)) return false;
+    if (Date.now() - (session.state.putAtMs ?? 0) < PUT_PRECISION_MS) return false;
+    this.#recordedBytes.set(session, session.receivedBytes);
+    session.update({ putAtMs: Date.now() });
+    return true;
+  }
+
+  #endDuplicates(session: Session): boolean {
+    if (!session.marks.has(HOLDS_DUPLICATES) || this.#tenants.get(session.tenant)?.holds.mayHoldDuplicates(session.id) !== false)
+      return false;
+    session.mark(HOLDS_DUPLICATES, false);
+    return true;
+  }
+
+  #makeDormant(session: Session, silentMs: number): void {
+    session.endRecalls();
+    this.#returned(session.tenant, nameOf(session.id));
+    let leases = session.leaseCount;
+    for (const other of this.#sessions.values()) if (other.tenant === session.tenant && other.isDormant) leases += other.leaseCount;
+    if (leases > DORMANT_LEASES_MAX) for (const namespace of this.#namespacesOf(session)) namespace.leases.releaseAll(session);
+    // Before the state is stored, which may fail for lack of space.
+    this.#tenants.get(session.tenant)?.endCredits(session.id);
+    session.update({ phase: "dormant", heardAtMs: Math.floor(Date.now() - silentMs) });
+    this.#expiresAtMs.set(session, performance.now() + this.#timeoutMs - this.#dormantAfterMs);
+    this.#logger.info(this.#logFields(session), "session is silent: its state is kept until another client needs it, or for a day");
+  }
+
+  /** When space is short, frees the deleted open files and uncommitted chunks of dormant sessions. Never rejects. */
+  async #reclaimSpace(): Promise<void> {
+    for (const [name, sessions] of Map.groupBy(this.#reclaimable, ({ tenant }) => tenant)) {
+      const tenant = this.#tenants.get(name);
+      try {
+        if (tenant === undefined || !(await isShortOfSpace(tenant))) continue;
+        for (const session of sessions) await this.#reclaim(tenant, session);
+      } catch (error) {
+        this.#logger.error({ err: error, tenant: name }, "freeing the space of silent sessions failed");
+      }
+    }
+  }
+
+  async #reclaim(tenant: Tenant, session: Session): Promise<void> {
+    if (session.ended || session.state.phase !== "dormant") return;
+    await this.#exclusively(session, async () => {
+      tenant.holds.end(session.id, false);
+      tenant.mounts.stopAwaiting(session);
+      for (const namespace of tenant.namespaces()) namespace.leases.releaseAll(session);
+      for (const namespace of this.#usedBy(session)) await unlessCorrupt(() => this.#deleteOrphans(namespace, session.id));
+      this.#reclaimed.add(session);
+    });
+    this.#logger.info(
+      this.#logFields(session),
+      "space is short: the deleted open files and uncommitted chunks of a silent session were freed",
+    );
+  }
+
+  async #expire(session: Session): Promise<void> {
+    await this.#exclusively(session, async () => {
+      await this.#release(session, true);
+      session.update({ phase: "expired" });
+    });
+    this.#logger.info(this.#logFields(session), "session expired");
+  }
+
+  /** The session's client is told to retry while `work` runs. */
+  async #exclusively(session: Session, work: () => Promise<void>): Promise<void> {
+    session.ended = true;
+    try {
+      await work();
+    } finally {
+      // Unless the tenant has moved to another node.
+      session.ended = this.#sessions.get(nameOf(session.id)) !== session;
+    }
+  }
+
+  #usedBy(session: Session): Namespace[] {
+    return this.#namespacesOf(session).filter(({ name }) => session.namespaces.has(name));
+  }
+
+  /** Releases everything except the session's applied delta ids. */
+  async #release(session: Session, lost: boolean): Promise<void> {
+    const tenant = this.#tenants.get(session.tenant);
+    if (tenant === undefined) return;
+    tenant.mounts.stopAwaiting(session);
+    for (const namespace of tenant.namespaces()) namespace.leases.releaseAll(session);
+    // First, because deleting can fail for lack of the space that these hold.
+    tenant.holds.end(session.id, lost);
+    tenant.endCredits(session.id);
+    for (const namespace of this.#usedBy(session)) await unlessCorrupt(() => this.#deleteOrphans(namespace, session.id));
+    tenant.locks.end(session);
+  }
+
+  /**
+   * Ends a session, and releases its leases, deleted open files, applied delta ids and chunk holds. `lost`: the client did not say bye. The
+   * next sweep retries after a failure.
+   */
+  async end(session: Session, lost = false): Promise<void> {
+    if (session.ended) return;
+    session.endRecalls();
+    this.#returned(session.tenant, nameOf(session.id));
+    await this.#exclusively(session, async () => {
+      await this.#release(session, lost);
+      for (const { shard } of this.#usedBy(session)) await unlessCorrupt(() => shard.forgetSession(session.id));
+      this.#database.removeSession(session.id);
+      this.#sessions.delete(nameOf(session.id));
+    });
+    this.#logger.info({ ...this.#logFields(session), lost }, "session ended");
+  }
+
+  #logFields({ tenant, id, about }: Session): object {
+    return { tenant, session: nameOf(id), remoteAddress: about.address, host: about.host };
+  }
+
+  #logFailure({ tenant }: Session, error: unknown): void {
+    this.#logger.error({ err: error, tenant }, "ending a session failed");
+  }
+
+  /** Uploads can outlast their session, or never have one. Call this regularly; see ChunkHolds.endAbandoned. */
+  endAbandonedUploads(hasEnded: (grant: GrantValidity) => boolean): void {
+    const hasSession = (name: string): boolean => (this.#sessions.get(name)?.state.phase ?? "expired") !== "expired";
+    for (const { holds } of this.#tenants.values()) holds.endAbandoned(hasSession, hasEnded);
+  }
+
+  /** Ends all sessions of a tenant. Requests that wait for their leases proceed at once. */
+  endAll(tenant: string): void {
+    for (const session of this.#sessions.values()) if (session.tenant === tenant) this.#endOrLog(session, false);
+  }
+
+  #endOrLog(session: Session, lost: boolean): void {
+    this.end(session, lost).catch((error: unknown) => this.#logFailure(session, error));
+  }
+
+  async #deleteOrphans(namespace: Namespace, id: Uint8Array): Promise<void> {
+    const prefix = orphanPrefix(id);
+    for (;;) {
+      const { records } = await namespace.shard.range(prefix, prefixEnd(prefix), ORPHANS_PER_DELTA, MIB);
+      if (records.length === 0) return;
+      const links = records.map(({ record }) => record.link).filter((ino) => ino > ROOT_INO);
+      await namespace.unlinked.delete(
+        records.map(({ key }) => key),
+        links,
+      );
+    }
+  }
+
+  close(): void {
+    clearInterval(this.#sweeper);
+    for (const { over } of this.#awaited.values()) over();
+  }
+}
+
+async function isShortOfSpace(tenant: Tenant): Promise<boolean> {
+  if (performance.now() - tenant.space.refusedAtMs < 2 * SWEEP_MS) return true;
+  const { totalBytes, freeBytes } = await tenant.space.left(NODE_SESSION_ID);
+  if (freeBytes < Math.min(totalBytes * SHORT_PART, SHORT_MAX_BYTES)) return true;
+  const freeInodes = await tenant.space.freeInodes();
+  return freeInodes !== null && freeInodes <= (freeInodes + (await tenant.knownUsage()).inodes) * SHORT_PART;
+}
+
+/** Sessions that have deleted-but-open inodes in the shard. */
+async function orphanSessions(shard: Shard): Promise<Uint8Array[]> {
+  const found: Uint8Array[] = [];
+  const all = new Uint8Array([KEY_KIND_ORPHAN]);
+  const end = prefixEnd(all);
+  for (let from: Uint8Array = all; ; ) {
+    const { records } = await shard.range(from, end, RESPONSE_RECORDS_MAX, MIB);
+    const first = records[0];
+    if (first === undefined) return found;
+    const id = first.key.slice(1, 1 + SESSION_ID_BYTES);
+    if (id.length === SESSION_ID_BYTES && id.some((byte) => byte !== 0)) found.push(id);
+    const next = prefixEnd(id.length === SESSION_ID_BYTES ? orphanPrefix(id) : first.key);
+    if (next === null) return found;
+    from = next;
+  }
+}

@@ -1,0 +1,97 @@
+/** The corruption that this node knows of, from reads, scrubs and other nodes. It is logged once, and is a problem in `status` until it is gone. */
+import { z } from "zod";
+import type { Logger } from "../../../common/log.ts";
+import type { NodeError } from "../../../common/protocol/errors.ts";
+
+/** Corrupt records of one shard, and corrupt chunks, that are remembered and logged. A failed disk can have millions. */
+const NAMED_MAX = 4_096;
+
+export interface ShardName {
+  readonly tenant: string;
+  readonly namespace: string;
+}
+
+export const savedFindingsSchema = z.object({
+  shards: z.array(z.object({ tenant: z.string(), namespace: z.string() })),
+  chunks: z.array(z.object({ tenant: z.string(), id: z.hex() })),
+});
+type SavedFindings = z.infer<typeof savedFindingsSchema>;
+type ChunkName = SavedFindings["chunks"][number];
+
+export class Findings {
+  /** Called when a shard is first known to be corrupt, possibly within the read that has found it. */
+  readonly #onCorruptShard: (tenant: string) => void;
+  readonly #logger: Logger;
+  /** By <tenant>/<namespace>. */
+  readonly #shards = new Map<string, ShardName & { readonly logged: Set<string> }>();
+  /** By <tenant>/<id>. */
+  readonly #chunks = new Map<string, ChunkName>();
+
+  constructor(logger: Logger, onCorruptShard: (tenant: string) => void = () => undefined) {
+    this.#onCorruptShard = onCorruptShard;
+    this.#logger = logger;
+  }
+
+  get shards(): ShardName[] {
+    return [...this.#shards.values()].map(({ tenant, namespace }) => ({ tenant, namespace }));
+  }
+
+  /** Referenced chunks that are corrupt or missing. */
+  get chunks(): ChunkName[] {
+    return [...this.#chunks.values()];
+  }
+
+  hasShard(tenant: string, namespace: string): boolean {
+    return this.#shards.size > 0 && this.#shards.has(`${tenant}/${namespace}`);
+  }
+
+  /** `found`: a corrupt record, the error of a corrupt database, or null if another node or an earlier run has found it. */
+  addShard(tenant: string, namespace: string, found: string | NodeError | null): void {
+    const known = this.#shards.get(`${tenant}/${namespace}`);
+    const logged = known?.logged ?? new Set<string>();
+    if (found !== null && logged.size < NAMED_MAX && !logged.has(String(found))) {
+      logged.add(String(found));
+      if (typeof found === "string") this.#logger.error({ tenant, namespace, record: found }, "a metadata record fails its checksum");
+      else this.#logger.error({ tenant, namespace, err: found }, "a metadata database is corrupt");
+    }
+    if (known !== undefined) return;
+    if (found === null) this.#logger.error({ tenant, namespace }, "this node's metadata of the namespace was reported as corrupt");
+    this.#shards.set(`${tenant}/${namespace}`, { tenant, namespace, logged });
+    this.#onCorruptShard(tenant);
+  }
+
+  /** The shard was replaced or deleted, or its corrupt records were. */
+  removeShard(tenant: string, namespace: string): void {
+    if (this.#shards.delete(`${tenant}/${namespace}`)) this.#logger.info({ tenant, namespace }, "the namespace's corrupt metadata is gone");
+  }
+
+  /** False if too many are known already. */
+  addChunk(chunk: ChunkName): boolean {
+    if (this.#chunks.size >= NAMED_MAX) return false;
+    this.#chunks.set(`${chunk.tenant}/${chunk.id}`, chunk);
+    return true;
+  }
+
+  removeChunk({ tenant, id }: ChunkName): void {
+    this.#chunks.delete(`${tenant}/${id}`);
+  }
+
+  /** Names come after the colon, where a tenant's `status` cuts a problem off. */
+  get problems(): string[] {
+    const shards = this.shards.map(({ tenant, namespace }) => `${tenant}/${namespace}`);
+    const tenants = [...new Set(this.chunks.map(({ tenant }) => tenant))];
+    return [
+      ...(shards.length === 0 ? [] : [`metadata is corrupt: see the node's log, and run kiseki fsck on ${shards.join(", ")}`]),
+      ...(tenants.length === 0 ? [] : [`chunks are corrupt or missing: run kiseki fsck --data for tenant ${tenants.join(", ")}`]),
+    ];
+  }
+
+  get saved(): SavedFindings {
+    return { shards: this.shards, chunks: this.chunks };
+  }
+
+  load({ shards, chunks }: SavedFindings): void {
+    for (const { tenant, namespace } of shards) this.addShard(tenant, namespace, null);
+    for (const chunk of chunks) this.addChunk(chunk);
+  }
+}

@@ -1,0 +1,236 @@
+/**
+ * Snapshots a running cluster's metadata from each tenant's owner, in the layout of a single node. Each namespace is consistent in itself.
+ * The owners delete no chunks while the connections to them stay open.
+ */
+
+import { mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { pollUntil } from "../../../common/async/poll.ts";
+import { issueNode } from "../../../common/pki/certificates.ts";
+import { adoptCluster } from "../../../common/pki/cluster.ts";
+import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import { type ChunkNames, namesByNumber, parseChunkName } from "../../chunks/chunk-names.ts";
+import { pagesOfParts } from "../../chunks/listing.ts";
+import { listFiles } from "../../chunks/local/list-files.ts";
+import { openStoredChunks } from "../../chunks/open-stores.ts";
+import { type ClusterFile, etcdOf, prefixOf } from "../../cluster/cluster-file.ts";
+import type { EtcdClient } from "../../cluster/etcd/client.ts";
+import { downloadGrants } from "../../cluster/grants/transfer-grants.ts";
+import { Key, parseKept } from "../../cluster/layout/key-layout.ts";
+import { copyInto, openPeer } from "../../cluster/replication/peers.ts";
+import { isShared } from "../../cluster/replication/shared-files.ts";
+import { EtcdTimeline, EtcdWentBack, readSeen } from "../../cluster/witness/etcd-timeline.ts";
+import { DataDirectory } from "../../datadir/data-directory.ts";
+import { NodeDatabase } from "../../datadir/node-database.ts";
+import { raiseFormatForShards } from "../../datadir/snapshot-format.ts";
+import { SqliteEngine } from "../../metadata/sqlite/engine.ts";
+import type { BackupSource } from "./create-backup.ts";
+import { DirectoryStore } from "./directory-store.ts";
+import type { HeldSnapshot } from "./hold-snapshot.ts";
+import { readObject, type StoredChunks } from "./stored-chunks.ts";
+
+const IDENTITY_DAYS = 1;
+/** A tenant may be in a failover. */
+const OWNER_TIMEOUT_MS = 30_000;
+const OWNER_POLL_MS = 200;
+
+/** Must be below GC_GRACE_DEFAULT_MS, because a new owner does not know of the backup and resumes deleting. */
+const OWNER_WATCH_MS = 5_000;
+
+/** The cluster's keys in etcd, without the log. */
+class Known {
+  readonly #values = new Map<string, string>();
+
+  static async read(file: ClusterFile, etcd: EtcdClient): Promise<Known> {
+    const known = new Known();
+    const prefix = prefixOf(file);
+    for (const kind of [Key.file, Key.kept, Key.names, Key.node, Key.ns, Key.owner, Key.renamed, Key.shredded, Key.tenant]) {
+      for (const { key, value } of (await etcd.list(prefix + kind.below())).values)
+        known.#values.set(key.slice(prefix.length), Buffer.from(value).toString());
+    }
+    return known;
+  }
+
+  text(key: string): string | null {
+    return this.#values.get(key) ?? null;
+  }
+
+  /** The keys under `prefix`, with that prefix removed. */
+  below(prefix: string): string[] {
+    return [...this.#values.keys()].filter((key) => key.startsWith(prefix)).map((key) => key.slice(prefix.length));
+  }
+}
+
+/** `directory` is any node's data directory, which has the object store's access settings. */
+export function clusterSource(file: ClusterFile, directory: DataDirectory): BackupSource {
+  const hold = async (work: string, stop: AbortSignal): Promise<HeldSnapshot> => {
+    await requireCurrentEtcd(file, directory);
+    return await holdCluster(file, work, stop, "backup");
+  };
+  return { hold, openChunks: () => openClusterChunks(file, directory) };
+}
+
+/** @throws EtcdWentBack, GrpcError */
+async function requireCurrentEtcd(file: ClusterFile, directory: DataDirectory): Promise<void> {
+  const etcd = etcdOf(file);
+  try {
+    const timeline = new EtcdTimeline(etcd, file, "", readSeen(directory));
+    await timeline.verify();
+    if (await timeline.isEmpty()) throw new EtcdWentBack("it is empty");
+  } finally {
+    etcd.close();
+  }
+}
+
+/**
+ * Writes the metadata as a data directory into the existing directory `work`. Only a backup includes the wrapped keys.
+ * @throws Error, one line; GrpcError, TransportError, NodeError
+ */
+export async function holdCluster(file: ClusterFile, work: string, stop: AbortSignal, purpose: "backup" | "check"): Promise<HeldSnapshot> {
+  const remedy = purpose === "backup" ? "run it again to resume" : "run it again";
+  const etcd = etcdOf(file);
+  const owners: NodeClient[] = [];
+  const lost = new AbortController();
+  /** The owners that hold the chunks for this snapshot, by tenant. */
+  const sources = new Map<string, string>();
+  const watch = setInterval(() => {
+    movedTenant(etcd, prefixOf(file), sources).then(
+      (tenant) => {
+        if (tenant !== null)
+          lost.abort(
+            new Error(`tenant ${tenant} has moved to another node, which does not hold the snapshot for the ${purpose}; ${remedy}`),
+          );
+      },
+      // Without etcd there is no failover.
+      () => undefined,
+    );
+  }, OWNER_WATCH_MS);
+  const release = async (): Promise<void> => {
+    clearInterval(watch);
+    for (const owner of owners.splice(0)) owner.abandon();
+    etcd.close();
+  };
+  try {
+    const directory = new DataDirectory(work);
+    mkdirSync(directory.tenants, { recursive: true, mode: 0o700 });
+    let known = await Known.read(file, etcd);
+    writeShared(directory, file, known);
+    if (purpose === "backup") await downloadGrants(etcd, prefixOf(file), directory.pki);
+    const tls = { ca: file.ca.cert, ...(await issueNode(file.ca, file.cluster, "backup", [], IDENTITY_DAYS)) };
+    const engine = new SqliteEngine(directory.tenants);
+    const database = new NodeDatabase(directory.database);
+    const files: HeldSnapshot["files"][number][] = [];
+    try {
+      for (const tenant of known.below(Key.shredded.below())) database.shred(tenant);
+      for (const tenant of known.below(Key.tenant.below()).filter((name) => !database.isShredded(name))) {
+        stop.throwIfAborted();
+        lost.signal.throwIfAborted();
+        const { node, address } = await ownerOf(tenant, async () => {
+          known = await Known.read(file, etcd);
+          return known;
+        });
+        const owner = await openPeer(address, tls, (reason) =>
+          lost.abort(
+            new Error(`lost the connection to the node at ${address}, which held the snapshot for the ${purpose} (${reason}); ${remedy}`),
+          ),
+        );
+        owners.push(owner);
+        sources.set(tenant, node);
+        for (const namespace of known.below(Key.ns.below(tenant))) {
+          const path = engine.fileOf(tenant, namespace);
+          mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+          try {
+            await copyInto(owner, tenant, namespace, path);
+          } catch (error) {
+            // Only etcd can prove that it was deleted meanwhile: the node may merely lag.
+            if ((await Known.read(file, etcd)).text(Key.ns(tenant, namespace)) !== null) throw error;
+            rmSync(dirname(path), { recursive: true });
+            continue;
+          }
+          const untilSec = parseKept(known.text(Key.kept(tenant, namespace)), known.text(Key.ns(tenant, namespace)) ?? "");
+          const id = untilSec === null ? namespace : (await engine.retire(tenant, namespace, untilSec)).id;
+          files.push({ file: engine.fileOf(tenant, id).slice(directory.tenants.length + 1), walBytes: 0 });
+        }
+        if (purpose === "check") {
+          // A tenant without a namespace may still have chunks.
+          mkdirSync(join(directory.tenants, tenant), { recursive: true, mode: 0o700 });
+          continue;
+        }
+        const { keys } = (await owner.call("replicaKeys", { tenant })).response;
+        for (const { epoch, wrapped } of keys) database.addKey(tenant, epoch, wrapped);
+        const names = known.text(Key.names(tenant));
+        if (names !== null) writeFileSync(join(directory.tenants, tenant, "renamed.json"), names, { mode: 0o600 });
+      }
+      raiseFormatForShards(directory, database);
+    } finally {
+      database.close();
+    }
+    return { files, copied: async () => true, lost: lost.signal, [Symbol.asyncDispose]: release };
+  } catch (error) {
+    await release();
+    lost.signal.throwIfAborted();
+    throw error;
+  }
+}
+
+/** Writes the operator's settings, the tenant records and the CA. */
+function writeShared(directory: DataDirectory, file: ClusterFile, known: Known): void {
+  adoptCluster(directory.pki, file);
+  for (const path of known.below(Key.file.below()).filter(isShared)) {
+    mkdirSync(dirname(join(directory.path, path)), { recursive: true, mode: 0o700 });
+    writeFileSync(join(directory.path, path), known.text(Key.file(path)) ?? "", { mode: 0o600 });
+  }
+}
+
+/** A tenant whose owner has changed, or null. @throws GrpcError */
+async function movedTenant(etcd: EtcdClient, prefix: string, sources: ReadonlyMap<string, string>): Promise<string | null> {
+  const owners = new Map(
+    (await etcd.list(prefix + Key.owner.below())).values.map(({ key, value }) => [
+      key.slice((prefix + Key.owner.below()).length),
+      Buffer.from(value).toString(),
+    ]),
+  );
+  return [...sources].find(([tenant, node]) => (owners.get(tenant) ?? node) !== node)?.[0] ?? null;
+}
+
+/** The tenant's owner. @throws Error if it has none */
+async function ownerOf(tenant: string, read: () => Promise<Known>): Promise<{ node: string; address: string }> {
+  const findOwner = async (): Promise<{ node: string; address: string } | null> => {
+    const known = await read();
+    const node = known.text(Key.owner(tenant));
+    const address = node === null ? null : known.text(Key.node(node));
+    return node === null || address === null ? null : { node, address };
+  };
+  const owner = await pollUntil(findOwner, { everyMs: OWNER_POLL_MS, timeoutMs: OWNER_TIMEOUT_MS });
+  if (owner === null) throw new Error(`no node serves tenant ${tenant}; see: kiseki cluster status`);
+  return owner;
+}
+
+export interface ClusterChunks extends StoredChunks {
+  /** Lists a tenant's chunks in pages of ids, in hexadecimal. */
+  readonly list: (tenant: string) => AsyncIterable<string[]>;
+}
+
+/** Opens the cluster's chunks. `directory` is any node's, for the object store's access settings. @throws Error, NodeError */
+export async function openClusterChunks(file: ClusterFile, directory: DataDirectory): Promise<ClusterChunks> {
+  const etcd = etcdOf(file);
+  const known = await Known.read(file, etcd).finally(() => etcd.close());
+  // The name of a referenced chunk does not change while the owners delete nothing.
+  const names = (tenant: string): ChunkNames => namesByNumber((id) => Number(known.text(Key.renamed(tenant, id)) ?? 0));
+  if (file.chunks.startsWith("/")) {
+    // Not through LocalChunkStore, which would remove a node's temporary files.
+    const store = new DirectoryStore(file.chunks);
+    const read = (tenant: string, name: string) => store.get(`${tenant}/${name.slice(0, 2)}/${name}`);
+    const list = async function* (tenant: string): AsyncGenerator<string[]> {
+      for (const part of await store.directories(tenant))
+        for await (const names of listFiles(join(file.chunks, tenant, part))) yield names.flatMap((name) => parseChunkName(name)?.id ?? []);
+    };
+    return { list, of: (tenant) => (id) => read(tenant, names(tenant).of(id)), [Symbol.dispose]: () => undefined };
+  }
+  const stores = await openStoredChunks(directory);
+  const list = async function* (tenant: string): AsyncGenerator<string[]> {
+    const store = stores.of(tenant, names(tenant));
+    for await (const page of pagesOfParts((part) => store.listPart(part))) yield page.map(({ id }) => id.toHex());
+  };
+  return { list, of: (tenant) => readObject(stores.of(tenant, names(tenant))), [Symbol.dispose]: () => void stores.close() };
+}

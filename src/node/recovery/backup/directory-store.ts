@@ -1,0 +1,86 @@
+/** A backup in a local or network-mounted directory. */
+import { closeSync, existsSync, mkdirSync, openSync, rmSync } from "node:fs";
+import { mkdir, readdir, readFile, rm, stat, writeFile } from "node:fs/promises";
+import { dirname, join } from "node:path";
+import { tryLock } from "../../../../ffi/libc/flock.ts";
+import { readDirectory } from "../../../../ffi/libc/read-directory.ts";
+import { replaceFile, syncPath } from "../../../common/process/replace-file.ts";
+import type { BackupStore } from "./store.ts";
+
+/** Subdirectory for temporary files. The node also cleans up a directory of this name. */
+const TEMPORARY_DIRECTORY = "tmp";
+const LOCK = "lock";
+
+export class DirectoryStore implements BackupStore {
+  readonly #root: string;
+  #temporaryCount = 0;
+  #lock: number | null = null;
+
+  /** Creates nothing before the first write. */
+  constructor(root: string) {
+    this.#root = root;
+  }
+
+  async *files(directory: string): AsyncGenerator<string> {
+    const path = join(this.#root, directory);
+    if (!existsSync(path)) return;
+    for (const { name, type } of readDirectory(path))
+      if (type === "unknown" ? (await stat(join(path, name))).isFile() : type === "file") yield name;
+  }
+
+  async directories(directory: string): Promise<string[]> {
+    const path = join(this.#root, directory);
+    if (!existsSync(path)) return [];
+    return (await readdir(path, { withFileTypes: true })).filter((entry) => entry.isDirectory()).map(({ name }) => name);
+  }
+
+  async put(path: string, content: Uint8Array): Promise<void> {
+    await this.#write(path, (temporaryPath) => writeFile(temporaryPath, content));
+  }
+
+  async write(path: string, content: AsyncIterable<Uint8Array>): Promise<void> {
+    await this.#write(path, (temporaryPath) => writeFile(temporaryPath, content));
+  }
+
+  async #write(path: string, write: (temporaryPath: string) => Promise<void>): Promise<void> {
+    const target = join(this.#root, path);
+    const temporaryPath = join(this.#root, TEMPORARY_DIRECTORY, `${process.pid}-${this.#temporaryCount++}`);
+    await mkdir(dirname(temporaryPath), { recursive: true, mode: 0o700 });
+    const made = await mkdir(dirname(target), { recursive: true, mode: 0o700 });
+    await replaceFile(target, write, temporaryPath);
+    // Sync the parent of each new directory.
+    for (let directory = dirname(target); made !== undefined && directory.length >= made.length; directory = dirname(directory))
+      syncPath(dirname(directory));
+  }
+
+  async get(path: string): Promise<Uint8Array | null> {
+    return await readFile(join(this.#root, path)).catch((error: unknown) => {
+      if (error instanceof Error && "code" in error && error.code === "ENOENT") return null;
+      throw error;
+    });
+  }
+
+  read(path: string): AsyncIterable<Uint8Array> {
+    return Bun.file(join(this.#root, path)).stream();
+  }
+
+  async remove(path: string): Promise<void> {
+    await rm(join(this.#root, path), { force: true, recursive: true });
+  }
+
+  async lock(user = "backup or restore"): Promise<void> {
+    mkdirSync(this.#root, { recursive: true, mode: 0o700 });
+    this.#lock = openSync(join(this.#root, LOCK), "a", 0o600);
+    if (!tryLock(this.#lock)) {
+      this.close();
+      throw new Error(`${this.#root}: another ${user} is using this directory`);
+    }
+    // Leftovers of a killed run.
+    rmSync(join(this.#root, TEMPORARY_DIRECTORY), { recursive: true, force: true });
+  }
+
+  close(): void {
+    if (this.#lock !== null) closeSync(this.#lock);
+    this.#lock = null;
+  }
+}

@@ -1,0 +1,107 @@
+/** Gets the snapshot that a backup reads: from a running node through its control socket, or from a stopped node's directory. */
+
+import { existsSync } from "node:fs";
+import { withSocketPath } from "../../../common/process/socket-path.ts";
+import type { ChunkStores } from "../../chunks/chunk-store.ts";
+import { OwnLedger } from "../../chunks/fence/own-ledger.ts";
+import { openStoredChunks } from "../../chunks/open-stores.ts";
+import type { DataDirectory } from "../../datadir/data-directory.ts";
+import { NodeDatabase } from "../../datadir/node-database.ts";
+import { removeSnapshot, takeSnapshot } from "../../datadir/snapshot.ts";
+import { backupEventSchema, copiedSchema } from "../../maintenance/control-socket.ts";
+import { type FrozenShards, SqliteEngine } from "../../metadata/sqlite/engine.ts";
+import { openTenants } from "../../tenant/open-tenants.ts";
+
+export interface HeldSnapshot extends AsyncDisposable {
+  readonly files: FrozenShards["files"];
+  /** Call after copying the snapshot's files. False if they changed meanwhile, which invalidates the copy. */
+  copied(): Promise<boolean>;
+  /** Aborts when chunks that the snapshot refers to may be deleted. */
+  readonly lost: AbortSignal;
+}
+
+/** @throws Error, one line, if this is not a data directory, another backup is running, or the node has failed */
+export async function holdSnapshot(directory: DataDirectory): Promise<HeldSnapshot> {
+  if (!existsSync(directory.database)) throw new Error(`${directory.path}: not a storage node's data directory`);
+  return (await ofRunningNode(directory)) ?? (await ofStoppedNode(directory));
+}
+
+async function post(directory: DataDirectory, path: string, signal?: AbortSignal): Promise<Response> {
+  const init: BunFetchRequestInit = { method: "POST", timeout: false, ...(signal === undefined ? {} : { signal }) };
+  return await withSocketPath(directory.control, (unix) => fetch(`http://kiseki${path}`, { ...init, unix }));
+}
+
+async function ofRunningNode(directory: DataDirectory): Promise<HeldSnapshot | null> {
+  if (!existsSync(directory.control)) return null;
+  const closing = new AbortController();
+  // A killed node leaves its socket behind.
+  const response = await post(directory, "/backup", closing.signal).catch(() => null);
+  if (response === null) return null;
+  if (!response.ok || response.body === null) {
+    const { error } = (await response.json()) as { error: string };
+    throw new Error(`${directory.path}: ${error}`);
+  }
+  const lost = new AbortController();
+  const first = Promise.withResolvers<FrozenShards["files"]>();
+  void readEvents(response.body, first.resolve, lost).then((reason) => {
+    first.reject(reason);
+    lost.abort(reason);
+  });
+  const files = await first.promise;
+  return {
+    files,
+    copied: async () => copiedSchema.parse(await (await post(directory, "/backup/copied")).json()).isWhole,
+    lost: lost.signal,
+    [Symbol.asyncDispose]: async () => closing.abort(),
+  };
+}
+
+/** Resolves to the reason why the node's hold ended. */
+async function readEvents(
+  body: ReadableStream<Uint8Array>,
+  onFiles: (files: FrozenShards["files"]) => void,
+  lost: AbortController,
+): Promise<Error> {
+  const decoder = new TextDecoder();
+  let rest = "";
+  try {
+    for await (const part of body) {
+      const lines = (rest + decoder.decode(part, { stream: true })).split("\n");
+      rest = lines.pop() ?? "";
+      for (const line of lines) {
+        const { data: event } = backupEventSchema.safeParse(JSON.parse(line));
+        // An event of a later release.
+        if (event === undefined) continue;
+        if (event.type === "snapshot") onFiles(event.files);
+        if (event.type === "diskFull")
+          lost.abort(new Error("the node's disk is full, so it deleted data that the backup needs; free some space and run it again"));
+      }
+    }
+  } catch {
+    // The connection was lost.
+  }
+  return new Error("the storage node has ended the backup because it was stopped or a tenant was shredded; run it again to resume");
+}
+
+async function ofStoppedNode(directory: DataDirectory): Promise<HeldSnapshot> {
+  directory.requireAlone();
+  const database = new NodeDatabase(directory.database);
+  const engine = new SqliteEngine(directory.tenants);
+  let chunks: ChunkStores | null = null;
+  const end = async (): Promise<void> => {
+    removeSnapshot(directory);
+    chunks?.close();
+    await engine.close();
+    database.close();
+  };
+  try {
+    chunks = await openStoredChunks(directory);
+    using ledgers = new OwnLedger(directory.chunkNames, database);
+    await openTenants(directory, engine, database, { chunks, ledgers });
+    const { files, thaw } = await takeSnapshot({ directory, engine, database });
+    return { files, copied: async () => thaw(), lost: new AbortController().signal, [Symbol.asyncDispose]: end };
+  } catch (error) {
+    await end();
+    throw error;
+  }
+}

@@ -1,0 +1,109 @@
+/** The metadata backup during a shred, an outage of the store, and the corruption of a namespace. */
+import { afterEach, expect, spyOn, test } from "bun:test";
+import { mkdtempSync, readdirSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { until } from "../../../../test/support/deadline.ts";
+import { readCluster } from "../../../common/pki/cluster.ts";
+import { GrantRecords } from "../../../common/pki/grant-records.ts";
+import { RevokedList } from "../../../common/pki/revoked.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import { directoryRecords, RECORDS, type StoreRecords } from "../../chunks/store-records.ts";
+import { DataDirectory } from "../../datadir/data-directory.ts";
+import { TestNode } from "../../testing/node.ts";
+import { MetadataBackups } from "./metadata-backups.ts";
+import { MetadataObjects } from "./metadata-objects.ts";
+
+const cleanUps: (() => unknown)[] = [];
+afterEach(async () => {
+  for (const cleanUp of cleanUps.splice(0)) await cleanUp();
+});
+
+/** Backs up a tenant with one key. `beforePut` can delay or fail the store's writes. */
+async function setUp(beforePut: (name: string) => Promise<void>) {
+  const [node, root] = [await TestNode.start(), mkdtempSync(join(tmpdir(), "kiseki-store-"))];
+  const { database } = node.node;
+  const directory = new DataDirectory(node.dataDir);
+  const tenants = new Map([["t", await node.node.tenant("t")]]);
+  database.addKey("t", 1, new Uint8Array(60).fill(7));
+  const stored = directoryRecords(root);
+  const records: StoreRecords = {
+    ...stored,
+    put: (name, content) => beforePut(name).then(() => stored.put(name, content)),
+    delete: (name) => beforePut(name).then(() => stored.delete(name)),
+  };
+  const objects = new MetadataObjects(records, readCluster(directory.pki).ca.key);
+  const nothing = async (): Promise<void> => undefined;
+  const [permit, logger] = [
+    { mayDelete: true, confirm: nothing },
+    { info: nothing, error: nothing },
+  ];
+  const grants = { revoked: new RevokedList(directory.pki), records: new GrantRecords(directory.pki), loaded: Promise.resolve() };
+  const backups = new MetadataBackups({
+    objects,
+    grants,
+    directory,
+    tenants,
+    database,
+    permit,
+    requireComplete: nothing,
+    intervalMs: 20,
+    logger,
+  });
+  cleanUps.push(
+    () => backups.stop(),
+    () => node.stop(),
+    () => rmSync(root, { recursive: true }),
+  );
+  backups.start();
+  await until(async () => (await objects.tenant("t"))?.keys.length === 1, "the first backup");
+  return {
+    tenant: tenants.get("t"),
+    backups,
+    objects,
+    database,
+    names: () => readdirSync(join(root, RECORDS)).filter((name) => !name.startsWith(".")),
+  };
+}
+
+test("[BACKUP-10] a shred waits for a backup that is writing the keys, and leaves a tombstone", async () => {
+  let gate: PromiseWithResolvers<void> | null = null;
+  let isWaiting = false;
+  const { backups, objects, database, names } = await setUp(async (name) => {
+    if (gate === null || name !== "tenant-t" || isWaiting) return;
+    isWaiting = true;
+    await gate.promise;
+  });
+  gate = Promise.withResolvers();
+  await until(() => isWaiting);
+  database.shred("t");
+  const erased = backups.eraseKeys("t");
+  gate.resolve();
+  await erased;
+  expect(await objects.tenant("t")).toMatchObject({ isShredded: true, keys: [], namespaces: [] });
+  await until(() => names().sort().join() === "site,tenant-t", "the database's copy to go");
+});
+
+test("[BACKUP-10] a shred fails while the store is unreachable, and the node finishes it later", async () => {
+  let isAway = false;
+  const { backups, objects, database } = await setUp(async () => {
+    if (isAway) throw new Error("no route to the store");
+  });
+  isAway = true;
+  database.shred("t");
+  await expect(backups.eraseKeys("t")).rejects.toThrow("destroyed on the node, but not yet in the metadata backup");
+  await until(() => backups.problems.join().includes("not yet in the metadata backup"));
+  isAway = false;
+  await until(() => backups.problems.length === 0);
+  expect(await objects.tenant("t")).toMatchObject({ isShredded: true, keys: [] });
+});
+
+test("[TRUST-9] a corrupt namespace keeps its last copy, and the others get new ones", async () => {
+  const { tenant, objects, names } = await setUp(async () => undefined);
+  const [intact] = (await objects.tenant("t")).namespaces;
+  spyOn(tenant.namespace("default").shard, "state").mockRejectedValue(new NodeError("damaged"));
+  await tenant.createNamespace("other");
+  await until(async () => (await objects.tenant("t")).namespaces.length === 2);
+  expect(await objects.tenant("t")).toMatchObject({ namespaces: [intact, { name: "other" }], garbage: [] });
+  expect(names()).toContain(`copy-${intact.copy}-0`);
+});

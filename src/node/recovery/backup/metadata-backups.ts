@@ -1,0 +1,236 @@
+/** Writes the metadata of the tenants that this node serves to the chunk store (metadata-objects.ts), and removes the keys of shredded tenants from it. */
+import { existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { join } from "node:path";
+import { pushAll } from "../../../common/arrays.ts";
+import type { Logger } from "../../../common/log.ts";
+import { messageOf } from "../../../common/message-of.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import { Serial } from "../../../common/async/serial.ts";
+import { isShared } from "../../cluster/replication/shared-files.ts";
+import type { DataDirectory } from "../../datadir/data-directory.ts";
+import type { NodeDatabase } from "../../datadir/node-database.ts";
+import type { DeletionPermit } from "../../maintenance/disposal.ts";
+import { formatRenamed } from "../../metadata/renamed-text.ts";
+import { unlessCorrupt } from "../../metadata/tables/errors.ts";
+import { repeat } from "../../../common/async/repeat.ts";
+import type { Tenant } from "../../tenant/tenant.ts";
+import { type BackedUpNamespace, type BackedUpTenant, type MetadataObjects, UnreadableObject } from "./metadata-objects.ts";
+import { type GrantSources, SiteGrants } from "./site-grants.ts";
+
+export const METADATA_BACKUP_INTERVAL_DEFAULT_MS = 3_600_000;
+/** New tenants, changed revocations and failed attempts wait no longer than this. */
+const ROUND_MAX_MS = 60_000;
+/** A short outage of the store is reported by its probe, and must not fail `status` for a further round. */
+const FAILED_ROUNDS_REPORTED = 3;
+
+const NOTHING: BackedUpTenant = { isShredded: false, madeAtMs: 0, keys: [], renamed: null, namespaces: [], garbage: [] };
+
+export interface MetadataBackupsOptions {
+  readonly objects: MetadataObjects;
+  readonly directory: DataDirectory;
+  readonly tenants: ReadonlyMap<string, Tenant>;
+  readonly database: Pick<NodeDatabase, "keys" | "isShredded" | "shreddedTenants">;
+  readonly grants: GrantSources;
+  readonly permit: DeletionPermit;
+  /** Rejects when the tenant's metadata seems incomplete. */
+  readonly requireComplete: (tenant: Tenant) => Promise<void>;
+  /** 0: no backups are written. */
+  readonly intervalMs: number;
+  readonly logger: Logger;
+}
+
+/** A corrupt object is replaced like a missing one. */
+function unlessUnreadable(error: unknown): null {
+  if (error instanceof UnreadableObject) return null;
+  throw error;
+}
+
+export class MetadataBackups {
+  readonly #options: MetadataBackupsOptions;
+  readonly #grants: SiteGrants;
+  readonly #stopping = new AbortController();
+  /** Orders a shred's tombstone after any write of the tenant's keys that is in flight. */
+  readonly #writes = new Serial();
+  readonly #rounds = new Serial();
+  readonly #madeAtMs = new WeakMap<Tenant, number>();
+  /** Shredded tenants whose tombstone this node has seen. */
+  readonly #erased = new Set<string>();
+  /** Consecutive failed rounds, and the last reason. */
+  #failed = { rounds: 0, reason: "" };
+
+  constructor(options: MetadataBackupsOptions) {
+    this.#options = options;
+    this.#grants = new SiteGrants(options.grants);
+  }
+
+  get problems(): string[] {
+    return this.#failed.rounds < FAILED_ROUNDS_REPORTED ? [] : [`the metadata backup has failed: ${this.#failed.reason}`];
+  }
+
+  /** When the tenant's backup was last known to be current, in milliseconds since the epoch; null: not known yet. */
+  madeAtMs(tenant: Tenant): number | null {
+    return this.#madeAtMs.get(tenant) ?? null;
+  }
+
+  start(): void {
+    const { intervalMs, directory, logger } = this.#options;
+    rmSync(directory.metadataCopy, { force: true });
+    const onFailure = (error: unknown): void => {
+      if (error !== null) logger.error({ err: error }, "the metadata backup has failed; retrying");
+    };
+    const pauseMs = Math.min(intervalMs || ROUND_MAX_MS, ROUND_MAX_MS);
+    repeat(pauseMs, this.#stopping.signal, () => this.#rounds.run(() => this.#round()), onFailure);
+  }
+
+  /** Does not wait for the store: an interrupted backup leaves the previous one intact. */
+  stop(): void {
+    this.#stopping.abort();
+  }
+
+  /** Resolves when the store has none of the shredded tenant's keys. @throws NodeError "io" */
+  async eraseKeys(name: string): Promise<void> {
+    const { objects, permit } = this.#options;
+    const erase = async (): Promise<void> => {
+      const before = await objects.tenant(name).catch((error: unknown) => unlessUnreadable(error) ?? NOTHING);
+      if (before?.isShredded === true || (before === null && !permit.mayDelete)) return;
+      await permit.confirm();
+      const garbage = [...(before?.garbage ?? []), ...(before?.namespaces ?? []).map(({ copy }) => copy)];
+      // An overwrite needs free space, and a deletion does not.
+      await objects.putTenant(name, { ...NOTHING, isShredded: true, garbage }).catch(() => objects.deleteTenant(name));
+    };
+    await this.#writes.run(erase).catch((error: unknown) => {
+      const reason = messageOf(error);
+      const message = `the keys of tenant ${name} are destroyed on the node, but not yet in the metadata backup, which the node retries: ${reason}`;
+      throw new NodeError("io", message, { cause: error });
+    });
+  }
+
+  async #round(): Promise<void> {
+    const { database, tenants, permit, intervalMs } = this.#options;
+    const steps = [...database.shreddedTenants].filter((name) => !this.#erased.has(name)).map((name) => () => this.#erase(name));
+    if (intervalMs > 0 && permit.mayDelete)
+      pushAll(steps, [() => this.#writeSite(), ...[...tenants.values()].map((tenant) => () => this.#backUpIfDue(tenant))]);
+    const failures: unknown[] = [];
+    for (const step of steps) if (!this.#stopping.signal.aborted) await step().catch((error: unknown) => failures.push(error));
+    const [failure] = failures;
+    this.#failed = { rounds: failures.length === 0 ? 0 : this.#failed.rounds + 1, reason: failure instanceof Error ? failure.message : "" };
+    if (failures.length > 0) throw failure;
+  }
+
+  async #erase(name: string): Promise<void> {
+    const { objects, permit } = this.#options;
+    await this.eraseKeys(name);
+    if (!permit.mayDelete) return;
+    for (const copy of (await objects.tenant(name))?.garbage ?? []) await objects.deleteCopy(copy);
+    this.#erased.add(name);
+  }
+
+  /** In a cluster each node adds its own tenants. A lost update is repaired in the next round. */
+  async #writeSite(): Promise<void> {
+    const { objects, directory, tenants, database, permit } = this.#options;
+    await this.#options.grants.loaded;
+    const before = await objects.site().catch(unlessUnreadable);
+    const records = join(directory.pki, "tenants");
+    const paths = [
+      ...readdirSync(directory.path),
+      ...(existsSync(records) ? readdirSync(records) : []).map((name) => `pki/tenants/${name}`),
+    ];
+    const grants = await this.#grants.write(before?.parts ?? {}, async (part, text) => {
+      this.#stopping.signal.throwIfAborted();
+      await permit.confirm();
+      await objects.putSitePart(part, text);
+    });
+    const site = {
+      tenants: [...new Set([...(before?.tenants ?? []), ...tenants.keys(), ...database.shreddedTenants])].sort(),
+      files: [
+        ...paths
+          .filter((path) => isShared(path) && existsSync(join(directory.path, path)))
+          .sort()
+          .map((path): [string, string] => [path, readFileSync(join(directory.path, path), "base64")]),
+        ...grants.files,
+      ],
+      parts: grants.parts,
+    };
+    if (Bun.deepEquals(site, before)) return;
+    await permit.confirm();
+    await objects.putSite(site);
+  }
+
+  #isServed(tenant: Tenant): boolean {
+    const { tenants, database } = this.#options;
+    return tenants.get(tenant.name) === tenant && !database.isShredded(tenant.name) && !this.#stopping.signal.aborted;
+  }
+
+  async #backUpIfDue(tenant: Tenant): Promise<void> {
+    const isDue = (madeAtMs: number): boolean => Math.abs(Date.now() - madeAtMs) >= this.#options.intervalMs;
+    if (!this.#isServed(tenant) || tenant.isUnmigrated || !isDue(this.madeAtMs(tenant) ?? 0)) return;
+    const before = (await this.#options.objects.tenant(tenant.name).catch(unlessUnreadable)) ?? NOTHING;
+    if (before.isShredded) throw new Error(`tenant ${tenant.name} was shredded, but a restore has recreated it; shred it again`);
+    if (before.madeAtMs > 0) this.#madeAtMs.set(tenant, before.madeAtMs);
+    if (!isDue(before.madeAtMs)) return;
+    await this.#backUp(tenant, before).catch((error: unknown) => {
+      if (this.#isServed(tenant)) throw error;
+    });
+  }
+
+  async #backUp(tenant: Tenant, before: BackedUpTenant): Promise<void> {
+    const { objects, directory, database, requireComplete, logger } = this.#options;
+    const madeAtMs = Date.now();
+    const copies = new Map(before.namespaces.map((namespace) => [namespace.version, namespace]));
+    const shards = await tenant.shards();
+    const namespaces: BackedUpNamespace[] = [];
+    // The earlier copy of a corrupt namespace may be its last intact one. The node reports the corruption itself.
+    const keepEarlier = (name: string, untilSec: number | null): void => {
+      const named = before.namespaces.filter((one) => one.name === name);
+      // It may have been deleted or revived since.
+      const moved = named.find((one) => !shards.some((now) => now.name === name && now.untilSec === one.untilSec));
+      const earlier = named.find((one) => one.untilSec === untilSec) ?? moved;
+      if (earlier !== undefined) namespaces.push({ ...earlier, untilSec });
+    };
+    const planned = [];
+    for (const { name, untilSec, shard } of shards) {
+      const state = await unlessCorrupt(() => shard.state());
+      if (state === null) {
+        keepEarlier(name, untilSec);
+        continue;
+      }
+      const version = `${state.id.toHex()} ${state.seq}`;
+      const { copy = crypto.randomUUID(), bytes = null } = copies.get(version) ?? {};
+      planned.push({ name, untilSec, version, copy, bytes, shard });
+    }
+    const ids = new Set([...namespaces, ...planned].map(({ version }) => version.split(" ")[0]));
+    // The backup may be the last copy of a namespace that has vanished.
+    if (before.namespaces.some(({ version }) => !ids.has(version.split(" ")[0]))) await requireComplete(tenant);
+    const unwritten = planned.filter(({ bytes }) => bytes === null).map(({ copy }) => copy);
+    for (const copy of before.garbage) await objects.deleteCopy(copy);
+    if (unwritten.length > 0) await this.#write(tenant, { ...before, garbage: unwritten });
+    for (const { shard, bytes, ...namespace } of planned) {
+      using _copy = { [Symbol.dispose]: () => rmSync(directory.metadataCopy, { force: true }) };
+      if (bytes === null && (await unlessCorrupt(() => shard.copyTo(directory.metadataCopy))) === null) {
+        keepEarlier(namespace.name, namespace.untilSec);
+        continue;
+      }
+      namespaces.push({
+        ...namespace,
+        bytes: bytes ?? (await objects.putCopy(namespace.copy, directory.metadataCopy, this.#stopping.signal)),
+      });
+    }
+    const used = new Set(namespaces.map(({ copy }) => copy));
+    const garbage = before.namespaces.map(({ copy }) => copy).filter((copy) => !used.has(copy));
+    // After the databases: a key exists before anything is encrypted under it.
+    const keys = database.keys(tenant.name).map(({ epoch, wrapped }) => ({ epoch, wrapped: wrapped.toBase64() }));
+    const renamed = tenant.renamed === null ? null : formatRenamed(tenant.renamed);
+    await this.#write(tenant, { isShredded: false, madeAtMs, keys, renamed, namespaces, garbage });
+    this.#madeAtMs.set(tenant, madeAtMs);
+    for (const copy of garbage) await objects.deleteCopy(copy);
+    if (unwritten.length > 0) logger.info({ tenant: tenant.name, namespaces: unwritten.length }, "metadata backed up to the chunk store");
+  }
+
+  #write(tenant: Tenant, backup: BackedUpTenant): Promise<void> {
+    return this.#writes.run(async () => {
+      await this.#options.permit.confirm();
+      if (!this.#isServed(tenant)) throw new Error(`tenant ${tenant.name} is no longer served by this node`);
+      await this.#options.objects.putTenant(tenant.name, backup);
+    });
+  }
+}

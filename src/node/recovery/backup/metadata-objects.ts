@@ -1,0 +1,160 @@
+/**
+ * The metadata backup in the chunk store. Each object is encrypted under a key derived from the certificate authority's, which the store never gets.
+ *
+ *     site               the tenants, and the operator's files: limits, policy, the records of tenants and grants, and revocations
+ *     site-<part>        revocations or grants that outgrow the site, compressed with gzip: see site-grants.ts
+ *     tenant-<name>      the tenant's wrapped data keys and namespaces; after a shred, a tombstone
+ *     copy-<id>-<part>   a namespace's database
+ */
+import { createCipheriv, createDecipheriv, createPrivateKey, hkdfSync, randomBytes } from "node:crypto";
+import { promisify } from "node:util";
+import { gunzipSync, gzip } from "node:zlib";
+import { z } from "zod";
+import { parseJson } from "../../../common/config/syntax/text-file.ts";
+import { MIB, NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../../../common/protocol/limits.ts";
+import type { StoreRecords } from "../../chunks/store-records.ts";
+
+const CIPHER = "aes-256-gcm";
+const KEY_BYTES = 32;
+const NONCE_BYTES = 12;
+const TAG_BYTES = 16;
+/** With nonce and tag, a part is no larger than a chunk. */
+const PART_BYTES = 4 * MIB - NONCE_BYTES - TAG_BYTES;
+const LAYOUT = 1;
+/** Of a site with parts. 0.3.0 refuses it, because it would restore no revocations. */
+const PARTS_LAYOUT = 2;
+
+const siteSchema = z.object({
+  layout: z.literal([LAYOUT, PARTS_LAYOUT]),
+  tenants: z.array(z.string().regex(TENANT_NAME_PATTERN)),
+  /** Paths relative to the data directory, and content in base64. */
+  files: z.array(z.tuple([z.string(), z.base64()])),
+  /** The digest of each part when it was written. Another node may have replaced the part since. */
+  parts: z.record(z.string().regex(/^[a-z0-9-]+$/), z.string()).default({}),
+});
+export type Site = Omit<z.infer<typeof siteSchema>, "layout">;
+
+const namespaceSchema = z.object({
+  name: z.string().regex(NAMESPACE_NAME_PATTERN),
+  /** Until when a deleted namespace is kept; null: it is not deleted. */
+  untilSec: z.number().nullable(),
+  /** The database's id and last sequence number. An unchanged namespace keeps its copy. */
+  version: z.string(),
+  copy: z.string(),
+  bytes: z.int(),
+});
+export type BackedUpNamespace = z.infer<typeof namespaceSchema>;
+
+const tenantSchema = z.object({
+  layout: z.literal(LAYOUT),
+  isShredded: z.boolean(),
+  /** Milliseconds since the epoch; 0: the first backup has not finished. */
+  madeAtMs: z.number(),
+  keys: z.array(z.object({ epoch: z.int(), wrapped: z.base64() })),
+  renamed: z.string().nullable(),
+  namespaces: z.array(namespaceSchema),
+  /** Copies that are replaced or unfinished. Listed before they are written, so that a crash leaks none. */
+  garbage: z.array(z.string()),
+});
+export type BackedUpTenant = Omit<z.infer<typeof tenantSchema>, "layout">;
+
+/** Calls throw the store's errors, and Error for an object that is corrupt or under another key. */
+export class MetadataObjects {
+  readonly #records: StoreRecords;
+  readonly #key: Uint8Array;
+
+  /** `caKey`: PEM. */
+  constructor(records: StoreRecords, caKey: string) {
+    this.#records = records;
+    const secret = createPrivateKey(caKey).export({ type: "pkcs8", format: "der" });
+    this.#key = new Uint8Array(hkdfSync("sha256", secret, "", "kiseki metadata backup", KEY_BYTES));
+  }
+
+  /** The name is authenticated, so that objects cannot be exchanged. */
+  async #put(name: string, plaintext: Uint8Array): Promise<void> {
+    const nonce = randomBytes(NONCE_BYTES);
+    const cipher = createCipheriv(CIPHER, this.#key, nonce).setAAD(Buffer.from(name));
+    await this.#records.put(name, Buffer.concat([nonce, cipher.update(plaintext), cipher.final(), cipher.getAuthTag()]));
+  }
+
+  async #get(name: string): Promise<Uint8Array | null> {
+    const bytes = await this.#records.get(name);
+    if (bytes === null) return null;
+    try {
+      const decipher = createDecipheriv(CIPHER, this.#key, bytes.subarray(0, NONCE_BYTES), { authTagLength: TAG_BYTES });
+      decipher.setAAD(Buffer.from(name)).setAuthTag(bytes.subarray(-TAG_BYTES));
+      return Buffer.concat([decipher.update(bytes.subarray(NONCE_BYTES, -TAG_BYTES)), decipher.final()]);
+    } catch (error) {
+      throw new UnreadableObject(`${this.#records.name}: the metadata backup's object ${name} is corrupt or belongs to another cluster`, {
+        cause: error,
+      });
+    }
+  }
+
+  async site(): Promise<Site | null> {
+    const bytes = await this.#get("site");
+    if (bytes === null) return null;
+    const { tenants, files, parts } = parseJson(bytes, siteSchema);
+    return { tenants, files, parts };
+  }
+
+  putSite(site: Site): Promise<void> {
+    const layout = Object.keys(site.parts).length === 0 ? LAYOUT : PARTS_LAYOUT;
+    return this.#put("site", Buffer.from(JSON.stringify({ ...site, layout })));
+  }
+
+  async sitePart(part: string): Promise<string> {
+    const bytes = await this.#get(`site-${part}`);
+    if (bytes === null)
+      throw new Error(`${this.#records.name}: the metadata backup's object site-${part} is missing; restore a full backup`);
+    return gunzipSync(bytes).toString();
+  }
+
+  async putSitePart(part: string, text: string): Promise<void> {
+    await this.#put(`site-${part}`, await promisify(gzip)(text));
+  }
+
+  async tenant(name: string): Promise<BackedUpTenant | null> {
+    const bytes = await this.#get(`tenant-${name}`);
+    return bytes === null ? null : parseJson(bytes, tenantSchema);
+  }
+
+  putTenant(name: string, tenant: BackedUpTenant): Promise<void> {
+    return this.#put(`tenant-${name}`, Buffer.from(JSON.stringify({ ...tenant, layout: LAYOUT })));
+  }
+
+  deleteTenant(name: string): Promise<void> {
+    return this.#records.delete(`tenant-${name}`);
+  }
+
+  /** @returns the file's size */
+  async putCopy(copy: string, path: string, stop: AbortSignal): Promise<number> {
+    const file = Bun.file(path);
+    for (let part = 0; part * PART_BYTES < file.size; part++) {
+      stop.throwIfAborted();
+      await this.#put(`copy-${copy}-${part}`, await file.slice(part * PART_BYTES, (part + 1) * PART_BYTES).bytes());
+    }
+    return file.size;
+  }
+
+  async *readCopy({ copy, bytes }: BackedUpNamespace): AsyncGenerator<Uint8Array> {
+    for (let part = 0; part * PART_BYTES < bytes; part++) {
+      const name = `copy-${copy}-${part}`;
+      const found = await this.#get(name);
+      if (found === null)
+        throw new Error(`${this.#records.name}: the metadata backup's object ${name} is missing; if a node is still running, try again`);
+      yield found;
+    }
+  }
+
+  /** The last part first, so that an interrupted deletion finds the rest again. */
+  async deleteCopy(copy: string): Promise<void> {
+    let parts = 0;
+    while (await this.#records.has(`copy-${copy}-${parts}`)) parts++;
+    while (parts > 0) await this.#records.delete(`copy-${copy}-${--parts}`);
+  }
+}
+
+export class UnreadableObject extends Error {
+  override readonly name = "RecoveryError";
+}

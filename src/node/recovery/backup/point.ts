@@ -1,0 +1,103 @@
+/**
+ * The layout of a backup:
+ *
+ *     points/<time>/backup.json                       the manifest, written last: without it the point is incomplete
+ *     points/<time>/node.db  pki/...  policy.json     as in the data directory
+ *     points/<time>/tenants/<tenant>/namespaces/...
+ *     points/<time>/tenants/<tenant>/chunks.ids       the sorted ids of all chunks that it needs, 32 bytes each
+ *     chunks/<tenant>/<2 hex>/<64 hex>                deduplicated across points, as in the data directory
+ */
+import { z } from "zod";
+import { CHUNK_ID_BYTES, TENANT_NAME_PATTERN } from "../../../common/protocol/limits.ts";
+import type { ChunkIdSet } from "../../metadata/tables/chunk-id-set.ts";
+import type { BackupStore } from "./store.ts";
+
+const POINTS = "points";
+const MANIFEST = "backup.json";
+export const LAYOUT_FORMAT = 1;
+
+/** Rejects path traversal: control of the backups must not let anyone make root write outside the data directory. */
+const pathSchema = z.string().refine((path) => path.split("/").every((part) => !["", ".", ".."].includes(part)) && !path.includes("\0"));
+
+export const pointSchema = z.object({
+  /** Version of the backup's own layout. */
+  format: z.literal(LAYOUT_FORMAT),
+  /** The data's format: src/node/datadir/data-format.ts. Absent in backups of kiseki 0.1.0, which have format 2 or 3. */
+  dataFormat: z.int().positive().optional(),
+  madeAt: z.iso.datetime(),
+  version: z.string(),
+  /** The name in pki/cluster. */
+  cluster: z.string(),
+  namespaces: z.number(),
+  chunks: z.number(),
+  damages: z.number(),
+  tenants: z.array(z.string().regex(TENANT_NAME_PATTERN)),
+  files: z.array(z.object({ path: pathSchema, sha256: z.string() })),
+});
+export type Point = z.infer<typeof pointSchema>;
+
+export function pointName(at: Date): string {
+  return at.toISOString().replaceAll(":", "-");
+}
+
+export function pointPath(name: string, path = MANIFEST): string {
+  return `${POINTS}/${name}/${path}`;
+}
+
+export function idsPath(tenant: string): string {
+  return `tenants/${tenant}/chunks.ids`;
+}
+
+export function chunksDirectory(tenant: string): string {
+  return `chunks/${tenant}`;
+}
+
+/** The complete backups by name, oldest first, and the incomplete (`broken`) ones. */
+export async function readPoints(store: BackupStore): Promise<{ points: Map<string, Point>; broken: string[] }> {
+  const points = new Map<string, Point>();
+  const broken: string[] = [];
+  for (const name of (await store.directories(POINTS)).sort()) {
+    const manifest = await store.get(pointPath(name));
+    if (manifest === null) broken.push(name);
+    else points.set(name, parsePoint(name, manifest));
+  }
+  return { points, broken };
+}
+
+function parsePoint(name: string, manifest: Uint8Array): Point {
+  let format: number;
+  try {
+    const json: unknown = JSON.parse(Buffer.from(manifest).toString());
+    ({ format } = z.object({ format: z.int() }).parse(json));
+    if (format <= LAYOUT_FORMAT) return pointSchema.parse(json);
+  } catch (error) {
+    throw new Error(`${pointPath(name)}: corrupt; delete the directory ${POINTS}/${name} to continue without this backup`, {
+      cause: error,
+    });
+  }
+  throw new Error(`backup ${name} has layout ${format}, and this kiseki reads layout ${LAYOUT_FORMAT}: use a newer kiseki`);
+}
+
+export async function removePoint(store: BackupStore, name: string): Promise<void> {
+  // The manifest first, so that a partly deleted point is incomplete.
+  await store.remove(pointPath(name));
+  await store.remove(`${POINTS}/${name}`);
+}
+
+/** Adds to `ids` the chunks that a backup needs of a tenant. False if the list is missing. */
+export async function readIds(store: BackupStore, name: string, tenant: string, ids: ChunkIdSet): Promise<boolean> {
+  const parts = store.read(pointPath(name, idsPath(tenant)))[Symbol.asyncIterator]();
+  for (let rest = Buffer.alloc(0); ; ) {
+    const part = await Promise.try(() => parts.next()).catch(() => null);
+    if (part === null || part.done === true) return part !== null;
+    rest = Buffer.concat([rest, part.value]);
+    for (; rest.length >= CHUNK_ID_BYTES; rest = rest.subarray(CHUNK_ID_BYTES)) ids.add(rest.subarray(0, CHUNK_ID_BYTES));
+  }
+}
+
+/** In hexadecimal. */
+export async function sha256(content: AsyncIterable<Uint8Array>): Promise<string> {
+  const hash = new Bun.CryptoHasher("sha256");
+  for await (const part of content) hash.update(part);
+  return hash.digest("hex");
+}

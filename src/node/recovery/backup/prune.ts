@@ -1,0 +1,43 @@
+/** Deletes old and unfinished backups, and the chunks that only they needed. */
+
+import { parseChunkName } from "../../chunks/chunk-names.ts";
+import { BATCH_CHUNKS_MAX } from "../../chunks/chunk-store.ts";
+import { ChunkIdSet } from "../../metadata/tables/chunk-id-set.ts";
+import { chunksDirectory, readIds, readPoints, removePoint } from "./point.ts";
+import type { BackupStore } from "./store.ts";
+
+/** @returns the number of remaining backups */
+export async function prune(store: BackupStore, keep: number): Promise<number> {
+  const { points, broken } = await readPoints(store);
+  // The newest backup without corruption may have the only good copy of some data.
+  const intact = [...points].findLast(([, { damages: corruptions }]) => corruptions === 0)?.[0];
+  const old = [...points.keys()].slice(0, -keep).filter((name) => name !== intact);
+  for (const name of [...broken, ...old]) await removePoint(store, name);
+  for (const name of old) points.delete(name);
+  if (broken.length + old.length > 0) await sweep(store, points);
+  return points.size;
+}
+
+async function sweep(store: BackupStore, points: ReadonlyMap<string, { readonly tenants: readonly string[] }>): Promise<void> {
+  for (const tenant of await store.directories("chunks")) {
+    using needed = new ChunkIdSet();
+    for (const [name, { tenants }] of points) {
+      if (!tenants.includes(tenant)) continue;
+      // Without the list, no chunk is known to be unneeded.
+      if (!(await readIds(store, name, tenant, needed))) return;
+    }
+    for (const part of await store.directories(chunksDirectory(tenant)))
+      await sweepPart(store, `${chunksDirectory(tenant)}/${part}`, needed);
+  }
+}
+
+async function sweepPart(store: BackupStore, directory: string, needed: ChunkIdSet): Promise<void> {
+  const batch: string[] = [];
+  for await (const file of store.files(directory)) {
+    const id = parseChunkName(file)?.id;
+    if (id !== undefined && needed.has(Uint8Array.fromHex(id))) continue;
+    if (store.removeChunks === undefined) await store.remove(`${directory}/${file}`);
+    else if (batch.push(file) === BATCH_CHUNKS_MAX) await store.removeChunks(directory, batch.splice(0));
+  }
+  if (batch.length > 0) await store.removeChunks?.(directory, batch);
+}

@@ -1,0 +1,139 @@
+/** Restores a backup into a new data directory, or only verifies it. */
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { basename, relative } from "node:path";
+import { DataDirectory } from "../../datadir/data-directory.ts";
+import { isReadableFormat, newerFormatError } from "../../datadir/data-format.ts";
+import { TenantChunkIds } from "../../metadata/tables/chunk-id-set.ts";
+import { copyChunks, type Place, readFrom } from "./copy-chunks.ts";
+import { DirectoryStore } from "./directory-store.ts";
+import { chunksDirectory, idsPath, type Point, pointPath, readIds, readPoints, sha256 } from "./point.ts";
+import { laterBackups, mergeRevocations, type RevocationReport, type RevocationSource } from "./revocations.ts";
+import { keepOnlyTenant, readChunksOfShard, type Selected, type Selection, select } from "./selection.ts";
+import type { BackupStore } from "./store.ts";
+
+export interface RestoreJob {
+  readonly store: BackupStore;
+  /** null verifies everything and writes nothing. */
+  readonly dataDir: string | null;
+  /** The name of a backup; null: the newest. */
+  readonly point: string | null;
+  /** Absent: everything. A namespace needs `dataDir`. */
+  readonly selection?: Selection | undefined;
+  /** Merged into the restored directory, with those of all later backups. */
+  readonly revocations?: readonly RevocationSource[];
+  readonly stop: AbortSignal;
+  readonly onProgress: (progress: { readonly chunks: number; readonly chunksDone: number; readonly bytes: number }) => void;
+  readonly onCorruption: (line: string) => void;
+}
+
+export interface RestoreReport {
+  readonly name: string;
+  readonly namespaces: number;
+  readonly chunks: number;
+  readonly damages: number;
+  readonly madeAt: string;
+  /** Absent when nothing was written. */
+  readonly revocations?: RevocationReport;
+}
+
+/** Restored data stays after a failure, and the next run resumes. @throws Error, one line; system errors */
+export async function restoreBackup(job: RestoreJob): Promise<RestoreReport> {
+  const { points } = await readPoints(job.store);
+  if (points.size === 0) throw new Error("the backup location has no finished backup");
+  const { selection } = job;
+  const part = [selection?.tenant, selection?.namespace].filter(Boolean).join("/");
+  const directory = job.dataDir === null ? null : new DataDirectory(job.dataDir);
+  const [name, whole] = choose(points, directory === null ? job.point : begunIn(directory, job.point, part));
+  const point = selection === undefined ? whole : await select(job.store, name, whole, selection);
+  if (directory === null) return await put(job, name, point, null);
+  const { revocations: given = [] } = job;
+  const foreign = given.find(({ cluster }) => cluster !== null && cluster !== point.cluster);
+  if (foreign !== undefined)
+    throw new Error(`${foreign.name}: belongs to cluster ${foreign.cluster}, but the backup belongs to ${point.cluster}`);
+  mkdirSync(directory.path, { recursive: true, mode: 0o700 });
+  writeFileSync(directory.restoring, part === "" ? name : `${name}\n${part}`);
+  const report = await put(job, name, point, directory);
+  // Before the directory can be served.
+  if (selection !== undefined) keepOnlyTenant(directory, selection.tenant);
+  const revocations = await mergeRevocations(directory, given, laterBackups(job.store, points, name, job.onCorruption));
+  rmSync(directory.restoring);
+  return { ...report, revocations };
+}
+
+function choose(points: ReadonlyMap<string, Point>, wanted: string | null): [string, Point] {
+  const name = wanted ?? [...points.keys()].at(-1) ?? "";
+  const point = points.get(name);
+  if (point === undefined) throw new Error(`there is no backup ${name}; available: ${[...points.keys()].join(", ")}`);
+  if (point.dataFormat !== undefined && !isReadableFormat(point.dataFormat)) throw newerFormatError(`backup ${name}`, point.dataFormat);
+  return [name, point];
+}
+
+/** The directory must be new or empty. After an interrupted restore, returns the backup to resume. */
+function begunIn(directory: DataDirectory, wanted: string | null, part: string): string | null {
+  if (existsSync(directory.restoring)) {
+    const [begun = "", begunPart = ""] = readFileSync(directory.restoring, "utf8").split("\n");
+    const what = begunPart === "" ? begun : `${begunPart} from ${begun}`;
+    if ((wanted !== null && wanted !== begun) || (begun !== "" && part !== begunPart))
+      throw new Error(`${directory.path}: holds an unfinished restore of ${what}; finish it, or empty the directory`);
+    return begun === "" ? wanted : begun;
+  }
+  if (existsSync(directory.path) && readdirSync(directory.path).some((name) => name !== "lost+found")) {
+    throw new Error(`${directory.path}: not empty; restore into a new or empty directory`);
+  }
+  return wanted;
+}
+
+async function put(job: RestoreJob, name: string, point: Selected, directory: DataDirectory | null): Promise<RestoreReport> {
+  const target = directory && new DirectoryStore(directory.path);
+  const { store, stop, onCorruption } = job;
+  let corruptions = point.damages;
+  const corruption = (line: string): void => {
+    corruptions++;
+    onCorruption(line);
+  };
+  using needed = new TenantChunkIds();
+  const { shard } = point;
+  // A backup lists the chunks of whole tenants, so a namespace's come from its shard.
+  await putFiles(store, name, { ...point, files: point.files.filter(({ path }) => path === shard) }, target);
+  for (const tenant of point.tenants) {
+    if (shard !== undefined && directory !== null) await readChunksOfShard(directory, shard, needed.of(tenant), corruption);
+    else if (!(await readIds(store, name, tenant, needed.of(tenant))))
+      throw new Error(`${pointPath(name, idsPath(tenant))}: missing from the backup`);
+  }
+  const chunks = needed.total;
+  const progress = { chunks, chunksDone: 0, bytes: 0 };
+  for (const [tenant, ids] of needed) {
+    const to: Place | null = target && { store: target, directory: relative("/", new DataDirectory("/").chunks(tenant)) };
+    const onChunk = (bytes: number | null): void => {
+      progress.chunksDone++;
+      progress.bytes += bytes ?? 0;
+      job.onProgress(progress);
+    };
+    await copyChunks({
+      from: readFrom({ store, directory: chunksDirectory(tenant) }),
+      to,
+      ids,
+      stop,
+      onChunk,
+      onCorruption: (line) => corruption(`tenant ${tenant}: ${line}`),
+    });
+  }
+  await putFiles(store, name, { ...point, files: point.files.filter(({ path }) => path !== shard) }, target);
+  return { name, namespaces: point.namespaces, chunks, damages: corruptions, madeAt: point.madeAt };
+}
+
+/** node.db comes last, because it marks the directory as a node's. */
+async function putFiles(store: BackupStore, name: string, point: Point, target: DirectoryStore | null): Promise<void> {
+  const directory = new DataDirectory("");
+  const isLast = (path: string): boolean => path === basename(directory.database);
+  const files = point.files.toSorted((a, b) => Number(isLast(a.path)) - Number(isLast(b.path)));
+  for (const { path, sha256: expected } of files) {
+    const from = pointPath(name, path);
+    // The lists of chunk ids are only verified.
+    const to = point.tenants.some((tenant) => path === idsPath(tenant)) ? null : target;
+    if (isLast(path)) await target?.put(basename(directory.restored), new Uint8Array());
+    await to?.write(path, store.read(from));
+    const written = to?.read(path) ?? store.read(from);
+    if ((await sha256(written)) !== expected) throw new Error(`${from}: corrupt in the backup; restore an earlier backup (see --list)`);
+  }
+}

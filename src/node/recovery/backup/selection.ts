@@ -1,0 +1,74 @@
+/** The part of a backup that a restore takes: one tenant, or one of its namespaces. */
+import { Database } from "bun:sqlite";
+import { rmSync } from "node:fs";
+import { join } from "node:path";
+import { calledNow } from "../../../common/protocol/model/renamed-namespaces.ts";
+import type { DataDirectory } from "../../datadir/data-directory.ts";
+import { parseRenamed } from "../../metadata/renamed-text.ts";
+import { SqliteShard } from "../../metadata/sqlite/shard.ts";
+import type { ChunkIdSet } from "../../metadata/tables/chunk-id-set.ts";
+import { idsPath, type Point, pointPath } from "./point.ts";
+import type { BackupStore } from "./store.ts";
+
+export interface Selection {
+  readonly tenant: string;
+  /** Its name at the time of the backup; null: all. */
+  readonly namespace: string | null;
+}
+
+/** A backup's manifest, reduced to the selection. `shard` is the path of the selected namespace's database. */
+export interface Selected extends Point {
+  readonly shard?: string;
+}
+
+const SHARD_PATH = /^tenants\/[^/]+\/namespaces\/([^/]+)\/shard\.db$/;
+const TENANT_PATH = /^tenants\/([^/]+)\/|^pki\/tenants\/([^/]+)\.json$/;
+
+/** @throws Error, one line, if the backup has no such tenant or namespace */
+export async function select(store: BackupStore, name: string, point: Point, { tenant, namespace }: Selection): Promise<Selected> {
+  if (!point.tenants.includes(tenant)) throw new Error(`backup ${name} has no tenant ${tenant}; available: ${point.tenants.join(", ")}`);
+  const files = point.files.filter(({ path }) => (TENANT_PATH.exec(path)?.slice(1).find(Boolean) ?? tenant) === tenant);
+  const shards = files.flatMap(({ path }) => SHARD_PATH.exec(path)?.[1] ?? []);
+  if (namespace === null) return { ...point, tenants: [tenant], namespaces: shards.length, files };
+
+  const renamedPath = `tenants/${tenant}/renamed.json`;
+  const parts = files.some(({ path }) => path === renamedPath) ? await Array.fromAsync(store.read(pointPath(name, renamedPath))) : null;
+  const renamed = parts === null ? null : parseRenamed(Buffer.concat(parts).toString());
+  const ns = shards.find((candidate) => calledNow(renamed, candidate) === namespace);
+  if (ns === undefined) {
+    const available = shards.map((candidate) => calledNow(renamed, candidate)).join(", ");
+    throw new Error(`backup ${name} has no namespace ${namespace} of tenant ${tenant}; available: ${available}`);
+  }
+  const directory = `tenants/${tenant}/namespaces/`;
+  const own = files.filter(
+    ({ path }) => path !== idsPath(tenant) && (!path.startsWith(directory) || path.startsWith(`${directory}${ns}/`)),
+  );
+  return { ...point, tenants: [tenant], namespaces: 1, files: own, shard: `${directory}${ns}/shard.db` };
+}
+
+/** Adds to `ids` the chunks that a restored shard references. */
+export async function readChunksOfShard(
+  directory: DataDirectory,
+  shardPath: string,
+  ids: ChunkIdSet,
+  onCorruption: (line: string) => void,
+): Promise<void> {
+  const path = join(directory.path, shardPath);
+  const shard = new SqliteShard(path);
+  try {
+    for await (const line of shard.verify((id) => ids.add(id))) onCorruption(line);
+  } finally {
+    await shard.close();
+  }
+  for (const journal of [`${path}-journal-0`, `${path}-journal-1`]) rmSync(journal, { force: true });
+}
+
+/** Overwrites the other tenants' rows of a restored node.db. A stray copy of their wrapped keys would outlive a shred. */
+export function keepOnlyTenant(directory: DataDirectory, tenant: string): void {
+  using db = new Database(directory.database, { readwrite: true });
+  db.run("PRAGMA secure_delete=ON");
+  using tables = db.prepare<{ name: string }, []>(
+    "SELECT t.name FROM sqlite_schema t, pragma_table_info(t.name) c WHERE t.type = 'table' AND c.name = 'tenant' AND t.name != 'shredded'",
+  );
+  for (const { name } of tables.all()) db.run(`DELETE FROM "${name.replaceAll('"', '""')}" WHERE tenant != ?`, [tenant]);
+}

@@ -1,0 +1,25 @@
+import type { ChunkNames } from "../../chunks/chunk-names.ts";
+
+/** The storage for a backup or a restore: files by path, each written atomically. */
+export interface BackupStore {
+  /** The names of a directory's files, which may be millions, and may be removed meanwhile. None if the directory does not exist. */
+  files(directory: string): AsyncIterable<string>;
+  directories(directory: string): Promise<string[]>;
+  /** Creates or replaces a file, durably. */
+  put(path: string, content: Uint8Array): Promise<void>;
+  /** null: there is no such file. */
+  get(path: string): Promise<Uint8Array | null>;
+  /** Like put, for files that may exceed memory. Such a file must be read with `read`. */
+  write(path: string, content: AsyncIterable<Uint8Array>): Promise<void>;
+  /** @throws the store's error where there is no such file */
+  read(path: string): AsyncIterable<Uint8Array>;
+  /** Removes a file, or a directory recursively. A missing path is not an error. */
+  remove(path: string): Promise<void>;
+  /** Removes up to BATCH_CHUNKS_MAX files from a directory of chunks. Absent where `remove` never executes late. */
+  removeChunks?(directory: string, names: readonly string[]): Promise<void>;
+  /** The names under which no such removal can hit a chunk. Absent: their ids. */
+  chunkNames?(): Promise<Pick<ChunkNames, "of">>;
+  /** Excludes other writers until `close`, if the store supports locks. @throws Error if it is in use */
+  lock(): Promise<void>;
+  close(): void;
+}

@@ -1,0 +1,92 @@
+/** Verifies the replicas' copies of a running cluster's metadata, and tells nodes of their corrupt copies, which they then replace. */
+import { mkdirSync, rmSync } from "node:fs";
+import { join } from "node:path";
+import { issueNode } from "../../../common/pki/certificates.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import { type ClusterFile, etcdOf, prefixOf } from "../../cluster/cluster-file.ts";
+import { Key, parseHas } from "../../cluster/layout/key-layout.ts";
+import { fetchCopy } from "../../cluster/replication/peers.ts";
+import { ranked } from "../../cluster/state/placement.ts";
+import { readKeys } from "../../cluster/state/read-keys.ts";
+import type { ShardName } from "../../monitoring/health/findings.ts";
+import { SqliteShard } from "../../metadata/sqlite/shard.ts";
+import { toNodeError } from "../../metadata/tables/errors.ts";
+
+const IDENTITY_DAYS = 1;
+
+export interface ReplicaCheck {
+  readonly file: ClusterFile;
+  /** A directory for one copy at a time, which is created and removed. */
+  readonly work: string;
+  /** The namespaces whose copy from the owner was corrupt. */
+  readonly corruptAtOwner: readonly ShardName[];
+  readonly stop: AbortSignal;
+  readonly onCorruption: (line: string) => void;
+}
+
+/** Verifies a copy of a shard. A database that cannot be read is one more problem. @throws NodeError */
+export async function* problemsOfCopy(path: string, onChunk: (id: Uint8Array) => void): AsyncGenerator<string> {
+  let shard: SqliteShard | null = null;
+  try {
+    shard = new SqliteShard(path);
+    yield* shard.verify(onChunk);
+  } catch (error) {
+    const failure = toNodeError(error);
+    if (failure.code !== "damaged") throw failure;
+    yield `database: ${failure.message}`;
+  } finally {
+    await shard?.close();
+  }
+}
+
+/** Skips replicas that are down or still need their copy, which `cluster status` reports. @throws GrpcError, TransportError, NodeError */
+export async function verifyReplicas({ file, work, corruptAtOwner, stop, onCorruption }: ReplicaCheck): Promise<void> {
+  const etcd = etcdOf(file);
+  try {
+    const prefix = prefixOf(file);
+    const { state } = await readKeys(etcd, prefix, [
+      Key.base.below(),
+      Key.has.below(),
+      Key.member.below(),
+      Key.node.below(),
+      Key.ns.below(),
+      Key.owner.below(),
+      Key.shredded.below(),
+    ]);
+    const tell = (node: string, { tenant, namespace }: ShardName) =>
+      etcd.txn([], [{ put: prefix + Key.corrupt(node, tenant, namespace), value: "" }]);
+    const tls = { ca: file.ca.cert, ...(await issueNode(file.ca, file.cluster, "backup", [], IDENTITY_DAYS)) };
+    const members = [...state.below(Key.member.below())].map(([node]) => node);
+    const path = join(work, "shard.db");
+    for (const [of, mark] of state.below(Key.ns.below())) {
+      const [tenant = "", namespace = ""] = of.split("/");
+      if (state.text(Key.shredded(tenant)) !== null) continue;
+      for (const node of ranked(tenant, members).slice(0, file.replicas)) {
+        stop.throwIfAborted();
+        const address = state.text(Key.node(node));
+        const isComplete = parseHas(state.text(Key.has.below(node) + of), mark) >= Number(state.text(Key.base.below() + of) ?? 0);
+        if (address === null || !isComplete || node === state.text(Key.owner(tenant))) continue;
+        rmSync(work, { recursive: true, force: true });
+        mkdirSync(work, { mode: 0o700 });
+        const problems = await fetchCopy(address, tls, tenant, namespace, path).then(
+          () => Array.fromAsync(problemsOfCopy(path, () => undefined)),
+          (error: unknown) => {
+            // "not_found": the namespace was deleted meanwhile, or is too new for this replica.
+            if (!(error instanceof NodeError) || (error.code !== "damaged" && error.code !== "not_found")) throw error;
+            return error.code === "damaged" ? [`database: ${error.message}`] : [];
+          },
+        );
+        for (const line of problems) onCorruption(`tenant ${tenant}: namespace ${namespace}: replica ${node}: ${line}`);
+        if (problems.length > 0) await tell(node, { tenant, namespace });
+      }
+    }
+    // Last, so that an owner does not hand its tenant to a replica that is corrupt as well.
+    for (const shard of corruptAtOwner) {
+      const owner = state.text(Key.owner(shard.tenant));
+      if (owner !== null) await tell(owner, shard);
+    }
+  } finally {
+    etcd.close();
+    rmSync(work, { recursive: true, force: true });
+  }
+}

@@ -1,0 +1,83 @@
+/** The calls between a node and a chunk server in a child process (channel.ts). */
+
+import type { Logger } from "../../../common/log.ts";
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import type { OperationSnapshot } from "../../../common/metrics/operation-times.ts";
+import type { TlsIdentity } from "../../../common/transport/transport.ts";
+import type { AuditEvent } from "../../access/audit-log.ts";
+import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
+import type { StoredPlace } from "../../chunks/place-file.ts";
+import type { DescriptorBudget } from "../../datadir/descriptors.ts";
+import type { ProviderStart } from "../fabric/messages.ts";
+import type { ServerCounts } from "../../monitoring/health/node-counts.ts";
+import type { Traffic } from "./server-traffic.ts";
+
+/** The location of the node's chunks. */
+export type ServedStore =
+  | { readonly kind: "objects"; readonly place: StoredPlace; readonly cacheDirectories: readonly string[] }
+  /** `writer` names the server's own directory for partly written chunks. */
+  | { readonly kind: "shared"; readonly path: string; readonly writer: string }
+  | { readonly kind: "own disk" };
+
+/** All that a chunk server knows of its node. `tls` is the node's identity, without the CA's key. */
+export interface ServerSettings {
+  readonly cluster: string;
+  readonly dataDir: string;
+  readonly store: ServedStore;
+  readonly host: string;
+  /** It listens on the first of these that is free. 0: any port. */
+  readonly ports: readonly number[];
+  readonly tls: TlsIdentity;
+  readonly fabrics: readonly ProviderStart[];
+  readonly descriptors: DescriptorBudget | undefined;
+  readonly isInCluster: boolean;
+  readonly logsDebug: boolean;
+}
+
+/** The totals since the server's start. */
+export interface ServerTotals {
+  readonly counts: ServerCounts;
+  /** Those of clients. */
+  readonly requests: Readonly<Record<string, OperationSnapshot>>;
+  readonly objectRequests: Readonly<Record<string, OperationSnapshot>>;
+  readonly cpuSeconds: number;
+}
+
+export interface ServerReport extends ServerTotals {
+  readonly connections: number;
+  readonly inFlight: number;
+  readonly residentBytes: number;
+}
+
+/** The node calls these. */
+export interface ServerCalls {
+  /** @returns its port, or null if all of them are taken */
+  start(settings: ServerSettings): Promise<number | null>;
+  report(): { readonly report: ServerReport; readonly traffic: readonly Traffic[] };
+  /** See ChunkAuthority.watch. */
+  factsChanged(): void;
+  /** `horizonMs`: see RevokedList. */
+  revoked(serials: readonly string[], horizonMs: number): void;
+  closeTenant(tenant: string, reason: string): void;
+  closeGrants(reason: string): void;
+  useIdentity(tls: TlsIdentity): void;
+  /** Drains the requests in flight. The node then ends the process. */
+  stop(): Promise<void>;
+}
+
+/** The functions of ChunkAuthority that a server relays. */
+export type Questions = Omit<ChunkAuthority, "watch" | "close">;
+
+/** The chunk server calls these. */
+export interface NodeCalls extends Questions {
+  /** Returns whether the certificate is revoked. Its later revocation is announced until `unwatchPeer`. */
+  watchPeer(serial: string): boolean;
+  unwatchPeer(serial: string): void;
+  /** These four are those of CacheLedger. */
+  cacheReserve(key: string, bytes: number): MaybePromise<boolean>;
+  cacheWritten(key: string, isComplete: boolean): void;
+  cacheUsed(keys: readonly string[]): void;
+  cacheDrop(key: string): void;
+  audit(event: AuditEvent): void;
+  log(level: keyof Logger, fields: object, message: string): void;
+}

@@ -1,0 +1,32 @@
+/** A chunk server's access to the index of the chunk cache, which its node keeps. */
+import type { CacheLedger } from "../../chunks/disk-cache/cache-index.ts";
+import type { Calls } from "./channel.ts";
+import type { NodeCalls, ServerCalls } from "./messages.ts";
+
+/** Hits are reported this late, in one message. */
+const USED_DELAY_MS = 250;
+
+export function relayedLedger(node: Calls<NodeCalls, ServerCalls>): CacheLedger {
+  const used = new Set<string>();
+  const reportUsed = (): void => {
+    if (used.size > 0) node.tell("cacheUsed", [...used]);
+    used.clear();
+  };
+  return {
+    // The file tells.
+    mayHave: () => true,
+    reserve: (key, bytes) => {
+      // The node may evict for it.
+      reportUsed();
+      return node.call("cacheReserve", key, bytes).catch(() => false);
+    },
+    written: (key, isComplete) => node.tell("cacheWritten", key, isComplete),
+    used: (keys) => {
+      if (used.size === 0) setTimeout(reportUsed, USED_DELAY_MS);
+      for (const key of keys) used.add(key);
+    },
+    drop: (key) => node.tell("cacheDrop", key),
+    // The node does that when this process ends.
+    close: () => undefined,
+  };
+}

@@ -1,0 +1,85 @@
+/** A node's chunk servers in child processes, for kiseki status, the metrics and the dashboard. */
+
+import type { PageTable } from "../../../common/dashboard/page-data.ts";
+import { mergeOperations } from "../../../common/metrics/operation-times.ts";
+import { addCounts, nodeCounts, serverCounts } from "../../monitoring/health/node-counts.ts";
+import type { ServerReport } from "./messages.ts";
+
+export interface ViewedServer {
+  /** null until it has listened once. */
+  readonly port: number | null;
+  /** null unless it is listening. */
+  readonly pid: number | null;
+  readonly restarts: number;
+  /** Why its last run has ended. */
+  readonly failure: string | null;
+  /** At most a second old. */
+  readonly report: ServerReport;
+}
+
+export interface ViewedServers {
+  readonly all: readonly ViewedServer[];
+  /** The content that they have transferred, by tenant. */
+  readonly tenantBytes: ReadonlyMap<string, number>;
+  /** Updates the reports, as far as the servers respond soon. */
+  refresh(): Promise<void>;
+}
+
+export const NO_SERVERS: ViewedServers = { all: [], tenantBytes: new Map(), refresh: () => Promise.resolve() };
+
+/** One entry of `chunkServers` in kiseki status --json. */
+export interface ServerStatus extends Pick<ViewedServer, "port" | "pid" | "restarts"> {
+  readonly state: "up" | "starting" | "down";
+  readonly connections: number;
+  readonly carriedBytes: number;
+}
+
+function stateOf({ pid, failure }: ViewedServer): ServerStatus["state"] {
+  return pid !== null ? "up" : failure === null ? "starting" : "down";
+}
+
+export function serverStatus(server: ViewedServer): ServerStatus {
+  const { port, pid, restarts, report } = server;
+  const carriedBytes = report.counts.carriedInBytes + report.counts.carriedOutBytes;
+  return { port, state: stateOf(server), pid, restarts, connections: report.connections, carriedBytes };
+}
+
+export function serverProblems({ all }: ViewedServers): string[] {
+  return all.flatMap((server, index) => (stateOf(server) === "down" ? [`chunk server ${index} is down: it ${server.failure}`] : []));
+}
+
+/** The sums of the node's own process and its servers. `requests`: of the servers alone. */
+export function withServers({ all }: ViewedServers): Pick<ServerReport, "counts" | "objectRequests" | "requests"> {
+  const reports = all.map(({ report }) => report);
+  return {
+    counts: reports.map(({ counts }) => counts).reduce(addCounts, serverCounts()),
+    objectRequests: mergeOperations([nodeCounts.objectRequests.snapshot(), ...reports.map(({ objectRequests }) => objectRequests)]),
+    requests: mergeOperations(reports.map(({ requests }) => requests)),
+  };
+}
+
+/** None if the node has no servers. */
+export function serverTables({ all }: ViewedServers): PageTable[] {
+  if (all.length === 0) return [];
+  return [
+    {
+      title: "Chunk servers",
+      empty: "",
+      columns: [
+        { name: "server", unit: "text" },
+        { name: "port", unit: "text" },
+        { name: "state", unit: "text" },
+        { name: "restarts", unit: "count" },
+        { name: "connections", unit: "count" },
+        { name: "written", unit: "bytes" },
+        { name: "read", unit: "bytes" },
+        { name: "memory", unit: "bytes" },
+      ],
+      rows: all.map((server, index) => {
+        const { connections, counts, residentBytes } = server.report;
+        const names = [String(index), server.port?.toString() ?? null, stateOf(server)];
+        return [...names, server.restarts, connections, counts.carriedInBytes, counts.carriedOutBytes, residentBytes];
+      }),
+    },
+  ];
+}

@@ -1,0 +1,178 @@
+/**
+ * The node's side of one client connection: checks each request and dispatches it.
+ *
+ * listener.ts accepts the connection, admission.ts decides whether the peer may connect, and authorization.ts reads its tenant from its
+ * certificate. The first request must be hello (handshake.ts), which binds the connection to a session. Each later request goes to its
+ * handler in handlers/; in a cluster, only while this node owns the tenant. Local commands use control.ts instead.
+ * A grant's request first passes its rule in src/node/access/scope-rules.ts. A chunk-only connection is handed to ../chunk-server/ at its hello.
+ *
+ * The handshake and the handlers share a ConnectionState (connection-state.ts), and reach the rest of the node through node-services.ts.
+ * certificate-watch.ts closes the connections of revoked certificates.
+ */
+
+import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { NodeError } from "../../../common/protocol/errors.ts";
+import { DISCOVER_TTL_MS, LEASE_MS } from "../../../common/protocol/limits.ts";
+import type { RequestOf } from "../../../common/protocol/messages.ts";
+import type { ClientOpName, FrameHandler, FrameSession, HandlerTable, Reply } from "../../../common/transport/rpc-server/frame-server.ts";
+import type { AuditEvent, AuditedPeer } from "../../access/audit-log.ts";
+import { ChunkConnection } from "../chunk-server/chunk-connection.ts";
+import { describeRequest, describeSuccess, isAudited, isRedirection, isRefusal } from "../../access/audited-requests.ts";
+import type { PeerRole } from "../../access/authorization.ts";
+import { ScopeError } from "../../access/grant-access.ts";
+import { isDenied, serveInScope } from "../../access/scope-rules.ts";
+import { ConnectionState } from "./connection-state.ts";
+import { adminHandlers } from "./handlers/admin.ts";
+import { chunkHandlers } from "./handlers/chunks.ts";
+import { fileHandlers } from "./handlers/files.ts";
+import { grantHandlers } from "./handlers/grants.ts";
+import { namespaceHandlers } from "./handlers/namespaces.ts";
+import { rangeHandlers } from "./handlers/ranges.ts";
+import { readHandlers } from "./handlers/reads.ts";
+import { sessionHandlers } from "./handlers/session.ts";
+import { withSnapshots } from "./handlers/snapshots.ts";
+import { writeHandlers } from "./handlers/writes.ts";
+import { hello } from "./handshake.ts";
+import { requireKeySupport } from "./namespace-epochs.ts";
+import type { NodeServices } from "./node-services.ts";
+
+export class ClientConnection implements FrameHandler {
+  readonly #state: ConnectionState;
+  readonly #table: HandlerTable;
+  readonly #who: AuditedPeer;
+  /** Serves all requests, once the client has asked for a chunk-only connection. */
+  #chunks: ChunkConnection | null = null;
+
+  constructor(services: NodeServices, role: PeerRole | NodeError, who: AuditedPeer) {
+    this.#who = who;
+    const state = new ConnectionState(services, role);
+    this.#state = state;
+    this.#table = withSnapshots(state, {
+      hello: (request) => hello(state, request),
+      ...sessionHandlers(state),
+      ...adminHandlers(state),
+      ...namespaceHandlers(state),
+      ...readHandlers(state),
+      ...writeHandlers(state),
+      ...fileHandlers(state),
+      ...rangeHandlers(state),
+      ...chunkHandlers(state),
+      ...grantHandlers(state),
+    });
+  }
+
+  attach(frames: FrameSession): void {
+    this.#state.frames = frames;
+  }
+
+  handle<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array, requestId: number): MaybePromise<Reply<O>> {
+    if (op === "hello" && (request as RequestOf<"hello">).role === "chunks") this.#chunks ??= this.#openForChunks();
+    if (this.#chunks !== null) return this.#chunks.handle(op, request, body);
+    const isLogged = isAudited(op, request);
+    // The tenant's own data requests are the hot path, and only fail in ways that need no audit.
+    if (!isLogged && this.#state.grant === null && this.#state.hasGreeted && !isDenied(op))
+      return this.#handle(op, request, body, requestId);
+    const succeeded = (reply: Reply<O>): Reply<O> => {
+      if (isLogged) this.#audit(describeSuccess(op, request, reply.response));
+      return reply;
+    };
+    const failed = (error: unknown): never => {
+      if (isLogged ? !isRedirection(error) : isRefusal(error)) this.#audit(describeRequest(op, request, error));
+      throw error;
+    };
+    try {
+      const reply = this.#handle(op, request, body, requestId);
+      return reply instanceof Promise ? reply.then(succeeded, failed) : succeeded(reply);
+    } catch (error) {
+      return failed(error);
+    }
+  }
+
+  /** @throws NodeError "bad_request" */
+  #openForChunks(): ChunkConnection {
+    const { services, tenantName, grant, frames } = this.#state;
+    if (services.chunkServices === null)
+      throw new NodeError("bad_request", "chunk-only connections require a cluster, and this node is standalone");
+    if (this.#state.hasGreeted) throw new NodeError("bad_request", "hello was already sent on this connection");
+    const client = tenantName instanceof NodeError ? tenantName : { tenant: tenantName, grant };
+    const chunks = new ChunkConnection(services.chunkServices, client, this.#who);
+    if (frames !== null) chunks.attach(frames);
+    return chunks;
+  }
+
+  #audit(event: Omit<AuditEvent, "who" | "from">): void {
+    const { services, frames } = this.#state;
+    services.audit.write({ who: this.#who, from: frames?.connection.remoteAddress ?? "", ...event });
+  }
+
+  #handle<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array, requestId: number): MaybePromise<Reply<O>> {
+    const { services, tenantName, greeted, frames, grant } = this.#state;
+    if (tenantName instanceof NodeError) throw tenantName;
+    const ending = grant === null ? null : services.grants.ending(grant);
+    if (ending !== null) throw new ScopeError("not_authorized", ending);
+    if (services.keys.isShredded(tenantName))
+      throw new NodeError("key_revoked", `tenant ${tenantName} was shredded: its keys are destroyed`);
+    if (op !== "hello") {
+      if (greeted === null) throw new NodeError("session_lost", "the first request must be hello");
+      greeted.session?.heard(frames);
+      services.migrations.admit(greeted.tenant, greeted.session, op);
+    }
+    // Before any redirection: an older client would follow it until its timeout, and report only that.
+    if (op === "hello") requireKeySupport(services, tenantName, request as RequestOf<"hello">);
+    return services.member.routing.response(tenantName, () => this.#serve(op, request, body, requestId));
+  }
+
+  #serve<O extends ClientOpName>(op: O, request: RequestOf<O>, body: Uint8Array, requestId: number): MaybePromise<Reply<O>> {
+    const access = this.#state.greeted?.access ?? null;
+    if (access === null) return this.#table[op](request, body, requestId);
+    const serve = (narrowed: RequestOf<O>): MaybePromise<Reply<O>> => this.#table[op](narrowed, body, requestId);
+    const { sessions } = this.#state.services;
+    return serveInScope(op, request, { access, sessions, serve });
+  }
+
+  /** Closes the connection if its grant has expired. */
+  closeIfEnded(): void {
+    const { services, grant, frames } = this.#state;
+    const ending = grant === null ? null : services.grants.ending(grant);
+    if (ending !== null) frames?.close(ending);
+  }
+
+  closeIfOf(tenant: string, reason: string): void {
+    if (this.#state.tenantName === tenant) this.#state.frames?.close(reason);
+  }
+
+  onResponded(op: ClientOpName, ms: number, error: string | null, receivedBytes: number, sentBytes: number): void {
+    this.#chunks?.onResponded(op, ms, error, receivedBytes, sentBytes);
+    const { greeted } = this.#state;
+    if (greeted === null) return;
+    greeted.tenant.times.of(op).ended(ms, error, receivedBytes + sentBytes);
+    const { session } = greeted;
+    if (session === null) return;
+    session.requests++;
+    session.receivedBytes += receivedBytes;
+    session.sentBytes += sentBytes;
+  }
+
+  get hasGreeted(): boolean {
+    return this.#chunks?.hasGreeted ?? this.#state.hasGreeted;
+  }
+
+  /** Announces a change of the members or the chunk servers. A client that misses it learns of it at its next hello. */
+  announceMembers(): void {
+    const { services, greeted, frames, isClosed } = this.#state;
+    if (greeted === null || isClosed) return;
+    const news = { members: services.member.nodes.members(greeted.tenant.name), ttlMs: DISCOVER_TTL_MS };
+    frames?.call("discovered", news, LEASE_MS).catch(() => undefined);
+  }
+
+  /** Resolves when the client has synced its changes, or cannot. Only a session's metadata connection has any. */
+  async announceStop(timeoutMs: number): Promise<void> {
+    const { greeted, frames } = this.#state;
+    if (frames !== null && greeted?.session?.meta === frames) await frames.call("stopping", {}, timeoutMs).catch(() => undefined);
+  }
+
+  onClose(): void {
+    this.#chunks?.onClose();
+    this.#state.close();
+  }
+}

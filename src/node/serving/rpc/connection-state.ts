@@ -1,0 +1,91 @@
+/** The state of one client connection, shared by the handshake and the handlers. A getter throws if the request came too early. */
+import { NodeError } from "../../../common/protocol/errors.ts";
+import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
+import type { PeerRole } from "../../access/authorization.ts";
+import { ConnectionFabric } from "../fabric/connection-fabric.ts";
+import type { GrantAccess } from "../../access/grant-access.ts";
+import type { Issuer } from "../../access/issuer.ts";
+import type { Grant } from "../../access/grant.ts";
+import type { Session } from "../../coherence/sessions/session.ts";
+import type { Tenant } from "../../tenant/tenant.ts";
+import type { NodeServices } from "./node-services.ts";
+
+/** The state of a connection after hello. */
+interface Greeted {
+  readonly tenant: Tenant;
+  /** null on a data connection that came before its session. */
+  readonly session: Session | null;
+  readonly sessionId: Uint8Array;
+  /** null: the whole tenant. */
+  readonly access: GrantAccess | null;
+}
+
+export class ConnectionState {
+  readonly services: NodeServices;
+  /** From the certificate; an error if that names no tenant. */
+  readonly tenantName: string | NodeError;
+  readonly isOperator: boolean;
+  /** null: the certificate is no grant. */
+  readonly grant: Grant | null;
+  /** null: the certificate is no issuer's. */
+  readonly issuer: Issuer | null;
+  readonly fabric = new ConnectionFabric();
+  frames: FrameSession | null = null;
+  greeted: Greeted | null = null;
+  #isClosed = false;
+  /** Admission control has counted the connection for its tenant. */
+  #isCounted = false;
+
+  constructor(services: NodeServices, role: PeerRole | NodeError) {
+    this.services = services;
+    this.tenantName = role instanceof NodeError ? role : role.tenant;
+    this.isOperator = !(role instanceof NodeError) && role.isOperator;
+    this.grant = role instanceof NodeError ? null : role.grant;
+    this.issuer = role instanceof NodeError ? null : role.issuer;
+  }
+
+  get hasGreeted(): boolean {
+    return this.greeted !== null;
+  }
+
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
+  /** The protocol features that both sides support. */
+  get features(): FrameSession["terms"]["features"] {
+    return this.frames?.terms.features ?? [];
+  }
+
+  get tenant(): Tenant {
+    if (this.greeted === null) throw new NodeError("session_lost", "the first request must be hello");
+    return this.greeted.tenant;
+  }
+
+  /** @throws NodeError "session_lost" if the session has ended, or this connection never had one */
+  get session(): Session {
+    const session = this.greeted?.session ?? null;
+    if (session === null || session.ended) throw new NodeError("session_lost", "the session has ended; send a new hello");
+    return session;
+  }
+
+  /** Also valid on a connection that came before its session. */
+  get sessionId(): Uint8Array {
+    if (this.greeted === null) throw new NodeError("session_lost", "the first request must be hello");
+    return this.greeted.sessionId;
+  }
+
+  /** Counts the connection against the tenant's limit until it closes. @throws NodeError "too_many" */
+  countFor(tenant: string): void {
+    this.services.admission.greeted(tenant, this.frames?.connection.remoteAddress ?? "");
+    this.#isCounted = true;
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.fabric.close();
+    if (this.#isCounted && typeof this.tenantName === "string") this.services.admission.tenantLeft(this.tenantName);
+    const session = this.greeted?.session ?? null;
+    if (session !== null && this.frames !== null) this.services.sessions.disconnected(session, this.frames);
+  }
+}

@@ -1,0 +1,110 @@
+/** Administration of a tenant: status, keys, limits, policy, garbage collection and migration. */
+
+import { NodeError } from "../../../../common/protocol/errors.ts";
+import { CLIENTS_LISTED_MAX } from "../../../../common/protocol/limits.ts";
+import type { RequestOf } from "../../../../common/protocol/messages.ts";
+import { FIRST_NAMESPACE_EPOCH } from "../../../../common/protocol/model/namespace-epochs.ts";
+import type { HandlerTable, Reply } from "../../../../common/transport/rpc-server/frame-server.ts";
+import { beyondIssuer } from "../../../access/issuer.ts";
+import { GC_GRACE_SHORT_MS } from "../../../maintenance/gc.ts";
+import { setLimits } from "../../../maintenance/settings.ts";
+import { statusOf } from "../../../monitoring/node-view.ts";
+import type { LimitsChange } from "../../../space/limits.ts";
+import { DONE } from "../../../replies.ts";
+import type { ConnectionState } from "../connection-state.ts";
+import { addEpoch } from "../namespace-epochs.ts";
+
+type AdminOp =
+  | "clientList"
+  | "nodeStatus"
+  | "keyList"
+  | "keyPut"
+  | "keyShred"
+  | "tenantLimit"
+  | "namespaceLimit"
+  | "policyGet"
+  | "gc"
+  | "migrate"
+  | "replicaKeys"
+  | "replicaCopy"
+  | "chunkLookup"
+  | "allowanceRenew"
+  | "allowanceRecall";
+
+export function adminHandlers(connection: ConnectionState): Pick<HandlerTable, AdminOp> {
+  const { services } = connection;
+  return {
+    clientList: async ({ all }) => {
+      if (all && !connection.isOperator)
+        throw new NodeError("not_authorized", "only the holder of the CA can list the clients of all tenants");
+      await services.view.servers.refresh();
+      const clients = services.sessions.describe(all ? null : connection.tenant.name);
+      return { response: { clients: clients.slice(0, CLIENTS_LISTED_MAX), total: clients.length } };
+    },
+    nodeStatus: async ({ all }) => {
+      if (all && !connection.isOperator)
+        throw new NodeError("not_authorized", "only the holder of the CA can read the status of all tenants");
+      return { response: await statusOf(services.view, all ? null : connection.tenant.name) };
+    },
+
+    keyList: () => ({ response: { keys: services.keys.keys(connection.tenant.name) } }),
+    keyPut: async (request) => {
+      // A tenant's first client and its first grant each add a key. An invalid later one would lock out all new mounts.
+      if (connection.issuer !== null && request.epoch !== 1 && request.epoch !== FIRST_NAMESPACE_EPOCH)
+        throw beyondIssuer("rotate the tenant's keys", "the tenant's own credentials");
+      await addEpoch(connection, request);
+      return DONE;
+    },
+    keyShred: async () => {
+      if (connection.issuer !== null) throw beyondIssuer("shred its tenant", "the CA");
+      services.reserve.releaseIfFull();
+      return { response: { keys: await services.shred(connection.tenant.name) } };
+    },
+
+    tenantLimit: (request) => tenantLimit(connection, request),
+    namespaceLimit: async ({ ns, ...change }) => {
+      const namespace = connection.tenant.namespace(ns);
+      await changeLimits(connection, change, ns);
+      return { response: await connection.tenant.quotas.report(namespace) };
+    },
+    policyGet: ({ namespaces, workload }) => {
+      const names = namespaces.length === 0 ? connection.tenant.names().map((ns) => connection.tenant.currentName(ns)) : namespaces;
+      const session = [connection.tenant.name, names, workload === "" ? null : workload] as const;
+      const policy = services.policy.effective(...session);
+      const reportsUnset = connection.features.includes("policy-unset");
+      return { response: reportsUnset ? { policy, unset: services.policy.unset(...session) } : { policy } };
+    },
+
+    gc: async ({ part, dryRun }) => ({
+      response: await services.collector.sweepPart(connection.tenant, part, { graceMs: GC_GRACE_SHORT_MS, dryRun }),
+    }),
+    migrate: async (request) => ({ response: await services.migrations.step(connection.tenant, connection.session, request) }),
+    replicaKeys: () => refuseTenant(),
+    replicaCopy: () => refuseTenant(),
+    chunkLookup: () => refuseTenant(),
+    allowanceRenew: () => refuseTenant(),
+    allowanceRecall: () => refuseTenant(),
+  };
+}
+
+/** A tenant may read its limits. The holder of the CA may change them, and an issuer those of namespaces. */
+async function changeLimits(connection: ConnectionState, change: LimitsChange, ns?: string): Promise<void> {
+  if (Object.values(change).every((value) => value === undefined)) return;
+  const { services, tenant, issuer, isOperator } = connection;
+  if (issuer !== null && ns === undefined) throw beyondIssuer("change the limits of the whole tenant", "the CA");
+  if (issuer === null && !isOperator) throw new NodeError("not_authorized", "only the holder of the CA can change a tenant's limits");
+  await setLimits.apply(services.settings, { ...change, tenant: tenant.name, ns });
+}
+
+async function tenantLimit(connection: ConnectionState, change: RequestOf<"tenantLimit">): Promise<Reply<"tenantLimit">> {
+  const { services, tenant } = connection;
+  await changeLimits(connection, change);
+  const used = { ...(await tenant.usage()), namespaces: tenant.names().length };
+  const { bytes = null, inodes = null, namespaces = null } = services.limits.of(tenant.name);
+  return { response: { limits: { bytes, inodes, namespaces }, used } };
+}
+
+/** Refuses an operation that only cluster nodes may call. @throws NodeError */
+function refuseTenant(): never {
+  throw new NodeError("not_authorized", "only the cluster's nodes may send this request");
+}

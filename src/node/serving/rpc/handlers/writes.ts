@@ -1,0 +1,74 @@
+/** Metadata changes, and the resources that a writer holds: inode numbers, space credit, places in write queues, and leases. */
+
+import { NodeError } from "../../../../common/protocol/errors.ts";
+import type { CommitResult, Delta } from "../../../../common/protocol/messages.ts";
+import type { HandlerTable } from "../../../../common/transport/rpc-server/frame-server.ts";
+import { isNoSpace } from "../../../space/disk-reserve.ts";
+import type { Shard } from "../../../metadata/engine.ts";
+import { DONE } from "../../../replies.ts";
+import type { ConnectionState } from "../connection-state.ts";
+import { withReceipts } from "./receipts.ts";
+
+type WriteOp = "inoGrant" | "credit" | "namespaceCredit" | "commit" | "sync" | "queueJoin" | "queueKeep" | "queueLeave" | "leaseRelease";
+
+export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, WriteOp> {
+  const { services } = connection;
+  return {
+    inoGrant: async ({ ns, count }) => ({ response: await connection.tenant.namespace(ns).shard.grantInos(count) }),
+    credit: async ({ bytes, needed }) => {
+      const { tenant, session } = connection;
+      const access = connection.greeted?.access ?? null;
+      const bound = access === null || bytes === 0 ? undefined : await access.space();
+      return { response: await tenant.space.credit(session, bytes, needed, bound?.creditFor.bind(bound)) };
+    },
+    namespaceCredit: async ({ ns, bytes, needed }) => {
+      const { tenant, session } = connection;
+      // After a restart, mounts declare their credits in namespaces ahead of the tenant's.
+      await tenant.space.credits.before(session.id);
+      return { response: await tenant.quotas.credit(tenant.namespace(ns), session, bytes, needed) };
+    },
+    commit: async ({ ns, delta, receipts }) => {
+      const session = connection.session;
+      const tenant = connection.tenant;
+      const hasNamespaceCredit = connection.features.includes("namespace-quota");
+      const by = { id: session.id, session, generation: session.generation, hasNamespaceCredit };
+      const namespace = tenant.namespace(ns);
+      const commit = async (): Promise<CommitResult> => {
+        services.sessions.uses(session, ns, delta.wantsExclusive || session.hasDeclaredRanges);
+        if (receipts === undefined) return await tenant.commit(namespace, by, delta);
+        return await withReceipts(connection, receipts, () => tenant.commit(namespace, by, delta));
+      };
+      try {
+        if (!services.reserve.isInUse) return { response: await commit() };
+      } catch (error) {
+        if (!isNoSpace(error)) throw error;
+      }
+      if (!(await mayUseReserve(namespace.shard, delta))) throw new NodeError("no_space", "the node's disk is full");
+      return { response: await services.reserve.use(commit) };
+    },
+    sync: async ({ ns }) => ({ response: { seq: await connection.tenant.namespace(ns).shard.sync() } }),
+    queueJoin: async ({ ns, ino, locksDirectory }) => ({
+      response: { isWaiting: await connection.tenant.namespace(ns).queues.join(connection.session, ino, locksDirectory) },
+    }),
+    queueKeep: ({ ns, ino }) => {
+      connection.tenant.namespace(ns).queues.keep(connection.session, ino);
+      return DONE;
+    },
+    queueLeave: ({ ns, inos }) => {
+      connection.tenant.namespace(ns).queues.leave(connection.session, inos);
+      return DONE;
+    },
+    leaseRelease: ({ ns, inos }) => {
+      const { leases } = connection.tenant.namespace(ns);
+      for (const ino of inos) leases.release(connection.session, ino);
+      return DONE;
+    },
+  };
+}
+
+/** A delta that adds nothing may. So may a batch, because the mount's deletions wait behind it. */
+async function mayUseReserve(shard: Shard, delta: Delta): Promise<boolean> {
+  if (delta.isBuffered) return true;
+  const { contentBytes, nameBytes } = await shard.growth(delta);
+  return contentBytes + nameBytes === 0;
+}

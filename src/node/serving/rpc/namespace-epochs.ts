@@ -1,0 +1,43 @@
+/**
+ * The node's part in namespace epochs (common/protocol/model/namespace-epochs.ts). A client without them would take their records for corrupt
+ * ones, and write chunks that no grant can read. So such a client and such an epoch exclude each other.
+ */
+import { NodeError } from "../../../common/protocol/errors.ts";
+import type { RequestOf } from "../../../common/protocol/messages.ts";
+import { FIRST_NAMESPACE_EPOCH, isNamespaceEpoch, NAMESPACE_KEYS_FEATURE } from "../../../common/protocol/model/namespace-epochs.ts";
+import type { Session } from "../../coherence/sessions/session.ts";
+import type { ConnectionState } from "./connection-state.ts";
+import type { NodeServices } from "./node-services.ts";
+
+function hasNamespaceEpoch({ keys }: NodeServices, tenant: string): boolean {
+  return keys.keys(tenant).some(({ epoch }) => isNamespaceEpoch(epoch));
+}
+
+/** @throws NodeError "not_authorized" */
+export function requireKeySupport(services: NodeServices, tenant: string, { offer }: RequestOf<"hello">): void {
+  if (offer?.features.includes(NAMESPACE_KEYS_FEATURE) === true || !hasNamespaceEpoch(services, tenant)) return;
+  throw new NodeError("not_authorized", `tenant ${tenant} has grants, whose keys this client does not support; upgrade it to kiseki 0.3.0`);
+}
+
+/** @throws NodeError */
+export async function addEpoch({ services, tenant, session }: ConnectionState, { epoch, wrapped }: RequestOf<"keyPut">): Promise<void> {
+  // A rotation has lost a race with the first grant, which has no key of its epoch.
+  if (!isNamespaceEpoch(epoch) && hasNamespaceEpoch(services, tenant.name)) throw new NodeError("exists", "a newer key epoch exists");
+  if (epoch !== FIRST_NAMESPACE_EPOCH) return await services.keys.addKey(tenant.name, epoch, wrapped);
+  const others = (): Session[] => services.sessions.all.filter((other) => other.tenant === tenant.name && other !== session);
+  const old = others().find(({ meta }) => meta !== null && !meta.terms.features.includes(NAMESPACE_KEYS_FEATURE));
+  if (old !== undefined) {
+    const { host, address } = old.about;
+    throw new NodeError(
+      "bad_request",
+      `the client on ${host || address} does not support grants; upgrade the tenant's mounts with: kiseki mount --replace --all`,
+    );
+  }
+  await services.keys.addKey(tenant.name, epoch, wrapped);
+  // A client fetches the keys when it reconnects. Otherwise it would use the earlier epoch until its next periodic check.
+  for (const other of others()) {
+    // A commit that still waits here could follow the grant's walk. The client sends it again once it has stored the keys of its chunks.
+    other.generation++;
+    other.meta?.close("the tenant's first grant has started a key epoch");
+  }
+}

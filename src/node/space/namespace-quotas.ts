@@ -1,0 +1,118 @@
+/**
+ * Enforces the quotas of a tenant's namespaces. A namespace uses its records, and each chunk that it or one of its snapshots references.
+ * Its shard keeps both sums. An upload names no namespace, so a chunk is charged by the commit that first references it. Mounts reserve
+ * that space beforehand, with a credit for each namespace, and so can fail the write(2) that exceeds the limit.
+ *
+ * A volume (common/protocol/model/volumes.ts) is not charged for what only its snapshots keep.
+ */
+import { minOf } from "../../common/arrays.ts";
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
+import { isVolume } from "../../common/protocol/model/volumes.ts";
+import type { Namespace } from "../tenant/namespace-set.ts";
+import { limitsOfNamespace, type NamespaceLimits, type TenantLimits } from "./limits.ts";
+import type { Session } from "../coherence/sessions/session.ts";
+import type { ChunkRecount } from "./chunk-recount.ts";
+import { SpaceAccount, type Usage } from "./space-account.ts";
+
+/** The tenant's account checks the disk. */
+const NO_DISK = { totalBytes: Number.MAX_SAFE_INTEGER, freeBytes: Number.MAX_SAFE_INTEGER };
+
+export interface QuotaParts {
+  readonly recount: Pick<ChunkRecount, "sized" | "sizeForWrites">;
+  readonly limits: () => TenantLimits;
+  readonly namespaces: () => Namespace[];
+  readonly currentName: (ns: string) => string;
+  readonly recallBuffered: () => Promise<void>;
+}
+
+export class NamespaceQuotas {
+  readonly #parts: QuotaParts;
+  readonly #accounts = new WeakMap<Namespace, SpaceAccount>();
+
+  constructor(parts: QuotaParts) {
+    this.#parts = parts;
+  }
+
+  limits({ name }: Namespace): NamespaceLimits {
+    return limitsOfNamespace(this.#parts.limits(), name);
+  }
+
+  isLimited(namespace: Namespace): boolean {
+    const { bytes, inodes } = this.limits(namespace);
+    return bytes !== undefined || inodes !== undefined;
+  }
+
+  account(namespace: Namespace): SpaceAccount {
+    let account = this.#accounts.get(namespace);
+    if (account === undefined) {
+      account = new SpaceAccount(
+        () => `namespace ${this.#parts.currentName(namespace.name)}`,
+        { space: () => NO_DISK, promised: { bytes: 0 }, isOwnDisk: false },
+        () => this.limits(namespace),
+        () => this.knownUsage(namespace),
+        { count: () => namespace.leases.exclusive.holderCount, recall: this.#parts.recallBuffered },
+      );
+      this.#accounts.set(namespace, account);
+    }
+    return account;
+  }
+
+  /** For writes: it lacks the chunks that have no size yet. Without a limit on bytes, the bytes are those of the records only. */
+  knownUsage(namespace: Namespace): MaybePromise<Usage> {
+    const again = (): MaybePromise<Usage> => this.knownUsage(namespace);
+    const records = namespace.shard.usage();
+    if (records instanceof Promise) return records.then(again);
+    if (this.limits(namespace).bytes === undefined) return records;
+    const chunks = namespace.shard.chunkSums();
+    if (chunks instanceof Promise) return chunks.then(again);
+    const keptBytes = isVolume(namespace.name) ? namespace.shard.keptBytes() : 0;
+    if (keptBytes instanceof Promise) return keptBytes.then(again);
+    const sizing = chunks.isSized ? null : this.#parts.recount.sizeForWrites();
+    return sizing?.then(again) ?? { inodes: records.inodes, bytes: Math.max(0, records.bytes + chunks.chargedBytes - keptBytes) };
+  }
+
+  /** Resolves when knownUsage is complete. @throws NodeError */
+  async #sized(namespace: Namespace): Promise<void> {
+    if (this.limits(namespace).bytes !== undefined) await this.#parts.recount.sized(namespace.shard);
+  }
+
+  /** The usage to show. `bytes` is null for a namespace without a limit on bytes. */
+  async report(namespace: Namespace): Promise<ResponseOf<"namespaceLimit">> {
+    await this.#sized(namespace);
+    const used = await this.knownUsage(namespace);
+    const { bytes = null, inodes = null } = this.limits(namespace);
+    return { limits: { bytes, inodes }, used: { inodes: used.inodes, bytes: bytes === null ? null : used.bytes } };
+  }
+
+  /** Narrows the tenant's response to statfs by the namespace's limits. */
+  async statfs(namespace: Namespace, session: Uint8Array, tenant: ResponseOf<"statfs">): Promise<ResponseOf<"statfs">> {
+    if (!this.isLimited(namespace)) return tenant;
+    await this.#sized(namespace);
+    const account = this.account(namespace);
+    const { totalBytes, freeBytes } = await account.left(session);
+    const freeInodes = [tenant.freeInodes, await account.freeInodes()].filter((free) => free !== null);
+    return {
+      totalBytes: Math.min(totalBytes, tenant.totalBytes),
+      freeBytes: Math.min(freeBytes, tenant.freeBytes),
+      inodes: tenant.inodes,
+      freeInodes: freeInodes.length === 0 ? null : minOf(freeInodes),
+    };
+  }
+
+  /** See the message `namespaceCredit`. @throws NodeError */
+  credit(namespace: Namespace, session: Session, bytes: number, needed: number): Promise<ResponseOf<"credit">> {
+    return this.account(namespace).credit(session, bytes, needed);
+  }
+
+  /** The bytes that commits can still add. Credits stay valid when the limit is lowered. @throws NodeError */
+  async committableBytes(namespace: Namespace): Promise<number> {
+    const used = await this.knownUsage(namespace);
+    const { bytes: limit = Number.POSITIVE_INFINITY } = this.limits(namespace);
+    return Math.max(limit - used.bytes, this.account(namespace).credits.bytes);
+  }
+
+  endCredits(session: Uint8Array): void {
+    for (const namespace of this.#parts.namespaces()) this.#accounts.get(namespace)?.credits.end(session);
+  }
+}

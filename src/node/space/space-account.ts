@@ -1,0 +1,294 @@
+/**
+ * Enforces one quota (limits.ts): a tenant's together with the disk's capacity, or a namespace's. It counts stored data, writes in flight,
+ * and the sessions' credits (space-credits.ts). Each upload, and each commit under a quota, reserves its space here first.
+ * Some changes may exceed the limit on bytes, within its overdraft (overdraft.ts).
+ *
+ * Write-behind is acknowledged before the node sees it, so it must always fit. Each session that uses it has a headroom below the limits
+ * that exceeds its largest backlog. A request that would use the headroom first waits until all those sessions have flushed and stopped
+ * buffering. Likewise, a request that needs the space of allowances (allowances.ts) first waits for their return.
+ */
+
+import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import { COMMIT_ITEMS_MAX, MIB } from "../../common/protocol/limits.ts";
+import type { ResponseOf } from "../../common/protocol/messages.ts";
+import type { ChunkStore } from "../chunks/chunk-store.ts";
+import { SpaceCredits } from "./space-credits.ts";
+import type { Growth } from "../metadata/engine.ts";
+import type { NamespaceLimits } from "./limits.ts";
+import type { Session } from "../coherence/sessions/session.ts";
+import { Allowances } from "./allowances.ts";
+import { Overdraft } from "./overdraft.ts";
+
+/** Credit beyond a session's need is limited to this share of the free space. */
+const CREDIT_AHEAD_PART = 1 / 8;
+/** For each write-behind session. It has at most two batches of just over 1 MiB, and a new inode takes at least four items of a commit. */
+const HEADROOM: Usage = { inodes: COMMIT_ITEMS_MAX / 2, bytes: 4 * MIB };
+/** A write-out may copy stored data into its chunks, beyond its credit in a namespace. Accepted writes must not fail for that. */
+const COPIED_MAX_BYTES = 4 * MIB;
+/** With less free space on the disk, clients get no write-behind. */
+const WRITE_BEHIND_FREE_MIN_BYTES = 256 * MIB;
+
+/** The sessions with exclusive leases, counted once for each namespace. */
+export interface BufferingSessions {
+  count(): number;
+  /** Resolves when they have flushed, or their leases have expired. */
+  recall(): Promise<void>;
+}
+
+/** Space reserved for a write in flight. Call `stored` or `failed`. `failed` does nothing after `stored`. */
+export interface Reservation {
+  /** The session's credit covered all of it. */
+  readonly isPromised: boolean;
+  stored(): void;
+  failed(): void;
+}
+
+export interface Usage {
+  inodes: number;
+  bytes: number;
+}
+
+type Disk = Pick<ChunkStore, "space" | "promised" | "isOwnDisk">;
+
+interface Wanted extends Partial<Growth> {
+  /** Of an upload. */
+  readonly chunkBytes?: number;
+  /** Of stored chunks that a commit adds to a namespace. */
+  readonly uploadedBytes?: number;
+  readonly isBuffered?: boolean;
+  /** An allowance covers it, and ends only after this reservation. */
+  readonly isAllowed?: boolean;
+}
+
+export class SpaceAccount {
+  readonly credits: SpaceCredits;
+  readonly allowances = new Allowances();
+  /** performance.now() when a session was last refused space that the disk and the limit could have held. */
+  refusedAtMs = Number.NEGATIVE_INFINITY;
+  /** For errors, such as "tenant acme". */
+  readonly #label: () => string;
+  readonly #chunks: Disk;
+  readonly #limits: () => NamespaceLimits;
+  readonly #usage: () => MaybePromise<Usage>;
+  readonly #bufferingSessions: BufferingSessions;
+  /** Inodes and bytes that deltas and chunks in flight will add. */
+  readonly #coming = { inodes: 0, bytes: 0 };
+  readonly #overdraft = new Overdraft();
+
+  constructor(
+    label: () => string,
+    chunks: Disk,
+    limits: () => NamespaceLimits,
+    usage: () => MaybePromise<Usage>,
+    bufferingSessions: BufferingSessions,
+  ) {
+    this.#bufferingSessions = bufferingSessions;
+    this.#label = label;
+    this.#chunks = chunks;
+    this.#limits = limits;
+    this.#usage = usage;
+    this.credits = new SpaceCredits(chunks.promised);
+  }
+
+  /** Whether there is headroom for one more write-behind session. */
+  get mayBuffer(): boolean {
+    if (this.#chunks.space().freeBytes - this.#chunks.promised.bytes < WRITE_BEHIND_FREE_MIN_BYTES) return false;
+    if (!this.#isLimited(HEADROOM.inodes, HEADROOM.bytes)) return true;
+    const used = this.#usage();
+    if (!(used instanceof Promise)) return this.#leavesHeadroom(used, { ...HEADROOM, bytes: HEADROOM.bytes + this.allowances.bytes });
+    // The next change finds the count done, or gets its error.
+    used.catch(() => undefined);
+    return false;
+  }
+
+  #leavesHeadroom(used: Usage, wanted: Usage): boolean {
+    const count = this.#bufferingSessions.count();
+    return this.#excess(used, wanted.inodes + count * HEADROOM.inodes, wanted.bytes + count * HEADROOM.bytes) === null;
+  }
+
+  /** The bytes below the limit that nothing but allowances has a claim on. */
+  unreservedBytes(): MaybePromise<number> {
+    if (this.#limits().bytes === undefined) return Number.POSITIVE_INFINITY;
+    const used = this.#usage();
+    return used instanceof Promise ? used.then(() => this.unreservedBytes()) : this.#unreservedBytes(used);
+  }
+
+  #unreservedBytes(used: Usage): number {
+    const { bytes: limit = Number.POSITIVE_INFINITY } = this.#limits();
+    return limit - used.bytes - this.#coming.bytes - this.credits.bytes - this.#bufferingSessions.count() * HEADROOM.bytes;
+  }
+
+  /** Recalls allowances or write-behind if `wanted` would use their space. Await the result and check again; null means proceed. */
+  #clearHeadroom(used: Usage | null, wanted: Usage): Promise<void> | null {
+    const { allowances } = this;
+    if (used !== null && wanted.bytes > 0 && allowances.bytes > 0 && wanted.bytes + allowances.bytes > this.#unreservedBytes(used))
+      return allowances.recall();
+    return used === null || this.#bufferingSessions.count() === 0 || this.#leavesHeadroom(used, wanted)
+      ? null
+      : this.#bufferingSessions.recall();
+  }
+
+  /** Inodes that may still be created; null without a limit. */
+  async freeInodes(): Promise<number | null> {
+    const { inodes: limit } = this.#limits();
+    return limit === undefined ? null : Math.max(0, limit - (await this.#usage()).inodes - this.#coming.inodes);
+  }
+
+  /** The capacity, and the bytes free for this session, which exclude other sessions' credits. */
+  async left(session: Uint8Array): Promise<{ totalBytes: number; freeBytes: number }> {
+    const { bytes: limit } = this.#limits();
+    const used = limit === undefined ? null : await this.#usage();
+    const own = this.credits.of(session);
+    const disk = this.#chunks.space();
+    const freeOfDisk = Math.max(0, disk.freeBytes - (this.#chunks.promised.bytes - own));
+    if (limit === undefined || used === null) return { totalBytes: disk.totalBytes, freeBytes: freeOfDisk };
+    const freeOfLimit = limit - used.bytes - (this.credits.bytes - own);
+    return { totalBytes: Math.min(disk.totalBytes, limit), freeBytes: Math.max(0, Math.min(freeOfDisk, freeOfLimit)) };
+  }
+
+  /**
+   * Sets the session's credit; see the message `credit`. As in reserve, the check and the grant are atomic.
+   * `bound` returns the most that the credit may grow by, given the growth that is needed; or a promise, after which it is asked again.
+   * @throws NodeError "session_lost"
+   */
+  async credit(
+    session: Session,
+    bytes: number,
+    needed: number,
+    bound?: (neededBytes: number) => number | Promise<void>,
+  ): Promise<ResponseOf<"credit">> {
+    const { credits } = this;
+    const { isOwnDisk } = this.#chunks;
+    for (;;) {
+      if (session.ended) throw new NodeError("session_lost", "the session has ended; send a new hello");
+      const held = credits.of(session.id);
+      if (bytes <= held) {
+        credits.set(session.id, bytes);
+        return { granted: bytes, overQuota: false, isOwnDisk };
+      }
+      const before = credits.before(session.id);
+      const { bytes: limit } = this.#limits();
+      const used = limit === undefined ? null : this.#usage();
+      if (before !== null || used instanceof Promise) {
+        await Promise.all([before, used]);
+        continue;
+      }
+      const quota =
+        limit === undefined || used === null ? Number.POSITIVE_INFINITY : limit - used.bytes - this.#coming.bytes - credits.bytes;
+      const disk = this.#chunks.space().freeBytes - this.#chunks.promised.bytes;
+      const free = Math.max(0, Math.min(quota, disk));
+      // Credit beyond the session's need must not end any session's write-behind, or any allowance.
+      const bufferingSessions = used === null ? 0 : this.#bufferingSessions.count();
+      const ahead = Math.max(0, Math.min(free, quota - this.allowances.bytes) - 2 * bufferingSessions * HEADROOM.bytes) * CREDIT_AHEAD_PART;
+      const wanted = Math.min(bytes - held, Math.max(needed - held, Math.floor(ahead)));
+      const allowed = bound?.(needed - held) ?? Number.POSITIVE_INFINITY;
+      if (allowed instanceof Promise) {
+        await allowed;
+        continue;
+      }
+      const granted = held + Math.min(wanted, free, allowed);
+      const clearing = this.#clearHeadroom(used, { inodes: 0, bytes: granted - held });
+      if (clearing !== null) {
+        await clearing;
+        continue;
+      }
+      credits.set(session.id, granted);
+      // The account itself has enough space.
+      if (granted < needed && allowed < free) return { granted, overQuota: true, isOwnDisk };
+      if (granted < needed && needed <= Math.min(limit ?? needed, this.#chunks.space().totalBytes)) this.refusedAtMs = performance.now();
+      return { granted, overQuota: granted < needed && quota <= disk, isOwnDisk };
+    }
+  }
+
+  /**
+   * Reserves space for a write: first from the session's credit, which is never refused, then from the space outside all credits,
+   * and last from the overdraft.
+   * @throws NodeError "over_quota", "no_space"
+   */
+  async reserve(session: Uint8Array, want: Wanted): Promise<Reservation> {
+    const { inodes = 0, contentBytes = 0, nameBytes = 0, upkeepBytes = 0, chunkBytes = 0, uploadedBytes = 0, isRemoval = false } = want;
+    const bytes = contentBytes + nameBytes + upkeepBytes + chunkBytes + uploadedBytes;
+    const credited = this.credits.take(session, bytes);
+    const rest = bytes - credited;
+    const copied = credited > 0 ? Math.min(uploadedBytes, COPIED_MAX_BYTES) : 0;
+    const owed = Math.min(rest, contentBytes + uploadedBytes + chunkBytes, this.credits.diverted(session));
+    /** The part that must fit below the limit. */
+    const checked = Math.max(0, rest - upkeepBytes - copied - owed);
+    let overdrawn = 0;
+    const { promised } = this.#chunks;
+    try {
+      for (let isCounted = false; !isCounted; ) {
+        const used = this.#isLimited(inodes, rest) ? this.#usage() : null;
+        if (used instanceof Promise) {
+          await used;
+          continue;
+        }
+        const clearing = want.isAllowed === true ? null : this.#clearHeadroom(used, { inodes, bytes: isRemoval ? checked : rest });
+        // A batch must not wait: the headroom exists for it, and the recall waits for it.
+        if (clearing !== null && want.isBuffered !== true) {
+          await clearing;
+          continue;
+        }
+        const limit = used === null ? null : this.#excess(used, inodes, checked);
+        if (limit !== null) throw new NodeError("over_quota", `${this.#label()} is limited to ${limit}`);
+        if (used !== null && rest > checked) overdrawn = this.#overdraw(used, rest, isRemoval || credited + owed > 0);
+        isCounted = true;
+      }
+      // Records may use the store's reserve.
+      if (chunkBytes > 0 && rest > 0 && this.#chunks.space().freeBytes - promised.bytes < rest)
+        throw new NodeError("no_space", "the node's disk is full");
+    } catch (error) {
+      if (error instanceof NodeError && (error.code === "over_quota" || error.code === "no_space")) this.refusedAtMs = performance.now();
+      this.credits.giveBack(session, credited);
+      throw error;
+    }
+    this.#coming.inodes += inodes;
+    this.#coming.bytes += bytes;
+    promised.bytes += rest;
+    let isOver = false;
+    const over = (spent: number): boolean => {
+      if (isOver) return false;
+      isOver = true;
+      this.#coming.inodes -= inodes;
+      this.#coming.bytes -= bytes;
+      promised.bytes -= spent;
+      return true;
+    };
+    return {
+      isPromised: rest === 0,
+      stored: () => {
+        if (over(bytes)) this.credits.addDiverted(session, Math.min(credited, upkeepBytes) - owed);
+      },
+      failed: () => {
+        if (!over(rest)) return;
+        this.credits.giveBack(session, credited);
+        this.#overdraft.giveBack(overdrawn);
+      },
+    };
+  }
+
+  /** Returns the part of `bytes` that exceeds the limit. @throws NodeError "over_quota" */
+  #overdraw(used: Usage, bytes: number, isUrgent: boolean): number {
+    const { bytes: limit } = this.#limits();
+    if (limit === undefined) return 0;
+    const taken = this.#overdraft.take(limit, limit - used.bytes - this.#coming.bytes - this.credits.bytes, bytes, isUrgent);
+    if (taken === null) throw new NodeError("over_quota", `${this.#label()} is limited to ${limit} bytes`);
+    return taken;
+  }
+
+  #isLimited(inodes: number, bytes: number): boolean {
+    const limits = this.#limits();
+    return (inodes > 0 && limits.inodes !== undefined) || (bytes > 0 && limits.bytes !== undefined);
+  }
+
+  /** Describes the limit that this growth would exceed; null if none. */
+  #excess(used: Usage, inodes: number, bytes: number): string | null {
+    const limits = this.#limits();
+    if (inodes > 0 && limits.inodes !== undefined && used.inodes + this.#coming.inodes + inodes > limits.inodes)
+      return `${limits.inodes} inodes`;
+    if (bytes > 0 && limits.bytes !== undefined && used.bytes + this.#coming.bytes + this.credits.bytes + bytes > limits.bytes)
+      return `${limits.bytes} bytes`;
+    return null;
+  }
+}

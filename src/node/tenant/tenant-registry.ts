@@ -1,0 +1,65 @@
+/**
+ * The tenants that this node serves. A standalone node opens all of them at startup, and creates a new one on its first contact. In a
+ * cluster, cluster/hosting.ts adds and removes tenants as their ownership changes.
+ */
+
+import type { Logger } from "../../common/log.ts";
+import { NodeError } from "../../common/protocol/errors.ts";
+import type { Member } from "../cluster/member.ts";
+import { DEFAULT_NAMESPACE } from "../metadata/engine.ts";
+import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
+import type { LimitsStore } from "../space/limits.ts";
+import { type FencedStores, openTenant } from "./open-tenants.ts";
+import type { Tenant } from "./tenant.ts";
+
+interface RegistryParts extends FencedStores {
+  readonly engine: SqliteEngine;
+  readonly limits: LimitsStore;
+  readonly member: Pick<Member, "tenants">;
+  readonly logger: Logger;
+}
+
+export class TenantRegistry {
+  /** Shared with the other parts of the node. */
+  readonly byName: Map<string, Tenant>;
+  readonly #parts: RegistryParts;
+  /** Tenants that are being created. */
+  readonly #creating = new Map<string, Promise<Tenant>>();
+
+  constructor(byName: Map<string, Tenant>, parts: RegistryParts) {
+    this.byName = byName;
+    this.#parts = parts;
+  }
+
+  /** Returns the tenant. Its first contact creates it, with its first namespace. @throws NodeError "moved" in a cluster, on a non-owner */
+  async getOrCreate(name: string): Promise<Tenant> {
+    const known = this.byName.get(name);
+    if (known !== undefined) return known;
+    const pending = this.#creating.get(name);
+    if (pending !== undefined) return await pending;
+    const created = this.#create(name).finally(() => this.#creating.delete(name));
+    this.#creating.set(name, created);
+    return await created;
+  }
+
+  /** Returns a Tenant that is neither loaded nor registered. */
+  instantiate(name: string): Promise<Tenant> {
+    const { engine, limits, member, logger } = this.#parts;
+    const settings = { limits: () => limits.of(name), logger };
+    return openTenant(name, this.#parts, (store) => member.tenants.instantiate(name, engine, store, settings));
+  }
+
+  async #create(name: string): Promise<Tenant> {
+    if (!this.#parts.member.tenants.areCreatedOnContact) throw new NodeError("moved", "");
+    const tenant = await this.instantiate(name);
+    await tenant.createNamespace(DEFAULT_NAMESPACE);
+    this.byName.set(name, tenant);
+    this.#parts.logger.info({ tenant: name }, "new tenant");
+    return tenant;
+  }
+
+  /** Resolves when the mounts of all tenants have flushed their batches. */
+  recallBuffered(): Promise<unknown> {
+    return Promise.all([...this.byName.values()].map((tenant) => tenant.recallBuffered()));
+  }
+}
