@@ -2,8 +2,8 @@
 import { describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { compiledFor, macrosOf } from "../ffi/test-layout.ts";
-import { FallocateMode, InodeFlag, O_DIRECT_BY_ARCH, OpenFlag, RenameFlag, XattrFlag } from "../src/client/fs/posix/vfs.ts";
+import { FallocateMode, InodeFlag, O_DIRECT_BY_ARCH, OpenFlag, RenameFlag, XattrFlag } from "#client/fs/posix/vfs.ts";
+import { compiledFor, macrosOf } from "#ffi/test-layout.ts";
 
 const REPO = join(import.meta.dir, "..");
 const HEADERS = [
@@ -39,7 +39,11 @@ function namedNumbers(): Copy[] {
 function abbreviated(): Copy[] {
   const tables = { "FALLOC_FL_*": FallocateMode, "RENAME_*": RenameFlag, "FS_*_FL": InodeFlag, "XATTR_*": XattrFlag };
   return Object.entries(tables).flatMap(([pattern, table]) =>
-    Object.entries(table).map(([key, value]) => ({ file: "src/client/fs/posix/vfs.ts", macro: pattern.replace("*", key), value: BigInt(value) })),
+    Object.entries(table).map(([key, value]) => ({
+      file: "src/client/fs/posix/vfs.ts",
+      macro: pattern.replace("*", key),
+      value: BigInt(value),
+    })),
   );
 }
 

@@ -2,16 +2,16 @@
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { Command, type Option } from "commander";
-import { commandTable } from "../src/cli/commands.ts";
-import { commandsOf } from "../src/cli/manual/complete.ts";
-import { commandGroups, describedArguments, EXIT_STATUS, helpFooter, withRootDefaults } from "../src/cli/manual/help-parts.ts";
-import { commandPath } from "../src/cli/program.ts";
-import { addFabricFlags } from "../src/cli/shared/options/fabric-flags.ts";
-import { toLongOption } from "../src/cli/shared/options/long-options.ts";
-import { withNodeOptions } from "../src/cli/shared/options/node-options.ts";
-import { withStoreOptions } from "../src/cli/shared/options/store-options.ts";
-import { summaryOf } from "../src/cli/shared/summary.ts";
-import { MOUNT_OPTIONS } from "../src/common/config/mount-options.ts";
+import { commandTable } from "#cli/commands.ts";
+import { commandsOf } from "#cli/manual/complete.ts";
+import { commandGroups, describedArguments, EXIT_STATUS, helpFooter, withRootDefaults } from "#cli/manual/help-parts.ts";
+import { commandPath } from "#cli/program.ts";
+import { addFabricFlags } from "#cli/shared/options/fabric-flags.ts";
+import { toLongOption } from "#cli/shared/options/long-options.ts";
+import { withNodeOptions } from "#cli/shared/options/node-options.ts";
+import { withStoreOptions } from "#cli/shared/options/store-options.ts";
+import { summaryOf } from "#cli/shared/summary.ts";
+import { MOUNT_OPTIONS } from "#common/config/mount-options.ts";
 
 export const REFERENCE_PATH = join(import.meta.dir, "../docs/reference/COMMANDS.md");
 export const REGENERATE = "node_modules/.bin/bun scripts/command-reference.ts";

@@ -2,7 +2,7 @@
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { dirname, join, relative } from "node:path";
+import { dirname, join } from "node:path";
 
 const REPO = join(import.meta.dir, "..");
 const directory = mkdtempSync(join(tmpdir(), "kiseki-layering-"));
@@ -12,7 +12,8 @@ afterAll(() => rmSync(directory, { recursive: true, force: true }));
 function lint(files: Readonly<Record<string, string>>): { passes: boolean; output: string } {
   // As in /usr/src/kiseki.
   const tree = join(mkdtempSync(join(directory, "tree-")), "src/kiseki");
-  for (const path of ["biome.jsonc", "layers.grit", "test/runner/no-unbounded-spread.grit"]) cpSync(join(REPO, path), join(tree, path));
+  for (const path of ["biome.jsonc", "package.json", "layers.grit", "test/runner/waiting.grit", "test/runner/no-unbounded-spread.grit"])
+    cpSync(join(REPO, path), join(tree, path));
   mkdirSync(join(tree, "node_modules"));
   Bun.spawnSync(["git", "init", "-q"], { cwd: tree });
   for (const [path, text] of Object.entries(files)) {
@@ -30,50 +31,51 @@ function lint(files: Readonly<Record<string, string>>): { passes: boolean; outpu
 const TYPE = "export interface Thing {\n  readonly size: number;\n}\n";
 const use = (path: string) => `import type { Thing } from "${path}";\n\nexport const size = (thing: Thing): number => thing.size;\n`;
 
-/** Each file of a pair's first directory imports a type from the second. */
+/** Each file of a pair's first directory imports a type from the second. Both are below src/. */
 function importing(pairs: readonly (readonly [from: string, to: string])[]): Record<string, string> {
-  const files = pairs.flatMap(([from, to], index) => [
-    [`${from}/user-${index}.ts`, use(`${relative(from, to)}/thing.ts`)],
-    [`${to}/thing.ts`, TYPE],
-  ]);
-  return Object.fromEntries(files);
+  return Object.fromEntries(pairs.map(([from, to], index) => [`src/${from}/user-${index}.ts`, use(`#${to}/thing.ts`)]));
 }
 
-test("an import against the order is refused, between top-level directories and between siblings, types included", () => {
+test("an import against the order is refused, between the parts and between their groups, types included", () => {
   const wrong = [
-    ["src/client", "src/cli/shared", "src/client must not import src/cli"],
-    ["src/fs/read", "src/mount", "src/fs must not import src/mount"],
-    ["src/cache/disk", "src/fs/posix", "src/cache must not import src/fs"],
-    ["src/node/cluster/etcd/deeper", "src/crypto", "src/node must not import src/crypto"],
-    ["src/protocol", "src/transport", "src/protocol must not import src/transport"],
-    ["src/crypto", "src/transport", "src/crypto must not import src/transport"],
-    ["src/client/core", "src/node", "src/client must not import src/node"],
-    ["src/mount/ops", "src/staging", "src/mount must not import src/staging"],
-    ["src/client/core", "src/client/daemon", "src/client/core must not import src/client/daemon"],
-    ["src/cli/shared/options", "src/cli/mount", "src/cli/shared must not import src/cli/mount"],
-    ["src/cli/shared/options", "src/cli/shared/mounts", "src/cli/shared/options must not import src/cli/shared/mounts"],
-    // One name contains the other.
-    ["src/cli/mount", "src/cli/umount", "src/cli/mount must not import src/cli/umount"],
-    ["src/mount/unlisted", "src/mount/wire", "src/mount/unlisted must not import src/mount/wire"],
-    ["src/mount/loop", "src/mount/unlisted", "src/mount/loop must not import src/mount/unlisted"],
-    ["ffi/libc", "src/protocol", "ffi is a leaf"],
+    ["client/daemon", "cli/shared", "client/daemon must not import cli/shared"],
+    ["client/fs/read", "client/fuse", "client/fs must not import client/fuse"],
+    ["client/cache/disk", "client/fs/posix", "client/cache must not import client/fs"],
+    ["node/cluster/etcd/deeper", "client/crypto", "node/cluster must not import client/crypto"],
+    ["node/chunks", "node/cluster", "node/chunks must not import node/cluster"],
+    ["node/tenant", "node/monitoring", "node/tenant must not import node/monitoring"],
+    ["common/protocol", "common/transport", "common/protocol must not import common/transport"],
+    ["common/pki", "client/crypto", "common/pki must not import client/crypto"],
+    ["client/crypto", "common/transport", "client/crypto must not import common/transport"],
+    ["client/assembly", "node/tenant", "client/assembly must not import node/tenant"],
+    ["client/fuse/ops", "client/staging", "client/fuse must not import client/staging"],
+    ["client/assembly", "client/daemon", "client/assembly must not import client/daemon"],
+    ["client/unlisted", "client/fs", "client/unlisted must not import client/fs"],
+    ["client/daemon", "client/unlisted", "client/daemon must not import client/unlisted"],
   ] as const;
   const { passes, output } = lint({
     ...importing(wrong.map(([from, to]) => [from, to])),
-    "src/mount/wire/lazy.ts": 'export const lazy = await import("../loop/thing.ts");\n',
-    "src/mount/setup/again.ts": 'export type { Thing } from "../loop/thing.ts";\n',
+    "src/client/crypto/lazy.ts": 'export const lazy = await import("#client/fs/thing.ts");\n',
+    "src/client/transfer/again.ts": 'export type { Thing } from "#client/fs/thing.ts";\n',
+    "src/client/fs/read/climbs.ts": use("../../fuse/thing.ts"),
+    "ffi/libc/leaf.ts": use("#common/protocol/thing.ts"),
   });
   const messages = [
     ...wrong.map(([, , message]) => message),
-    "src/mount/wire must not import src/mount/loop",
-    "src/mount/setup must not import src/mount/loop",
+    "client/crypto must not import client/fs",
+    "client/transfer must not import client/fs",
+    "Import another group as #client/",
+    "ffi is a leaf",
   ];
   expect(messages.filter((message) => !output.includes(message))).toEqual([]);
   expect(passes).toBe(false);
 });
 
 test("an import cycle is refused, even a type-only one", () => {
-  const { passes, output } = lint({ "src/fs/a.ts": use("./b.ts") + TYPE, "src/fs/b.ts": use("./a.ts") + TYPE });
+  const { passes, output } = lint({
+    "src/node/tenant/a.ts": use("#node/space/b.ts") + TYPE,
+    "src/node/space/b.ts": use("#node/tenant/a.ts") + TYPE,
+  });
   expect(output).toContain("noImportCycles");
   expect(passes).toBe(false);
 });
@@ -81,34 +83,42 @@ test("an import cycle is refused, even a type-only one", () => {
 test("imports along the order pass, and so do those of tests", () => {
   const { passes, output } = lint(
     importing([
-      ["src/fs/read", "src/cache/disk"],
-      ["src/cli/serve", "src/node"],
-      ["src/client/daemon", "src/client/core"],
-      ["src/cli/run", "src/cli/umount"],
-      ["src/cache", "ffi/libc"],
-      ["src/fs/testing", "src/client/core"],
+      ["client/fs/read", "client/cache/disk"],
+      ["cli/serve", "node/serving"],
+      ["client/daemon", "client/assembly"],
+      ["node/tenant", "node/space"],
+      ["node/space", "node/tenant"],
+      ["node/chunks", "node/monitoring/health"],
+      ["client/cache", "ffi/libc"],
+      ["client/fs/testing", "client/assembly"],
     ]),
   );
   expect({ passes, output: passes ? "" : output }).toEqual({ passes: true, output: "" });
 });
 
-/** The names in each order of layers.grit, sorted, by directory. */
-function statedOrders(): Record<string, string[]> {
-  const entries = readFileSync(join(REPO, "layers.grit"), "utf8").matchAll(/\$parent <: "([^"]+)", \$order = \[([^\]]*)\]/g);
-  return Object.fromEntries(Array.from(entries, ([, parent, names]) => [parent, names.match(/[\w-]+/g).sort()]));
-}
-
-/** The same for the directories at and below `path` that have several subdirectories. */
-function neededOrders(path: string): Record<string, string[]> {
-  const entries = readdirSync(join(REPO, path), { withFileTypes: true });
-  const names = entries.filter((entry) => entry.isDirectory() && entry.name !== "testing").map(({ name }) => name);
-  return Object.assign(names.length > 1 ? { [path]: names.sort() } : {}, ...names.map((name) => neededOrders(`${path}/${name}`)));
-}
-
-test("every directory of src has exactly one place in an order", () => {
-  expect(statedOrders()).toEqual(neededOrders("src"));
+test("every part and group has exactly one place in an order", () => {
+  const orders = readFileSync(join(REPO, "layers.grit"), "utf8").matchAll(/\$parent <: "([^"]+)", \$order = "([^"]*)"/g);
+  const stated = Object.fromEntries(Array.from(orders, ([, parent, names]) => [parent, names.split(/[ ,]/).sort()]));
+  const directoriesOf = (path) =>
+    readdirSync(join(REPO, path), { withFileTypes: true }).flatMap((entry) =>
+      entry.isDirectory() && entry.name !== "testing" ? [entry.name] : [],
+    );
+  expect(stated).toEqual(
+    Object.fromEntries(["src", "src/common", "src/client", "src/node"].map((path) => [path, directoriesOf(path).sort()])),
+  );
 });
 
 test("no file lies deeper than layers.grit looks", () => {
-  expect([...new Bun.Glob("src/*/*/*/*/*/**/*.ts").scanSync(REPO)]).toEqual([]);
+  expect([...new Bun.Glob("src/*/*/*/*/*/*/**/*.ts").scanSync(REPO)]).toEqual([]);
+});
+
+test("waiting by hand is refused where a helper exists", () => {
+  const { output } = lint({
+    "src/node/tenant/waits.ts": `export async function wait(work: () => Promise<void>, isDone: () => boolean): Promise<void> {
+      await Promise.race([work(), Bun.sleep(1)]);
+      while (!isDone()) await Bun.sleep(1);
+      await Promise.all(Array.from({ length: 4 }, work));
+    }`,
+  });
+  expect(["withTimeout", "pollUntil", "forEachConcurrently"].filter((name) => !output.includes(`Use ${name}`))).toEqual([]);
 });

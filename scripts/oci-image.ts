@@ -6,7 +6,7 @@
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
-import { VERSION } from "../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { outputOf } from "./debian/command.ts";
 
 const MEDIA_TYPE = "application/vnd.oci.image";

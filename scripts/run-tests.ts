@@ -1,10 +1,10 @@
 /** The test runner's entry point. scripts/test describes the arguments, checks them and installs what the tests need. */
 import { parseArgs } from "node:util";
-import { SEED } from "../test/random/settings.ts";
-import { BUILD, runCheck, STATIC_CHECKS } from "../test/runner/checks.ts";
-import { RunLog } from "../test/runner/log.ts";
-import { plan, testFiles } from "../test/runner/plan.ts";
-import { runJobs } from "../test/runner/schedule.ts";
+import { SEED } from "#test/random/settings.ts";
+import { BUILD, runCheck, STATIC_CHECKS } from "#test/runner/checks.ts";
+import { RunLog } from "#test/runner/log.ts";
+import { plan, testFiles } from "#test/runner/plan.ts";
+import { runJobs } from "#test/runner/schedule.ts";
 
 const { values, positionals: words } = parseArgs({
   options: {

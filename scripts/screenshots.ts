@@ -1,10 +1,10 @@
 /** Takes the screenshots of the dashboards, while a training job reads its dataset and writes checkpoints. Run by scripts/screenshots. */
 import { join } from "node:path";
-import { MIB } from "../src/common/protocol/limits.ts";
-import { TestCluster } from "../test/support/cluster/test-cluster.ts";
-import { freePort } from "../test/support/free-port.ts";
-import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "../test/support/harness.ts";
-import { BrowserPage } from "../test/support/monitoring/browser.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { TestCluster } from "#test/support/cluster/test-cluster.ts";
+import { freePort } from "#test/support/free-port.ts";
+import { cleanUp, KISEKI, runOk, TestMount, TestNode } from "#test/support/harness.ts";
+import { BrowserPage } from "#test/support/monitoring/browser.ts";
 import { emptyPageCache } from "./benchmarks/harness/machine.ts";
 import { onDataset, onFile, shell } from "./benchmarks/harness/workload.ts";
 

@@ -4,7 +4,7 @@ import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } f
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { $ } from "bun";
-import { VERSION } from "../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 
 type Module = typeof import("./source-commit.ts");
 

@@ -1,7 +1,8 @@
 /** The entry point of the binary. cli/commands.ts has the command table. */
-import { forbidDumps } from "../ffi/libc/protect.ts";
-import { commandTable } from "./cli/commands.ts";
-import { run } from "./cli/program.ts";
+
+import { commandTable } from "#cli/commands.ts";
+import { run } from "#cli/program.ts";
+import { forbidDumps } from "#ffi/libc/protect.ts";
 
 // Most commands hold keys, so disable core dumps where that is permitted. kiseki run holds none, and its command would inherit the limit.
 if (process.argv[2] !== "run") forbidDumps();

@@ -1,7 +1,7 @@
 /** RMA between two endpoints of one process, by each provider that runs everywhere: libfabric's net and tcp over TCP, and shm. */
 import { afterEach, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
-import { freePort } from "../../test/support/free-port.ts";
+import { freePort } from "#test/support/free-port.ts";
 import type { MemoryRegion } from "../fabric-endpoint.ts";
 import { MappedMemory } from "../libc/memory.ts";
 import { Libfabric } from "./libfabric.ts";

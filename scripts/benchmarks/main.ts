@@ -2,8 +2,8 @@
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { Command, InvalidArgumentError } from "commander";
-import { cleanUp, KISEKI, runOk } from "../../test/support/harness.ts";
-import { isRelease, releaseBinary } from "../../test/support/releases.ts";
+import { cleanUp, KISEKI, runOk } from "#test/support/harness.ts";
+import { isRelease, releaseBinary } from "#test/support/releases.ts";
 import { chartOf } from "./harness/chart.ts";
 import { describeMachine } from "./harness/machine.ts";
 import { comparisonOf, summaryOf, tableOf, withSections } from "./harness/report.ts";

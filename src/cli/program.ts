@@ -1,8 +1,8 @@
 /** Runs the command that the arguments name, and turns its failure into one line and an exit status. */
 import { basename } from "node:path";
 import { Command, CommanderError } from "commander";
-import { failureOf } from "../client/assembly/error-messages.ts";
-import { ExitStatus, reportFailure, withoutPasswords } from "../common/process/failure.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { ExitStatus, reportFailure, withoutPasswords } from "#common/process/failure.ts";
 import { exactArguments, guardOptions, requireUtf8 } from "./shared/arguments.ts";
 import { addExamples } from "./shared/examples.ts";
 import { applyValueSyntax } from "./shared/options/value-syntax.ts";

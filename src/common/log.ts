@@ -1,7 +1,7 @@
 /** The log: one JSON object a line (pino), on standard error or appended to a file, without secrets. */
 import { pino } from "pino";
-import type { LogLevel } from "./config/mount-config.ts";
-import { logViolationsTo } from "./metrics/invariants.ts";
+import type { LogLevel } from "#common/config/mount-config.ts";
+import { logViolationsTo } from "#common/metrics/invariants.ts";
 
 /** What all code logs to. `fields.err` is serialized as an error. */
 export interface Logger {

@@ -3,10 +3,10 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { NodeError } from "../common/protocol/errors.ts";
-import { inodeKey, regionKey } from "../common/protocol/model/record-keys.ts";
-import { makeDelta } from "./metadata/testing/deltas.ts";
-import { TestNode } from "./testing/node.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { inodeKey, regionKey } from "#common/protocol/model/record-keys.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { TestNode } from "#node/testing/node.ts";
 
 const NS = "default";
 const directory = mkdtempSync(join(tmpdir(), "kiseki-full-"));

@@ -1,5 +1,5 @@
 /** Helpers that the handlers use to build a reply. */
-import type { MaybePromise } from "../common/async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 
 /** The reply of an operation that returns nothing. */
 export const DONE = { response: {} };

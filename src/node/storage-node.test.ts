@@ -1,17 +1,17 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { until } from "../../test/support/deadline.ts";
-import { issueNode } from "../common/pki/certificates.ts";
-import { NodeError } from "../common/protocol/errors.ts";
-import { LEASE_MS } from "../common/protocol/limits.ts";
-import type { Put } from "../common/protocol/messages.ts";
-import { dentryKey, inodeKey, inodePrefix, orphanKey, regionKey, regionPrefix } from "../common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../common/transport/rpc-client/node-client.ts";
-import { GarbageCollector } from "./maintenance/gc.ts";
-import { makeDelta } from "./metadata/testing/deltas.ts";
-import { DORMANT_AFTER_MS } from "./coherence/sessions/sessions.ts";
-import { randomSessionId, TestNode } from "./testing/node.ts";
+import { issueNode } from "#common/pki/certificates.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { LEASE_MS } from "#common/protocol/limits.ts";
+import type { Put } from "#common/protocol/messages.ts";
+import { dentryKey, inodeKey, inodePrefix, orphanKey, regionKey, regionPrefix } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { DORMANT_AFTER_MS } from "#node/coherence/sessions/sessions.ts";
+import { GarbageCollector } from "#node/maintenance/gc.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { randomSessionId, TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 
 const NS = "default";
 const WANT = { lease: true, region0MaxBytes: 0 };

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { VERSION } from "../../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";

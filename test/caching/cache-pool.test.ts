@@ -3,8 +3,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { MARKER } from "../../src/client/cache/pool/testing/pool-process.ts";
-import { inspect } from "../../src/client/cache/pool/testing/pool-processes.ts";
+import { MARKER } from "#client/cache/pool/testing/pool-process.ts";
+import { inspect } from "#client/cache/pool/testing/pool-processes.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";

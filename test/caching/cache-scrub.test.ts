@@ -5,8 +5,8 @@
 import { afterAll, beforeEach, expect, test } from "bun:test";
 import { chmodSync, chownSync, existsSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { MARKER } from "../../src/client/cache/pool/testing/pool-process.ts";
-import { inspect, type Started, start } from "../../src/client/cache/pool/testing/pool-processes.ts";
+import { MARKER } from "#client/cache/pool/testing/pool-process.ts";
+import { inspect, type Started, start } from "#client/cache/pool/testing/pool-processes.ts";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, tempDirectory } from "../support/harness.ts";

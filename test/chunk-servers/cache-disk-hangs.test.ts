@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, readdirSync } from "node:fs";
-import { MIB } from "../../src/common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { isMounted } from "../support/mount/test-mount.ts";

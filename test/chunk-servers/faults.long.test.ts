@@ -1,7 +1,7 @@
 /** Chunk servers in a cluster on S3, with frozen and killed processes, a lost etcd, and a mount of 0.3.0. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { MIB } from "../../src/common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run } from "../support/harness.ts";

@@ -2,8 +2,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { appendFileSync } from "node:fs";
 import { join } from "node:path";
-import { revocationLine, textOfLines } from "../../src/common/pki/revocation-lines.ts";
-import type { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
+import { revocationLine, textOfLines } from "#common/pki/revocation-lines.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, TestNode } from "../support/harness.ts";
 import { type IssuedGrant, issueGrantFile, revokeAt } from "../support/node/grants.ts";

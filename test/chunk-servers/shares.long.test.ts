@@ -1,7 +1,7 @@
 /** The node's own share of the CPU time, and the bytes that many servers fetch from the store. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { MIB } from "#common/protocol/limits.ts";
 import { cpuMicroseconds } from "../../scripts/benchmarks/scaling/cpu-time.ts";
-import { MIB } from "../../src/common/protocol/limits.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { issueGrantFile } from "../support/node/grants.ts";

@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { open, readFile } from "node:fs/promises";
-import { MIB } from "../../src/common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { TestMount, type TestNode } from "../support/harness.ts";
 import { sampleOf, scrape } from "../support/monitoring/metrics.ts";
 

@@ -3,10 +3,10 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
-import { readCredentialsFile } from "../../src/client/crypto/credentials.ts";
-import { RECEIPT_BYTES, SESSION_ID_BYTES } from "../../src/common/protocol/limits.ts";
-import type { ClientRole } from "../../src/common/protocol/messages.ts";
-import { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
+import { readCredentialsFile } from "#client/crypto/credentials.ts";
+import { RECEIPT_BYTES, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import type { ClientRole } from "#common/protocol/messages.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";

@@ -3,9 +3,9 @@
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { clusterSource } from "../../src/node/recovery/backup/cluster-snapshot.ts";
-import { etcdOf, prefixOf, readClusterFile } from "../../src/node/cluster/cluster-file.ts";
-import { DataDirectory } from "../../src/node/datadir/data-directory.ts";
+import { etcdOf, prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { clusterSource } from "#node/recovery/backup/cluster-snapshot.ts";
 import { kiseki, mountArguments } from "../support/cli.ts";
 import { TestEtcd } from "../support/cluster/test-etcd.ts";
 import { until } from "../support/deadline.ts";

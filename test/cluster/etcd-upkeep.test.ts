@@ -1,6 +1,6 @@
 /** The requests that a running cluster sends to etcd, on the model of each version. */
 import { afterAll, expect, spyOn, test } from "bun:test";
-import { EtcdClient } from "../../src/node/cluster/etcd/client.ts";
+import { EtcdClient } from "#node/cluster/etcd/client.ts";
 import { modelUrl, useModel } from "../simulator/cluster/etcd/in-process.ts";
 import { EtcdModel } from "../simulator/cluster/etcd/model.ts";
 import { ETCD_3_4_23, ETCD_3_6_14, ETCD_VERSIONS } from "../simulator/cluster/etcd/versions.ts";

@@ -1,12 +1,12 @@
 /** Three real cluster members without storage, on the model of etcd and bun:test's fake timers. */
 import { jest } from "bun:test";
 import { join } from "node:path";
-import type { ClusterFile } from "../../src/node/cluster/cluster-file.ts";
-import { type ClusterHost, ClusterMember } from "../../src/node/cluster/cluster-member.ts";
-import { NodeDatabase } from "../../src/node/datadir/node-database.ts";
-import { GrantRecords } from "../../src/common/pki/grant-records.ts";
-import { RevokedList } from "../../src/common/pki/revoked.ts";
-import { INSTANCE_ID_BYTES } from "../../src/common/protocol/limits.ts";
+import { GrantRecords } from "#common/pki/grant-records.ts";
+import { RevokedList } from "#common/pki/revoked.ts";
+import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
+import type { ClusterFile } from "#node/cluster/cluster-file.ts";
+import { type ClusterHost, ClusterMember } from "#node/cluster/cluster-member.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { modelUrl, useModel } from "../simulator/cluster/etcd/in-process.ts";
 import { EtcdModel } from "../simulator/cluster/etcd/model.ts";
 import type { EtcdVersion } from "../simulator/cluster/etcd/versions.ts";

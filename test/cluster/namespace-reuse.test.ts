@@ -1,7 +1,7 @@
 /** A replica learns of a namespace's deletion while it is still creating its copy. */
 import { afterAll, expect, test } from "bun:test";
-import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
-import { inodeKey } from "../../src/common/protocol/model/record-keys.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { cleanUp } from "../support/harness.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";

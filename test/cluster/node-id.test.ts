@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { etcdOf, prefixOf, readClusterFile } from "../../src/node/cluster/cluster-file.ts";
+import { etcdOf, prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";

@@ -1,6 +1,6 @@
 /** The cases that owner-share.test.ts has no time for: streams, and chunk servers that are child processes. */
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { MIB } from "../../src/common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { type Files, OWNER_SHARE_MAX, SixNodes } from "../support/cluster/owner-share.ts";
 import { cleanUp, runOk } from "../support/harness.ts";
 import { cacheStats } from "../support/mount/l2.ts";

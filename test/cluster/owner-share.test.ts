@@ -1,6 +1,6 @@
 /** With a grant and under quotas, all six nodes of a cluster carry a mount's bytes. owner-share.long.test.ts has streams and child processes. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { KIB, MIB } from "../../src/common/protocol/limits.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
 import { OWNER_SHARE_MAX, SixNodes } from "../support/cluster/owner-share.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, type TestMount } from "../support/harness.ts";

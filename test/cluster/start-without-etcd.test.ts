@@ -2,11 +2,11 @@
 import { afterAll, expect, spyOn, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { GrpcConnection, GrpcError, UNAVAILABLE } from "../../src/node/cluster/etcd/grpc.ts";
-import { etcdNetwork } from "../../src/node/cluster/etcd/network.ts";
-import { startEtcd, testClusterFile } from "../../src/node/cluster/testing/etcd.ts";
-import { TestNode as InProcessNode } from "../../src/node/testing/node.ts";
-import { makeCa } from "../../src/common/pki/certificates.ts";
+import { makeCa } from "#common/pki/certificates.ts";
+import { GrpcConnection, GrpcError, UNAVAILABLE } from "#node/cluster/etcd/grpc.ts";
+import { etcdNetwork } from "#node/cluster/etcd/network.ts";
+import { startEtcd, testClusterFile } from "#node/cluster/testing/etcd.ts";
+import { TestNode as InProcessNode } from "#node/testing/node.ts";
 import { ETCD_3_4_23 } from "../simulator/cluster/etcd/versions.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";

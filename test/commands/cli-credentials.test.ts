@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { issueTenant } from "../../src/common/pki/certificates.ts";
+import { issueTenant } from "#common/pki/certificates.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { cleanUp, isMounted, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";

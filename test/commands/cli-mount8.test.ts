@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { findRuntimeEntry } from "../../src/common/process/lifecycle/runtime-file.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { chownSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { readMounts } from "../../src/common/process/system/mountinfo.ts";
+import { readMounts } from "#common/process/system/mountinfo.ts";
 import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, isMounted, KISEKI, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, existsSync, mkdirSync, mkdtempSync, readFileSync, statSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { VERSION } from "../../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { until } from "../support/deadline.ts";
 
 const KISEKI = join(import.meta.dir, "../../dist/kiseki");

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { findRuntimeFile } from "../../src/common/process/lifecycle/runtime-file.ts";
+import { findRuntimeFile } from "#common/process/lifecycle/runtime-file.ts";
 import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";

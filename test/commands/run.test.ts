@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { findRuntimeEntry } from "../../src/common/process/lifecycle/runtime-file.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { kiseki as kisekiWithProgress, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import {

@@ -1,7 +1,7 @@
 /** What killed mounts leave in the runtime directory. */
 import { afterAll, expect, test } from "bun:test";
 import { existsSync } from "node:fs";
-import { findRuntimeFile } from "../../src/common/process/lifecycle/runtime-file.ts";
+import { findRuntimeFile } from "#common/process/lifecycle/runtime-file.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
 

@@ -2,9 +2,9 @@
 import { afterAll, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { DataDirectory } from "../../src/node/datadir/data-directory.ts";
-import { askNode } from "../../src/node/maintenance/control-client.ts";
-import { readRevoked } from "../../src/common/pki/revoked.ts";
+import { readRevoked } from "#common/pki/revoked.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { askNode } from "#node/maintenance/control-client.ts";
 import { newDirectory, Site } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";

@@ -1,6 +1,6 @@
 /** A file that is open on one real mount and deleted on another, through everything that could free it too early. */
 import { afterAll, expect, test } from "bun:test";
-import { findRuntimeEntry } from "../../src/common/process/lifecycle/runtime-file.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { mountArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";

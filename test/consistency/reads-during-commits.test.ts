@@ -4,8 +4,8 @@ import { randomBytes } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { OpenFlag, type ReadResult } from "../../src/client/fs/posix/vfs.ts";
-import { TestNode } from "../../src/node/testing/node.ts";
+import { OpenFlag, type ReadResult } from "#client/fs/posix/vfs.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { LocalMount, type LocalTenant, type OpenFile } from "../support/mount/local-mount.ts";
 
 /** Too large to be stored inline. */

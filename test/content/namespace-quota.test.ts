@@ -1,8 +1,8 @@
 /** Quotas of namespaces: each project reaches its own limit, and no other. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
-import { regionKey } from "../../src/common/protocol/model/record-keys.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, run, runOk, TestMount, TestNode } from "../support/harness.ts";

@@ -4,7 +4,7 @@
  */
 import { describe, expect, test } from "bun:test";
 import { existsSync, writeFileSync } from "node:fs";
-import { OLDEST_KERNEL } from "../../src/common/process/system/kernel-features.ts";
+import { OLDEST_KERNEL } from "#common/process/system/kernel-features.ts";
 import { until } from "../support/deadline.ts";
 import { TestMount } from "../support/mount/test-mount.ts";
 import { HOOK_TIMEOUT_MS, PosixLab, py } from "../support/posix/posix.ts";

@@ -5,8 +5,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { findRuntimeEntry } from "../../src/common/process/lifecycle/runtime-file.ts";
-import { startTicksOf } from "../../src/common/process/system/start-ticks.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, onCleanUp, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";

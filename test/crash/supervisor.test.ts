@@ -2,8 +2,8 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { copyFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { findRuntimeEntry } from "../../src/common/process/lifecycle/runtime-file.ts";
-import { startTicksOf } from "../../src/common/process/system/start-ticks.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { SEED } from "../random/settings.ts";
 import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";

@@ -2,8 +2,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import type { ControllerClient } from "../../src/csi/machine-api/client.ts";
-import type { MachineGrant } from "../../src/csi/machine-api/messages.ts";
+import type { ControllerClient } from "#csi/machine-api/client.ts";
+import type { MachineGrant } from "#csi/machine-api/messages.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, TestNode, tempDirectory } from "../support/harness.ts";
 import { ApiServer, type Json } from "./support/api-server.ts";

@@ -2,8 +2,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, statfsSync } from "node:fs";
 import { join } from "node:path";
-import { AccessMode } from "../../src/csi/grpc/csi_pb.ts";
-import { Code } from "../../src/csi/grpc/status.ts";
+import { AccessMode } from "#csi/grpc/csi_pb.ts";
+import { Code } from "#csi/grpc/status.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";

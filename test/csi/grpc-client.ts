@@ -2,8 +2,8 @@
 import { connect as connectHttp2 } from "node:http2";
 import { connect } from "node:net";
 import { create, type DescService, fromBinary, type MessageInitShape, type MessageShape, toBinary } from "@bufbuild/protobuf";
-import { Code, StatusError } from "../../src/csi/grpc/status.ts";
-import { withSocketPath } from "../../src/common/process/socket-path.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { Code, StatusError } from "#csi/grpc/status.ts";
 
 const PREFIX_BYTES = 5;
 

@@ -2,8 +2,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { isConflict, KubernetesApi, SERVICE_ACCOUNT_DIRECTORY } from "../../src/csi/kubernetes/api.ts";
-import { makeCa } from "../../src/common/pki/testing/pki.ts";
+import { makeCa } from "#common/pki/testing/pki.ts";
+import { isConflict, KubernetesApi, SERVICE_ACCOUNT_DIRECTORY } from "#csi/kubernetes/api.ts";
 import { cleanUp } from "../support/resources.ts";
 import { ApiServer, type Json } from "./support/api-server.ts";
 

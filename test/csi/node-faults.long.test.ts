@@ -1,8 +1,8 @@
 /** The node plugin under faults that take long: outages, mounts that hang, and kills at random points. */
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { Code } from "../../src/csi/grpc/status.ts";
-import { mountAt } from "../../src/common/process/system/mountinfo.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { Code } from "#csi/grpc/status.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, Dialog, KISEKI, runOk, TestMount, TestNode } from "../support/harness.ts";

@@ -2,9 +2,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { AccessMode } from "../../src/csi/grpc/csi_pb.ts";
-import { Code } from "../../src/csi/grpc/status.ts";
-import { mountAt } from "../../src/common/process/system/mountinfo.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { AccessMode } from "#csi/grpc/csi_pb.ts";
+import { Code } from "#csi/grpc/status.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestNode } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";

@@ -2,8 +2,8 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { existsSync, mkdirSync, symlinkSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { Code } from "../../src/csi/grpc/status.ts";
-import { mountAt } from "../../src/common/process/system/mountinfo.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { Code } from "#csi/grpc/status.ts";
 import { cleanUp, FORGET_MOUNTS, TestNode } from "../support/harness.ts";
 import { issueGrantFile } from "../support/node/grants.ts";
 import { status, TestMachine } from "./support/plugin.ts";

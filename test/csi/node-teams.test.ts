@@ -1,10 +1,10 @@
 /** The node plugin on a machine that teams share: whose mount a pod gets, and how much it may take. */
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
-import { ControlClient } from "../../src/client/control/client.ts";
-import { Code } from "../../src/csi/grpc/status.ts";
-import { runtimeEntries } from "../../src/common/process/lifecycle/runtime-file.ts";
-import { mountAt } from "../../src/common/process/system/mountinfo.ts";
-import { MIB } from "../../src/common/protocol/limits.ts";
+import { ControlClient } from "#client/control/client.ts";
+import { runtimeEntries } from "#common/process/lifecycle/runtime-file.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { Code } from "#csi/grpc/status.ts";
 import { cleanUp, TestMount, TestNode } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
 import { issueGrantFile, revokeAt } from "../support/node/grants.ts";

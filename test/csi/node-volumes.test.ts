@@ -2,9 +2,9 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { AccessMode, NodeCall, UsageUnit } from "../../src/csi/grpc/csi_pb.ts";
-import { Code } from "../../src/csi/grpc/status.ts";
-import { mountAt } from "../../src/common/process/system/mountinfo.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { AccessMode, NodeCall, UsageUnit } from "#csi/grpc/csi_pb.ts";
+import { Code } from "#csi/grpc/status.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";

@@ -5,8 +5,8 @@
 import { expect } from "bun:test";
 import { closeSync, copyFileSync, existsSync, mkdirSync, openSync, readdirSync, readFileSync, readlinkSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { AccessMode, Node } from "../../src/csi/grpc/csi_pb.ts";
-import { Registration } from "../../src/csi/grpc/registration_pb.ts";
+import { AccessMode, Node } from "#csi/grpc/csi_pb.ts";
+import { Registration } from "#csi/grpc/registration_pb.ts";
 import { newGrant } from "../grants/renewal-site.ts";
 import { until } from "../support/deadline.ts";
 import {

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { isBeingAdopted } from "../../src/client/cache/pool/adoption-lock.ts";
+import { isBeingAdopted } from "#client/cache/pool/adoption-lock.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";

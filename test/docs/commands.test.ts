@@ -1,8 +1,8 @@
 /** docs/reference/COMMANDS.md and the command lists of the help, both generated from the command table. */
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
+import { commandTable } from "#cli/commands.ts";
 import { commandReference, REFERENCE_PATH, REGENERATE } from "../../scripts/command-reference.ts";
-import { commandTable } from "../../src/cli/commands.ts";
 
 test("docs/reference/COMMANDS.md matches the command table", () => {
   expect(readFileSync(REFERENCE_PATH, "utf8"), `docs/reference/COMMANDS.md is outdated; run: ${REGENERATE}`).toBe(commandReference());

@@ -2,9 +2,9 @@
 import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { issueGrant } from "../../src/common/pki/certificates.ts";
-import { readCluster } from "../../src/common/pki/cluster.ts";
-import { scopeOfCertificate } from "../../src/common/pki/grant-scope.ts";
+import { issueGrant } from "#common/pki/certificates.ts";
+import { readCluster } from "#common/pki/cluster.ts";
+import { scopeOfCertificate } from "#common/pki/grant-scope.ts";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";

@@ -3,11 +3,11 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { createCipheriv, randomBytes } from "node:crypto";
 import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
-import { unlockCredentials } from "../../src/client/assembly/open-credentials.ts";
-import { blockNonce, chunkHeader } from "../../src/client/crypto/chunk-seal.ts";
-import { KeyRing } from "../../src/client/crypto/key-ring.ts";
-import { trailerOf } from "../../src/node/chunks/trailer.ts";
-import { FIRST_NAMESPACE_EPOCH } from "../../src/common/protocol/model/namespace-epochs.ts";
+import { unlockCredentials } from "#client/assembly/open-credentials.ts";
+import { blockNonce, chunkHeader } from "#client/crypto/chunk-seal.ts";
+import { KeyRing } from "#client/crypto/key-ring.ts";
+import { FIRST_NAMESPACE_EPOCH } from "#common/protocol/model/namespace-epochs.ts";
+import { trailerOf } from "#node/chunks/trailer.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 

@@ -1,7 +1,7 @@
 /** A node that issues grants, and mounts that use them, for the tests of renewal and expiry. */
 import { readFileSync, renameSync } from "node:fs";
 import { join } from "node:path";
-import { describeCertificate } from "../../src/common/pki/certificates.ts";
+import { describeCertificate } from "#common/pki/certificates.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { KISEKI, runOk, type TestNode, tempDirectory } from "../support/harness.ts";

@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { VERSION } from "../../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { linesNotPrinted, stepsOf } from "../docs/console-blocks.ts";
 import { REPO } from "../runner/repo.ts";
 import { WORKLOAD_IMAGE } from "./cluster/images.ts";

@@ -4,10 +4,10 @@ import { randomBytes } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { LockHandle } from "../../src/client/fs/locks/file-locks.ts";
-import { FallocateMode, OpenFlag } from "../../src/client/fs/posix/vfs.ts";
-import { TestNode } from "../../src/node/testing/node.ts";
-import { END_OF_FILE } from "../../src/common/protocol/model/lock-ranges.ts";
+import type { LockHandle } from "#client/fs/locks/file-locks.ts";
+import { FallocateMode, OpenFlag } from "#client/fs/posix/vfs.ts";
+import { END_OF_FILE } from "#common/protocol/model/lock-ranges.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { LocalMount, type LocalTenant, type OpenFile, outcomeOf } from "../support/mount/local-mount.ts";
 
 const LOCK = { isFlock: true, type: "write", start: 0, end: END_OF_FILE, owner: "owner", pid: 1 } as const;

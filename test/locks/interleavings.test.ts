@@ -1,8 +1,8 @@
 /** Locks across reconnects, restarts and pauses, with each fault placed at an exact moment. */
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
-import { EXPIRED } from "../../src/client/fs/shard/guarded-calls.ts";
-import { TransportError } from "../../src/common/protocol/errors.ts";
-import { LOCK_FILES_MAX, LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "../../src/common/protocol/limits.ts";
+import { EXPIRED } from "#client/fs/shard/guarded-calls.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import { LOCK_FILES_MAX, LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "#common/protocol/limits.ts";
 import { type LockMount, type LockRange, LockSite, outcome, pass } from "./lock-rig.ts";
 
 const FILE = 7;

@@ -1,16 +1,16 @@
 /** The real lock code of mounts and of a node in one process, on fake timers, joined by links that a test can cut. */
 import { jest } from "bun:test";
-import { KeptLocks } from "../../src/client/supervisor/kept-locks.ts";
-import type { LockHandle } from "../../src/client/fs/locks/file-locks.ts";
-import { type LockedContent, MountLocks } from "../../src/client/fs/locks/mount-locks.ts";
-import { FsError } from "../../src/client/fs/posix/errno.ts";
-import type { Caller, LockRequest } from "../../src/client/fs/posix/vfs.ts";
-import type { LockSession } from "../../src/node/coherence/locks/member.ts";
-import { TenantLocks } from "../../src/node/coherence/locks/tenant-locks.ts";
-import { TransportError } from "../../src/common/protocol/errors.ts";
-import { LEASE_MS, MIB } from "../../src/common/protocol/limits.ts";
-import type { RequestOf } from "../../src/common/protocol/messages.ts";
-import { END_OF_FILE } from "../../src/common/protocol/model/lock-ranges.ts";
+import type { LockHandle } from "#client/fs/locks/file-locks.ts";
+import { type LockedContent, MountLocks } from "#client/fs/locks/mount-locks.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import type { Caller, LockRequest } from "#client/fs/posix/vfs.ts";
+import { KeptLocks } from "#client/supervisor/kept-locks.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import { LEASE_MS, MIB } from "#common/protocol/limits.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import { END_OF_FILE } from "#common/protocol/model/lock-ranges.ts";
+import type { LockSession } from "#node/coherence/locks/member.ts";
+import { TenantLocks } from "#node/coherence/locks/tenant-locks.ts";
 
 const NS = "default";
 const STEP_MS = 100;

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync, renameSync } from "node:fs";
 import { dirname, join } from "node:path";
-import type { PageData } from "../../src/common/dashboard/page-data.ts";
+import type { PageData } from "#common/dashboard/page-data.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";

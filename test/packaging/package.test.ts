@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, existsSync, mkdirSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { VERSION } from "../../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanEnvironment, cleanUp, FORGET_MOUNTS, KISEKI, onCleanUp, run, runOk, tempDirectory } from "../support/harness.ts";
 

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
-import { findRuntimeEntry } from "../../src/common/process/lifecycle/runtime-file.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { mountArguments, mountpoint } from "../support/cli.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 

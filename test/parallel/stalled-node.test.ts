@@ -1,6 +1,6 @@
 /** A node that stalls hears no heartbeats, although its mounts are healthy. */
 import { afterAll, expect, test } from "bun:test";
-import { LEASE_MS } from "../../src/common/protocol/limits.ts";
+import { LEASE_MS } from "#common/protocol/limits.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { py } from "../support/posix/posix.ts";
 

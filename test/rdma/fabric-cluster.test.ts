@@ -1,7 +1,7 @@
 /** Chunks spread over a cluster's nodes by a fabric, and keep an object store as busy as over TLS. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { join } from "node:path";
-import { MIB } from "../../src/common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";

@@ -5,8 +5,8 @@
 import { Database } from "bun:sqlite";
 import { expect, test } from "bun:test";
 import { join } from "node:path";
-import { recordCrc } from "../../src/node/metadata/tables/database.ts";
-import { dentryPrefix, inodeKey, inodeOfKey, prefixEnd, regionPrefix, xattrPrefix } from "../../src/common/protocol/model/record-keys.ts";
+import { dentryPrefix, inodeKey, inodeOfKey, prefixEnd, regionPrefix, xattrPrefix } from "#common/protocol/model/record-keys.ts";
+import { recordCrc } from "#node/metadata/tables/database.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { runOk } from "../support/harness.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";

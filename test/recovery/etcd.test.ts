@@ -5,10 +5,10 @@
 import { afterAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { etcdOf, prefixOf, readClusterFile } from "../../src/node/cluster/cluster-file.ts";
-import { readCatalog } from "../../src/node/cluster/witness/catalog.ts";
-import { DataDirectory } from "../../src/node/datadir/data-directory.ts";
-import { grantName, grantPath } from "../../src/common/pki/stored-grant.ts";
+import { grantName, grantPath } from "#common/pki/stored-grant.ts";
+import { etcdOf, prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
+import { readCatalog } from "#node/cluster/witness/catalog.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, tempDirectory } from "../support/harness.ts";

@@ -2,8 +2,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
-import { objectRecords } from "../../src/node/chunks/objects/object-records.ts";
-import { S3Place } from "../../src/node/chunks/s3/s3-place.ts";
+import { objectRecords } from "#node/chunks/objects/object-records.ts";
+import { S3Place } from "#node/chunks/s3/s3-place.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";

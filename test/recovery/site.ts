@@ -2,8 +2,8 @@
 import { expect } from "bun:test";
 import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { prefixOf, readClusterFile } from "../../src/node/cluster/cluster-file.ts";
-import { Key } from "../../src/node/cluster/layout/key-layout.ts";
+import { prefixOf, readClusterFile } from "#node/cluster/cluster-file.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
 import { until } from "../support/deadline.ts";
 import { freePorts } from "../support/free-port.ts";
 import { KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";

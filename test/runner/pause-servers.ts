@@ -1,5 +1,5 @@
 /** Pauses a test file's servers at random, as a loaded machine would. A test that assumes a prompt server then fails. */
-import { pause } from "../../src/common/async/pause.ts";
+import { pause } from "#common/async/pause.ts";
 import { Chance } from "../random/settings.ts";
 import { markedProcesses, readProc } from "./leftovers.ts";
 

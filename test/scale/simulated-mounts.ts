@@ -4,8 +4,8 @@
  * At the start and for each line of input, every connection sends a request, and it prints the number of mounts that got all responses.
  */
 import { readFileSync } from "node:fs";
-import { SESSION_ID_BYTES } from "../../src/common/protocol/limits.ts";
-import { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
+import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 /** Mounts that connect or ask concurrently. */
 const AT_ONCE = 4;

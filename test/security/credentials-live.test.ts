@@ -4,7 +4,7 @@ import { afterAll, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { chmodSync, copyFileSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { issueNode, issueTenant } from "../../src/common/pki/certificates.ts";
+import { issueNode, issueTenant } from "#common/pki/certificates.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 

@@ -1,13 +1,13 @@
 /** While one tenant attacks the node, another tenant's work continues with correct results. */
 import { afterAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { readCredentialsFile } from "../../src/client/crypto/credentials.ts";
-import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
-import { encodeRequestFrame } from "../../src/common/protocol/codec/codec.ts";
-import { PROTOCOL_VERSION } from "../../src/common/protocol/limits.ts";
-import { inodeKey, inodePrefix, regionKey } from "../../src/common/protocol/model/record-keys.ts";
-import { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
-import { tcpTls } from "../../src/common/transport/tls/tcp-tls.ts";
+import { readCredentialsFile } from "#client/crypto/credentials.ts";
+import { encodeRequestFrame } from "#common/protocol/codec/codec.ts";
+import { PROTOCOL_VERSION } from "#common/protocol/limits.ts";
+import { inodeKey, inodePrefix, regionKey } from "#common/protocol/model/record-keys.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 

@@ -2,12 +2,12 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, cpSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { listGrants, revokeGrants } from "../../src/client/admin/grants.ts";
-import { issueGrant } from "../../src/client/admin/issue-grant.ts";
-import { unlockCredentials } from "../../src/client/assembly/open-credentials.ts";
-import { describeCertificate, newKeyPair } from "../../src/common/pki/certificates.ts";
-import { createIssuer } from "../../src/common/pki/issuers.ts";
-import { readRevoked } from "../../src/common/pki/revoked.ts";
+import { listGrants, revokeGrants } from "#client/admin/grants.ts";
+import { issueGrant } from "#client/admin/issue-grant.ts";
+import { unlockCredentials } from "#client/assembly/open-credentials.ts";
+import { describeCertificate, newKeyPair } from "#common/pki/certificates.ts";
+import { createIssuer } from "#common/pki/issuers.ts";
+import { readRevoked } from "#common/pki/revoked.ts";
 import { inMount, newDirectory, Site } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";

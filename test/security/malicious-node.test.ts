@@ -4,8 +4,8 @@
  */
 import { afterAll, expect, test } from "bun:test";
 import fc from "fast-check";
-import type { InodeBundle, OpName, RequestOf, ResponseOf, StoredRecord } from "../../src/common/protocol/messages.ts";
-import { inodeKey, regionKey } from "../../src/common/protocol/model/record-keys.ts";
+import type { InodeBundle, OpName, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import { inodeKey, regionKey } from "#common/protocol/model/record-keys.ts";
 import { Driver } from "../random/driver.ts";
 import { howToRepeat, INVALID_RESPONSES, SEED } from "../random/settings.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";

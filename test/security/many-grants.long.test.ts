@@ -3,9 +3,9 @@
 import { afterAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { issueForTenant } from "../../src/common/pki/cluster.ts";
-import { GrantRecords } from "../../src/common/pki/grant-records.ts";
-import { readRevoked } from "../../src/common/pki/revoked.ts";
+import { issueForTenant } from "#common/pki/cluster.ts";
+import { GrantRecords } from "#common/pki/grant-records.ts";
+import { readRevoked } from "#common/pki/revoked.ts";
 import { newDirectory, Site } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, TestNode, tempDirectory } from "../support/harness.ts";

@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { dentryKey } from "../../src/common/protocol/model/record-keys.ts";
+import { dentryKey } from "#common/protocol/model/record-keys.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";

@@ -1,7 +1,7 @@
 /** A read-only bind mount changes nothing, although the kernel forwards its ioctls. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { CommandIoctl, FRAME_BYTES, FRAME_HEADER_BYTES } from "../../src/client/control/user-commands.ts";
+import { CommandIoctl, FRAME_BYTES, FRAME_HEADER_BYTES } from "#client/control/user-commands.ts";
 import { cleanUp, KISEKI, run, type TestMount, TestNode } from "../support/harness.ts";
 import { ALICE, mountForUsers, ROOT, runOkAs } from "../support/posix/users.ts";
 import { releaseBinary } from "../support/releases.ts";

@@ -6,7 +6,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { startTicksOf } from "../../src/common/process/system/start-ticks.ts";
+import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";

@@ -1,12 +1,12 @@
 /** An application on a mount: system calls by path (/NAMESPACE/...), turned into the requests that Linux would send, and recorded in the history. */
 
-import type { UserCommand } from "../../src/client/control/user-commands.ts";
-import { FsError } from "../../src/client/fs/posix/errno.ts";
-import { type Attr, type Caller, FallocateMode, type LockRequest, OpenFlag, type Vfs } from "../../src/client/fs/posix/vfs.ts";
-import { FileType } from "../../src/client/fs/records/inode-record.ts";
-import type { MaybePromise } from "../../src/common/async/maybe-promise.ts";
-import { MIB, ROOT_INO } from "../../src/common/protocol/limits.ts";
-import { StagingRefusal } from "../../src/client/staging/reports.ts";
+import type { UserCommand } from "#client/control/user-commands.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { type Attr, type Caller, FallocateMode, type LockRequest, OpenFlag, type Vfs } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { StagingRefusal } from "#client/staging/reports.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { MIB, ROOT_INO } from "#common/protocol/limits.ts";
 import { messageWithCauses } from "./history.ts";
 import type { Mount } from "./mount.ts";
 import { type Random, stream } from "./runtime/random.ts";

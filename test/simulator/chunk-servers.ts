@@ -1,8 +1,8 @@
 /** The chunk servers of nodes, each in a simulated process of its own, and the faults that strike them. */
-import type { Channel } from "../../src/node/serving/child-servers/channel.ts";
-import { ChildServer } from "../../src/node/serving/child-servers/child-server.ts";
-import type { ChildServerOptions } from "../../src/node/serving/child-servers/child-servers.ts";
-import type { StartedServer } from "../../src/node/serving/child-servers/supervised-server.ts";
+import type { Channel } from "#node/serving/child-servers/channel.ts";
+import { ChildServer } from "#node/serving/child-servers/child-server.ts";
+import type { ChildServerOptions } from "#node/serving/child-servers/child-servers.ts";
+import type { StartedServer } from "#node/serving/child-servers/supervised-server.ts";
 import type { Fault } from "./faults.ts";
 import { partOf } from "./network.ts";
 import type { Disk } from "./runtime/disk.ts";

@@ -1,5 +1,5 @@
 /** The history of a run: a line for each event, and the violated guarantees. */
-import type { Logger } from "../../src/common/log.ts";
+import type { Logger } from "#common/log.ts";
 import { START_MS, scheduler } from "./runtime/scheduler.ts";
 
 export interface Finding {

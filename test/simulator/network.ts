@@ -1,7 +1,7 @@
 /** An in-memory Transport that behaves as TCP does: bytes arrive in order, wait out a partition, and are lost only with their connection. */
 import { X509Certificate } from "node:crypto";
-import { TransportError } from "../../src/common/protocol/errors.ts";
-import { peerOf } from "../../src/common/transport/tls/tcp-tls-identity.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import { peerOf } from "#common/transport/tls/tcp-tls-identity.ts";
 import type {
   Connection,
   ConnectOptions,
@@ -11,7 +11,7 @@ import type {
   Receiver,
   TlsIdentity,
   Transport,
-} from "../../src/common/transport/transport.ts";
+} from "#common/transport/transport.ts";
 import { stream } from "./runtime/random.ts";
 import { type SimProcess, scheduler } from "./runtime/scheduler.ts";
 

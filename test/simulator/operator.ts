@@ -1,15 +1,15 @@
 /** The commands of a tenant's administrator. Each runs in a process of its own. */
-import { prepareGrant } from "../../src/client/admin/prepare-grant.ts";
-import { rewriteTenant } from "../../src/client/admin/rekey.ts";
-import { parseAddresses } from "../../src/common/config/syntax/address.ts";
-import type { Credentials } from "../../src/client/crypto/credentials.ts";
-import { KeyRing } from "../../src/client/crypto/key-ring.ts";
-import { FsError } from "../../src/client/fs/posix/errno.ts";
-import { describeCertificate, issueGrant } from "../../src/common/pki/certificates.ts";
-import { readCluster } from "../../src/common/pki/cluster.ts";
-import { NodeError, TransportError } from "../../src/common/protocol/errors.ts";
-import { CHUNK_PARTS, KIB, MIB } from "../../src/common/protocol/limits.ts";
-import type { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
+import { prepareGrant } from "#client/admin/prepare-grant.ts";
+import { rewriteTenant } from "#client/admin/rekey.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { KeyRing } from "#client/crypto/key-ring.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { parseAddresses } from "#common/config/syntax/address.ts";
+import { describeCertificate, issueGrant } from "#common/pki/certificates.ts";
+import { readCluster } from "#common/pki/cluster.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import { CHUNK_PARTS, KIB, MIB } from "#common/protocol/limits.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { Random } from "./runtime/random.ts";
 import { SimProcess, scheduler } from "./runtime/scheduler.ts";
 import { EVERY_MOUNT, OPERATOR_HOST, type World } from "./world.ts";

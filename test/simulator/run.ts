@@ -1,12 +1,12 @@
 /** One run: the seed chooses mounts, workloads and faults. Then the faults stop, and the filesystem must recover and hold the right data. */
 import { mkdirSync, rmSync } from "node:fs";
-import { SharedMemory } from "../../ffi/libc/shared-memory.ts";
-import type { Credentials } from "../../src/client/crypto/credentials.ts";
-import { newFileId } from "../../src/client/crypto/file-id.ts";
-import { logViolationsTo } from "../../src/common/metrics/invariants.ts";
-import { MIB } from "../../src/common/protocol/limits.ts";
-import type { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
-import { tcpTls } from "../../src/common/transport/tls/tcp-tls.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { newFileId } from "#client/crypto/file-id.ts";
+import { logViolationsTo } from "#common/metrics/invariants.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
+import { SharedMemory } from "#ffi/libc/shared-memory.ts";
 import { Application, CallError } from "./application.ts";
 import { attempt, Missing } from "./checks.ts";
 import { COMMON_FAULTS, injectFaults } from "./faults.ts";

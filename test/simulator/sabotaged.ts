@@ -1,11 +1,11 @@
 /** The simulator on a product with a bug, for the tests of its checks and reports. The first argument names the bug. */
 import "./runtime/install.ts";
 
-const { Filesystem } = await import("../../src/client/fs/filesystem.ts");
-const { ChunkHolds } = await import("../../src/node/tenant/references/chunk-holds.ts");
-const { NamespaceRanges } = await import("../../src/client/fs/ranges/namespace-ranges.ts");
-const { Session } = await import("../../src/node/coherence/sessions/session.ts");
-const { Tenant } = await import("../../src/node/tenant/tenant.ts");
+const { Filesystem } = await import("#client/fs/filesystem.ts");
+const { ChunkHolds } = await import("#node/tenant/references/chunk-holds.ts");
+const { NamespaceRanges } = await import("#client/fs/ranges/namespace-ranges.ts");
+const { Session } = await import("#node/coherence/sessions/session.ts");
+const { Tenant } = await import("#node/tenant/tenant.ts");
 
 const BUGS: Record<string, () => void> = {
   "appends-twice": () => {

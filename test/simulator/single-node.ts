@@ -2,11 +2,11 @@
 
 import { cpSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
-import { readLedger } from "../../src/node/chunks/fence/own-ledger.ts";
-import { DataDirectory } from "../../src/node/datadir/data-directory.ts";
-import { StorageNode } from "../../src/node/storage-node.ts";
-import { MIB } from "../../src/common/protocol/limits.ts";
-import { VERSION } from "../../src/common/version.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { VERSION } from "#common/version.ts";
+import { readLedger } from "#node/chunks/fence/own-ledger.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { StorageNode } from "#node/storage-node.ts";
 import { ChunkServers } from "./chunk-servers.ts";
 import type { Fault } from "./faults.ts";
 import { Disk } from "./runtime/disk.ts";

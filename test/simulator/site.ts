@@ -1,7 +1,7 @@
 /** A certificate authority and a tenant. Creating them takes real asynchronous work, so all runs share them. */
 import { join } from "node:path";
-import { createTenant, ensureCluster, issueForTenant } from "../../src/common/pki/cluster.ts";
-import type { TlsIdentity } from "../../src/common/transport/transport.ts";
+import { createTenant, ensureCluster, issueForTenant } from "#common/pki/cluster.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
 
 export interface Site {
   readonly cluster: string;

@@ -2,11 +2,11 @@
  * An operator creates, rereads and deletes snapshots at random moments, concurrently with the workloads and faults. The snapshots that
  * remain are mounted at the end, after all live files have been deleted, and compared with the workloads' models.
  */
-import { NodeError } from "../../src/common/protocol/errors.ts";
-import { MIB, RESPONSE_RECORDS_MAX } from "../../src/common/protocol/limits.ts";
-import { inodeOfKey, isAttrKey } from "../../src/common/protocol/model/record-keys.ts";
-import { snapshotAddress } from "../../src/common/protocol/model/snapshots.ts";
-import type { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { MIB, RESPONSE_RECORDS_MAX } from "#common/protocol/limits.ts";
+import { inodeOfKey, isAttrKey } from "#common/protocol/model/record-keys.ts";
+import { snapshotAddress } from "#common/protocol/model/snapshots.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { type Application, brief } from "./application.ts";
 import { attempt, Write } from "./checks.ts";
 import { unlessRefused } from "./operator.ts";

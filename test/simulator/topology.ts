@@ -1,5 +1,5 @@
 /** The storage side of a run: one node, or a cluster. */
-import type { StorageNode } from "../../src/node/storage-node.ts";
+import type { StorageNode } from "#node/storage-node.ts";
 import type { Fault } from "./faults.ts";
 import type { Disk } from "./runtime/disk.ts";
 import type { World } from "./world.ts";

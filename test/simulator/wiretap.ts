@@ -1,7 +1,7 @@
 /** Reads the traffic between clients and nodes, and so knows each session's uncommitted uploads without asking the node. */
-import { decodeRequest, decodeResponse } from "../../src/common/protocol/codec/codec.ts";
-import { type Frame, FrameDecoder } from "../../src/common/protocol/frame.ts";
-import type { RequestOf } from "../../src/common/protocol/messages.ts";
+import { decodeRequest, decodeResponse } from "#common/protocol/codec/codec.ts";
+import { type Frame, FrameDecoder } from "#common/protocol/frame.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
 import type { Tap } from "./network.ts";
 import { scheduler } from "./runtime/scheduler.ts";
 

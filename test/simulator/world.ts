@@ -1,8 +1,8 @@
 /** The parts of one run, and the record of its faults by which the checks tell an excused result from a finding. */
-import type { Credentials } from "../../src/client/crypto/credentials.ts";
-import { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
-import type { TlsIdentity } from "../../src/common/transport/transport.ts";
-import { VERSION } from "../../src/common/version.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import { VERSION } from "#common/version.ts";
 import { History } from "./history.ts";
 import type { Mount } from "./mount.ts";
 import { Network } from "./network.ts";

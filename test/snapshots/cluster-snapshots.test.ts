@@ -2,9 +2,9 @@
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { ROOT_INO, SESSION_ID_BYTES } from "../../src/common/protocol/limits.ts";
-import { snapshotAddress } from "../../src/common/protocol/model/snapshots.ts";
-import { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
+import { ROOT_INO, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { snapshotAddress } from "#common/protocol/model/snapshots.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { TestEtcd } from "../support/cluster/test-etcd.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";

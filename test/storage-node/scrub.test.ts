@@ -3,7 +3,7 @@ import { Database } from "bun:sqlite";
 import { afterAll, expect, test } from "bun:test";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { inodeOfKey } from "../../src/common/protocol/model/record-keys.ts";
+import { inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import { sh, snapshot } from "../snapshots/support.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";

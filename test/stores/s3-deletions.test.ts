@@ -1,10 +1,10 @@
 /** How many requests and round trips a cluster needs to list and delete chunks in a real S3 server. */
 import { afterAll, expect, test } from "bun:test";
-import { batchesOf } from "../../src/common/async/batches.ts";
-import { objectPages } from "../../src/node/chunks/objects/object-directory.ts";
-import { S3Objects } from "../../src/node/chunks/s3/s3-objects.ts";
-import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
-import { regionKey } from "../../src/common/protocol/model/record-keys.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
+import { objectPages } from "#node/chunks/objects/object-directory.ts";
+import { S3Objects } from "#node/chunks/s3/s3-objects.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp } from "../support/harness.ts";

@@ -1,5 +1,5 @@
 /** A violated invariant (src/common/metrics/invariants.ts) changes no result at first, so tests look for it in the logs. */
-import { VIOLATION_MESSAGE } from "../../src/common/metrics/invariants.ts";
+import { VIOLATION_MESSAGE } from "#common/metrics/invariants.ts";
 
 /** @throws Error with the first such line */
 export function requireInvariants(log: string): void {

@@ -5,8 +5,8 @@
  * A step that the binary does not support adds no entries and says why on standard error, so the same steps work for every release.
  */
 import { existsSync, mkdirSync, readFileSync } from "node:fs";
-import { AccessMode, Controller, Node } from "../../src/csi/grpc/csi_pb.ts";
-import { startEtcd } from "../../src/node/cluster/testing/etcd.ts";
+import { AccessMode, Controller, Node } from "#csi/grpc/csi_pb.ts";
+import { startEtcd } from "#node/cluster/testing/etcd.ts";
 import { grpcClient } from "../csi/grpc-client.ts";
 import { until } from "../support/deadline.ts";
 import { poolsIn } from "../support/mount/staging.ts";

@@ -2,11 +2,11 @@
 import { afterAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import { failureOf } from "../../src/client/assembly/error-messages.ts";
-import { readCredentialsFile } from "../../src/client/crypto/credentials.ts";
-import { SESSION_ID_BYTES } from "../../src/common/protocol/limits.ts";
-import { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
-import { VERSION } from "../../src/common/version.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { readCredentialsFile } from "#client/crypto/credentials.ts";
+import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { VERSION } from "#common/version.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";

@@ -1,9 +1,9 @@
 /** The journal of a killed node is replayed across an upgrade and a rollback, whatever values it holds. */
 import { afterAll, expect, test } from "bun:test";
-import { EntryWriter } from "../../src/node/metadata/journal/journal-entry.ts";
-import { makeDelta } from "../../src/node/metadata/testing/deltas.ts";
-import { inodeKey } from "../../src/common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../src/common/transport/rpc-client/node-client.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { EntryWriter } from "#node/metadata/journal/journal-entry.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { cleanUp, KISEKI, TestNode } from "../support/harness.ts";
 import { connect, identityIn, newSessionId } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmdirSync, statSync, writeFileSync } from "node:fs";
 import { constants } from "node:os";
 import { basename, dirname, join } from "node:path";
-import { readMounts } from "../../src/common/process/system/mountinfo.ts";
+import { readMounts } from "#common/process/system/mountinfo.ts";
 import { SEED } from "../random/settings.ts";
 import { mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";

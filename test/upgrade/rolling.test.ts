@@ -1,7 +1,7 @@
 /** The procedures of docs/operate/UPGRADES.md, from the real binaries of earlier releases to this one, while applications write. */
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { rmSync } from "node:fs";
-import { VERSION } from "../../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { cleanUp, KISEKI, run, TestNode } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";

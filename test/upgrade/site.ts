@@ -1,7 +1,7 @@
 /** The clients of an upgrade: one mount of each release. Each has a writer, a held lock and a staged dataset. */
 import { expect } from "bun:test";
 import { join } from "node:path";
-import { VERSION } from "../../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { mountpoint } from "../support/cli.ts";
 import { KISEKI, run, runOk, TestMount } from "../support/harness.ts";
 import { Locker } from "../support/posix/locker.ts";

@@ -1,6 +1,6 @@
 /** The fallbacks of docs/reference/KERNELS.md that are not about the page cache, with the features of the oldest supported kernel. */
 import { expect, test } from "bun:test";
-import { OLDEST_KERNEL } from "../../src/common/process/system/kernel-features.ts";
+import { OLDEST_KERNEL } from "#common/process/system/kernel-features.ts";
 import { mountProcessEnded } from "../support/mount/mount-processes.ts";
 import { isMounted, TestMount } from "../support/mount/test-mount.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";

@@ -1,7 +1,7 @@
 /** The state of the machine before a measurement, and its description. */
 import { readFileSync, writeFileSync } from "node:fs";
 import { availableParallelism, cpus, release, tmpdir, totalmem } from "node:os";
-import { runOk } from "../../../test/support/harness.ts";
+import { runOk } from "#test/support/harness.ts";
 import { STEP_TIMEOUT_MS, touchMemory } from "./workload.ts";
 
 /** Long enough for 20 of the kernel's ticks on each CPU. */

@@ -1,5 +1,5 @@
 /** Runs a table in paired rounds: every subject once in each, in alternating order, so that the machine's load affects them equally. */
-import { cleanUp, KISEKI } from "../../../test/support/harness.ts";
+import { cleanUp, KISEKI } from "#test/support/harness.ts";
 import type { Measured, RowResult } from "./results.ts";
 import type { Round, Scenario, Subject, Table } from "./scenario.ts";
 

@@ -1,7 +1,7 @@
 /** Runs the applications of workload.c, and other programs. Each function returns seconds. */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { runOk, tempDirectory } from "../../../test/support/harness.ts";
+import { runOk, tempDirectory } from "#test/support/harness.ts";
 
 /** Only ends a run that hangs. Creating ten million files takes most of an hour. */
 export const STEP_TIMEOUT_MS = 4 * 3_600_000;

@@ -2,10 +2,10 @@
  * The rates of clusters whose nodes each have a slow link, so that the links set the result, and not this machine's processors. The mounts
  * use a grant, under a quota.
  */
-import { TestCluster } from "../../../test/support/cluster/test-cluster.ts";
-import { TestNetwork } from "../../../test/support/cluster/test-network.ts";
-import { KISEKI, runOk, TestMount } from "../../../test/support/harness.ts";
-import { issueGrantFile } from "../../../test/support/node/grants.ts";
+import { TestCluster } from "#test/support/cluster/test-cluster.ts";
+import { TestNetwork } from "#test/support/cluster/test-network.ts";
+import { KISEKI, runOk, TestMount } from "#test/support/harness.ts";
+import { issueGrantFile } from "#test/support/node/grants.ts";
 import { comparedFigures, markdownTable } from "../harness/report.ts";
 import { alternating } from "../harness/rounds.ts";
 import { moveFiles, SMALL_FILE_BYTES, SMALL_FILE_THREADS } from "./move-files.ts";

@@ -7,10 +7,10 @@
  */
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import { etcdOf, readClusterFile } from "../../../src/node/cluster/cluster-file.ts";
-import { BATCH_MAX_BYTES } from "../../../src/node/cluster/replication/tenant-log.ts";
-import { TestCluster } from "../../../test/support/cluster/test-cluster.ts";
-import { runOk, TestMount, TestNode, tempDirectory } from "../../../test/support/harness.ts";
+import { etcdOf, readClusterFile } from "#node/cluster/cluster-file.ts";
+import { BATCH_MAX_BYTES } from "#node/cluster/replication/tenant-log.ts";
+import { TestCluster } from "#test/support/cluster/test-cluster.ts";
+import { runOk, TestMount, TestNode, tempDirectory } from "#test/support/harness.ts";
 import { figure, markdownTable } from "../harness/report.ts";
 import { cpuMicroseconds } from "./cpu-time.ts";
 

@@ -1,13 +1,13 @@
 /** How fast a cluster deletes chunks from an S3 server that responds late. */
-import { batchesOf } from "../../../src/common/async/batches.ts";
-import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
-import { regionKey } from "../../../src/common/protocol/model/record-keys.ts";
-import { TestCluster } from "../../../test/support/cluster/test-cluster.ts";
-import { until } from "../../../test/support/deadline.ts";
-import { freePort } from "../../../test/support/free-port.ts";
-import { sampleOf, scrape } from "../../../test/support/monitoring/metrics.ts";
-import { connect, identityIn } from "../../../test/support/node/modified-client.ts";
-import { TestS3 } from "../../../test/support/stores/test-s3.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { TestCluster } from "#test/support/cluster/test-cluster.ts";
+import { until } from "#test/support/deadline.ts";
+import { freePort } from "#test/support/free-port.ts";
+import { sampleOf, scrape } from "#test/support/monitoring/metrics.ts";
+import { connect, identityIn } from "#test/support/node/modified-client.ts";
+import { TestS3 } from "#test/support/stores/test-s3.ts";
 import { figure } from "../harness/report.ts";
 
 const DELAY_MS = 500;

@@ -1,5 +1,5 @@
 /** The application of these benchmarks: it writes or reads whole files, in random order. */
-import { runOk } from "../../../test/support/harness.ts";
+import { runOk } from "#test/support/harness.ts";
 
 /** As the pictures of a training set, and a data loader's workers. */
 export const SMALL_FILE_BYTES = 110_000;

@@ -3,10 +3,10 @@
  * 64 real mounts or 1,000 simulated clients, of a snapshot or of the live namespace. Each row has a newly started node.
  */
 import { readFileSync } from "node:fs";
-import { KIB, RESPONSE_RECORDS_MAX, ROOT_INO, SESSION_ID_BYTES } from "../../../src/common/protocol/limits.ts";
-import { snapshotAddress } from "../../../src/common/protocol/model/snapshots.ts";
-import { NodeClient } from "../../../src/common/transport/rpc-client/node-client.ts";
-import { KISEKI, runOk, TestMount, TestNode } from "../../../test/support/harness.ts";
+import { KIB, RESPONSE_RECORDS_MAX, ROOT_INO, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { snapshotAddress } from "#common/protocol/model/snapshots.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { KISEKI, runOk, TestMount, TestNode } from "#test/support/harness.ts";
 import { markdownTable } from "../harness/report.ts";
 import { cpuMicroseconds } from "./cpu-time.ts";
 

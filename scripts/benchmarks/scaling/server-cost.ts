@@ -1,10 +1,10 @@
 /** The CPU time that a GiB costs a chunk server and its node, which is the owner, with a grant, a quota and S3 over HTTPS. */
 import { join } from "node:path";
-import { TestCluster } from "../../../test/support/cluster/test-cluster.ts";
-import { KISEKI, runOk, TestMount } from "../../../test/support/harness.ts";
-import { issueGrantFile } from "../../../test/support/node/grants.ts";
-import { TestS3 } from "../../../test/support/stores/test-s3.ts";
-import { tlsFront } from "../../../test/support/stores/tls-front.ts";
+import { TestCluster } from "#test/support/cluster/test-cluster.ts";
+import { KISEKI, runOk, TestMount } from "#test/support/harness.ts";
+import { issueGrantFile } from "#test/support/node/grants.ts";
+import { TestS3 } from "#test/support/stores/test-s3.ts";
+import { tlsFront } from "#test/support/stores/tls-front.ts";
 import { markdownTable } from "../harness/report.ts";
 import { cpuMicroseconds } from "./cpu-time.ts";
 import { moveFiles, SMALL_FILE_BYTES, SMALL_FILE_THREADS } from "./move-files.ts";

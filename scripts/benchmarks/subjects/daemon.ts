@@ -1,7 +1,7 @@
 /** The processes and mounts of a subject, which cleanUp() ends. */
 import { openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { cleanEnvironment, isMounted, onCleanUp, tempDirectory } from "../../../test/support/harness.ts";
+import { cleanEnvironment, isMounted, onCleanUp, tempDirectory } from "#test/support/harness.ts";
 
 /** passthrough_ll sometimes never exits after its unmount. */
 const EXIT_MAX_MS = 10_000;

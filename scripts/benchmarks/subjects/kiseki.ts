@@ -1,9 +1,9 @@
 /** kiseki with a single node, mounted in the background as users do. */
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { until } from "../../../test/support/deadline.ts";
-import { isMounted, onCleanUp, runOk, tempDirectory } from "../../../test/support/harness.ts";
-import { TestS3 } from "../../../test/support/stores/test-s3.ts";
+import { until } from "#test/support/deadline.ts";
+import { isMounted, onCleanUp, runOk, tempDirectory } from "#test/support/harness.ts";
+import { TestS3 } from "#test/support/stores/test-s3.ts";
 import type { Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
 import { STEP_TIMEOUT_MS, shell } from "../harness/workload.ts";
 import { detachAtEnd, startDaemon } from "./daemon.ts";

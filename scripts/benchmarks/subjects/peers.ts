@@ -1,9 +1,9 @@
 /** The filesystems that kiseki is compared with, each with its fastest settings that keep fsync durable and reads correct. */
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
-import { until } from "../../../test/support/deadline.ts";
-import { isMounted, runOk, tempDirectory } from "../../../test/support/harness.ts";
-import { TestCeph } from "../../../test/support/stores/ceph.ts";
+import { until } from "#test/support/deadline.ts";
+import { isMounted, runOk, tempDirectory } from "#test/support/harness.ts";
+import { TestCeph } from "#test/support/stores/ceph.ts";
 import type { Filesystem, Subject } from "../harness/scenario.ts";
 import { STEP_TIMEOUT_MS } from "../harness/workload.ts";
 import { type Daemon, detachAtEnd, startDaemon } from "./daemon.ts";

@@ -1,8 +1,8 @@
 /** What a mount and its supervisor cost while nothing uses them, and how long the first request then takes. */
 import { statfsSync } from "node:fs";
 import { join } from "node:path";
-import { MIB } from "../../../src/common/protocol/limits.ts";
-import { supervisorProcesses } from "../../../test/support/mount/mount-processes.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { supervisorProcesses } from "#test/support/mount/mount-processes.ts";
 import { type Filesystem, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onFile } from "../harness/workload.ts";
 import { livingThreadsMicroseconds } from "../scaling/cpu-time.ts";

@@ -1,7 +1,7 @@
 /** Imports a local tree with kiseki sync, and with cp -a through a mount: the figures of docs/use/DATASETS.md. */
 import { join } from "node:path";
-import { MIB } from "../../../src/common/protocol/limits.ts";
-import { tempDirectory } from "../../../test/support/harness.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { tempDirectory } from "#test/support/harness.ts";
 import { settle } from "../harness/machine.ts";
 import { rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onDataset, shell } from "../harness/workload.ts";

@@ -1,6 +1,6 @@
 /** The CPU time of a mount's main thread, which limits it on a machine with many cores, and that of all its threads. */
 import { join } from "node:path";
-import { MIB } from "../../../src/common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { peakMemoryMib } from "../harness/machine.ts";
 import { type Round, type Row, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";

@@ -1,6 +1,6 @@
 /** The access patterns of IO500's ior-hard and mdtest-hard, with four ranks on one mount and on four. */
 import { join } from "node:path";
-import { MIB } from "../../../src/common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { settle } from "../harness/machine.ts";
 import { type Filesystem, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onShared, type SharedOperation, shell } from "../harness/workload.ts";

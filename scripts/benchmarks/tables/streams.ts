@@ -1,6 +1,6 @@
 /** One stream over kiseki's other paths: without TLS, and to an object store. */
 import { join } from "node:path";
-import { MIB } from "../../../src/common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { emptyPageCache } from "../harness/machine.ts";
 import { rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onFile, shell } from "../harness/workload.ts";

@@ -1,8 +1,8 @@
 /** What a training job meets: epochs, its imports, a model's weights and checkpoints. */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { MIB } from "../../../src/common/protocol/limits.ts";
-import { runOk } from "../../../test/support/harness.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { runOk } from "#test/support/harness.ts";
 import { emptyPageCache, peakMemoryMib, settle } from "../harness/machine.ts";
 import { type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";

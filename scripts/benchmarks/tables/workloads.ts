@@ -1,7 +1,7 @@
 /** 24 general workloads: a large file, small files, a source tree, and appends. */
 import { join } from "node:path";
-import { MIB } from "../../../src/common/protocol/limits.ts";
-import { runOk, tempDirectory } from "../../../test/support/harness.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { runOk, tempDirectory } from "#test/support/harness.ts";
 import { emptyPageCache, settle } from "../harness/machine.ts";
 import { type Round, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";

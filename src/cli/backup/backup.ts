@@ -1,12 +1,12 @@
 /** Implements `kiseki backup`. */
 import { resolve } from "node:path";
-import { clusterSource } from "../../node/recovery/backup/cluster-snapshot.ts";
-import { createBackup, directorySource } from "../../node/recovery/backup/create-backup.ts";
-import { DirectoryStore } from "../../node/recovery/backup/directory-store.ts";
-import { DataDirectory } from "../../node/datadir/data-directory.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { VERSION } from "../../common/version.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { VERSION } from "#common/version.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { clusterSource } from "#node/recovery/backup/cluster-snapshot.ts";
+import { createBackup, directorySource } from "#node/recovery/backup/create-backup.ts";
+import { DirectoryStore } from "#node/recovery/backup/directory-store.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";

@@ -1,7 +1,7 @@
 /** Rejects a backup and a data directory that contain each other. They would be lost together, and each deletes unknown files. */
 import { existsSync, realpathSync, statSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
 /** The subdirectories in which a backup creates and deletes files. */
 const BACKUP_SUBDIRECTORIES = ["points", "chunks", "tmp", "work"];

@@ -1,11 +1,11 @@
 /** Opens the backup location of --to or --from: a directory, or s3://BUCKET/PREFIX. */
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { parseChunksPlace } from "../../common/config/chunks-place.ts";
-import { DirectoryStore } from "../../node/recovery/backup/directory-store.ts";
-import type { BackupStore } from "../../node/recovery/backup/store.ts";
-import { DataDirectory } from "../../node/datadir/data-directory.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { parseChunksPlace } from "#common/config/chunks-place.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { DirectoryStore } from "#node/recovery/backup/directory-store.ts";
+import type { BackupStore } from "#node/recovery/backup/store.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import type { PlaceOptions } from "./options.ts";
 
@@ -31,8 +31,8 @@ export async function openPlace(option: "--to" | "--from", text: string, options
   const access = accessOf({ chunks: text, s3Endpoint, s3Region, s3Credentials, insecureStore });
   // Loaded only for an S3 store.
   const [{ openBucket }, { S3Store }] = await Promise.all([
-    import("../../node/chunks/s3/open-bucket.ts"),
-    import("../../node/recovery/backup/s3-store.ts"),
+    import("#node/chunks/s3/open-bucket.ts"),
+    import("#node/recovery/backup/s3-store.ts"),
   ]);
   return { store: new S3Store(openBucket(place.store, access), place.path), name: text };
 }

@@ -1,16 +1,16 @@
 /** Implements `kiseki restore --in-place`: rebuilds a single node's data directory from the metadata backup in its object store. */
 
 import { resolve } from "node:path";
-import { buildDirectory, type RestoredMetadata, restoreMetadata } from "../../node/recovery/backup/restore-metadata.ts";
-import { mergeRevocations, readRevocationSource } from "../../node/recovery/backup/revocations.ts";
-import { writePlace } from "../../node/chunks/place-file.ts";
-import { DataDirectory } from "../../node/datadir/data-directory.ts";
-import { openRecords } from "../../node/recovery/cluster-store.ts";
-import { DirectoryTimeline } from "../../node/datadir/directory-timeline.ts";
-import { StoreClaim } from "../../node/chunks/store-claim.ts";
-import { readCluster } from "../../common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
+import { readCluster } from "#common/pki/cluster.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { writePlace } from "#node/chunks/place-file.ts";
+import { StoreClaim } from "#node/chunks/store-claim.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
+import { buildDirectory, type RestoredMetadata, restoreMetadata } from "#node/recovery/backup/restore-metadata.ts";
+import { mergeRevocations, readRevocationSource } from "#node/recovery/backup/revocations.ts";
+import { openRecords } from "#node/recovery/cluster-store.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { counted } from "../shared/output/quantities.ts";

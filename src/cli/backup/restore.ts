@@ -1,13 +1,13 @@
 /** Implements `kiseki restore`. */
 import { join, resolve } from "node:path";
-import { pushAll } from "../../common/arrays.ts";
-import { DirectoryStore } from "../../node/recovery/backup/directory-store.ts";
-import { readPoints } from "../../node/recovery/backup/point.ts";
-import { restoreBackup } from "../../node/recovery/backup/restore.ts";
-import { type RevocationReport, readRevocationSource } from "../../node/recovery/backup/revocations.ts";
-import type { BackupStore } from "../../node/recovery/backup/store.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
+import { pushAll } from "#common/arrays.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { DirectoryStore } from "#node/recovery/backup/directory-store.ts";
+import { readPoints } from "#node/recovery/backup/point.ts";
+import { restoreBackup } from "#node/recovery/backup/restore.ts";
+import { type RevocationReport, readRevocationSource } from "#node/recovery/backup/revocations.ts";
+import type { BackupStore } from "#node/recovery/backup/store.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";

@@ -2,7 +2,7 @@
 
 import { type FileHandle, mkdir, open, readdir, readFile, rename, rm, stat, unlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { forEachConcurrently } from "../../common/async/concurrently.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
 
 const MIB = 1024 ** 2;
 const SMALL_BYTES = 4_096;

@@ -1,9 +1,9 @@
 /** Implements `kiseki bench`. */
 import { mkdtemp } from "node:fs/promises";
 import { join } from "node:path";
-import { parseQuantity, parseSize } from "../../common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
+import { parseQuantity, parseSize } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { adviceFor } from "./advice.ts";
 import { type Measure, measure, removeDirectory } from "./measure.ts";

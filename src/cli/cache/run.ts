@@ -1,14 +1,14 @@
 /** Implements `kiseki cache stats` and `kiseki cache wipe`. */
 
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import type { WipeReport } from "../../client/control/control.ts";
-import type { ReportedStats } from "../../client/control/stats.ts";
-import { pause } from "../../common/async/pause.ts";
-import { CommandError, ExitStatus, reportFailure } from "../../common/process/failure.ts";
-import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { printable } from "../../common/process/printable.ts";
-import { isRunning } from "../../common/process/system/start-ticks.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import type { WipeReport } from "#client/control/control.ts";
+import type { ReportedStats } from "#client/control/stats.ts";
+import { pause } from "#common/async/pause.ts";
+import { CommandError, ExitStatus, reportFailure } from "#common/process/failure.ts";
+import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { printable } from "#common/process/printable.ts";
+import { isRunning } from "#common/process/system/start-ticks.ts";
 import { locate } from "../shared/mounts/mounted-path.ts";
 import { askMount, chosenMounts } from "../shared/mounts/running-mounts.ts";
 import { parseInterval } from "../shared/options/interval.ts";

@@ -1,8 +1,8 @@
 /** Formats the cache statistics of one mount as a table. */
 
-import type { CacheStats, ReportedStats } from "../../client/control/stats.ts";
-import { latencyQuantile } from "../../common/metrics/latency-histogram.ts";
-import { printable } from "../../common/process/printable.ts";
+import type { CacheStats, ReportedStats } from "#client/control/stats.ts";
+import { latencyQuantile } from "#common/metrics/latency-histogram.ts";
+import { printable } from "#common/process/printable.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { counted, humanBytes, humanCount, humanSeconds, humanShare } from "../shared/output/quantities.ts";
 

@@ -1,10 +1,10 @@
 /** Implements `kiseki cat`. */
-import { FileType } from "../../client/fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { MIB } from "../../common/protocol/limits.ts";
-import { followLinks } from "../../client/sync/follow-links.ts";
-import { formatLocation, type GivenLocation, parentOf, parseGivenLocation } from "../../client/sync/location.ts";
-import type { OpenNamespaces } from "../../client/sync/open-locations.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { followLinks } from "#client/sync/follow-links.ts";
+import { formatLocation, type GivenLocation, parentOf, parseGivenLocation } from "#client/sync/location.ts";
+import type { OpenNamespaces } from "#client/sync/open-locations.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { withLocationsToRead } from "../shared/connect/with-locations.ts";
 import type { NodeOptions } from "../shared/options/node-options.ts";
 import { reportEntryFailure } from "../shared/output/entry-failure.ts";

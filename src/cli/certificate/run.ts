@@ -2,12 +2,12 @@
 import { writeFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { resolve } from "node:path";
-import { revokeOfOperator } from "../../node/maintenance/settings.ts";
-import { describeCertificate } from "../../common/pki/certificates.ts";
-import { issueForPages, listTenants } from "../../common/pki/cluster.ts";
-import { parseSerial } from "../../common/pki/revocation-lines.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { TlsIdentity } from "../../common/transport/transport.ts";
+import { describeCertificate } from "#common/pki/certificates.ts";
+import { issueForPages, listTenants } from "#common/pki/cluster.ts";
+import { parseSerial } from "#common/pki/revocation-lines.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import { revokeOfOperator } from "#node/maintenance/settings.ts";
 import { changeRevocations } from "../shared/connect/change-settings.ts";
 import { UnconfirmedRevocation } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";

@@ -1,6 +1,6 @@
 /** Implements `kiseki clients`. */
-import { printable } from "../../common/process/printable.ts";
-import type { ClientInfo, ResponseOf } from "../../common/protocol/messages.ts";
+import { printable } from "#common/process/printable.ts";
+import type { ClientInfo, ResponseOf } from "#common/protocol/messages.ts";
 import { asOperator } from "../shared/connect/as-operator.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { columns, type Row } from "../shared/output/columns.ts";

@@ -1,9 +1,9 @@
 /** Implements `kiseki cluster import`: converts a single node's data directory into that of a cluster node. */
 import { resolve } from "node:path";
-import { importDirectory } from "../../node/recovery/import-directory.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { TENANT_NAME_PATTERN } from "../../common/protocol/limits.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { importDirectory } from "#node/recovery/import-directory.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { chunksOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";

@@ -1,16 +1,16 @@
 /** Implements `kiseki cluster init`: writes the cluster's name, its CA, and the locations of etcd and the chunks to one file. */
 import { writeFileSync } from "node:fs";
 import { resolve } from "node:path";
-import { CHUNKS_EXPECTED } from "../../common/config/chunks-place.ts";
-import { isRemoteHttp } from "../../common/config/loopback.ts";
-import { readTextFile, reasonOf } from "../../common/config/syntax/text-file.ts";
-import { parseSeconds } from "../../common/config/syntax/units.ts";
-import { type ClusterFile, clusterFileSchema, etcdOf, prefixOf } from "../../node/cluster/cluster-file.ts";
-import { isAccessDenied } from "../../node/cluster/etcd/grpc.ts";
-import { Key } from "../../node/cluster/layout/key-layout.ts";
-import { newCluster, readCluster } from "../../common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { INSTANCE_ID_BYTES } from "../../common/protocol/limits.ts";
+import { CHUNKS_EXPECTED } from "#common/config/chunks-place.ts";
+import { isRemoteHttp } from "#common/config/loopback.ts";
+import { readTextFile, reasonOf } from "#common/config/syntax/text-file.ts";
+import { parseSeconds } from "#common/config/syntax/units.ts";
+import { newCluster, readCluster } from "#common/pki/cluster.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
+import { type ClusterFile, clusterFileSchema, etcdOf, prefixOf } from "#node/cluster/cluster-file.ts";
+import { isAccessDenied } from "#node/cluster/etcd/grpc.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import type { ClusterInitOptions } from "./options.ts";

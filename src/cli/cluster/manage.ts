@@ -1,11 +1,11 @@
 /** Implements `kiseki cluster status`, `drain` and `remove`. They talk to etcd, and need only the cluster file. */
 
-import { pollUntil } from "../../common/async/poll.ts";
-import type { EtcdClient } from "../../node/cluster/etcd/client.ts";
-import { endOfPrefix } from "../../node/cluster/etcd/messages.ts";
-import { Key } from "../../node/cluster/layout/key-layout.ts";
-import { etcdState, nodeState, reportCluster, serversState, storeState } from "../../node/cluster/status/report.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { EtcdClient } from "#node/cluster/etcd/client.ts";
+import { endOfPrefix } from "#node/cluster/etcd/messages.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
+import { etcdState, nodeState, reportCluster, serversState, storeState } from "#node/cluster/status/report.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { columns } from "../shared/output/columns.ts";
 import type { ClusterOptions, ClusterStatusOptions } from "./options.ts";

@@ -1,9 +1,9 @@
 /** Implements `kiseki cluster recover`: rebuilds the cluster's metadata in etcd. */
 import { accessSync, constants, existsSync, writeFileSync } from "node:fs";
 import { dirname, resolve } from "node:path";
-import { recoverCluster } from "../../node/recovery/rebuild-etcd.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { recoverCluster } from "#node/recovery/rebuild-etcd.ts";
 import { describeBackups } from "../backup/restore-in-place.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { chunksOf } from "../shared/options/chunks-options.ts";

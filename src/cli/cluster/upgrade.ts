@@ -1,8 +1,9 @@
 /** Implements `kiseki cluster upgrade`: raises the cluster format to that of a new cluster, as far as every node supports it. */
-import { DEFAULT_CLUSTER_FORMAT } from "../../node/cluster/layout/cluster-format.ts";
-import { upgradeFormat } from "../../node/cluster/state/format-upgrade.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { VERSION } from "../../common/version.ts";
+
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { VERSION } from "#common/version.ts";
+import { DEFAULT_CLUSTER_FORMAT } from "#node/cluster/layout/cluster-format.ts";
+import { upgradeFormat } from "#node/cluster/state/format-upgrade.ts";
 import type { ClusterUpgradeOptions } from "./options.ts";
 import { withEtcd } from "./with-etcd.ts";
 

@@ -1,7 +1,7 @@
 /** Connects to the cluster's etcd for the duration of one command. */
 
-import { etcdOf, prefixOf } from "../../node/cluster/cluster-file.ts";
-import type { EtcdClient } from "../../node/cluster/etcd/client.ts";
+import { etcdOf, prefixOf } from "#node/cluster/cluster-file.ts";
+import type { EtcdClient } from "#node/cluster/etcd/client.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import type { ClusterOptions } from "./options.ts";
 

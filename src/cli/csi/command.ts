@@ -24,7 +24,7 @@ export function registerCsi(program: Command): void {
     .argument("<root>")
     .argument("<call>")
     .action(async (root: string, call: string) => {
-      const { printRootCall } = await import("../../csi/node/root-calls.ts");
+      const { printRootCall } = await import("#csi/node/root-calls.ts");
       printRootCall(root, call);
     });
 }

@@ -1,15 +1,15 @@
 /** Implements `kiseki csi node`. */
 import { resolve } from "node:path";
-import { ConfigError } from "../../common/config/config-error.ts";
-import { GivenOptions } from "../../common/config/mount-config.ts";
-import { type MountOptionName, parseMountWords } from "../../common/config/mount-options.ts";
-import { Survival } from "../../csi/holder/survival.ts";
-import { ControllerClient } from "../../csi/machine-api/client.ts";
-import type { ProgressFormat } from "../../csi/node/datasets.ts";
-import { runPlugin } from "../../csi/node/plugin.ts";
-import { createLogger } from "../../common/log.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { formatAddress } from "../../common/protocol/address.ts";
+import { ConfigError } from "#common/config/config-error.ts";
+import { GivenOptions } from "#common/config/mount-config.ts";
+import { type MountOptionName, parseMountWords } from "#common/config/mount-options.ts";
+import { createLogger } from "#common/log.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { formatAddress } from "#common/protocol/address.ts";
+import { Survival } from "#csi/holder/survival.ts";
+import { ControllerClient } from "#csi/machine-api/client.ts";
+import type { ProgressFormat } from "#csi/node/datasets.ts";
+import { runPlugin } from "#csi/node/plugin.ts";
 import { parseCount } from "../shared/options/interval.ts";
 import { progressText, RateMeter } from "../stage/progress.ts";
 import type { NodePluginOptions } from "./node-options.ts";

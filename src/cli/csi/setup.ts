@@ -1,9 +1,9 @@
 /** Implements `kiseki csi setup`. */
 import { existsSync, mkdirSync } from "node:fs";
 import { resolve } from "node:path";
-import { KubernetesApi, SERVICE_ACCOUNT_DIRECTORY } from "../../csi/kubernetes/api.ts";
-import { ensureCredentials } from "../../csi/setup/first-start.ts";
-import { DataDirectory } from "../../node/datadir/data-directory.ts";
+import { KubernetesApi, SERVICE_ACCOUNT_DIRECTORY } from "#csi/kubernetes/api.ts";
+import { ensureCredentials } from "#csi/setup/first-start.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
 

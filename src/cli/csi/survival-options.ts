@@ -1,9 +1,9 @@
 /** The options of `kiseki csi node` that concern its sockets and the survival of its mounts. */
 import { resolve } from "node:path";
 import type { Command } from "commander";
-import { parseSeconds } from "../../common/config/syntax/units.ts";
-import type { SurvivalSettings } from "../../csi/holder/survival.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { parseSeconds } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { SurvivalSettings } from "#csi/holder/survival.ts";
 
 /** Longer than any grace period of a pod, and within the range of a timer. */
 const STOP_TIMEOUT_MAX_MS = 86_400_000;

@@ -2,12 +2,12 @@
 import { closeSync, constants, existsSync, fstatSync, openSync, readdirSync, readFileSync, readlinkSync, readSync } from "node:fs";
 import { release, version } from "node:os";
 import { join, resolve } from "node:path";
-import { ControlClient } from "../../client/control/client.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { mountAt } from "../../common/process/system/mountinfo.ts";
-import { VERSION } from "../../common/version.ts";
+import { ControlClient } from "#client/control/client.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { VERSION } from "#common/version.ts";
 import { findMountIfResponsive } from "../shared/mounts/find-mount.ts";
 import { mountpointOf } from "../shared/mounts/mounted-path.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";

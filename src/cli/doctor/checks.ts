@@ -1,13 +1,13 @@
 /** The checks of `kiseki doctor`. Each takes milliseconds and changes nothing. */
 
 import { accessSync, closeSync, constants, existsSync, openSync, readFileSync, statfsSync, statSync } from "node:fs";
-import { isClockSynchronized } from "../../../ffi/libc/timex.ts";
-import { isOnTmpfs, tmpfsLimitBytes } from "../../client/cache/pool/tmpfs.ts";
-import { CONTAINER_FLAGS } from "../../client/fuse/setup/mount-failure.ts";
-import { hasDevices } from "../../common/process/system/kernel-devices.ts";
-import { isAtLeast, KERNEL_FEATURES, Kernel, OLDEST_KERNEL } from "../../common/process/system/kernel-features.ts";
-import { controlGroupLimits } from "../../common/process/system/machine-size.ts";
-import { readMounts } from "../../common/process/system/mountinfo.ts";
+import { isOnTmpfs, tmpfsLimitBytes } from "#client/cache/pool/tmpfs.ts";
+import { CONTAINER_FLAGS } from "#client/fuse/setup/mount-failure.ts";
+import { hasDevices } from "#common/process/system/kernel-devices.ts";
+import { isAtLeast, KERNEL_FEATURES, Kernel, OLDEST_KERNEL } from "#common/process/system/kernel-features.ts";
+import { controlGroupLimits } from "#common/process/system/machine-size.ts";
+import { readMounts } from "#common/process/system/mountinfo.ts";
+import { isClockSynchronized } from "#ffi/libc/timex.ts";
 import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
 import { filedMount } from "../shared/mounts/find-mount.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";

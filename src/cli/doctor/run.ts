@@ -1,10 +1,10 @@
 /** Implements `kiseki doctor`. */
 import { resolve } from "node:path";
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import { optionLayers } from "../../common/config/config-file.ts";
-import { GivenOptions } from "../../common/config/mount-config.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { printable } from "../../common/process/printable.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { optionLayers } from "#common/config/config-file.ts";
+import { GivenOptions } from "#common/config/mount-config.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printable } from "#common/process/printable.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import {
   allowOther,

@@ -1,6 +1,6 @@
 /** The totals of `kiseki du --by-owner`. Only a mount can compute them, because the nodes cannot see owners. */
 import type { Stats } from "node:fs";
-import { accountNames } from "../../common/config/syntax/accounts.ts";
+import { accountNames } from "#common/config/syntax/accounts.ts";
 import { BLOCK_BYTES, type Totals } from "./totals.ts";
 
 export interface OwnerUsage extends Totals {

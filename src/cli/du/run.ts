@@ -1,11 +1,11 @@
 /** Implements `kiseki du`. */
 
 import { lstatSync, readdirSync, type Stats } from "node:fs";
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import { parseQuantity } from "../../common/config/syntax/units.ts";
-import { CommandError, ExitStatus, reportFailure } from "../../common/process/failure.ts";
-import { printable, printablePath } from "../../common/process/printable.ts";
-import { pathBytes, pathText } from "../../common/protocol/codec/path-text.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { parseQuantity } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus, reportFailure } from "#common/process/failure.ts";
+import { printable, printablePath } from "#common/process/printable.ts";
+import { pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 import { mountedPath } from "../shared/mounts/mounted-path.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { humanBytes, humanCount } from "../shared/output/quantities.ts";

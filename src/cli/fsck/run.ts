@@ -1,17 +1,17 @@
 /** Implements `kiseki fsck`. It runs as a separate client, concurrently with the mount and with the mount's credentials. */
 
-import { type CheckResult, checkTenant, type Problem } from "../../client/admin/fsck.ts";
-import { findAndUnlock } from "../../client/assembly/open-credentials.ts";
-import { optionLayers } from "../../common/config/config-file.ts";
-import { GivenOptions } from "../../common/config/mount-config.ts";
-import { requireMaster } from "../../client/crypto/credentials.ts";
-import { createLogger } from "../../common/log.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { passphraseSource } from "../../common/process/passphrase.ts";
-import { printable, printablePath } from "../../common/process/printable.ts";
-import { pathText } from "../../common/protocol/codec/path-text.ts";
-import { parseSnapshotAddress } from "../../common/protocol/model/snapshots.ts";
+import { type CheckResult, checkTenant, type Problem } from "#client/admin/fsck.ts";
+import { findAndUnlock } from "#client/assembly/open-credentials.ts";
+import { requireMaster } from "#client/crypto/credentials.ts";
+import { optionLayers } from "#common/config/config-file.ts";
+import { GivenOptions } from "#common/config/mount-config.ts";
+import { createLogger } from "#common/log.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { passphraseSource } from "#common/process/passphrase.ts";
+import { printable, printablePath } from "#common/process/printable.ts";
+import { pathText } from "#common/protocol/codec/path-text.ts";
+import { parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
 import { credentialsOfCommand } from "../shared/mounts/mount-credentials.ts";
 import { createDirectoryAt, type MountedPlace, mountedPlace, pathInMount } from "../shared/mounts/mounted-place.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";

@@ -1,11 +1,11 @@
 /** Implements `kiseki gc`. */
 import { resolve } from "node:path";
-import { gcDataDirectory } from "../../node/maintenance/gc-offline.ts";
-import { NO_CHUNKS, sumReports } from "../../node/maintenance/gc-report.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { CHUNK_PARTS } from "../../common/protocol/limits.ts";
-import type { GcReport } from "../../common/protocol/messages.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CHUNK_PARTS } from "#common/protocol/limits.ts";
+import type { GcReport } from "#common/protocol/messages.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { gcDataDirectory } from "#node/maintenance/gc-offline.ts";
+import { NO_CHUNKS, sumReports } from "#node/maintenance/gc-report.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import type { GcOptions } from "./options.ts";

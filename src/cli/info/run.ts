@@ -1,10 +1,10 @@
 /** Implements `kiseki info`. */
 
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import { type FileInfo, fileInfoSchema } from "../../client/control/mount-view.ts";
-import { reportFailure } from "../../common/process/failure.ts";
-import { printable, printablePath } from "../../common/process/printable.ts";
-import { parseSnapshotAddress } from "../../common/protocol/model/snapshots.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { type FileInfo, fileInfoSchema } from "#client/control/mount-view.ts";
+import { reportFailure } from "#common/process/failure.ts";
+import { printable, printablePath } from "#common/process/printable.ts";
+import { parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { datasetPath, type LocatedPath, mountedPath } from "../shared/mounts/mounted-path.ts";
 import { askMount, chosenMount, isForeign } from "../shared/mounts/running-mounts.ts";

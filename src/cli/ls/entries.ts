@@ -1,8 +1,9 @@
 /** Reads the entries that `kiseki ls` prints, in their order. */
-import { batchesOf } from "../../common/async/batches.ts";
-import type { Name } from "../../client/fs/posix/vfs.ts";
-import { FileType } from "../../client/fs/records/inode-record.ts";
-import type { Directory, Stat } from "../../client/sync/tree.ts";
+
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import type { Directory, Stat } from "#client/sync/tree.ts";
+import { batchesOf } from "#common/async/batches.ts";
 import type { LsOptions } from "./options.ts";
 
 /** Entries that are formatted and written together. */

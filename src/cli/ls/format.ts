@@ -1,10 +1,11 @@
 /** The lines of `kiseki ls`. They are in path-text.ts's encoding, so that names keep their bytes. */
-import { accountNames } from "../../common/config/syntax/accounts.ts";
-import type { Name } from "../../client/fs/posix/vfs.ts";
-import { FileType } from "../../client/fs/records/inode-record.ts";
-import { printablePath } from "../../common/process/printable.ts";
-import type { Location } from "../../client/sync/location.ts";
-import { type Stat, textOf } from "../../client/sync/tree.ts";
+
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import type { Location } from "#client/sync/location.ts";
+import { type Stat, textOf } from "#client/sync/tree.ts";
+import { accountNames } from "#common/config/syntax/accounts.ts";
+import { printablePath } from "#common/process/printable.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
 import type { Entry } from "./entries.ts";
 import type { LsOptions } from "./options.ts";

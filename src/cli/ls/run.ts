@@ -1,13 +1,13 @@
 /** Implements `kiseki ls`. entries.ts reads the entries, and format.ts turns them into lines. */
-import { namesOf } from "../../client/admin/namespace-table.ts";
-import type { Name } from "../../client/fs/posix/vfs.ts";
-import { FileType } from "../../client/fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { pathBytes } from "../../common/protocol/codec/path-text.ts";
-import { followLinks } from "../../client/sync/follow-links.ts";
-import { formatLocation, type GivenLocation, type Location, parentOf, parseGivenLocation } from "../../client/sync/location.ts";
-import type { OpenNamespaces } from "../../client/sync/open-locations.ts";
-import { nameOf } from "../../client/sync/tree.ts";
+import { namesOf } from "#client/admin/namespace-table.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { followLinks } from "#client/sync/follow-links.ts";
+import { formatLocation, type GivenLocation, type Location, parentOf, parseGivenLocation } from "#client/sync/location.ts";
+import type { OpenNamespaces } from "#client/sync/open-locations.ts";
+import { nameOf } from "#client/sync/tree.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { pathBytes } from "#common/protocol/codec/path-text.ts";
 import { withLocationsToRead } from "../shared/connect/with-locations.ts";
 import { withCredentials } from "../shared/connect/with-node.ts";
 import { reportEntryFailure } from "../shared/output/entry-failure.ts";

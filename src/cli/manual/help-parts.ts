@@ -1,6 +1,6 @@
 /** The parts of the help that both the manual pages and docs/reference/COMMANDS.md show. */
 import type { Argument, Command } from "commander";
-import { defaultCacheDir } from "../../common/config/cache-dir.ts";
+import { defaultCacheDir } from "#common/config/cache-dir.ts";
 import { commandsOf } from "./complete.ts";
 
 export const EXIT_STATUS = [

@@ -1,7 +1,7 @@
 /** Generates man(7) pages from the command table: kiseki(1), mount.kiseki(8), and one for each command with its subcommands. */
 import type { Command, Option } from "commander";
-import { MOUNT_OPTIONS, type MountOption } from "../../common/config/mount-options.ts";
-import { VERSION } from "../../common/version.ts";
+import { MOUNT_OPTIONS, type MountOption } from "#common/config/mount-options.ts";
+import { VERSION } from "#common/version.ts";
 import { summaryOf } from "../shared/summary.ts";
 import { commandsOf } from "./complete.ts";
 import { commandGroups, describedArguments, EXIT_STATUS, helpFooter, withRootDefaults } from "./help-parts.ts";

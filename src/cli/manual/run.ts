@@ -2,9 +2,9 @@
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Command } from "commander";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { printable } from "../../common/process/printable.ts";
-import { readMounts } from "../../common/process/system/mountinfo.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printable } from "#common/process/printable.ts";
+import { readMounts } from "#common/process/system/mountinfo.ts";
 import { completeWords } from "./complete.ts";
 import { manPages } from "./man-page.ts";
 

@@ -1,8 +1,8 @@
 /** Implements `kiseki migrate`. */
-import { IntegrityError } from "../../client/crypto/integrity-error.ts";
-import { type MigrationProgress, migrateTenant } from "../../client/migrate/migrate-tenant.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { type MigrationProgress, migrateTenant } from "#client/migrate/migrate-tenant.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { withNodeAndKek } from "../shared/connect/with-node.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";

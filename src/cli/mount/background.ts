@@ -1,20 +1,20 @@
 /** Starts a mount process in the background (see background-process.ts), and checks that the mount responds. */
 
 import { stat } from "node:fs/promises";
-import { startSession } from "../../../ffi/libc/session.ts";
-import { withTimeout } from "../../common/async/timeout.ts";
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import { decodeCredentials, encodeCredentials } from "../../client/assembly/keys/credential-handover.ts";
-import { receiveDeadProcess } from "../../client/daemon/upgrade/dead-process.ts";
-import type { MountConfig } from "../../common/config/mount-config.ts";
-import type { Credentials } from "../../client/crypto/credentials.ts";
-import { KEK_BYTES } from "../../client/crypto/key-ring.ts";
-import { createLogger, reopenLog } from "../../common/log.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { defaultLogFile, runBackground, startBackground } from "../../common/process/lifecycle/background-process.ts";
-import { passedDeviceOf } from "../../common/process/lifecycle/passed-device.ts";
-import { isMountHeld } from "../../common/process/lifecycle/runtime-file.ts";
-import { ignoreStopSignalsWhile, whileServing } from "../../common/process/lifecycle/stop-signal.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { decodeCredentials, encodeCredentials } from "#client/assembly/keys/credential-handover.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { KEK_BYTES } from "#client/crypto/key-ring.ts";
+import { receiveDeadProcess } from "#client/daemon/upgrade/dead-process.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { MountConfig } from "#common/config/mount-config.ts";
+import { createLogger, reopenLog } from "#common/log.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { defaultLogFile, runBackground, startBackground } from "#common/process/lifecycle/background-process.ts";
+import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
+import { isMountHeld } from "#common/process/lifecycle/runtime-file.ts";
+import { ignoreStopSignalsWhile, whileServing } from "#common/process/lifecycle/stop-signal.ts";
+import { startSession } from "#ffi/libc/session.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
 
 /** The mount is already serving, so a stat takes milliseconds unless the machine is overloaded. */
@@ -79,7 +79,7 @@ function createLoggerAgain({ logLevel, logFile }: MountConfig): ReturnType<typeo
 
 /** `kiseki mount-process --again`: resumes a mount whose process has died, from the state that the supervisor passes in. */
 export async function resumeMount(): Promise<void> {
-  const { mountMain } = await import("../../client/daemon/mount-process.ts");
+  const { mountMain } = await import("#client/daemon/mount-process.ts");
   const dead = receiveDeadProcess();
   const { config, identity } = dead.kept.settings;
   const log = createLoggerAgain(config);
@@ -98,7 +98,7 @@ export async function resumeMount(): Promise<void> {
 /** The child's side: the body of `kiseki mount-process`. */
 export async function runMountProcess(): Promise<void> {
   await runBackground<MountProcessConfig, number>(async ({ onReady, secrets, ...job }) => {
-    const { mountMain } = await import("../../client/daemon/mount-process.ts");
+    const { mountMain } = await import("#client/daemon/mount-process.ts");
     const { replaces, staysInCgroup, supervisorSocket } = job.config;
     const tell = (): void => {
       if (supervisorSocket === null) startSession();

@@ -1,6 +1,6 @@
 /** Declares `kiseki mount`, and the hidden commands of the mount process and its supervisor. */
 import type { Command } from "commander";
-import { MOUNT_OPTIONS } from "../../common/config/mount-options.ts";
+import { MOUNT_OPTIONS } from "#common/config/mount-options.ts";
 import { collect, givenLongOptions, type LongOptions, toLongOption } from "../shared/options/long-options.ts";
 import type { MountStart } from "./run.ts";
 
@@ -74,7 +74,7 @@ export function registerMount(program: Command): void {
     .argument("<mountpoint>")
     .argument("<minor>")
     .action(async (mountpoint: string, minor: string) => {
-      const { runLister } = await import("../../client/fuse/lookahead/lister.ts");
+      const { runLister } = await import("#client/fuse/lookahead/lister.ts");
       runLister(mountpoint, Number(minor));
     });
 

@@ -2,13 +2,13 @@
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { prepareProgram } from "../../../ffi/libc/exec.ts";
-import { DescriptorSocket } from "../../../ffi/libc/fd-passing.ts";
-import type { KeptDescriptors } from "../../client/supervisor/supervisor-process.ts";
-import type { Credentials } from "../../client/crypto/credentials.ts";
-import { ownCommand, servingEnvironment } from "../../common/process/lifecycle/own-command.ts";
-import { untilSignalsHandled } from "../../common/process/lifecycle/stop-signal.ts";
-import { withSocketPath } from "../../common/process/socket-path.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import type { KeptDescriptors } from "#client/supervisor/supervisor-process.ts";
+import { ownCommand, servingEnvironment } from "#common/process/lifecycle/own-command.ts";
+import { untilSignalsHandled } from "#common/process/lifecycle/stop-signal.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { prepareProgram } from "#ffi/libc/exec.ts";
+import { DescriptorSocket } from "#ffi/libc/fd-passing.ts";
 import { type Started, startMountProcess } from "./background.ts";
 import { superviseMount } from "./supervisor.ts";
 

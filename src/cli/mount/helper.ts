@@ -1,8 +1,8 @@
 /** mount.kiseki, the helper that mount(8) runs for `mount -t kiseki` and fstab. */
 
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import { parseMountHelperArguments, parseMountSpec } from "../../common/config/mount-spec.ts";
-import { reportFailure } from "../../common/process/failure.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { parseMountHelperArguments, parseMountSpec } from "#common/config/mount-spec.ts";
+import { reportFailure } from "#common/process/failure.ts";
 import { prepareMount, startPreparedMount } from "./run.ts";
 
 /** mount(8), "EXIT STATUS": incorrect invocation or permissions; mount failure. */

@@ -1,19 +1,10 @@
 /** mount -o remount: changes the named flags of an existing mount with mount(2), and keeps the others. */
 
-import {
-  MS_NOATIME,
-  MS_NODEV,
-  MS_NODIRATIME,
-  MS_NOEXEC,
-  MS_NOSUID,
-  MS_RDONLY,
-  MS_RELATIME,
-  MS_STRICTATIME,
-} from "../../../ffi/libc/constants.ts";
-import { LibcError } from "../../../ffi/libc/errors.ts";
-import { remount } from "../../../ffi/libc/libc.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { mountAt } from "../../common/process/system/mountinfo.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY, MS_RELATIME, MS_STRICTATIME } from "#ffi/libc/constants.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { remount } from "#ffi/libc/libc.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
 

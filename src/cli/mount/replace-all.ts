@@ -1,11 +1,11 @@
 /** `kiseki mount --replace --all`: live upgrade of every mount on this machine, one at a time. A package upgrade runs it. */
 
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import { ExitStatus, type Failure, reportFailure } from "../../common/process/failure.ts";
-import { passedDeviceOf } from "../../common/process/lifecycle/passed-device.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { printable } from "../../common/process/printable.ts";
-import { VERSION } from "../../common/version.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { ExitStatus, type Failure, reportFailure } from "#common/process/failure.ts";
+import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { printable } from "#common/process/printable.ts";
+import { VERSION } from "#common/version.ts";
 import { isDead, ownOriginalMountpoints } from "../shared/mounts/find-mount.ts";
 import type { Asked } from "./replace.ts";
 import { replaceMount } from "./run.ts";

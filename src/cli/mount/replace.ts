@@ -1,16 +1,16 @@
 /** `kiseki mount --replace`: computes the new process's settings from those of the running mount. */
 
 import { lstatSync } from "node:fs";
-import { ConfigError } from "../../common/config/config-error.ts";
-import { type MountConfig, resolveMountConfig } from "../../common/config/mount-config.ts";
-import { type GivenOption, isMountOption, parseMountWords } from "../../common/config/mount-options.ts";
-import { ControlClient, ControlUnreachable } from "../../client/control/client.ts";
-import { ControlError, type MountSettings } from "../../client/control/control.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { passedDeviceOf } from "../../common/process/lifecycle/passed-device.ts";
-import { printable } from "../../common/process/printable.ts";
-import { mountAt, ownerOfMount } from "../../common/process/system/mountinfo.ts";
-import { isRunning } from "../../common/process/system/start-ticks.ts";
+import { ControlClient, ControlUnreachable } from "#client/control/client.ts";
+import { ControlError, type MountSettings } from "#client/control/control.ts";
+import { ConfigError } from "#common/config/config-error.ts";
+import { type MountConfig, resolveMountConfig } from "#common/config/mount-config.ts";
+import { type GivenOption, isMountOption, parseMountWords } from "#common/config/mount-options.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
+import { printable } from "#common/process/printable.ts";
+import { mountAt, ownerOfMount } from "#common/process/system/mountinfo.ts";
+import { isRunning } from "#common/process/system/start-ticks.ts";
 import { findMountProcess } from "../shared/mounts/find-mount.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
 import { NO_CONTROL } from "../shared/mounts/running-mounts.ts";

@@ -1,5 +1,5 @@
 /** After a live upgrade of a foreground mount, the original process stays for its caller, and forwards stop requests. */
-import { findRuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 
 const LOOK_EVERY_MS = 500;
 

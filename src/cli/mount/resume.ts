@@ -1,11 +1,11 @@
 /** `kiseki mount --resume`: a holder passes back the descriptors of a killed mount, and this process becomes its supervisor. */
 import { fstatSync, readlinkSync } from "node:fs";
 import { resolve } from "node:path";
-import { DEVICE_FD, KEPT_FD, MEMORY_NAME } from "../../client/supervisor/descriptors.ts";
-import { isAbandoned, isOver } from "../../client/supervisor/memory-header.ts";
-import { SupervisorProcess } from "../../client/supervisor/supervisor-process.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { FUSE_RDEV } from "../../common/process/lifecycle/passed-device.ts";
+import { DEVICE_FD, KEPT_FD, MEMORY_NAME } from "#client/supervisor/descriptors.ts";
+import { isAbandoned, isOver } from "#client/supervisor/memory-header.ts";
+import { SupervisorProcess } from "#client/supervisor/supervisor-process.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { FUSE_RDEV } from "#common/process/lifecycle/passed-device.ts";
 
 /** Exits when the mount ends or is replaced. The directory is not accessed: that would wait for this very mount. @throws CommandError */
 export async function resumeKilledMount(mountpoint: string): Promise<void> {

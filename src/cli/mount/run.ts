@@ -4,15 +4,15 @@
  * changes kernel flags (remount.ts).
  */
 
-import { openCredentials } from "../../client/assembly/open-credentials.ts";
-import { mountWithinGrant } from "../../client/assembly/within-grant.ts";
-import type { MountJob } from "../../client/daemon/mount-job.ts";
-import { certificateEnd, expiryWarning } from "../../client/assembly/keys/certificate-expiry.ts";
-import { optionLayers } from "../../common/config/config-file.ts";
-import { resolveMountConfig } from "../../common/config/mount-config.ts";
-import { type GivenOption, parseMountWords } from "../../common/config/mount-options.ts";
-import { nameIfPassedDevice, passedDeviceOf } from "../../common/process/lifecycle/passed-device.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
+import { certificateEnd, expiryWarning } from "#client/assembly/keys/certificate-expiry.ts";
+import { openCredentials } from "#client/assembly/open-credentials.ts";
+import { mountWithinGrant } from "#client/assembly/within-grant.ts";
+import type { MountJob } from "#client/daemon/mount-job.ts";
+import { optionLayers } from "#common/config/config-file.ts";
+import { resolveMountConfig } from "#common/config/mount-config.ts";
+import { type GivenOption, parseMountWords } from "#common/config/mount-options.ts";
+import { nameIfPassedDevice, passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { checkIsDirectory, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { type Started, startInBackground } from "./background.ts";
 import { remountCommand } from "./remount.ts";

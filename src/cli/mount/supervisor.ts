@@ -1,6 +1,7 @@
 /** The supervisor, which `ps` shows as "kiseki mount-keeper DIRECTORY". It imports as little as possible. */
-import { unblockSignals } from "../../../ffi/libc/exec.ts";
-import { type StartedMount, SupervisorProcess, untilChildDies, untilParentDies } from "../../client/supervisor/supervisor-process.ts";
+
+import { type StartedMount, SupervisorProcess, untilChildDies, untilParentDies } from "#client/supervisor/supervisor-process.ts";
+import { unblockSignals } from "#ffi/libc/exec.ts";
 
 /** The body of `kiseki mount-keeper`. Exits when the mount ends. `started` is null if the mount process started this one. */
 export async function superviseMount(mountpoint: string, started: StartedMount | null): Promise<never> {

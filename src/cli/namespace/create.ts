@@ -1,12 +1,12 @@
 /** Implements `kiseki namespace create`. */
 import { resolve } from "node:path";
-import { createNamespace, type RootAttributes } from "../../client/admin/create-namespace.ts";
-import { withClient } from "../../client/assembly/with-client.ts";
-import { accountNames, loginGroupOf, parseAccount } from "../../common/config/syntax/accounts.ts";
-import { formatSize } from "../../common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { createNamespace, type RootAttributes } from "#client/admin/create-namespace.ts";
+import { withClient } from "#client/assembly/with-client.ts";
+import { accountNames, loginGroupOf, parseAccount } from "#common/config/syntax/accounts.ts";
+import { formatSize } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses, withNodeAndKek } from "../shared/connect/with-node.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
@@ -47,7 +47,7 @@ export async function createNamespaceCommand(name: string, options: CreateNamesp
 
 /** It connects before `work` begins, so that a wrong --ca creates nothing. */
 async function withCa<T>(ca: string, dataAddr: string, tenant: string, work: (operator: NodeClient) => Promise<T>): Promise<T> {
-  const { issueForTenant } = await import("../../common/pki/cluster.ts");
+  const { issueForTenant } = await import("#common/pki/cluster.ts");
   return await withClient(nodeAddresses(dataAddr), await issueForTenant(resolve(ca), tenant).catch(withPki<never>), work);
 }
 

@@ -1,11 +1,11 @@
 /** Implements `kiseki namespace`. */
 
-import { namesOf, renameNamed } from "../../client/admin/namespace-table.ts";
-import { ALL_NAMESPACES } from "../../common/config/mount-config.ts";
-import { DAY_MS, parseDuration, parseSeconds } from "../../common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { NAMESPACE_NAME_PATTERN } from "../../common/protocol/limits.ts";
+import { namesOf, renameNamed } from "#client/admin/namespace-table.ts";
+import { ALL_NAMESPACES } from "#common/config/mount-config.ts";
+import { DAY_MS, parseDuration, parseSeconds } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { withCredentials, withNode, withNodeAndKek } from "../shared/connect/with-node.ts";
 import { confirmName } from "../shared/output/confirm-name.ts";
 import type { ChangeNamespaceOptions, DeleteNamespaceOptions, ListNamespacesOptions } from "./options.ts";

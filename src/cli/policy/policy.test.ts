@@ -2,10 +2,10 @@
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { makeCredentials, writeCredentialsFile } from "../../client/crypto/credentials.ts";
-import { TestNode } from "../../node/testing/node.ts";
-import { createTenant } from "../../common/pki/cluster.ts";
-import { POLICY_KEYS } from "../../common/protocol/model/policy.ts";
+import { makeCredentials, writeCredentialsFile } from "#client/crypto/credentials.ts";
+import { createTenant } from "#common/pki/cluster.ts";
+import { POLICY_KEYS } from "#common/protocol/model/policy.ts";
+import { TestNode } from "#node/testing/node.ts";
 
 const MAIN = join(import.meta.dir, "../../main.ts");
 let node: TestNode;

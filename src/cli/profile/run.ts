@@ -1,7 +1,7 @@
 /** Implements `kiseki profile`. */
-import { PROFILE_MAX_MS, type Profile, type ProfileRow } from "../../client/control/mount-view.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { printable } from "../../common/process/printable.ts";
+import { PROFILE_MAX_MS, type Profile, type ProfileRow } from "#client/control/mount-view.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { printable } from "#common/process/printable.ts";
 import { askMount, chosenMount } from "../shared/mounts/running-mounts.ts";
 import { parseCount, parseInterval } from "../shared/options/interval.ts";
 import { columns, type Row } from "../shared/output/columns.ts";

@@ -1,8 +1,8 @@
 /** Implements `kiseki quota`. */
 
-import { fetchQuota } from "../../client/admin/quota.ts";
-import { type Quota, quotaSchema } from "../../client/control/mount-view.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { fetchQuota } from "#client/admin/quota.ts";
+import { type Quota, quotaSchema } from "#client/control/mount-view.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { locate, mountedPath } from "../shared/mounts/mounted-path.ts";

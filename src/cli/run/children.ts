@@ -1,9 +1,9 @@
 /** The child processes of kiseki run, including the orphans that it adopts as a subreaper. */
 import { existsSync, constants as fileConstants, readdirSync, readFileSync, readlinkSync } from "node:fs";
 import { constants } from "node:os";
-import { LibcError } from "../../../ffi/libc/errors.ts";
-import { reapChild, spawn } from "../../../ffi/libc/spawn.ts";
-import { HIDDEN, startTicksOf } from "../../common/process/system/start-ticks.ts";
+import { HIDDEN, startTicksOf } from "#common/process/system/start-ticks.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { reapChild, spawn } from "#ffi/libc/spawn.ts";
 import { ownStrings } from "./inheritance.ts";
 
 /** Polled, because on kernels without pidfd the runtime needs SIGCHLD for itself. */

@@ -1,6 +1,6 @@
 /** Declares `kiseki run`. */
 import type { Command } from "commander";
-import { MOUNT_OPTIONS } from "../../common/config/mount-options.ts";
+import { MOUNT_OPTIONS } from "#common/config/mount-options.ts";
 import { collect, givenLongOptions, type LongOptions, toLongOption } from "../shared/options/long-options.ts";
 
 type RunCommandOptions = LongOptions & { o?: string[]; mkdir?: boolean; linger: string; flushTimeout: string };

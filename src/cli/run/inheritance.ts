@@ -1,6 +1,6 @@
 /** The arguments, environment and descriptors that kiseki run passes unchanged from its caller to the command. */
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
-import { setCloseOnExec } from "../../../ffi/libc/spawn.ts";
+import { setCloseOnExec } from "#ffi/libc/spawn.ts";
 
 /** Descriptors that the runtime opens for itself. */
 const RUNTIME_FILE = /^(anon_inode:|\/proc\/|\/dev\/urandom$)/;

@@ -4,16 +4,16 @@
  */
 import { mkdirSync, rmdirSync } from "node:fs";
 import { constants } from "node:os";
-import { LibcError } from "../../../ffi/libc/errors.ts";
-import { becomeSubreaper } from "../../../ffi/libc/spawn.ts";
-import { type GivenOption, longOption, MOUNT_OPTIONS, parseMountWords } from "../../common/config/mount-options.ts";
-import { parseSeconds } from "../../common/config/syntax/units.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { ownCommand } from "../../common/process/lifecycle/own-command.ts";
-import { findRuntimeEntry, holdMount } from "../../common/process/lifecycle/runtime-file.ts";
-import { printable } from "../../common/process/printable.ts";
-import { type MountEntry, mountAt } from "../../common/process/system/mountinfo.ts";
+import { type GivenOption, longOption, MOUNT_OPTIONS, parseMountWords } from "#common/config/mount-options.ts";
+import { parseSeconds } from "#common/config/syntax/units.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { ownCommand } from "#common/process/lifecycle/own-command.ts";
+import { findRuntimeEntry, holdMount } from "#common/process/lifecycle/runtime-file.ts";
+import { printable } from "#common/process/printable.ts";
+import { type MountEntry, mountAt } from "#common/process/system/mountinfo.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { becomeSubreaper } from "#ffi/libc/spawn.ts";
 import { type FoundMount, findMountProcess, RESTART_TIMEOUT_MS } from "../shared/mounts/find-mount.ts";
 import { MOUNT_TYPE, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { ChangesLost, flushWithNode, lossOf, PROCESS_ENDED } from "../umount/flush.ts";

@@ -7,8 +7,8 @@
  */
 import { closeSync, readFileSync } from "node:fs";
 import { constants } from "node:os";
-import { createPipe, spawn } from "../../../ffi/libc/spawn.ts";
-import { JOB_SIGNALS } from "../../common/process/lifecycle/stop-signal.ts";
+import { JOB_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
+import { createPipe, spawn } from "#ffi/libc/spawn.ts";
 import { processInfo } from "./children.ts";
 import { ownStrings } from "./inheritance.ts";
 

@@ -1,13 +1,13 @@
 /** Detaches the mount of a dead pool. The kernel keeps its staged files open while any copy of it is mounted, which prevents their wipe. */
 import { statfsSync } from "node:fs";
-import { MNT_DETACH } from "../../../ffi/libc/constants.ts";
-import { umount2 } from "../../../ffi/libc/libc.ts";
-import { inMountNamespaceOf } from "../../../ffi/libc/mount-namespace.ts";
-import type { PoolRecord } from "../../client/cache/pool/pool-record.ts";
-import { clearDeadMount, statError } from "../../client/fuse/setup/mountpoint.ts";
-import { findRuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { namespacesWithMount } from "../../common/process/system/mount-holders.ts";
-import { mountAt } from "../../common/process/system/mountinfo.ts";
+import type { PoolRecord } from "#client/cache/pool/pool-record.ts";
+import { clearDeadMount, statError } from "#client/fuse/setup/mountpoint.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { namespacesWithMount } from "#common/process/system/mount-holders.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { MNT_DETACH } from "#ffi/libc/constants.ts";
+import { umount2 } from "#ffi/libc/libc.ts";
+import { inMountNamespaceOf } from "#ffi/libc/mount-namespace.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
 
 const isLive = (mountpoint: string): boolean => findRuntimeEntry(mountpoint) !== null;

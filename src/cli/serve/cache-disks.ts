@@ -2,9 +2,9 @@
 
 import { realpath, stat } from "node:fs/promises";
 import { resolve } from "node:path";
-import { withTimeout } from "../../common/async/timeout.ts";
-import { START_WAIT_MS } from "../../node/chunks/disk-cache/cache-directories.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { START_WAIT_MS } from "#node/chunks/disk-cache/cache-directories.ts";
 
 /** Absolute paths. @throws CommandError */
 export async function cacheDisksOf(given: readonly string[]): Promise<string[]> {

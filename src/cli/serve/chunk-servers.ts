@@ -1,9 +1,10 @@
 /** The number and the ports of a node's chunk servers, from --chunk-servers and --chunk-server-port. */
-import type { ChildServerOptions } from "../../node/serving/child-servers/child-servers.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { MachineSize } from "../../common/process/system/machine-size.ts";
-import { parseAddress } from "../../common/protocol/address.ts";
-import { MIB } from "../../common/protocol/limits.ts";
+
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { MachineSize } from "#common/process/system/machine-size.ts";
+import { parseAddress } from "#common/protocol/address.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import type { ChildServerOptions } from "#node/serving/child-servers/child-servers.ts";
 import type { ServeOptions } from "./options.ts";
 
 const SERVERS_MAX = 256;

@@ -1,6 +1,6 @@
 /** Declares `kiseki serve`, and the hidden command of its chunk servers. */
 import { type Command, Option } from "commander";
-import { enterServingEnvironment, nodeOptions } from "../../common/process/lifecycle/own-command.ts";
+import { enterServingEnvironment, nodeOptions } from "#common/process/lifecycle/own-command.ts";
 import { addFabricFlags } from "../shared/options/fabric-flags.ts";
 import { collect } from "../shared/options/long-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
@@ -77,7 +77,7 @@ export function registerServe(program: Command): void {
     .command("chunk-server", { hidden: true })
     .argument("<index>")
     .action(async () => {
-      const { runServer } = await import("../../node/serving/child-servers/child-process.ts");
+      const { runServer } = await import("#node/serving/child-servers/child-process.ts");
       await runServer();
     });
 }

@@ -1,11 +1,11 @@
 /** The fabrics that `kiseki serve` opens, from --transports and the options of fabrics. */
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
-import type { ProviderStart } from "../../node/serving/fabric/messages.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { hasDevices } from "../../common/process/system/kernel-devices.ts";
-import { parseAddress } from "../../common/protocol/address.ts";
-import { parseTransports, providersOf, sourceOf, TCP_DIRECT, TRANSPORT_EXPECTED } from "../../common/protocol/fabric/providers.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { hasDevices } from "#common/process/system/kernel-devices.ts";
+import { parseAddress } from "#common/protocol/address.ts";
+import { parseTransports, providersOf, sourceOf, TCP_DIRECT, TRANSPORT_EXPECTED } from "#common/protocol/fabric/providers.ts";
+import type { ProviderStart } from "#node/serving/fabric/messages.ts";
 import { fabricOptionsOf } from "../shared/options/fabric-flags.ts";
 import { fabricInterfaceOf } from "../shared/options/fabric-interface.ts";
 import type { ServeOptions } from "./options.ts";

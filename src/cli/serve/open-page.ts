@@ -1,13 +1,13 @@
 /** `kiseki serve --http`: starts the node's dashboard. */
 import { resolve } from "node:path";
-import { parseHttpAddress } from "../../common/config/mount-config.ts";
-import { pageFailure } from "../../common/dashboard/page-failure.ts";
-import { type PageServer, servePage } from "../../common/dashboard/serve-page.ts";
-import type { Logger } from "../../common/log.ts";
-import { nodePage } from "../../node/monitoring/node-page.ts";
-import type { StorageNode } from "../../node/storage-node.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { Address } from "../../common/protocol/address.ts";
+import { parseHttpAddress } from "#common/config/mount-config.ts";
+import { pageFailure } from "#common/dashboard/page-failure.ts";
+import { type PageServer, servePage } from "#common/dashboard/serve-page.ts";
+import type { Logger } from "#common/log.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { Address } from "#common/protocol/address.ts";
+import { nodePage } from "#node/monitoring/node-page.ts";
+import type { StorageNode } from "#node/storage-node.ts";
 import type { ServeOptions } from "./options.ts";
 
 /** null: --http is not given. @throws CommandError */
@@ -26,7 +26,7 @@ export async function openPage(address: Address, options: ServeOptions, node: St
       { ...address, tokenFile: pathOf(options.httpTokenFile), certificateFile: pathOf(options.httpCertificate) },
       {
         // Loaded on first use, because most nodes are never scraped.
-        metrics: async () => (await import("../../node/monitoring/node-metrics.ts")).nodeMetrics(node.view),
+        metrics: async () => (await import("#node/monitoring/node-metrics.ts")).nodeMetrics(node.view),
         data: () => nodePage(node.view),
         isRevoked: (serial) => node.isRevoked(serial),
         onError: (error) => logger.error({ err: error }, "a dashboard request failed"),

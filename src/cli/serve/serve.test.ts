@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { until } from "../../../test/support/deadline.ts";
+import { until } from "#test/support/deadline.ts";
 
 const MAIN = join(import.meta.dir, "../../main.ts");
 const directory = mkdtempSync(join(tmpdir(), "kiseki-cli-"));

@@ -1,9 +1,9 @@
 /** Guards against misreading the command line: invalid UTF-8, and repeated options. */
 import { readFileSync } from "node:fs";
 import type { Command } from "commander";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { printable } from "../../common/process/printable.ts";
-import { pathText } from "../../common/protocol/codec/path-text.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printable } from "#common/process/printable.ts";
+import { pathText } from "#common/protocol/codec/path-text.ts";
 
 /** The arguments after the binary's name, in path-text.ts's encoding. The runtime replaces invalid bytes by U+FFFD, but /proc has them. */
 export function exactArguments(): string[] {

@@ -3,10 +3,10 @@ import { existsSync } from "node:fs";
 import { hostname } from "node:os";
 import { resolve } from "node:path";
 import type { Command } from "commander";
-import { messageOf } from "../../common/message-of.ts";
-import { appendAuditLine } from "../../node/access/audit-log.ts";
-import { DataDirectory } from "../../node/datadir/data-directory.ts";
-import { withoutPasswords } from "../../common/process/failure.ts";
+import { messageOf } from "#common/message-of.ts";
+import { withoutPasswords } from "#common/process/failure.ts";
+import { appendAuditLine } from "#node/access/audit-log.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { dataDirectoryOf } from "./connect/own-node.ts";
 
 /** These change nothing. Any other command with --data-dir or --ca is logged. */

@@ -1,14 +1,14 @@
 /** Implements `kiseki snapshot diff`. */
 
-import { batchesOf } from "../../common/async/batches.ts";
-import { diffSnapshots } from "../../client/admin/diff-snapshots.ts";
-import type { Name } from "../../client/fs/posix/vfs.ts";
-import { FileType } from "../../client/fs/records/inode-record.ts";
-import type { PathChange } from "../../client/fs/snapshots/diff-trees.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { printablePath } from "../../common/process/printable.ts";
-import { snapshotAddress } from "../../common/protocol/model/snapshots.ts";
-import { textOf } from "../../client/sync/tree.ts";
+import { diffSnapshots } from "#client/admin/diff-snapshots.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import type { PathChange } from "#client/fs/snapshots/diff-trees.ts";
+import { textOf } from "#client/sync/tree.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printablePath } from "#common/process/printable.ts";
+import { snapshotAddress } from "#common/protocol/model/snapshots.ts";
 import { withOutput, writeOutput } from "../shared/output/stream-output.ts";
 import { TYPE_NAMES } from "../shared/output/sync-report.ts";
 import type { SnapshotOptions } from "./options.ts";

@@ -1,8 +1,8 @@
 /** A staged dataset keeps its files despite other clients' changes. So the mount that a restore has named must stage its datasets again. */
-import { ControlClient } from "../../client/control/client.ts";
-import { isAtOrBelow } from "../../client/fs/names/user-view.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { printable } from "../../common/process/printable.ts";
+import { ControlClient } from "#client/control/client.ts";
+import { isAtOrBelow } from "#client/fs/names/user-view.ts";
+import { messageOf } from "#common/message-of.ts";
+import { printable } from "#common/process/printable.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";
 import { datasetPath } from "../shared/mounts/mounted-path.ts";
 import type { TreeTarget } from "./tree-target.ts";

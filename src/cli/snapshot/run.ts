@@ -10,12 +10,12 @@ import {
   type Snapshot,
   snapshotsOf,
   timeInName,
-} from "../../client/admin/snapshots.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { printable } from "../../common/process/printable.ts";
-import { join } from "../../common/protocol/codec/path-text.ts";
-import type { SnapshotInfo } from "../../common/protocol/messages.ts";
-import { type KeepReason, SNAPSHOTS_MAX } from "../../common/protocol/model/snapshots.ts";
+} from "#client/admin/snapshots.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printable } from "#common/process/printable.ts";
+import { join } from "#common/protocol/codec/path-text.ts";
+import type { SnapshotInfo } from "#common/protocol/messages.ts";
+import { type KeepReason, SNAPSHOTS_MAX } from "#common/protocol/model/snapshots.ts";
 import { datasetPath, mountedPath } from "../shared/mounts/mounted-path.ts";
 import { columns } from "../shared/output/columns.ts";
 import { humanCount } from "../shared/output/quantities.ts";

@@ -1,22 +1,22 @@
 /** The target of the commands that act on one file or directory, which need not exist. */
 
 import { lstatSync } from "node:fs";
-import { listVerified } from "../../client/admin/namespace-table.ts";
-import type { Snapshot } from "../../client/admin/snapshots.ts";
-import { type ToolClientOptions, toolConfig } from "../../client/assembly/open-tool-client.ts";
-import { parseAddresses } from "../../common/config/syntax/address.ts";
-import { type Name, RESERVED_NAME } from "../../client/fs/posix/vfs.ts";
-import { FileType } from "../../client/fs/records/inode-record.ts";
-import { createLogger } from "../../common/log.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { dirname, pathBytes } from "../../common/protocol/codec/path-text.ts";
-import { MIB } from "../../common/protocol/limits.ts";
-import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
-import { traceLinks } from "../../client/sync/follow-links.ts";
-import { endsInSlash, formatLocation } from "../../client/sync/location.ts";
-import { openNamespaces } from "../../client/sync/open-locations.ts";
-import { typeAt } from "../../client/sync/restore.ts";
-import { nameOf } from "../../client/sync/tree.ts";
+import { listVerified } from "#client/admin/namespace-table.ts";
+import type { Snapshot } from "#client/admin/snapshots.ts";
+import { type ToolClientOptions, toolConfig } from "#client/assembly/open-tool-client.ts";
+import { type Name, RESERVED_NAME } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { traceLinks } from "#client/sync/follow-links.ts";
+import { endsInSlash, formatLocation } from "#client/sync/location.ts";
+import { openNamespaces } from "#client/sync/open-locations.ts";
+import { typeAt } from "#client/sync/restore.ts";
+import { nameOf } from "#client/sync/tree.ts";
+import { parseAddresses } from "#common/config/syntax/address.ts";
+import { createLogger } from "#common/log.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { dirname, pathBytes } from "#common/protocol/codec/path-text.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
 import { datasetPath, type LocatedPath, locate, mountedPath } from "../shared/mounts/mounted-path.ts";
 import { requireUnmovedSubdir } from "../shared/mounts/unmoved-subdir.ts";
 import type { SnapshotOptions } from "./options.ts";

@@ -2,20 +2,20 @@
 
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { storedAddress } from "../../client/assembly/find-snapshot.ts";
-import { openCredentials } from "../../client/assembly/open-credentials.ts";
-import { withinGrant } from "../../client/assembly/within-grant.ts";
-import type { StageDaemonReady } from "../../client/daemon/stage-daemon.ts";
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import { encodeCredentials } from "../../client/assembly/keys/credential-handover.ts";
-import type { ClientConfig, GivenOptions } from "../../common/config/mount-config.ts";
-import { resolveClientConfig } from "../../common/config/mount-config.ts";
-import type { Credentials } from "../../client/crypto/credentials.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { defaultLogFile, runBackground, startBackground } from "../../common/process/lifecycle/background-process.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { printable } from "../../common/process/printable.ts";
-import { AS_GIVEN, datasetId, datasetName } from "../../client/staging/datasets.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { storedAddress } from "#client/assembly/find-snapshot.ts";
+import { encodeCredentials } from "#client/assembly/keys/credential-handover.ts";
+import { openCredentials } from "#client/assembly/open-credentials.ts";
+import { withinGrant } from "#client/assembly/within-grant.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import type { StageDaemonReady } from "#client/daemon/stage-daemon.ts";
+import { AS_GIVEN, datasetId, datasetName } from "#client/staging/datasets.ts";
+import type { ClientConfig, GivenOptions } from "#common/config/mount-config.ts";
+import { resolveClientConfig } from "#common/config/mount-config.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { defaultLogFile, runBackground, startBackground } from "#common/process/lifecycle/background-process.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { printable } from "#common/process/printable.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import { controlOf, type LivePool, livePools, poolPlaces, requireTree, userOf } from "./pools.ts";
 import { countdown, stageInto } from "./stage-into.ts";
@@ -120,7 +120,7 @@ async function startDaemon(
 /** The child's side: the body of `kiseki stage-process`. */
 export async function runStageProcess(): Promise<void> {
   await runBackground<ClientConfig, StageDaemonReady>(async (job) => {
-    const { stageDaemonMain } = await import("../../client/daemon/stage-daemon.ts");
+    const { stageDaemonMain } = await import("#client/daemon/stage-daemon.ts");
     await stageDaemonMain(job);
   }, failureOf);
 }

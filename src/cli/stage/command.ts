@@ -1,6 +1,6 @@
 /** Declares `kiseki stage`, and the hidden command of the staging daemon. */
 import { type Command, Option } from "commander";
-import { MOUNT_OPTIONS, type MountOptionName } from "../../common/config/mount-options.ts";
+import { MOUNT_OPTIONS, type MountOptionName } from "#common/config/mount-options.ts";
 import { collect, givenLongOptions, type LongOptions, toLongOption } from "../shared/options/long-options.ts";
 import type { StageOrder } from "./options.ts";
 

@@ -1,11 +1,11 @@
 /** A daemon that is given a path inside a mount must stage from that mount's tenant, namespace and snapshot. */
 
-import { optionLayers } from "../../common/config/config-file.ts";
-import { GivenOptions } from "../../common/config/mount-config.ts";
-import type { GivenOption } from "../../common/config/mount-options.ts";
-import { parseMountSpec } from "../../common/config/mount-spec.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { MountEntry } from "../../common/process/system/mountinfo.ts";
+import { optionLayers } from "#common/config/config-file.ts";
+import { GivenOptions } from "#common/config/mount-config.ts";
+import type { GivenOption } from "#common/config/mount-options.ts";
+import { parseMountSpec } from "#common/config/mount-spec.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { MountEntry } from "#common/process/system/mountinfo.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";
 import type { NamedDataset } from "./datasets.ts";
 import { treeOf } from "./pools.ts";

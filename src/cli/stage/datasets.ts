@@ -1,10 +1,10 @@
 /** The datasets that --dataset, --from-file and --release name. */
 import { closeSync, openSync, readSync } from "node:fs";
-import { decodeUtf16 } from "../../common/process/byte-order-mark.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { MountEntry } from "../../common/process/system/mountinfo.ts";
-import { normalize, pathBytes, pathText } from "../../common/protocol/codec/path-text.ts";
-import { MIB } from "../../common/protocol/limits.ts";
+import { decodeUtf16 } from "#common/process/byte-order-mark.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { MountEntry } from "#common/process/system/mountinfo.ts";
+import { normalize, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { datasetPath, locate } from "../shared/mounts/mounted-path.ts";
 
 /** Some 10,000 paths. Each dataset keeps a database open, so a longer list is a mistake. */

@@ -1,5 +1,5 @@
 /** The parsed options of `kiseki stage`. */
-import type { GivenOption } from "../../common/config/mount-options.ts";
+import type { GivenOption } from "#common/config/mount-options.ts";
 
 export interface StageOrder {
   readonly given: readonly GivenOption[];

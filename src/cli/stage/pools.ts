@@ -1,11 +1,11 @@
 /** Finds the pools in a cache directory, and connects to their processes. */
 import { join } from "node:path";
-import { CacheDirectory, type PoolPlace } from "../../client/cache/pool/cache-directory.ts";
-import { lockPath, readPoolRecord } from "../../client/cache/pool/pool-record.ts";
-import { ControlClient, ControlUnreachable } from "../../client/control/client.ts";
-import { CONTROL_SOCKET, type PoolStatus } from "../../client/control/control.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { printable } from "../../common/process/printable.ts";
+import { CacheDirectory, type PoolPlace } from "#client/cache/pool/cache-directory.ts";
+import { lockPath, readPoolRecord } from "#client/cache/pool/pool-record.ts";
+import { ControlClient, ControlUnreachable } from "#client/control/client.ts";
+import { CONTROL_SOCKET, type PoolStatus } from "#client/control/control.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printable } from "#common/process/printable.ts";
 import { askMount, chosenMount } from "../shared/mounts/running-mounts.ts";
 
 /** A pool in the cache directory whose process responds. */

@@ -1,5 +1,5 @@
 /** Formats the progress of staging. */
-import type { ReportedProgress } from "../../client/control/control.ts";
+import type { ReportedProgress } from "#client/control/control.ts";
 import { humanBytes, humanCount, humanSeconds } from "../shared/output/quantities.ts";
 
 /** The time constant of the rate's moving average. */

@@ -5,19 +5,19 @@
  */
 
 import { existsSync } from "node:fs";
-import { pollUntil } from "../../common/async/poll.ts";
-import type { PoolPlace } from "../../client/cache/pool/cache-directory.ts";
-import { publicPath } from "../../client/cache/pool/directory-handle.ts";
-import { lockPath, readPoolRecord } from "../../client/cache/pool/pool-record.ts";
-import { optionLayers } from "../../common/config/config-file.ts";
-import { GivenOptions } from "../../common/config/mount-config.ts";
-import { parseSeconds } from "../../common/config/syntax/units.ts";
-import type { ReportedDataset } from "../../client/control/stats.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { printable } from "../../common/process/printable.ts";
-import { type MountEntry, mountAt } from "../../common/process/system/mountinfo.ts";
-import { startTicksOf } from "../../common/process/system/start-ticks.ts";
+import type { PoolPlace } from "#client/cache/pool/cache-directory.ts";
+import { publicPath } from "#client/cache/pool/directory-handle.ts";
+import { lockPath, readPoolRecord } from "#client/cache/pool/pool-record.ts";
+import type { ReportedDataset } from "#client/control/stats.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { optionLayers } from "#common/config/config-file.ts";
+import { GivenOptions } from "#common/config/mount-config.ts";
+import { parseSeconds } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { printable } from "#common/process/printable.ts";
+import { type MountEntry, mountAt } from "#common/process/system/mountinfo.ts";
+import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { findMount, sourceOfMount } from "../shared/mounts/find-mount.ts";
 import { requireUnmovedSubdir } from "../shared/mounts/unmoved-subdir.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";

@@ -1,9 +1,9 @@
 /** Stages into the pool of a running process, and shows the progress. */
-import { ControlUnreachable } from "../../client/control/client.ts";
-import type { ReportedProgress } from "../../client/control/control.ts";
-import type { ReportedDataset } from "../../client/control/stats.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { printable } from "../../common/process/printable.ts";
+import { ControlUnreachable } from "#client/control/client.ts";
+import type { ReportedProgress } from "#client/control/control.ts";
+import type { ReportedDataset } from "#client/control/stats.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printable } from "#common/process/printable.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
 import type { ReachedPool } from "./pools.ts";

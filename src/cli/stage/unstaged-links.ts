@@ -1,6 +1,6 @@
 /** The warning that names the symbolic links of a staged dataset whose targets were not staged. */
-import type { ReportedProgress } from "../../client/control/control.ts";
-import { printable } from "../../common/process/printable.ts";
+import type { ReportedProgress } from "#client/control/control.ts";
+import { printable } from "#common/process/printable.ts";
 import { counted } from "../shared/output/quantities.ts";
 
 const REASONS: Readonly<Record<string, string>> = {

@@ -1,9 +1,9 @@
 /** The details of `kiseki stats --operations`: each operation, retries and leases. */
 
-import { maxOf } from "../../common/arrays.ts";
-import type { MountActivity } from "../../client/control/mount-view.ts";
-import { LATENCY_BOUNDS_SECONDS, latencyQuantile } from "../../common/metrics/latency-histogram.ts";
-import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
+import type { MountActivity } from "#client/control/mount-view.ts";
+import { maxOf } from "#common/arrays.ts";
+import { LATENCY_BOUNDS_SECONDS, latencyQuantile } from "#common/metrics/latency-histogram.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import { columns } from "../shared/output/columns.ts";
 import { humanBytes, humanSeconds } from "../shared/output/quantities.ts";
 import type { Sample } from "./rates.ts";

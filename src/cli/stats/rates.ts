@@ -1,7 +1,7 @@
 /** Computes per-second rates from two samples of a mount's counters. */
-import type { MountActivity } from "../../client/control/mount-view.ts";
-import type { ReportedStats } from "../../client/control/stats.ts";
-import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
+import type { MountActivity } from "#client/control/mount-view.ts";
+import type { ReportedStats } from "#client/control/stats.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 
 export interface Sample {
   readonly atMs: number;

@@ -1,8 +1,8 @@
 /** Implements `kiseki stats`. */
 
-import { pause } from "../../common/async/pause.ts";
-import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
+import { pause } from "#common/async/pause.ts";
+import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { askMount, chosenMount } from "../shared/mounts/running-mounts.ts";
 import { parseCount, parseInterval } from "../shared/options/interval.ts";
 import { detailLines, detailsBetween } from "./details.ts";

@@ -1,6 +1,6 @@
 /** Declares `kiseki status`. */
 import type { Command } from "commander";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { withCredentialsOptions } from "../shared/options/node-options.ts";
 import type { StatusOptions } from "./options.ts";
 

@@ -2,12 +2,12 @@
 
 import { existsSync, readdirSync, readFileSync, readlinkSync, statSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { expandHome } from "../../common/config/syntax/accounts.ts";
-import type { ServerStatus } from "../../node/serving/child-servers/server-view.ts";
-import { DataDirectory } from "../../node/datadir/data-directory.ts";
-import type { Membership } from "../../node/monitoring/node-view.ts";
-import { withSocketPath } from "../../common/process/socket-path.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
+import { expandHome } from "#common/config/syntax/accounts.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import type { Membership } from "#node/monitoring/node-view.ts";
+import type { ServerStatus } from "#node/serving/child-servers/server-view.ts";
 
 /** A node responds within milliseconds, unless its disk hangs. */
 const RESPONSE_TIMEOUT_MS = 5_000;

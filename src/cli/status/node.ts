@@ -1,9 +1,9 @@
 /** Implements `kiseki status --data-addr`: the health of one storage node. */
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { printable } from "../../common/process/printable.ts";
-import { UnsupportedError } from "../../common/protocol/errors.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printable } from "#common/process/printable.ts";
+import { UnsupportedError } from "#common/protocol/errors.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { asOperator } from "../shared/connect/as-operator.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { columns, type Row } from "../shared/output/columns.ts";

@@ -1,21 +1,21 @@
 /** Implements `kiseki status` for the mounts, staging daemons and nodes on this machine. */
 
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import { healthOf } from "../../client/daemon/status/mount-health.ts";
-import { optionLayers } from "../../common/config/config-file.ts";
-import { GivenOptions } from "../../common/config/mount-config.ts";
-import { understood } from "../../client/control/client.ts";
-import { ControlUnsupported, type PoolStatus } from "../../client/control/control.ts";
-import type { MountReport } from "../../client/control/mount-report.ts";
-import type { MountActivity } from "../../client/control/mount-view.ts";
-import { type CacheStats, cacheStatsSchema, type ReportedStats } from "../../client/control/stats.ts";
-import type { ServerStatus } from "../../node/serving/child-servers/server-view.ts";
-import type { Membership } from "../../node/monitoring/node-view.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { findRuntimeFile } from "../../common/process/lifecycle/runtime-file.ts";
-import { printable } from "../../common/process/printable.ts";
-import { mountAt } from "../../common/process/system/mountinfo.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { understood } from "#client/control/client.ts";
+import { ControlUnsupported, type PoolStatus } from "#client/control/control.ts";
+import type { MountReport } from "#client/control/mount-report.ts";
+import type { MountActivity } from "#client/control/mount-view.ts";
+import { type CacheStats, cacheStatsSchema, type ReportedStats } from "#client/control/stats.ts";
+import { healthOf } from "#client/daemon/status/mount-health.ts";
+import { optionLayers } from "#common/config/config-file.ts";
+import { GivenOptions } from "#common/config/mount-config.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { findRuntimeFile } from "#common/process/lifecycle/runtime-file.ts";
+import { printable } from "#common/process/printable.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import type { Membership } from "#node/monitoring/node-view.ts";
+import type { ServerStatus } from "#node/serving/child-servers/server-view.ts";
 import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
 import { filedMount, ownMountpoints, respondingMount } from "../shared/mounts/find-mount.ts";
 import { mountpointOf } from "../shared/mounts/mounted-path.ts";

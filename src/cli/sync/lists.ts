@@ -1,13 +1,13 @@
 /** Reads the files of --exclude-from and --files-from, also as Windows saves them. "-" is standard input. */
 import { createReadStream } from "node:fs";
-import { decodeUtf16 } from "../../common/process/byte-order-mark.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { pathText } from "../../common/protocol/codec/path-text.ts";
-import { MIB } from "../../common/protocol/limits.ts";
-import { reasonOf } from "../../client/sync/failures.ts";
-import { FileList } from "../../client/sync/file-list.ts";
-import { Filter, type FilterRule } from "../../client/sync/filter.ts";
-import { nameOf } from "../../client/sync/tree.ts";
+import { reasonOf } from "#client/sync/failures.ts";
+import { FileList } from "#client/sync/file-list.ts";
+import { Filter, type FilterRule } from "#client/sync/filter.ts";
+import { nameOf } from "#client/sync/tree.ts";
+import { decodeUtf16 } from "#common/process/byte-order-mark.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { pathText } from "#common/protocol/codec/path-text.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import type { SyncCommandOptions } from "./options.ts";
 
 /** Every pattern is tried on every path, so a longer list of them is a mistake. The paths are some 5 million, and stay in memory. */

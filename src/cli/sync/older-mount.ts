@@ -1,16 +1,16 @@
 /** A mount before 0.5.0 tells no identities (client/sync/overlap.ts). Its overlap with a location is recognized by the names in the mount table. */
 
-import { parseMountSpec } from "../../common/config/mount-spec.ts";
-import { parseAddresses } from "../../common/config/syntax/address.ts";
-import { LINEAGE_XATTR } from "../../client/control/lineage.ts";
-import { type Name, RESERVED_NAME } from "../../client/fs/posix/vfs.ts";
-import { formatAddress } from "../../common/protocol/address.ts";
-import type { Endpoint } from "../../client/sync/endpoints.ts";
-import { traceLinks } from "../../client/sync/follow-links.ts";
-import { callInThread } from "../../client/sync/local-threads.ts";
-import type { Location } from "../../client/sync/location.ts";
-import type { OpenNamespaces } from "../../client/sync/open-locations.ts";
-import { nameOf } from "../../client/sync/tree.ts";
+import { LINEAGE_XATTR } from "#client/control/lineage.ts";
+import { type Name, RESERVED_NAME } from "#client/fs/posix/vfs.ts";
+import type { Endpoint } from "#client/sync/endpoints.ts";
+import { traceLinks } from "#client/sync/follow-links.ts";
+import { callInThread } from "#client/sync/local-threads.ts";
+import type { Location } from "#client/sync/location.ts";
+import type { OpenNamespaces } from "#client/sync/open-locations.ts";
+import { nameOf } from "#client/sync/tree.ts";
+import { parseMountSpec } from "#common/config/mount-spec.ts";
+import { parseAddresses } from "#common/config/syntax/address.ts";
+import { formatAddress } from "#common/protocol/address.ts";
 import { findMount, sourceOfMount } from "../shared/mounts/find-mount.ts";
 import { datasetPath, type LocatedPath, locate } from "../shared/mounts/mounted-path.ts";
 

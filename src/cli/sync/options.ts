@@ -1,5 +1,5 @@
 /** The parsed options of `kiseki sync`. */
-import type { FilterRule } from "../../client/sync/filter.ts";
+import type { FilterRule } from "#client/sync/filter.ts";
 import type { NodeOptions } from "../shared/options/node-options.ts";
 
 /** A pattern, or the file of an --exclude-from. */

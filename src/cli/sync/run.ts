@@ -1,16 +1,16 @@
 /** Implements `kiseki sync`. */
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import { parseSize } from "../../common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { type Endpoint, formatEndpoint, openSource, parseEndpoint } from "../../client/sync/endpoints.ts";
-import { isFull, reasonOf } from "../../client/sync/failures.ts";
-import type { OpenNamespaces } from "../../client/sync/open-locations.ts";
-import type { SyncOptions } from "../../client/sync/run.ts";
-import type { Shard } from "../../client/sync/scope.ts";
-import type { SyncResult } from "../../client/sync/sync.ts";
-import { overlapError, syncEndpoints } from "../../client/sync/sync-endpoints.ts";
-import { errnoOf } from "../../client/sync/tree.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { type Endpoint, formatEndpoint, openSource, parseEndpoint } from "#client/sync/endpoints.ts";
+import { isFull, reasonOf } from "#client/sync/failures.ts";
+import type { OpenNamespaces } from "#client/sync/open-locations.ts";
+import type { SyncOptions } from "#client/sync/run.ts";
+import type { Shard } from "#client/sync/scope.ts";
+import type { SyncResult } from "#client/sync/sync.ts";
+import { overlapError, syncEndpoints } from "#client/sync/sync-endpoints.ts";
+import { errnoOf } from "#client/sync/tree.ts";
+import { parseSize } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { withLocations } from "../shared/connect/with-locations.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { counted, humanBytes, humanCount, humanSeconds } from "../shared/output/quantities.ts";

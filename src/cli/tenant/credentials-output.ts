@@ -1,8 +1,8 @@
 /** The --out of `kiseki tenant grant` and `issuer`. */
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
-import { type CredentialsFile, writeCredentialsFile } from "../../client/crypto/credentials.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { type CredentialsFile, writeCredentialsFile } from "#client/crypto/credentials.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
 /** The path of a new file; null: standard output. @throws CommandError */
 export function checkedOut(text: string): string | null {

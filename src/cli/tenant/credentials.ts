@@ -1,10 +1,10 @@
 /** Implements `kiseki tenant renew` and `passphrase`. */
 import { resolve } from "node:path";
-import { changePassphrase, readTenantIdentity, renewCredentialsFile } from "../../client/crypto/credentials.ts";
-import { renewTenant, tenantRecord } from "../../common/pki/cluster.ts";
-import { issuerOfCertificate } from "../../common/pki/issuer-identity.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { askNewPassphrase, askPassphrase, passphraseSource, readNewPassphrase, readPassphrase } from "../../common/process/passphrase.ts";
+import { changePassphrase, readTenantIdentity, renewCredentialsFile } from "#client/crypto/credentials.ts";
+import { renewTenant, tenantRecord } from "#common/pki/cluster.ts";
+import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { askNewPassphrase, askPassphrase, passphraseSource, readNewPassphrase, readPassphrase } from "#common/process/passphrase.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";

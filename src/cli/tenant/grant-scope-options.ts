@@ -1,10 +1,10 @@
 /** Parses the options of `kiseki tenant grant` that describe the scope. */
-import type { WantedNamespace } from "../../client/admin/issue-grant.ts";
-import { DAY_MS, parseDuration, SECOND_MS } from "../../common/config/syntax/units.ts";
-import { LABEL_PATTERN } from "../../common/pki/grant-scope.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NAMESPACE_NAME_PATTERN } from "../../common/protocol/limits.ts";
-import { GRANTED_NAMESPACES_MAX } from "../../common/protocol/messages/grants.ts";
+import type { WantedNamespace } from "#client/admin/issue-grant.ts";
+import { DAY_MS, parseDuration, SECOND_MS } from "#common/config/syntax/units.ts";
+import { LABEL_PATTERN } from "#common/pki/grant-scope.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { GRANTED_NAMESPACES_MAX } from "#common/protocol/messages/grants.ts";
 import type { TenantGrantOptions } from "./options.ts";
 
 /** As long as a tenant's own certificate lasts by default. */

@@ -1,12 +1,12 @@
 /** Implements `kiseki tenant grant`. */
 
 import { resolve } from "node:path";
-import { type IssuedGrant, issueGrant, signGrant, type WantedGrant } from "../../client/admin/issue-grant.ts";
-import { withClient } from "../../client/assembly/with-client.ts";
-import { describeCertificate } from "../../common/pki/certificates.ts";
-import { issueForTenant, readCluster } from "../../common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { ListedGrant } from "../../common/protocol/messages.ts";
+import { type IssuedGrant, issueGrant, signGrant, type WantedGrant } from "#client/admin/issue-grant.ts";
+import { withClient } from "#client/assembly/with-client.ts";
+import { describeCertificate } from "#common/pki/certificates.ts";
+import { issueForTenant, readCluster } from "#common/pki/cluster.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { ListedGrant } from "#common/protocol/messages.ts";
 import { ownNodeAddress } from "../shared/connect/own-node.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses, withNodeAndKek } from "../shared/connect/with-node.ts";

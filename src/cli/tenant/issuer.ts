@@ -1,9 +1,9 @@
 /** Implements `kiseki tenant issuer`. */
 import { resolve } from "node:path";
-import { issuerFile, readForCopy } from "../../client/crypto/credentials.ts";
-import { describeCertificate } from "../../common/pki/certificates.ts";
-import { createIssuer } from "../../common/pki/issuers.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { issuerFile, readForCopy } from "#client/crypto/credentials.ts";
+import { describeCertificate } from "#common/pki/certificates.ts";
+import { createIssuer } from "#common/pki/issuers.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";

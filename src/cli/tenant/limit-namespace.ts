@@ -1,14 +1,14 @@
 /** Implements `kiseki tenant limit --namespace`. */
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { originalName } from "../../client/admin/namespace-limits.ts";
-import { formatSize } from "../../common/config/syntax/units.ts";
-import type { DataDirectory } from "../../node/datadir/data-directory.ts";
-import { DEFAULT_NAMESPACE } from "../../node/metadata/engine.ts";
-import { parseRenamed } from "../../node/metadata/renamed-text.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NAMESPACE_NAME_PATTERN } from "../../common/protocol/limits.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
+import { originalName } from "#client/admin/namespace-limits.ts";
+import { formatSize } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { DEFAULT_NAMESPACE } from "#node/metadata/engine.ts";
+import { parseRenamed } from "#node/metadata/renamed-text.ts";
 import { humanCount } from "../shared/output/quantities.ts";
 
 type Report = ResponseOf<"namespaceLimit">;

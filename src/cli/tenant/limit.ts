@@ -2,17 +2,17 @@
 
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { limitNamespace } from "../../client/admin/namespace-limits.ts";
-import { withClient } from "../../client/assembly/with-client.ts";
-import { formatSize } from "../../common/config/syntax/units.ts";
-import { DataDirectory } from "../../node/datadir/data-directory.ts";
-import { setLimits } from "../../node/maintenance/settings.ts";
-import { type LimitsChange, limitsOfNamespace, readLimits, type TenantLimits } from "../../node/space/limits.ts";
-import { issueForTenant } from "../../common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { COUNTED } from "../../common/protocol/messages/space.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { limitNamespace } from "#client/admin/namespace-limits.ts";
+import { withClient } from "#client/assembly/with-client.ts";
+import { formatSize } from "#common/config/syntax/units.ts";
+import { issueForTenant } from "#common/pki/cluster.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { COUNTED } from "#common/protocol/messages/space.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { setLimits } from "#node/maintenance/settings.ts";
+import { type LimitsChange, limitsOfNamespace, readLimits, type TenantLimits } from "#node/space/limits.ts";
 import { changeSettings } from "../shared/connect/change-settings.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses, withNode } from "../shared/connect/with-node.ts";

@@ -2,12 +2,12 @@
 
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
-import { formatChunksPlace } from "../../common/config/chunks-place.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { placeTenant, storeOfTenant } from "../../node/chunks/placement/place-tenant.ts";
-import { DataDirectory } from "../../node/datadir/data-directory.ts";
-import { setStoreAccess } from "../../node/maintenance/settings.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { formatChunksPlace } from "#common/config/chunks-place.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { placeTenant, storeOfTenant } from "#node/chunks/placement/place-tenant.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { setStoreAccess } from "#node/maintenance/settings.ts";
 import { changeSettings } from "../shared/connect/change-settings.ts";
 import { accessOf, chunksOf } from "../shared/options/chunks-options.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";

@@ -1,11 +1,11 @@
 /** The re-encryption step of `kiseki tenant rotate --rewrite`, which runs once the new key exists. */
-import { type RewriteProgress, type RewriteResult, rewriteTenant } from "../../client/admin/rekey.ts";
-import { parseAddresses } from "../../common/config/syntax/address.ts";
-import { parseSize } from "../../common/config/syntax/units.ts";
-import type { Credentials } from "../../client/crypto/credentials.ts";
-import { createLogger } from "../../common/log.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
+import { type RewriteProgress, type RewriteResult, rewriteTenant } from "#client/admin/rekey.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { parseAddresses } from "#common/config/syntax/address.ts";
+import { parseSize } from "#common/config/syntax/units.ts";
+import { createLogger } from "#common/log.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import type { TenantRotateOptions } from "./options.ts";

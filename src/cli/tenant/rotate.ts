@@ -1,11 +1,11 @@
 /** Implements `kiseki tenant rotate`. */
-import type { Credentials } from "../../client/crypto/credentials.ts";
-import { FIRST_EPOCH } from "../../client/crypto/epoch-keys.ts";
-import { KeyRing } from "../../client/crypto/key-ring.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { KEY_EPOCHS_MAX } from "../../common/protocol/limits.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { FIRST_EPOCH } from "#client/crypto/epoch-keys.ts";
+import { KeyRing } from "#client/crypto/key-ring.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { KEY_EPOCHS_MAX } from "#common/protocol/limits.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { withNodeAndKek } from "../shared/connect/with-node.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
 import type { TenantRotateOptions } from "./options.ts";

@@ -1,11 +1,11 @@
 /** Implements `kiseki tenant create` and `list`. They work on the pki directory, and need no running node. */
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
-import { makeCredentials, writeCredentialsFile } from "../../client/crypto/credentials.ts";
-import { createTenant, listTenants } from "../../common/pki/cluster.ts";
-import { readRevoked } from "../../common/pki/revoked.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { askNewPassphrase, passphraseSource, readNewPassphrase } from "../../common/process/passphrase.ts";
+import { makeCredentials, writeCredentialsFile } from "#client/crypto/credentials.ts";
+import { createTenant, listTenants } from "#common/pki/cluster.ts";
+import { readRevoked } from "#common/pki/revoked.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { askNewPassphrase, passphraseSource, readNewPassphrase } from "#common/process/passphrase.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";

@@ -1,12 +1,12 @@
 /** Implements `kiseki tenant shred`. */
 import { resolve } from "node:path";
-import { withClient } from "../../client/assembly/with-client.ts";
-import { findCredentials } from "../../common/config/credentials-path.ts";
-import { readTenantIdentity } from "../../client/crypto/credentials.ts";
-import { issueForTenant, recordShredded } from "../../common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { TlsIdentity } from "../../common/transport/transport.ts";
+import { withClient } from "#client/assembly/with-client.ts";
+import { readTenantIdentity } from "#client/crypto/credentials.ts";
+import { findCredentials } from "#common/config/credentials-path.ts";
+import { issueForTenant, recordShredded } from "#common/pki/cluster.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
 import { nodeAddresses } from "../shared/connect/with-node.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";

@@ -1,6 +1,6 @@
 /** Implements `kiseki transports`. */
-import { type ProbedTransport, probeTransports } from "../../client/assembly/rdma/probe-transports.ts";
-import { printable } from "../../common/process/printable.ts";
+import { type ProbedTransport, probeTransports } from "#client/assembly/rdma/probe-transports.ts";
+import { printable } from "#common/process/printable.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { fabricOptionsOf } from "../shared/options/fabric-flags.ts";
 import { fabricInterfaceOf } from "../shared/options/fabric-interface.ts";

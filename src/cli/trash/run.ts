@@ -1,17 +1,17 @@
 /** Implements `kiseki trash`. */
 
 import type { z } from "zod";
-import { parseDuration } from "../../common/config/syntax/units.ts";
 import {
   type CommandProgress,
   trashEmptiedSchema,
   trashListSchema,
   trashRestoredSchema,
   type UserCommand,
-} from "../../client/control/user-commands.ts";
-import { CommandError, ExitStatus, reportFailure } from "../../common/process/failure.ts";
-import { printable, printablePath } from "../../common/process/printable.ts";
-import { mountOf, readMounts } from "../../common/process/system/mountinfo.ts";
+} from "#client/control/user-commands.ts";
+import { parseDuration } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus, reportFailure } from "#common/process/failure.ts";
+import { printable, printablePath } from "#common/process/printable.ts";
+import { mountOf, readMounts } from "#common/process/system/mountinfo.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { type LocatedPath, locate } from "../shared/mounts/mounted-path.ts";
 import { columns, type Row } from "../shared/output/columns.ts";

@@ -1,14 +1,14 @@
 /** Flushes a mount from outside, for `kiseki umount` and `kiseki run`. */
 
-import { hasUnflushed, lockoutOf } from "../../client/daemon/status/mount-health.ts";
-import { ControlClient } from "../../client/control/client.ts";
-import type { MountReport } from "../../client/control/mount-report.ts";
-import { describeLosses } from "../../client/fs/journal/losses.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { JOB_SIGNALS } from "../../common/process/lifecycle/stop-signal.ts";
-import { type MountEntry, ownerOfMount } from "../../common/process/system/mountinfo.ts";
+import { ControlClient } from "#client/control/client.ts";
+import type { MountReport } from "#client/control/mount-report.ts";
+import { hasUnflushed, lockoutOf } from "#client/daemon/status/mount-health.ts";
+import { describeLosses } from "#client/fs/journal/losses.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { JOB_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
+import { type MountEntry, ownerOfMount } from "#common/process/system/mountinfo.ts";
 import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
 import { filedMount, findMount } from "../shared/mounts/find-mount.ts";
 

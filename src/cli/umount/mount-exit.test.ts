@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { until } from "../../../test/support/deadline.ts";
-import { hasThreads, startTicksOf } from "../../common/process/system/start-ticks.ts";
+import { hasThreads, startTicksOf } from "#common/process/system/start-ticks.ts";
+import { until } from "#test/support/deadline.ts";
 import { untilEnded } from "./mount-exit.ts";
 
 /** The main thread exits after one line of input, and the other thread 200 ms after the next. */

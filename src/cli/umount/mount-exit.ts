@@ -4,17 +4,17 @@
  */
 
 import { dirname } from "node:path";
-import { pollUntil } from "../../common/async/poll.ts";
-import { lockPath, readPoolRecord } from "../../client/cache/pool/pool-record.ts";
-import { ControlClient } from "../../client/control/client.ts";
-import type { MountActivity } from "../../client/control/mount-view.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { askToStop } from "../../common/process/lifecycle/end-by-force.ts";
-import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { printable } from "../../common/process/printable.ts";
-import { holderOfMount } from "../../common/process/system/mount-holders.ts";
-import type { MountEntry } from "../../common/process/system/mountinfo.ts";
-import { hasThreads, isRunning } from "../../common/process/system/start-ticks.ts";
+import { lockPath, readPoolRecord } from "#client/cache/pool/pool-record.ts";
+import { ControlClient } from "#client/control/client.ts";
+import type { MountActivity } from "#client/control/mount-view.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { askToStop } from "#common/process/lifecycle/end-by-force.ts";
+import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { printable } from "#common/process/printable.ts";
+import { holderOfMount } from "#common/process/system/mount-holders.ts";
+import type { MountEntry } from "#common/process/system/mountinfo.ts";
+import { hasThreads, isRunning } from "#common/process/system/start-ticks.ts";
 import type { FoundMount } from "../shared/mounts/find-mount.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
 import { DiskProbe } from "./disk-probe.ts";

@@ -1,16 +1,16 @@
 /** Implements `kiseki umount`: flushes, unmounts, and waits for the mount process to exit. */
 
-import { MNT_DETACH, MNT_FORCE } from "../../../ffi/libc/constants.ts";
-import { LibcError } from "../../../ffi/libc/errors.ts";
-import { umount2 } from "../../../ffi/libc/libc.ts";
-import { Errno } from "../../client/fs/posix/errno.ts";
-import { statError } from "../../client/fuse/setup/mountpoint.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { endByForce } from "../../common/process/lifecycle/end-by-force.ts";
-import type { RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { printable } from "../../common/process/printable.ts";
-import { type MountEntry, mountAt, readMounts } from "../../common/process/system/mountinfo.ts";
-import { HIDDEN, startTicksOf } from "../../common/process/system/start-ticks.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
+import { statError } from "#client/fuse/setup/mountpoint.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { endByForce } from "#common/process/lifecycle/end-by-force.ts";
+import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { printable } from "#common/process/printable.ts";
+import { type MountEntry, mountAt, readMounts } from "#common/process/system/mountinfo.ts";
+import { HIDDEN, startTicksOf } from "#common/process/system/start-ticks.ts";
+import { MNT_DETACH, MNT_FORCE } from "#ffi/libc/constants.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { umount2 } from "#ffi/libc/libc.ts";
 import { type FoundMount, findMountIfResponsive, findMountProcess } from "../shared/mounts/find-mount.ts";
 import { MOUNT_TYPE, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { flushWithNode, lossOf, PROCESS_ENDED, requireFlushable } from "./flush.ts";

@@ -1,9 +1,10 @@
 /** The output of kiseki --version. */
-import { NEWEST_CLUSTER_FORMAT, OLDEST_CLUSTER_FORMAT } from "../../node/cluster/layout/cluster-format.ts";
-import { NEWEST_DATA_FORMAT, OLDEST_DATA_FORMAT } from "../../node/datadir/data-format.ts";
-import { FEATURES } from "../../common/protocol/features.ts";
-import { OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION } from "../../common/protocol/limits.ts";
-import { COMMIT, VERSION } from "../../common/version.ts";
+
+import { FEATURES } from "#common/protocol/features.ts";
+import { OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION } from "#common/protocol/limits.ts";
+import { COMMIT, VERSION } from "#common/version.ts";
+import { NEWEST_CLUSTER_FORMAT, OLDEST_CLUSTER_FORMAT } from "#node/cluster/layout/cluster-format.ts";
+import { NEWEST_DATA_FORMAT, OLDEST_DATA_FORMAT } from "#node/datadir/data-format.ts";
 
 /** The first line is the bare version, as in every release: scripts parse it. */
 export const VERSION_TEXT = [

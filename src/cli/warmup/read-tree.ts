@@ -1,7 +1,7 @@
 /** Warms up another user's mount by reading through it. The kernel checks the permissions, and nothing is pinned. */
 import { closeSync, constants, lstatSync, openSync, readdirSync, readSync, type Stats, statSync } from "node:fs";
-import { ExitStatus, reportFailure } from "../../common/process/failure.ts";
-import { pathBytes, pathText } from "../../common/protocol/codec/path-text.ts";
+import { ExitStatus, reportFailure } from "#common/process/failure.ts";
+import { pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 
 /** The largest FUSE request. */
 const READ_BYTES = 1024 * 1024;

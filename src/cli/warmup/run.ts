@@ -1,7 +1,7 @@
 /** Implements `kiseki warmup`: stages each path into the pool of its own mount. */
 
-import { untilStopped } from "../../common/process/lifecycle/stop-signal.ts";
-import { printable } from "../../common/process/printable.ts";
+import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { printable } from "#common/process/printable.ts";
 import { datasetPath, type MountedPath, mountedPath } from "../shared/mounts/mounted-path.ts";
 import { isForeign } from "../shared/mounts/running-mounts.ts";
 import { requireUnmovedSubdir } from "../shared/mounts/unmoved-subdir.ts";

@@ -1,11 +1,11 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { TestNode } from "../../node/testing/node.ts";
-import { issueForTenant } from "../../common/pki/cluster.ts";
-import { TransportError } from "../../common/protocol/errors.ts";
-import { ROOT_INO } from "../../common/protocol/limits.ts";
-import { inodeKey } from "../../common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { issueForTenant } from "#common/pki/cluster.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { createNamespace, ensureNamespace } from "./create-namespace.ts";
 
 const kek = crypto.getRandomValues(new Uint8Array(32));

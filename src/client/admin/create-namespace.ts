@@ -2,17 +2,18 @@
  * Creates a namespace with its root directory and its quota. These are three requests, in that order, because a quota may leave no space
  * for the root directory. `node` has the tenant's credentials, and its session must commit nothing else.
  */
-import { KeyRing } from "../crypto/key-ring.ts";
-import { newRoot } from "../fs/inodes/open-namespace.ts";
-import { encodeInode, FileType } from "../fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { ROOT_INO } from "../../common/protocol/limits.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import { inodeKey } from "../../common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
-import { failureOf } from "../assembly/error-messages.ts";
-import { fetchKeys } from "../assembly/keys/fetch-keys.ts";
-import { ChunkKeyWriter } from "../assembly/keys/stored-chunk-keys.ts";
+
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { fetchKeys } from "#client/assembly/keys/fetch-keys.ts";
+import { ChunkKeyWriter } from "#client/assembly/keys/stored-chunk-keys.ts";
+import { KeyRing } from "#client/crypto/key-ring.ts";
+import { newRoot } from "#client/fs/inodes/open-namespace.ts";
+import { encodeInode, FileType } from "#client/fs/records/inode-record.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { createNamed, originalNameOf } from "./namespace-table.ts";
 
 export interface RootAttributes {

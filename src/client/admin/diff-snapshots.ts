@@ -1,15 +1,16 @@
 /** Compares a snapshot with another one or with the live tree, as a client of its own. */
-import { FsError } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { GuardedCalls } from "../fs/shard/guarded-calls.ts";
-import { isGoneFromNode } from "../fs/shard/node-calls.ts";
-import { ShardClient } from "../fs/shard/shard-client.ts";
-import { diffTrees, type PathChange } from "../fs/snapshots/diff-trees.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NodeError, TransportError } from "../../common/protocol/errors.ts";
-import { namespaceOf } from "../../common/protocol/model/snapshots.ts";
-import { openToolClient, type ToolClientOptions } from "../assembly/open-tool-client.ts";
-import { useSnapshot } from "../assembly/use-snapshot.ts";
+
+import { openToolClient, type ToolClientOptions } from "#client/assembly/open-tool-client.ts";
+import { useSnapshot } from "#client/assembly/use-snapshot.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { GuardedCalls } from "#client/fs/shard/guarded-calls.ts";
+import { isGoneFromNode } from "#client/fs/shard/node-calls.ts";
+import { ShardClient } from "#client/fs/shard/shard-client.ts";
+import { diffTrees, type PathChange } from "#client/fs/snapshots/diff-trees.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 
 /**
  * `before` is a snapshot's address, and `after` another one or the namespace's original name. See diffTrees for the rest.

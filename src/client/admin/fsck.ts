@@ -1,30 +1,30 @@
 /** Checks and repairs a tenant's namespaces. It runs as a client without a mount, concurrently with mounts. */
 
-import { pushAll } from "../../common/arrays.ts";
-import { type ChunkRef, chunkRefOf } from "../crypto/chunk-seal.ts";
-import type { Credentials } from "../crypto/credentials.ts";
-import type { KeyRing } from "../crypto/key-ring.ts";
-import { type ChunkCheck, checkChunks } from "../fs/check/check-chunks.ts";
-import { checkNamespace } from "../fs/check/check-namespace.ts";
-import type { CheckTools } from "../fs/check/check-tools.ts";
-import type { Finding, FindingKind } from "../fs/check/finding.ts";
-import { TreeNames } from "../fs/check/tree-names.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
-import { GuardedCalls, guardedTransfer } from "../fs/shard/guarded-calls.ts";
-import type { FileRef } from "../fs/shard/loaded.ts";
-import { ShardClient } from "../fs/shard/shard-client.ts";
-import type { Logger } from "../../common/log.ts";
-import { format1ChunkId } from "../migrate/format1/chunks.ts";
-import type { Address } from "../../common/protocol/address.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { MIB, ROOT_INO } from "../../common/protocol/limits.ts";
-import { digestOf } from "../../common/protocol/model/chunk-ids.ts";
-import { migratedChunkId } from "../../common/protocol/model/migration.ts";
-import { namespaceOf, snapshotAddress } from "../../common/protocol/model/snapshots.ts";
-import { listSnapshots } from "../assembly/find-snapshot.ts";
-import type { Client } from "../assembly/open-client.ts";
-import { openToolClient } from "../assembly/open-tool-client.ts";
+import { listSnapshots } from "#client/assembly/find-snapshot.ts";
+import type { Client } from "#client/assembly/open-client.ts";
+import { openToolClient } from "#client/assembly/open-tool-client.ts";
+import { type ChunkRef, chunkRefOf } from "#client/crypto/chunk-seal.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import { type ChunkCheck, checkChunks } from "#client/fs/check/check-chunks.ts";
+import { checkNamespace } from "#client/fs/check/check-namespace.ts";
+import type { CheckTools } from "#client/fs/check/check-tools.ts";
+import type { Finding, FindingKind } from "#client/fs/check/finding.ts";
+import { TreeNames } from "#client/fs/check/tree-names.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { GuardedCalls, guardedTransfer } from "#client/fs/shard/guarded-calls.ts";
+import type { FileRef } from "#client/fs/shard/loaded.ts";
+import { ShardClient } from "#client/fs/shard/shard-client.ts";
+import { format1ChunkId } from "#client/migrate/format1/chunks.ts";
+import { pushAll } from "#common/arrays.ts";
+import type { Logger } from "#common/log.ts";
+import type { Address } from "#common/protocol/address.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { MIB, ROOT_INO } from "#common/protocol/limits.ts";
+import { digestOf } from "#common/protocol/model/chunk-ids.ts";
+import { migratedChunkId } from "#common/protocol/model/migration.ts";
+import { namespaceOf, snapshotAddress } from "#common/protocol/model/snapshots.ts";
 
 /** Buffers for about 30 chunks. */
 const MEMORY_BYTES = 128 * MIB;

@@ -1,8 +1,8 @@
 /** Lists and revokes a tenant's grants at a running node. */
-import { batchesOf } from "../../common/async/batches.ts";
-import { REVOKED_AT_ONCE_MAX } from "../../common/protocol/messages/grants.ts";
-import type { ListedGrant, ResponseOf } from "../../common/protocol/messages.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { REVOKED_AT_ONCE_MAX } from "#common/protocol/messages/grants.ts";
+import type { ListedGrant, ResponseOf } from "#common/protocol/messages.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 /** All recorded grants, or those with the label. Some may have expired. The node reads all records for it. @throws TransportError, NodeError */
 export async function listGrants(node: NodeClient, label?: string): Promise<ListedGrant[]> {

@@ -2,14 +2,14 @@
  * Issues a grant. The client derives its keys, which no node may see. Its certificate is signed by the node if the client is an issuer, and
  * otherwise with the CA's key.
  */
-import { type Credentials, type CredentialsFile, grantFile } from "../crypto/credentials.ts";
-import type { GrantEntry } from "../crypto/grant-keys.ts";
-import { type CertificateAndKey, describeCertificate, issueGrant as issueCertificate, newKeyPair } from "../../common/pki/certificates.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { GrantRecord } from "../../common/protocol/messages.ts";
-import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { type Credentials, type CredentialsFile, grantFile } from "#client/crypto/credentials.ts";
+import type { GrantEntry } from "#client/crypto/grant-keys.ts";
+import { type CertificateAndKey, describeCertificate, issueGrant as issueCertificate, newKeyPair } from "#common/pki/certificates.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { GrantRecord } from "#common/protocol/messages.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { listVerified } from "./namespace-table.ts";
 import { prepareGrant } from "./prepare-grant.ts";
 

@@ -1,10 +1,10 @@
 /** Reads and changes the limits of a namespace, by its current name. */
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { printable } from "../../common/process/printable.ts";
-import type { RenamedNamespaces, RequestOf, ResponseOf } from "../../common/protocol/messages.ts";
-import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
-import { isVolume } from "../../common/protocol/model/volumes.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printable } from "#common/process/printable.ts";
+import type { RenamedNamespaces, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
+import { isVolume } from "#common/protocol/model/volumes.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 /** Whether this node leaves snapshots out of the namespace's used bytes. `ns`: the original name. */
 export function excludesSnapshots({ terms }: Pick<NodeClient, "terms">, ns: string): boolean {

@@ -1,14 +1,14 @@
 /** Namespace names. The node stores the table of renames, and only a holder of the tenant's keys can change it. */
 
-import type { Credentials } from "../crypto/credentials.ts";
-import { KeyRing } from "../crypto/key-ring.ts";
-import { requireSealed, sealNames } from "../crypto/renamed-namespaces.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
-import { fetchKeys } from "../assembly/keys/fetch-keys.ts";
+import { fetchKeys } from "#client/assembly/keys/fetch-keys.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { KeyRing } from "#client/crypto/key-ring.ts";
+import { requireSealed, sealNames } from "#client/crypto/renamed-namespaces.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 /** Other clients may rename concurrently. */
 const TRIES_MAX = 20;

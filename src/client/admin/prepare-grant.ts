@@ -3,26 +3,26 @@
  * maps and those of its snapshots, and stores the keys of its older chunks (assembly/keys/stored-chunk-keys.ts). No chunk is read.
  */
 
-import type { ChunkRef } from "../crypto/chunk-seal.ts";
-import type { Credentials } from "../crypto/credentials.ts";
-import type { FileId } from "../crypto/file-id.ts";
-import type { GrantEntry, GrantKeys } from "../crypto/grant-keys.ts";
-import { IntegrityError } from "../crypto/integrity-error.ts";
-import { KeyRing, type WrappedKey } from "../crypto/key-ring.ts";
-import { carriedFileId, openRecord } from "../crypto/record-seal.ts";
-import { newRoot } from "../fs/inodes/open-namespace.ts";
-import { decodeRegion } from "../fs/records/composition.ts";
-import { encodeInode, RecordFormatError } from "../fs/records/inode-record.ts";
-import { pages } from "../fs/rewrite/rewrite-tools.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { CHUNK_ID_BYTES, ROOT_INO } from "../../common/protocol/limits.ts";
-import { chunkKeyKey, FIRST_NAMESPACE_EPOCH, isNamespaceEpoch, NAMESPACE_KEYS_FEATURE } from "../../common/protocol/model/namespace-epochs.ts";
-import { inodeKey, isAttrKey, isRegionKey, KEY_KIND_DENTRY, KEY_KIND_INODE } from "../../common/protocol/model/record-keys.ts";
-import { snapshotAddress } from "../../common/protocol/model/snapshots.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
-import { fetchKeys } from "../assembly/keys/fetch-keys.ts";
-import { ChunkKeyWriter } from "../assembly/keys/stored-chunk-keys.ts";
+import { fetchKeys } from "#client/assembly/keys/fetch-keys.ts";
+import { ChunkKeyWriter } from "#client/assembly/keys/stored-chunk-keys.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import type { GrantEntry, GrantKeys } from "#client/crypto/grant-keys.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { KeyRing, type WrappedKey } from "#client/crypto/key-ring.ts";
+import { carriedFileId, openRecord } from "#client/crypto/record-seal.ts";
+import { newRoot } from "#client/fs/inodes/open-namespace.ts";
+import { decodeRegion } from "#client/fs/records/composition.ts";
+import { encodeInode, RecordFormatError } from "#client/fs/records/inode-record.ts";
+import { pages } from "#client/fs/rewrite/rewrite-tools.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_ID_BYTES, ROOT_INO } from "#common/protocol/limits.ts";
+import { chunkKeyKey, FIRST_NAMESPACE_EPOCH, isNamespaceEpoch, NAMESPACE_KEYS_FEATURE } from "#common/protocol/model/namespace-epochs.ts";
+import { inodeKey, isAttrKey, isRegionKey, KEY_KIND_DENTRY, KEY_KIND_INODE } from "#common/protocol/model/record-keys.ts";
+import { snapshotAddress } from "#common/protocol/model/snapshots.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 /**
  * Present once a namespace was walked. It is never walked again: a holder could by then have written an extent map that names another

@@ -1,9 +1,9 @@
 /** Fetches the usage and limits of a tenant and its namespaces from the node. */
-import type { Quota } from "../control/mount-view.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import type { Quota } from "#client/control/mount-view.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { excludesSnapshots } from "./namespace-limits.ts";
 
 /** @throws TransportError, NodeError */

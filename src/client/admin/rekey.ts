@@ -1,15 +1,15 @@
-import { ChunkMover } from "../fs/rewrite/chunk-mover.ts";
-import { Pace } from "../fs/rewrite/pace.ts";
-import { rewriteNamespace } from "../fs/rewrite/rewrite-namespace.ts";
-import { fitsQuota } from "../fs/rewrite/rewrite-space.ts";
-import type { RewriteTally, SkipReason } from "../fs/rewrite/rewrite-tools.ts";
-import { GuardedCalls, guardedTransfer } from "../fs/shard/guarded-calls.ts";
-import { ShardClient } from "../fs/shard/shard-client.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { CHUNK_RELEASE_MAX, MIB } from "../../common/protocol/limits.ts";
-import { listSnapshots } from "../assembly/find-snapshot.ts";
-import type { Client } from "../assembly/open-client.ts";
-import { openToolClient, type ToolClientOptions } from "../assembly/open-tool-client.ts";
+import { listSnapshots } from "#client/assembly/find-snapshot.ts";
+import type { Client } from "#client/assembly/open-client.ts";
+import { openToolClient, type ToolClientOptions } from "#client/assembly/open-tool-client.ts";
+import { ChunkMover } from "#client/fs/rewrite/chunk-mover.ts";
+import { Pace } from "#client/fs/rewrite/pace.ts";
+import { rewriteNamespace } from "#client/fs/rewrite/rewrite-namespace.ts";
+import { fitsQuota } from "#client/fs/rewrite/rewrite-space.ts";
+import type { RewriteTally, SkipReason } from "#client/fs/rewrite/rewrite-tools.ts";
+import { GuardedCalls, guardedTransfer } from "#client/fs/shard/guarded-calls.ts";
+import { ShardClient } from "#client/fs/shard/shard-client.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_RELEASE_MAX, MIB } from "#common/protocol/limits.ts";
 import { excludesSnapshots } from "./namespace-limits.ts";
 
 /** Buffers for a few chunks. Nothing is cached. */

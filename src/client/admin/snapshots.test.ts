@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { TestNode } from "../../node/testing/node.ts";
-import { SNAPSHOT_NAME_PATTERN, snapshotAddress } from "../../common/protocol/model/snapshots.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { SNAPSHOT_NAME_PATTERN, snapshotAddress } from "#common/protocol/model/snapshots.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { createSnapshot, deleteSnapshot, expireSnapshots, holdSnapshot, releaseSnapshot, snapshotsOf, timeInName } from "./snapshots.ts";
 
 let node: TestNode;

@@ -1,9 +1,9 @@
 /** Creates, lists, holds and deletes snapshots. `ns` is a namespace's original name. All functions throw NodeError and TransportError. */
 import { randomInt } from "node:crypto";
-import { batchesOf } from "../../common/async/batches.ts";
-import type { SnapshotInfo } from "../../common/protocol/messages.ts";
-import { EXPIRED_AT_ONCE_MAX, type KeepReason } from "../../common/protocol/model/snapshots.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import type { SnapshotInfo } from "#common/protocol/messages.ts";
+import { EXPIRED_AT_ONCE_MAX, type KeepReason } from "#common/protocol/model/snapshots.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 /** The widest range of randomInt. */
 const TOKENS = 2 ** 48 - 1;

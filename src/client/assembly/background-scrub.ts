@@ -1,8 +1,8 @@
 /** Destroys the pools of dead processes in cache_dir when a mount starts. */
-import type { CacheDirectory } from "../cache/pool/cache-directory.ts";
-import { scrub } from "../cache/pool/scrub.ts";
-import type { Logger } from "../../common/log.ts";
-import { ownCommand } from "../../common/process/lifecycle/own-command.ts";
+import type { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
+import { scrub } from "#client/cache/pool/scrub.ts";
+import type { Logger } from "#common/log.ts";
+import { ownCommand } from "#common/process/lifecycle/own-command.ts";
 
 /**
  * Runs `kiseki scrub` if there are dead pools. It is a separate process, because overwriting gigabytes would delay requests. Resolves when

@@ -1,10 +1,11 @@
 /** The inputs of openClient. Only the first three are required; most others serve a mount that survives its process. */
-import type { ClientConfig } from "../../common/config/mount-config.ts";
-import type { Credentials } from "../crypto/credentials.ts";
-import type { FullKeyMaterial } from "../crypto/key-ring.ts";
-import type { Logger } from "../../common/log.ts";
-import type { KnownStore } from "../../common/transport/rpc-client/rollback-detector.ts";
-import type { KeptMemory } from "../supervisor/kept-memory.ts";
+
+import type { Credentials } from "#client/crypto/credentials.ts";
+import type { FullKeyMaterial } from "#client/crypto/key-ring.ts";
+import type { KeptMemory } from "#client/supervisor/kept-memory.ts";
+import type { ClientConfig } from "#common/config/mount-config.ts";
+import type { Logger } from "#common/log.ts";
+import type { KnownStore } from "#common/transport/rpc-client/rollback-detector.ts";
 
 export interface ClientJob {
   readonly config: ClientConfig;

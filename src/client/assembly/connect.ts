@@ -1,11 +1,11 @@
 /** A client's first connection to a storage node. */
 
-import type { Logger } from "../../common/log.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NodeError, TransportError } from "../../common/protocol/errors.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
-import { isAway } from "../../common/transport/rpc-client/outage.ts";
+import type { Logger } from "#common/log.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { isAway } from "#common/transport/rpc-client/outage.ts";
 
 /** Timeout of one attempt. */
 export const CONNECT_TIMEOUT_MS = 5_000;

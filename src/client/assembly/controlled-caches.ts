@@ -1,10 +1,10 @@
 /** The caches of a client, as the control socket shows them. */
-import { NOTHING_YIELDED } from "../cache/disk/space-sharing.ts";
-import { publicPath } from "../cache/pool/directory-handle.ts";
-import { ControlError, type ControlledCaches } from "../control/control.ts";
-import type { StatsSource } from "../control/stats.ts";
-import type { ExclusiveStats } from "../fs/shard/write-behind.ts";
-import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
+import { NOTHING_YIELDED } from "#client/cache/disk/space-sharing.ts";
+import { publicPath } from "#client/cache/pool/directory-handle.ts";
+import { ControlError, type ControlledCaches } from "#client/control/control.ts";
+import type { StatsSource } from "#client/control/stats.ts";
+import type { ExclusiveStats } from "#client/fs/shard/write-behind.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { Client } from "./open-client.ts";
 
 /** `exclusive`: write-behind statistics of each namespace, null if it is off. `journalBytes`: the journal's share of the memory cache. */

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { ConfigError } from "../../common/config/config-error.ts";
-import { CredentialsError } from "../crypto/credentials.ts";
-import { MountError } from "../fuse/setup/mount-error.ts";
-import { CommandError } from "../../common/process/failure.ts";
-import { NODE_ERRORS, NodeError, TransportError } from "../../common/protocol/errors.ts";
+import { CredentialsError } from "#client/crypto/credentials.ts";
+import { MountError } from "#client/fuse/setup/mount-error.ts";
+import { ConfigError } from "#common/config/config-error.ts";
+import { CommandError } from "#common/process/failure.ts";
+import { NODE_ERRORS, NodeError, TransportError } from "#common/protocol/errors.ts";
 import { failureOf } from "./error-messages.ts";
 
 test.each([

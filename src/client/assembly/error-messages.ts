@@ -5,10 +5,10 @@
  * Errors are told apart by `name`, not by instanceof: importing their classes would load TLS, cryptography and libfuse for `kiseki
  * --version`.
  */
-import type { PoolError } from "../cache/pool/cache-error.ts";
-import type { MountError } from "../fuse/setup/mount-error.ts";
-import { type CommandError, ExitStatus, type Failure } from "../../common/process/failure.ts";
-import type { NodeError, TransportError } from "../../common/protocol/errors.ts";
+import type { PoolError } from "#client/cache/pool/cache-error.ts";
+import type { MountError } from "#client/fuse/setup/mount-error.ts";
+import { type CommandError, ExitStatus, type Failure } from "#common/process/failure.ts";
+import type { NodeError, TransportError } from "#common/protocol/errors.ts";
 
 /** Plain words for the error codes in connection errors. */
 const CONNECTION_CODES = new Map([

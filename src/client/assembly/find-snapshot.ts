@@ -1,12 +1,12 @@
 /** Resolves the snapshot option to the snapshot's address. */
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { saveLatest } from "../cache/pool/save-latest.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { TransportError } from "../../common/protocol/errors.ts";
-import type { SnapshotInfo } from "../../common/protocol/messages.ts";
-import { namespaceOf, snapshotAddress } from "../../common/protocol/model/snapshots.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { saveLatest } from "#client/cache/pool/save-latest.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import type { SnapshotInfo } from "#common/protocol/messages.ts";
+import { namespaceOf, snapshotAddress } from "#common/protocol/model/snapshots.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 /** Stored in the pool, for a mount that adopts it without a node. */
 const SNAPSHOT_FILE = "snapshot.json";

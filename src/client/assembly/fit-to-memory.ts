@@ -1,11 +1,11 @@
 /** Keeps a cache on tmpfs within the memory limit of its job. */
-import type { CacheSettings } from "../cache/policy.ts";
-import { isOnTmpfs, tmpfsLimitBytes } from "../cache/pool/tmpfs.ts";
-import type { ClientConfig } from "../../common/config/mount-config.ts";
-import { formatSize } from "../../common/config/syntax/units.ts";
-import type { Logger } from "../../common/log.ts";
-import { warnAtStartup } from "../../common/process/lifecycle/startup-warnings.ts";
-import { controlGroupLimits } from "../../common/process/system/machine-size.ts";
+import type { CacheSettings } from "#client/cache/policy.ts";
+import { isOnTmpfs, tmpfsLimitBytes } from "#client/cache/pool/tmpfs.ts";
+import type { ClientConfig } from "#common/config/mount-config.ts";
+import { formatSize } from "#common/config/syntax/units.ts";
+import type { Logger } from "#common/log.ts";
+import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
+import { controlGroupLimits } from "#common/process/system/machine-size.ts";
 
 /**
  * Lowers the default of cache_l2_max. An explicit value stays, with a warning if it cannot fit.

@@ -6,12 +6,12 @@ import { createHash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { access } from "node:fs/promises";
 import { z } from "zod";
-import { CacheDirectory } from "../cache/pool/cache-directory.ts";
-import type { DirectoryHandle } from "../cache/pool/directory-handle.ts";
-import { saveLatest } from "../cache/pool/save-latest.ts";
-import type { Credentials } from "../crypto/credentials.ts";
-import type { Logger } from "../../common/log.ts";
-import { ADDRESS_MAX_LENGTH, MEMBERS_MAX } from "../../common/protocol/limits.ts";
+import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
+import type { DirectoryHandle } from "#client/cache/pool/directory-handle.ts";
+import { saveLatest } from "#client/cache/pool/save-latest.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import type { Logger } from "#common/log.ts";
+import { ADDRESS_MAX_LENGTH, MEMBERS_MAX } from "#common/protocol/limits.ts";
 
 const fileSchema = z.array(z.string().max(ADDRESS_MAX_LENGTH)).max(MEMBERS_MAX);
 

@@ -1,11 +1,11 @@
 /** Completes the node's refusal of an unmigrated tenant with the exact command to run. */
 
 import { resolve } from "node:path";
-import { pushAll } from "../../common/arrays.ts";
-import { findCredentials } from "../../common/config/credentials-path.ts";
-import type { PassphraseSource } from "../../common/process/passphrase.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { isUnmigratedError, MIGRATE_COMMAND } from "../../common/protocol/model/migration.ts";
+import { pushAll } from "#common/arrays.ts";
+import { findCredentials } from "#common/config/credentials-path.ts";
+import type { PassphraseSource } from "#common/process/passphrase.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { isUnmigratedError, MIGRATE_COMMAND } from "#common/protocol/model/migration.ts";
 
 export interface Connection {
   readonly addrs: readonly string[];

@@ -5,12 +5,12 @@
 
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { saveLatest } from "../cache/pool/save-latest.ts";
-import type { KeyRing } from "../crypto/key-ring.ts";
-import { requireSealed } from "../crypto/renamed-namespaces.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { RenamedNamespaces, RequestOf, ResponseOf } from "../../common/protocol/messages.ts";
-import { namespaceOf, snapshotAddress } from "../../common/protocol/model/snapshots.ts";
+import { saveLatest } from "#client/cache/pool/save-latest.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import { requireSealed } from "#client/crypto/renamed-namespaces.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RenamedNamespaces, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import { namespaceOf, snapshotAddress } from "#common/protocol/model/snapshots.ts";
 
 /** Stored in the pool, for a mount that adopts it without a node. */
 const NAMES_FILE = "names.json";

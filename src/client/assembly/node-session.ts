@@ -3,23 +3,23 @@
  * to the session's events once it exists.
  */
 import { randomBytes } from "node:crypto";
-import { readKnownStore } from "../cache/pool/known-store.ts";
-import { readWrappedKeys } from "../cache/pool/wrapped-keys.ts";
-import { formatAddress } from "../../common/protocol/address.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { SESSION_ID_BYTES } from "../../common/protocol/limits.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import { CAPABILITIES } from "../../common/protocol/negotiation.ts";
-import { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
-import type { NodeClientOptions } from "../../common/transport/rpc-client/node-client-options.ts";
-import type { TlsIdentity } from "../../common/transport/transport.ts";
-import { VERSION } from "../../common/version.ts";
+import { readKnownStore } from "#client/cache/pool/known-store.ts";
+import { readWrappedKeys } from "#client/cache/pool/wrapped-keys.ts";
+import { formatAddress } from "#common/protocol/address.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import { CAPABILITIES } from "#common/protocol/negotiation.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import type { NodeClientOptions } from "#common/transport/rpc-client/node-client-options.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import { VERSION } from "#common/version.ts";
+import type { ClientJob } from "./client-job.ts";
+import { CONNECT_TIMEOUT_MS, connectAgain, connectIfPossible, connectWithin } from "./connect.ts";
 import { sourceOf } from "./credentials/credentials-source.ts";
 import { CredentialsExpiry } from "./credentials/expiry.ts";
 import type { SessionLink } from "./credentials/offer-successor.ts";
 import { CredentialsRenewal } from "./credentials/renewal.ts";
-import type { ClientJob } from "./client-job.ts";
-import { CONNECT_TIMEOUT_MS, connectAgain, connectIfPossible, connectWithin } from "./connect.ts";
 import { keepKnownNodes, readKnownNodes } from "./known-nodes.ts";
 import { requireOneStore } from "./one-store.ts";
 import { adoptedPoolPath, destroyPool } from "./open-pool.ts";

@@ -1,7 +1,7 @@
 /** Refuses to start unless all addresses serve the same store. A failover to different data would otherwise go unnoticed. */
-import { TransportError } from "../../common/protocol/errors.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import { NodeClient, type NodeClientOptions } from "../../common/transport/rpc-client/node-client.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import { NodeClient, type NodeClientOptions } from "#common/transport/rpc-client/node-client.ts";
 
 /** A node that does not respond in time is checked when it is first used. */
 const LOOK_TIMEOUT_MS = 2_000;

@@ -9,22 +9,22 @@
  */
 
 import { hostname } from "node:os";
-import { applyPolicy, openPolicy, rememberPolicy } from "../cache/policy.ts";
-import { storeKnownStore } from "../cache/pool/known-store.ts";
-import type { Pool } from "../cache/pool/pool.ts";
-import type { ClientConfig } from "../../common/config/mount-config.ts";
-import { formatAddress } from "../../common/protocol/address.ts";
-import { HELLO_NAMESPACES_MAX } from "../../common/protocol/limits.ts";
-import type { RequestOf } from "../../common/protocol/messages.ts";
-import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
-import { namespaceOf } from "../../common/protocol/model/snapshots.ts";
-import type { AnyCalls } from "../staging/any-calls.ts";
-import type { StagingHooks } from "../staging/staging-options.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
-import { watchExpiry } from "./keys/certificate-expiry.ts";
+import { applyPolicy, openPolicy, rememberPolicy } from "#client/cache/policy.ts";
+import { storeKnownStore } from "#client/cache/pool/known-store.ts";
+import type { Pool } from "#client/cache/pool/pool.ts";
+import type { AnyCalls } from "#client/staging/any-calls.ts";
+import type { StagingHooks } from "#client/staging/staging-options.ts";
+import type { ClientConfig } from "#common/config/mount-config.ts";
+import { formatAddress } from "#common/protocol/address.ts";
+import { HELLO_NAMESPACES_MAX } from "#common/protocol/limits.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
+import { namespaceOf } from "#common/protocol/model/snapshots.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { ClientJob, FormerClient } from "./client-job.ts";
 import { findSnapshot } from "./find-snapshot.ts";
 import { fitToMemory } from "./fit-to-memory.ts";
+import { watchExpiry } from "./keys/certificate-expiry.ts";
 import { withMigrateCommand } from "./migrate-command.ts";
 import { NamespaceNames } from "./namespace-names.ts";
 import { NodeSession, type SessionHooks } from "./node-session.ts";

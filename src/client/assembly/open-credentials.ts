@@ -1,9 +1,10 @@
 /** Finds and unlocks a client's credentials. */
-import { findCredentials } from "../../common/config/credentials-path.ts";
-import type { ClientConfig } from "../../common/config/mount-config.ts";
-import { type Credentials, openCredentialsText, readPrivateFile } from "../crypto/credentials.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { askPassphrase, type PassphraseSource, readPassphrase } from "../../common/process/passphrase.ts";
+
+import { type Credentials, openCredentialsText, readPrivateFile } from "#client/crypto/credentials.ts";
+import { findCredentials } from "#common/config/credentials-path.ts";
+import type { ClientConfig } from "#common/config/mount-config.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { askPassphrase, type PassphraseSource, readPassphrase } from "#common/process/passphrase.ts";
 import { COMMAND_OUTPUT, COMMAND_TIMEOUT_MS, runCredentialsCommand } from "./credentials/credentials-command.ts";
 
 /** Reads a credentials file. Its passphrase, if it has one, comes from `source` or else from the terminal. @throws CommandError, CredentialsError */

@@ -1,14 +1,14 @@
 /** Opens a client's key ring, and keeps it up to date. */
-import type { Pool } from "../cache/pool/pool.ts";
-import { readWrappedKeys, storeWrappedKeys } from "../cache/pool/wrapped-keys.ts";
-import type { Credentials } from "../crypto/credentials.ts";
-import { KeyRing, type WrappedKey, wipeMaterial } from "../crypto/key-ring.ts";
-import type { TransferPool } from "../transfer/transfer-pool.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import type { Pool } from "#client/cache/pool/pool.ts";
+import { readWrappedKeys, storeWrappedKeys } from "#client/cache/pool/wrapped-keys.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { KeyRing, type WrappedKey, wipeMaterial } from "#client/crypto/key-ring.ts";
+import type { TransferPool } from "#client/transfer/transfer-pool.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import type { ClientJob } from "./client-job.ts";
 import { fetchKeys } from "./keys/fetch-keys.ts";
 import { KeyEpochs } from "./keys/key-epochs.ts";
 import { LateChunkKeys } from "./keys/late-chunk-keys.ts";
-import type { ClientJob } from "./client-job.ts";
 import type { NodeSession } from "./node-session.ts";
 
 export interface OpenedKeys {

@@ -2,21 +2,21 @@
 
 import { closeSync, existsSync } from "node:fs";
 import { join } from "node:path";
-import { pollUntil } from "../../common/async/poll.ts";
-import type { CacheSettings } from "../cache/policy.ts";
-import { CacheDirectory } from "../cache/pool/cache-directory.ts";
-import { PoolError } from "../cache/pool/cache-error.ts";
-import { Pool, type PoolOwner } from "../cache/pool/pool.ts";
-import { lockIfFree } from "../cache/pool/pool-lock.ts";
-import { replacementsDone } from "../cache/pool/save-latest.ts";
-import type { SpaceLimits } from "../cache/pool/space.ts";
-import { logWipe } from "../cache/pool/wipe.ts";
-import type { ClientConfig } from "../../common/config/mount-config.ts";
-import { ControlClient } from "../control/client.ts";
-import { CONTROL_SOCKET } from "../control/control.ts";
-import type { Credentials } from "../crypto/credentials.ts";
-import type { Logger } from "../../common/log.ts";
-import { type EffectivePolicy, nodeCacheLimitBytes } from "../../common/protocol/model/policy.ts";
+import type { CacheSettings } from "#client/cache/policy.ts";
+import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
+import { PoolError } from "#client/cache/pool/cache-error.ts";
+import { Pool, type PoolOwner } from "#client/cache/pool/pool.ts";
+import { lockIfFree } from "#client/cache/pool/pool-lock.ts";
+import { replacementsDone } from "#client/cache/pool/save-latest.ts";
+import type { SpaceLimits } from "#client/cache/pool/space.ts";
+import { logWipe } from "#client/cache/pool/wipe.ts";
+import { ControlClient } from "#client/control/client.ts";
+import { CONTROL_SOCKET } from "#client/control/control.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import type { ClientConfig } from "#common/config/mount-config.ts";
+import type { Logger } from "#common/log.ts";
+import { type EffectivePolicy, nodeCacheLimitBytes } from "#common/protocol/model/policy.ts";
 import { scrubInBackground } from "./background-scrub.ts";
 import type { FormerClient } from "./client-job.ts";
 

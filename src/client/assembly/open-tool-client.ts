@@ -1,10 +1,10 @@
 /** A client without a mount or caches, for commands that scan a tenant's data concurrently with mounts. */
 
-import { type ClientConfig, SOFT } from "../../common/config/mount-config.ts";
-import type { Credentials } from "../crypto/credentials.ts";
-import type { Logger } from "../../common/log.ts";
-import type { Address } from "../../common/protocol/address.ts";
-import { NO_FABRIC_OPTIONS } from "../../common/protocol/fabric/options.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { type ClientConfig, SOFT } from "#common/config/mount-config.ts";
+import type { Logger } from "#common/log.ts";
+import type { Address } from "#common/protocol/address.ts";
+import { NO_FABRIC_OPTIONS } from "#common/protocol/fabric/options.ts";
 import { type Client, openClient } from "./open-client.ts";
 
 /** Two attempts, for a busy machine. */

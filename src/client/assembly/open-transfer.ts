@@ -1,12 +1,12 @@
 /** Starts a client's chunk workers, and the memory that they share with L1. */
-import { ARENA_MIN_BYTES, BlockArena } from "../cache/memory/block-arena.ts";
-import { type KeyRing, wipeMaterial } from "../crypto/key-ring.ts";
-import { ReceiptBatches } from "../transfer/receipt-batches.ts";
-import { ServerList } from "../transfer/server-list.ts";
-import { defaultWorkerCount, TransferPool } from "../transfer/transfer-pool.ts";
-import { chooseFabric } from "./rdma/choose-fabric.ts";
+import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
+import { type KeyRing, wipeMaterial } from "#client/crypto/key-ring.ts";
+import { ReceiptBatches } from "#client/transfer/receipt-batches.ts";
+import { ServerList } from "#client/transfer/server-list.ts";
+import { defaultWorkerCount, TransferPool } from "#client/transfer/transfer-pool.ts";
 import type { ClientJob } from "./client-job.ts";
 import type { NodeSession } from "./node-session.ts";
+import { chooseFabric } from "./rdma/choose-fabric.ts";
 
 export interface OpenedTransfer {
   readonly arena: BlockArena;

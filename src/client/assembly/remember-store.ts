@@ -1,8 +1,8 @@
 /** Persists the client's knowledge of the node's store for the next process, in the pool or in the kept memory. */
 
-import { Ticker } from "../../common/async/ticker.ts";
-import type { KnownStoreFile } from "../cache/pool/known-store.ts";
-import type { Logger } from "../../common/log.ts";
+import type { KnownStoreFile } from "#client/cache/pool/known-store.ts";
+import { Ticker } from "#common/async/ticker.ts";
+import type { Logger } from "#common/log.ts";
 
 /** Limits the write rate: every fsync can change the value. */
 const WRITE_MS = 1_000;

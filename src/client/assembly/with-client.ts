@@ -1,8 +1,8 @@
 /** A session for a few administrative requests. */
-import { SESSION_ID_BYTES } from "../../common/protocol/limits.ts";
-import { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
-import type { TlsIdentity } from "../../common/transport/transport.ts";
-import { VERSION } from "../../common/version.ts";
+import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import { VERSION } from "#common/version.ts";
 
 const CONNECT_TIMEOUT_MS = 10_000;
 const REQUEST_TIMEOUT_MS = 30_000;

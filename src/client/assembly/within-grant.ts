@@ -1,9 +1,10 @@
 /** Fits a client's settings to the scope of its grant, so that a grant needs no further options. The node enforces the scope. */
-import { type ClientConfig, GivenOptions, type MountConfig, resolveClientConfig, resolveMountConfig } from "../../common/config/mount-config.ts";
-import type { GivenOption } from "../../common/config/mount-options.ts";
-import type { Credentials } from "../crypto/credentials.ts";
-import type { SealedGrant } from "../crypto/grant-keys.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+
+import type { Credentials } from "#client/crypto/credentials.ts";
+import type { SealedGrant } from "#client/crypto/grant-keys.ts";
+import { type ClientConfig, GivenOptions, type MountConfig, resolveClientConfig, resolveMountConfig } from "#common/config/mount-config.ts";
+import type { GivenOption } from "#common/config/mount-options.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
 const source = "the grant";
 

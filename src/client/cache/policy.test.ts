@@ -3,9 +3,9 @@ import { mkdtempSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
-import { NodeError, TransportError } from "../../common/protocol/errors.ts";
-import { CACHE_MODES, DEFAULT_POLICY, type EffectivePolicy, STRICTEST_POLICY } from "../../common/protocol/model/policy.ts";
-import { anyPolicy } from "../../common/protocol/testing/policy.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import { CACHE_MODES, DEFAULT_POLICY, type EffectivePolicy, STRICTEST_POLICY } from "#common/protocol/model/policy.ts";
+import { anyPolicy } from "#common/protocol/testing/policy.ts";
 import { applyPolicy, type CacheChoice, clampChoice, openPolicy, type PolicyNode, rememberPolicy } from "./policy.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-policy-"));

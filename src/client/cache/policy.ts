@@ -5,12 +5,12 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
-import { formatSize } from "../../common/config/syntax/units.ts";
-import type { Logger } from "../../common/log.ts";
-import { warnAtStartup } from "../../common/process/lifecycle/startup-warnings.ts";
-import { replaceFileSync } from "../../common/process/replace-file.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { RequestOf, ResponseOf } from "../../common/protocol/messages.ts";
+import { formatSize } from "#common/config/syntax/units.ts";
+import type { Logger } from "#common/log.ts";
+import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
+import { replaceFileSync } from "#common/process/replace-file.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import {
   CACHE_MODES,
   type CacheMode,
@@ -20,7 +20,7 @@ import {
   FALLBACK_POLICY,
   POLICY_RANGES,
   type PolicyNumber,
-} from "../../common/protocol/model/policy.ts";
+} from "#common/protocol/model/policy.ts";
 
 /** For a mount that can start from its pool instead. */
 const POLICY_TIMEOUT_MS = 3_000;

@@ -1,5 +1,5 @@
 /** Counts a mount's block reads by tier. The counters are plain fields, so counting costs one addition. */
-import { LatencyHistogram } from "../../common/metrics/latency-histogram.ts";
+import { LatencyHistogram } from "#common/metrics/latency-histogram.ts";
 
 export class ReadStats {
   l1Hits = 0;

@@ -14,11 +14,11 @@
  * insertion into L2, which never delays the reader.
  */
 
-import { blockCount, type ChunkRef } from "../crypto/chunk-seal.ts";
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import type { DiskRange } from "../../common/process/disk-range.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
+import { blockCount, type ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { DiskRange } from "#common/process/disk-range.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { HeldFile } from "./disk/chunk-files.ts";
 import type { DiskCache } from "./disk/disk-cache.ts";
 import { crcAt, padded, type StagedFile } from "./disk/staging-disk.ts";

@@ -1,7 +1,7 @@
 /** The client of the control socket, by which commands query a running mount or staging daemon. */
 import { z } from "zod";
-import type { Yielded } from "../cache/disk/space-sharing.ts";
-import { withSocketPath } from "../../common/process/socket-path.ts";
+import type { Yielded } from "#client/cache/disk/space-sharing.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
 import {
   ControlError,
   ControlUnsupported,

@@ -20,8 +20,8 @@
  * schemas.
  */
 import { z } from "zod";
-import type { Yielded } from "../cache/disk/space-sharing.ts";
-import type { StagedDataset, StageProgress, UnstagedLink } from "../staging/reports.ts";
+import type { Yielded } from "#client/cache/disk/space-sharing.ts";
+import type { StagedDataset, StageProgress, UnstagedLink } from "#client/staging/reports.ts";
 import type { MountReport } from "./mount-report.ts";
 import type { MountView } from "./mount-view.ts";
 import { openEnum } from "./open-enum.ts";

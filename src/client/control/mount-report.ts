@@ -3,7 +3,7 @@
  * process nor its control socket. The kernel checks no permission for a `system.` attribute, so reading it never waits for a storage node.
  */
 import { z } from "zod";
-import { runtimeEntrySchema } from "../../common/process/lifecycle/runtime-file.ts";
+import { runtimeEntrySchema } from "#common/process/lifecycle/runtime-file.ts";
 
 /** Every file has it, and none lists it. */
 export const REPORT_XATTR = "system.kiseki.report";

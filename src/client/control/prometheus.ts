@@ -1,5 +1,5 @@
 /** The Prometheus metrics of a mount or staging daemon. */
-import { by, PrometheusPage, type Sample } from "../../common/metrics/prometheus-page.ts";
+import { by, PrometheusPage, type Sample } from "#common/metrics/prometheus-page.ts";
 import type { MountActivity } from "./mount-view.ts";
 import type { CacheStats } from "./stats.ts";
 

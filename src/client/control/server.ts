@@ -8,11 +8,11 @@ import { chmodSync, rmSync, statSync } from "node:fs";
 import { rm, stat } from "node:fs/promises";
 import type { Server } from "bun";
 import { z } from "zod";
-import { withTimeout } from "../../common/async/timeout.ts";
-import { StagingError } from "../cache/disk/staging-error.ts";
-import type { Logger } from "../../common/log.ts";
-import { withSocketPath } from "../../common/process/socket-path.ts";
-import { type StageProgress, StagingRefusal } from "../staging/reports.ts";
+import { StagingError } from "#client/cache/disk/staging-error.ts";
+import { type StageProgress, StagingRefusal } from "#client/staging/reports.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
 import {
   ControlError,
   type ControlTarget,
@@ -180,7 +180,7 @@ async function metrics(target: Pick<ControlTarget, "stats" | "mount">): Promise<
   // Loaded on first use: most mounts are never scraped.
   const [{ prometheusText }, { METRICS_CONTENT_TYPE }] = await Promise.all([
     import("./prometheus.ts"),
-    import("../../common/metrics/prometheus-page.ts"),
+    import("#common/metrics/prometheus-page.ts"),
   ]);
   return new Response(await prometheusText(target.stats(), target.mount?.activity() ?? null), {
     headers: { "content-type": METRICS_CONTENT_TYPE },

@@ -3,8 +3,8 @@
  * Prometheus metrics. The caches count in plain fields, which are read on request.
  */
 import { z } from "zod";
-import type { ReadStats } from "../cache/read-stats.ts";
-import type { StagedDataset } from "../staging/reports.ts";
+import type { ReadStats } from "#client/cache/read-stats.ts";
+import type { StagedDataset } from "#client/staging/reports.ts";
 import { openEnum } from "./open-enum.ts";
 
 const CREDENTIALS_STATES = ["valid", "expiring", "flushing", "closing", "expired", "refused"] as const;

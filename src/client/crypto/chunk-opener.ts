@@ -1,7 +1,7 @@
 /** Opens sealed blocks (chunk-seal.ts) as their bytes arrive, in pieces of any size. */
 import { createDecipheriv, createSecretKey, type DecipherGCM, type KeyObject } from "node:crypto";
-import { freeMemory } from "../../common/process/free-memory.ts";
-import { CHUNK_ID_BYTES, TAG_BYTES } from "../../common/protocol/limits.ts";
+import { freeMemory } from "#common/process/free-memory.ts";
+import { CHUNK_ID_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
 import { blockBytes, blockNonce, type ChunkRef, chunkHeader, sealedBlockRange } from "./chunk-seal.ts";
 import { IntegrityError } from "./integrity-error.ts";
 import type { KeyRing } from "./key-ring.ts";

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { createCipheriv, createHmac, hkdfSync } from "node:crypto";
 import fc from "fast-check";
-import { BLOCK_BYTES, CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES, TAG_BYTES } from "../../common/protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, SEALED_CHUNK_MAX_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
 import { ChunkOpener } from "./chunk-opener.ts";
 import {
   blockBytes,

@@ -22,10 +22,10 @@
  * a block needs no request for the stored header, which is only for tools.
  */
 import { createCipheriv } from "node:crypto";
-import { freeMemory } from "../../common/process/free-memory.ts";
-import { readU32, writeU32 } from "../../common/protocol/codec/big-endian.ts";
-import { BLOCK_BYTES, CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, TAG_BYTES } from "../../common/protocol/limits.ts";
-import { markedChunkId } from "../../common/protocol/model/chunk-ids.ts";
+import { freeMemory } from "#common/process/free-memory.ts";
+import { readU32, writeU32 } from "#common/protocol/codec/big-endian.ts";
+import { BLOCK_BYTES, CHUNK_HEADER_BYTES, CHUNK_MAX_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
+import { markedChunkId } from "#common/protocol/model/chunk-ids.ts";
 import type { EpochKeys } from "./epoch-keys.ts";
 import { IntegrityError } from "./integrity-error.ts";
 

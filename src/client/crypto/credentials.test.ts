@@ -2,7 +2,7 @@ import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { chmodSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { issueTenant, makeCa } from "../../common/pki/certificates.ts";
+import { issueTenant, makeCa } from "#common/pki/certificates.ts";
 import { CredentialsError, changePassphrase, makeCredentials, readCredentialsFile, writeCredentialsFile } from "./credentials.ts";
 
 const cluster = "c1.example";

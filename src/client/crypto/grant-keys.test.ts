@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { FIRST_NAMESPACE_EPOCH } from "../../common/protocol/model/namespace-epochs.ts";
-import { inodeKey } from "../../common/protocol/model/record-keys.ts";
+import { FIRST_NAMESPACE_EPOCH } from "#common/protocol/model/namespace-epochs.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
 import { chunkRefOf } from "./chunk-seal.ts";
 import { IntegrityError } from "./integrity-error.ts";
 import { KeyRing } from "./key-ring.ts";

@@ -8,8 +8,8 @@
  * once the tenant is shredded.
  */
 import { createCipheriv, createDecipheriv } from "node:crypto";
-import { lockMemory } from "../../../ffi/libc/protect.ts";
-import { TAG_BYTES } from "../../common/protocol/limits.ts";
+import { TAG_BYTES } from "#common/protocol/limits.ts";
+import { lockMemory } from "#ffi/libc/protect.ts";
 import { DATA_KEY_BYTES, FIRST_EPOCH, KeyLabel, type KeyLabelName } from "./epoch-keys.ts";
 import { hkdf32 } from "./hmac.ts";
 import { IntegrityError } from "./integrity-error.ts";

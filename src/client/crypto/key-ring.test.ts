@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { hkdfSync } from "node:crypto";
-import { inodeKey } from "../../common/protocol/model/record-keys.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
 import { GenerationCache } from "./generation-cache.ts";
 import { HmacSha256, hkdfExpand32, hkdfExtract } from "./hmac.ts";
 import { IntegrityError } from "./integrity-error.ts";

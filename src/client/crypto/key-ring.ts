@@ -21,8 +21,8 @@
  */
 import { randomFillSync } from "node:crypto";
 import { aeskw } from "@noble/ciphers/aes.js";
-import { lockMemory } from "../../../ffi/libc/protect.ts";
-import { FIRST_NAMESPACE_EPOCH, isNamespaceEpoch } from "../../common/protocol/model/namespace-epochs.ts";
+import { FIRST_NAMESPACE_EPOCH, isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
+import { lockMemory } from "#ffi/libc/protect.ts";
 import type { ChunkKeyName } from "./chunk-seal.ts";
 import { checkEpoch, DATA_KEY_BYTES, EpochKeys, FIRST_EPOCH, type KeyLabelName, namespaceInfo } from "./epoch-keys.ts";
 import { type GrantKeys, listKeyOf, OpenGrant, type SealedGrant, sealGrant } from "./grant-keys.ts";

@@ -1,7 +1,7 @@
 /** Keyed hashes that replace the names of directory entries and extended attributes on the node. */
 
-import { writeU64 } from "../../common/protocol/codec/big-endian.ts";
-import { NAME_HASH_BYTES } from "../../common/protocol/model/record-keys.ts";
+import { writeU64 } from "#common/protocol/codec/big-endian.ts";
+import { NAME_HASH_BYTES } from "#common/protocol/model/record-keys.ts";
 import type { HmacSha256 } from "./hmac.ts";
 import type { NamespaceKeys } from "./namespace-keys.ts";
 import { prefixViews } from "./scratch.ts";

@@ -15,8 +15,8 @@
  * stores nothing for a grant.
  */
 import { timingSafeEqual } from "node:crypto";
-import { lockMemory } from "../../../ffi/libc/protect.ts";
-import { writeU32 } from "../../common/protocol/codec/big-endian.ts";
+import { writeU32 } from "#common/protocol/codec/big-endian.ts";
+import { lockMemory } from "#ffi/libc/protect.ts";
 import { DATA_KEY_BYTES, EpochKeys, KeyLabel, namespaceInfo } from "./epoch-keys.ts";
 import { HmacSha256, hkdf32 } from "./hmac.ts";
 import { IntegrityError } from "./integrity-error.ts";

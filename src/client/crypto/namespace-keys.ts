@@ -1,8 +1,8 @@
 /** The keys of one namespace: name hashing (under the first epoch) and a record key per inode and epoch. */
 
-import { writeU64 } from "../../common/protocol/codec/big-endian.ts";
-import { NAMESPACE_NAME_PATTERN } from "../../common/protocol/limits.ts";
-import { isNamespaceEpoch } from "../../common/protocol/model/namespace-epochs.ts";
+import { writeU64 } from "#common/protocol/codec/big-endian.ts";
+import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
 import { FIRST_EPOCH, KeyLabel, type KeyLabelName, namespaceInfo } from "./epoch-keys.ts";
 import { FILE_ID_BYTES, type FileId } from "./file-id.ts";
 import { GenerationCache } from "./generation-cache.ts";

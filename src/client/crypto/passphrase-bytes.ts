@@ -1,6 +1,6 @@
 /** Turns a passphrase, as it was typed or stored, into the password that Argon2id is given. */
 import { isUtf8 } from "node:buffer";
-import { firstLine } from "../../common/process/byte-order-mark.ts";
+import { firstLine } from "#common/process/byte-order-mark.ts";
 
 /** A typed line or the content of a passphrase file, undecoded. The first line counts. */
 export type Passphrase = Uint8Array | string;

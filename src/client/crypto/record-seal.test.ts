@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { dentryKey, inodeKey, regionKey } from "../../common/protocol/model/record-keys.ts";
+import { dentryKey, inodeKey, regionKey } from "#common/protocol/model/record-keys.ts";
 import { FILE_ID_BYTES, newFileId } from "./file-id.ts";
 import { IntegrityError } from "./integrity-error.ts";
 import { KeyRing } from "./key-ring.ts";

@@ -18,11 +18,11 @@
  * repeated, skipped or taken from another chain. A truncated chain is an older value of the record.
  */
 import { createCipheriv, createDecipheriv, randomFillSync } from "node:crypto";
-import { freeMemory } from "../../common/process/free-memory.ts";
-import { readU32, writeU32, writeU64 } from "../../common/protocol/codec/big-endian.ts";
-import { byteText } from "../../common/protocol/codec/byte-text.ts";
-import { RECORD_KEY_MAX_BYTES, TAG_BYTES } from "../../common/protocol/limits.ts";
-import { INODE_SUB_ATTR, inodeOfKey, isRegionKey, KEY_KIND_INODE } from "../../common/protocol/model/record-keys.ts";
+import { freeMemory } from "#common/process/free-memory.ts";
+import { readU32, writeU32, writeU64 } from "#common/protocol/codec/big-endian.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { RECORD_KEY_MAX_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
+import { INODE_SUB_ATTR, inodeOfKey, isRegionKey, KEY_KIND_INODE } from "#common/protocol/model/record-keys.ts";
 import { FILE_ID_BYTES, type FileId } from "./file-id.ts";
 import { IntegrityError } from "./integrity-error.ts";
 import { type NamespaceKeys, RECORD_VERSION, type RecordKeys } from "./namespace-keys.ts";

@@ -3,7 +3,7 @@
  * could change the table could present one namespace as another.
  */
 import { timingSafeEqual } from "node:crypto";
-import type { RenamedNamespaces } from "../../common/protocol/messages.ts";
+import type { RenamedNamespaces } from "#common/protocol/messages.ts";
 import { FIRST_EPOCH, KeyLabel } from "./epoch-keys.ts";
 import { HmacSha256 } from "./hmac.ts";
 import { IntegrityError } from "./integrity-error.ts";

@@ -8,12 +8,12 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
-import { resolveMountConfig } from "../../common/config/mount-config.ts";
-import { CrashJournal, journalBytes } from "../fs/journal/journal.ts";
-import { type Caller, type HandleId, type Offset, OpenFlag } from "../fs/posix/vfs.ts";
-import { createLogger } from "../../common/log.ts";
-import { TestNode } from "../../node/testing/node.ts";
-import { type OpenedFilesystem, openFilesystem } from "../assembly/filesystem/open-filesystem.ts";
+import { type OpenedFilesystem, openFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
+import { CrashJournal, journalBytes } from "#client/fs/journal/journal.ts";
+import { type Caller, type HandleId, type Offset, OpenFlag } from "#client/fs/posix/vfs.ts";
+import { resolveMountConfig } from "#common/config/mount-config.ts";
+import { createLogger } from "#common/log.ts";
+import { TestNode } from "#node/testing/node.ts";
 
 const ROOT = 1;
 const L1_BYTES = 32 * 1024 * 1024;

@@ -1,12 +1,13 @@
 /** The steps by which a new process takes a mount over from its former process, alive or dead. */
-import { ImageFile } from "../cache/images/image-file.ts";
-import type { Logger } from "../../common/log.ts";
-import type { IncomingHandover as HandingProcess } from "../fuse/loop/handover.ts";
-import { grantSerialOf } from "../../common/pki/grant-scope.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { joinControlGroup } from "../../common/process/system/control-group.ts";
-import type { OpenedFilesystem } from "../assembly/filesystem/open-filesystem.ts";
-import type { FormerSession, KeptMemory } from "../supervisor/kept-memory.ts";
+
+import type { OpenedFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
+import { ImageFile } from "#client/cache/images/image-file.ts";
+import type { IncomingHandover as HandingProcess } from "#client/fuse/loop/handover.ts";
+import type { FormerSession, KeptMemory } from "#client/supervisor/kept-memory.ts";
+import type { Logger } from "#common/log.ts";
+import { grantSerialOf } from "#common/pki/grant-scope.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { joinControlGroup } from "#common/process/system/control-group.ts";
 import type { FormerProcess } from "./upgrade/former-process.ts";
 import type { HandedState, HandOverResponse } from "./upgrade/handover-messages.ts";
 

@@ -1,10 +1,11 @@
 /** Translates a mount's options and its cache policy into the settings of its FUSE session. */
-import { showsReaders } from "../cache/images/image-file.ts";
-import { lockPath } from "../cache/pool/pool-record.ts";
-import type { MountConfig } from "../../common/config/mount-config.ts";
-import type { MountOptions } from "../fuse/run.ts";
-import { isInUserNamespace } from "../../common/process/system/user-namespace.ts";
-import type { OpenedFilesystem } from "../assembly/filesystem/open-filesystem.ts";
+
+import type { OpenedFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
+import { showsReaders } from "#client/cache/images/image-file.ts";
+import { lockPath } from "#client/cache/pool/pool-record.ts";
+import type { MountOptions } from "#client/fuse/run.ts";
+import type { MountConfig } from "#common/config/mount-config.ts";
+import { isInUserNamespace } from "#common/process/system/user-namespace.ts";
 
 /** fusermount3 refuses these; a user's mount is nosuid,nodev whatever fstab says. */
 const ROOT_ONLY_FLAGS = ["dev", "suid"];

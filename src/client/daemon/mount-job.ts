@@ -1,6 +1,7 @@
 /** The inputs of a mount process. */
-import type { MountConfig } from "../../common/config/mount-config.ts";
-import type { FilesystemJob } from "../assembly/filesystem/filesystem-job.ts";
+
+import type { FilesystemJob } from "#client/assembly/filesystem/filesystem-job.ts";
+import type { MountConfig } from "#common/config/mount-config.ts";
 import type { DeadProcess } from "./upgrade/dead-process.ts";
 
 export interface MountJob extends FilesystemJob {

@@ -15,29 +15,29 @@
  * path, with a FormerProcess that supplies /dev/fuse and the open files.
  */
 
-import type { MountConfig } from "../../common/config/mount-config.ts";
-import { ControlError } from "../control/control.ts";
-import { FsError } from "../fs/posix/errno.ts";
-import { RequestWatch } from "../fuse/loop/request-watch.ts";
-import { type Mounted, type MountOptions, runMount } from "../fuse/run.ts";
-import { grantSerialOf } from "../../common/pki/grant-scope.ts";
-import { removeDeadRuntimeFiles } from "../../common/process/lifecycle/runtime-file.ts";
-import { formatAddress } from "../../common/protocol/address.ts";
-import { applyExpiry } from "../assembly/filesystem/expiry-gate.ts";
-import { lineageOf } from "../assembly/filesystem/lineage.ts";
-import { type OpenedFilesystem, openFilesystem } from "../assembly/filesystem/open-filesystem.ts";
-import { findSubdirectory } from "../assembly/filesystem/subdirectory.ts";
-import { type MountControl, openMountControl } from "./status/mount-control.ts";
-import { forceHandover } from "./upgrade/forced-handover.ts";
-import type { FormerProcess } from "./upgrade/former-process.ts";
-import { IncomingHandover } from "./upgrade/incoming-handover.ts";
-import { OutgoingHandover } from "./upgrade/outgoing-handover.ts";
+import { applyExpiry } from "#client/assembly/filesystem/expiry-gate.ts";
+import { lineageOf } from "#client/assembly/filesystem/lineage.ts";
+import { type OpenedFilesystem, openFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
+import { findSubdirectory } from "#client/assembly/filesystem/subdirectory.ts";
+import { ControlError } from "#client/control/control.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { RequestWatch } from "#client/fuse/loop/request-watch.ts";
+import { type Mounted, type MountOptions, runMount } from "#client/fuse/run.ts";
+import type { MountConfig } from "#common/config/mount-config.ts";
+import { grantSerialOf } from "#common/pki/grant-scope.ts";
+import { removeDeadRuntimeFiles } from "#common/process/lifecycle/runtime-file.ts";
+import { formatAddress } from "#common/protocol/address.ts";
 import { fuseHandover, joinServiceOf, requireUninterrupted, settle } from "./fuse-handover.ts";
 import { fuseSettings } from "./fuse-settings.ts";
 import type { MountJob } from "./mount-job.ts";
 import { nodeStateOf } from "./node-state.ts";
 import { Publicity } from "./publicity.ts";
+import { type MountControl, openMountControl } from "./status/mount-control.ts";
 import { Supervision } from "./supervision.ts";
+import { forceHandover } from "./upgrade/forced-handover.ts";
+import type { FormerProcess } from "./upgrade/former-process.ts";
+import { IncomingHandover } from "./upgrade/incoming-handover.ts";
+import { OutgoingHandover } from "./upgrade/outgoing-handover.ts";
 
 /** What mount and df show as the source, in the form that mount(8) takes: node:9100/tenant/namespace. */
 function sourceOf(config: MountConfig, tenant: string): string {

@@ -1,7 +1,8 @@
 /** Adapts the node connection's state for client/fuse/loop/waiting-calls.ts. */
-import { toFsError } from "../fs/shard/node-calls.ts";
-import type { NodeState } from "../fuse/loop/waiting-calls.ts";
-import type { Client } from "../assembly/open-client.ts";
+
+import type { Client } from "#client/assembly/open-client.ts";
+import { toFsError } from "#client/fs/shard/node-calls.ts";
+import type { NodeState } from "#client/fuse/loop/waiting-calls.ts";
 
 export function nodeStateOf({ node, lifecycle: { wait } }: Pick<Client, "node" | "lifecycle">): NodeState {
   return {

@@ -1,8 +1,8 @@
 /** Writes the runtime entry and pid file by which kiseki umount and a service manager find the mount. Failures are only logged. */
-import type { MountConfig } from "../../common/config/mount-config.ts";
-import type { Logger } from "../../common/log.ts";
-import { writePidFile } from "../../common/process/lifecycle/pid-file.ts";
-import { completeRuntimeEntry, writeRuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
+import type { MountConfig } from "#common/config/mount-config.ts";
+import type { Logger } from "#common/log.ts";
+import { writePidFile } from "#common/process/lifecycle/pid-file.ts";
+import { completeRuntimeEntry, writeRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 
 export class Publicity {
   readonly #config: MountConfig;

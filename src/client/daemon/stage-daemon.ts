@@ -4,19 +4,19 @@
  */
 import { rmSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { isBeingAdopted } from "../cache/pool/adoption-lock.ts";
-import type { Pool } from "../cache/pool/pool.ts";
-import type { ClientConfig } from "../../common/config/mount-config.ts";
-import { CONTROL_SOCKET, ControlError, type ControlTarget, type StagingControl } from "../control/control.ts";
-import { type ControlServer, serveControl } from "../control/server.ts";
-import { collectStats } from "../control/stats.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { BackgroundJob } from "../../common/process/lifecycle/background-process.ts";
-import { VERSION } from "../../common/version.ts";
-import { controlledCaches } from "../assembly/controlled-caches.ts";
-import { type Client, openClient } from "../assembly/open-client.ts";
-import { failureOf } from "../assembly/error-messages.ts";
-import { decodeCredentials } from "../assembly/keys/credential-handover.ts";
+import { controlledCaches } from "#client/assembly/controlled-caches.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { decodeCredentials } from "#client/assembly/keys/credential-handover.ts";
+import { type Client, openClient } from "#client/assembly/open-client.ts";
+import { isBeingAdopted } from "#client/cache/pool/adoption-lock.ts";
+import type { Pool } from "#client/cache/pool/pool.ts";
+import { CONTROL_SOCKET, ControlError, type ControlTarget, type StagingControl } from "#client/control/control.ts";
+import { type ControlServer, serveControl } from "#client/control/server.ts";
+import { collectStats } from "#client/control/stats.ts";
+import type { ClientConfig } from "#common/config/mount-config.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { BackgroundJob } from "#common/process/lifecycle/background-process.ts";
+import { VERSION } from "#common/version.ts";
 
 /** Reported once the pool exists and the control socket is listening. */
 export interface StageDaemonReady {

@@ -1,16 +1,16 @@
 /** The means by which a mount outlives its process: the kept memory, the supervisor, and a holder. */
-import { ControlError } from "../control/control.ts";
-import { journalBytes } from "../fs/journal/journal.ts";
-import type { Handable } from "../fuse/loop/handover.ts";
-import { ROOT_INO } from "../../common/protocol/limits.ts";
-import { HolderLink } from "../supervisor/holder-link.ts";
-import { type FormerSession, KeptMemory, type KeptSettings } from "../supervisor/kept-memory.ts";
-import { noteProcess } from "../supervisor/memory-header.ts";
-import { Supervisor } from "../supervisor/supervisor.ts";
-import type { FormerProcess } from "./upgrade/former-process.ts";
-import type { HandOverResponse } from "./upgrade/handover-messages.ts";
+import { ControlError } from "#client/control/control.ts";
+import { journalBytes } from "#client/fs/journal/journal.ts";
+import type { Handable } from "#client/fuse/loop/handover.ts";
+import { HolderLink } from "#client/supervisor/holder-link.ts";
+import { type FormerSession, KeptMemory, type KeptSettings } from "#client/supervisor/kept-memory.ts";
+import { noteProcess } from "#client/supervisor/memory-header.ts";
+import { Supervisor } from "#client/supervisor/supervisor.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { MountJob } from "./mount-job.ts";
 import type { Publicity } from "./publicity.ts";
+import type { FormerProcess } from "./upgrade/former-process.ts";
+import type { HandOverResponse } from "./upgrade/handover-messages.ts";
 
 export class Supervision {
   /** null: the mount is not supervised. */

@@ -1,5 +1,5 @@
 /** Opens and releases regular files: checks the flags, applies O_TRUNC, and decides whether the kernel keeps its cached pages. */
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { requireMayOpen } from "./inodes/flags.ts";
 import { Inode } from "./inodes/inode.ts";
 import type { RetriedCalls } from "./names/retried-calls.ts";

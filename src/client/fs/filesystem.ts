@@ -41,10 +41,10 @@
  *   resent-requests.ts  how each operation replies if the kernel resends it after a crash
  */
 
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import type { DiskRange } from "../../common/process/disk-range.ts";
-import { ROOT_INO } from "../../common/protocol/limits.ts";
-import { namespaceOf } from "../../common/protocol/model/snapshots.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { DiskRange } from "#common/process/disk-range.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import { FileOpener } from "./file-opener.ts";
 import { FileHandover, type HandedFiles } from "./handover.ts";
 import { requireMaySetAttributes, requireMaySetFlags } from "./inodes/flags.ts";

@@ -2,8 +2,8 @@
  * Hands a mount's open files, and the state that exists only in this process, to the next process. Everything else is on the node by then,
  * and the new process fetches it under its own session.
  */
-import { forEachConcurrently } from "../../common/async/concurrently.ts";
-import type { Counters } from "../../common/protocol/messages.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
+import type { Counters } from "#common/protocol/messages.ts";
 import type { Inode } from "./inodes/inode.ts";
 import type { HandedLosses, Losses } from "./journal/losses.ts";
 import { describeHandle, type OpenHandle, type OpenHandles } from "./open-handles.ts";

@@ -1,5 +1,5 @@
 /** The synthetic root of a mount with several namespaces. Each entry is the root of one volume. Nothing is stored. */
-import { NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, ROOT_INO } from "../../common/protocol/limits.ts";
+import { NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, ROOT_INO } from "#common/protocol/limits.ts";
 import { NAMESPACE_SPAN } from "./inodes/namespace.ts";
 import { now } from "./posix/clock.ts";
 import { FsError } from "./posix/errno.ts";

@@ -2,9 +2,9 @@
  * Resumes the work of a mount process that has died. The journal's batches go back into the write-behind queue, and its buffered writes
  * into this process's buffers. Replay can be repeated if it fails, or if this process dies too.
  */
-import type { ChunkRef } from "../crypto/chunk-seal.ts";
-import type { Logger } from "../../common/log.ts";
-import { ROOT_INO } from "../../common/protocol/limits.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { Logger } from "#common/log.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { NamespaceCache } from "./inodes/namespace.ts";
 import type { ChunkEntry } from "./journal/entries.ts";
 import type { CrashJournal } from "./journal/journal.ts";

@@ -2,8 +2,8 @@
  * statfs(2) for a mount. Caches the node's response briefly, and falls back to the last one while the node is unreachable. A volume
  * requests its first figures when it is attached. Without any, the call fails: applications would take zeros for a full disk.
  */
-import { withTimeout } from "../../common/async/timeout.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
 import { FsError } from "./posix/errno.ts";
 import type { StatFs } from "./posix/vfs.ts";
 import type { Volume } from "./volume.ts";

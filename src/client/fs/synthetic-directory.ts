@@ -1,5 +1,5 @@
 /** Read-only directories that are not stored: the root of a mount with several namespaces, and .kiseki/snapshots. */
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { Attr, FillEntry, Name } from "./posix/vfs.ts";
 import { FileType } from "./records/inode-record.ts";
 

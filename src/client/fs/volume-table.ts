@@ -1,6 +1,6 @@
 /** Routes a mount's inode numbers to volumes. An inode number is a volume's index times NAMESPACE_SPAN, plus a number within the volume. */
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { ROOT_INO } from "../../common/protocol/limits.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import { Inode } from "./inodes/inode.ts";
 import { NAMESPACE_SPAN } from "./inodes/namespace.ts";
 import type { MountRoot } from "./mount-root.ts";

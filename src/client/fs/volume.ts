@@ -1,9 +1,9 @@
 /** One namespace of a mount. It assembles the namespace's parts, and opens and closes its files. */
 
-import type { BackingFile, StagedImages } from "../cache/images/backing-file.ts";
-import type { Logger } from "../../common/log.ts";
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { parseSnapshotAddress } from "../../common/protocol/model/snapshots.ts";
+import type { BackingFile, StagedImages } from "#client/cache/images/backing-file.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { Logger } from "#common/log.ts";
+import { parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
 import { FileReads } from "./file/file-reads.ts";
 import { FileWrites } from "./file/file-writes.ts";
 import { LockedFiles } from "./file/locked-files.ts";

@@ -1,6 +1,6 @@
 /** Extended attributes. Those named system.posix_acl_* are ACLs. */
 
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { loadAcl, mayHaveAcl, modeAfterAcl, storeAcl } from "./inodes/acls.ts";
 import { getXattr, loadXattrs, removeXattr, setXattr } from "./inodes/attributes.ts";
 import { requireMayChange } from "./inodes/flags.ts";

@@ -3,8 +3,8 @@ import { expect, test } from "bun:test";
 import * as fs from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { until } from "../../../test/support/deadline.ts";
-import { mountAt } from "../../common/process/system/mountinfo.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { until } from "#test/support/deadline.ts";
 import { Mounted, sys } from "./testing/mounted.ts";
 
 const PROT_READ = 1;

@@ -1,7 +1,7 @@
 /** A real mount of an in-memory filesystem: tests the layer between kernel and Vfs from an application's side. */
 import { expect, test } from "bun:test";
 import * as fs from "node:fs";
-import { until } from "../../../test/support/deadline.ts";
+import { until } from "#test/support/deadline.ts";
 import { Mounted, sys } from "./testing/mounted.ts";
 
 const O_DIRECT = 0o40000;

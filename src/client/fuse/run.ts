@@ -14,15 +14,15 @@
  * other way through worker threads, because writing one can block until a request has its reply.
  */
 
-import { MNT_DETACH } from "../../../ffi/libc/constants.ts";
-import { FUSE_LOG_ERR } from "../../../ffi/libfuse3/layout.ts";
-import type { Libfuse } from "../../../ffi/libfuse3/libfuse3.ts";
-import { pollUntil } from "../../common/async/poll.ts";
-import { withTimeout } from "../../common/async/timeout.ts";
-import type { KernelCache, Vfs } from "../fs/posix/vfs.ts";
-import type { Logger } from "../../common/log.ts";
-import { passedDeviceOf } from "../../common/process/lifecycle/passed-device.ts";
-import { MARKING_MAX_READ, mountAt } from "../../common/process/system/mountinfo.ts";
+import type { KernelCache, Vfs } from "#client/fs/posix/vfs.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
+import { MARKING_MAX_READ, mountAt } from "#common/process/system/mountinfo.ts";
+import { MNT_DETACH } from "#ffi/libc/constants.ts";
+import { FUSE_LOG_ERR } from "#ffi/libfuse3/layout.ts";
+import type { Libfuse } from "#ffi/libfuse3/libfuse3.ts";
 import { ListerProcess } from "./lookahead/lister-process.ts";
 import { FuseDevice } from "./loop/device.ts";
 import { Handable, type IncomingHandover } from "./loop/handover.ts";

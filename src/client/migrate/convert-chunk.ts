@@ -1,11 +1,11 @@
 /** Re-encrypts one format 1 chunk and stores it under its new id. The plaintext exists only in this process's memory. */
 import { createCipheriv } from "node:crypto";
-import { blockCount, blockNonce, type ChunkRef, chunkHeader, sealedBlockRange, sealedChunkBytes } from "../crypto/chunk-seal.ts";
-import type { KeyRing } from "../crypto/key-ring.ts";
-import { freeMemory } from "../../common/process/free-memory.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { CHUNK_HEADER_BYTES } from "../../common/protocol/limits.ts";
-import { migratedChunkId } from "../../common/protocol/model/migration.ts";
+import { blockCount, blockNonce, type ChunkRef, chunkHeader, sealedBlockRange, sealedChunkBytes } from "#client/crypto/chunk-seal.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import { freeMemory } from "#common/process/free-memory.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_HEADER_BYTES } from "#common/protocol/limits.ts";
+import { migratedChunkId } from "#common/protocol/model/migration.ts";
 import { format1BlockOpener } from "./format1/chunks.ts";
 import type { MigrationSession } from "./migration-session.ts";
 

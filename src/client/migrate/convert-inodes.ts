@@ -2,16 +2,17 @@
  * The first pass over a namespace: regions with their chunks, extended attributes, and attributes. An inode's attributes summarize its other records, so
  * they are written last. The pass holds one batch in memory, and the node holds one batch of chunks twice.
  */
-import { forEachConcurrently } from "../../common/async/concurrently.ts";
-import type { ChunkRef } from "../crypto/chunk-seal.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { chunkSource, decodeRegion, encodeRegion, inlineBytes, type StoredMap } from "../fs/records/composition.ts";
-import { encodeInode, NO_NAMES, NO_REGIONS, withGenerations } from "../fs/records/inode-record.ts";
-import { xattrSum } from "../fs/records/xattr-sum.ts";
-import type { KeyedRecord } from "../fs/rewrite/rewrite-tools.ts";
-import { COMMIT_TARGET_BYTES, COMMIT_TARGET_CHUNKS, MIB } from "../../common/protocol/limits.ts";
-import { migratedChunkId } from "../../common/protocol/model/migration.ts";
-import { inodeOfKey, isAttrKey, isRegionKey, KEY_KIND_INODE, regionOfKey } from "../../common/protocol/model/record-keys.ts";
+
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { chunkSource, decodeRegion, encodeRegion, inlineBytes, type StoredMap } from "#client/fs/records/composition.ts";
+import { encodeInode, NO_NAMES, NO_REGIONS, withGenerations } from "#client/fs/records/inode-record.ts";
+import { xattrSum } from "#client/fs/records/xattr-sum.ts";
+import type { KeyedRecord } from "#client/fs/rewrite/rewrite-tools.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
+import { COMMIT_TARGET_BYTES, COMMIT_TARGET_CHUNKS, MIB } from "#common/protocol/limits.ts";
+import { migratedChunkId } from "#common/protocol/model/migration.ts";
+import { inodeOfKey, isAttrKey, isRegionKey, KEY_KIND_INODE, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import { convertChunk } from "./convert-chunk.ts";
 import { decodeFormat1Inode, decodeFormat1Region, isFormat1 } from "./format1/records.ts";
 import { type NamespaceRecords, RECORDS_PER_COMMIT, type Replacement } from "./namespace-records.ts";

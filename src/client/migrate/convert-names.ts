@@ -2,11 +2,11 @@
  * The second pass over a namespace: directory entries. An inode's attributes hold the sum of its names' hashes, and format 1 has no index from an inode to
  * its names. Each entry is therefore converted in the same commit that adds its hash to the sum, so every hash is added exactly once.
  */
-import { sumHashes } from "../crypto/file-id.ts";
-import { decodeInode, encodeDentry, encodeInode, type InodeAttributes } from "../fs/records/inode-record.ts";
-import type { KeyedRecord } from "../fs/rewrite/rewrite-tools.ts";
-import { byteText } from "../../common/protocol/codec/byte-text.ts";
-import { inodeKey, KEY_KIND_DENTRY, NAME_HASH_BYTES } from "../../common/protocol/model/record-keys.ts";
+import { sumHashes } from "#client/crypto/file-id.ts";
+import { decodeInode, encodeDentry, encodeInode, type InodeAttributes } from "#client/fs/records/inode-record.ts";
+import type { KeyedRecord } from "#client/fs/rewrite/rewrite-tools.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { inodeKey, KEY_KIND_DENTRY, NAME_HASH_BYTES } from "#common/protocol/model/record-keys.ts";
 import { decodeFormat1Dentry, isFormat1 } from "./format1/records.ts";
 import { type NamespaceRecords, RECORDS_PER_COMMIT, type Replacement } from "./namespace-records.ts";
 

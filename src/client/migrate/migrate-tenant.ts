@@ -9,9 +9,9 @@
  * For each namespace it deletes the orphans, then runs both passes. It keeps no state: every record carries its format, so a new run skips
  * the converted ones. Inode numbers, record keys and directory counters do not change.
  */
-import { KeyRing } from "../crypto/key-ring.ts";
-import { inodePrefix, KEY_KIND_ORPHAN } from "../../common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { KeyRing } from "#client/crypto/key-ring.ts";
+import { inodePrefix, KEY_KIND_ORPHAN } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { InodePass } from "./convert-inodes.ts";
 import { convertNames } from "./convert-names.ts";
 import { ALL_CHUNKS_TIMEOUT_MS, ConflictError, MigrationSession } from "./migration-session.ts";

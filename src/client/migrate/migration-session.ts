@@ -1,10 +1,10 @@
 /** The session in which `kiseki migrate` talks to the node. It continues across a restart of the node. */
-import { pollUntil } from "../../common/async/poll.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { CHUNK_RELEASE_MAX } from "../../common/protocol/limits.ts";
-import type { Delta, RequestOf } from "../../common/protocol/messages.ts";
-import { isUnmigratedError } from "../../common/protocol/model/migration.ts";
-import type { CallOptions, CallResult, ClientRequestOp, NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_RELEASE_MAX } from "#common/protocol/limits.ts";
+import type { Delta, RequestOf } from "#common/protocol/messages.ts";
+import { isUnmigratedError } from "#common/protocol/model/migration.ts";
+import type { CallOptions, CallResult, ClientRequestOp, NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 /** The poll interval while the node runs a backup or another migration. */
 const PAUSE_MS = 500;

@@ -1,18 +1,18 @@
 /** One namespace during a migration: its records are in format 1 or in the current format, and the first byte of each says which. */
 
-import { FIRST_EPOCH } from "../crypto/epoch-keys.ts";
-import { FILE_ID_BYTES, type FileId } from "../crypto/file-id.ts";
-import { HmacSha256 } from "../crypto/hmac.ts";
-import { IntegrityError } from "../crypto/integrity-error.ts";
-import type { KeyRing } from "../crypto/key-ring.ts";
-import type { NamespaceKeys } from "../crypto/namespace-keys.ts";
-import { openRecord, sealRecord } from "../crypto/record-seal.ts";
-import { RecordFormatError } from "../fs/records/inode-record.ts";
-import { type KeyedRecord, pages } from "../fs/rewrite/rewrite-tools.ts";
-import { byteText } from "../../common/protocol/codec/byte-text.ts";
-import { COMMIT_ITEMS_MAX, ROOT_INO } from "../../common/protocol/limits.ts";
-import type { Check, Put } from "../../common/protocol/messages.ts";
-import { inodeOfKey, inodePrefix } from "../../common/protocol/model/record-keys.ts";
+import { FIRST_EPOCH } from "#client/crypto/epoch-keys.ts";
+import { FILE_ID_BYTES, type FileId } from "#client/crypto/file-id.ts";
+import { HmacSha256 } from "#client/crypto/hmac.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { openRecord, sealRecord } from "#client/crypto/record-seal.ts";
+import { RecordFormatError } from "#client/fs/records/inode-record.ts";
+import { type KeyedRecord, pages } from "#client/fs/rewrite/rewrite-tools.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { COMMIT_ITEMS_MAX, ROOT_INO } from "#common/protocol/limits.ts";
+import type { Check, Put } from "#common/protocol/messages.ts";
+import { inodeOfKey, inodePrefix } from "#common/protocol/model/record-keys.ts";
 import { Format1Records, isFormat1 } from "./format1/records.ts";
 import type { MigrationSession } from "./migration-session.ts";
 

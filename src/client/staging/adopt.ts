@@ -4,10 +4,10 @@
  * owner still uses it.
  */
 
-import { withTimeout } from "../../common/async/timeout.ts";
-import { warnAtStartup } from "../../common/process/lifecycle/startup-warnings.ts";
-import { printable } from "../../common/process/printable.ts";
-import { namespaceOf } from "../../common/protocol/model/snapshots.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { warnAtStartup } from "#common/process/lifecycle/startup-warnings.ts";
+import { printable } from "#common/process/printable.ts";
+import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import { type Dataset, newDataset } from "./dataset.ts";
 import type { ManifestFiles, Namespaces } from "./datasets.ts";
 import type { ServedDatasets } from "./serve/served-datasets.ts";

@@ -3,10 +3,10 @@ import { SQLiteError } from "bun:sqlite";
 import { createHash } from "node:crypto";
 import { existsSync, readdirSync, renameSync } from "node:fs";
 import { join } from "node:path";
-import { StagingError } from "../cache/disk/staging-error.ts";
-import type { Space } from "../cache/pool/space.ts";
-import { zeroizeFiles } from "../cache/pool/zeroize.ts";
-import { pathBytes } from "../../common/protocol/codec/path-text.ts";
+import { StagingError } from "#client/cache/disk/staging-error.ts";
+import type { Space } from "#client/cache/pool/space.ts";
+import { zeroizeFiles } from "#client/cache/pool/zeroize.ts";
+import { pathBytes } from "#common/protocol/codec/path-text.ts";
 import { INLINE_SUFFIX } from "./manifest/inline-file.ts";
 import { type DatasetName, Manifest } from "./manifest/manifest.ts";
 

@@ -14,8 +14,8 @@
  * the data and frees its space.
  */
 
-import { StagingError } from "../cache/disk/staging-error.ts";
-import type { BackingFile, StagedImages } from "../cache/images/backing-file.ts";
+import { StagingError } from "#client/cache/disk/staging-error.ts";
+import type { BackingFile, StagedImages } from "#client/cache/images/backing-file.ts";
 import { adoptDatasets, warnOfCorrupt } from "./adopt.ts";
 import { abortable } from "./canonical/abortable.ts";
 import { PoolFiles } from "./data/pool-files.ts";

@@ -1,10 +1,10 @@
 /** The parts of a client that staging uses. */
-import type { StagingDisk } from "../cache/disk/staging-disk.ts";
-import type { BlockArena } from "../cache/memory/block-arena.ts";
-import type { Pool } from "../cache/pool/pool.ts";
-import type { ChunkRef } from "../crypto/chunk-seal.ts";
-import type { KeyRing } from "../crypto/key-ring.ts";
-import type { Logger } from "../../common/log.ts";
+import type { StagingDisk } from "#client/cache/disk/staging-disk.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import type { Pool } from "#client/cache/pool/pool.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import type { Logger } from "#common/log.ts";
 import type { AnyCalls } from "./any-calls.ts";
 import type { CalledNamespaces, Namespaces } from "./datasets.ts";
 import type { MountedTree } from "./fetch/links.ts";

@@ -1,8 +1,9 @@
 /** Replies with EIO in place of a mount process that has died. */
-import { read, setNonBlocking, write } from "../../../ffi/libc/libc.ts";
-import { fuse_in_header, fuse_out_header } from "../../../ffi/libfuse3/kernel.ts";
-import { failedResponse, resendNotification } from "../fuse/invalidate/notifications.ts";
-import { RequestReader } from "../fuse/wire/requests.ts";
+
+import { failedResponse, resendNotification } from "#client/fuse/invalidate/notifications.ts";
+import { RequestReader } from "#client/fuse/wire/requests.ts";
+import { read, setNonBlocking, write } from "#ffi/libc/libc.ts";
+import { fuse_in_header, fuse_out_header } from "#ffi/libfuse3/kernel.ts";
 
 /** Largest gap between consecutively read request ids: the kernel counts in twos, and queues at most a few thousand. */
 const UNNOTED_NUMBERS = 8_192;

@@ -5,13 +5,13 @@
  */
 
 import { openSync, statSync } from "node:fs";
-import { EAGAIN } from "../../../ffi/libc/constants.ts";
-import { LibcError } from "../../../ffi/libc/errors.ts";
-import { sendDescriptors } from "../../../ffi/libc/fd-passing.ts";
-import { Ticker } from "../../common/async/ticker.ts";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { withSocketPath } from "../../common/process/socket-path.ts";
+import { Ticker } from "#common/async/ticker.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { EAGAIN } from "#ffi/libc/constants.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { sendDescriptors } from "#ffi/libc/fd-passing.ts";
 
 /** How often the socket is checked for a new holder. */
 const WATCH_MS = 1_000;

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { END_OF_FILE } from "../../common/protocol/model/lock-ranges.ts";
+import { END_OF_FILE } from "#common/protocol/model/lock-ranges.ts";
 import { KeptLocks } from "./kept-locks.ts";
 import { KeptText } from "./kept-text.ts";
 

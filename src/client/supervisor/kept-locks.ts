@@ -2,8 +2,8 @@
  * The locks and delegations of a mount, in memory that the next process reads if this one dies. Each has a slot of fixed size, so a change costs the
  * same however many are held. A slot's flags are written last: a crash leaves it whole or free.
  */
-import type { LockNotes, NotedLock, NotedLocks } from "../fs/posix/crash-notes.ts";
-import type { Position } from "../../common/protocol/model/lock-ranges.ts";
+import type { LockNotes, NotedLock, NotedLocks } from "#client/fs/posix/crash-notes.ts";
+import type { Position } from "#common/protocol/model/lock-ranges.ts";
 import { KeptText } from "./kept-text.ts";
 
 /** The first word. Values below SLOTS belong to the KeptText with JSON of releases 0.1.0 and 0.2.0, which reads zeros as no locks. */

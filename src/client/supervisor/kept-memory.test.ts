@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { NAMESPACE_SPAN } from "../fs/inodes/namespace.ts";
-import { StoreMemory } from "../../common/transport/rpc-client/rollback-detector.ts";
+import { NAMESPACE_SPAN } from "#client/fs/inodes/namespace.ts";
+import { StoreMemory } from "#common/transport/rpc-client/rollback-detector.ts";
 import { KeptMemory } from "./kept-memory.ts";
 
 const [OLD, NEW, CLOSED, FENCED] = [NAMESPACE_SPAN + 2, NAMESPACE_SPAN + 3, NAMESPACE_SPAN + 4, NAMESPACE_SPAN + 5];

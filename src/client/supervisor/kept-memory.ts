@@ -19,20 +19,20 @@
  * readable.
  */
 import { fstatSync } from "node:fs";
-import { lockMemory } from "../../../ffi/libc/protect.ts";
-import { SharedMemory } from "../../../ffi/libc/shared-memory.ts";
-import type { KnownStoreFile } from "../cache/pool/known-store.ts";
-import type { MountConfig } from "../../common/config/mount-config.ts";
-import type { Credentials } from "../crypto/credentials.ts";
-import type { FullKeyMaterial } from "../crypto/key-ring.ts";
-import { NAMESPACE_SPAN } from "../fs/inodes/namespace.ts";
-import type { CrashNotes, NotedHandle, NotedLocks } from "../fs/posix/crash-notes.ts";
-import { type IndexedSnapshot, type ShownIndex, SNAPSHOT_INDEX_MIN } from "../fs/snapshots/snapshot-directories.ts";
-import type { SessionNotes } from "../fuse/loop/session-notes.ts";
-import type { HandedModes } from "../fuse/passthrough/io-modes.ts";
-import { KNOWN_INODES_BYTES } from "../fuse/wire/known-inodes.ts";
-import { KIB, MIB } from "../../common/protocol/limits.ts";
-import type { TlsIdentity } from "../../common/transport/transport.ts";
+import type { KnownStoreFile } from "#client/cache/pool/known-store.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import type { FullKeyMaterial } from "#client/crypto/key-ring.ts";
+import { NAMESPACE_SPAN } from "#client/fs/inodes/namespace.ts";
+import type { CrashNotes, NotedHandle, NotedLocks } from "#client/fs/posix/crash-notes.ts";
+import { type IndexedSnapshot, type ShownIndex, SNAPSHOT_INDEX_MIN } from "#client/fs/snapshots/snapshot-directories.ts";
+import type { SessionNotes } from "#client/fuse/loop/session-notes.ts";
+import type { HandedModes } from "#client/fuse/passthrough/io-modes.ts";
+import { KNOWN_INODES_BYTES } from "#client/fuse/wire/known-inodes.ts";
+import type { MountConfig } from "#common/config/mount-config.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import { lockMemory } from "#ffi/libc/protect.ts";
+import { SharedMemory } from "#ffi/libc/shared-memory.ts";
 import { END, IS_OVER_AT, LISTENER_AT, MEMORY_NAME } from "./descriptors.ts";
 import { KeptLocks } from "./kept-locks.ts";
 import { KeptText } from "./kept-text.ts";

@@ -3,9 +3,9 @@
  * layout cannot change. All functions throw the system's errors.
  */
 import { closeSync, fstatSync, openSync, readSync, writeSync } from "node:fs";
-import { SEEK_DATA, SEEK_HOLE } from "../../../ffi/libc/constants.ts";
-import { seek, tryLock } from "../../../ffi/libc/flock.ts";
-import { HIDDEN, isRunning, startTicksOf } from "../../common/process/system/start-ticks.ts";
+import { HIDDEN, isRunning, startTicksOf } from "#common/process/system/start-ticks.ts";
+import { SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
+import { seek, tryLock } from "#ffi/libc/flock.ts";
 import { END, IS_OVER_AT, LISTENER_AT, PROCESS_AT } from "./descriptors.ts";
 
 /** The pid in 32 bits, then the start time in 48. */

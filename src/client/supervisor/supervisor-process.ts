@@ -5,12 +5,12 @@
  * To a service manager or a foreground shell, the supervisor represents the mount: it lives as long, and terminating it unmounts.
  */
 
-import { signalParentsEnd } from "../../../ffi/libc/protect.ts";
-import { pollUntil } from "../../common/async/poll.ts";
-import { backoffMs } from "../../common/async/backoff.ts";
-import { ExitStatus } from "../../common/process/failure.ts";
-import { sameProgram } from "../../common/process/lifecycle/own-command.ts";
-import { isBlockedZombie, isZombie, startTicksOf } from "../../common/process/system/start-ticks.ts";
+import { backoffMs } from "#common/async/backoff.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { ExitStatus } from "#common/process/failure.ts";
+import { sameProgram } from "#common/process/lifecycle/own-command.ts";
+import { isBlockedZombie, isZombie, startTicksOf } from "#common/process/system/start-ticks.ts";
+import { signalParentsEnd } from "#ffi/libc/protect.ts";
 import { DEVICE_FD, END, IS_OVER_AT, KEPT_FD, LISTENER_AT } from "./descriptors.ts";
 import { discardMemory, headerWord, isOver, lockAsSupervisor, noteProcess } from "./memory-header.ts";
 
@@ -172,7 +172,7 @@ export class SupervisorProcess {
 
   /** `exitCode`: of the last process. */
   async #giveUp(exitCode: number | null): Promise<number> {
-    const { createLogger } = await import("../../common/log.ts");
+    const { createLogger } = await import("#common/log.ts");
     createLogger("info").fatal(
       { mountpoint: this.#mountpoint, failures: FAILURES_MAX },
       `the mount's process died repeatedly and will not be restarted: unmount it (kiseki umount --force ${this.#mountpoint}) and mount it again`,

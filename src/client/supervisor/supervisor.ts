@@ -3,14 +3,14 @@
  * at the end. For a foreground mount, or after a crash, the supervisor is the parent process.
  */
 
-import { sendDescriptor } from "../../../ffi/libc/fd-passing.ts";
-import { pollUntil } from "../../common/async/poll.ts";
-import { Ticker } from "../../common/async/ticker.ts";
-import type { Logger } from "../../common/log.ts";
-import { sameProgram } from "../../common/process/lifecycle/own-command.ts";
-import { findRuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { withSocketPath } from "../../common/process/socket-path.ts";
-import { startTicksOf } from "../../common/process/system/start-ticks.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { Ticker } from "#common/async/ticker.ts";
+import type { Logger } from "#common/log.ts";
+import { sameProgram } from "#common/process/lifecycle/own-command.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { startTicksOf } from "#common/process/system/start-ticks.ts";
+import { sendDescriptor } from "#ffi/libc/fd-passing.ts";
 import type { KeptMemory } from "./kept-memory.ts";
 
 /** Polling interval for a supervisor that is not this process's child. */

@@ -1,10 +1,10 @@
 /** Compares and copies owners, modes, times, extended attributes and ACLs. */
 
-import { isAclName } from "../fs/posix/acl.ts";
-import type { Timestamp } from "../fs/posix/clock.ts";
-import { Errno } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
+import { isAclName } from "#client/fs/posix/acl.ts";
+import type { Timestamp } from "#client/fs/posix/clock.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { EntryError, endsRun, fromSource, reasonOf } from "./failures.ts";
 import type { SyncOptions } from "./run.ts";
 import { type AttributeChange, type Directory, errnoOf, ignoring, type Stat, type Tree, type TreeNode, textOf, typeOf } from "./tree.ts";

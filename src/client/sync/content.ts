@@ -5,7 +5,7 @@
  * A copy resumes from the size of its partial file, without any other state. It is divided into steps, and writes into one only when all
  * before the previous one are durable. So even after a power failure only the last two steps are in doubt, and those are compared.
  */
-import { CHUNK_MAX_BYTES, MIB } from "../../common/protocol/limits.ts";
+import { CHUNK_MAX_BYTES, MIB } from "#common/protocol/limits.ts";
 import { changedError, fromSource, isUnreadable } from "./failures.ts";
 import type { Run } from "./run.ts";
 import type { Buffers } from "./slots.ts";

@@ -2,9 +2,9 @@
  * Deletes the entries in removals.ts, and gives the waiting copies their names. Excluded entries stay, and so do their directories.
  * A first pass changes nothing. It finds the obstacles and counts, so that a run deletes all or nothing wherever that can be foreseen.
  */
-import { Errno } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { copyAttributes, directoryAttributes } from "./attributes.ts";
 import { EntryError, fromSource } from "./failures.ts";
 import { discardEntry } from "./leftovers.ts";

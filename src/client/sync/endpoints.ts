@@ -2,12 +2,12 @@
 
 import { lstatSync, realpathSync, statSync } from "node:fs";
 import { mkdir } from "node:fs/promises";
-import { Errno } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { basename, dirname, pathBytes, pathText } from "../../common/protocol/codec/path-text.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { basename, dirname, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 import { reasonOf } from "./failures.ts";
 import { followLinks, traceLinks } from "./follow-links.ts";
 import { openLocalDirectory } from "./local-tree.ts";

@@ -1,5 +1,5 @@
 /** Decides what an entry other than a directory needs: nothing, new attributes, a hard link or a copy. */
-import { FileType } from "../fs/records/inode-record.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { attributesOf, copyAttributes, hasAttributes, isSameTime } from "./attributes.ts";
 import { hasSameBytes } from "./content.ts";
 import { changedError, despiteRaces, fromSource, isUnreadable } from "./failures.ts";

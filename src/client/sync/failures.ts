@@ -1,8 +1,9 @@
 /** The kinds of errors in a sync: those of one entry, races, and those that end the run. */
-import { errorText } from "../../../ffi/libc/inodes.ts";
-import { Errno, FsError } from "../fs/posix/errno.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { NodeError, TransportError } from "../../common/protocol/errors.ts";
+
+import { Errno, FsError } from "#client/fs/posix/errno.ts";
+import { messageOf } from "#common/message-of.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import { errorText } from "#ffi/libc/inodes.ts";
 import { errnoOf } from "./tree.ts";
 
 export type Side = "source" | "destination";

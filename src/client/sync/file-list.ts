@@ -2,7 +2,7 @@
  * The paths of --files-from, with the rules of `rsync -a`. A path brings the directories above it. A directory brings its own entries if its
  * path ends in a slash, and everything below it only with --recursive.
  */
-import type { Name } from "../fs/posix/vfs.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
 import { childPath, parentPath } from "./scope.ts";
 
 const NO_NAMES: ReadonlySet<Name> = new Set();

@@ -2,8 +2,8 @@
  * --include and --exclude, with the patterns of rsync(1). The first rule that matches a path decides, and an excluded directory is not
  * entered. Two things are rclone's: {a,b} lists alternatives, and includes without any exclude select only what they match.
  */
-import type { Name } from "../fs/posix/vfs.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { nameOf } from "./tree.ts";
 
 export interface FilterRule {

@@ -1,7 +1,7 @@
 /** Resolves the symbolic links in a location's path, as a mount of its namespace or snapshot would, but never out of it. */
-import type { Attr, Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import type { Attr, Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { formatLocation, type GivenLocation, type Location } from "./location.ts";
 import type { OpenNamespaces } from "./open-locations.ts";
 import { textOf } from "./tree.ts";

@@ -1,8 +1,8 @@
 /** Gets a copy into a destination that has space for the result, but not for old and new entries together. */
 
-import { Errno } from "../fs/posix/errno.ts";
-import { FileType } from "../fs/records/inode-record.ts";
-import { MIB } from "../../common/protocol/limits.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { deleteRemovals } from "./deletion.ts";
 import { Entries } from "./entries.ts";
 import { fromSource, isFull } from "./failures.ts";

@@ -1,7 +1,7 @@
 /** Remembers the files that have several names, until a walk has met them all. */
 
-import type { Name } from "../fs/posix/vfs.ts";
-import { Serial } from "../../common/async/serial.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { Serial } from "#common/async/serial.ts";
 import { PathScope } from "./scope.ts";
 import type { Stat } from "./tree.ts";
 

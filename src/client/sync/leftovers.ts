@@ -1,7 +1,7 @@
 /** Discards the partial entries (partial-names.ts) that no run will complete. */
-import { Errno } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { endsRun, fromSource } from "./failures.ts";
 import { keyOfPartial, resumableName, uniqueName } from "./partial-names.ts";
 import type { Run } from "./run.ts";

@@ -1,5 +1,5 @@
 /** Directories that ignore case, as on exFAT, SMB shares and ext4 with casefold. Two names can lead to one entry there. */
-import type { Name } from "../fs/posix/vfs.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
 import { keyOfPartial, uniqueName } from "./partial-names.ts";
 import { type Directory, type ListedName, textOf } from "./tree.ts";
 

@@ -1,6 +1,6 @@
 /** Creates the further names of a file in the destination. */
-import { Errno } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
 import { despiteRaces, EntryError } from "./failures.ts";
 import { HardLinks, type LinkGroup } from "./hard-links.ts";
 import { type Entry, publish } from "./new-entry.ts";

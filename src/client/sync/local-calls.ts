@@ -1,6 +1,6 @@
 /** The blocking calls of a local tree, which run on the main thread or in a Worker. Paths have one character for each byte. */
 import * as fs from "node:fs";
-import * as libc from "../../../ffi/libc/inodes.ts";
+import * as libc from "#ffi/libc/inodes.ts";
 
 function bytes(path: string): Buffer {
   return Buffer.from(path, "latin1");

@@ -1,7 +1,7 @@
 /** Where a local directory lies in the mount table. That shows its path within its filesystem, which no bind mount changes. */
 import { existsSync, readdirSync, readlinkSync } from "node:fs";
-import type { Name } from "../fs/posix/vfs.ts";
-import { type MountEntry, mountOf, readMounts } from "../../common/process/system/mountinfo.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { type MountEntry, mountOf, readMounts } from "#common/process/system/mountinfo.ts";
 import { foldCase, swapCase } from "./letter-case.ts";
 import { nameOf, textOf } from "./tree.ts";
 

@@ -2,7 +2,7 @@
  * Runs the slow calls of local trees in Workers. The runtime's own pool has only a thread for each core, and no calls for extended
  * attributes or exact times.
  */
-import { workerUrl } from "../../common/worker-url.ts";
+import { workerUrl } from "#common/worker-url.ts";
 import type { ArgumentsOf, CallName, ResultOf } from "./local-calls.ts";
 import type { CallRequest, CallResponse } from "./local-worker.ts";
 

@@ -6,16 +6,16 @@
  */
 
 import { constants, openSync, statfsSync } from "node:fs";
-import { O_CLOEXEC, SEEK_DATA, SEEK_HOLE } from "../../../ffi/libc/constants.ts";
-import { type InodeStatus, O_PATH } from "../../../ffi/libc/inodes.ts";
-import { LINEAGE_XATTR, type Lineage, lineageSchema, NO_LINEAGE } from "../control/lineage.ts";
-import { isAclName } from "../fs/posix/acl.ts";
-import { Errno, FsError } from "../fs/posix/errno.ts";
-import { type Name, RESERVED_NAME } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
-import { numberOf } from "../fs/volume-table.ts";
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { KIB, ROOT_INO } from "../../common/protocol/limits.ts";
+import { LINEAGE_XATTR, type Lineage, lineageSchema, NO_LINEAGE } from "#client/control/lineage.ts";
+import { isAclName } from "#client/fs/posix/acl.ts";
+import { Errno, FsError } from "#client/fs/posix/errno.ts";
+import { type Name, RESERVED_NAME } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { numberOf } from "#client/fs/volume-table.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { KIB, ROOT_INO } from "#common/protocol/limits.ts";
+import { O_CLOEXEC, SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
+import { type InodeStatus, O_PATH } from "#ffi/libc/inodes.ts";
 import { type ArgumentsOf, type CallName, callHere, type ResultOf } from "./local-calls.ts";
 import { LocalPosition } from "./local-position.ts";
 import { callInThread } from "./local-threads.ts";

@@ -1,8 +1,8 @@
 /** The syntax kiseki://NAMESPACE[@SNAPSHOT]/PATH. The path is taken literally: nothing in it is percent-encoded. */
-import type { Name } from "../fs/posix/vfs.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { NAMESPACE_NAME_PATTERN } from "../../common/protocol/limits.ts";
-import { SNAPSHOT_NAME_PATTERN } from "../../common/protocol/model/snapshots.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { SNAPSHOT_NAME_PATTERN } from "#common/protocol/model/snapshots.ts";
 import { nameOf, textOf } from "./tree.ts";
 
 const NAME_MAX_BYTES = 255;

@@ -1,5 +1,5 @@
 /** The names of a directory of any size, in 8 bytes each. It holds their hashes, so it can be wrong only by claiming to have a name. */
-import type { Name } from "../fs/posix/vfs.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
 
 const INITIAL_CAPACITY = 16;
 

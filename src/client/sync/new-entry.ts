@@ -1,7 +1,7 @@
 /** Creates the copy of an entry other than a directory under a partial name, and renames it when it is complete. */
-import { Errno, FsError } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
+import { Errno, FsError } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { attributesOf, copyAttributes } from "./attributes.ts";
 import { copyContent, PART_BYTES, resumeOffset, type Source } from "./content.ts";
 import { changedError, type EntryError, endsRun, fromSource, isCutOff, isRace } from "./failures.ts";

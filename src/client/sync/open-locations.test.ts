@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { TestNode } from "../../node/testing/node.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { parseLocation } from "./location.ts";
 import { TestTenant } from "./testing/tenant.ts";
 

@@ -1,19 +1,19 @@
 /** Opens the namespaces of some locations in one client, without a mount or a disk cache, and resolves their paths. */
 
-import { useSnapshot } from "../assembly/use-snapshot.ts";
-import { refuseOutsideGrant } from "../assembly/within-grant.ts";
-import { applyExpiry } from "../assembly/filesystem/expiry-gate.ts";
-import type { FilesystemJob } from "../assembly/filesystem/filesystem-job.ts";
-import { type OpenedFilesystem, openFilesystem } from "../assembly/filesystem/open-filesystem.ts";
-import type { SealedGrant } from "../crypto/grant-keys.ts";
-import { openRoot } from "../fs/inodes/open-namespace.ts";
-import { Errno, isStale } from "../fs/posix/errno.ts";
-import { type Attr, RESERVED_NAME } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
-import { isGoneFromNode } from "../fs/shard/node-calls.ts";
-import { recordedRetention } from "../fs/trash/recorded-retention.ts";
-import type { Volume } from "../fs/volume.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { applyExpiry } from "#client/assembly/filesystem/expiry-gate.ts";
+import type { FilesystemJob } from "#client/assembly/filesystem/filesystem-job.ts";
+import { type OpenedFilesystem, openFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
+import { useSnapshot } from "#client/assembly/use-snapshot.ts";
+import { refuseOutsideGrant } from "#client/assembly/within-grant.ts";
+import type { SealedGrant } from "#client/crypto/grant-keys.ts";
+import { openRoot } from "#client/fs/inodes/open-namespace.ts";
+import { Errno, isStale } from "#client/fs/posix/errno.ts";
+import { type Attr, RESERVED_NAME } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { isGoneFromNode } from "#client/fs/shard/node-calls.ts";
+import { recordedRetention } from "#client/fs/trash/recorded-retention.ts";
+import type { Volume } from "#client/fs/volume.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { formatLocation, type Location } from "./location.ts";
 import { ignoring, typeOf } from "./tree.ts";
 import { EmptyDirectory, VfsDirectory, VfsTree } from "./vfs-tree.ts";

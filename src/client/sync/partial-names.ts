@@ -3,7 +3,7 @@
  * the final path, so each shard knows its own leftovers.
  */
 import { createHash, randomBytes } from "node:crypto";
-import type { Name } from "../fs/posix/vfs.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
 import { keyOf } from "./scope.ts";
 import type { Stat } from "./tree.ts";
 

@@ -1,7 +1,7 @@
 /** The space that is left below the quotas of a namespace and of its tenant. */
-import { excludesSnapshots } from "../admin/namespace-limits.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { excludesSnapshots } from "#client/admin/namespace-limits.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 export interface Space {
   bytes: number;

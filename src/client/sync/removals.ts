@@ -1,5 +1,5 @@
 /** The entries that a walk has found to delete, as a tree of their directories. deletion.ts deletes them. */
-import type { Name } from "../fs/posix/vfs.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
 import type { ListedName } from "./tree.ts";
 
 export interface Removal extends ListedName {

@@ -1,6 +1,6 @@
 /** Estimates whether a restore fits the quotas. It shares the snapshot's chunks, so it needs space only for records, except in a volume. */
-import { INLINE_FILE_MAX_BYTES } from "../fs/read/small-files.ts";
-import { KIB } from "../../common/protocol/limits.ts";
+import { INLINE_FILE_MAX_BYTES } from "#client/fs/read/small-files.ts";
+import { KIB } from "#common/protocol/limits.ts";
 import type { QuotasLeft, Space } from "./quotas.ts";
 
 /** Bounds on the records of one entry, without its content. */

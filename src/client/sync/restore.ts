@@ -1,7 +1,7 @@
 /** Makes a path of the live tree equal to the same path in a snapshot: a sync within one namespace, which moves no chunks. */
 
-import type { Attr, Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
+import type { Attr, Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { type Location, parentOf } from "./location.ts";
 import type { OpenNamespaces } from "./open-locations.ts";
 import { isLimited, quotasLeft } from "./quotas.ts";

@@ -1,13 +1,13 @@
 /** The state that all walks of one sync share: options, counts, limits, and the treatment of failures. */
 
-import { raiseOpenFilesLimit } from "../../../ffi/libc/rlimit.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
-import { Pace } from "../fs/rewrite/pace.ts";
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { CHUNK_MAX_BYTES, KIB } from "../../common/protocol/limits.ts";
-import { Serial } from "../../common/async/serial.ts";
-import { Slots } from "../../common/async/slots.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { Pace } from "#client/fs/rewrite/pace.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { Serial } from "#common/async/serial.ts";
+import { Slots } from "#common/async/slots.ts";
+import { CHUNK_MAX_BYTES, KIB } from "#common/protocol/limits.ts";
+import { raiseOpenFilesLimit } from "#ffi/libc/rlimit.ts";
 import { EntryError, endsRun, reasonOf, type Side } from "./failures.ts";
 import type { FileList } from "./file-list.ts";
 import { Filter } from "./filter.ts";

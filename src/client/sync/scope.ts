@@ -1,5 +1,5 @@
 /** The part of a tree that one walk works on, and the division of a tree into shards. */
-import type { Name } from "../fs/posix/vfs.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
 
 export interface Shard {
   /** From 1 to `count`. */

@@ -1,5 +1,5 @@
 /** Bounds on the work in progress. */
-import { Slots } from "../../common/async/slots.ts";
+import { Slots } from "#common/async/slots.ts";
 
 const SLICE_MS = 10;
 

@@ -1,8 +1,8 @@
 /** Walks of the source alone. */
 
-import { batchesOf } from "../../common/async/batches.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { batchesOf } from "#common/async/batches.ts";
 import { EntryError, fromSource } from "./failures.ts";
 import type { FileList } from "./file-list.ts";
 import { countEntry } from "./garbage.ts";

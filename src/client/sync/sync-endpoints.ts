@@ -1,10 +1,10 @@
 /** `kiseki sync` without its arguments and output: refuses what would destroy data, creates the destination, and syncs. */
 
 import { statSync } from "node:fs";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { dirname, pathBytes } from "../../common/protocol/codec/path-text.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { dirname, pathBytes } from "#common/protocol/codec/path-text.ts";
 import { attributesOf, copyAttributes } from "./attributes.ts";
 import { type Endpoint, formatEndpoint, nearestExisting, type OpenSource, openDestination, openSource } from "./endpoints.ts";
 import type { OpenNamespaces } from "./open-locations.ts";

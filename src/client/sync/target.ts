@@ -2,9 +2,9 @@
  * Chooses the name of an entry's copy. No rename exchanges a file for a directory, so the old entry has to be deleted. The copy then waits
  * under a partial name, where it is also verified, until the run may delete.
  */
-import { Errno } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { EntryError, isUnreadable } from "./failures.ts";
 import type { OtherCase } from "./letter-case.ts";
 import { waitingName } from "./partial-names.ts";

@@ -4,11 +4,11 @@
  * Every call takes an open directory and one name, and none follows a symbolic link. So a path has no length limit, and no link or name can
  * lead out of a tree. A failure is an error with an `errno`.
  */
-import type { Timestamp } from "../fs/posix/clock.ts";
-import { FsError } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
-import { pathBytes, pathText } from "../../common/protocol/codec/path-text.ts";
+import type { Timestamp } from "#client/fs/posix/clock.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 
 export interface Stat {
   /** Equal for the hard links of one file. */

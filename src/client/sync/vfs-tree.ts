@@ -1,19 +1,19 @@
 /** A namespace or snapshot as a tree, without a mount. It checks no permission: credentials give access to a whole namespace. */
 
-import { ancestorsOf, identitiesOf } from "../assembly/filesystem/lineage.ts";
-import type { OpenedFilesystem } from "../assembly/filesystem/open-filesystem.ts";
-import type { Filesystem } from "../fs/filesystem.ts";
-import { newRoot } from "../fs/inodes/open-namespace.ts";
-import { now } from "../fs/posix/clock.ts";
-import { Errno, FsError } from "../fs/posix/errno.ts";
-import { type Attr, type Caller, type HandleId, type Name, OpenFlag, RESERVED_NAME, Whence } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
-import { hasSameContent, type StoredFile } from "../fs/snapshots/same-content.ts";
-import { SYNTHETIC_INO_MIN } from "../fs/snapshots/snapshot-directories.ts";
-import { numberOf } from "../fs/volume-table.ts";
-import { MIB, ROOT_INO } from "../../common/protocol/limits.ts";
-import { namespaceOf } from "../../common/protocol/model/snapshots.ts";
-import { Serial } from "../../common/async/serial.ts";
+import { ancestorsOf, identitiesOf } from "#client/assembly/filesystem/lineage.ts";
+import type { OpenedFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
+import type { Filesystem } from "#client/fs/filesystem.ts";
+import { newRoot } from "#client/fs/inodes/open-namespace.ts";
+import { now } from "#client/fs/posix/clock.ts";
+import { Errno, FsError } from "#client/fs/posix/errno.ts";
+import { type Attr, type Caller, type HandleId, type Name, OpenFlag, RESERVED_NAME, Whence } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { hasSameContent, type StoredFile } from "#client/fs/snapshots/same-content.ts";
+import { SYNTHETIC_INO_MIN } from "#client/fs/snapshots/snapshot-directories.ts";
+import { numberOf } from "#client/fs/volume-table.ts";
+import { Serial } from "#common/async/serial.ts";
+import { MIB, ROOT_INO } from "#common/protocol/limits.ts";
+import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import { quotasLeft } from "./quotas.ts";
 import {
   type AttributeChange,

@@ -4,9 +4,9 @@
  *
  * It works on a bounded number of entries, however large a directory is. It deletes none, but adds them to the run's removals.
  */
-import { Errno } from "../fs/posix/errno.ts";
-import type { Name } from "../fs/posix/vfs.ts";
-import { FileType } from "../fs/records/inode-record.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { type Attributes, copyAttributes, directoryAttributes, hasAttributes } from "./attributes.ts";
 import { changedError, EntryError, fromSource } from "./failures.ts";
 import { discardOutdated, discardUnchanged, isOwnPartial } from "./leftovers.ts";

@@ -1,5 +1,5 @@
 /** A limited number of equal buffers, allocated on demand, with a FIFO queue of waiters. */
-import { dropPages } from "../../../ffi/libc/memory.ts";
+import { dropPages } from "#ffi/libc/memory.ts";
 
 export class BufferPool {
   readonly #countMax: number;

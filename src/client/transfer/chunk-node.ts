@@ -1,6 +1,6 @@
 /** The storage node's operations on encrypted chunks, as src/client/transfer uses them. */
-import type { BodyMac } from "../../common/protocol/fabric/body-mac.ts";
-import type { BodySink } from "../../common/protocol/frame.ts";
+import type { BodyMac } from "#common/protocol/fabric/body-mac.ts";
+import type { BodySink } from "#common/protocol/frame.ts";
 
 /** A sink that verifies its content at the end. */
 export interface CheckedSink extends BodySink {

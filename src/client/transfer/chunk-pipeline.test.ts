@@ -1,9 +1,9 @@
 import { beforeEach, expect, test } from "bun:test";
-import { IntegrityError } from "../crypto/integrity-error.ts";
-import { KeyRing } from "../crypto/key-ring.ts";
-import { TransportError } from "../../common/protocol/errors.ts";
-import type { BodySink } from "../../common/protocol/frame.ts";
-import { BLOCK_BYTES } from "../../common/protocol/limits.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { KeyRing } from "#client/crypto/key-ring.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import type { BodySink } from "#common/protocol/frame.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { ChunkNode } from "./chunk-node.ts";
 import { ChunkPipeline } from "./chunk-pipeline.ts";
 

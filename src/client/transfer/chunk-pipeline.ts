@@ -4,7 +4,7 @@
  *
  * A put or get owns its cells while it runs.
  */
-import { ChunkOpener } from "../crypto/chunk-opener.ts";
+import { ChunkOpener } from "#client/crypto/chunk-opener.ts";
 import {
   blockBytes,
   blockCount,
@@ -13,11 +13,11 @@ import {
   sealChunk,
   sealedBlockRange,
   sealedChunkBytes,
-} from "../crypto/chunk-seal.ts";
-import { IntegrityError } from "../crypto/integrity-error.ts";
-import type { KeyRing } from "../crypto/key-ring.ts";
-import { NodeError, TransportError } from "../../common/protocol/errors.ts";
-import { BLOCK_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../common/protocol/limits.ts";
+} from "#client/crypto/chunk-seal.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import { BLOCK_BYTES, SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { BufferPool } from "./buffer-pool.ts";
 import type { ChunkNode, ServerAddress } from "./chunk-node.ts";
 

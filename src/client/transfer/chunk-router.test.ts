@@ -1,8 +1,8 @@
 /** The router's rules, on virtual time. server-list.test.ts has real connections. */
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
 import { createHash } from "node:crypto";
-import { IntegrityError } from "../crypto/integrity-error.ts";
-import { NodeError, TransportError } from "../../common/protocol/errors.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
 import { attemptMs, ChunkRouter } from "./chunk-router.ts";
 import { TransferCounts } from "./transfer-counts.ts";
 

@@ -5,9 +5,9 @@
  * the servers in turn. The tenant's owner is the last resort, and has the last word on whether a chunk exists or fits a quota.
  */
 
-import { IntegrityError } from "../crypto/integrity-error.ts";
-import { NodeError, type NodeErrorCode, TransportError } from "../../common/protocol/errors.ts";
-import type { ChunkServer } from "../../common/protocol/messages.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { NodeError, type NodeErrorCode, TransportError } from "#common/protocol/errors.ts";
+import type { ChunkServer } from "#common/protocol/messages.ts";
 import type { ServerAddress } from "./chunk-node.ts";
 import { ServerHealth, type ServerHealthOptions, ServerState } from "./server-health.ts";
 import { ServerRing } from "./server-ring.ts";

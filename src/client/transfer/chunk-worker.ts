@@ -1,6 +1,6 @@
 /** A Worker that moves chunks: its own connections, its own keys, the shared arena. TransferPool starts it. */
-import { KeyRing, wipeMaterial } from "../crypto/key-ring.ts";
-import { ReplySlots } from "../../common/process/reply-slots.ts";
+import { KeyRing, wipeMaterial } from "#client/crypto/key-ring.ts";
+import { ReplySlots } from "#common/process/reply-slots.ts";
 import { ChunkPipeline, SMALL_BLOCKS_MAX } from "./chunk-pipeline.ts";
 import { ThreadConnections } from "./thread-connections.ts";
 import { TransferCounts } from "./transfer-counts.ts";

@@ -1,9 +1,9 @@
 /** The routes over a fabric that a thread tries to one server: pairs of a local port and one that the server offers now. */
-import { messageOf } from "../../common/message-of.ts";
-import type { FabricOptions } from "../../common/protocol/fabric/options.ts";
-import { type FabricProvider, fabricProvider, sourceOf } from "../../common/protocol/fabric/providers.ts";
-import type { FabricOffer } from "../../common/protocol/messages.ts";
-import type { FabricLibraries } from "../../common/transport/rdma/fabric-libraries.ts";
+import { messageOf } from "#common/message-of.ts";
+import type { FabricOptions } from "#common/protocol/fabric/options.ts";
+import { type FabricProvider, fabricProvider, sourceOf } from "#common/protocol/fabric/providers.ts";
+import type { FabricOffer } from "#common/protocol/messages.ts";
+import type { FabricLibraries } from "#common/transport/rdma/fabric-libraries.ts";
 
 /** Server ports tried from one local port. An unreachable one costs seconds. */
 const DOMAINS_TRIED = 2;

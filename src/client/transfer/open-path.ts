@@ -1,7 +1,7 @@
 /** One life of an RdmaPath over one route, and the handshake that opens it. */
-import { BodyMac } from "../../common/protocol/fabric/body-mac.ts";
-import { KIB, MAC_KEY_BYTES } from "../../common/protocol/limits.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { BodyMac } from "#common/protocol/fabric/body-mac.ts";
+import { KIB, MAC_KEY_BYTES } from "#common/protocol/limits.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { FabricCandidate } from "./fabric-candidates.ts";
 import type { FabricLink, ThreadFabric } from "./thread-fabric.ts";
 

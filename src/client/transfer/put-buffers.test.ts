@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
-import { BlockArena } from "../cache/memory/block-arena.ts";
-import { MIB } from "../../common/protocol/limits.ts";
+import { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { PutBuffers } from "./put-buffers.ts";
 
 beforeEach(() => jest.useFakeTimers());

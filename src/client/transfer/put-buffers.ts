@@ -3,7 +3,7 @@
  * their number limits the chunks in flight. A few are always there. Each further one takes the place of as much of L1, and is given
  * back when it is idle, so the mount's memory stays within cache_l1_max.
  */
-import { SEALED_CHUNK_MAX_BYTES } from "../../common/protocol/limits.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 
 /**
  * For all Workers together. A node writes four of a tenant's chunks to its disk at a time, and they tend to complete together, so the disk

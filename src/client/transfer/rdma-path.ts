@@ -4,15 +4,15 @@
  * copied and then authenticated, and an upload is checked by its MAC. After a fabric failure, the caller repeats the request over TLS.
  */
 
-import { withTimeout } from "../../common/async/timeout.ts";
-import { backoffMs } from "../../common/async/backoff.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { NodeError, TransportError } from "../../common/protocol/errors.ts";
-import type { BodyMac } from "../../common/protocol/fabric/body-mac.ts";
-import { BLOCK_BYTES, TAG_BYTES } from "../../common/protocol/limits.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import type { MemoryRange } from "../../common/transport/rdma/free-ranges.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { backoffMs } from "#common/async/backoff.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { messageOf } from "#common/message-of.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import type { BodyMac } from "#common/protocol/fabric/body-mac.ts";
+import { BLOCK_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { MemoryRange } from "#common/transport/rdma/free-ranges.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { CheckedSink, ServerAddress } from "./chunk-node.ts";
 import type { FabricCandidate } from "./fabric-candidates.ts";
 import { HANDSHAKE_MS, introduce, newMac, newPath, type OpenPath, probe } from "./open-path.ts";

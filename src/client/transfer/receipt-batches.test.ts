@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { UnsupportedError } from "../../common/protocol/errors.ts";
-import { RECEIPTS_MAX } from "../../common/protocol/limits.ts";
-import type { ChunkReceipt } from "../../common/protocol/messages.ts";
+import { UnsupportedError } from "#common/protocol/errors.ts";
+import { RECEIPTS_MAX } from "#common/protocol/limits.ts";
+import type { ChunkReceipt } from "#common/protocol/messages.ts";
 import { ReceiptBatches } from "./receipt-batches.ts";
 
 /** Presents `count` receipts in one tick to an owner that accepts every second one. Returns its requests, with the number of receipts. */

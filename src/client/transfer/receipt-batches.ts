@@ -1,8 +1,8 @@
 /** Presents chunk servers' receipts to the tenant's owner. Those of one tick share a request, so batching adds no wait. */
-import { UnsupportedError } from "../../common/protocol/errors.ts";
-import { RECEIPTS_MAX } from "../../common/protocol/limits.ts";
-import type { ChunkReceipt } from "../../common/protocol/messages.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { UnsupportedError } from "#common/protocol/errors.ts";
+import { RECEIPTS_MAX } from "#common/protocol/limits.ts";
+import type { ChunkReceipt } from "#common/protocol/messages.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 interface ReceiptBatch {
   readonly receipts: ChunkReceipt[];

@@ -1,9 +1,9 @@
 /** A thread's connection to one chunk server, or to the tenant's owner. It opens at its first use, and closes when it is idle. */
 
-import { messageOf } from "../../common/message-of.ts";
-import { TransportError } from "../../common/protocol/errors.ts";
-import type { BodyMac } from "../../common/protocol/fabric/body-mac.ts";
-import { NodeClient, type NodeClientOptions } from "../../common/transport/rpc-client/node-client.ts";
+import { messageOf } from "#common/message-of.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import type { BodyMac } from "#common/protocol/fabric/body-mac.ts";
+import { NodeClient, type NodeClientOptions } from "#common/transport/rpc-client/node-client.ts";
 import type { CheckedSink } from "./chunk-node.ts";
 import { RdmaPath } from "./rdma-path.ts";
 import type { RdmaSettings, ThreadFabric } from "./thread-fabric.ts";

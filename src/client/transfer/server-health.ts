@@ -2,7 +2,7 @@
  * Which chunk servers a mount skips. A server that fails is skipped by all threads, and probed in the background until it accepts a
  * connection. It then gets transfers again, with a short timeout until one succeeds.
  */
-import { backoffMs } from "../../common/async/backoff.ts";
+import { backoffMs } from "#common/async/backoff.ts";
 
 /** The pause before a probe doubles with each failure in a row: of probes, and of transfers after a successful probe. */
 const PAUSE_FIRST_MS = 1_000;

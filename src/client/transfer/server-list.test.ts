@@ -1,11 +1,11 @@
 /** Transfer pools with real Workers and TLS connections, which get their chunk servers from a node. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { until } from "../../../test/support/deadline.ts";
-import type { ChunkRef } from "../crypto/chunk-seal.ts";
-import { FEATURES } from "../../common/protocol/features.ts";
-import { BLOCK_BYTES, SESSION_ID_BYTES } from "../../common/protocol/limits.ts";
-import { Capabilities } from "../../common/protocol/negotiation.ts";
-import { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { FEATURES } from "#common/protocol/features.ts";
+import { BLOCK_BYTES, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { Capabilities } from "#common/protocol/negotiation.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { until } from "#test/support/deadline.ts";
 import { ServerList } from "./server-list.ts";
 import { startTestChunkNode, type TestChunkNode, testIdentities } from "./testing/chunk-node.ts";
 import { TransferPool } from "./transfer-pool.ts";

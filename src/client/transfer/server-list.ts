@@ -1,9 +1,9 @@
 /** Keeps a transfer pool's chunk servers, and its way to the owner, up to date from the session's connection. */
 
-import { formatAddress, parseAddress } from "../../common/protocol/address.ts";
-import { UnsupportedError } from "../../common/protocol/errors.ts";
-import type { ChunkServer } from "../../common/protocol/messages.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { formatAddress, parseAddress } from "#common/protocol/address.ts";
+import { UnsupportedError } from "#common/protocol/errors.ts";
+import type { ChunkServer } from "#common/protocol/messages.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { ListedServer } from "./chunk-router.ts";
 import type { TransferPool } from "./transfer-pool.ts";
 

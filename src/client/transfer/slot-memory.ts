@@ -1,7 +1,8 @@
 /** The memory that a thread exposes to chunk servers. Each transfer takes a slot of its own size. */
-import { MappedMemory } from "../../../ffi/libc/memory.ts";
-import { RDMA_MEMORY_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../common/protocol/limits.ts";
-import { alignedBytes, FreeRanges, type MemoryRange } from "../../common/transport/rdma/free-ranges.ts";
+
+import { RDMA_MEMORY_MAX_BYTES, SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import { alignedBytes, FreeRanges, type MemoryRange } from "#common/transport/rdma/free-ranges.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
 
 /** The slot of a whole chunk. */
 export const SLOT_BYTES = alignedBytes(SEALED_CHUNK_MAX_BYTES);

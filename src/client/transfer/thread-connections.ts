@@ -1,7 +1,7 @@
 /** A thread's connections for chunks: one to the tenant's owner, and one to each chunk server that its transfers name. */
 
-import { findEventLoopFd } from "../../common/process/system/event-loop-fd.ts";
-import type { BodyMac } from "../../common/protocol/fabric/body-mac.ts";
+import { findEventLoopFd } from "#common/process/system/event-loop-fd.ts";
+import type { BodyMac } from "#common/protocol/fabric/body-mac.ts";
 import type { CheckedSink, ChunkNode, ServerAddress } from "./chunk-node.ts";
 import { type NodeSettings, ServerConnection, type ThreadContext } from "./server-connection.ts";
 import { ThreadFabric } from "./thread-fabric.ts";

@@ -2,12 +2,12 @@
 
 import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { until } from "../../../test/support/deadline.ts";
-import { RdmaPeer } from "../../node/serving/fabric/rdma-peer.ts";
-import { TestNode } from "../../node/testing/node.ts";
-import { CHUNK_MAX_BYTES, MIB } from "../../common/protocol/limits.ts";
-import { FabricLibraries } from "../../common/transport/rdma/fabric-libraries.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+import { CHUNK_MAX_BYTES, MIB } from "#common/protocol/limits.ts";
+import { FabricLibraries } from "#common/transport/rdma/fabric-libraries.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { RdmaPeer } from "#node/serving/fabric/rdma-peer.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 import { RdmaPath } from "./rdma-path.ts";
 import { SLOT_BYTES, slotsFor } from "./slot-memory.ts";
 import { FABRIC_ADDRESS, idOf, Kept, TEST_PROVIDERS, testThread, untilOpen } from "./testing/fabric.ts";

@@ -6,13 +6,14 @@
  * ibverbs and tcp-direct end one server's access with its link. libfabric can only close the endpoint, so there the slots are quarantined,
  * and when they add up, all paths move to a new endpoint.
  */
-import { type MemoryRegion, PinningError, type TargetEndpoint, type TargetLink } from "../../../ffi/fabric-endpoint.ts";
-import { type FabricProvider, fabricProvider, sourceOf } from "../../common/protocol/fabric/providers.ts";
-import type { FabricOffer } from "../../common/protocol/messages.ts";
-import { FabricLibraries } from "../../common/transport/rdma/fabric-libraries.ts";
-import { FabricPump, type Pumped } from "../../common/transport/rdma/fabric-pump.ts";
-import type { MemoryRange } from "../../common/transport/rdma/free-ranges.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
+
+import { type FabricProvider, fabricProvider, sourceOf } from "#common/protocol/fabric/providers.ts";
+import type { FabricOffer } from "#common/protocol/messages.ts";
+import { FabricLibraries } from "#common/transport/rdma/fabric-libraries.ts";
+import { FabricPump, type Pumped } from "#common/transport/rdma/fabric-pump.ts";
+import type { MemoryRange } from "#common/transport/rdma/free-ranges.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { type MemoryRegion, PinningError, type TargetEndpoint, type TargetLink } from "#ffi/fabric-endpoint.ts";
 import { candidatesOf, type FabricCandidate, type FabricChoice, type LocalPorts, offeredPairs } from "./fabric-candidates.ts";
 import { SlotMemory } from "./slot-memory.ts";
 import { TransferCounts } from "./transfer-counts.ts";

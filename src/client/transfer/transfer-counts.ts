@@ -1,5 +1,5 @@
 /** A thread's transfer counters, in shared memory that the main thread reads directly. */
-import { FABRIC_PROVIDERS } from "../../common/protocol/fabric/providers.ts";
+import { FABRIC_PROVIDERS } from "#common/protocol/fabric/providers.ts";
 
 const FIELDS = ["fabricTransfers", "fabricBytes", "fallbacks", "tlsTransfers", "tlsBytes", "otherNodes", "detours", "openPaths"] as const;
 type Field = (typeof FIELDS)[number];

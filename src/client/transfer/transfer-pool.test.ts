@@ -1,11 +1,11 @@
 import { afterEach, beforeAll, beforeEach, describe, expect, spyOn, test } from "bun:test";
 import { closeSync, openSync } from "node:fs";
-import { until } from "../../../test/support/deadline.ts";
-import { type ChunkRef, sealedBlockRange, sealedChunkBytes } from "../crypto/chunk-seal.ts";
-import { IntegrityError } from "../crypto/integrity-error.ts";
-import { REPLY_HEAD_BYTES } from "../../common/process/reply-slots.ts";
-import { NodeError, TransportError } from "../../common/protocol/errors.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../common/protocol/limits.ts";
+import { type ChunkRef, sealedBlockRange, sealedChunkBytes } from "#client/crypto/chunk-seal.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { REPLY_HEAD_BYTES } from "#common/process/reply-slots.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import { until } from "#test/support/deadline.ts";
 import { startTestChunkNode, type TestChunkNode, type TestIdentities, testIdentities } from "./testing/chunk-node.ts";
 import { TransferPool } from "./transfer-pool.ts";
 import { spawnChunkWorker, type WorkerLike } from "./worker-thread.ts";

@@ -12,11 +12,11 @@
  * The Workers also write the replies to reads to the kernel (src/common/process/reply-slots.ts).
  */
 import { availableParallelism } from "node:os";
-import { type ChunkKeyName, type ChunkRef, chunkRefOf } from "../crypto/chunk-seal.ts";
-import { type KeyMaterial, KeyRing } from "../crypto/key-ring.ts";
-import { ReplySlots, type ReplyWorkers } from "../../common/process/reply-slots.ts";
-import { TransportError } from "../../common/protocol/errors.ts";
-import type { TlsIdentity } from "../../common/transport/transport.ts";
+import { type ChunkKeyName, type ChunkRef, chunkRefOf } from "#client/crypto/chunk-seal.ts";
+import { type KeyMaterial, KeyRing } from "#client/crypto/key-ring.ts";
+import { ReplySlots, type ReplyWorkers } from "#common/process/reply-slots.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
 import { ChunkPipeline, type PipelineBuffers, SMALL_BLOCKS_MAX, type Upload } from "./chunk-pipeline.ts";
 import { attemptMs, ChunkRouter, type ListedServer, type Route } from "./chunk-router.ts";
 import type { FabricChoice } from "./fabric-candidates.ts";

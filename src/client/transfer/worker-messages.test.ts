@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { TRANSPORT_ERROR_KINDS, TransportError } from "../../common/protocol/errors.ts";
+import { TRANSPORT_ERROR_KINDS, TransportError } from "#common/protocol/errors.ts";
 import { decodeError, encodeError } from "./worker-messages.ts";
 
 test.each([...TRANSPORT_ERROR_KINDS])("a worker's TransportError of kind %s keeps its class, kind and message", (kind) => {

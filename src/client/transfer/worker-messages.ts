@@ -1,7 +1,7 @@
 /** Messages between TransferPool and its Workers. They are small, since file content stays in the shared arena. */
-import type { ChunkKeyName, ChunkRef } from "../crypto/chunk-seal.ts";
-import { IntegrityError } from "../crypto/integrity-error.ts";
-import type { KeyMaterial } from "../crypto/key-ring.ts";
+import type { ChunkKeyName, ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import type { KeyMaterial } from "#client/crypto/key-ring.ts";
 import {
   NODE_ERRORS,
   NodeError,
@@ -9,7 +9,7 @@ import {
   TRANSPORT_ERROR_KINDS,
   TransportError,
   type TransportErrorKind,
-} from "../../common/protocol/errors.ts";
+} from "#common/protocol/errors.ts";
 import type { ServerAddress } from "./chunk-node.ts";
 import type { Upload } from "./chunk-pipeline.ts";
 import type { NodeSettings } from "./server-connection.ts";

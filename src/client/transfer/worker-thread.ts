@@ -1,9 +1,9 @@
 /** TransferPool's handle on one chunk Worker. It sends jobs, collects results, and reports the thread's death. */
 
-import { withTimeout } from "../../common/async/timeout.ts";
-import { type KeyMaterial, wipeMaterial } from "../crypto/key-ring.ts";
-import { TransportError } from "../../common/protocol/errors.ts";
-import { workerUrl } from "../../common/worker-url.ts";
+import { type KeyMaterial, wipeMaterial } from "#client/crypto/key-ring.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import { workerUrl } from "#common/worker-url.ts";
 import type { ServerAddress } from "./chunk-node.ts";
 import type { Upload } from "./chunk-pipeline.ts";
 import type { SettingsChange } from "./thread-connections.ts";

@@ -1,5 +1,5 @@
 /** The default cache_dir. */
-import { uidForDefaultsIn } from "../process/system/user-namespace.ts";
+import { uidForDefaultsIn } from "#common/process/system/user-namespace.ts";
 
 /** In /tmp, which every machine has. Each user gets their own, because a cache directory must be private. */
 export function defaultCacheDir(): string {

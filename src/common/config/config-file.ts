@@ -2,7 +2,7 @@
 
 import { existsSync, statSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
-import { uidForDefaultsIn } from "../process/system/user-namespace.ts";
+import { uidForDefaultsIn } from "#common/process/system/user-namespace.ts";
 import { ConfigError } from "./config-error.ts";
 import { configDirectories } from "./credentials-path.ts";
 import { GivenOptions, isCredentials, isList, isPassphrase, isPath } from "./mount-config.ts";

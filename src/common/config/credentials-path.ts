@@ -1,8 +1,8 @@
 /** The default locations of configuration files and credentials. */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { homeDirectory } from "../process/home-directory.ts";
-import { TENANT_NAME_PATTERN } from "../protocol/limits.ts";
+import { homeDirectory } from "#common/process/home-directory.ts";
+import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { ConfigError } from "./config-error.ts";
 
 /** The user's, then the site's. */

@@ -8,19 +8,19 @@
 
 import { isAbsolute, resolve } from "node:path";
 import { z } from "zod";
-import { type PassphraseSource, passphraseSource } from "../process/passphrase.ts";
-import type { Address } from "../protocol/address.ts";
-import { FABRIC_VALUES, type FabricOptions, readFabricOptions } from "../protocol/fabric/options.ts";
+import { type PassphraseSource, passphraseSource } from "#common/process/passphrase.ts";
+import type { Address } from "#common/protocol/address.ts";
+import { FABRIC_VALUES, type FabricOptions, readFabricOptions } from "#common/protocol/fabric/options.ts";
 import {
   INTERFACE_EXPECTED,
   isFabricInterface,
   parseTransports,
   TRANSPORT_EXPECTED,
   type TransportChoice,
-} from "../protocol/fabric/providers.ts";
-import { KIB, MIB, NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN, WORKLOAD_NAME_PATTERN } from "../protocol/limits.ts";
-import { CACHE_MODES, type CacheMode, POLICY_RANGES } from "../protocol/model/policy.ts";
-import { SNAPSHOT_NAME_PATTERN } from "../protocol/model/snapshots.ts";
+} from "#common/protocol/fabric/providers.ts";
+import { KIB, MIB, NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN, WORKLOAD_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { CACHE_MODES, type CacheMode, POLICY_RANGES } from "#common/protocol/model/policy.ts";
+import { SNAPSHOT_NAME_PATTERN } from "#common/protocol/model/snapshots.ts";
 import { ConfigError } from "./config-error.ts";
 import { type GivenOption, MOUNT_OPTIONS, type MountOptionName, type MountWords, NO_NODE_GIVEN } from "./mount-options.ts";
 import { expandHome, ID_MAX, parseAccount } from "./syntax/accounts.ts";

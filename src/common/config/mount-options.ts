@@ -2,7 +2,7 @@
  * The table of mount options. It defines the long options (--cache-l1-max), the -o words (cache_l1_max=256M), the environment variables,
  * the keys of config.toml and the help. mount-config.ts validates the values, and is loaded only on demand.
  */
-import { FABRIC_OPTIONS } from "../protocol/fabric/options.ts";
+import { FABRIC_OPTIONS } from "#common/protocol/fabric/options.ts";
 import { defaultCacheDir } from "./cache-dir.ts";
 import { ConfigError } from "./config-error.ts";
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { DEFAULT_POLICY, narrow, POLICY_KEYS, type PolicyLevel } from "../protocol/model/policy.ts";
-import { anyLevel } from "../protocol/testing/policy.ts";
+import { DEFAULT_POLICY, narrow, POLICY_KEYS, type PolicyLevel } from "#common/protocol/model/policy.ts";
+import { anyLevel } from "#common/protocol/testing/policy.ts";
 import { ConfigError } from "./config-error.ts";
 import { describeEffective, formatPolicyValue, parsePolicyKey, parsePolicyWords } from "./policy-values.ts";
 

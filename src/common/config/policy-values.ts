@@ -8,7 +8,7 @@ import {
   type PolicyKey,
   type PolicyLevel,
   type PolicyNumber,
-} from "../protocol/model/policy.ts";
+} from "#common/protocol/model/policy.ts";
 import { ConfigError } from "./config-error.ts";
 import { DAY_MS, formatSize, parseDurationIn, parseSize, SECOND_MS } from "./syntax/units.ts";
 import { alternatives, parseBoolean, parseWord } from "./syntax/words.ts";

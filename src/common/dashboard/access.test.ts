@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { isLoopback } from "../config/loopback.ts";
+import { isLoopback } from "#common/config/loopback.ts";
 import { readToken, refusalOf } from "./access.ts";
 
 const TOKEN = "a-token-of-24-characters";

@@ -5,8 +5,8 @@
  */
 import { createHash, timingSafeEqual } from "node:crypto";
 import { closeSync, fstatSync, openSync } from "node:fs";
-import { isLoopback } from "../config/loopback.ts";
-import { readTextFile } from "../config/syntax/text-file.ts";
+import { isLoopback } from "#common/config/loopback.ts";
+import { readTextFile } from "#common/config/syntax/text-file.ts";
 
 /** Rejects guessable tokens. 128 bits in base64 have 22 characters. */
 const TOKEN_MIN_LENGTH = 16;

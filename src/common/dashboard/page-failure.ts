@@ -1,6 +1,6 @@
 /** The command line's error for an address that cannot be served. */
-import { CommandError, ExitStatus } from "../process/failure.ts";
-import { type Address, formatAddress } from "../protocol/address.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { type Address, formatAddress } from "#common/protocol/address.ts";
 
 /** @param option that named the address */
 export function pageFailure(option: string, address: Address, error: unknown): CommandError {

@@ -4,8 +4,8 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { freePort } from "../../../test/support/free-port.ts";
-import { type CertificateAndKey, issueOperator, issuePage, issuePerson, issueTenant, makeCa } from "../pki/certificates.ts";
+import { type CertificateAndKey, issueOperator, issuePage, issuePerson, issueTenant, makeCa } from "#common/pki/certificates.ts";
+import { freePort } from "#test/support/free-port.ts";
 import { servePage } from "./serve-page.ts";
 
 test("only this CA's operators are admitted, and a silent connection does not delay closing", async () => {

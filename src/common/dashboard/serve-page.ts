@@ -5,8 +5,8 @@
  * binary, and that script polls GET /data (page-data.ts) and draws the charts.
  */
 import { readFileSync } from "node:fs";
-import { isLoopback } from "../config/loopback.ts";
-import type { MaybePromise } from "../async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { isLoopback } from "#common/config/loopback.ts";
 import { type AccessRules, type Refusal, readToken, refusalOf } from "./access.ts";
 import type { PageData } from "./page-data.ts";
 import { readPageIdentity, serveSecurely } from "./secure-page.ts";

@@ -3,11 +3,11 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { ARENA_MIN_BYTES, BlockArena } from "../../client/cache/memory/block-arena.ts";
-import { SpaceCredits } from "../../node/space/space-credits.ts";
-import { SqliteEngine } from "../../node/metadata/sqlite/engine.ts";
-import { makeDelta } from "../../node/metadata/testing/deltas.ts";
-import { regionKey } from "../protocol/model/record-keys.ts";
+import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
+import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { SpaceCredits } from "#node/space/space-credits.ts";
 import { logViolationsTo, violated, violationCount } from "./invariants.ts";
 import { PrometheusPage, processNumbers } from "./prometheus-page.ts";
 

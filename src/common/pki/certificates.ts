@@ -5,7 +5,7 @@
 import { generateKeyPairSync, X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import type { JsonGeneralName } from "@peculiar/x509";
-import { pushAll } from "../arrays.ts";
+import { pushAll } from "#common/arrays.ts";
 import { type GrantScope, urisOfScope } from "./grant-scope.ts";
 import { type IssuerIdentity, urisOfIssuer } from "./issuer-identity.ts";
 

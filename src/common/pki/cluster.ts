@@ -15,11 +15,11 @@ import { closeSync, existsSync, fsyncSync, mkdirSync, readdirSync, renameSync, r
 import { networkInterfaces } from "node:os";
 import { dirname, join } from "node:path";
 import { z } from "zod";
-import { parseJson, readTextFile, reasonOf } from "../config/syntax/text-file.ts";
-import { openOwned } from "../process/owned-file.ts";
-import { replaceFileSync, syncPath } from "../process/replace-file.ts";
-import { TENANT_NAME_PATTERN } from "../protocol/limits.ts";
-import type { TlsIdentity } from "../transport/transport.ts";
+import { parseJson, readTextFile, reasonOf } from "#common/config/syntax/text-file.ts";
+import { openOwned } from "#common/process/owned-file.ts";
+import { replaceFileSync, syncPath } from "#common/process/replace-file.ts";
+import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
 import {
   type CertificateAndKey,
   describeCertificate,

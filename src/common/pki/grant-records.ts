@@ -6,9 +6,9 @@
 import { Database } from "bun:sqlite";
 import { closeSync, existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { batchesOf } from "../async/batches.ts";
-import { openOwned } from "../process/owned-file.ts";
-import { syncPath } from "../process/replace-file.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { openOwned } from "#common/process/owned-file.ts";
+import { syncPath } from "#common/process/replace-file.ts";
 import {
   grantName,
   grantNameOfPath,

@@ -6,8 +6,8 @@
  *     kiseki:label/<label>                               optional
  */
 import { X509Certificate } from "node:crypto";
-import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../protocol/limits.ts";
-import { uriNames } from "../transport/tls/tcp-tls-identity.ts";
+import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { uriNames } from "#common/transport/tls/tcp-tls-identity.ts";
 
 /** These characters need no escaping in a URI. */
 export const LABEL_PATTERN = /^[A-Za-z0-9._:@=+-]{1,128}$/;

@@ -7,8 +7,8 @@
  * The certificate is no CA. An issuer asks a node to sign each grant.
  */
 import { X509Certificate } from "node:crypto";
-import { TENANT_NAME_PATTERN } from "../protocol/limits.ts";
-import { ISSUER_URI, uriNames } from "../transport/tls/tcp-tls-identity.ts";
+import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { ISSUER_URI, uriNames } from "#common/transport/tls/tcp-tls-identity.ts";
 import { LABEL_PREFIX } from "./grant-scope.ts";
 
 export interface IssuerIdentity {

@@ -1,7 +1,7 @@
 /** A grant's signed consent that one of its sessions moves to another grant. It is useless for any other session or grant. */
 import { sign, verify, X509Certificate } from "node:crypto";
-import type { RenewalProof } from "../protocol/messages.ts";
-import type { TlsIdentity } from "../transport/transport.ts";
+import type { RenewalProof } from "#common/protocol/messages.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
 
 /** No TLS 1.3 signature covers text that starts like this (RFC 8446, section 4.4.3), so the key can serve both. */
 const CONTEXT = "kiseki/v4/session-renewal";

@@ -8,7 +8,7 @@
  * The horizon replaces the revocations of all grants that expire up to it. A node refuses those grants whatever its clock says.
  * Blank lines and other comments are allowed. Any other line may be a mistyped revocation.
  */
-import { SERIAL_PATTERN } from "../protocol/messages/grants.ts";
+import { SERIAL_PATTERN } from "#common/protocol/messages/grants.ts";
 
 /** The closing mark shows that a full disk has not cut off digits. */
 const UNTIL = / until=(\d+);\s*$/;

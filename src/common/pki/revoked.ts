@@ -5,13 +5,13 @@
 import { appendFileSync, closeSync, fstatSync, fsyncSync, openSync, readFileSync, readSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { crc32 } from "node:zlib";
-import { tryLock } from "../../../ffi/libc/flock.ts";
-import { type FileFormat, loadFile, ReloadedFile } from "../config/reloaded-file.ts";
-import { decodeText, reasonOf } from "../config/syntax/text-file.ts";
-import { decodeUtf16 } from "../process/byte-order-mark.ts";
-import { openOwned } from "../process/owned-file.ts";
-import { replaceFileSync, syncPath } from "../process/replace-file.ts";
-import { MIB } from "../protocol/limits.ts";
+import { type FileFormat, loadFile, ReloadedFile } from "#common/config/reloaded-file.ts";
+import { decodeText, reasonOf } from "#common/config/syntax/text-file.ts";
+import { decodeUtf16 } from "#common/process/byte-order-mark.ts";
+import { openOwned } from "#common/process/owned-file.ts";
+import { replaceFileSync, syncPath } from "#common/process/replace-file.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { tryLock } from "#ffi/libc/flock.ts";
 import {
   expiryOf,
   horizonLine,

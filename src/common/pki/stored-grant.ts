@@ -1,9 +1,9 @@
 /** The record of an issued grant, as disks, etcd and backups store it: one line of JSON. */
 import { z } from "zod";
-import { parseJson } from "../config/syntax/text-file.ts";
-import { SERIAL_PATTERN } from "../protocol/messages/grants.ts";
-import type { ListedGrant, RenamedNamespaces } from "../protocol/messages.ts";
-import { calledNow } from "../protocol/model/renamed-namespaces.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { SERIAL_PATTERN } from "#common/protocol/messages/grants.ts";
+import type { ListedGrant, RenamedNamespaces } from "#common/protocol/messages.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
 
 const PATH_PATTERN = /^grants\/([a-z0-9][a-z0-9._-]*)\/([0-9a-f]+)\.json$/;
 

@@ -1,6 +1,6 @@
 /** Bytes of a local file, described by numbers alone, so that any thread can read and verify them. */
 import { read } from "node:fs";
-import { BLOCK_BYTES, KIB } from "../protocol/limits.ts";
+import { BLOCK_BYTES, KIB } from "#common/protocol/limits.ts";
 
 /** Each reply slot has a buffer of this size. It holds nearly every picture of a training set. */
 export const DISK_RANGE_MAX_BYTES = 512 * KIB;

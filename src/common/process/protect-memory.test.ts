@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
-import { until } from "../../../test/support/deadline.ts";
+import { until } from "#test/support/deadline.ts";
 
 const PROTECT = join(import.meta.dir, "../../../ffi/libc/protect.ts");
 

@@ -6,9 +6,9 @@
  * A reply's body is in memory, or on the cache disk. The claiming thread reads the latter into the slot's own buffer, and zeroes that again.
  */
 import { ptr } from "bun:ffi";
-import { asPointer } from "../../../ffi/libc/libc.ts";
-import { writev } from "../../../ffi/libc/writev.ts";
-import { BLOCK_BYTES } from "../protocol/limits.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import { asPointer } from "#ffi/libc/libc.ts";
+import { writev } from "#ffi/libc/writev.ts";
 import { DISK_RANGE_MAX_BYTES, type DiskRange, readVerified } from "./disk-range.ts";
 
 /** As many as the buffered reads that the kernel sends at a time (max_background). The main thread writes any other reply. */

@@ -1,6 +1,6 @@
 import { ptr } from "bun:ffi";
 import { expect, test } from "bun:test";
-import { BLOCK_BYTES } from "../protocol/limits.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import { giveBuffer, takeBuffer, withSpare } from "./buffer-pool.ts";
 
 test.each([40_000, 110_000, 600_000])("buffers of %i bytes start at a page, and do not overlap", (length) => {

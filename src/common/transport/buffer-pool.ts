@@ -2,8 +2,9 @@
  * Reusable buffers for block and chunk bodies. Allocating 4 MiB costs 1,024 page faults, and more in a virtual machine that returns idle
  * memory to its host.
  */
-import { contiguousBuffer } from "../../../ffi/libc/memory.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../protocol/limits.ts";
+
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import { contiguousBuffer } from "#ffi/libc/memory.ts";
 
 /** Below this size, the runtime's allocator is as fast. */
 const POOLED_MIN_BYTES = 32 * 1024;

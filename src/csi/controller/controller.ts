@@ -8,10 +8,10 @@
  *   machines/      grants and events for the node plugins
  */
 import { once } from "node:events";
-import { certificateEnd, watchExpiry } from "../../client/assembly/keys/certificate-expiry.ts";
-import type { Logger } from "../../common/log.ts";
-import type { Address } from "../../common/protocol/address.ts";
-import { KeyedSerial } from "../../common/async/serial.ts";
+import { certificateEnd, watchExpiry } from "#client/assembly/keys/certificate-expiry.ts";
+import { KeyedSerial } from "#common/async/serial.ts";
+import type { Logger } from "#common/log.ts";
+import type { Address } from "#common/protocol/address.ts";
 import { Controller } from "../grpc/csi_pb.ts";
 import { DRIVER_NAME, identityRoutes } from "../grpc/identity.ts";
 import { routesOf, serveGrpc } from "../grpc/server.ts";

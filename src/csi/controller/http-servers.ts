@@ -1,12 +1,12 @@
 /** The controller's listeners. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
-import { reasonOf } from "../../common/config/syntax/text-file.ts";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { type Address, formatAddress } from "../../common/protocol/address.ts";
-import { KIB } from "../../common/protocol/limits.ts";
+import { reasonOf } from "#common/config/syntax/text-file.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { type Address, formatAddress } from "#common/protocol/address.ts";
+import { KIB } from "#common/protocol/limits.ts";
 
 const REQUEST_MAX_BYTES = 16 * KIB;
 /** Longer than a plugin waits for a grant. */

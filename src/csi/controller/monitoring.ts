@@ -1,6 +1,6 @@
 /** The controller's probes and metrics. */
-import { OperationTimes } from "../../common/metrics/operation-times.ts";
-import { METRICS_CONTENT_TYPE, PrometheusPage, processNumbers } from "../../common/metrics/prometheus-page.ts";
+import { OperationTimes } from "#common/metrics/operation-times.ts";
+import { METRICS_CONTENT_TYPE, PrometheusPage, processNumbers } from "#common/metrics/prometheus-page.ts";
 import { Code, errorName, statusOf } from "../grpc/status.ts";
 import { isConflict } from "../kubernetes/api.ts";
 

@@ -1,5 +1,5 @@
 /** The CSI Controller service, for the standard sidecars. It checks requests, and storage/ does the work. */
-import { KeyedSerial } from "../../common/async/serial.ts";
+import { KeyedSerial } from "#common/async/serial.ts";
 import { AccessMode, type Controller, ControllerCall, type CreateVolumeRequest, type VolumeCapability } from "../grpc/csi_pb.ts";
 import type { Handlers } from "../grpc/server.ts";
 import { Code, required, StatusError, statusOf } from "../grpc/status.ts";

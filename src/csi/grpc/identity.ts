@@ -1,5 +1,5 @@
 /** The Identity service, which the node plugin and the controller both serve. */
-import { VERSION } from "../../common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { Expansion, Identity, PluginService } from "./csi_pb.ts";
 import { type Route, routesOf } from "./server.ts";
 

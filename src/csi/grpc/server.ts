@@ -15,14 +15,14 @@ import {
   type MessageShape,
   toBinary,
 } from "@bufbuild/protobuf";
-import { peerPid } from "../../../ffi/libc/sockets.ts";
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import type { Logger } from "../../common/log.ts";
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { withSocketPath } from "../../common/process/socket-path.ts";
-import { MIB } from "../../common/protocol/limits.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { peerPid } from "#ffi/libc/sockets.ts";
 import { Code, StatusError, statusOf } from "./status.ts";
 
 const PREFIX_BYTES = 5;

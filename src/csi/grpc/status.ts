@@ -1,6 +1,6 @@
 /** How a gRPC call fails. The kubelet and the sidecars choose by the code whether to retry, and put the message into events. */
-import { failureOf } from "../../client/assembly/error-messages.ts";
-import { ExitStatus, withoutPasswords } from "../../common/process/failure.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { ExitStatus, withoutPasswords } from "#common/process/failure.ts";
 
 export const Code = {
   ok: 0,

@@ -8,8 +8,8 @@
 import { mkdirSync, readFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { z } from "zod";
-import { replaceFileSync } from "../../common/process/replace-file.ts";
-import { isRunning, startTicksOf } from "../../common/process/system/start-ticks.ts";
+import { replaceFileSync } from "#common/process/replace-file.ts";
+import { isRunning, startTicksOf } from "#common/process/system/start-ticks.ts";
 
 const recordSchema = z.object({ pid: z.int(), startTicks: z.string(), isStopping: z.boolean() });
 type PluginRecord = z.infer<typeof recordSchema>;

@@ -9,11 +9,11 @@ import { closeSync, fstatSync, rmSync } from "node:fs";
 import { constants } from "node:os";
 import { dirname, join } from "node:path";
 import { z } from "zod";
-import { LibcError } from "../../../ffi/libc/errors.ts";
-import { type DescriptorMessage, DescriptorSocket } from "../../../ffi/libc/fd-passing.ts";
-import { pollUntil } from "../../common/async/poll.ts";
-import { type HolderMessage, holderIdentity, trySend } from "../../client/supervisor/holder-link.ts";
-import { withSocketPath } from "../../common/process/socket-path.ts";
+import { type HolderMessage, holderIdentity, trySend } from "#client/supervisor/holder-link.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { type DescriptorMessage, DescriptorSocket } from "#ffi/libc/fd-passing.ts";
 
 /** The other side needs milliseconds, unless it is stopped. */
 const TIMEOUT_MS = 10_000;

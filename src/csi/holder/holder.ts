@@ -4,14 +4,14 @@
  */
 import { lstatSync, mkdirSync, renameSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
-import { type DescriptorMessage, DescriptorSocket } from "../../../ffi/libc/fd-passing.ts";
-import { raiseOpenFilesLimit } from "../../../ffi/libc/rlimit.ts";
-import { holderIdentity } from "../../client/supervisor/holder-link.ts";
-import { isOver } from "../../client/supervisor/memory-header.ts";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { withSocketPath } from "../../common/process/socket-path.ts";
+import { holderIdentity } from "#client/supervisor/holder-link.ts";
+import { isOver } from "#client/supervisor/memory-header.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { type DescriptorMessage, DescriptorSocket } from "#ffi/libc/fd-passing.ts";
+import { raiseOpenFilesLimit } from "#ffi/libc/rlimit.ts";
 import { HeldMount, parseMessage, requestSchema, send, temporarySocketPath } from "./held-mount.ts";
 
 /** The kernel keeps a queued message's descriptors open, so this delays only responses. */

@@ -1,6 +1,6 @@
 /** The node plugin's two sockets: the one with its services, and the one by which the kubelet discovers it. */
 import { join } from "node:path";
-import type { Logger } from "../../common/log.ts";
+import type { Logger } from "#common/log.ts";
 import { DRIVER_NAME } from "../grpc/identity.ts";
 import { Registration } from "../grpc/registration_pb.ts";
 import { type CallListener, type GrpcServer, type Route, routesOf, serveGrpc } from "../grpc/server.ts";

@@ -1,8 +1,8 @@
 /** Runs this binary's commands as children, since a process that waits for a FUSE reply cannot exit. */
-import { withTimeout } from "../../common/async/timeout.ts";
-import type { Logger } from "../../common/log.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { ownCommand } from "../../common/process/lifecycle/own-command.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { ownCommand } from "#common/process/lifecycle/own-command.ts";
 
 /** Starts each message of a command. */
 const PREFIX = "kiseki: ";

@@ -13,15 +13,15 @@
 
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { pollUntil } from "../../common/async/poll.ts";
-import { withTimeout } from "../../common/async/timeout.ts";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { pause } from "../../common/async/pause.ts";
-import { askToStop } from "../../common/process/lifecycle/end-by-force.ts";
-import { findRuntimeFile, type RuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { mountAt } from "../../common/process/system/mountinfo.ts";
-import { isRunning } from "../../common/process/system/start-ticks.ts";
+import { pause } from "#common/async/pause.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { askToStop } from "#common/process/lifecycle/end-by-force.ts";
+import { findRuntimeFile, type RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { isRunning } from "#common/process/system/start-ticks.ts";
 import { identityRoutes } from "../grpc/identity.ts";
 import type { CallListener, Route } from "../grpc/server.ts";
 import { ActivePlugin } from "./active-plugin.ts";

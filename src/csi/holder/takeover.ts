@@ -1,16 +1,16 @@
 /** Moves mounts into this plugin's container: those of another container by a live upgrade, and killed ones from the holder. */
 
 import { existsSync, readlinkSync, realpathSync, statSync } from "node:fs";
-import { pollUntil } from "../../common/async/poll.ts";
-import { backoffMs } from "../../common/async/backoff.ts";
-import { discardMemory, isAbandoned, isOver, isServed } from "../../client/supervisor/memory-header.ts";
-import { ControlClient } from "../../client/control/client.ts";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { servingEnvironment } from "../../common/process/lifecycle/own-command.ts";
-import { isDisconnected } from "../../common/process/lifecycle/passed-device.ts";
-import { findRuntimeEntry, livePidOf, type RuntimeEntry, runtimeEntries } from "../../common/process/lifecycle/runtime-file.ts";
-import { readMounts } from "../../common/process/system/mountinfo.ts";
+import { ControlClient } from "#client/control/client.ts";
+import { discardMemory, isAbandoned, isOver, isServed } from "#client/supervisor/memory-header.ts";
+import { backoffMs } from "#common/async/backoff.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { servingEnvironment } from "#common/process/lifecycle/own-command.ts";
+import { isDisconnected } from "#common/process/lifecycle/passed-device.ts";
+import { findRuntimeEntry, livePidOf, type RuntimeEntry, runtimeEntries } from "#common/process/lifecycle/runtime-file.ts";
+import { readMounts } from "#common/process/system/mountinfo.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { fetchHeldMounts, type HeldMount } from "./held-mount.ts";
 import { forwardLog, runMount } from "./run-kiseki.ts";

@@ -9,11 +9,11 @@
  */
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { pushAll } from "../../common/arrays.ts";
-import { reasonOf } from "../../common/config/syntax/text-file.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { formatAddress } from "../../common/protocol/address.ts";
+import { pushAll } from "#common/arrays.ts";
+import { reasonOf } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { formatAddress } from "#common/protocol/address.ts";
 
 export const SERVICE_ACCOUNT_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount";
 

@@ -1,8 +1,8 @@
 /** Records Kubernetes events. An object has one event for each reason, which repeats and progress update, so etcd does not fill. */
 import { createHash } from "node:crypto";
-import { GenerationCache } from "../../client/crypto/generation-cache.ts";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
+import { GenerationCache } from "#client/crypto/generation-cache.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
 import { isConflict, type KubernetesApi } from "./api.ts";
 import { type Metadata, pathOf } from "./objects.ts";
 

@@ -1,8 +1,8 @@
 /** Follows a collection: it lists it, watches it from that version, and lists it again if the API server has forgotten the version. */
-import { type Backoff, backoffMs } from "../../common/async/backoff.ts";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { pause } from "../../common/async/pause.ts";
+import { type Backoff, backoffMs } from "#common/async/backoff.ts";
+import { pause } from "#common/async/pause.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
 import { ApiError, type KubernetesApi } from "./api.ts";
 import type { KubernetesObject } from "./objects.ts";
 

@@ -2,9 +2,10 @@
  * Leader election on a Lease, with the timing of Kubernetes's own controllers. No clocks are compared: a Lease has expired when it has not
  * changed for its duration. A process that was frozen can act once more as the leader, so election saves work and guarantees nothing.
  */
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { pause } from "../../common/async/pause.ts";
+
+import { pause } from "#common/async/pause.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
 import { isConflict, type KubernetesApi } from "./api.ts";
 import { type KubernetesObject, pathOf } from "./objects.ts";
 

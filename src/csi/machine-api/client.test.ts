@@ -2,7 +2,7 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { makeCa, makeIdentity } from "../../common/pki/testing/pki.ts";
+import { makeCa, makeIdentity } from "#common/pki/testing/pki.ts";
 import { ControllerClient, ControllerError } from "./client.ts";
 import { REQUESTS } from "./messages.ts";
 

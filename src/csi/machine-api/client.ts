@@ -1,7 +1,7 @@
 /** A node plugin's client of the controller. */
 import { readFileSync } from "node:fs";
-import { reasonOf } from "../../common/config/syntax/text-file.ts";
-import { messageOf } from "../../common/message-of.ts";
+import { reasonOf } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
 import { CALL_PREFIX, type MachineCall, type MachineEvent, type MachineGrant, type MachineRequest } from "./messages.ts";
 
 /** Longer than the controller waits for a storage node, so that its error arrives; shorter than the kubelet's 2 minutes. */

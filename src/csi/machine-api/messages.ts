@@ -3,7 +3,7 @@
  * machine. Plugins and controllers of different releases meet during an update, so fields may only be added.
  */
 import { z } from "zod";
-import { SERIAL_PATTERN } from "../../common/protocol/messages/grants.ts";
+import { SERIAL_PATTERN } from "#common/protocol/messages/grants.ts";
 
 /** A volume's handle. */
 const volume = z.string().min(1).max(1_024);

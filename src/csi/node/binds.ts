@@ -1,7 +1,8 @@
 /** The bind mounts that give a volume to pods. They send no request to the volume's mount, so they cannot hang. */
-import { MNT_DETACH, MS_BIND, MS_NODEV, MS_NOEXEC, MS_NOSUID, MS_RDONLY } from "../../../ffi/libc/constants.ts";
-import { bindMount, remount, umount2 } from "../../../ffi/libc/libc.ts";
-import { type MountEntry, mountAt } from "../../common/process/system/mountinfo.ts";
+
+import { type MountEntry, mountAt } from "#common/process/system/mountinfo.ts";
+import { MNT_DETACH, MS_BIND, MS_NODEV, MS_NOEXEC, MS_NOSUID, MS_RDONLY } from "#ffi/libc/constants.ts";
+import { bindMount, remount, umount2 } from "#ffi/libc/libc.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { createDirectory } from "./records.ts";
 

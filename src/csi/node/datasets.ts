@@ -4,12 +4,12 @@
  */
 
 import { posix } from "node:path";
-import { withTimeout } from "../../common/async/timeout.ts";
-import { type Backoff, backoffMs } from "../../common/async/backoff.ts";
-import { type ControlClient, ControlUnreachable } from "../../client/control/client.ts";
-import type { ReportedProgress, StageEvent } from "../../client/control/control.ts";
-import type { ReportedDataset } from "../../client/control/stats.ts";
-import { ExitStatus } from "../../common/process/failure.ts";
+import { type ControlClient, ControlUnreachable } from "#client/control/client.ts";
+import type { ReportedProgress, StageEvent } from "#client/control/control.ts";
+import type { ReportedDataset } from "#client/control/stats.ts";
+import { type Backoff, backoffMs } from "#common/async/backoff.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { ExitStatus } from "#common/process/failure.ts";
 import { Code, StatusError, statusOf } from "../grpc/status.ts";
 import type { Events } from "./events.ts";
 import type { VolumeRecord } from "./records.ts";

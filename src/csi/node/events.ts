@@ -1,7 +1,8 @@
 /** Events on a volume's pods. The plugin has no rights in the Kubernetes API, so the controller creates them. */
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { KeyedSerial } from "../../common/async/serial.ts";
+
+import { KeyedSerial } from "#common/async/serial.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
 import type { ControllerClient } from "../machine-api/client.ts";
 import type { Pod, VolumeRecord } from "./records.ts";
 

@@ -3,7 +3,7 @@
  * setgid bit, so that new files and directories inherit it.
  */
 import { chmodSync, chownSync, statSync } from "node:fs";
-import { ID_MAX } from "../../common/config/syntax/accounts.ts";
+import { ID_MAX } from "#common/config/syntax/accounts.ts";
 import type { FsGroupPolicy } from "../volumes/attributes.ts";
 import { InvalidVolume, quoted } from "../volumes/volume-error.ts";
 

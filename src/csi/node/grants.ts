@@ -2,11 +2,12 @@
  * The credentials file of each mount. A grant from the controller is replaced at half of its lifetime, so a volume outlasts an outage of the
  * controller for at least the other half. A grant from a Secret is replaced when the kubelet passes another one.
  */
-import { backoffMs } from "../../common/async/backoff.ts";
-import { CredentialsError, identityOf } from "../../client/crypto/credentials.ts";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { scopeOfCertificate } from "../../common/pki/grant-scope.ts";
+
+import { CredentialsError, identityOf } from "#client/crypto/credentials.ts";
+import { backoffMs } from "#common/async/backoff.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { scopeOfCertificate } from "#common/pki/grant-scope.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { type ControllerClient, ControllerError } from "../machine-api/client.ts";
 import { InvalidVolume } from "../volumes/volume-error.ts";

@@ -1,6 +1,6 @@
 /** The usage and condition of a volume, for the kubelet's metrics and events. */
-import type { MountReport } from "../../client/control/mount-report.ts";
-import { mountAt } from "../../common/process/system/mountinfo.ts";
+import type { MountReport } from "#client/control/mount-report.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
 import { servedAt } from "./mounts.ts";
 import type { VolumeRecord } from "./records.ts";
 import { statfsOf } from "./root-calls.ts";

@@ -4,7 +4,7 @@
  */
 import { existsSync, readFileSync, readlinkSync } from "node:fs";
 import { basename, dirname, isAbsolute, join } from "node:path";
-import { type MountEntry, mountAt, mountOf, parseMountinfo } from "../../common/process/system/mountinfo.ts";
+import { type MountEntry, mountAt, mountOf, parseMountinfo } from "#common/process/system/mountinfo.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 
 /** MAXSYMLINKS of Linux. */

@@ -2,9 +2,9 @@
  * What volumes may take of this machine. Their mounts run in the plugin's container, outside the limits of their pods. An administrator
  * writes a PersistentVolume, but any pod's author an inline volume, so those have limits of their own.
  */
-import { formatSize } from "../../common/config/syntax/units.ts";
-import type { Logger } from "../../common/log.ts";
-import { MIB } from "../../common/protocol/limits.ts";
+import { formatSize } from "#common/config/syntax/units.ts";
+import type { Logger } from "#common/log.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { valuesOf } from "../volumes/mount-options.ts";
 import { InvalidVolume } from "../volumes/volume-error.ts";

@@ -1,9 +1,9 @@
 /** One queue for each name, across all plugins of the machine. The kernel releases the locks of a plugin that is killed. */
 
 import { closeSync, openSync } from "node:fs";
-import { tryLockByte } from "../../../ffi/libc/flock.ts";
-import { pollUntil } from "../../common/async/poll.ts";
-import { KeyedSerial } from "../../common/async/serial.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { KeyedSerial } from "#common/async/serial.ts";
+import { tryLockByte } from "#ffi/libc/flock.ts";
 import { keyOf } from "./records.ts";
 
 /** Only the other plugin of a rolling update is waited for by polling. */

@@ -1,13 +1,13 @@
 /** The plugin's page for Prometheus. The kubelet has the usage of each volume. */
 
-import { withTimeout } from "../../common/async/timeout.ts";
-import type { ReportedStats } from "../../client/control/stats.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { OperationTimes } from "../../common/metrics/operation-times.ts";
-import { METRICS_CONTENT_TYPE, PrometheusPage, processNumbers, type Sample } from "../../common/metrics/prometheus-page.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { type MountEntry, readMounts } from "../../common/process/system/mountinfo.ts";
-import { type Address, formatAddress } from "../../common/protocol/address.ts";
+import type { ReportedStats } from "#client/control/stats.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { messageOf } from "#common/message-of.ts";
+import { OperationTimes } from "#common/metrics/operation-times.ts";
+import { METRICS_CONTENT_TYPE, PrometheusPage, processNumbers, type Sample } from "#common/metrics/prometheus-page.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { type MountEntry, readMounts } from "#common/process/system/mountinfo.ts";
+import { type Address, formatAddress } from "#common/protocol/address.ts";
 import type { CallListener } from "../grpc/server.ts";
 import { errorName } from "../grpc/status.ts";
 import { problemOf } from "./health.ts";

@@ -1,10 +1,11 @@
 /** The kiseki mount of each volume. Child processes mount, flush and unmount it, so a mount that hangs blocks no other volume. */
-import { pollUntil } from "../../common/async/poll.ts";
-import { ControlClient } from "../../client/control/client.ts";
-import type { MountReport } from "../../client/control/mount-report.ts";
-import type { Logger } from "../../common/log.ts";
-import { findRuntimeEntry } from "../../common/process/lifecycle/runtime-file.ts";
-import { type MountEntry, mountAt, readMounts } from "../../common/process/system/mountinfo.ts";
+
+import { ControlClient } from "#client/control/client.ts";
+import type { MountReport } from "#client/control/mount-report.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import type { Logger } from "#common/log.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { type MountEntry, mountAt, readMounts } from "#common/process/system/mountinfo.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { runKiseki } from "../holder/run-kiseki.ts";
 import type { Survival } from "../holder/survival.ts";

@@ -13,11 +13,11 @@
  */
 import { mkdirSync, realpathSync } from "node:fs";
 import { join } from "node:path";
-import { CacheDirectory } from "../../client/cache/pool/cache-directory.ts";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import type { Address } from "../../common/protocol/address.ts";
+import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { Address } from "#common/protocol/address.ts";
 import { Node } from "../grpc/csi_pb.ts";
 import { routesOf } from "../grpc/server.ts";
 import { pluginDirectory } from "../holder/kubelet-sockets.ts";

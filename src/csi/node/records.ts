@@ -12,9 +12,9 @@ import { createHash } from "node:crypto";
 import { mkdirSync, readdirSync, readFileSync, rmdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
-import { isOnTmpfs } from "../../client/cache/pool/tmpfs.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
-import { replaceFileSync } from "../../common/process/replace-file.ts";
+import { isOnTmpfs } from "#client/cache/pool/tmpfs.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { replaceFileSync } from "#common/process/replace-file.ts";
 
 const KEY_DIGITS = 32;
 const VOLUME_FILE = "volume.json";

@@ -3,7 +3,7 @@
  * threads for good, and other volumes need those.
  */
 import { statfsSync } from "node:fs";
-import { withTimeout } from "../../common/async/timeout.ts";
+import { withTimeout } from "#common/async/timeout.ts";
 import { runKiseki } from "../holder/run-kiseki.ts";
 import type { FsGroupPolicy } from "../volumes/attributes.ts";
 import { applyFsGroup } from "./fs-group.ts";

@@ -2,9 +2,10 @@
  * Decides whether a pod may use the staged mount of its volume. The kubelet stages a handle once, also if several PersistentVolumes have it.
  * The mount then has the grant and the options of the first, and only the calls to publish show that there are others.
  */
-import { pollUntil } from "../../common/async/poll.ts";
-import { identityOf } from "../../client/crypto/credentials.ts";
-import { describeCertificate } from "../../common/pki/certificates.ts";
+
+import { identityOf } from "#client/crypto/credentials.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { describeCertificate } from "#common/pki/certificates.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { isSameEffect } from "../volumes/mount-options.ts";
 import { InvalidVolume } from "../volumes/volume-error.ts";

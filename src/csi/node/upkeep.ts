@@ -1,9 +1,9 @@
 /** The work that no call of the kubelet asks for: renewing grants, noticing dead mounts, and wiping the caches that they leave. */
 import { setTimeout } from "node:timers/promises";
-import type { CacheDirectory } from "../../client/cache/pool/cache-directory.ts";
-import { scrubInBackground } from "../../client/assembly/background-scrub.ts";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
+import { scrubInBackground } from "#client/assembly/background-scrub.ts";
+import type { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
 import type { Events } from "./events.ts";
 import type { Grants } from "./grants.ts";
 import { type Mounts, servedAt } from "./mounts.ts";

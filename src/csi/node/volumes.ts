@@ -5,9 +5,9 @@
  * Each step runs in the volume's queue, and starts from the records and the mount table. So it can be repeated after a kill at any point.
  */
 import { join } from "node:path";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { type MountEntry, mountAt, readMounts } from "../../common/process/system/mountinfo.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { type MountEntry, mountAt, readMounts } from "#common/process/system/mountinfo.ts";
 import { Code, StatusError, statusOf } from "../grpc/status.ts";
 import type { FsGroupPolicy } from "../volumes/attributes.ts";
 import { bind, bindReadOnly, detach, hasFlag } from "./binds.ts";

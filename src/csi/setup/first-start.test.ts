@@ -2,7 +2,7 @@ import { afterAll, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { issuerOfCertificate } from "../../common/pki/issuer-identity.ts";
+import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
 import { ApiError } from "../kubernetes/api.ts";
 import { ensureCredentials, type FirstStart } from "./first-start.ts";
 

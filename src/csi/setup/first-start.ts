@@ -4,10 +4,10 @@
  */
 import { existsSync } from "node:fs";
 import { hostname } from "node:os";
-import { issuerFile, makeCredentials } from "../../client/crypto/credentials.ts";
-import { createTenant, ensureCluster, listTenants, renewTenant } from "../../common/pki/cluster.ts";
-import { createIssuer } from "../../common/pki/issuers.ts";
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { issuerFile, makeCredentials } from "#client/crypto/credentials.ts";
+import { createTenant, ensureCluster, listTenants, renewTenant } from "#common/pki/cluster.ts";
+import { createIssuer } from "#common/pki/issuers.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { isConflict, type KubernetesApi } from "../kubernetes/api.ts";
 
 /** As for a tenant. Nothing renews the issuer, because nothing here can read it. */

@@ -2,9 +2,9 @@
  * A volume's handle, NAMESPACE[@SNAPSHOT][#TEXT], and the entry to src/csi/volumes. This directory checks what users write into Kubernetes
  * objects, for the controller and the node plugin alike: attributes.ts and mount-options.ts have the rest.
  */
-import { ALL_NAMESPACES } from "../../common/config/mount-config.ts";
-import { NAMESPACE_NAME_PATTERN } from "../../common/protocol/limits.ts";
-import { SNAPSHOT_NAME_PATTERN } from "../../common/protocol/model/snapshots.ts";
+import { ALL_NAMESPACES } from "#common/config/mount-config.ts";
+import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { SNAPSHOT_NAME_PATTERN } from "#common/protocol/model/snapshots.ts";
 import { InvalidVolume, quoted } from "./volume-error.ts";
 
 /** The longest name of a Kubernetes object. */

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { MOUNT_OPTIONS } from "../../common/config/mount-options.ts";
+import { MOUNT_OPTIONS } from "#common/config/mount-options.ts";
 import { allowedOptions, isSameEffect } from "./mount-options.ts";
 
 test("lists are split at commas and line ends", () => {

@@ -1,7 +1,7 @@
 /** The mount options that a volume may have. Mounts run as root on the machine, so none of these names a path, command, address or volume. */
-import { ConfigError } from "../../common/config/config-error.ts";
-import { GivenOptions } from "../../common/config/mount-config.ts";
-import { parseMountWords } from "../../common/config/mount-options.ts";
+import { ConfigError } from "#common/config/config-error.ts";
+import { GivenOptions } from "#common/config/mount-config.ts";
+import { parseMountWords } from "#common/config/mount-options.ts";
 import { InvalidVolume, quoted } from "./volume-error.ts";
 
 /** Every volume has the first three anyway, and the last is for fstab. */

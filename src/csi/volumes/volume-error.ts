@@ -1,4 +1,4 @@
-import { CommandError, ExitStatus } from "../../common/process/failure.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
 /** A handle, attribute or mount option that a user got wrong. The message is one line, and names the remedy. */
 export class InvalidVolume extends CommandError {

@@ -2,8 +2,8 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { describeRequest } from "./audited-requests.ts";
 import { type AuditEvent, AuditLog } from "./audit-log.ts";
+import { describeRequest } from "./audited-requests.ts";
 
 const root = mkdtempSync(join(tmpdir(), "kiseki-audit-"));
 afterAll(() => rmSync(root, { recursive: true }));

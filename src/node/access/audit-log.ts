@@ -3,8 +3,8 @@
  * renamed at any time, and commands can append while the node runs. Each peer has its own rate limits, so a flood hides nobody else.
  */
 import { closeSync, existsSync, fstatSync, renameSync, writeFileSync } from "node:fs";
-import { openOwned } from "../../common/process/owned-file.ts";
-import { MIB } from "../../common/protocol/limits.ts";
+import { openOwned } from "#common/process/owned-file.ts";
+import { MIB } from "#common/protocol/limits.ts";
 
 /** The log rotates itself at this size, and keeps FILES_KEPT older files. */
 const FILE_MAX_BYTES = 64 * MIB;

@@ -1,7 +1,7 @@
 /** Decides which requests of clients go into the audit log, and describes them. */
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { RequestOf, ResponseOf } from "../../common/protocol/messages.ts";
-import type { ClientOpName } from "../../common/transport/rpc-server/frame-server.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import type { ClientOpName } from "#common/transport/rpc-server/frame-server.ts";
 import type { AuditEvent } from "./audit-log.ts";
 import { ScopeError } from "./grant-access.ts";
 import { isDenied } from "./scope-rules.ts";

@@ -1,13 +1,13 @@
 /** Derives a peer's identity from its certificate alone. */
-import { scopeOfUris } from "../../common/pki/grant-scope.ts";
-import { issuerOfUris } from "../../common/pki/issuer-identity.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { TENANT_NAME_PATTERN } from "../../common/protocol/limits.ts";
-import type { Peer } from "../../common/transport/transport.ts";
+import { scopeOfUris } from "#common/pki/grant-scope.ts";
+import { issuerOfUris } from "#common/pki/issuer-identity.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import type { Peer } from "#common/transport/transport.ts";
 import type { AuditedPeer } from "./audit-log.ts";
+import type { Grant } from "./grant.ts";
 import type { Grants } from "./grants.ts";
 import type { Issuer } from "./issuer.ts";
-import type { Grant } from "./grant.ts";
 
 export interface PeerRole {
   readonly tenant: string;

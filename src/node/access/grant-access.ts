@@ -1,15 +1,15 @@
 /** The namespaces and chunks of a tenant that one grant reaches. Everything else looks as if it did not exist. */
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import type { GrantedNamespace } from "../../common/pki/grant-scope.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { isMarked, isMarkedFor } from "../../common/protocol/model/chunk-ids.ts";
-import { namespaceOf, parseSnapshotAddress } from "../../common/protocol/model/snapshots.ts";
-import type { UploadRestriction } from "../chunks/chunk-store.ts";
-import { unlessCorrupt } from "../metadata/tables/errors.ts";
-import type { Namespace } from "../tenant/namespace-set.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { GrantedNamespace } from "#common/pki/grant-scope.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { isMarked, isMarkedFor } from "#common/protocol/model/chunk-ids.ts";
+import { namespaceOf, parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
+import type { UploadRestriction } from "#node/chunks/chunk-store.ts";
+import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
+import { GrantSpace } from "#node/space/grant-space.ts";
+import type { Namespace } from "#node/tenant/namespace-set.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import type { Grant } from "./grant.ts";
-import type { Tenant } from "../tenant/tenant.ts";
-import { GrantSpace } from "../space/grant-space.ts";
 
 /** A request beyond a grant's scope. The audit log records it whatever its code is. */
 export class ScopeError extends NodeError {}

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
-import { GrantRecords } from "../../common/pki/grant-records.ts";
-import { serialsOfTenant } from "../../common/pki/revoke.ts";
-import { RevokedList } from "../../common/pki/revoked.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { TestNode } from "../testing/node.ts";
+import { GrantRecords } from "#common/pki/grant-records.ts";
+import { serialsOfTenant } from "#common/pki/revoke.ts";
+import { RevokedList } from "#common/pki/revoked.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { GrantRegistry } from "./grant-registry.ts";
 
 test("without etcd, revoking an unknown grant reports the outage, and a known certificate is still revoked on this node", async () => {

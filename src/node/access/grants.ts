@@ -11,15 +11,15 @@
  * session-renewal.ts moves a session to a new grant.
  */
 
-import type { Logger } from "../../common/log.ts";
-import type { GrantScope } from "../../common/pki/grant-scope.ts";
-import type { RevokedList } from "../../common/pki/revoked.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { RequestOf } from "../../common/protocol/messages.ts";
+import type { Logger } from "#common/log.ts";
+import type { GrantScope } from "#common/pki/grant-scope.ts";
+import type { RevokedList } from "#common/pki/revoked.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import type { Sessions } from "#node/coherence/sessions/sessions.ts";
 import type { AuditLog } from "./audit-log.ts";
 import { Grant, type GrantValidity, grantOfMarks, successorOfMarks } from "./grant.ts";
-import type { Session } from "../coherence/sessions/session.ts";
-import type { Sessions } from "../coherence/sessions/sessions.ts";
 import type { GrantAccess } from "./grant-access.ts";
 import { moveSession, nameSuccessor } from "./session-renewal.ts";
 

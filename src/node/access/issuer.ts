@@ -2,13 +2,13 @@
  * A tenant's issuer (common/pki/issuer-identity.ts) has the access of the tenant's own certificate, except to destroy or rotate its keys. It may also
  * have grants signed, revoke them, and limit namespaces. The handlers in ../serving/rpc/handlers/ check that, and this file checks a wanted grant.
  */
-import { certifyGrant, describeCertificate, importPublicKey } from "../../common/pki/certificates.ts";
-import { readCluster } from "../../common/pki/cluster.ts";
-import { type GrantedNamespace, LABEL_PATTERN } from "../../common/pki/grant-scope.ts";
-import type { StoredGrant } from "../../common/pki/stored-grant.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { RequestOf } from "../../common/protocol/messages.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import { certifyGrant, describeCertificate, importPublicKey } from "#common/pki/certificates.ts";
+import { readCluster } from "#common/pki/cluster.ts";
+import { type GrantedNamespace, LABEL_PATTERN } from "#common/pki/grant-scope.ts";
+import type { StoredGrant } from "#common/pki/stored-grant.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 
 export interface Issuer {
   readonly serial: string;

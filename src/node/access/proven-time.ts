@@ -3,8 +3,8 @@
  * clock, and never beyond the wall clock. So no setting of the clock makes a node delete the revocation of a grant that is still valid.
  */
 import { z } from "zod";
-import { replaceFile } from "../../common/process/replace-file.ts";
-import { readStateFile } from "../datadir/state-file.ts";
+import { replaceFile } from "#common/process/replace-file.ts";
+import { readStateFile } from "#node/datadir/state-file.ts";
 
 const stateSchema = z.object({ provenMs: z.number() });
 

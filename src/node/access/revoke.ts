@@ -1,12 +1,12 @@
 /** Revokes a tenant's certificates and grants for the CA's holder, in a running node or in a command. */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { z } from "zod";
-import { batchesOf } from "../../common/async/batches.ts";
-import { PkiError } from "../../common/pki/cluster.ts";
-import type { GrantFilter, GrantRecords } from "../../common/pki/grant-records.ts";
-import { type Revocations, revocationLine } from "../../common/pki/revocation-lines.ts";
-import { revocationsOf, serialsOfTenant } from "../../common/pki/revoke.ts";
-import type { StoredGrant } from "../../common/pki/stored-grant.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { PkiError } from "#common/pki/cluster.ts";
+import type { GrantFilter, GrantRecords } from "#common/pki/grant-records.ts";
+import { type Revocations, revocationLine } from "#common/pki/revocation-lines.ts";
+import { revocationsOf, serialsOfTenant } from "#common/pki/revoke.ts";
+import type { StoredGrant } from "#common/pki/stored-grant.ts";
 
 /** Records that are handled between other requests. */
 export const STEP_RECORDS = 2_048;

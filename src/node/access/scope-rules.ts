@@ -3,14 +3,14 @@
  * `denied` unless a mount needs it. A rule refuses the request, responds itself, or passes it on, possibly narrowed.
  * Chunk-only connections have their own rules, in ../serving/chunk-server/.
  */
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import type { DeclaredLocks, Delta, InodeWant, RequestOf } from "../../common/protocol/messages.ts";
-import { isChunkKeyKey } from "../../common/protocol/model/namespace-epochs.ts";
-import { isFileRecordKey, isRegionKey, KEY_KIND_DENTRY, KEY_KIND_INODE, KEY_KIND_ORPHAN } from "../../common/protocol/model/record-keys.ts";
-import { snapshotAddress } from "../../common/protocol/model/snapshots.ts";
-import type { ClientOpName, Reply } from "../../common/transport/rpc-server/frame-server.ts";
-import { DONE, then } from "../replies.ts";
-import type { Sessions } from "../coherence/sessions/sessions.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { DeclaredLocks, Delta, InodeWant, RequestOf } from "#common/protocol/messages.ts";
+import { isChunkKeyKey } from "#common/protocol/model/namespace-epochs.ts";
+import { isFileRecordKey, isRegionKey, KEY_KIND_DENTRY, KEY_KIND_INODE, KEY_KIND_ORPHAN } from "#common/protocol/model/record-keys.ts";
+import { snapshotAddress } from "#common/protocol/model/snapshots.ts";
+import type { ClientOpName, Reply } from "#common/transport/rpc-server/frame-server.ts";
+import type { Sessions } from "#node/coherence/sessions/sessions.ts";
+import { DONE, then } from "#node/replies.ts";
 import { type GrantAccess, ScopeError } from "./grant-access.ts";
 
 interface RuleContext<O extends ClientOpName> {

@@ -8,13 +8,13 @@
  * The successor must cover the old grant's scope, so the session has no state that its new holder could not have created. For that reason
  * the old grant may already have expired or been revoked.
  */
-import { type GrantedNamespace, scopeOfCertificate, uncovered } from "../../common/pki/grant-scope.ts";
-import { signerOf } from "../../common/pki/renewal-proof.ts";
-import type { RequestOf } from "../../common/protocol/messages.ts";
-import { snapshotAddress } from "../../common/protocol/model/snapshots.ts";
+import { type GrantedNamespace, scopeOfCertificate, uncovered } from "#common/pki/grant-scope.ts";
+import { signerOf } from "#common/pki/renewal-proof.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import { snapshotAddress } from "#common/protocol/model/snapshots.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import type { Sessions } from "#node/coherence/sessions/sessions.ts";
 import { Grant, grantOfMarks, isGrantMark, successorOfMarks } from "./grant.ts";
-import type { Session } from "../coherence/sessions/session.ts";
-import type { Sessions } from "../coherence/sessions/sessions.ts";
 import { GrantAccess, ScopeError } from "./grant-access.ts";
 
 /** `access`: that of the new grant. `ca`: the cluster's CA certificate. @throws NodeError */

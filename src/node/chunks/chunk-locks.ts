@@ -1,8 +1,8 @@
 /** Serializes the puts and deletions of each chunk of a store, and fences the deletions (fence/deletion-fence.ts). Ids are in hexadecimal. */
 
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { toNodeError } from "../metadata/tables/errors.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { toNodeError } from "#node/metadata/tables/errors.ts";
 import type { ChunkNames } from "./chunk-names.ts";
 
 /** What became of several deletions. */

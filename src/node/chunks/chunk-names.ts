@@ -1,5 +1,5 @@
 /** A chunk's name in the store: its id, followed by a number once a deletion has made that name unsafe. fence/deletion-fence.ts has the rules. */
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 
 /** For how long a request with an unknown outcome may still execute. No store states a limit. */
 export const ANY_TIME_MS = Number.POSITIVE_INFINITY;

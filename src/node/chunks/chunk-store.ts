@@ -12,9 +12,9 @@
  * (trailer.ts). A read from an object store tries the disk cache first.
  */
 
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { CHUNK_HEADER_BYTES, SEALED_CHUNK_MAX_BYTES, TAG_BYTES } from "../../common/protocol/limits.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_HEADER_BYTES, SEALED_CHUNK_MAX_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
 import type { ChunkNames } from "./chunk-names.ts";
 import type { StoreRecords } from "./store-records.ts";
 

@@ -1,5 +1,5 @@
 /** A store is listed in CHUNK_PARTS parts, and each part in pages: at 10^9 chunks a part has 4 million. */
-import { CHUNK_PARTS } from "../../common/protocol/limits.ts";
+import { CHUNK_PARTS } from "#common/protocol/limits.ts";
 
 /** Entries of a page at most. S3 returns no more. */
 export const PAGE_ENTRIES_MAX = 1_000;

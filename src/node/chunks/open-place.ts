@@ -1,5 +1,5 @@
 /** Connects to an object store. */
-import { type ChunksPlace, parseChunksPlace } from "../../common/config/chunks-place.ts";
+import { type ChunksPlace, parseChunksPlace } from "#common/config/chunks-place.ts";
 import type { ObjectPlace } from "./objects/object-place.ts";
 import type { StoredAccess } from "./place-file.ts";
 

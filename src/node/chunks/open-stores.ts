@@ -1,10 +1,10 @@
 /** Finds the chunks of a data directory: in the directory, or in the object store that it belongs to. */
 
-import { type ChunksPlace, formatChunksPlace } from "../../common/config/chunks-place.ts";
-import type { Logger } from "../../common/log.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
-import type { DiskShare } from "../datadir/disk/disk-share.ts";
+import { type ChunksPlace, formatChunksPlace } from "#common/config/chunks-place.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import type { DiskShare } from "#node/datadir/disk/disk-share.ts";
 import type { ChunkStores } from "./chunk-store.ts";
 import type { CacheIndex } from "./disk-cache/cache-index.ts";
 import type { NodeCache } from "./disk-cache/chunk-cache.ts";

@@ -4,8 +4,8 @@
  */
 import { existsSync, readFileSync } from "node:fs";
 import { z } from "zod";
-import { parseJson, reasonOf } from "../../common/config/syntax/text-file.ts";
-import { changeFile } from "../datadir/change-file.ts";
+import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
+import { changeFile } from "#node/datadir/change-file.ts";
 
 export const accessSchema = z.strictObject({
   /** For S3: the endpoint (default: Amazon's), and the credentials file (default: the environment). */

@@ -4,9 +4,9 @@
  */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { syncPath } from "../../common/process/replace-file.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
+import { syncPath } from "#common/process/replace-file.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { RECORDS } from "./store-records.ts";
 
 export class SharedDirectory {

@@ -11,11 +11,11 @@
  */
 
 import { z } from "zod";
-import { parseJson } from "../../common/config/syntax/text-file.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { positionSchema, type Timeline, timeOf } from "#node/datadir/timeline.ts";
 import type { StoreRecords } from "./store-records.ts";
 import { probeExclusiveCreate } from "./write-once.ts";
-import { positionSchema, type Timeline, timeOf } from "../datadir/timeline.ts";
 
 const CLAIM = "claim";
 const claimSchema = z.object({ position: positionSchema, home: z.string(), term: z.int().optional() });

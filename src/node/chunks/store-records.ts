@@ -5,8 +5,8 @@
 
 import { mkdir, readdir, readFile, rm, stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { replaceFile, syncPathInBackground } from "../../common/process/replace-file.ts";
-import { TENANT_NAME_PATTERN } from "../../common/protocol/limits.ts";
+import { replaceFile, syncPathInBackground } from "#common/process/replace-file.ts";
+import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { giveName } from "./local/chunk-writer.ts";
 
 export const RECORDS = "_kiseki";

@@ -1,7 +1,7 @@
 /** The requests of an upload to an object store. testing/conformance.ts checks the outcomes on every store. */
 import { expect, spyOn, test } from "bun:test";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { CHUNK_MAX_BYTES } from "../../common/protocol/limits.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { UploadRestriction } from "./chunk-store.ts";
 import { ObjectChunkStore } from "./objects/object-chunk-store.ts";
 import { UNKNOWN_SPACE } from "./objects/object-place.ts";

@@ -10,9 +10,9 @@
  * The comparison covers every byte, because a client that knows a chunk's key can forge another with its size and checksum.
  * A store that refuses to create an object twice need not be asked first, which makes a new chunk one request.
  */
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { CHUNK_ID_BYTES } from "../../common/protocol/limits.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import { type ChunkPart, isSealedSize, type UploadRestriction } from "./chunk-store.ts";
 
 /** Another node's upload or deletion can come between two steps. It takes several of them to use up this many attempts. */

@@ -1,10 +1,10 @@
 /** cluster.json: everything that a node needs to join a cluster. `kiseki cluster init` writes it. It contains keys, so it is private. */
 import { readFileSync, statSync } from "node:fs";
 import { z } from "zod";
-import { parseChunksPlace } from "../../common/config/chunks-place.ts";
-import { parseJson, reasonOf } from "../../common/config/syntax/text-file.ts";
-import { INSTANCE_ID_BYTES } from "../../common/protocol/limits.ts";
-import { accessSchema } from "../chunks/place-file.ts";
+import { parseChunksPlace } from "#common/config/chunks-place.ts";
+import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
+import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
+import { accessSchema } from "#node/chunks/place-file.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 
 const MODE_OTHERS = 0o077;

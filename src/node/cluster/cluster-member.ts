@@ -14,17 +14,17 @@
 
 import { existsSync, writeFileSync } from "node:fs";
 import { hostname } from "node:os";
-import type { Logger } from "../../common/log.ts";
-import { adoptCluster, ensureCluster } from "../../common/pki/cluster.ts";
-import type { GrantRecords } from "../../common/pki/grant-records.ts";
-import type { RevokedList } from "../../common/pki/revoked.ts";
-import { formatAddress, requireAddress } from "../../common/protocol/address.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { TlsIdentity } from "../../common/transport/transport.ts";
-import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
-import { DataDirectory } from "../datadir/data-directory.ts";
-import type { NodeDatabase } from "../datadir/node-database.ts";
-import { Findings } from "../monitoring/health/findings.ts";
+import type { Logger } from "#common/log.ts";
+import { adoptCluster, ensureCluster } from "#common/pki/cluster.ts";
+import type { GrantRecords } from "#common/pki/grant-records.ts";
+import type { RevokedList } from "#common/pki/revoked.ts";
+import { formatAddress, requireAddress } from "#common/protocol/address.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import type { FenceLedgers } from "#node/chunks/fence/deletion-fence.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import type { NodeDatabase } from "#node/datadir/node-database.ts";
+import { Findings } from "#node/monitoring/health/findings.ts";
 import { etcdLedgers } from "./chunks/etcd-ledger.ts";
 import { Receipts } from "./chunks/receipts.ts";
 import { type ClusterFile, etcdOf, prefixOf } from "./cluster-file.ts";

@@ -1,9 +1,9 @@
 /** Connects the cluster to the storage node: opens and closes tenants on failover, and applies the log on replicas. */
 
-import { DEFAULT_NAMESPACE } from "../metadata/engine.ts";
-import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import type { Sessions } from "../coherence/sessions/sessions.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import type { Sessions } from "#node/coherence/sessions/sessions.ts";
+import { DEFAULT_NAMESPACE } from "#node/metadata/engine.ts";
+import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import type { ClusterHost } from "./cluster-member.ts";
 
 export interface HostingParts {

@@ -1,6 +1,6 @@
 /** A cluster node's periodic work: it retries failed steps, reports its progress, truncates the logs and compacts etcd. */
-import { batchesOf } from "../../common/async/batches.ts";
-import type { Logger } from "../../common/log.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import type { Logger } from "#common/log.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 import { EtcdCompactor } from "./layout/etcd-compactor.ts";
 import type { EtcdWriter } from "./layout/etcd-writer.ts";

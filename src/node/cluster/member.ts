@@ -3,19 +3,19 @@
  * (single-node.ts) owns every tenant. ../node-storage.ts chooses one, and the rest of the node uses this interface.
  */
 
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import type { GrantedNamespace } from "../../common/pki/grant-scope.ts";
-import type { TenantGrant } from "../../common/pki/stored-grant.ts";
-import type { ChunkServer, Member as ListedMember } from "../../common/protocol/messages.ts";
-import type { Connection, TlsIdentity } from "../../common/transport/transport.ts";
-import type { ChunkStore } from "../chunks/chunk-store.ts";
-import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
-import type { KeyStore } from "../datadir/node-database.ts";
-import type { Findings, ShardName } from "../monitoring/health/findings.ts";
-import type { MetadataEngine, Shard } from "../metadata/engine.ts";
-import type { SharedLogs, SqliteEngine } from "../metadata/sqlite/engine.ts";
-import type { SessionStore } from "../coherence/sessions/sessions.ts";
-import type { Tenant, TenantSettings } from "../tenant/tenant.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { GrantedNamespace } from "#common/pki/grant-scope.ts";
+import type { TenantGrant } from "#common/pki/stored-grant.ts";
+import type { ChunkServer, Member as ListedMember } from "#common/protocol/messages.ts";
+import type { Connection, TlsIdentity } from "#common/transport/transport.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
+import type { FenceLedgers } from "#node/chunks/fence/deletion-fence.ts";
+import type { SessionStore } from "#node/coherence/sessions/sessions.ts";
+import type { KeyStore } from "#node/datadir/node-database.ts";
+import type { MetadataEngine, Shard } from "#node/metadata/engine.ts";
+import type { SharedLogs, SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import type { Findings, ShardName } from "#node/monitoring/health/findings.ts";
+import type { Tenant, TenantSettings } from "#node/tenant/tenant.ts";
 import type { Receipts } from "./chunks/receipts.ts";
 import type { ChunkPeerServices, PeerConnection } from "./replication/peer-connection.ts";
 import type { PeerLinks } from "./replication/peer-links.ts";

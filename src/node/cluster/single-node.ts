@@ -1,16 +1,16 @@
 /** The Member of a node outside a cluster. It owns every tenant for as long as it runs, and keeps everything in its data directory. */
 
 import { hostname } from "node:os";
-import type { Logger } from "../../common/log.ts";
-import { ensureCluster } from "../../common/pki/cluster.ts";
-import { NodeError, TransportError } from "../../common/protocol/errors.ts";
-import type { ChunkServer } from "../../common/protocol/messages.ts";
-import type { FenceLedgers } from "../chunks/fence/deletion-fence.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
-import type { NodeDatabase } from "../datadir/node-database.ts";
-import { Findings } from "../monitoring/health/findings.ts";
-import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import { Tenant } from "../tenant/tenant.ts";
+import type { Logger } from "#common/log.ts";
+import { ensureCluster } from "#common/pki/cluster.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import type { ChunkServer } from "#common/protocol/messages.ts";
+import type { FenceLedgers } from "#node/chunks/fence/deletion-fence.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import type { NodeDatabase } from "#node/datadir/node-database.ts";
+import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { Findings } from "#node/monitoring/health/findings.ts";
+import { Tenant } from "#node/tenant/tenant.ts";
 import { Receipts } from "./chunks/receipts.ts";
 import type { GrantSharing, LocalShards, Member, Peers, Routing, Tenants } from "./member.ts";
 

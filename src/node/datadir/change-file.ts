@@ -1,10 +1,10 @@
 /** Changes a file in the data directory atomically and under a lock, whether or not a node is running. */
 
 import { closeSync } from "node:fs";
-import { tryLock } from "../../../ffi/libc/flock.ts";
-import { pollUntil } from "../../common/async/poll.ts";
-import { openOwned } from "../../common/process/owned-file.ts";
-import { replaceFileSync } from "../../common/process/replace-file.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { openOwned } from "#common/process/owned-file.ts";
+import { replaceFileSync } from "#common/process/replace-file.ts";
+import { tryLock } from "#ffi/libc/flock.ts";
 
 /** Another command's change takes milliseconds, but a suspended one must not block this one forever. */
 const LOCK_TIMEOUT_MS = 10_000;

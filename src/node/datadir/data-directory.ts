@@ -31,8 +31,8 @@
  */
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { replaceFileSync } from "../../common/process/replace-file.ts";
-import { TENANT_NAME_PATTERN } from "../../common/protocol/limits.ts";
+import { replaceFileSync } from "#common/process/replace-file.ts";
+import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { formatOfFile } from "./stored-format.ts";
 
 export class DataDirectory {

@@ -1,5 +1,5 @@
 /** Divides the node's file descriptor limit among shards, chunks and connections. */
-import { DESCRIPTORS_PER_SHARD } from "../metadata/sqlite/engine.ts";
+import { DESCRIPTORS_PER_SHARD } from "#node/metadata/sqlite/engine.ts";
 
 export interface DescriptorBudget {
   /** Namespaces that are open at a time. */

@@ -2,8 +2,8 @@
 import { statSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
-import { replaceFile } from "../../common/process/replace-file.ts";
-import { Serial } from "../../common/async/serial.ts";
+import { Serial } from "#common/async/serial.ts";
+import { replaceFile } from "#common/process/replace-file.ts";
 import type { DataDirectory } from "./data-directory.ts";
 import { readStateFile } from "./state-file.ts";
 import { advanced, hasPosition, newRun, type Position, runsSchema, type Timeline } from "./timeline.ts";

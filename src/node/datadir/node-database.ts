@@ -8,11 +8,11 @@
 import { Database, type Statement } from "bun:sqlite";
 import { randomBytes } from "node:crypto";
 import { dirname } from "node:path";
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { INSTANCE_ID_BYTES, KEY_EPOCHS_MAX } from "../../common/protocol/limits.ts";
-import { closeDatabase } from "../metadata/tables/database.ts";
-import { toNodeError } from "../metadata/tables/errors.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { INSTANCE_ID_BYTES, KEY_EPOCHS_MAX } from "#common/protocol/limits.ts";
+import { closeDatabase } from "#node/metadata/tables/database.ts";
+import { toNodeError } from "#node/metadata/tables/errors.ts";
 import { BASE_DATA_FORMAT, isReadableFormat, MIGRATING_OFFSET, newerFormatError } from "./data-format.ts";
 import { overwriteFile } from "./overwrite-file.ts";
 import { parseSessionState } from "./session-state.ts";

@@ -1,6 +1,6 @@
 /** Overwrites a file in place. Flash and copy-on-write storage may still retain the old blocks. */
 import { closeSync, fdatasyncSync, fstatSync, openSync, writeSync } from "node:fs";
-import { MIB } from "../../common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 
 /** Zeroes the whole file, durably. @throws system errors */
 export function overwriteFile(path: string): void {

@@ -1,6 +1,6 @@
 /** During a migration, unconverted records can name a shared chunk that is already deleted. Its re-encrypted copy has the data. */
-import { migratedChunkId } from "../../common/protocol/model/migration.ts";
-import type { ChunkIdSet } from "../metadata/tables/chunk-id-set.ts";
+import { migratedChunkId } from "#common/protocol/model/migration.ts";
+import type { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
 
 /** Of the chunks that a tenant's records name, removes those whose re-encrypted copy a record names too. */
 export function removeReplacedChunks(referenced: ChunkIdSet): void {

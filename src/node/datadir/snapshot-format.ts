@@ -1,8 +1,8 @@
 /** Gives a data directory that was assembled from copies of shards and grants the format that these need. */
 import { closeSync, openSync, readSync } from "node:fs";
-import { GrantRecords } from "../../common/pki/grant-records.ts";
-import { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import { HISTORY_SCHEMA_VERSION, HOLDS_SCHEMA_VERSION } from "../metadata/tables/database.ts";
+import { GrantRecords } from "#common/pki/grant-records.ts";
+import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { HISTORY_SCHEMA_VERSION, HOLDS_SCHEMA_VERSION } from "#node/metadata/tables/database.ts";
 import type { DataDirectory } from "./data-directory.ts";
 import { GRANTS_DATA_FORMAT, HOLDS_DATA_FORMAT, SNAPSHOT_DATA_FORMAT } from "./data-format.ts";
 import type { NodeDatabase } from "./node-database.ts";

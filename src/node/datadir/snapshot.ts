@@ -4,7 +4,7 @@
  */
 import { cpSync, existsSync, mkdirSync, rmSync } from "node:fs";
 import { basename, join } from "node:path";
-import type { FrozenShards, SqliteEngine } from "../metadata/sqlite/engine.ts";
+import type { FrozenShards, SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import { DataDirectory } from "./data-directory.ts";
 import type { NodeDatabase } from "./node-database.ts";
 import { overwriteFile } from "./overwrite-file.ts";

@@ -1,7 +1,7 @@
 /** Small JSON files in the data directory that the node rewrites while it serves. */
 import { existsSync, readFileSync } from "node:fs";
 import type { z } from "zod";
-import { parseJson, reasonOf } from "../../common/config/syntax/text-file.ts";
+import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
 
 /** null: the file does not exist. @throws Error, one line */
 export function readStateFile<Schema extends z.ZodType>(path: string, schema: Schema): z.infer<Schema> | null {

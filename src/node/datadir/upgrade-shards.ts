@@ -1,9 +1,9 @@
 /** Makes the shards of data format 1 usable by the current engine. Their records stay as they are: only a client can convert them. */
 
-import { messageOf } from "../../common/message-of.ts";
-import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import { SqliteShard } from "../metadata/sqlite/shard.ts";
-import { openShardDatabase } from "../metadata/tables/database.ts";
+import { messageOf } from "#common/message-of.ts";
+import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { SqliteShard } from "#node/metadata/sqlite/shard.ts";
+import { openShardDatabase } from "#node/metadata/tables/database.ts";
 import type { NodeDatabase } from "./node-database.ts";
 
 /** Format 1 had the same schema version, without these. */

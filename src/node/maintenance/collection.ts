@@ -1,9 +1,9 @@
 /** One collection of a tenant's known candidates: the chunks that sessions have released, and those that its shards list as loose. */
-import { batchesOf } from "../../common/async/batches.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { Shard } from "../metadata/engine.ts";
-import { chunkName } from "../metadata/tables/chunk-list.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { Shard } from "#node/metadata/engine.ts";
+import { chunkName } from "#node/metadata/tables/chunk-list.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import type { Disposal } from "./disposal.ts";
 
 /** Candidates that are looked up in all namespaces together: several times the deletions in flight, to keep a slow store busy. */

@@ -1,8 +1,8 @@
 /** A command's side of control-socket.ts. */
 import { existsSync } from "node:fs";
 import { z } from "zod";
-import { withSocketPath } from "../../common/process/socket-path.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 
 const failureSchema = z.object({ error: z.string(), code: z.string().optional() });
 

@@ -13,11 +13,11 @@
  */
 import { chmodSync, rmSync } from "node:fs";
 import { z } from "zod";
-import type { Logger } from "../../common/log.ts";
-import { withSocketPath } from "../../common/process/socket-path.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { removeCopy, removeSnapshot, type SnapshotSource, takeSnapshot } from "../datadir/snapshot.ts";
-import type { FrozenShards } from "../metadata/sqlite/engine.ts";
+import type { Logger } from "#common/log.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { removeCopy, removeSnapshot, type SnapshotSource, takeSnapshot } from "#node/datadir/snapshot.ts";
+import type { FrozenShards } from "#node/metadata/sqlite/engine.ts";
 import type { GarbageCollector } from "./gc.ts";
 import { type OperatorGc, operatorGcSchema, type TenantSwept } from "./operator-gc.ts";
 import { CHANGES, type SettingsHost } from "./settings.ts";

@@ -1,10 +1,10 @@
 /** Judges candidates for deletion, and deletes the unneeded ones in batches. gc.ts has the rules. */
-import type { NodeError } from "../../common/protocol/errors.ts";
-import { FailedDeletions } from "../chunks/chunk-locks.ts";
-import { BATCH_CHUNKS_MAX, type ChunkStore, type DeletionCandidate, type KeepChunk } from "../chunks/chunk-store.ts";
-import type { Routing } from "../cluster/member.ts";
-import { chunkName } from "../metadata/tables/chunk-list.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import type { NodeError } from "#common/protocol/errors.ts";
+import { FailedDeletions } from "#node/chunks/chunk-locks.ts";
+import { BATCH_CHUNKS_MAX, type ChunkStore, type DeletionCandidate, type KeepChunk } from "#node/chunks/chunk-store.ts";
+import type { Routing } from "#node/cluster/member.ts";
+import { chunkName } from "#node/metadata/tables/chunk-list.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 
 /** Clients have priority, so deletion pauses after this many chunks at the earliest. */
 const UNPAUSED_CHUNKS = 256;

@@ -1,17 +1,17 @@
 /** `kiseki gc --data-dir`: sweeps the tenants of a data directory. */
 
 import { existsSync } from "node:fs";
-import type { ChunkStores } from "../chunks/chunk-store.ts";
-import { OwnLedger } from "../chunks/fence/own-ledger.ts";
-import { recoverOwnNames } from "../chunks/fence/recover-names.ts";
-import { openStoredChunks } from "../chunks/open-stores.ts";
-import { DataDirectory } from "../datadir/data-directory.ts";
-import { NodeDatabase } from "../datadir/node-database.ts";
-import { parseSessionState, uncommittedTimes } from "../datadir/session-state.ts";
-import { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import { openTenants } from "../tenant/open-tenants.ts";
-import { DirectoryTimeline } from "../datadir/directory-timeline.ts";
-import { guestProblem, StoreClaim } from "../chunks/store-claim.ts";
+import type { ChunkStores } from "#node/chunks/chunk-store.ts";
+import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
+import { recoverOwnNames } from "#node/chunks/fence/recover-names.ts";
+import { openStoredChunks } from "#node/chunks/open-stores.ts";
+import { guestProblem, StoreClaim } from "#node/chunks/store-claim.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
+import { parseSessionState, uncommittedTimes } from "#node/datadir/session-state.ts";
+import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { openTenants } from "#node/tenant/open-tenants.ts";
 import { askNode, errorOf } from "./control-client.ts";
 import type { Returning } from "./disposal.ts";
 import { GarbageCollector } from "./gc.ts";

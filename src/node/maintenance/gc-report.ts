@@ -1,5 +1,5 @@
 /** Sums the results of a sweep's parts. */
-import type { GcReport } from "../../common/protocol/messages.ts";
+import type { GcReport } from "#common/protocol/messages.ts";
 
 export const NO_CHUNKS: GcReport = { chunks: 0, bytes: 0, freedChunks: 0, freedBytes: 0, keptChunks: 0, keptBytes: 0 };
 

@@ -2,13 +2,13 @@
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
-import { until } from "../../../test/support/deadline.ts";
-import { inodePrefix, regionKey } from "../../common/protocol/model/record-keys.ts";
-import type { ChunkInfo } from "../chunks/chunk-store.ts";
-import { PAGE_ENTRIES_MAX } from "../chunks/listing.ts";
-import { makeDelta } from "../metadata/testing/deltas.ts";
-import type { Tenant } from "../tenant/tenant.ts";
-import { randomSessionId, TestNode } from "../testing/node.ts";
+import { inodePrefix, regionKey } from "#common/protocol/model/record-keys.ts";
+import type { ChunkInfo } from "#node/chunks/chunk-store.ts";
+import { PAGE_ENTRIES_MAX } from "#node/chunks/listing.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
+import { randomSessionId, TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 import { GarbageCollector, returningAtStart } from "./gc.ts";
 
 /** More than a crash is expected to leave behind. */

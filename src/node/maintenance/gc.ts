@@ -10,15 +10,15 @@
  * (sweep-guard.ts). scrubber.ts and verify.ts, in this directory, check the stored data for corruption.
  */
 
-import type { Logger } from "../../common/log.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { CHUNK_PARTS } from "../../common/protocol/limits.ts";
-import type { GcReport } from "../../common/protocol/messages.ts";
-import type { ChunkInfo } from "../chunks/chunk-store.ts";
-import { joinPages, pagesOfParts } from "../chunks/listing.ts";
-import { SOLE_OWNER } from "../cluster/single-node.ts";
-import { nodeCounts } from "../monitoring/health/node-counts.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_PARTS } from "#common/protocol/limits.ts";
+import type { GcReport } from "#common/protocol/messages.ts";
+import type { ChunkInfo } from "#node/chunks/chunk-store.ts";
+import { joinPages, pagesOfParts } from "#node/chunks/listing.ts";
+import { SOLE_OWNER } from "#node/cluster/single-node.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import { Collection } from "./collection.ts";
 import { type DeletionPermit, Disposal, type DisposalOptions, type Outcome, type Returning } from "./disposal.ts";
 import { NO_CHUNKS, sumReports } from "./gc-report.ts";

@@ -3,15 +3,15 @@
  * finishes, the node admits that one session to the tenant's data and suspends the tenant's garbage collection.
  */
 
-import type { Logger } from "../../common/log.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { OpName, RequestOf, ResponseOf } from "../../common/protocol/messages.ts";
-import { migratedChunkId, unmigratedError } from "../../common/protocol/model/migration.ts";
-import { pagesOfParts } from "../chunks/listing.ts";
-import type { NodeDatabase } from "../datadir/node-database.ts";
-import { chunkName } from "../metadata/tables/chunk-list.ts";
-import type { Session } from "../coherence/sessions/session.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { OpName, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import { migratedChunkId, unmigratedError } from "#common/protocol/model/migration.ts";
+import { pagesOfParts } from "#node/chunks/listing.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import type { NodeDatabase } from "#node/datadir/node-database.ts";
+import { chunkName } from "#node/metadata/tables/chunk-list.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import type { GarbageCollector } from "./gc.ts";
 
 /** Requests that neither read nor change the tenant's records, chunks or namespaces. Shredding needs no migration first. */

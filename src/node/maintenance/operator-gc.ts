@@ -1,7 +1,7 @@
 /** A sweep that the operator asks for on the node's host, where the safeguards can be overruled. Tenants cannot do that. */
 import { z } from "zod";
-import type { GcReport } from "../../common/protocol/messages.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import type { GcReport } from "#common/protocol/messages.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import type { GarbageCollector } from "./gc.ts";
 
 export const operatorGcSchema = z.object({

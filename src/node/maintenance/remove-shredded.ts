@@ -2,9 +2,9 @@
 import { existsSync } from "node:fs";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
-import type { Logger } from "../../common/log.ts";
-import type { ChunkStores } from "../chunks/chunk-store.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
+import type { Logger } from "#common/log.ts";
+import type { ChunkStores } from "#node/chunks/chunk-store.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 
 /** Deletes these tenants' data, chunks first. The next start resumes an interrupted run. Never rejects. */
 export async function removeShredded(

@@ -5,16 +5,16 @@
  */
 import { readFileSync } from "node:fs";
 import { z } from "zod";
-import type { Logger } from "../../common/log.ts";
-import { replaceFile } from "../../common/process/replace-file.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { CHUNK_PARTS, KIB, MIB } from "../../common/protocol/limits.ts";
-import { Serial } from "../../common/async/serial.ts";
-import type { LocalShards } from "../cluster/member.ts";
-import { type Findings, type ShardName, savedFindingsSchema } from "../monitoring/health/findings.ts";
-import { nodeCounts } from "../monitoring/health/node-counts.ts";
-import type { ScrubPosition, ScrubStep } from "../metadata/engine.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import { Serial } from "#common/async/serial.ts";
+import type { Logger } from "#common/log.ts";
+import { replaceFile } from "#common/process/replace-file.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_PARTS, KIB, MIB } from "#common/protocol/limits.ts";
+import type { LocalShards } from "#node/cluster/member.ts";
+import type { ScrubPosition, ScrubStep } from "#node/metadata/engine.ts";
+import { type Findings, type ShardName, savedFindingsSchema } from "#node/monitoring/health/findings.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 
 const RATE_DEFAULT_BYTES = 10 * MIB;
 const ROUND_INTERVAL_MS = 7 * 24 * 3_600_000;

@@ -5,18 +5,18 @@
  * A node still polls the files, for hand edits and for the commands of earlier releases.
  */
 import { z } from "zod";
-import { revocationLine } from "../../common/pki/revocation-lines.ts";
-import { TENANT_NAME_PATTERN } from "../../common/protocol/limits.ts";
-import { POLICY_KEYS } from "../../common/protocol/model/policy.ts";
-import { accessSchema } from "../chunks/place-file.ts";
-import { writeAccess } from "../chunks/placement/access-file.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
-import { type RevocationHost, revokeSelected, selectionSchema } from "../access/revoke.ts";
-import { changeLimits, limitsChangeSchema } from "../space/limits.ts";
-import { levelPath, levelSchema, scopeSchema } from "../tenant/policy/policy-document.ts";
-import { changePolicyFile, withLevel } from "../tenant/policy/policy-file.ts";
-import { requireNarrowing } from "../tenant/policy/policy-levels.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import { revocationLine } from "#common/pki/revocation-lines.ts";
+import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { POLICY_KEYS } from "#common/protocol/model/policy.ts";
+import { type RevocationHost, revokeSelected, selectionSchema } from "#node/access/revoke.ts";
+import { accessSchema } from "#node/chunks/place-file.ts";
+import { writeAccess } from "#node/chunks/placement/access-file.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { changeLimits, limitsChangeSchema } from "#node/space/limits.ts";
+import { levelPath, levelSchema, scopeSchema } from "#node/tenant/policy/policy-document.ts";
+import { changePolicyFile, withLevel } from "#node/tenant/policy/policy-file.ts";
+import { requireNarrowing } from "#node/tenant/policy/policy-levels.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 
 const tenantName = z.string().regex(TENANT_NAME_PATTERN);
 

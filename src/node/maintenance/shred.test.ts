@@ -4,10 +4,10 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { until } from "../../../test/support/deadline.ts";
-import { ROOT_INO } from "../../common/protocol/limits.ts";
-import { NodeDatabase } from "../datadir/node-database.ts";
-import { TestNode } from "../testing/node.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 
 let directory: string;
 beforeEach(() => {

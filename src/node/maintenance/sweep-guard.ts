@@ -2,11 +2,11 @@
  * Decides whether a sweep may run unattended. Deleting files or a namespace leaves a trace that explains each unreferenced chunk. A crash leaves a few chunks
  * without one. Many unexplained chunks suggest that metadata is missing, and then the chunks may be all that is left of the data.
  */
-import { CHUNK_PARTS } from "../../common/protocol/limits.ts";
-import type { ChunkInfo } from "../chunks/chunk-store.ts";
-import { PARTS_AT_ONCE, pagesOfParts } from "../chunks/listing.ts";
-import { chunkName } from "../metadata/tables/chunk-list.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import { CHUNK_PARTS } from "#common/protocol/limits.ts";
+import type { ChunkInfo } from "#node/chunks/chunk-store.ts";
+import { PARTS_AT_ONCE, pagesOfParts } from "#node/chunks/listing.ts";
+import { chunkName } from "#node/metadata/tables/chunk-list.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 
 /** A sweep stops when more than this share of a tenant's chunks is unexplained, and more than this many: the uploads of one crash. */
 const UNEXPLAINED_SHARE_MAX = 0.2;

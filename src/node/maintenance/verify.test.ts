@@ -2,9 +2,9 @@ import { expect, test } from "bun:test";
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { regionKey } from "../../common/protocol/model/record-keys.ts";
-import { makeDelta } from "../metadata/testing/deltas.ts";
-import { TestNode } from "../testing/node.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { verifyDataDirectory } from "./verify.ts";
 
 const id = (n: number) => new Uint8Array(32).fill(n);

@@ -1,17 +1,17 @@
 /** Checks every record and chunk of a stopped node's data directory for corruption. */
 
 import { existsSync } from "node:fs";
-import type { ChunkStores } from "../chunks/chunk-store.ts";
-import { OwnLedger } from "../chunks/fence/own-ledger.ts";
-import { pagesOfParts } from "../chunks/listing.ts";
-import { openStoredChunks } from "../chunks/open-stores.ts";
-import { DataDirectory } from "../datadir/data-directory.ts";
-import { NodeDatabase } from "../datadir/node-database.ts";
-import { removeReplacedChunks } from "../datadir/replaced-chunks.ts";
-import { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import { ChunkIdSet } from "../metadata/tables/chunk-id-set.ts";
-import { openTenants } from "../tenant/open-tenants.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import type { ChunkStores } from "#node/chunks/chunk-store.ts";
+import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
+import { pagesOfParts } from "#node/chunks/listing.ts";
+import { openStoredChunks } from "#node/chunks/open-stores.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
+import { removeReplacedChunks } from "#node/datadir/replaced-chunks.ts";
+import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
+import { openTenants } from "#node/tenant/open-tenants.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 
 export interface VerifyReport {
   namespaces: number;

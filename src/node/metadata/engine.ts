@@ -13,9 +13,9 @@
  * After the checks, a delta applies deletePrefixes, deletes, puts and bumps in that order, so a put wins over a delete of the same key.
  */
 
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import type { NodeError } from "../../common/protocol/errors.ts";
-import type { Counters, Delta, InodeBundle, ListEntry, RenamedNamespaces, SnapshotInfo, StoredRecord } from "../../common/protocol/messages.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { NodeError } from "#common/protocol/errors.ts";
+import type { Counters, Delta, InodeBundle, ListEntry, RenamedNamespaces, SnapshotInfo, StoredRecord } from "#common/protocol/messages.ts";
 
 export interface RetiredShard {
   /** Replaces its name in `open` and `delete`. */

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readlinkSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { inodeKey } from "../../common/protocol/model/record-keys.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
 import { DESCRIPTORS_PER_SHARD, SqliteEngine } from "./sqlite/engine.ts";
 import { makeDelta } from "./testing/deltas.ts";
 

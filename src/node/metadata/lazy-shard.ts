@@ -3,10 +3,10 @@
  * synchronously, in a few milliseconds. It closes when idle, or when another shard needs its slot.
  */
 
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { Delta } from "../../common/protocol/messages.ts";
-import type { TenantQueue } from "../../common/transport/rpc-server/fair-scheduler.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { Delta } from "#common/protocol/messages.ts";
+import type { TenantQueue } from "#common/transport/rpc-server/fair-scheduler.ts";
 import type {
   ChunkSize,
   ChunkSums,

@@ -1,7 +1,7 @@
 /** Splits long reads into steps, each in a time slice of its tenant. */
 
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import type { StoredRecord } from "../../common/protocol/messages.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { StoredRecord } from "#common/protocol/messages.ts";
 import type { ShardReads } from "./tables/reads.ts";
 
 /** Bytes that one step of a get reads: half a millisecond. */

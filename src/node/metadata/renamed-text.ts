@@ -1,8 +1,8 @@
 /** The text form of a tenant's renamed namespaces, for a file or etcd. */
 import { z } from "zod";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { NAMES_MAC_BYTES, NAMESPACE_NAME_PATTERN } from "../../common/protocol/limits.ts";
-import type { RenamedNamespaces } from "../../common/protocol/messages.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { NAMES_MAC_BYTES, NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
+import type { RenamedNamespaces } from "#common/protocol/messages.ts";
 
 const name = z.string().regex(NAMESPACE_NAME_PATTERN);
 const schema = z.strictObject({

@@ -1,6 +1,6 @@
 import { afterEach, expect, setSystemTime, test } from "bun:test";
-import { until } from "../../../test/support/deadline.ts";
-import type { TenantGrant } from "../../common/pki/stored-grant.ts";
+import type { TenantGrant } from "#common/pki/stored-grant.ts";
+import { until } from "#test/support/deadline.ts";
 import { GrantCounts } from "./grant-counts.ts";
 
 afterEach(() => setSystemTime());

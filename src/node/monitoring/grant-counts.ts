@@ -4,12 +4,12 @@
  */
 
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { withTimeout } from "../../common/async/timeout.ts";
-import { batchesOf } from "../../common/async/batches.ts";
-import type { Logger } from "../../common/log.ts";
-import type { GrantRecords } from "../../common/pki/grant-records.ts";
-import type { RevokedList } from "../../common/pki/revoked.ts";
-import { endingOf } from "../access/grants.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import type { GrantRecords } from "#common/pki/grant-records.ts";
+import type { RevokedList } from "#common/pki/revoked.ts";
+import { endingOf } from "#node/access/grants.ts";
 
 /** Records that are read between other requests: a few milliseconds. */
 const STEP_RECORDS = 256;

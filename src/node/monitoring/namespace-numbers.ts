@@ -2,9 +2,9 @@
  * The numbers of each namespace, for the metrics and the dashboard. They come from memory: no shard is opened, or kept open, for them.
  * In a cluster, only a tenant's owner has them.
  */
-import { isVolume } from "../../common/protocol/model/volumes.ts";
-import { limitsOfNamespace } from "../space/limits.ts";
-import type { Session } from "../coherence/sessions/session.ts";
+import { isVolume } from "#common/protocol/model/volumes.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import { limitsOfNamespace } from "#node/space/limits.ts";
 import { OTHERS, type ViewedNode } from "./node-view.ts";
 
 /** This share of a listing's places goes to the namespaces with the fullest quotas, and the rest to the largest. */

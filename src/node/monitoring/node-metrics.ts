@@ -1,8 +1,8 @@
 /** The node's Prometheus metrics. */
 
-import { by, PrometheusPage, processNumbers, type Sample } from "../../common/metrics/prometheus-page.ts";
-import { serverStatus, type ViewedServer, type ViewedServers, withServers } from "../serving/child-servers/server-view.ts";
-import { addClusterMetrics } from "../cluster/status/metrics.ts";
+import { by, PrometheusPage, processNumbers, type Sample } from "#common/metrics/prometheus-page.ts";
+import { addClusterMetrics } from "#node/cluster/status/metrics.ts";
+import { serverStatus, type ViewedServer, type ViewedServers, withServers } from "#node/serving/child-servers/server-view.ts";
 import { nodeCounts } from "./health/node-counts.ts";
 import { listNamespaces } from "./namespace-numbers.ts";
 import { diskOf, OTHERS, type TenantNumbers, tenantNumbers, type ViewedNode } from "./node-view.ts";

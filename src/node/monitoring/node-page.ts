@@ -1,9 +1,9 @@
 /** The data of the node's dashboard. */
 
-import type { PageData, PageTable } from "../../common/dashboard/page-data.ts";
-import { mergeOperations } from "../../common/metrics/operation-times.ts";
-import { serverTables, withServers } from "../serving/child-servers/server-view.ts";
-import { clusterTables } from "../cluster/status/tables.ts";
+import type { PageData, PageTable } from "#common/dashboard/page-data.ts";
+import { mergeOperations } from "#common/metrics/operation-times.ts";
+import { clusterTables } from "#node/cluster/status/tables.ts";
+import { serverTables, withServers } from "#node/serving/child-servers/server-view.ts";
 import { listNamespaces } from "./namespace-numbers.ts";
 import { diskOf, lastingClients, problemsOf, tenantNumbers, type ViewedNode } from "./node-view.ts";
 

@@ -4,23 +4,23 @@
  */
 
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { pushAll } from "../../common/arrays.ts";
-import { mergeOperations, type OperationSnapshot } from "../../common/metrics/operation-times.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { TEXT_MAX_LENGTH } from "../../common/protocol/messages/common.ts";
-import { PROBLEMS_MAX } from "../../common/protocol/messages/session.ts";
-import type { ClientInfo, ResponseOf } from "../../common/protocol/messages.ts";
-import { serverProblems, type ViewedServers } from "../serving/child-servers/server-view.ts";
-import type { Monitor } from "../cluster/member.ts";
-import type { ClusterView } from "../cluster/status/monitor.ts";
-import { nodeCounts } from "./health/node-counts.ts";
-import type { Namespace } from "../tenant/namespace-set.ts";
-import type { TenantLimits } from "../space/limits.ts";
-import type { Usage } from "../space/space-account.ts";
-import type { Protection } from "../recovery/protection.ts";
-import { DORMANT_AFTER_MS, type Sessions } from "../coherence/sessions/sessions.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import { pushAll } from "#common/arrays.ts";
+import { mergeOperations, type OperationSnapshot } from "#common/metrics/operation-times.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { TEXT_MAX_LENGTH } from "#common/protocol/messages/common.ts";
+import { PROBLEMS_MAX } from "#common/protocol/messages/session.ts";
+import type { ClientInfo, ResponseOf } from "#common/protocol/messages.ts";
+import type { Monitor } from "#node/cluster/member.ts";
+import type { ClusterView } from "#node/cluster/status/monitor.ts";
+import { DORMANT_AFTER_MS, type Sessions } from "#node/coherence/sessions/sessions.ts";
+import type { Protection } from "#node/recovery/protection.ts";
+import { serverProblems, type ViewedServers } from "#node/serving/child-servers/server-view.ts";
+import type { TenantLimits } from "#node/space/limits.ts";
+import type { Usage } from "#node/space/space-account.ts";
+import type { Namespace } from "#node/tenant/namespace-set.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import type { GrantCounts } from "./grant-counts.ts";
+import { nodeCounts } from "./health/node-counts.ts";
 import type { StoreProbe } from "./store-probe.ts";
 
 /** The busiest tenants have their own time series. The rest are summed as "(others)", which is not a valid tenant name. */

@@ -1,13 +1,13 @@
 /** Probes a remote chunk store, because an idle node would not otherwise notice an outage. */
 
 import { access, constants } from "node:fs/promises";
-import type { Logger } from "../../common/log.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { CHUNK_ID_BYTES } from "../../common/protocol/limits.ts";
-import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
-import { readPlace } from "../chunks/place-file.ts";
-import { SharedDirectory } from "../chunks/shared-directory.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
+import type { ChunkStore, ChunkStores } from "#node/chunks/chunk-store.ts";
+import { readPlace } from "#node/chunks/place-file.ts";
+import { SharedDirectory } from "#node/chunks/shared-directory.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 
 /** Between two probes. S3 charges for each: this makes half a million a month. */
 const PAUSE_MS = 5_000;

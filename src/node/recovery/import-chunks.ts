@@ -2,18 +2,18 @@
 
 import { mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { forEachConcurrently } from "../../common/async/concurrently.ts";
-import { parseChunksPlace } from "../../common/config/chunks-place.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
+import { parseChunksPlace } from "#common/config/chunks-place.ts";
+import type { ChunkStore, ChunkStores } from "#node/chunks/chunk-store.ts";
+import { LocalChunkStores } from "#node/chunks/local/local-stores.ts";
+import { type ChunkStoreOptions, openChunkStores } from "#node/chunks/open-stores.ts";
+import { readPlace } from "#node/chunks/place-file.ts";
+import { carryPlacements } from "#node/chunks/placement/place-tenant.ts";
+import { TRAILER_BYTES, trailerFits } from "#node/chunks/trailer.ts";
+import type { ClusterFile } from "#node/cluster/cluster-file.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import type { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
 import { openStored } from "./backup/stored-chunks.ts";
-import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
-import { LocalChunkStores } from "../chunks/local/local-stores.ts";
-import { type ChunkStoreOptions, openChunkStores } from "../chunks/open-stores.ts";
-import { readPlace } from "../chunks/place-file.ts";
-import { carryPlacements } from "../chunks/placement/place-tenant.ts";
-import { TRAILER_BYTES, trailerFits } from "../chunks/trailer.ts";
-import type { ClusterFile } from "../cluster/cluster-file.ts";
-import { DataDirectory } from "../datadir/data-directory.ts";
-import type { TenantChunkIds } from "../metadata/tables/chunk-id-set.ts";
 
 /** Up to 4 MiB each: enough to keep a disk and a network busy. */
 const CHUNKS_AT_ONCE = 8;

@@ -1,13 +1,13 @@
 /** Whether an import may use the cluster's chunk store, and how the store's claim passes to the cluster. */
 import { existsSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
-import { readPlace } from "../chunks/place-file.ts";
-import type { StoreRecords } from "../chunks/store-records.ts";
-import type { ClusterFile } from "../cluster/cluster-file.ts";
-import { EtcdTimeline, type TimelineEtcd } from "../cluster/witness/etcd-timeline.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
-import { DirectoryTimeline } from "../datadir/directory-timeline.ts";
-import { StoreClaim } from "../chunks/store-claim.ts";
+import { readPlace } from "#node/chunks/place-file.ts";
+import { StoreClaim } from "#node/chunks/store-claim.ts";
+import type { StoreRecords } from "#node/chunks/store-records.ts";
+import type { ClusterFile } from "#node/cluster/cluster-file.ts";
+import { EtcdTimeline, type TimelineEtcd } from "#node/cluster/witness/etcd-timeline.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
 import { openRecords } from "./cluster-store.ts";
 
 /** No node's name begins with an underscore. */

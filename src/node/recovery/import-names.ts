@@ -1,12 +1,12 @@
 /** Carries the ledger of the deletion fence (../chunks/fence/deletion-fence.ts) from a data directory into etcd. */
-import { namesByNumber } from "../chunks/chunk-names.ts";
-import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
-import { type LedgerContent, readLedger } from "../chunks/fence/own-ledger.ts";
-import { recoverNames } from "../chunks/fence/recover-names.ts";
-import type { StoreRecords } from "../chunks/store-records.ts";
-import type { Change } from "../cluster/etcd/messages.ts";
-import { Key } from "../cluster/layout/key-layout.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
+import { namesByNumber } from "#node/chunks/chunk-names.ts";
+import type { ChunkStore, ChunkStores } from "#node/chunks/chunk-store.ts";
+import { type LedgerContent, readLedger } from "#node/chunks/fence/own-ledger.ts";
+import { recoverNames } from "#node/chunks/fence/recover-names.ts";
+import type { StoreRecords } from "#node/chunks/store-records.ts";
+import type { Change } from "#node/cluster/etcd/messages.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 
 export class ImportedNames {
   readonly #directory: DataDirectory;

@@ -1,17 +1,17 @@
 /** Builds one data directory with every tenant from the disks of a cluster's stopped nodes. Their metadata is only read. */
 import { copyFileSync, cpSync, existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { readCluster } from "../../common/pki/cluster.ts";
-import { NAMESPACE_NAME_PATTERN } from "../../common/protocol/limits.ts";
+import { readCluster } from "#common/pki/cluster.ts";
+import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { type Catalog, readCatalog } from "#node/cluster/witness/catalog.ts";
+import { readSeen, type Seen } from "#node/cluster/witness/etcd-timeline.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
+import { parseRenamed } from "#node/metadata/renamed-text.ts";
+import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { corruptionOfCopy } from "#node/metadata/sqlite/scrub.ts";
+import { SqliteShard } from "#node/metadata/sqlite/shard.ts";
 import { mergeRevocations, readRevocationSource } from "./backup/revocations.ts";
-import { type Catalog, readCatalog } from "../cluster/witness/catalog.ts";
-import { readSeen, type Seen } from "../cluster/witness/etcd-timeline.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
-import { NodeDatabase } from "../datadir/node-database.ts";
-import { parseRenamed } from "../metadata/renamed-text.ts";
-import { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import { corruptionOfCopy } from "../metadata/sqlite/scrub.ts";
-import { SqliteShard } from "../metadata/sqlite/shard.ts";
 
 export interface NodeDisk {
   readonly directory: DataDirectory;

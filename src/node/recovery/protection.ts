@@ -1,13 +1,13 @@
 /** Connects a running node's safeguards, garbage collection and metadata backups, and reports their state. */
-import { readCluster } from "../../common/pki/cluster.ts";
+import { readCluster } from "#common/pki/cluster.ts";
+import type { Member } from "#node/cluster/member.ts";
+import { type GarbageCollector, GC_GRACE_SHORT_MS } from "#node/maintenance/gc.ts";
+import { type OperatorGc, sweepForOperator, type TenantSwept } from "#node/maintenance/operator-gc.ts";
+import type { Findings } from "#node/monitoring/health/findings.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import { METADATA_BACKUP_INTERVAL_DEFAULT_MS, MetadataBackups, type MetadataBackupsOptions } from "./backup/metadata-backups.ts";
 import { MetadataObjects } from "./backup/metadata-objects.ts";
-import type { Member } from "../cluster/member.ts";
-import type { Findings } from "../monitoring/health/findings.ts";
-import { type GarbageCollector, GC_GRACE_SHORT_MS } from "../maintenance/gc.ts";
-import { type OperatorGc, sweepForOperator, type TenantSwept } from "../maintenance/operator-gc.ts";
 import type { Safeguards } from "./safeguards.ts";
-import type { Tenant } from "../tenant/tenant.ts";
 
 export interface ProtectionOptions extends Pick<MetadataBackupsOptions, "directory" | "tenants" | "database" | "grants" | "logger"> {
   readonly safeguards: Safeguards;

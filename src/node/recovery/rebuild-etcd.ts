@@ -4,25 +4,25 @@
  * which makes earlier mounts and node disks unusable.
  */
 
-import { forEachConcurrently } from "../../common/async/concurrently.ts";
-import { pollUntil } from "../../common/async/poll.ts";
-import { parseChunksPlace } from "../../common/config/chunks-place.ts";
-import { INSTANCE_ID_BYTES } from "../../common/protocol/limits.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { parseChunksPlace } from "#common/config/chunks-place.ts";
+import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
+import { LocalChunkStores } from "#node/chunks/local/local-stores.ts";
+import { type ChunkStoreOptions, openStoredChunks } from "#node/chunks/open-stores.ts";
+import { writePlace } from "#node/chunks/place-file.ts";
+import { readClaim } from "#node/chunks/store-claim.ts";
+import type { StoreRecords } from "#node/chunks/store-records.ts";
+import { type ClusterFile, etcdOf, prefixOf } from "#node/cluster/cluster-file.ts";
+import type { EtcdClient } from "#node/cluster/etcd/client.ts";
+import { endOfPrefix } from "#node/cluster/etcd/messages.ts";
+import { deleteRecords, downloadGrants } from "#node/cluster/grants/transfer-grants.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
+import { EtcdTimeline } from "#node/cluster/witness/etcd-timeline.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
+import { timeOf } from "#node/datadir/timeline.ts";
 import { buildDirectory, type RestoredMetadata, restoreMetadata } from "./backup/restore-metadata.ts";
-import { LocalChunkStores } from "../chunks/local/local-stores.ts";
-import { type ChunkStoreOptions, openStoredChunks } from "../chunks/open-stores.ts";
-import { writePlace } from "../chunks/place-file.ts";
-import type { StoreRecords } from "../chunks/store-records.ts";
-import { type ClusterFile, etcdOf, prefixOf } from "../cluster/cluster-file.ts";
-import type { EtcdClient } from "../cluster/etcd/client.ts";
-import { endOfPrefix } from "../cluster/etcd/messages.ts";
-import { deleteRecords, downloadGrants } from "../cluster/grants/transfer-grants.ts";
-import { Key } from "../cluster/layout/key-layout.ts";
-import { EtcdTimeline } from "../cluster/witness/etcd-timeline.ts";
-import { DataDirectory } from "../datadir/data-directory.ts";
-import { NodeDatabase } from "../datadir/node-database.ts";
-import { readClaim } from "../chunks/store-claim.ts";
-import { timeOf } from "../datadir/timeline.ts";
 import { openRecords } from "./cluster-store.ts";
 import type { ImportedChunks } from "./import-chunks.ts";
 import { type ImportJob, importDirectory } from "./import-directory.ts";

@@ -8,24 +8,24 @@
  */
 
 import { existsSync, mkdirSync, rmSync } from "node:fs";
-import { withTimeout } from "../../common/async/timeout.ts";
-import type { Logger } from "../../common/log.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { Serial } from "../../common/async/serial.ts";
-import type { ChunkStores } from "../chunks/chunk-store.ts";
-import { SharedDirectory } from "../chunks/shared-directory.ts";
-import { directoryRecords, type StoreRecords } from "../chunks/store-records.ts";
-import type { ClusterFile } from "../cluster/cluster-file.ts";
-import { GrpcError } from "../cluster/etcd/grpc.ts";
-import { Key } from "../cluster/layout/key-layout.ts";
-import { EtcdWitness } from "../cluster/witness/etcd-witness.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
-import { clusterCounts } from "../monitoring/health/cluster-counts.ts";
-import { nodeCounts } from "../monitoring/health/node-counts.ts";
-import { repeat } from "../../common/async/repeat.ts";
-import { DirectoryTimeline } from "../datadir/directory-timeline.ts";
-import { readClaim, type Standing, StoreClaim } from "../chunks/store-claim.ts";
-import type { DeletionPermit } from "../maintenance/disposal.ts";
+import { repeat } from "#common/async/repeat.ts";
+import { Serial } from "#common/async/serial.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { ChunkStores } from "#node/chunks/chunk-store.ts";
+import { SharedDirectory } from "#node/chunks/shared-directory.ts";
+import { readClaim, type Standing, StoreClaim } from "#node/chunks/store-claim.ts";
+import { directoryRecords, type StoreRecords } from "#node/chunks/store-records.ts";
+import type { ClusterFile } from "#node/cluster/cluster-file.ts";
+import { GrpcError } from "#node/cluster/etcd/grpc.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
+import { EtcdWitness } from "#node/cluster/witness/etcd-witness.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
+import type { DeletionPermit } from "#node/maintenance/disposal.ts";
+import { clusterCounts } from "#node/monitoring/health/cluster-counts.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 
 /** While the metadata changes, a position is added this often. A restore that loses less than this can go unnoticed by stopped nodes. */
 const POSITION_INTERVAL_MS = 500;

@@ -3,8 +3,8 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, readdirSync, renameSync, rmdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { startEtcd, testClusterFile } from "../cluster/testing/etcd.ts";
-import { TestNode } from "../testing/node.ts";
+import { startEtcd, testClusterFile } from "#node/cluster/testing/etcd.ts";
+import { TestNode } from "#node/testing/node.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-shared-directory-"));
 const etcd = await startEtcd(join(directory, "etcd"));

@@ -1,6 +1,6 @@
 import { expect, spyOn, test } from "bun:test";
-import { until } from "../../../test/support/deadline.ts";
-import { TestNode } from "../testing/node.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 import { AdmissionControl } from "./admission.ts";
 
 const limits = { helloTimeoutMs: 100, perAddress: 3, total: 5 };

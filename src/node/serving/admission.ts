@@ -4,8 +4,8 @@
  * Rejections are logged at a limited rate, with a count, so that a flood cannot fill the log.
  */
 import { totalmem } from "node:os";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { KIB } from "../../common/protocol/limits.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { KIB } from "#common/protocol/limits.ts";
 
 /** A client sends hello in its first packet. A connection without one is closed after this time. */
 const HELLO_TIMEOUT_MS = 10_000;

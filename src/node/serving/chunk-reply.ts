@@ -1,5 +1,5 @@
-import type { Reply } from "../../common/transport/rpc-server/frame-server.ts";
-import type { ChunkPart } from "../chunks/chunk-store.ts";
+import type { Reply } from "#common/transport/rpc-server/frame-server.ts";
+import type { ChunkPart } from "#node/chunks/chunk-store.ts";
 
 /** Sends a part of a chunk, and releases it afterwards. */
 export function chunkReply({ bytes, totalBytes, release }: ChunkPart): Reply<"chunkGet"> {

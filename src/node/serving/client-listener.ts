@@ -1,14 +1,14 @@
 /** A listening socket and its client connections, behind admission control. The node has one, and so has each of its chunk servers. */
 
-import type { Logger } from "../../common/log.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { type FrameHandler, type FrameSession, serveFrames } from "../../common/transport/rpc-server/frame-server.ts";
-import { isIssuer } from "../../common/transport/tls/tcp-tls-identity.ts";
-import type { Connection, Listener, TlsIdentity, Transport } from "../../common/transport/transport.ts";
-import type { AuditedPeer, AuditLog } from "../access/audit-log.ts";
-import type { Grants } from "../access/grants.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { type FrameHandler, type FrameSession, serveFrames } from "#common/transport/rpc-server/frame-server.ts";
+import { isIssuer } from "#common/transport/tls/tcp-tls-identity.ts";
+import type { Connection, Listener, TlsIdentity, Transport } from "#common/transport/transport.ts";
+import type { AuditedPeer, AuditLog } from "#node/access/audit-log.ts";
+import { auditedPeer, type PeerRole, roleOfPeer } from "#node/access/authorization.ts";
+import type { Grants } from "#node/access/grants.ts";
 import type { AdmissionControl } from "./admission.ts";
-import { auditedPeer, type PeerRole, roleOfPeer } from "../access/authorization.ts";
 
 /** Retries binding the port for a minute. */
 const RELISTEN_TRIES_MAX = 300;

@@ -1,5 +1,5 @@
 import { afterEach, expect, jest, test } from "bun:test";
-import { MIB } from "../../common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { ALLOWANCE_VALID_MS, Allowances } from "./allowances.ts";
 
 afterEach(() => jest.useRealTimers());

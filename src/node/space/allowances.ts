@@ -5,7 +5,7 @@
  * Allowances are not used space. They come from at most half of the free space, and a request that needs their part waits until they are
  * recalled. So they cause no refusal, and `df` does not show them.
  */
-import { MIB } from "../../common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 
 /** An idle node reports its uploads after this time. A recall of a node that is live but unreachable takes as long. */
 export const ALLOWANCE_VALID_MS = 20_000;

@@ -5,14 +5,15 @@
  *             first chunk without a size, because the shards log each correction. Until it ends, the usage is unknown.
  *   recount   After each sweep, the shards' rows are compared, to find chunks that count twice or not at all. It lists nothing.
  */
-import { withTimeout } from "../../common/async/timeout.ts";
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { messageOf } from "../../common/message-of.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { ChunkStore } from "../chunks/chunk-store.ts";
-import { joinPages, pagesOfParts } from "../chunks/listing.ts";
-import type { ChunkRow, Shard } from "../metadata/engine.ts";
-import { chunkIdOf, chunkName } from "../metadata/tables/chunk-list.ts";
+
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { messageOf } from "#common/message-of.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
+import { joinPages, pagesOfParts } from "#node/chunks/listing.ts";
+import type { ChunkRow, Shard } from "#node/metadata/engine.ts";
+import { chunkIdOf, chunkName } from "#node/metadata/tables/chunk-list.ts";
 
 /** Chunks that are looked up together, because there may be thousands of namespaces, most of them closed. */
 const PAGE_CHUNKS = 16_384;

@@ -9,14 +9,14 @@
  * checked soon after. So a commit never looks into other shards. A restart or failover forgets what is in memory: garbage is then
  * uncounted until it is deleted, and an upload until it is committed. chunk-recount.ts corrects whatever else a crash has left.
  */
-import { batchesOf } from "../../common/async/batches.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { Serial } from "../../common/async/serial.ts";
-import type { ChunkStore } from "../chunks/chunk-store.ts";
-import type { ChunkRow, ChunkSize, Shard } from "../metadata/engine.ts";
-import { chunkIdOf, chunkName } from "../metadata/tables/chunk-list.ts";
-import type { NamespaceSet } from "../tenant/namespace-set.ts";
-import type { ChunkHolds } from "../tenant/references/chunk-holds.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { Serial } from "#common/async/serial.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
+import type { ChunkRow, ChunkSize, Shard } from "#node/metadata/engine.ts";
+import { chunkIdOf, chunkName } from "#node/metadata/tables/chunk-list.ts";
+import type { NamespaceSet } from "#node/tenant/namespace-set.ts";
+import type { ChunkHolds } from "#node/tenant/references/chunk-holds.ts";
 import { ChunkRecount, type KnownSizes, unlessUnreadable } from "./chunk-recount.ts";
 
 /** Twice the chunks that can wait for garbage collection: about 50 MiB. Any more count as unswept. */

@@ -3,12 +3,12 @@
  * Other deltas can change the shard meanwhile, so the shard measures it again as it applies it. If the reservation no longer covers it,
  * nothing is applied, and the delta starts over with the new figure.
  */
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { CommitResult, Delta } from "../../common/protocol/messages.ts";
-import { isVolume } from "../../common/protocol/model/volumes.ts";
-import type { CommitRequest, Growth } from "../metadata/engine.ts";
-import type { Namespace } from "../tenant/namespace-set.ts";
-import type { Session } from "../coherence/sessions/session.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { CommitResult, Delta } from "#common/protocol/messages.ts";
+import { isVolume } from "#common/protocol/model/volumes.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import type { CommitRequest, Growth } from "#node/metadata/engine.ts";
+import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { Reservation, SpaceAccount } from "./space-account.ts";
 
 /** How the shard reports back. */

@@ -6,9 +6,9 @@
  */
 import { closeSync, ftruncateSync, openSync, statfsSync, unlinkSync } from "node:fs";
 import { join } from "node:path";
-import { allocate } from "../../../ffi/libc/libc.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { MIB } from "../../common/protocol/limits.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { allocate } from "#ffi/libc/libc.ts";
 
 /** Enough to commit and checkpoint the journal that a shard can have when the disk becomes full. */
 const RESERVE_MAX_BYTES = 32 * MIB;

@@ -4,13 +4,13 @@
  * The allowances of chunk servers (./allowances.ts) count too: a request that needs their part waits for their return.
  * An upload within a session's credit is never refused, because its mount has accepted the writes.
  */
-import { NodeError } from "../../common/protocol/errors.ts";
-import { MIB } from "../../common/protocol/limits.ts";
-import { CHUNK_CHARGE_MIN_BYTES } from "../metadata/tables/chunk-charges.ts";
-import { unlessCorrupt } from "../metadata/tables/errors.ts";
-import type { Namespace } from "../tenant/namespace-set.ts";
-import type { Grant } from "../access/grant.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import type { Grant } from "#node/access/grant.ts";
+import { CHUNK_CHARGE_MIN_BYTES } from "#node/metadata/tables/chunk-charges.ts";
+import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
+import type { Namespace } from "#node/tenant/namespace-set.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 
 /** A mount reserves about 2 % more of the tenant's space than of a namespace's. */
 const OVERHEAD_PART = 1 / 16;

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { TransportError, UnsupportedError } from "../../common/protocol/errors.ts";
+import { TransportError, UnsupportedError } from "#common/protocol/errors.ts";
 import { type AllowanceOwner, HeldAllowance } from "./held-allowance.ts";
 
 const UPLOAD = { session: new Uint8Array(16), id: new Uint8Array(32), receipt: new Uint8Array(33) };

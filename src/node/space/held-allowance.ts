@@ -1,7 +1,7 @@
 /** A node's side of an allowance (./allowances.ts), for one client's credentials and one term of the tenant's owner. */
-import { UnsupportedError } from "../../common/protocol/errors.ts";
-import { REPORTED_UPLOADS_MAX } from "../../common/protocol/messages/peers.ts";
-import type { AllowanceRenewal, ReportedUpload, ResponseOf } from "../../common/protocol/messages.ts";
+import { UnsupportedError } from "#common/protocol/errors.ts";
+import { REPORTED_UPLOADS_MAX } from "#common/protocol/messages/peers.ts";
+import type { AllowanceRenewal, ReportedUpload, ResponseOf } from "#common/protocol/messages.ts";
 
 /** After a refusal or a failure, the owner is not asked for this long. */
 const PAUSE_MS = 1_000;

@@ -4,11 +4,11 @@
  * If there were none since the node started, every limit is 0: tenants can read and delete, but not add.
  */
 import { z } from "zod";
-import { type FileFormat, loadFile, ReloadedFile } from "../../common/config/reloaded-file.ts";
-import { parseJson, reasonOf } from "../../common/config/syntax/text-file.ts";
-import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../../common/protocol/limits.ts";
-import { COUNTED } from "../../common/protocol/messages/space.ts";
-import { changeFile } from "../datadir/change-file.ts";
+import { type FileFormat, loadFile, ReloadedFile } from "#common/config/reloaded-file.ts";
+import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
+import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { COUNTED } from "#common/protocol/messages/space.ts";
+import { changeFile } from "#node/datadir/change-file.ts";
 
 const count = z.int().nonnegative();
 const namespaceSchema = z.strictObject({ bytes: count.optional(), inodes: count.optional() });

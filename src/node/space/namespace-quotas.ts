@@ -5,14 +5,14 @@
  *
  * A volume (common/protocol/model/volumes.ts) is not charged for what only its snapshots keep.
  */
-import { minOf } from "../../common/arrays.ts";
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import { isVolume } from "../../common/protocol/model/volumes.ts";
-import type { Namespace } from "../tenant/namespace-set.ts";
-import { limitsOfNamespace, type NamespaceLimits, type TenantLimits } from "./limits.ts";
-import type { Session } from "../coherence/sessions/session.ts";
+import { minOf } from "#common/arrays.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import { isVolume } from "#common/protocol/model/volumes.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { ChunkRecount } from "./chunk-recount.ts";
+import { limitsOfNamespace, type NamespaceLimits, type TenantLimits } from "./limits.ts";
 import { SpaceAccount, type Usage } from "./space-account.ts";
 
 /** The tenant's account checks the disk. */

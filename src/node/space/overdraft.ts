@@ -3,7 +3,7 @@
  * under a snapshot, and must work at the limit too. A node cannot tell them from a modified client's deltas, so their sum is bounded.
  * Only the bytes that they add count, and so they also work far above a limit that was lowered.
  */
-import { MIB } from "../../common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 
 /** The overdraft is this much, plus LIMIT_PART of the limit: the attributes of some 100,000 files under a snapshot. */
 const BASE_BYTES = 16 * MIB;

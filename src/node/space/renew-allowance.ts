@@ -1,15 +1,15 @@
 /** The owner's handler of allowanceRenew: it takes the reported uploads, and replaces the node's allowance (./allowances.ts). */
-import { scopeOfUris } from "../../common/pki/grant-scope.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { AllowanceRenewal, ReportedUpload, ResponseOf } from "../../common/protocol/messages.ts";
-import type { Receipts } from "../cluster/chunks/receipts.ts";
-import { GrantAccess } from "../access/grant-access.ts";
-import type { GrantSpace } from "./grant-space.ts";
-import type { Grants } from "../access/grants.ts";
+import { scopeOfUris } from "#common/pki/grant-scope.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { AllowanceRenewal, ReportedUpload, ResponseOf } from "#common/protocol/messages.ts";
+import { type Grant, grantOfMarks } from "#node/access/grant.ts";
+import { GrantAccess } from "#node/access/grant-access.ts";
+import type { Grants } from "#node/access/grants.ts";
+import type { Receipts } from "#node/cluster/chunks/receipts.ts";
+import type { Sessions } from "#node/coherence/sessions/sessions.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import { ALLOWANCE_VALID_MS, type RecallAllowance } from "./allowances.ts";
-import { type Grant, grantOfMarks } from "../access/grant.ts";
-import type { Sessions } from "../coherence/sessions/sessions.ts";
-import type { Tenant } from "../tenant/tenant.ts";
+import type { GrantSpace } from "./grant-space.ts";
 
 export interface RenewalParts {
   readonly receipts: Receipts;

@@ -2,13 +2,13 @@
  * Counts the bytes that deleting all snapshots would free: the replaced records that they keep, and the chunks that nothing else references.
  * The count reads every such record, so a tenant has one at a time, and it can outlast its request.
  */
-import { withTimeout } from "../../common/async/timeout.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import type { HistoryUsage, Shard } from "../metadata/engine.ts";
-import { chargedBytes } from "../metadata/tables/chunk-charges.ts";
-import { chunkIdOf } from "../metadata/tables/chunk-list.ts";
-import { unlessCorrupt } from "../metadata/tables/errors.ts";
-import type { NamespaceSet } from "../tenant/namespace-set.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { HistoryUsage, Shard } from "#node/metadata/engine.ts";
+import { chargedBytes } from "#node/metadata/tables/chunk-charges.ts";
+import { chunkIdOf } from "#node/metadata/tables/chunk-list.ts";
+import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
+import type { NamespaceSet } from "#node/tenant/namespace-set.ts";
 import type { ChunkRecount } from "./chunk-recount.ts";
 
 /** A request waits this long for the count: half of the time that `kiseki quota` gives a mount. */

@@ -8,17 +8,17 @@
  * buffering. Likewise, a request that needs the space of allowances (allowances.ts) first waits for their return.
  */
 
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { COMMIT_ITEMS_MAX, MIB } from "../../common/protocol/limits.ts";
-import type { ResponseOf } from "../../common/protocol/messages.ts";
-import type { ChunkStore } from "../chunks/chunk-store.ts";
-import { SpaceCredits } from "./space-credits.ts";
-import type { Growth } from "../metadata/engine.ts";
-import type { NamespaceLimits } from "./limits.ts";
-import type { Session } from "../coherence/sessions/session.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { COMMIT_ITEMS_MAX, MIB } from "#common/protocol/limits.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import type { Growth } from "#node/metadata/engine.ts";
 import { Allowances } from "./allowances.ts";
+import type { NamespaceLimits } from "./limits.ts";
 import { Overdraft } from "./overdraft.ts";
+import { SpaceCredits } from "./space-credits.ts";
 
 /** Credit beyond a session's need is limited to this share of the free space. */
 const CREDIT_AHEAD_PART = 1 / 8;

@@ -1,14 +1,14 @@
 /** Space credit for sessions: it never exceeds the tenant's free space, is never revoked, and is returned. */
 import { afterEach, expect, test } from "bun:test";
 import { join } from "node:path";
-import { until } from "../../../test/support/deadline.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import { MIB, SESSION_ID_BYTES } from "../../common/protocol/limits.ts";
-import { regionKey } from "../../common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../common/transport/rpc-client/node-client.ts";
-import { makeDelta } from "../metadata/testing/deltas.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { MIB, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 import { changeLimits } from "./limits.ts";
-import { TestNode } from "../testing/node.ts";
 
 const NS = "default";
 const LIMIT = 32 * MIB;

@@ -3,8 +3,8 @@
  * uploaded. Other sessions see it as used, so accepted writes always fit. Credits are only in memory, and end with their session. After a
  * restart, the previous sessions declare theirs before any session is granted more.
  */
-import { violated } from "../../common/metrics/invariants.ts";
-import type { PromisedBytes } from "../chunks/chunk-store.ts";
+import { violated } from "#common/metrics/invariants.ts";
+import type { PromisedBytes } from "#node/chunks/chunk-store.ts";
 
 export class SpaceCredits {
   readonly #disk: PromisedBytes;

@@ -2,10 +2,10 @@
  * Sums up the usage of a tenant's shards. A shard that cannot be read must not stop the writes of the others, so it counts with its last
  * figures of this run, if it has any. It takes no writes meanwhile.
  */
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { Shard } from "../metadata/engine.ts";
-import { isCorruption } from "../metadata/tables/errors.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { Shard } from "#node/metadata/engine.ts";
+import { isCorruption } from "#node/metadata/tables/errors.ts";
 import type { Usage } from "./space-account.ts";
 
 /** An unreadable shard is left alone for this long, because each write asks for the usage. */

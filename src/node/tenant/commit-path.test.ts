@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { inodeKey } from "../../common/protocol/model/record-keys.ts";
-import { makeDelta } from "../metadata/testing/deltas.ts";
-import { TestNode } from "../testing/node.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { TestNode } from "#node/testing/node.ts";
 
 const ns = "default";
 const puts = [{ key: inodeKey(5), link: 0, chunks: [], value: new Uint8Array(1) }];

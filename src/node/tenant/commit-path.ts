@@ -9,19 +9,19 @@
  *
  * The node's own deltas need no reservation and skip step 2.
  */
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { CommitResult, Delta } from "../../common/protocol/messages.ts";
-import { inodeOfKey, isInodePrefix } from "../../common/protocol/model/record-keys.ts";
-import { inosOfDelta, inosSeen, namedInos, serializedInos, writtenInos } from "../../common/protocol/model/touched-inos.ts";
-import { nodeCounts } from "../monitoring/health/node-counts.ts";
-import type { TenantLocks } from "../coherence/locks/tenant-locks.ts";
-import { chunkName } from "../metadata/tables/chunk-list.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { CommitResult, Delta } from "#common/protocol/messages.ts";
+import { inodeOfKey, isInodePrefix } from "#common/protocol/model/record-keys.ts";
+import { inosOfDelta, inosSeen, namedInos, serializedInos, writtenInos } from "#common/protocol/model/touched-inos.ts";
+import type { TenantLocks } from "#node/coherence/locks/tenant-locks.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import { chunkName } from "#node/metadata/tables/chunk-list.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
+import { type CommitHooks, commitWithinQuotas } from "#node/space/commit-space.ts";
+import type { TenantLimits } from "#node/space/limits.ts";
+import type { NamespaceQuotas } from "#node/space/namespace-quotas.ts";
+import type { SpaceAccount } from "#node/space/space-account.ts";
 import type { Namespace, NamespaceSet } from "./namespace-set.ts";
-import type { TenantLimits } from "../space/limits.ts";
-import { type CommitHooks, commitWithinQuotas } from "../space/commit-space.ts";
-import type { NamespaceQuotas } from "../space/namespace-quotas.ts";
-import type { SpaceAccount } from "../space/space-account.ts";
-import type { Session } from "../coherence/sessions/session.ts";
 import type { ChunkReferences } from "./references/chunk-references.ts";
 
 /** A mount has two batches for each namespace, and its replay after a crash or a conflict can send each again. */

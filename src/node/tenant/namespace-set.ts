@@ -2,20 +2,20 @@
  * The life cycle of a tenant's namespaces: create, rename, delete, retire (delete, but keep for a while) and revive. These changes run one
  * at a time. A namespace is identified by its original name, and a rename only changes the name that users see.
  */
-import { NodeError } from "../../common/protocol/errors.ts";
-import { NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, RETIRED_MAX, ROOT_INO } from "../../common/protocol/limits.ts";
-import type { CommitResult, Delta, RenamedNamespaces, RetiredNamespace } from "../../common/protocol/messages.ts";
-import { calledNow } from "../../common/protocol/model/renamed-namespaces.ts";
-import { ChangeTurns } from "../coherence/leases/change-turns.ts";
-import { LeaseBudget, NamespaceLeases } from "../coherence/leases/leases.ts";
-import { WriteQueues } from "../coherence/leases/write-queues.ts";
-import type { MetadataEngine, RetiredShard, Shard } from "../metadata/engine.ts";
-import type { Mounts } from "../coherence/open-files/mounts.ts";
-import { UnlinkedFiles } from "../coherence/open-files/unlinked-files.ts";
-import type { TenantLimits } from "../space/limits.ts";
-import type { ChunkHolds } from "./references/chunk-holds.ts";
-import type { Session } from "../coherence/sessions/session.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { NAMESPACE_NAME_PATTERN, NAMESPACES_MAX, RETIRED_MAX, ROOT_INO } from "#common/protocol/limits.ts";
+import type { CommitResult, Delta, RenamedNamespaces, RetiredNamespace } from "#common/protocol/messages.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
+import { ChangeTurns } from "#node/coherence/leases/change-turns.ts";
+import { LeaseBudget, NamespaceLeases } from "#node/coherence/leases/leases.ts";
+import { WriteQueues } from "#node/coherence/leases/write-queues.ts";
+import type { Mounts } from "#node/coherence/open-files/mounts.ts";
+import { UnlinkedFiles } from "#node/coherence/open-files/unlinked-files.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import type { MetadataEngine, RetiredShard, Shard } from "#node/metadata/engine.ts";
+import type { TenantLimits } from "#node/space/limits.ts";
 import { NamespaceSnapshots } from "./namespace-snapshots.ts";
+import type { ChunkHolds } from "./references/chunk-holds.ts";
 
 export interface Namespace {
   readonly name: string;

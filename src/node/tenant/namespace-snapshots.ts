@@ -1,11 +1,12 @@
 /** Creates, holds and deletes the snapshots of one namespace, one request at a time. metadata/history/ stores them. */
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { SnapshotInfo } from "../../common/protocol/messages.ts";
-import { HOLDS_MAX, type KeepReason, SNAPSHOTS_MAX } from "../../common/protocol/model/snapshots.ts";
-import { Serial } from "../../common/async/serial.ts";
-import type { Shard, StoredSnapshot } from "../metadata/engine.ts";
-import { commandRequest } from "../metadata/history/commands.ts";
-import { toNodeError } from "../metadata/tables/errors.ts";
+
+import { Serial } from "#common/async/serial.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { SnapshotInfo } from "#common/protocol/messages.ts";
+import { HOLDS_MAX, type KeepReason, SNAPSHOTS_MAX } from "#common/protocol/model/snapshots.ts";
+import type { Shard, StoredSnapshot } from "#node/metadata/engine.ts";
+import { commandRequest } from "#node/metadata/history/commands.ts";
+import { toNodeError } from "#node/metadata/tables/errors.ts";
 
 /** Those who need a snapshot, besides a hold. */
 export interface SnapshotUsers {

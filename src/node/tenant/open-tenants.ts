@@ -2,14 +2,14 @@
 
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import type { ChunkStore, ChunkStores } from "../chunks/chunk-store.ts";
-import { DeletionFence, type FenceLedgers } from "../chunks/fence/deletion-fence.ts";
-import { DeletionNotices } from "../chunks/fence/deletion-notices.ts";
-import type { DataDirectory } from "../datadir/data-directory.ts";
-import type { NodeDatabase } from "../datadir/node-database.ts";
-import { upgradeShards } from "../datadir/upgrade-shards.ts";
-import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import { unlessCorrupt } from "../metadata/tables/errors.ts";
+import type { ChunkStore, ChunkStores } from "#node/chunks/chunk-store.ts";
+import { DeletionFence, type FenceLedgers } from "#node/chunks/fence/deletion-fence.ts";
+import { DeletionNotices } from "#node/chunks/fence/deletion-notices.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import type { NodeDatabase } from "#node/datadir/node-database.ts";
+import { upgradeShards } from "#node/datadir/upgrade-shards.ts";
+import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import { Tenant, type TenantSettings } from "./tenant.ts";
 
 /** A node's chunk stores, with the ledgers that fence their deletions. */

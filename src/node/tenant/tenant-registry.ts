@@ -3,12 +3,12 @@
  * cluster, cluster/hosting.ts adds and removes tenants as their ownership changes.
  */
 
-import type { Logger } from "../../common/log.ts";
-import { NodeError } from "../../common/protocol/errors.ts";
-import type { Member } from "../cluster/member.ts";
-import { DEFAULT_NAMESPACE } from "../metadata/engine.ts";
-import type { SqliteEngine } from "../metadata/sqlite/engine.ts";
-import type { LimitsStore } from "../space/limits.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { Member } from "#node/cluster/member.ts";
+import { DEFAULT_NAMESPACE } from "#node/metadata/engine.ts";
+import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import type { LimitsStore } from "#node/space/limits.ts";
 import { type FencedStores, openTenant } from "./open-tenants.ts";
 import type { Tenant } from "./tenant.ts";
 

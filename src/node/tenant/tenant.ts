@@ -6,25 +6,25 @@
  *   chunk-references.ts  chunk uploads, and which chunks are in use
  */
 
-import type { Logger } from "../../common/log.ts";
-import type { MaybePromise } from "../../common/async/maybe-promise.ts";
-import { OperationTimes } from "../../common/metrics/operation-times.ts";
-import type { CommitResult, Delta, OpName, RenamedNamespaces, RetiredNamespace } from "../../common/protocol/messages.ts";
-import { NODE_SESSION_ID } from "../../common/protocol/model/record-keys.ts";
-import type { ChunkStore, StoredElsewhere, UploadRestriction } from "../chunks/chunk-store.ts";
-import { TenantLocks } from "../coherence/locks/tenant-locks.ts";
-import type { MetadataEngine } from "../metadata/engine.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { Logger } from "#common/log.ts";
+import { OperationTimes } from "#common/metrics/operation-times.ts";
+import type { CommitResult, Delta, OpName, RenamedNamespaces, RetiredNamespace } from "#common/protocol/messages.ts";
+import { NODE_SESSION_ID } from "#common/protocol/model/record-keys.ts";
+import type { ChunkStore, StoredElsewhere, UploadRestriction } from "#node/chunks/chunk-store.ts";
+import { TenantLocks } from "#node/coherence/locks/tenant-locks.ts";
+import { Mounts } from "#node/coherence/open-files/mounts.ts";
+import type { MetadataEngine } from "#node/metadata/engine.ts";
+import { ChunkUsage } from "#node/space/chunk-usage.ts";
+import type { TenantLimits } from "#node/space/limits.ts";
+import { NamespaceQuotas } from "#node/space/namespace-quotas.ts";
+import { SnapshotUsage } from "#node/space/snapshot-usage.ts";
+import { SpaceAccount, type Usage } from "#node/space/space-account.ts";
+import { TenantUsage } from "#node/space/tenant-usage.ts";
+import { CommitPath, type Committer } from "./commit-path.ts";
 import { type Namespace, NamespaceSet } from "./namespace-set.ts";
-import { Mounts } from "../coherence/open-files/mounts.ts";
-import type { TenantLimits } from "../space/limits.ts";
-import { ChunkUsage } from "../space/chunk-usage.ts";
-import { NamespaceQuotas } from "../space/namespace-quotas.ts";
-import { SnapshotUsage } from "../space/snapshot-usage.ts";
-import { SpaceAccount, type Usage } from "../space/space-account.ts";
-import { TenantUsage } from "../space/tenant-usage.ts";
 import { ChunkHolds } from "./references/chunk-holds.ts";
 import { ChunkReferences, type UploadBound } from "./references/chunk-references.ts";
-import { CommitPath, type Committer } from "./commit-path.ts";
 
 /** A command that opens a stopped node's directory has neither. */
 export interface TenantSettings {

@@ -1,10 +1,10 @@
 /** For tests of authorization: one request of every operation, aimed at somebody else's data. */
-import { newKeyPair } from "../../common/pki/certificates.ts";
-import type { RequestOf } from "../../common/protocol/messages.ts";
-import { END_OF_FILE } from "../../common/protocol/model/lock-ranges.ts";
-import { inodeKey, inodePrefix, orphanKey, regionKey } from "../../common/protocol/model/record-keys.ts";
-import type { ClientRequestOp } from "../../common/transport/rpc-client/node-client.ts";
-import { makeDelta } from "../metadata/testing/deltas.ts";
+import { newKeyPair } from "#common/pki/certificates.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import { END_OF_FILE } from "#common/protocol/model/lock-ranges.ts";
+import { inodeKey, inodePrefix, orphanKey, regionKey } from "#common/protocol/model/record-keys.ts";
+import type { ClientRequestOp } from "#common/transport/rpc-client/node-client.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 
 const WANT = { lease: true, region0MaxBytes: 1_000 };
 

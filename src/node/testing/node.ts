@@ -2,13 +2,13 @@
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { createTenant } from "../../common/pki/cluster.ts";
-import { SESSION_ID_BYTES } from "../../common/protocol/limits.ts";
-import { NodeClient, type NodeClientOptions } from "../../common/transport/rpc-client/node-client.ts";
-import { tcpTls } from "../../common/transport/tls/tcp-tls.ts";
-import type { TlsIdentity } from "../../common/transport/transport.ts";
-import type { StorageNodeOptions } from "../node-storage.ts";
-import { StorageNode } from "../storage-node.ts";
+import { createTenant } from "#common/pki/cluster.ts";
+import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { NodeClient, type NodeClientOptions } from "#common/transport/rpc-client/node-client.ts";
+import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import type { StorageNodeOptions } from "#node/node-storage.ts";
+import { StorageNode } from "#node/storage-node.ts";
 
 const silent = () => {};
 const silentLogger = { debug: silent, info: silent, warn: silent, error: silent };

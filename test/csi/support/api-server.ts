@@ -4,7 +4,7 @@
  */
 import { mkdirSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { makeCa, makeIdentity } from "../../../src/common/pki/testing/pki.ts";
+import { makeCa, makeIdentity } from "#common/pki/testing/pki.ts";
 import { onCleanUp, tempDirectory } from "../../support/resources.ts";
 
 // biome-ignore lint/suspicious/noExplicitAny: tests read and write any field of any object

@@ -1,9 +1,9 @@
 /** The real `kiseki csi controller`, for tenant t of a real node. */
 import { chmodSync, openSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { Controller } from "../../../src/csi/grpc/csi_pb.ts";
-import { ControllerClient } from "../../../src/csi/machine-api/client.ts";
-import { makeCa, makeIdentity } from "../../../src/common/pki/testing/pki.ts";
+import { makeCa, makeIdentity } from "#common/pki/testing/pki.ts";
+import { Controller } from "#csi/grpc/csi_pb.ts";
+import { ControllerClient } from "#csi/machine-api/client.ts";
 import { until } from "../../support/deadline.ts";
 import { freePort } from "../../support/free-port.ts";
 import { cleanEnvironment, KISEKI, onCleanUp, runOk, type TestNode, tempDirectory } from "../../support/harness.ts";

@@ -2,8 +2,8 @@
 import { expect } from "bun:test";
 import { chmodSync, existsSync, mkdirSync, mkdtempSync, openSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { AccessMode, Node } from "../../../src/csi/grpc/csi_pb.ts";
-import { readMounts } from "../../../src/common/process/system/mountinfo.ts";
+import { readMounts } from "#common/process/system/mountinfo.ts";
+import { AccessMode, Node } from "#csi/grpc/csi_pb.ts";
 import { until } from "../../support/deadline.ts";
 import { cleanEnvironment, KISEKI, onCleanUp, type TestNode, tempDirectory } from "../../support/harness.ts";
 import { requireInvariants } from "../../support/invariants.ts";

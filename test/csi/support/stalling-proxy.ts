@@ -1,6 +1,6 @@
 /** A TCP proxy that stops forwarding after some bytes from its clients, so that a test catches a copy halfway on any machine. */
 import { connect, createServer, type Socket } from "node:net";
-import { requireAddress } from "../../../src/common/protocol/address.ts";
+import { requireAddress } from "#common/protocol/address.ts";
 import { onCleanUp } from "../../support/resources.ts";
 
 export class StallingProxy {

@@ -1,6 +1,6 @@
 /** The first installation, on an empty cluster. */
 import { expect } from "bun:test";
-import { VERSION } from "../../../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { KISEKI } from "../../support/resources.ts";
 import { eventually } from "../cluster/wait.ts";
 import { DRIVER, pod } from "../objects.ts";

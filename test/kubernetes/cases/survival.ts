@@ -1,6 +1,6 @@
 /** Mounts outlive the pods and containers that run them. One writer goes through all of these cases. */
 import { expect } from "bun:test";
-import { VERSION } from "../../../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { eventually } from "../cluster/wait.ts";
 import { runSection } from "../page.ts";
 import { buildRelease, provideRelease } from "../release.ts";

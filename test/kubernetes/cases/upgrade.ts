@@ -1,6 +1,6 @@
 /** The upgrade from the last release's chart and image, under running pods. It leaves the cluster empty again. */
 import { expect } from "bun:test";
-import { VERSION } from "../../../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
 import { releaseBinary } from "../../support/releases.ts";
 import { KISEKI } from "../../support/resources.ts";
 import { eventually } from "../cluster/wait.ts";

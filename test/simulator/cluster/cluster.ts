@@ -2,12 +2,12 @@
 
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
-import { type ClusterFile, prefixOf } from "../../../src/node/cluster/cluster-file.ts";
-import { endOfPrefix } from "../../../src/node/cluster/etcd/messages.ts";
-import { Key } from "../../../src/node/cluster/layout/key-layout.ts";
-import type { StorageNode } from "../../../src/node/storage-node.ts";
-import { readCluster } from "../../../src/common/pki/cluster.ts";
-import { INSTANCE_ID_BYTES } from "../../../src/common/protocol/limits.ts";
+import { readCluster } from "#common/pki/cluster.ts";
+import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
+import { type ClusterFile, prefixOf } from "#node/cluster/cluster-file.ts";
+import { endOfPrefix } from "#node/cluster/etcd/messages.ts";
+import { Key } from "#node/cluster/layout/key-layout.ts";
+import type { StorageNode } from "#node/storage-node.ts";
 import { ChunkServers } from "../chunk-servers.ts";
 import type { Fault } from "../faults.ts";
 import type { Disk } from "../runtime/disk.ts";

@@ -1,5 +1,5 @@
 /** The model of etcd as a process of the simulator, which every EtcdClient reaches over the simulated network. */
-import { etcdNetwork } from "../../../src/node/cluster/etcd/network.ts";
+import { etcdNetwork } from "#node/cluster/etcd/network.ts";
 import { type Network, Pipe } from "../network.ts";
 import { SimProcess, scheduler } from "../runtime/scheduler.ts";
 import { ModelChannel } from "./etcd/channel.ts";

@@ -2,10 +2,10 @@
 
 import { cpSync, mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import type { ClusterFile } from "../../../src/node/cluster/cluster-file.ts";
-import { GrpcError } from "../../../src/node/cluster/etcd/grpc.ts";
-import { StorageNode } from "../../../src/node/storage-node.ts";
-import { VERSION } from "../../../src/common/version.ts";
+import { VERSION } from "#common/version.ts";
+import type { ClusterFile } from "#node/cluster/cluster-file.ts";
+import { GrpcError } from "#node/cluster/etcd/grpc.ts";
+import { StorageNode } from "#node/storage-node.ts";
 import type { ChunkServers } from "../chunk-servers.ts";
 import { Disk } from "../runtime/disk.ts";
 import { stream } from "../runtime/random.ts";

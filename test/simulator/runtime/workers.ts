@@ -1,7 +1,7 @@
 /** Workers that run their real source on the simulator's thread, within the process that sends them a message. */
 import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
-import { workerUrl } from "../../../src/common/worker-url.ts";
+import { workerUrl } from "#common/worker-url.ts";
 
 const WORKERS = ["client/transfer/chunk-worker.ts", "client/cache/disk/disk-worker.ts", "node/metadata/checkpoint/checkpoint-worker.ts"];
 

@@ -1,9 +1,10 @@
 /** A client that stores, reads and deletes the same few contents again and again. It sends a mount's requests itself, which is far cheaper. */
-import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
-import { NodeError, TransportError } from "../../../src/common/protocol/errors.ts";
-import type { ChunkReceipt } from "../../../src/common/protocol/messages.ts";
-import { regionKey } from "../../../src/common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../../src/common/transport/rpc-client/node-client.ts";
+
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import type { ChunkReceipt } from "#common/protocol/messages.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { type Random, stream } from "../runtime/random.ts";
 import type { World } from "../world.ts";
 

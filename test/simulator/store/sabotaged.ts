@@ -1,7 +1,7 @@
 /** The simulator on an S3 client that misjudges its deletions. The first argument is the time for which it fences each attempt. */
 import "../runtime/install.ts";
 
-const { S3Client } = await import("../../../src/node/chunks/s3/s3-client.ts");
+const { S3Client } = await import("#node/chunks/s3/s3-client.ts");
 
 const lateMs = Number(process.argv.splice(2, 1)[0]);
 const { send } = S3Client.prototype;

@@ -1,12 +1,12 @@
 /** An S3 store behind a gateway on a bad day. It takes the place of fetch, so the nodes run their real S3 client. */
 import { AwsV4Signer } from "aws4fetch";
 // A node imports these on demand, which would take real time.
-import "../../../src/node/chunks/disk-cache/cache-directories.ts";
-import "../../../src/node/chunks/disk-cache/chunk-cache.ts";
-import "../../../src/node/chunks/placement/object-chunk-stores.ts";
-import "../../../src/node/chunks/s3/open-bucket.ts";
-import "../../../src/node/chunks/s3/s3-place.ts";
-import { parseChunksPlace } from "../../../src/common/config/chunks-place.ts";
+import "#node/chunks/disk-cache/cache-directories.ts";
+import "#node/chunks/disk-cache/chunk-cache.ts";
+import "#node/chunks/placement/object-chunk-stores.ts";
+import "#node/chunks/s3/open-bucket.ts";
+import "#node/chunks/s3/s3-place.ts";
+import { parseChunksPlace } from "#common/config/chunks-place.ts";
 import {
   type BucketRequest,
   type BucketResponse,

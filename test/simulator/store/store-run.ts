@@ -1,5 +1,5 @@
 /** One run on an S3 store that misbehaves. Every acknowledged chunk must stay readable, and every dead one must go in the end. */
-import { CHUNK_ID_BYTES } from "../../../src/common/protocol/limits.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import { chunkOfKey } from "../../support/stores/memory-bucket.ts";
 import { type Plan, select } from "../run.ts";
 import { stream } from "../runtime/random.ts";

@@ -2,8 +2,8 @@
  * SNAP-1, SNAP-3, SPACE-2, VIEW-5: one application writes, appends to, copies, renames and deletes whole files, and restores them from snapshots.
  * Its files share chunks with each other, with snapshots and with other namespaces. Other mounts read them.
  */
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
-import { CHUNK_MAX_BYTES, KIB } from "../../../src/common/protocol/limits.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
+import { CHUNK_MAX_BYTES, KIB } from "#common/protocol/limits.ts";
 import { type Application, CallError } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { Model, orAbsent } from "../model.ts";

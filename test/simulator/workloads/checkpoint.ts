@@ -1,5 +1,5 @@
 /** SHARE-3: each rank overwrites its own range of one file, again and again. */
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { type Application, brief } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { scheduler } from "../runtime/scheduler.ts";

@@ -1,5 +1,5 @@
 /** SHARE-5, SHARE-7, SHARE-8: applications increment a counter under an exclusive lock, and read it under a shared one. */
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import type { Application } from "../application.ts";
 import { attempt } from "../checks.ts";
 import { scheduler } from "../runtime/scheduler.ts";

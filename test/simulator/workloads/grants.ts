@@ -2,12 +2,12 @@
  * CRED-9, GRANT-1, GRANT-4: while one application changes a dataset, the operator grants read access to it, until the grant expires or is revoked.
  * The holder mounts the dataset and reads it. It also sends the requests that its grant does not allow.
  */
-import type { Credentials } from "../../../src/client/crypto/credentials.ts";
-import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
-import { NodeError, TransportError } from "../../../src/common/protocol/errors.ts";
-import { ROOT_INO } from "../../../src/common/protocol/limits.ts";
-import { inodeKey } from "../../../src/common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../../src/common/transport/rpc-client/node-client.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { Application } from "../application.ts";
 import { attempt } from "../checks.ts";
 import { Model } from "../model.ts";

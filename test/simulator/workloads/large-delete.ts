@@ -1,8 +1,8 @@
 /** NODE-5, SNAP-3: a file has so many chunk references that the node deletes it in slices. It is built with copy_file_range, so it needs few chunks. */
-import { REGION_BYTES } from "../../../src/client/fs/posix/offsets.ts";
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
-import { DROP_AT_ONCE_MAX } from "../../../src/node/metadata/tables/drops.ts";
-import { KIB } from "../../../src/common/protocol/limits.ts";
+import { REGION_BYTES } from "#client/fs/posix/offsets.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
+import { KIB } from "#common/protocol/limits.ts";
+import { DROP_AT_ONCE_MAX } from "#node/metadata/tables/drops.ts";
 import type { Application } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { Model } from "../model.ts";

@@ -2,12 +2,13 @@
  * BUFFER-7, SPACE-5: a client commits chunks that it no longer holds, as a mount does after a long outage, just while a sweep examines them.
  * The node must refuse the commit or keep the chunk. The moment is too short for a mount to hit, so this client sends the requests itself.
  */
-import { GC_GRACE_SHORT_MS } from "../../../src/node/maintenance/gc.ts";
-import { makeDelta } from "../../../src/node/metadata/testing/deltas.ts";
-import { NodeError } from "../../../src/common/protocol/errors.ts";
-import { CHUNK_ID_BYTES } from "../../../src/common/protocol/limits.ts";
-import { regionKey } from "../../../src/common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../../src/common/transport/rpc-client/node-client.ts";
+
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { GC_GRACE_SHORT_MS } from "#node/maintenance/gc.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import type { Application } from "../application.ts";
 import { unlessRefused } from "../operator.ts";
 import { sleep } from "../runtime/time.ts";

@@ -1,5 +1,5 @@
 /** WRITE-6, ATOMIC-4, SHARE-1: applications append lines to one file, others read it, and one may truncate it as logrotate's copytruncate does. */
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { type Application, brief, READ_BYTES } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { scheduler } from "../runtime/scheduler.ts";

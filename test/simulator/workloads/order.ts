@@ -2,7 +2,7 @@
  * SHARE-3, SHARE-10: applications keep one file open, and overwrite, read, truncate and stat its records without locks.
  * A result is out of order if each change that explains it had returned before another began, which itself returned before the read began.
  */
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { type Application, brief, type File } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { scheduler } from "../runtime/scheduler.ts";

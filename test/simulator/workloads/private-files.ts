@@ -1,5 +1,5 @@
 /** LOCAL-1, LOCAL-3, CRASH-1: one application changes files that no other mount changes. They must match a model, whatever happens short of a power loss. */
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { type Application, brief, CallError, type File } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { lengths, type Setting, type Workload } from "./workload.ts";

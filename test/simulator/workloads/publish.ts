@@ -1,5 +1,5 @@
 /** ATOMIC-1, ATOMIC-5, SHARE-2, SHARE-4: applications replace a file by renaming a new one over it. Readers keep it open meanwhile. */
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { type Application, brief } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { scheduler } from "../runtime/scheduler.ts";

@@ -1,6 +1,6 @@
 /** NODE-7, NODE-8: applications fill a namespace with a small quota, by writes and by copies, and delete some of their files. */
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
-import { KIB, MIB } from "../../../src/common/protocol/limits.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
 import type { Application } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { sleep } from "../runtime/time.ts";

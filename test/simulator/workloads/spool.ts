@@ -1,5 +1,5 @@
 /** WRITE-3, WRITE-4, SHARE-1, ATOMIC-3: applications write new files into directories that they create as `mkdir -p` does. Others read them, and fsync them. */
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { type Application, brief, CallError } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { orAbsent } from "../model.ts";

@@ -1,5 +1,5 @@
 /** STAGE-1, STAGE-2, STAGE-3, STAGE-10: a job stages, reads, copies and releases a dataset that another application keeps changing. It changes one file of the dataset itself. */
-import { OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import type { Application } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { Model, orAbsent } from "../model.ts";

@@ -1,5 +1,5 @@
 /** SPACE-7, TRASH-1: one application deletes and replaces files on a mount with a trash. Every deleted version can be restored, the newest first. */
-import { KIB } from "../../../src/common/protocol/limits.ts";
+import { KIB } from "#common/protocol/limits.ts";
 import type { Application } from "../application.ts";
 import { attempt, Write } from "../checks.ts";
 import { Model } from "../model.ts";

@@ -2,7 +2,7 @@
 
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { issueNode, makeCa } from "../../../src/common/pki/certificates.ts";
+import { issueNode, makeCa } from "#common/pki/certificates.ts";
 import { freePorts } from "../free-port.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
 import { runOk } from "../run.ts";

@@ -2,7 +2,7 @@
 
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import type { CacheStats } from "../../../src/client/control/stats.ts";
+import type { CacheStats } from "#client/control/stats.ts";
 import { kiseki } from "../cli.ts";
 import { DEADLINE_MS } from "../deadline.ts";
 import type { TestNode } from "../node/test-node.ts";

@@ -1,18 +1,18 @@
 /** A mount's process without the kernel, in the test's own process, driven by path. It can act as if its leases had expired, without the wait. */
 import { spyOn } from "bun:test";
-import { type OpenedFilesystem, openFilesystem } from "../../../src/client/assembly/filesystem/open-filesystem.ts";
-import { resolveMountConfig } from "../../../src/common/config/mount-config.ts";
-import type { Filesystem } from "../../../src/client/fs/filesystem.ts";
-import { journalBytes } from "../../../src/client/fs/journal/journal.ts";
-import { FsError } from "../../../src/client/fs/posix/errno.ts";
-import { type Attr, type Caller, type HandleId, OpenFlag } from "../../../src/client/fs/posix/vfs.ts";
-import { FileType } from "../../../src/client/fs/records/inode-record.ts";
-import { WriteBehind } from "../../../src/client/fs/shard/write-behind.ts";
-import type { Volume } from "../../../src/client/fs/volume.ts";
-import { createLogger } from "../../../src/common/log.ts";
-import type { TestNode } from "../../../src/node/testing/node.ts";
-import { ROOT_INO } from "../../../src/common/protocol/limits.ts";
-import type { Delta } from "../../../src/common/protocol/messages.ts";
+import { type OpenedFilesystem, openFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
+import type { Filesystem } from "#client/fs/filesystem.ts";
+import { journalBytes } from "#client/fs/journal/journal.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { type Attr, type Caller, type HandleId, OpenFlag } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { WriteBehind } from "#client/fs/shard/write-behind.ts";
+import type { Volume } from "#client/fs/volume.ts";
+import { resolveMountConfig } from "#common/config/mount-config.ts";
+import { createLogger } from "#common/log.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import type { Delta } from "#common/protocol/messages.ts";
+import type { TestNode } from "#node/testing/node.ts";
 
 const L1_BYTES = 32 * 1024 * 1024;
 const READ_BYTES = 1024 * 1024;

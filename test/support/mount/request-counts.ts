@@ -1,6 +1,6 @@
 /** Counts the requests that reach a mount's process. */
-import { ControlClient } from "../../../src/client/control/client.ts";
-import { findRuntimeEntry } from "../../../src/common/process/lifecycle/runtime-file.ts";
+import { ControlClient } from "#client/control/client.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { until } from "../deadline.ts";
 
 export const activityOf = (mountpoint: string): ReturnType<ControlClient["activity"]> =>

@@ -1,8 +1,8 @@
 /** Sends staging requests to a pool's process over its control socket, as `kiseki stage` does. */
 import { readdirSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { ControlClient } from "../../../src/client/control/client.ts";
-import type { ReportedDataset } from "../../../src/client/control/stats.ts";
+import { ControlClient } from "#client/control/client.ts";
+import type { ReportedDataset } from "#client/control/stats.ts";
 import type { TestMount } from "./test-mount.ts";
 
 /** The directories of the pools in a cache_dir. */

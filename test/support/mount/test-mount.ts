@@ -2,7 +2,7 @@
 
 import { existsSync, mkdirSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { findRuntimeEntry } from "../../../src/common/process/lifecycle/runtime-file.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import type { TestHost } from "../cluster/test-network.ts";
 import { DEADLINE_MS } from "../deadline.ts";
 import { requireInvariants } from "../invariants.ts";

@@ -1,9 +1,9 @@
 /** Grants of tenant t, by the commands that an operator uses. */
 import { appendFileSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { describeCertificate } from "../../../src/common/pki/certificates.ts";
-import { revocationLine, textOfLines } from "../../../src/common/pki/revocation-lines.ts";
-import { grantPath, grantText, type StoredGrant } from "../../../src/common/pki/stored-grant.ts";
+import { describeCertificate } from "#common/pki/certificates.ts";
+import { revocationLine, textOfLines } from "#common/pki/revocation-lines.ts";
+import { grantPath, grantText, type StoredGrant } from "#common/pki/stored-grant.ts";
 import { KISEKI, tempDirectory } from "../resources.ts";
 import { type RunResult, run, runOk } from "../run.ts";
 import type { TestNode } from "./test-node.ts";

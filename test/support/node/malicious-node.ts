@@ -5,15 +5,15 @@
 import { readFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { join } from "node:path";
-import { ensureCluster } from "../../../src/common/pki/cluster.ts";
-import { NodeError } from "../../../src/common/protocol/errors.ts";
-import type { InodeBundle, OpName, RequestOf, ResponseOf, StoredRecord } from "../../../src/common/protocol/messages.ts";
-import { inodeKey, inodeOfKey, regionKey } from "../../../src/common/protocol/model/record-keys.ts";
-import { NodeClient } from "../../../src/common/transport/rpc-client/node-client.ts";
-import type { ClientRequestOp } from "../../../src/common/transport/rpc-client/node-client-options.ts";
-import { type ClientOpName, type FrameSession, serveFrames } from "../../../src/common/transport/rpc-server/frame-server.ts";
-import { tcpTls } from "../../../src/common/transport/tls/tcp-tls.ts";
-import type { Listener } from "../../../src/common/transport/transport.ts";
+import { ensureCluster } from "#common/pki/cluster.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { InodeBundle, OpName, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import { inodeKey, inodeOfKey, regionKey } from "#common/protocol/model/record-keys.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-options.ts";
+import { type ClientOpName, type FrameSession, serveFrames } from "#common/transport/rpc-server/frame-server.ts";
+import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
+import type { Listener } from "#common/transport/transport.ts";
 import { onCleanUp } from "../resources.ts";
 import type { TestNode } from "./test-node.ts";
 

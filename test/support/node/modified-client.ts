@@ -1,12 +1,12 @@
 /** A client that ignores the scope of its grant, and the audit log that records it. */
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import type { AuditEvent } from "../../../src/node/access/audit-log.ts";
-import { everyRequest, type Target } from "../../../src/node/testing/every-request.ts";
-import { NodeError } from "../../../src/common/protocol/errors.ts";
-import { SESSION_ID_BYTES } from "../../../src/common/protocol/limits.ts";
-import { type ClientRequestOp, NodeClient, type NodeClientOptions } from "../../../src/common/transport/rpc-client/node-client.ts";
-import type { TlsIdentity } from "../../../src/common/transport/transport.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { type ClientRequestOp, NodeClient, type NodeClientOptions } from "#common/transport/rpc-client/node-client.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import type { AuditEvent } from "#node/access/audit-log.ts";
+import { everyRequest, type Target } from "#node/testing/every-request.ts";
 import { onCleanUp } from "../resources.ts";
 
 const TIMEOUT_MS = 60_000;

@@ -2,8 +2,8 @@
 
 import { existsSync, openSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { defaultServerCount } from "../../../src/cli/serve/chunk-servers.ts";
-import { machineSize } from "../../../src/common/process/system/machine-size.ts";
+import { defaultServerCount } from "#cli/serve/chunk-servers.ts";
+import { machineSize } from "#common/process/system/machine-size.ts";
 import { ClusterPeers } from "../cluster/cluster-peers.ts";
 import type { TestHost } from "../cluster/test-network.ts";
 import { DEADLINE_MS, until } from "../deadline.ts";

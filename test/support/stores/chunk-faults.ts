@@ -2,10 +2,10 @@
 
 import { describe, expect, setSystemTime, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import type { ChunkStore } from "../../../src/node/chunks/chunk-store.ts";
-import { codeOf } from "../../../src/node/chunks/testing/conformance.ts";
-import { trailerOf } from "../../../src/node/chunks/trailer.ts";
-import { CHUNK_ID_BYTES, SEALED_CHUNK_MAX_BYTES } from "../../../src/common/protocol/limits.ts";
+import { CHUNK_ID_BYTES, SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
+import { codeOf } from "#node/chunks/testing/conformance.ts";
+import { trailerOf } from "#node/chunks/trailer.ts";
 import { until } from "../deadline.ts";
 
 /** More than the 15 minutes that S3 tolerates. */

@@ -1,7 +1,7 @@
 /** conda-forge's S3 servers. Needs micromamba. */
 import { join } from "node:path";
+import { codeOf } from "#node/chunks/testing/conformance.ts";
 import { cachedDirectory } from "../../../scripts/debian/cache.ts";
-import { codeOf } from "../../../src/node/chunks/testing/conformance.ts";
 import { until } from "../deadline.ts";
 import { freePort, freePorts } from "../free-port.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";

@@ -1,14 +1,14 @@
 /** Tests of bucket features that every S3 server must pass: a missing bucket, versioning, long listings. */
 import { describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { ObjectChunkStores } from "../../../src/node/chunks/placement/object-chunk-stores.ts";
-import { S3Client } from "../../../src/node/chunks/s3/s3-client.ts";
-import { S3Credentials } from "../../../src/node/chunks/s3/s3-credentials.ts";
-import { listObjects } from "../../../src/node/chunks/s3/s3-list.ts";
-import { S3Objects } from "../../../src/node/chunks/s3/s3-objects.ts";
-import { S3Place } from "../../../src/node/chunks/s3/s3-place.ts";
-import { codeOf } from "../../../src/node/chunks/testing/conformance.ts";
-import { MIB } from "../../../src/common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { ObjectChunkStores } from "#node/chunks/placement/object-chunk-stores.ts";
+import { S3Client } from "#node/chunks/s3/s3-client.ts";
+import { S3Credentials } from "#node/chunks/s3/s3-credentials.ts";
+import { listObjects } from "#node/chunks/s3/s3-list.ts";
+import { S3Objects } from "#node/chunks/s3/s3-objects.ts";
+import { S3Place } from "#node/chunks/s3/s3-place.ts";
+import { codeOf } from "#node/chunks/testing/conformance.ts";
 
 export interface S3Server {
   readonly endpoint: string;

@@ -3,7 +3,7 @@ import { writeFileSync } from "node:fs";
 import { createConnection } from "node:net";
 import { join } from "node:path";
 import { createServer } from "node:tls";
-import { issueNode, makeCa } from "../../../src/common/pki/certificates.ts";
+import { issueNode, makeCa } from "#common/pki/certificates.ts";
 import { onCleanUp, tempDirectory } from "../resources.ts";
 
 const VALID_DAYS = 1;

@@ -5,13 +5,13 @@
  * With the argument "memlock", runs as a user who may pin 64 KiB.
  */
 import { readdirSync, readFileSync } from "node:fs";
-import { Ibverbs } from "../../../ffi/ibverbs/ibverbs.ts";
-import { rdmaPorts } from "../../../ffi/ibverbs/ports.ts";
-import { RcEndpoint } from "../../../ffi/ibverbs/rc-endpoint.ts";
-import { POLLIN } from "../../../ffi/libc/constants.ts";
-import { poll } from "../../../ffi/libc/libc.ts";
-import { MappedMemory } from "../../../ffi/libc/memory.ts";
-import { pollfd } from "../../../ffi/libfuse3/layout.ts";
+import { Ibverbs } from "#ffi/ibverbs/ibverbs.ts";
+import { rdmaPorts } from "#ffi/ibverbs/ports.ts";
+import { RcEndpoint } from "#ffi/ibverbs/rc-endpoint.ts";
+import { POLLIN } from "#ffi/libc/constants.ts";
+import { poll } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { pollfd } from "#ffi/libfuse3/layout.ts";
 
 const MIB = 1024 * 1024;
 const OPERATIONS = 32;

@@ -1,11 +1,11 @@
 /** Connects to a running node as an operator: a holder of its certificate authority. */
 import { resolve } from "node:path";
-import { withClient } from "../../../client/assembly/with-client.ts";
-import { parseAddresses } from "../../../common/config/syntax/address.ts";
-import { issueForTenant, listTenants } from "../../../common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { formatAddress } from "../../../common/protocol/address.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import { withClient } from "#client/assembly/with-client.ts";
+import { parseAddresses } from "#common/config/syntax/address.ts";
+import { issueForTenant, listTenants } from "#common/pki/cluster.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { formatAddress } from "#common/protocol/address.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { withPki } from "./with-pki.ts";
 
 /**

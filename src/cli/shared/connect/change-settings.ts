@@ -2,13 +2,14 @@
  * Applies a change of the settings (node/maintenance/settings.ts) on a node's host. The running node applies it. This process does if
  * no node runs, the node hangs, or its release lacks the change. Such a node finds the changed file when it next reads it.
  */
-import type { DataDirectory } from "../../../node/datadir/data-directory.ts";
-import type { RevocationHost } from "../../../node/access/revoke.ts";
-import { askNode, errorOf } from "../../../node/maintenance/control-client.ts";
-import type { Change, FileHost } from "../../../node/maintenance/settings.ts";
-import { GrantRecords } from "../../../common/pki/grant-records.ts";
-import type { Revocations } from "../../../common/pki/revocation-lines.ts";
-import { appendRevoked } from "../../../common/pki/revoked.ts";
+
+import { GrantRecords } from "#common/pki/grant-records.ts";
+import type { Revocations } from "#common/pki/revocation-lines.ts";
+import { appendRevoked } from "#common/pki/revoked.ts";
+import type { RevocationHost } from "#node/access/revoke.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { askNode, errorOf } from "#node/maintenance/control-client.ts";
+import type { Change, FileHost } from "#node/maintenance/settings.ts";
 import { dataDirectoryOf } from "./own-node.ts";
 import { NODE_TIMEOUT_MS, shareChanges, shareRevocations, shareSettings } from "./share-changes.ts";
 

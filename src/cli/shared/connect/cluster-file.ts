@@ -1,10 +1,10 @@
 /** Reads the cluster file, and converts etcd's errors into command failures. */
 
-import { messageOf } from "../../../common/message-of.ts";
-import { type ClusterFile, readClusterFile } from "../../../node/cluster/cluster-file.ts";
-import { DATA_LOSS, GrpcError, isAccessDenied } from "../../../node/cluster/etcd/grpc.ts";
-import { ETCD_CORRUPT } from "../../../node/cluster/status/report.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
+import { messageOf } from "#common/message-of.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { type ClusterFile, readClusterFile } from "#node/cluster/cluster-file.ts";
+import { DATA_LOSS, GrpcError, isAccessDenied } from "#node/cluster/etcd/grpc.ts";
+import { ETCD_CORRUPT } from "#node/cluster/status/report.ts";
 
 /** @throws CommandError */
 export function fileOf(options: { readonly cluster: string }): ClusterFile {

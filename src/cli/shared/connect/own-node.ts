@@ -1,7 +1,7 @@
 /** Finds the storage node that a pki directory belongs to. */
 import { existsSync, readFileSync, realpathSync } from "node:fs";
 import { dirname, resolve } from "node:path";
-import { DataDirectory } from "../../../node/datadir/data-directory.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
 
 /** null: `ca` is a copy outside a node's data directory, or does not exist. */
 export function dataDirectoryOf(ca: string): DataDirectory | null {

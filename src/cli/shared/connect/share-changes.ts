@@ -1,9 +1,9 @@
 /** Waits until a change in the data directory of a cluster's node has reached etcd, from which every node reads it. */
 import { existsSync } from "node:fs";
-import type { DataDirectory } from "../../../node/datadir/data-directory.ts";
-import { askNode, errorOf } from "../../../node/maintenance/control-client.ts";
-import type { SharedKind } from "../../../node/maintenance/control-socket.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { askNode, errorOf } from "#node/maintenance/control-client.ts";
+import type { SharedKind } from "#node/maintenance/control-socket.ts";
 
 /** A node that hangs must not block the command forever. Publishing 300,000 revocations takes less than a minute. */
 export const NODE_TIMEOUT_MS = 300_000;

@@ -1,8 +1,8 @@
 /** For commands that take an issuer's credentials in place of --ca. */
-import type { Credentials } from "../../../client/crypto/credentials.ts";
-import { issuerOfCertificate } from "../../../common/pki/issuer-identity.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { NodeOptions } from "../options/node-options.ts";
 import { withCredentials } from "./with-node.ts";
 

@@ -1,10 +1,10 @@
 /** Opens kiseki:// locations for the duration of one command. */
-import { openCredentials } from "../../../client/assembly/open-credentials.ts";
-import { optionLayers } from "../../../common/config/config-file.ts";
-import { GivenOptions, resolveClientConfig } from "../../../common/config/mount-config.ts";
-import { createLogger } from "../../../common/log.ts";
-import type { Location } from "../../../client/sync/location.ts";
-import { type OpenNamespaces, openNamespaces } from "../../../client/sync/open-locations.ts";
+import { openCredentials } from "#client/assembly/open-credentials.ts";
+import type { Location } from "#client/sync/location.ts";
+import { type OpenNamespaces, openNamespaces } from "#client/sync/open-locations.ts";
+import { optionLayers } from "#common/config/config-file.ts";
+import { GivenOptions, resolveClientConfig } from "#common/config/mount-config.ts";
+import { createLogger } from "#common/log.ts";
 import { givenNodeOptions, type NodeOptions } from "../options/node-options.ts";
 
 /** Changes nothing: it expires no trash. */

@@ -1,14 +1,14 @@
 /** Connects to a running node with a tenant's credentials for the duration of one command. */
 
-import { withMigrateCommand } from "../../../client/assembly/migrate-command.ts";
-import { findAndUnlock } from "../../../client/assembly/open-credentials.ts";
-import { withClient } from "../../../client/assembly/with-client.ts";
-import { parseAddresses } from "../../../common/config/syntax/address.ts";
-import { type Credentials, requireMaster } from "../../../client/crypto/credentials.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { passphraseSource } from "../../../common/process/passphrase.ts";
-import { formatAddress } from "../../../common/protocol/address.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import { withMigrateCommand } from "#client/assembly/migrate-command.ts";
+import { findAndUnlock } from "#client/assembly/open-credentials.ts";
+import { withClient } from "#client/assembly/with-client.ts";
+import { type Credentials, requireMaster } from "#client/crypto/credentials.ts";
+import { parseAddresses } from "#common/config/syntax/address.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { passphraseSource } from "#common/process/passphrase.ts";
+import { formatAddress } from "#common/protocol/address.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { NodeOptions } from "../options/node-options.ts";
 import { checkTenantName } from "../options/tenant-name.ts";
 

@@ -1,5 +1,5 @@
-import { PkiError } from "../../../common/pki/cluster.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
+import { PkiError } from "#common/pki/cluster.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
 /** Rethrows `error`, and converts a PkiError into a CommandError. */
 export function withPki<T>(error: unknown): T {

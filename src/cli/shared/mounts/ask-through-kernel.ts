@@ -4,11 +4,11 @@
  */
 import { writeSync } from "node:fs";
 import { constants } from "node:os";
-import { getxattr } from "../../../../ffi/libc/xattr.ts";
-import { type MountReport, mountReportSchema, REPORT_XATTR } from "../../../client/control/mount-report.ts";
-import { sameProgram } from "../../../common/process/lifecycle/own-command.ts";
-import type { MountEntry } from "../../../common/process/system/mountinfo.ts";
-import { pathBytes } from "../../../common/protocol/codec/path-text.ts";
+import { type MountReport, mountReportSchema, REPORT_XATTR } from "#client/control/mount-report.ts";
+import { sameProgram } from "#common/process/lifecycle/own-command.ts";
+import type { MountEntry } from "#common/process/system/mountinfo.ts";
+import { pathBytes } from "#common/protocol/codec/path-text.ts";
+import { getxattr } from "#ffi/libc/xattr.ts";
 
 /** XATTR_SIZE_MAX. */
 const REPORT_MAX_BYTES = 65_536;

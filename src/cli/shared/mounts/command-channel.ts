@@ -2,9 +2,7 @@
 import { closeSync, constants, openSync } from "node:fs";
 import { getSystemErrorName } from "node:util";
 import type { z } from "zod";
-import { ioctl } from "../../../../ffi/libc/libc.ts";
-import { lsetxattr } from "../../../../ffi/libc/xattr.ts";
-import { understood } from "../../../client/control/client.ts";
+import { understood } from "#client/control/client.ts";
 import {
   CommandIoctl,
   type CommandProgress,
@@ -14,10 +12,12 @@ import {
   type UserResponse,
   userResponseSchema,
   WRITE_PROOF_XATTR,
-} from "../../../client/control/user-commands.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { mountOf, readMounts } from "../../../common/process/system/mountinfo.ts";
-import { dirname, pathBytes, pathText } from "../../../common/protocol/codec/path-text.ts";
+} from "#client/control/user-commands.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { mountOf, readMounts } from "#common/process/system/mountinfo.ts";
+import { dirname, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
+import { ioctl } from "#ffi/libc/libc.ts";
+import { lsetxattr } from "#ffi/libc/xattr.ts";
 import type { LocatedPath } from "./mounted-path.ts";
 
 const REASONS: Readonly<Record<string, string>> = {

@@ -3,10 +3,10 @@
  * same path in another mount namespace, or name a process that is being restarted. The mount itself is then asked.
  */
 import { existsSync } from "node:fs";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { findRuntimeFile, type RuntimeEntry, runtimeEntries } from "../../../common/process/lifecycle/runtime-file.ts";
-import { type MountEntry, mountAt, ownerOfMount, readMounts } from "../../../common/process/system/mountinfo.ts";
-import { isRunning } from "../../../common/process/system/start-ticks.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { findRuntimeFile, type RuntimeEntry, runtimeEntries } from "#common/process/lifecycle/runtime-file.ts";
+import { type MountEntry, mountAt, ownerOfMount, readMounts } from "#common/process/system/mountinfo.ts";
+import { isRunning } from "#common/process/system/start-ticks.ts";
 import { askThroughKernel, askThroughKernelSync, type MountResponse } from "./ask-through-kernel.ts";
 import { MOUNT_TYPE } from "./mountpoint.ts";
 

@@ -1,6 +1,6 @@
 /** The credentials of a command that is given a mount, and connects to the node by itself. */
-import { optionLayers } from "../../../common/config/config-file.ts";
-import { type ClientConfig, GivenOptions } from "../../../common/config/mount-config.ts";
+import { optionLayers } from "#common/config/config-file.ts";
+import { type ClientConfig, GivenOptions } from "#common/config/mount-config.ts";
 import type { NodeOptions } from "../options/node-options.ts";
 
 /** The command line comes first, then the mount's file, then a command from the environment or config.toml. @throws ConfigError */

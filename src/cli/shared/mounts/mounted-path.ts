@@ -3,10 +3,10 @@
  * command also names a mount or pool, an absolute path starts at that mount's root. Paths use path-text.ts's encoding.
  */
 import { lstatSync, readlinkSync, realpathSync, type Stats } from "node:fs";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { findRuntimeEntry } from "../../../common/process/lifecycle/runtime-file.ts";
-import { type MountEntry, mountOf, readMounts } from "../../../common/process/system/mountinfo.ts";
-import { basename, dirname, join, normalize, pathBytes, pathText } from "../../../common/protocol/codec/path-text.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { type MountEntry, mountOf, readMounts } from "#common/process/system/mountinfo.ts";
+import { basename, dirname, join, normalize, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 import { findMount } from "./find-mount.ts";
 import { MOUNT_TYPE, resolveMountpoint } from "./mountpoint.ts";
 

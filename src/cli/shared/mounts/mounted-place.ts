@@ -1,17 +1,17 @@
 /** Maps a path in a kiseki mount to its node, tenant, namespaces and inode, using the mount table and the mount process. */
 
 import { mkdir } from "node:fs/promises";
-import type { GivenOption } from "../../../common/config/mount-options.ts";
-import { parseMountSpec } from "../../../common/config/mount-spec.ts";
-import { parseAddresses } from "../../../common/config/syntax/address.ts";
-import { ControlClient } from "../../../client/control/client.ts";
-import { NAMESPACE_SPAN } from "../../../client/fs/inodes/namespace.ts";
-import { SNAPSHOT_INDEX_MIN } from "../../../client/fs/snapshots/snapshot-directories.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import type { MountEntry } from "../../../common/process/system/mountinfo.ts";
-import type { Address } from "../../../common/protocol/address.ts";
-import { join } from "../../../common/protocol/codec/path-text.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { ControlClient } from "#client/control/client.ts";
+import { NAMESPACE_SPAN } from "#client/fs/inodes/namespace.ts";
+import { SNAPSHOT_INDEX_MIN } from "#client/fs/snapshots/snapshot-directories.ts";
+import type { GivenOption } from "#common/config/mount-options.ts";
+import { parseMountSpec } from "#common/config/mount-spec.ts";
+import { parseAddresses } from "#common/config/syntax/address.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { MountEntry } from "#common/process/system/mountinfo.ts";
+import type { Address } from "#common/protocol/address.ts";
+import { join } from "#common/protocol/codec/path-text.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import { findMount, sourceOfMount } from "./find-mount.ts";
 import { datasetPath, locate, mountedPath, mountedPathIn } from "./mounted-path.ts";
 

@@ -2,9 +2,9 @@
 
 import { realpathSync, statSync } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { passedDeviceOf } from "../../../common/process/lifecycle/passed-device.ts";
-import { mountAt } from "../../../common/process/system/mountinfo.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
 import { requireUtf8 } from "../arguments.ts";
 
 /** The filesystem type of kiseki mounts in /proc/self/mountinfo. */

@@ -1,8 +1,8 @@
 /** Finds running mounts, and queries them over their control sockets. */
-import { ControlClient, ControlUnreachable } from "../../../client/control/client.ts";
-import { ControlError } from "../../../client/control/control.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import type { RuntimeEntry } from "../../../common/process/lifecycle/runtime-file.ts";
+import { ControlClient, ControlUnreachable } from "#client/control/client.ts";
+import { ControlError } from "#client/control/control.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { findMount, ownOriginalMountpoints } from "./find-mount.ts";
 import { type LocatedPath, mountpointOf } from "./mounted-path.ts";
 import { isKisekiMount } from "./mountpoint.ts";

@@ -1,9 +1,9 @@
 /** A dataset is named by its path from the namespace's root, which begins with the path that the subdir option had at mount time. */
 
-import { subdirStateSchema } from "../../../client/control/user-commands.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { printable } from "../../../common/process/printable.ts";
-import type { MountEntry } from "../../../common/process/system/mountinfo.ts";
+import { subdirStateSchema } from "#client/control/user-commands.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { printable } from "#common/process/printable.ts";
+import type { MountEntry } from "#common/process/system/mountinfo.ts";
 import { CommandChannel } from "./command-channel.ts";
 import { findMount } from "./find-mount.ts";
 

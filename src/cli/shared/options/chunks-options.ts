@@ -1,11 +1,11 @@
 /** Parses and validates the options that locate a chunk store and connect to it. */
 import { resolve } from "node:path";
-import { CHUNKS_EXPECTED, ENDPOINT_PATTERN, parseChunksPlace, REGION_PATTERN } from "../../../common/config/chunks-place.ts";
-import { isRemoteHttp } from "../../../common/config/loopback.ts";
-import { parseSize } from "../../../common/config/syntax/units.ts";
-import type { ChunkStoreOptions } from "../../../node/chunks/open-stores.ts";
-import type { StoredAccess } from "../../../node/chunks/place-file.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
+import { CHUNKS_EXPECTED, ENDPOINT_PATTERN, parseChunksPlace, REGION_PATTERN } from "#common/config/chunks-place.ts";
+import { isRemoteHttp } from "#common/config/loopback.ts";
+import { parseSize } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { ChunkStoreOptions } from "#node/chunks/open-stores.ts";
+import type { StoredAccess } from "#node/chunks/place-file.ts";
 
 export interface ChunksOptions {
   readonly chunks?: string | undefined;

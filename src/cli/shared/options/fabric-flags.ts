@@ -1,8 +1,8 @@
 /** --fabric-pkey, --fabric-sl, --fabric-tclass and --fabric-auth-key for commands that take no mount options. */
 import { type Command, Option } from "commander";
-import { longOption } from "../../../common/config/mount-options.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { FABRIC_OPTIONS, FABRIC_VALUES, type FabricOptionName, type FabricOptions } from "../../../common/protocol/fabric/options.ts";
+import { longOption } from "#common/config/mount-options.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { FABRIC_OPTIONS, FABRIC_VALUES, type FabricOptionName, type FabricOptions } from "#common/protocol/fabric/options.ts";
 
 export interface FabricFlags {
   readonly fabricPkey?: string;

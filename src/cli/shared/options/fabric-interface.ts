@@ -1,6 +1,6 @@
 /** Validates --fabric-interface for the commands that take no mount options. */
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { INTERFACE_EXPECTED, isFabricInterface } from "../../../common/protocol/fabric/providers.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { INTERFACE_EXPECTED, isFabricInterface } from "#common/protocol/fabric/providers.ts";
 
 /** @returns an address or device, or null if the option is not given @throws CommandError if it is neither */
 export function fabricInterfaceOf({ fabricInterface }: { readonly fabricInterface?: string }): string | null {

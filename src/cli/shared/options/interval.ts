@@ -1,6 +1,6 @@
 /** Interval and count options of commands that poll. */
-import { parseQuantity, parseSeconds } from "../../../common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
+import { parseQuantity, parseSeconds } from "#common/config/syntax/units.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
 /** Faster polling would mostly measure itself. */
 const INTERVAL_MIN_MS = 100;

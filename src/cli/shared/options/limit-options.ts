@@ -1,8 +1,8 @@
 /** Parses the limits of a quota. */
-import { parseQuantity, parseSize } from "../../../common/config/syntax/units.ts";
-import { parseWord } from "../../../common/config/syntax/words.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import type { Counted } from "../../../common/protocol/messages.ts";
+import { parseQuantity, parseSize } from "#common/config/syntax/units.ts";
+import { parseWord } from "#common/config/syntax/words.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import type { Counted } from "#common/protocol/messages.ts";
 
 /** undefined: not given; null: none. */
 type GivenLimit = number | null | undefined;

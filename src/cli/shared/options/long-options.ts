@@ -1,6 +1,6 @@
 /** Converts the mount options (common/config/mount-options.ts) to and from commander's long options. */
 import { Option } from "commander";
-import { type GivenOption, longOption, MOUNT_OPTIONS, type MountOption } from "../../../common/config/mount-options.ts";
+import { type GivenOption, longOption, MOUNT_OPTIONS, type MountOption } from "#common/config/mount-options.ts";
 
 /** commander's parsed values, keyed by the long option in camel case. */
 export type LongOptions = Record<string, string | string[] | boolean | undefined>;

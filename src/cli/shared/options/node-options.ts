@@ -1,7 +1,7 @@
 /** The connection options of every command that talks to a node. Missing ones come from the environment, then from config.toml. */
 import { type Command, Option } from "commander";
-import { ConfigError } from "../../../common/config/config-error.ts";
-import { type GivenOption, longOption, NO_NODE_GIVEN } from "../../../common/config/mount-options.ts";
+import { ConfigError } from "#common/config/config-error.ts";
+import { type GivenOption, longOption, NO_NODE_GIVEN } from "#common/config/mount-options.ts";
 
 /** As given on the command line, in the environment or in a configuration file. */
 export interface NodeOptions {
@@ -89,8 +89,8 @@ async function fillIn(command: Command, names: Partial<typeof CONNECTION_OPTIONS
   const named: GivenOption[] = tenant === undefined ? [] : [{ name: "tenant", text: tenant, source: tenant }];
   // Loaded late: --help and commands without a node do not pay for zod.
   const [{ optionLayers }, { GivenOptions }] = await Promise.all([
-    import("../../../common/config/config-file.ts"),
-    import("../../../common/config/mount-config.ts"),
+    import("#common/config/config-file.ts"),
+    import("#common/config/mount-config.ts"),
   ]);
   const { texts } = new GivenOptions(optionLayers(typed, named));
   for (const [key, name] of missing) command.setOptionValueWithSource(key, texts.find((option) => option.name === name)?.text, "config");

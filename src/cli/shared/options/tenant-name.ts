@@ -1,5 +1,5 @@
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { TENANT_NAME_PATTERN } from "../../../common/protocol/limits.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 
 /** Call this first, so that a typo gets the same error in every command. @throws CommandError */
 export function checkTenantName(name: string): void {

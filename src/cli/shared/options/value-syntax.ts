@@ -1,7 +1,7 @@
 /** Gives the options and arguments of every command the common syntax of paths and enumerations, so that no command can forget it. */
 import type { Argument, Command, Option } from "commander";
-import { expandHome } from "../../../common/config/syntax/accounts.ts";
-import { parseWord } from "../../../common/config/syntax/words.ts";
+import { expandHome } from "#common/config/syntax/accounts.ts";
+import { parseWord } from "#common/config/syntax/words.ts";
 
 /** Placeholders that stand for a path on this machine. */
 const PATH_PLACEHOLDER = /^(?:file|dir|path|place|mountpoint)$/i;

@@ -1,6 +1,6 @@
 /** Confirms a destructive command: the user must type the object's name on the terminal. */
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
 const LINE_MAX_BYTES = 1_024;
 

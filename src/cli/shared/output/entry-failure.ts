@@ -1,8 +1,8 @@
 /** For commands that go on with the next file after a failure, and then exit with 1. */
-import { FsError } from "../../../client/fs/posix/errno.ts";
-import { CommandError, ExitStatus, reportFailure } from "../../../common/process/failure.ts";
-import { endsRun, reasonOf } from "../../../client/sync/failures.ts";
-import { formatLocation, type Location } from "../../../client/sync/location.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { endsRun, reasonOf } from "#client/sync/failures.ts";
+import { formatLocation, type Location } from "#client/sync/location.ts";
+import { CommandError, ExitStatus, reportFailure } from "#common/process/failure.ts";
 
 /** @throws the error, or its cause, if every further entry would fail too */
 export function reportEntryFailure(location: Location, error: unknown): void {

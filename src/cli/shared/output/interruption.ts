@@ -1,4 +1,4 @@
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
 /** Awaits a resumable job. If a signal interrupts it, the error says how to resume. */
 export async function explainingInterruption<T>(job: Promise<T>, stop: AbortSignal): Promise<T> {

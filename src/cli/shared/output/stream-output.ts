@@ -1,6 +1,6 @@
 /** Standard output for commands that print without bound, and must wait for its reader. */
 import { constants } from "node:os";
-import { ExitStatus, reportFailure } from "../../../common/process/failure.ts";
+import { ExitStatus, reportFailure } from "#common/process/failure.ts";
 
 /** A shell's status for a process that SIGPIPE has ended. */
 const PIPE_CLOSED_STATUS = 128 + constants.signals.SIGPIPE;

@@ -1,9 +1,9 @@
 /** Prints the progress, changes and failures of src/client/sync. */
-import type { Name } from "../../../client/fs/posix/vfs.ts";
-import { FileType } from "../../../client/fs/records/inode-record.ts";
-import { printable, printablePath } from "../../../common/process/printable.ts";
-import type { SyncChange, SyncFailure, SyncOptions, SyncProgress } from "../../../client/sync/run.ts";
-import { textOf } from "../../../client/sync/tree.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import type { SyncChange, SyncFailure, SyncOptions, SyncProgress } from "#client/sync/run.ts";
+import { textOf } from "#client/sync/tree.ts";
+import { printable, printablePath } from "#common/process/printable.ts";
 import { ProgressLine } from "./progress-line.ts";
 import { humanBytes, humanCount, humanSeconds } from "./quantities.ts";
 import { writeOutput } from "./stream-output.ts";

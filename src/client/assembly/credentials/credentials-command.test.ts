@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { until } from "../../../../test/support/deadline.ts";
+import { until } from "#test/support/deadline.ts";
 import { runCredentialsCommand } from "./credentials-command.ts";
 
 test("[CRED-11] a command that hangs is ended with its children", async () => {

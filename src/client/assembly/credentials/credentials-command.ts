@@ -1,6 +1,6 @@
 /** Runs `credentials_command`. The command may contain a token and prints keys, so no message repeats it or its output. */
-import { FILE_MAX_BYTES } from "../../crypto/credentials.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
+import { FILE_MAX_BYTES } from "#client/crypto/credentials.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 
 /** Takes the place of a file's path in messages. */
 export const COMMAND_OUTPUT = "the output of the credentials command";

@@ -1,8 +1,8 @@
 /** Where a running client finds newer credentials: the file or the command that supplied its first ones. */
 import { stat } from "node:fs/promises";
-import { findCredentials } from "../../../common/config/credentials-path.ts";
-import type { ClientConfig } from "../../../common/config/mount-config.ts";
-import { identityOf, readPrivateFile, type TenantIdentity } from "../../crypto/credentials.ts";
+import { identityOf, readPrivateFile, type TenantIdentity } from "#client/crypto/credentials.ts";
+import { findCredentials } from "#common/config/credentials-path.ts";
+import type { ClientConfig } from "#common/config/mount-config.ts";
 import { COMMAND_OUTPUT, runCredentialsCommand } from "./credentials-command.ts";
 
 export interface CredentialsSource {

@@ -1,5 +1,5 @@
 /** The states of expiry.ts, as the log and `kiseki status` describe them. */
-import type { CredentialsState } from "../../control/stats.ts";
+import type { CredentialsState } from "#client/control/stats.ts";
 
 export function describeExpiry(state: Exclude<CredentialsState, "valid">, isGrant: boolean, expires: string): string {
   const subject = isGrant ? "the grant" : "the tenant's certificate";

@@ -1,6 +1,6 @@
 import { afterEach, expect, setSystemTime, spyOn, test } from "bun:test";
-import { createLogger } from "../../../common/log.ts";
-import { describeCertificate, issueGrant, issueTenant, makeCa } from "../../../common/pki/certificates.ts";
+import { createLogger } from "#common/log.ts";
+import { describeCertificate, issueGrant, issueTenant, makeCa } from "#common/pki/certificates.ts";
 import { CredentialsExpiry } from "./expiry.ts";
 
 afterEach(() => setSystemTime());

@@ -8,11 +8,11 @@
  *
  * "refused" is the state after a revocation. A process that was frozen past "closing" stays in "flushing" while it looks for new credentials.
  */
-import type { CredentialsState } from "../../control/stats.ts";
-import type { Logger } from "../../../common/log.ts";
-import { describeCertificate, lifetimeMsOf } from "../../../common/pki/certificates.ts";
-import { scopeOfCertificate } from "../../../common/pki/grant-scope.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import type { CredentialsState } from "#client/control/stats.ts";
+import type { Logger } from "#common/log.ts";
+import { describeCertificate, lifetimeMsOf } from "#common/pki/certificates.ts";
+import { scopeOfCertificate } from "#common/pki/grant-scope.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { describeExpiry } from "./expiry-messages.ts";
 
 /** A state begins this `part` of the credentials' lifetime before the expiry, within the limits. */

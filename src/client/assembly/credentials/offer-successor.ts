@@ -1,12 +1,12 @@
 /** Checks new credentials, and prepares the node to accept them for a running session. No failure here disturbs that session. */
 import { randomBytes } from "node:crypto";
-import { CredentialsError, type TenantIdentity } from "../../crypto/credentials.ts";
-import { describeCertificate } from "../../../common/pki/certificates.ts";
-import { scopeOfCertificate, uncovered } from "../../../common/pki/grant-scope.ts";
-import { signRenewal } from "../../../common/pki/renewal-proof.ts";
-import { SESSION_ID_BYTES } from "../../../common/protocol/limits.ts";
-import { RENEWAL_FEATURE } from "../../../common/protocol/messages/grants.ts";
-import { NodeClient, type NodeClientOptions } from "../../../common/transport/rpc-client/node-client.ts";
+import { CredentialsError, type TenantIdentity } from "#client/crypto/credentials.ts";
+import { describeCertificate } from "#common/pki/certificates.ts";
+import { scopeOfCertificate, uncovered } from "#common/pki/grant-scope.ts";
+import { signRenewal } from "#common/pki/renewal-proof.ts";
+import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { RENEWAL_FEATURE } from "#common/protocol/messages/grants.ts";
+import { NodeClient, type NodeClientOptions } from "#common/transport/rpc-client/node-client.ts";
 
 export type SessionLink = Omit<NodeClientOptions, "role" | "tls">;
 

@@ -9,16 +9,16 @@
  * same keys in every grant.
  */
 
-import { Ticker } from "../../../common/async/ticker.ts";
-import { backoffMs } from "../../../common/async/backoff.ts";
-import { CredentialsError, type TenantIdentity } from "../../crypto/credentials.ts";
-import type { Logger } from "../../../common/log.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { describeCertificate } from "../../../common/pki/certificates.ts";
-import { TransportError } from "../../../common/protocol/errors.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
-import { isAway } from "../../../common/transport/rpc-client/outage.ts";
-import type { TlsIdentity } from "../../../common/transport/transport.ts";
+import { CredentialsError, type TenantIdentity } from "#client/crypto/credentials.ts";
+import { backoffMs } from "#common/async/backoff.ts";
+import { Ticker } from "#common/async/ticker.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { describeCertificate } from "#common/pki/certificates.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { isAway } from "#common/transport/rpc-client/outage.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
 import { COMMAND_TIMEOUT_MS } from "./credentials-command.ts";
 import type { CredentialsSource } from "./credentials-source.ts";
 import type { CredentialsExpiry } from "./expiry.ts";

@@ -1,10 +1,10 @@
 /** A file that one mount deletes while another has it open: the node keeps it for exactly as long as it is open. A mount here is a Filesystem without a kernel. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { until } from "../../../../test/support/deadline.ts";
-import { OpenFlag } from "../../fs/posix/vfs.ts";
-import { TestNode } from "../../../node/testing/node.ts";
-import { inodePrefix } from "../../../common/protocol/model/record-keys.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
+import { inodePrefix } from "#common/protocol/model/record-keys.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
 
 /** Too large to be stored inline, so reading it needs its chunks. */

@@ -1,7 +1,7 @@
 /** Applies the expiry of a mount's credentials (../credentials/expiry.ts) to its filesystem. */
-import type { Filesystem } from "../../fs/filesystem.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import type { WriteGate } from "../../fs/volume-table.ts";
+import type { Filesystem } from "#client/fs/filesystem.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import type { WriteGate } from "#client/fs/volume-table.ts";
 import type { CredentialsExpiry } from "../credentials/expiry.ts";
 
 const CLOSING = new FsError("EKEYEXPIRED", "the mount's credentials are about to expire");

@@ -1,5 +1,5 @@
 /** The inputs of openFilesystem. */
-import type { ClientConfig, MountConfig } from "../../../common/config/mount-config.ts";
+import type { ClientConfig, MountConfig } from "#common/config/mount-config.ts";
 import type { ClientJob } from "../client-job.ts";
 
 /** The mount options that change the filesystem's behaviour. Without a mount, all may be absent. */

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
-import { NodeWait } from "../../cache/lifecycle/node-wait.ts";
-import type { WaitMode } from "../../../common/config/mount-config.ts";
+import { NodeWait } from "#client/cache/lifecycle/node-wait.ts";
+import type { WaitMode } from "#common/config/mount-config.ts";
 import { finalFlush } from "./final-flush.ts";
 
 const HOUR_S = 3_600;

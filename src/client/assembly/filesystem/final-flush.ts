@@ -1,6 +1,6 @@
 /** The wait for a mount's last changes, after it was unmounted. */
-import type { NodeWait } from "../../cache/lifecycle/node-wait.ts";
-import { TransportError } from "../../../common/protocol/errors.ts";
+import type { NodeWait } from "#client/cache/lifecycle/node-wait.ts";
+import { TransportError } from "#common/protocol/errors.ts";
 
 /** The changes get at least this long to reach a node, also when the process was told to stop. */
 const FLUSH_MIN_MS = 30_000;

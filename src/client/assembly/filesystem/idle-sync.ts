@@ -3,8 +3,8 @@
  * for a node.
  */
 
-import { Ticker } from "../../../common/async/ticker.ts";
-import type { Volume } from "../../fs/volume.ts";
+import type { Volume } from "#client/fs/volume.ts";
+import { Ticker } from "#common/async/ticker.ts";
 
 /** A namespace is synced after one to two of these without a commit. A busy one never is, so no workload waits for it. */
 const QUIET_MS = 5_000;

@@ -2,11 +2,11 @@
  * The identities of directories (client/control/lineage.ts). They are equal in every client, whatever it calls the node, the namespace or the path.
  * They differ in a snapshot, and on a second node that was restored from a backup.
  */
-import type { Lineage } from "../../control/lineage.ts";
-import type { FileId } from "../../crypto/file-id.ts";
-import { SYNTHETIC_INO_MIN } from "../../fs/snapshots/snapshot-directories.ts";
-import type { Volume } from "../../fs/volume.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import type { Lineage } from "#client/control/lineage.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { SYNTHETIC_INO_MIN } from "#client/fs/snapshots/snapshot-directories.ts";
+import type { Volume } from "#client/fs/volume.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { OpenedFilesystem } from "./open-filesystem.ts";
 
 /** So many fit into an extended attribute. The limit also ends a cycle of parents, which concurrent renames can show. */

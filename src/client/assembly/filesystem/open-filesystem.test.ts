@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { OpenFlag } from "../../fs/posix/vfs.ts";
-import { createLogger } from "../../../common/log.ts";
-import { TestNode } from "../../../node/testing/node.ts";
-import { parseAddress } from "../../../common/protocol/address.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
+import { createLogger } from "#common/log.ts";
+import { parseAddress } from "#common/protocol/address.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { toolConfig } from "../open-tool-client.ts";
 import { caller, ROOT } from "../testing/filesystem.ts";
 import { openFilesystem } from "./open-filesystem.ts";

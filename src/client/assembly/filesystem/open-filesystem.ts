@@ -3,21 +3,21 @@
  * (open-tree.ts). The result is a Vfs that needs neither FUSE nor a mountpoint.
  */
 
-import type { CacheSettings } from "../../cache/policy.ts";
-import type { ControlledCaches } from "../../control/control.ts";
-import { Filesystem } from "../../fs/filesystem.ts";
-import type { NamespaceCache } from "../../fs/inodes/namespace.ts";
-import { CrashJournal } from "../../fs/journal/journal.ts";
-import type { MountLocks } from "../../fs/locks/mount-locks.ts";
-import type { KernelCache } from "../../fs/posix/vfs.ts";
-import { replay } from "../../fs/replay.ts";
-import { recordRetention } from "../../fs/trash/recorded-retention.ts";
-import type { Volume } from "../../fs/volume.ts";
-import type { FileWriter } from "../../fs/write/file-writer.ts";
+import type { CacheSettings } from "#client/cache/policy.ts";
+import type { ControlledCaches } from "#client/control/control.ts";
+import { Filesystem } from "#client/fs/filesystem.ts";
+import type { NamespaceCache } from "#client/fs/inodes/namespace.ts";
+import { CrashJournal } from "#client/fs/journal/journal.ts";
+import type { MountLocks } from "#client/fs/locks/mount-locks.ts";
+import type { KernelCache } from "#client/fs/posix/vfs.ts";
+import { replay } from "#client/fs/replay.ts";
+import { recordRetention } from "#client/fs/trash/recorded-retention.ts";
+import type { Volume } from "#client/fs/volume.ts";
+import type { FileWriter } from "#client/fs/write/file-writer.ts";
+import type { KeptMemory } from "#client/supervisor/kept-memory.ts";
 import type { FormerClient } from "../client-job.ts";
 import { controlledCaches } from "../controlled-caches.ts";
 import { type Client, openClient } from "../open-client.ts";
-import type { KeptMemory } from "../../supervisor/kept-memory.ts";
 import type { FilesystemJob } from "./filesystem-job.ts";
 import { finalFlush } from "./final-flush.ts";
 import { syncWhenIdle } from "./idle-sync.ts";

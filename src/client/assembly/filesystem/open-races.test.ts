@@ -1,7 +1,7 @@
 /** An open that races with its own mount's deletion of the file either fails with ESTALE, which the kernel retries, or gets a usable descriptor. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { OpenFlag } from "../../fs/posix/vfs.ts";
-import { TestNode } from "../../../node/testing/node.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
 
 /** Beyond the regions that a mount keeps of a deleted file. */

@@ -1,14 +1,14 @@
 /** Builds the read-only volume of a snapshot, for a snapshot mount or for .kiseki/snapshots. */
-import { NamespaceCache, type NamespaceOptions } from "../../fs/inodes/namespace.ts";
-import { Tree } from "../../fs/names/tree.ts";
-import { isStale } from "../../fs/posix/errno.ts";
-import type { NodeCalls } from "../../fs/shard/node-calls.ts";
-import { SnapshotNodeCalls } from "../../fs/snapshots/snapshot-node-calls.ts";
-import { Volume, type VolumeTools } from "../../fs/volume.ts";
-import type { Logger } from "../../../common/log.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
-import { namespaceOf } from "../../../common/protocol/model/snapshots.ts";
+import { NamespaceCache, type NamespaceOptions } from "#client/fs/inodes/namespace.ts";
+import { Tree } from "#client/fs/names/tree.ts";
+import { isStale } from "#client/fs/posix/errno.ts";
+import type { NodeCalls } from "#client/fs/shard/node-calls.ts";
+import { SnapshotNodeCalls } from "#client/fs/snapshots/snapshot-node-calls.ts";
+import { Volume, type VolumeTools } from "#client/fs/volume.ts";
+import type { Logger } from "#common/log.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import type { Client } from "../open-client.ts";
 
 interface MountParts {

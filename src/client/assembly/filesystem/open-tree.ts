@@ -1,10 +1,10 @@
 /** Arranges a client's namespaces in one tree. */
-import { Filesystem, type FilesystemOptions } from "../../fs/filesystem.ts";
-import { MountRoot } from "../../fs/mount-root.ts";
-import { type NodeCalls, toFsError } from "../../fs/shard/node-calls.ts";
-import { withOutageFallback } from "../../fs/shard/outage-fallback.ts";
-import type { Volume } from "../../fs/volume.ts";
-import { NodeError, TransportError } from "../../../common/protocol/errors.ts";
+import { Filesystem, type FilesystemOptions } from "#client/fs/filesystem.ts";
+import { MountRoot } from "#client/fs/mount-root.ts";
+import { type NodeCalls, toFsError } from "#client/fs/shard/node-calls.ts";
+import { withOutageFallback } from "#client/fs/shard/outage-fallback.ts";
+import type { Volume } from "#client/fs/volume.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
 import type { Client } from "../open-client.ts";
 
 /** One namespace is mounted directly. Several or all get a directory each, and those in `order` keep their indexes. */

@@ -1,9 +1,9 @@
 /** Prefetching of small files, as the number of records that a mount requests from the node. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { until } from "../../../../test/support/deadline.ts";
-import { OpenFlag } from "../../fs/posix/vfs.ts";
-import { LIMITS } from "../../fs/prefetch/limits.ts";
-import { TestNode } from "../../../node/testing/node.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
+import { LIMITS } from "#client/fs/prefetch/limits.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
 
 /** Three fit into a cell of L1. Together the files need more than its half, which is the budget. */

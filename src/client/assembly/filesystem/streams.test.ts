@@ -1,9 +1,9 @@
 /** What L1 keeps of a file that is written sequentially. */
 import { expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { OpenFlag } from "../../fs/posix/vfs.ts";
-import { TestNode } from "../../../node/testing/node.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
 
 test("a checkpoint that exceeds L1 evicts nothing, and L1 keeps only its start", async () => {

@@ -1,10 +1,10 @@
 /** Resolves the subdir option, as a path walk from the root of the mounted tree. */
 
-import type { Vfs } from "../../fs/posix/vfs.ts";
-import { FileType } from "../../fs/records/inode-record.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { pathBytes } from "../../../common/protocol/codec/path-text.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import type { Vfs } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { pathBytes } from "#common/protocol/codec/path-text.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 
 /** Returns the directory's inode number. Symbolic links are not followed. @throws CommandError, FsError */
 export async function findSubdirectory(vfs: Pick<Vfs, "lookup">, path: string): Promise<number> {

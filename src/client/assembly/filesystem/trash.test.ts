@@ -1,15 +1,15 @@
 /** The trash through the Vfs: what a search reads, expiry, and removals that race with another mount. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { UserView } from "../../fs/names/user-view.ts";
-import { RenameFlag } from "../../fs/posix/vfs.ts";
-import { ReservedDirectories } from "../../fs/trash/reserved-directories.ts";
-import { Trash } from "../../fs/trash/trash.ts";
-import { TrashExpiry } from "../../fs/trash/trash-expiry.ts";
-import { dayName, expiryMs, UNBUCKETED_ENTRIES } from "../../fs/trash/trash-layout.ts";
-import { TrashRestore } from "../../fs/trash/trash-restore.ts";
-import { selectTrash, type TrashSelection } from "../../fs/trash/trash-selection.ts";
-import { TestNode } from "../../../node/testing/node.ts";
-import { CommandJobs } from "../../daemon/status/command-jobs.ts";
+import { CommandJobs } from "#client/daemon/status/command-jobs.ts";
+import { UserView } from "#client/fs/names/user-view.ts";
+import { RenameFlag } from "#client/fs/posix/vfs.ts";
+import { ReservedDirectories } from "#client/fs/trash/reserved-directories.ts";
+import { Trash } from "#client/fs/trash/trash.ts";
+import { TrashExpiry } from "#client/fs/trash/trash-expiry.ts";
+import { dayName, expiryMs, UNBUCKETED_ENTRIES } from "#client/fs/trash/trash-layout.ts";
+import { TrashRestore } from "#client/fs/trash/trash-restore.ts";
+import { selectTrash, type TrashSelection } from "#client/fs/trash/trash-selection.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
 
 const ALICE = 1001;

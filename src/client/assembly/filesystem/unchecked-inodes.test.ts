@@ -3,8 +3,8 @@
  * is one that the kernel has allowed.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { OpenFlag, RenameFlag } from "../../fs/posix/vfs.ts";
-import { TestNode } from "../../../node/testing/node.ts";
+import { OpenFlag, RenameFlag } from "#client/fs/posix/vfs.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { caller, ROOT, TestFilesystem } from "../testing/filesystem.ts";
 
 const [USER, OTHER] = [1001, 1002];

@@ -1,10 +1,10 @@
 /** Passes the events that outdate cached metadata to the open volumes. */
-import type { CrashJournal } from "../../fs/journal/journal.ts";
-import type { MountRanges } from "../../fs/ranges/mount-ranges.ts";
-import type { Volume } from "../../fs/volume.ts";
-import type { Logger } from "../../../common/log.ts";
+import type { CrashJournal } from "#client/fs/journal/journal.ts";
+import type { MountRanges } from "#client/fs/ranges/mount-ranges.ts";
+import type { Volume } from "#client/fs/volume.ts";
+import type { KeptMemory } from "#client/supervisor/kept-memory.ts";
+import type { Logger } from "#common/log.ts";
 import type { ClientHooks } from "../open-client.ts";
-import type { KeptMemory } from "../../supervisor/kept-memory.ts";
 
 /** The state of a filesystem that exists before its client. */
 export interface EarlyState {

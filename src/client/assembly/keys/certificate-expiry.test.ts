@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { issueTenant, makeCa } from "../../../common/pki/certificates.ts";
+import { issueTenant, makeCa } from "#common/pki/certificates.ts";
 import { certificateEnd, expiryWarning } from "./certificate-expiry.ts";
 
 test("from 30 days before expiry, a warning gives the date and the remedy", async () => {

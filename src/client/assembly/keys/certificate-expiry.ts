@@ -1,8 +1,8 @@
 /** Warns before a client's certificate expires. */
 import { X509Certificate } from "node:crypto";
-import type { Credentials } from "../../crypto/credentials.ts";
-import type { Logger } from "../../../common/log.ts";
-import { issuerOfCertificate } from "../../../common/pki/issuer-identity.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import type { Logger } from "#common/log.ts";
+import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
 
 const DAY_MS = 86_400_000;
 /** Within this many days of expiry, a mount warns at startup and daily. */

@@ -2,8 +2,8 @@
  * Serializes credentials for a background process (common/process/lifecycle/background-process.ts): the KEK as raw bytes, so that it can be wiped,
  * then the rest as JSON.
  */
-import type { Credentials } from "../../crypto/credentials.ts";
-import { KEK_BYTES } from "../../crypto/key-ring.ts";
+import type { Credentials } from "#client/crypto/credentials.ts";
+import { KEK_BYTES } from "#client/crypto/key-ring.ts";
 
 export function encodeCredentials({ kek, ...rest }: Credentials): Uint8Array {
   return Buffer.concat([kek, Buffer.from(JSON.stringify(rest))]);

@@ -1,7 +1,7 @@
 /** Fetches a tenant's wrapped data keys from its storage node. */
-import { KeyRing, type WrappedKey } from "../../crypto/key-ring.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import { KeyRing, type WrappedKey } from "#client/crypto/key-ring.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 /** The tenant's first client creates the first data key. @throws TransportError, NodeError */
 export async function fetchKeys(node: Pick<NodeClient, "call">, kek: Uint8Array): Promise<WrappedKey[]> {

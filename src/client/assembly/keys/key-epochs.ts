@@ -6,15 +6,15 @@
  * its ring first, and encrypts the record last.
  */
 
-import type { Pool } from "../../cache/pool/pool.ts";
-import { storeWrappedKeys } from "../../cache/pool/wrapped-keys.ts";
-import { type KeyRing, type WrappedKey, wipeMaterial } from "../../crypto/key-ring.ts";
-import { epochOfRecord } from "../../crypto/record-seal.ts";
-import type { Logger } from "../../../common/log.ts";
-import type { InodeBundle, OpName, ResponseOf, StoredRecord } from "../../../common/protocol/messages.ts";
-import { isNamespaceEpoch } from "../../../common/protocol/model/namespace-epochs.ts";
-import type { TransferPool } from "../../transfer/transfer-pool.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import type { Pool } from "#client/cache/pool/pool.ts";
+import { storeWrappedKeys } from "#client/cache/pool/wrapped-keys.ts";
+import { type KeyRing, type WrappedKey, wipeMaterial } from "#client/crypto/key-ring.ts";
+import { epochOfRecord } from "#client/crypto/record-seal.ts";
+import type { TransferPool } from "#client/transfer/transfer-pool.ts";
+import type { Logger } from "#common/log.ts";
+import type { InodeBundle, OpName, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import { isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 export interface KeyEpochsOptions {
   readonly node: NodeClient;

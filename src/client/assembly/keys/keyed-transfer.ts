@@ -1,10 +1,10 @@
 /** A client's chunk transfers, with the extra step that chunks of tenant epochs need once the tenant has grants. */
-import type { KeyRing } from "../../crypto/key-ring.ts";
-import type { TimedContentTransfer } from "../../fs/shard/guarded-calls.ts";
-import { isNamespaceEpoch } from "../../../common/protocol/model/namespace-epochs.ts";
-import type { ReceiptBatches } from "../../transfer/receipt-batches.ts";
-import type { TransferPool } from "../../transfer/transfer-pool.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import type { TimedContentTransfer } from "#client/fs/shard/guarded-calls.ts";
+import type { ReceiptBatches } from "#client/transfer/receipt-batches.ts";
+import type { TransferPool } from "#client/transfer/transfer-pool.ts";
+import { isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { LateChunkKeys } from "./late-chunk-keys.ts";
 import { ChunkKeyReader } from "./stored-chunk-keys.ts";
 

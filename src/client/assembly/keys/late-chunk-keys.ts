@@ -7,16 +7,16 @@
  * crash leaves a record whose chunk has no key. The process that replays a crashed one's batches does the same for their chunks.
  */
 import { randomBytes } from "node:crypto";
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import type { KeyRing } from "../../crypto/key-ring.ts";
-import type { PastNamespace } from "../../fs/journal/past.ts";
-import { decodeRegion } from "../../fs/records/composition.ts";
-import type { Logger } from "../../../common/log.ts";
-import { NodeError, TransportError } from "../../../common/protocol/errors.ts";
-import { SESSION_ID_BYTES } from "../../../common/protocol/limits.ts";
-import { isNamespaceEpoch } from "../../../common/protocol/model/namespace-epochs.ts";
-import { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
-import type { NodeClientOptions } from "../../../common/transport/rpc-client/node-client-options.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import type { PastNamespace } from "#client/fs/journal/past.ts";
+import { decodeRegion } from "#client/fs/records/composition.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import type { NodeClientOptions } from "#common/transport/rpc-client/node-client-options.ts";
 import type { KeyEpochs } from "./key-epochs.ts";
 import { ChunkKeyWriter } from "./stored-chunk-keys.ts";
 

@@ -2,17 +2,17 @@
  * The keys of a namespace's chunks from tenant epochs, in records of that namespace. Such a key derives from the tenant's data key, which a
  * grant lacks. admin/prepare-grant.ts and late-chunk-keys.ts store them, and a grant's client fetches them.
  */
-import { type ChunkRef, chunkHeader } from "../../crypto/chunk-seal.ts";
-import { GenerationCache } from "../../crypto/generation-cache.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import type { KeyRing } from "../../crypto/key-ring.ts";
-import { openRecord, sealRecord } from "../../crypto/record-seal.ts";
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { COMMIT_ITEMS_MAX, GET_KEYS_MAX } from "../../../common/protocol/limits.ts";
-import type { Check, Put, StoredRecord } from "../../../common/protocol/messages.ts";
-import { chunkKeyKey } from "../../../common/protocol/model/namespace-epochs.ts";
-import { Serial } from "../../../common/async/serial.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import { type ChunkRef, chunkHeader } from "#client/crypto/chunk-seal.ts";
+import { GenerationCache } from "#client/crypto/generation-cache.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import { openRecord, sealRecord } from "#client/crypto/record-seal.ts";
+import { Serial } from "#common/async/serial.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { COMMIT_ITEMS_MAX, GET_KEYS_MAX } from "#common/protocol/limits.ts";
+import type { Check, Put, StoredRecord } from "#common/protocol/messages.ts";
+import { chunkKeyKey } from "#common/protocol/model/namespace-epochs.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 type Node = Pick<NodeClient, "call">;
 

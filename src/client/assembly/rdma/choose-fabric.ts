@@ -2,15 +2,16 @@
  * Decides which fabrics the chunk Workers may use, and probes the node's offers before they start. Each of their paths asks its server for
  * its offers again, so a fabric that is missing now can still be used later.
  */
-import type { Logger } from "../../../common/log.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { hasDevices } from "../../../common/process/system/kernel-devices.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { FabricOptions } from "../../../common/protocol/fabric/options.ts";
-import { type FabricProvider, providersOf, type TransportChoice } from "../../../common/protocol/fabric/providers.ts";
-import { type FabricCandidate, type FabricChoice, type FabricPair, offeredPairs } from "../../transfer/fabric-candidates.ts";
-import { FabricLibraries } from "../../../common/transport/rdma/fabric-libraries.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+
+import { type FabricCandidate, type FabricChoice, type FabricPair, offeredPairs } from "#client/transfer/fabric-candidates.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { hasDevices } from "#common/process/system/kernel-devices.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { FabricOptions } from "#common/protocol/fabric/options.ts";
+import { type FabricProvider, providersOf, type TransportChoice } from "#common/protocol/fabric/providers.ts";
+import { FabricLibraries } from "#common/transport/rdma/fabric-libraries.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { withRoute } from "./with-route.ts";
 
 export interface FabricWish {

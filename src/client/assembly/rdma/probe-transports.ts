@@ -1,15 +1,15 @@
 /** Probes and measures every transport between this machine and a storage node, for `kiseki transports`. */
 import { randomBytes } from "node:crypto";
-import { messageOf } from "../../../common/message-of.ts";
-import { hasDevices } from "../../../common/process/system/kernel-devices.ts";
-import type { FabricOptions } from "../../../common/protocol/fabric/options.ts";
-import { FABRIC_PROVIDERS, type FabricProvider, providersOf, sourceOf, transportWords } from "../../../common/protocol/fabric/providers.ts";
-import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
-import type { FabricOffer } from "../../../common/protocol/messages.ts";
-import type { CheckedSink } from "../../transfer/chunk-node.ts";
-import { type FabricPair, fabricPairs } from "../../transfer/fabric-candidates.ts";
-import { FabricLibraries } from "../../../common/transport/rdma/fabric-libraries.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import type { CheckedSink } from "#client/transfer/chunk-node.ts";
+import { type FabricPair, fabricPairs } from "#client/transfer/fabric-candidates.ts";
+import { messageOf } from "#common/message-of.ts";
+import { hasDevices } from "#common/process/system/kernel-devices.ts";
+import type { FabricOptions } from "#common/protocol/fabric/options.ts";
+import { FABRIC_PROVIDERS, type FabricProvider, providersOf, sourceOf, transportWords } from "#common/protocol/fabric/providers.ts";
+import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import type { FabricOffer } from "#common/protocol/messages.ts";
+import { FabricLibraries } from "#common/transport/rdma/fabric-libraries.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { withRoute } from "./with-route.ts";
 
 const ROUND_TRIPS = 20;

@@ -1,9 +1,9 @@
-import { findEventLoopFd } from "../../../common/process/system/event-loop-fd.ts";
-import type { FabricOptions } from "../../../common/protocol/fabric/options.ts";
-import type { FabricCandidate } from "../../transfer/fabric-candidates.ts";
-import { RdmaPath } from "../../transfer/rdma-path.ts";
-import { ThreadFabric } from "../../transfer/thread-fabric.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import type { FabricCandidate } from "#client/transfer/fabric-candidates.ts";
+import { RdmaPath } from "#client/transfer/rdma-path.ts";
+import { ThreadFabric } from "#client/transfer/thread-fabric.ts";
+import { findEventLoopFd } from "#common/process/system/event-loop-fd.ts";
+import type { FabricOptions } from "#common/protocol/fabric/options.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
 /** Opens a path of its own over one route, for as long as `use` runs. @throws Error with the reason if the route does not work */
 export async function withRoute<T>(

@@ -1,13 +1,13 @@
 /** For tests: a mount's Filesystem in this process, without a kernel and without caches. */
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { resolveMountConfig } from "../../../common/config/mount-config.ts";
-import type { Filesystem } from "../../fs/filesystem.ts";
-import { journalBytes } from "../../fs/journal/journal.ts";
-import { type Caller, type HandleId, OpenFlag } from "../../fs/posix/vfs.ts";
-import { createLogger } from "../../../common/log.ts";
-import type { TestNode } from "../../../node/testing/node.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import type { Filesystem } from "#client/fs/filesystem.ts";
+import { journalBytes } from "#client/fs/journal/journal.ts";
+import { type Caller, type HandleId, OpenFlag } from "#client/fs/posix/vfs.ts";
+import { resolveMountConfig } from "#common/config/mount-config.ts";
+import { createLogger } from "#common/log.ts";
+import type { TestNode } from "#node/testing/node.ts";
 import { type OpenedFilesystem, openFilesystem } from "../filesystem/open-filesystem.ts";
 
 export const ROOT = 1;

@@ -5,8 +5,8 @@
  * would read the last sector back and write it again, which costs as much as the write itself.
  */
 import { constants, open } from "node:fs/promises";
-import { blockBytes } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import { blockBytes } from "#client/crypto/chunk-seal.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import { combineCrc32, shiftOf } from "./crc32-combine.ts";
 import { SECTOR_BYTES } from "./staging-disk.ts";
 

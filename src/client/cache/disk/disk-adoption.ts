@@ -2,7 +2,7 @@
 import { lstatSync } from "node:fs";
 import { constants, open, readdir } from "node:fs/promises";
 import { join } from "node:path";
-import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import type { Pool } from "../pool/pool.ts";
 import { chunkBytesOf } from "./chunk-trailer.ts";

@@ -6,14 +6,14 @@
  * space, and disk-chunks.ts then writes them through the disk Worker. Staged chunks are found through staging-disk.ts.
  */
 
-import { pollUntil } from "../../../common/async/poll.ts";
-import { blockBytes, type ChunkRef } from "../../crypto/chunk-seal.ts";
-import type { Logger } from "../../../common/log.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { DiskStallError, StallWatch } from "../../../common/process/system/stall-watch.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
-import type { CacheMode } from "../../../common/protocol/model/policy.ts";
+import { blockBytes, type ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { DiskStallError, StallWatch } from "#common/process/system/stall-watch.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import type { CacheMode } from "#common/protocol/model/policy.ts";
 import { Eviction } from "../eviction/eviction.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import { decodeChunks, encodeChunks } from "../index/chunk-list.ts";

@@ -3,10 +3,10 @@
  * before a write (blockSpace), and the space is released once the file is deleted. Small chunks may share a pack (pack-format.ts).
  */
 
-import { pushAll } from "../../../common/arrays.ts";
-import { blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import { blockCount, type ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { pushAll } from "#common/arrays.ts";
+import { messageOf } from "#common/message-of.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { Eviction } from "../eviction/eviction.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import { NO_PACK } from "../index/pack-members.ts";

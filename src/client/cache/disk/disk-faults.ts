@@ -2,7 +2,7 @@
  * Tracks faults of the cache disk, which applications never see. Faults are counted and logged with a rate limit. Repeated faults disable
  * the disk for the rest of the session.
  */
-import type { Logger } from "../../../common/log.ts";
+import type { Logger } from "#common/log.ts";
 
 export type FaultKind =
   /** A block fails its checksum. */

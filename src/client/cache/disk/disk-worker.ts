@@ -17,11 +17,11 @@ import {
 } from "node:fs";
 import { constants as os } from "node:os";
 import { getSystemErrorName } from "node:util";
-import { FALLOC_PUNCH_HOLE, SEEK_DATA, SEEK_HOLE } from "../../../../ffi/libc/constants.ts";
-import { pushAll } from "../../../common/arrays.ts";
-import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
+import { pushAll } from "#common/arrays.ts";
+import { messageOf } from "#common/message-of.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import { FALLOC_PUNCH_HOLE, SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
 import { chunkCrc32, LENGTH_BYTES, TRAILER_BYTES } from "./chunk-trailer.ts";
 import type {
   DestroyJob,

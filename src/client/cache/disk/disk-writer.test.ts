@@ -1,9 +1,9 @@
 import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { cleanUp } from "../../../../test/support/harness.ts";
-import { tempDirectory } from "../../../../test/support/resources.ts";
-import { runOk } from "../../../../test/support/run.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import { cleanUp } from "#test/support/harness.ts";
+import { tempDirectory } from "#test/support/resources.ts";
+import { runOk } from "#test/support/run.ts";
 import { DiskWriter } from "./disk-writer.ts";
 import { encodePackHeader } from "./pack-format.ts";
 

@@ -1,6 +1,7 @@
 /** The main thread's handle on the disk Worker (disk-worker.ts). Jobs run in submission order. */
-import { addresses } from "../../../../ffi/libc/libc.ts";
-import { workerUrl } from "../../../common/worker-url.ts";
+
+import { workerUrl } from "#common/worker-url.ts";
+import { addresses } from "#ffi/libc/libc.ts";
 import type {
   DiskJob,
   DiskJobResult,

@@ -2,8 +2,8 @@
  * The queue of blocks to insert into L2. Their cells stay pinned until they are written. When the queue is full, new blocks are dropped, so
  * that insertion never delays a reader.
  */
-import { blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES, MIB } from "../../../common/protocol/limits.ts";
+import { blockCount, type ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { BLOCK_BYTES, MIB } from "#common/protocol/limits.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import type { BlockArena } from "../memory/block-arena.ts";
 import type { Space } from "../pool/space.ts";

@@ -6,8 +6,8 @@
  *
  * An evicted chunk leaves a hole.
  */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import { CHUNK_ID_BYTES } from "../../../common/protocol/limits.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import { LENGTH_BYTES, TRAILER_BYTES } from "./chunk-trailer.ts";
 import { padded, SECTOR_BYTES } from "./staging-disk.ts";
 

@@ -6,8 +6,8 @@
  *
  * Pinned and staged data never yields. Neither does a pool whose process hangs, or is of a release before 0.5.0.
  */
-import { pollUntil } from "../../../common/async/poll.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import { bytesOnDisk, type Space } from "../pool/space.ts";
 import { TRAILER_BYTES } from "./chunk-trailer.ts";

@@ -1,5 +1,5 @@
 /** The interface between staging and L2 (DiskCache). Staged chunks are not in L2's index, because their number has no limit. */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { FaultKind } from "./disk-faults.ts";
 
 /** An alignment that satisfies O_DIRECT on any device. */

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES, MIB } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES, MIB } from "#common/protocol/limits.ts";
 import { ChunkIndex } from "../index/chunk-index.ts";
 import { Eviction } from "./eviction.ts";
 import { best, idOf, lru, rounds, SimulatedPool, traces } from "./testing/traces.ts";

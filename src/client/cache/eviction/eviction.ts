@@ -13,7 +13,7 @@
  *
  * eviction.test.ts compares this policy with LRU and the optimum.
  */
-import { MIB } from "../../../common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import type { ChunkIndex, ChunkIndexObserver } from "../index/chunk-index.ts";
 import { GhostTable, LEVELS, TIMES } from "./ghost-table.ts";
 import { RecentMisses } from "./recent-misses.ts";

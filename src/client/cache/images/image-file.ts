@@ -1,7 +1,7 @@
 import { closeSync, constants, openSync } from "node:fs";
-import { EAGAIN } from "../../../../ffi/libc/constants.ts";
-import { takeWriteLease } from "../../../../ffi/libc/libc.ts";
-import { pollUntil } from "../../../common/async/poll.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { EAGAIN } from "#ffi/libc/constants.ts";
+import { takeWriteLease } from "#ffi/libc/libc.ts";
 import type { BackingFile } from "./backing-file.ts";
 
 /** Polling interval of whenUnused. Each poll tries to take a file lease. */

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { ChunkIndex } from "./chunk-index.ts";
 
 /** A pseudorandom id, like an HMAC: every bit depends on `n`. */

@@ -5,8 +5,8 @@
  * A chunk is identified by its slot, a small integer that is stable until the chunk is removed. A lookup touches one word of a hash table
  * (id-table.ts) and one cache line (slot-records.ts). Growth never moves existing records, so no call takes long.
  */
-import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES, CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
+import { BLOCK_BYTES, CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { BlockSums } from "./block-sums.ts";
 import { ID_WORDS, IdTable } from "./id-table.ts";
 import { NO_PACK, PackMembers } from "./pack-members.ts";

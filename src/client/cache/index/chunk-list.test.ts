@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { BLOCK_BYTES, CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_ID_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { ChunkIndex } from "./chunk-index.ts";
 import { decodeChunks, encodeChunks } from "./chunk-list.ts";
 

@@ -6,7 +6,7 @@
  * A chunk in a pack has PACKED in its length, and ends with u32 pack and u32 offset. These chunks come last, because releases up to 0.3.0
  * stop at such a length.
  */
-import { CHUNK_ID_BYTES } from "../../../common/protocol/limits.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import type { ChunkIndex } from "./chunk-index.ts";
 import { NO_PACK } from "./pack-members.ts";
 

@@ -8,7 +8,7 @@
  */
 
 import { uptime } from "node:os";
-import { Ticker } from "../../../common/async/ticker.ts";
+import { Ticker } from "#common/async/ticker.ts";
 
 /** A restarting node is back by then, so requests wait that long. The 5-second leases have also expired, so others may change files. */
 const OUTAGE_AFTER_MS = 5_000;

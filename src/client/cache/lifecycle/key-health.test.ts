@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
-import { NodeError, TransportError } from "../../../common/protocol/errors.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
 import { KeyHealth } from "./key-health.ts";
 
 const INTERVAL_MS = 500;

@@ -1,6 +1,6 @@
 /** Polls the node for the tenant's keys, to detect revocation and rotation. */
-import type { WrappedKey } from "../../crypto/key-ring.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import type { WrappedKey } from "#client/crypto/key-ring.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 
 export interface KeySource {
   call(op: "keyList", request: Record<string, never>, options: { timeoutMs: number }): Promise<{ response: { keys: WrappedKey[] } }>;

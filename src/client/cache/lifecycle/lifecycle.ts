@@ -2,9 +2,10 @@
  * Decides when a client's caches are wiped: after a long outage (connection-watch.ts), when the tenant's keys are destroyed
  * (key-health.ts), or on request. Each cache registers a wiper.
  */
-import type { WaitMode } from "../../../common/config/mount-config.ts";
-import type { WrappedKey } from "../../crypto/key-ring.ts";
-import type { Logger } from "../../../common/log.ts";
+
+import type { WrappedKey } from "#client/crypto/key-ring.ts";
+import type { WaitMode } from "#common/config/mount-config.ts";
+import type { Logger } from "#common/log.ts";
 import { ConnectionWatch, type WatchedNode } from "./connection-watch.ts";
 import { KeyHealth, type KeySource } from "./key-health.ts";
 import { NodeWait, type WaitedNode } from "./node-wait.ts";

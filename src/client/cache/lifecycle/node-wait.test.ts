@@ -1,7 +1,7 @@
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
-import type { WaitMode } from "../../../common/config/mount-config.ts";
-import { guardedTransfer } from "../../fs/shard/guarded-calls.ts";
-import { TransportError } from "../../../common/protocol/errors.ts";
+import { guardedTransfer } from "#client/fs/shard/guarded-calls.ts";
+import type { WaitMode } from "#common/config/mount-config.ts";
+import { TransportError } from "#common/protocol/errors.ts";
 import { ConnectionWatch } from "./connection-watch.ts";
 import { NodeWait, type WaitedNode } from "./node-wait.ts";
 

@@ -1,5 +1,5 @@
 /** How long a mount's calls wait for a storage node that does not respond (-o hard, -o soft, or neither). */
-import type { WaitMode } from "../../../common/config/mount-config.ts";
+import type { WaitMode } from "#common/config/mount-config.ts";
 import type { ConnectionWatch } from "./connection-watch.ts";
 
 /** A node that is up may need this long for a request, as in its grace period after a restart, whatever max_disconnect_seconds is. */

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import { ARENA_MIN_BYTES, BlockArena } from "./block-arena.ts";
 
 test("pinned cells are never evicted, and the least recently used cell is evicted first", () => {

@@ -6,9 +6,10 @@
  * A cell is free, pinned (in use), cached (evictable, in LRU order), or both pinned and cached. A freed cell is zeroed. An evicted cell is
  * overwritten by its next block, or zeroed when that is freed. A stream's cells are reused without zeroing: see spend().
  */
-import { dropPages, preferHugePages } from "../../../../ffi/libc/memory.ts";
-import { violated } from "../../../common/metrics/invariants.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+
+import { violated } from "#common/metrics/invariants.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import { dropPages, preferHugePages } from "#ffi/libc/memory.ts";
 
 /** The minimum for one writer, one reader and their transfers. */
 export const ARENA_MIN_BYTES = 16 * 1024 * 1024;

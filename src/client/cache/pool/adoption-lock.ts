@@ -3,7 +3,7 @@
  * lends its pool, and learns from the lock's release that the adopter has decided or died.
  */
 import { closeSync, constants, openSync } from "node:fs";
-import { tryLock } from "../../../../ffi/libc/flock.ts";
+import { tryLock } from "#ffi/libc/flock.ts";
 import { PoolError } from "./cache-error.ts";
 
 /** The descriptor that holds the lock; null: another process has it. @throws PoolError not_found */

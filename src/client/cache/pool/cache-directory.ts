@@ -14,11 +14,11 @@
 import { closeSync, constants, fstatSync, lstatSync, mkdirSync, openSync, readdirSync, realpathSync, type Stats, statSync } from "node:fs";
 import { lstat, open, readdir } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
-import { tryLock } from "../../../../ffi/libc/flock.ts";
-import { backoffMs } from "../../../common/async/backoff.ts";
-import { mountOf } from "../../../common/process/system/mountinfo.ts";
-import { isUnmappedUid } from "../../../common/process/system/user-namespace.ts";
-import { TENANT_NAME_PATTERN } from "../../../common/protocol/limits.ts";
+import { backoffMs } from "#common/async/backoff.ts";
+import { mountOf } from "#common/process/system/mountinfo.ts";
+import { isUnmappedUid } from "#common/process/system/user-namespace.ts";
+import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { tryLock } from "#ffi/libc/flock.ts";
 import { CacheDirectoryError } from "./cache-error.ts";
 import { DirectoryHandle } from "./directory-handle.ts";
 

@@ -1,7 +1,7 @@
 /** Lists a pool's directory in batches, because `files/` can have millions of entries. */
 import { lstatSync } from "node:fs";
 import { setImmediate } from "node:timers/promises";
-import { readDirectory } from "../../../../ffi/libc/read-directory.ts";
+import { readDirectory } from "#ffi/libc/read-directory.ts";
 
 /** A system call for each entry of a batch takes a few milliseconds. */
 const BATCH_ENTRIES = 512;

@@ -1,10 +1,10 @@
 /** Acquires a pool's lock, or passes it between live processes. */
 import { closeSync, constants, openSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { LibcError } from "../../../../ffi/libc/errors.ts";
-import { DescriptorSocket, sendDescriptor } from "../../../../ffi/libc/fd-passing.ts";
-import { tryLock } from "../../../../ffi/libc/flock.ts";
-import { withSocketPath } from "../../../common/process/socket-path.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { DescriptorSocket, sendDescriptor } from "#ffi/libc/fd-passing.ts";
+import { tryLock } from "#ffi/libc/flock.ts";
 import { isStill } from "./cache-directory.ts";
 import { PoolError } from "./cache-error.ts";
 import { lockPath } from "./pool-record.ts";

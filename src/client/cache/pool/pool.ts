@@ -17,9 +17,9 @@
 import { randomBytes } from "node:crypto";
 import { closeSync, constants, existsSync, lstatSync, mkdirSync, openSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { tryLock } from "../../../../ffi/libc/flock.ts";
-import { pollUntil } from "../../../common/async/poll.ts";
-import { outerUid } from "../../../common/process/system/user-namespace.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { outerUid } from "#common/process/system/user-namespace.ts";
+import { tryLock } from "#ffi/libc/flock.ts";
 import { isBeingAdopted, takeAdoptionLock } from "./adoption-lock.ts";
 import { type CacheDirectory, NEW_PREFIX } from "./cache-directory.ts";
 import { PoolError } from "./cache-error.ts";

@@ -1,5 +1,5 @@
 /** Replaces small files in the cache directory off the request loop, which must not wait for a disk that hangs. */
-import { replaceFile } from "../../../common/process/replace-file.ts";
+import { replaceFile } from "#common/process/replace-file.ts";
 
 /** By path: the running replacement, and the text that is to follow it. */
 const running = new Map<string, { next: string | null; done: Promise<void> }>();

@@ -7,7 +7,7 @@
  */
 import { closeSync, constants, existsSync, openSync, rmdirSync, rmSync } from "node:fs";
 import { basename } from "node:path";
-import { tryLock } from "../../../../ffi/libc/flock.ts";
+import { tryLock } from "#ffi/libc/flock.ts";
 import type { CacheDirectory, PoolPlace } from "./cache-directory.ts";
 import { PoolError } from "./cache-error.ts";
 import type { DirectoryHandle } from "./directory-handle.ts";

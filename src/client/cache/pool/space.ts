@@ -21,7 +21,7 @@ import { closeSync, constants, openSync, readFileSync, type StatsFs, statfsSync,
 import { readFile, statfs } from "node:fs/promises";
 import { join } from "node:path";
 import { promisify } from "node:util";
-import { KIB, MIB } from "../../../common/protocol/limits.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 
 export const RESERVED_FILE = "reserved";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { isOnTmpfs, tmpfsLimitBytes } from "./tmpfs.ts";
 
 test("a directory that does not exist yet is on the filesystem of its nearest ancestor", () => {

@@ -4,8 +4,8 @@
  */
 import { existsSync, realpathSync, statfsSync } from "node:fs";
 import { dirname } from "node:path";
-import { mountOf } from "../../../common/process/system/mountinfo.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { mountOf } from "#common/process/system/mountinfo.ts";
+import { MIB } from "#common/protocol/limits.ts";
 
 /** linux/magic.h */
 const TMPFS_MAGIC = 0x0102_1994;

@@ -7,8 +7,8 @@
 import { rmdirSync, statSync, unlinkSync } from "node:fs";
 import { readdir, rmdir } from "node:fs/promises";
 import { basename } from "node:path";
-import type { Logger } from "../../../common/log.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import type { Logger } from "#common/log.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { isOpenNowhere } from "../images/image-file.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 import type { DirectoryHandle } from "./directory-handle.ts";

@@ -5,7 +5,7 @@
 import { closeSync, fdatasyncSync, fstatSync, openSync, readFileSync, unlinkSync, writeSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
-import type { WrappedKey } from "../../crypto/key-ring.ts";
+import type { WrappedKey } from "#client/crypto/key-ring.ts";
 import { saveLatest } from "./save-latest.ts";
 
 const KEYS_FILE = "keys.json";

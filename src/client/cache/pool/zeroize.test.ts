@@ -13,8 +13,8 @@ import {
   writeSync,
 } from "node:fs";
 import { basename, dirname, join } from "node:path";
-import { cleanUp, runOk } from "../../../../test/support/harness.ts";
-import { FailingDisk, smallDisk } from "../../../../test/support/node/disk.ts";
+import { cleanUp, runOk } from "#test/support/harness.ts";
+import { FailingDisk, smallDisk } from "#test/support/node/disk.ts";
 import { MARKER } from "./testing/pool-process.ts";
 import { start } from "./testing/pool-processes.ts";
 import { zeroizeFiles } from "./zeroize.ts";

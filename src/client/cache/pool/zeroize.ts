@@ -9,10 +9,10 @@
 
 import { constants } from "node:fs";
 import { type FileHandle, lstat, open, unlink } from "node:fs/promises";
-import { ENXIO, SEEK_DATA, SEEK_HOLE } from "../../../../ffi/libc/constants.ts";
-import { seek } from "../../../../ffi/libc/flock.ts";
-import { forEachConcurrently } from "../../../common/async/concurrently.ts";
-import { KIB, MIB } from "../../../common/protocol/limits.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
+import { ENXIO, SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
+import { seek } from "#ffi/libc/flock.ts";
 
 /** Written at once: large enough for a disk's full speed. */
 const WRITE_BYTES = 4 * MIB;

@@ -2,9 +2,9 @@
  * Runs a long user command in slices (client/control/user-commands.ts). It advances only while a request of its sender is waiting, so the
  * sender can show progress, and ends it by not asking again.
  */
-import type { UserResponse } from "../../control/user-commands.ts";
-import type { UserView } from "../../fs/names/user-view.ts";
-import { FsError } from "../../fs/posix/errno.ts";
+import type { UserResponse } from "#client/control/user-commands.ts";
+import type { UserView } from "#client/fs/names/user-view.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
 
 /** The time between two reports of progress. */
 const SLICE_MS = 250;

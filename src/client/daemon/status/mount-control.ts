@@ -1,20 +1,20 @@
 /** A mount's control socket, metrics port and dashboard. */
 
 import { join } from "node:path";
-import type { MountConfig } from "../../../common/config/mount-config.ts";
-import { CONTROL_SOCKET, type ControlledCaches, type ControlTarget } from "../../control/control.ts";
-import type { MountReport } from "../../control/mount-report.ts";
-import type { MountView } from "../../control/mount-view.ts";
-import { type ControlServer, serveControl, serveMetrics } from "../../control/server.ts";
-import { collectStats } from "../../control/stats.ts";
-import { pageFailure } from "../../../common/dashboard/page-failure.ts";
-import { servePage } from "../../../common/dashboard/serve-page.ts";
-import type { Logger } from "../../../common/log.ts";
-import type { CommandHandler } from "../../fuse/ops/operation-context.ts";
-import { runtimeSocketPath } from "../../../common/process/lifecycle/runtime-file.ts";
-import type { Address } from "../../../common/protocol/address.ts";
-import { VERSION } from "../../../common/version.ts";
-import { failureOf } from "../../assembly/error-messages.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { CONTROL_SOCKET, type ControlledCaches, type ControlTarget } from "#client/control/control.ts";
+import type { MountReport } from "#client/control/mount-report.ts";
+import type { MountView } from "#client/control/mount-view.ts";
+import { type ControlServer, serveControl, serveMetrics } from "#client/control/server.ts";
+import { collectStats } from "#client/control/stats.ts";
+import type { CommandHandler } from "#client/fuse/ops/operation-context.ts";
+import type { MountConfig } from "#common/config/mount-config.ts";
+import { pageFailure } from "#common/dashboard/page-failure.ts";
+import { servePage } from "#common/dashboard/serve-page.ts";
+import type { Logger } from "#common/log.ts";
+import { runtimeSocketPath } from "#common/process/lifecycle/runtime-file.ts";
+import type { Address } from "#common/protocol/address.ts";
+import { VERSION } from "#common/version.ts";
 import { healthOf } from "./mount-health.ts";
 import { mountPage } from "./mount-page.ts";
 import { reportOf } from "./mount-report.ts";
@@ -109,7 +109,7 @@ function openPage(
       { ...address, tokenFile: httpTokenPath, certificateFile: httpCertificatePath },
       {
         // Loaded on first use: most mounts are never scraped.
-        metrics: async () => (await import("../../control/prometheus.ts")).prometheusText(target.stats(), target.mount.activity()),
+        metrics: async () => (await import("#client/control/prometheus.ts")).prometheusText(target.stats(), target.mount.activity()),
         data: () => {
           const [stats, activity] = [target.stats(), target.mount.activity()];
           return mountPage(stats, activity, healthOf(stats, activity).problems);

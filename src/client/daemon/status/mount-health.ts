@@ -1,10 +1,11 @@
 /** Derives a mount's problems and warnings from its statistics. */
-import type { MountReport } from "../../control/mount-report.ts";
-import type { MountActivity } from "../../control/mount-view.ts";
-import type { CacheStats, ReportedStats } from "../../control/stats.ts";
-import { describeLosses } from "../../fs/journal/losses.ts";
-import { VERSION } from "../../../common/version.ts";
-import { describeExpiry } from "../../assembly/credentials/expiry-messages.ts";
+
+import { describeExpiry } from "#client/assembly/credentials/expiry-messages.ts";
+import type { MountReport } from "#client/control/mount-report.ts";
+import type { MountActivity } from "#client/control/mount-view.ts";
+import type { CacheStats, ReportedStats } from "#client/control/stats.ts";
+import { describeLosses } from "#client/fs/journal/losses.ts";
+import { VERSION } from "#common/version.ts";
 
 const DAY_MS = 86_400_000;
 /** Matches WARNING_DAYS in assembly/keys/certificate-expiry.ts. */

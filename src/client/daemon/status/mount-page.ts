@@ -1,9 +1,9 @@
 /** The data of a mount's dashboard. */
-import type { MountActivity } from "../../control/mount-view.ts";
-import type { CacheStats } from "../../control/stats.ts";
-import type { PageData, PageTable } from "../../../common/dashboard/page-data.ts";
-import { mergeOperations } from "../../../common/metrics/operation-times.ts";
-import type { OpName } from "../../../common/protocol/messages.ts";
+import type { MountActivity } from "#client/control/mount-view.ts";
+import type { CacheStats } from "#client/control/stats.ts";
+import type { PageData, PageTable } from "#common/dashboard/page-data.ts";
+import { mergeOperations } from "#common/metrics/operation-times.ts";
+import type { OpName } from "#common/protocol/messages.ts";
 
 /** The session's requests by their purpose; chunks have connections of their own. The metrics have each request by name. */
 const PURPOSES: Readonly<Record<string, readonly OpName[]>> = {

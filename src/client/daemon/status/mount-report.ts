@@ -1,17 +1,17 @@
 /** Assembles a mount's report on itself (client/control/mount-report.ts). */
 
-import { withTimeout } from "../../../common/async/timeout.ts";
-import type { MountReport } from "../../control/mount-report.ts";
-import type { MountActivity } from "../../control/mount-view.ts";
-import type { CacheStats } from "../../control/stats.ts";
-import { describeLosses } from "../../fs/journal/losses.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import { toFsError } from "../../fs/shard/node-calls.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { ownRuntimeEntry } from "../../../common/process/lifecycle/runtime-file.ts";
-import { parseSnapshotAddress } from "../../../common/protocol/model/snapshots.ts";
-import { listSnapshots } from "../../assembly/find-snapshot.ts";
-import type { OpenedFilesystem } from "../../assembly/filesystem/open-filesystem.ts";
+import type { OpenedFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
+import { listSnapshots } from "#client/assembly/find-snapshot.ts";
+import type { MountReport } from "#client/control/mount-report.ts";
+import type { MountActivity } from "#client/control/mount-view.ts";
+import type { CacheStats } from "#client/control/stats.ts";
+import { describeLosses } from "#client/fs/journal/losses.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { toFsError } from "#client/fs/shard/node-calls.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { messageOf } from "#common/message-of.ts";
+import { ownRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
 import { healthOf, lockoutOf } from "./mount-health.ts";
 
 /** The root's attributes and each mounted snapshot take one round trip at most. Commands wait 10 s for the report. */

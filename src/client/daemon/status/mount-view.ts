@@ -1,18 +1,19 @@
 /** A running mount, as its control socket shows it. */
-import { withTimeout } from "../../../common/async/timeout.ts";
-import { ControlError } from "../../control/control.ts";
-import type { FileInfo, MountActivity, MountView, Profile, ProfileRow, Quota } from "../../control/mount-view.ts";
-import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
-import { storedShape } from "../../fs/file/stored-shape.ts";
-import type { Filesystem } from "../../fs/filesystem.ts";
-import { pathsOf } from "../../fs/names/paths-of.ts";
-import { FsError, isStale } from "../../fs/posix/errno.ts";
-import { FileType } from "../../fs/records/inode-record.ts";
-import type { Volume } from "../../fs/volume.ts";
-import type { RequestWatch } from "../../fuse/loop/request-watch.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
-import { fetchQuota } from "../../admin/quota.ts";
-import type { OpenedFilesystem } from "../../assembly/filesystem/open-filesystem.ts";
+
+import { fetchQuota } from "#client/admin/quota.ts";
+import type { OpenedFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
+import { ControlError } from "#client/control/control.ts";
+import type { FileInfo, MountActivity, MountView, Profile, ProfileRow, Quota } from "#client/control/mount-view.ts";
+import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
+import { storedShape } from "#client/fs/file/stored-shape.ts";
+import type { Filesystem } from "#client/fs/filesystem.ts";
+import { pathsOf } from "#client/fs/names/paths-of.ts";
+import { FsError, isStale } from "#client/fs/posix/errno.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import type { Volume } from "#client/fs/volume.ts";
+import type { RequestWatch } from "#client/fuse/loop/request-watch.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import { watchRequests } from "./profiler.ts";
 
 /** Rows in each table of a profile. */

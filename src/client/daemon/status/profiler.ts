@@ -1,7 +1,7 @@
 /** Profiles a mount's requests by operation, process and file, in bounded memory. */
 import { readFileSync } from "node:fs";
-import type { ProfileRow } from "../../control/mount-view.ts";
-import type { RequestWatch, WatchedRequest } from "../../fuse/loop/request-watch.ts";
+import type { ProfileRow } from "#client/control/mount-view.ts";
+import type { RequestWatch, WatchedRequest } from "#client/fuse/loop/request-watch.ts";
 
 /** Limit on distinct processes and files. Requests of further ones count only by operation. */
 const KEYS_MAX = 16_384;

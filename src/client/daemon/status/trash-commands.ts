@@ -1,12 +1,12 @@
 /** Executes `kiseki trash` in the mount process. */
-import { ControlError } from "../../control/control.ts";
-import type { TrashList, UserCommand } from "../../control/user-commands.ts";
-import type { UserView } from "../../fs/names/user-view.ts";
-import { FileType } from "../../fs/records/inode-record.ts";
-import { emptyTrash, isToEmpty } from "../../fs/trash/trash-empty.ts";
-import { TrashRestore } from "../../fs/trash/trash-restore.ts";
-import { type DeletedPath, selectTrash, stillDeleted, visibleSince } from "../../fs/trash/trash-selection.ts";
-import type { Volume } from "../../fs/volume.ts";
+import { ControlError } from "#client/control/control.ts";
+import type { TrashList, UserCommand } from "#client/control/user-commands.ts";
+import type { UserView } from "#client/fs/names/user-view.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import { emptyTrash, isToEmpty } from "#client/fs/trash/trash-empty.ts";
+import { TrashRestore } from "#client/fs/trash/trash-restore.ts";
+import { type DeletedPath, selectTrash, stillDeleted, visibleSince } from "#client/fs/trash/trash-selection.ts";
+import type { Volume } from "#client/fs/volume.ts";
 import type { ReportProgress } from "./command-jobs.ts";
 import { type FindWritable, writableEntries } from "./writable-entries.ts";
 

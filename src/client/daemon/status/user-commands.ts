@@ -1,19 +1,19 @@
 /** Executes the commands of a mount's users (client/control/user-commands.ts), each with its sender's permissions. */
 
-import type { MountConfig } from "../../../common/config/mount-config.ts";
-import { ControlError } from "../../control/control.ts";
-import type { FileInfo, MountView } from "../../control/mount-view.ts";
-import { type UserCommand, type UserResponse, userCommandSchema } from "../../control/user-commands.ts";
-import type { Filesystem } from "../../fs/filesystem.ts";
-import { isAtOrBelow, UserView } from "../../fs/names/user-view.ts";
-import { Permission } from "../../fs/posix/acl.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import type { Caller } from "../../fs/posix/vfs.ts";
-import { UNKNOWN_ID } from "../../fs/posix/vfs.ts";
-import type { CommandHandler, SenderAccess } from "../../fuse/ops/operation-context.ts";
-import { NodeError, TransportError } from "../../../common/protocol/errors.ts";
-import { failureOf } from "../../assembly/error-messages.ts";
-import { leadsTo } from "../../assembly/filesystem/subdirectory.ts";
+import { failureOf } from "#client/assembly/error-messages.ts";
+import { leadsTo } from "#client/assembly/filesystem/subdirectory.ts";
+import { ControlError } from "#client/control/control.ts";
+import type { FileInfo, MountView } from "#client/control/mount-view.ts";
+import { type UserCommand, type UserResponse, userCommandSchema } from "#client/control/user-commands.ts";
+import type { Filesystem } from "#client/fs/filesystem.ts";
+import { isAtOrBelow, UserView } from "#client/fs/names/user-view.ts";
+import { Permission } from "#client/fs/posix/acl.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import type { Caller } from "#client/fs/posix/vfs.ts";
+import { UNKNOWN_ID } from "#client/fs/posix/vfs.ts";
+import type { CommandHandler, SenderAccess } from "#client/fuse/ops/operation-context.ts";
+import type { MountConfig } from "#common/config/mount-config.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
 import { CommandJobs, type Pause } from "./command-jobs.ts";
 import { executeTrash } from "./trash-commands.ts";
 import type { FindWritable } from "./writable-entries.ts";

@@ -1,8 +1,8 @@
 /** Narrows a command to the entries of the trash whose directories its sender reaches through a writable mount. */
-import { splitPath, type UserView } from "../../fs/names/user-view.ts";
-import type { ErrnoName } from "../../fs/posix/errno.ts";
-import type { Name } from "../../fs/posix/vfs.ts";
-import type { DeletedPath } from "../../fs/trash/trash-selection.ts";
+import { splitPath, type UserView } from "#client/fs/names/user-view.ts";
+import type { ErrnoName } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import type { DeletedPath } from "#client/fs/trash/trash-selection.ts";
 
 /** The directories in one request for proofs. The sender needs a few milliseconds for them. */
 const PROOF_BATCH = 1_024;

@@ -1,20 +1,20 @@
 /** A crashed mount process, reconstructed from its shared memory and from the requests that wait in the kernel. */
 
-import { LibcError } from "../../../../ffi/libc/errors.ts";
-import { close, duplicate, write } from "../../../../ffi/libc/libc.ts";
-import { maxOf } from "../../../common/arrays.ts";
-import type { FullKeyMaterial } from "../../crypto/key-ring.ts";
-import type { Filesystem } from "../../fs/filesystem.ts";
-import type { HandedFiles } from "../../fs/handover.ts";
-import type { MountLocks } from "../../fs/locks/mount-locks.ts";
-import { resendNotification } from "../../fuse/invalidate/notifications.ts";
-import { isDisconnected } from "../../../common/process/lifecycle/passed-device.ts";
-import { Kernel } from "../../../common/process/system/kernel-features.ts";
-import type { LentPool } from "../../assembly/client-job.ts";
-import { DEVICE_FD, KEPT_FD } from "../../supervisor/descriptors.ts";
-import { failReadRequests } from "../../supervisor/fail-requests.ts";
-import { type FormerSession, KeptMemory } from "../../supervisor/kept-memory.ts";
-import { SOON_MS } from "../../supervisor/request-table.ts";
+import type { LentPool } from "#client/assembly/client-job.ts";
+import type { FullKeyMaterial } from "#client/crypto/key-ring.ts";
+import type { Filesystem } from "#client/fs/filesystem.ts";
+import type { HandedFiles } from "#client/fs/handover.ts";
+import type { MountLocks } from "#client/fs/locks/mount-locks.ts";
+import { resendNotification } from "#client/fuse/invalidate/notifications.ts";
+import { DEVICE_FD, KEPT_FD } from "#client/supervisor/descriptors.ts";
+import { failReadRequests } from "#client/supervisor/fail-requests.ts";
+import { type FormerSession, KeptMemory } from "#client/supervisor/kept-memory.ts";
+import { SOON_MS } from "#client/supervisor/request-table.ts";
+import { maxOf } from "#common/arrays.ts";
+import { isDisconnected } from "#common/process/lifecycle/passed-device.ts";
+import { Kernel } from "#common/process/system/kernel-features.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { close, duplicate, write } from "#ffi/libc/libc.ts";
 import type { FormerProcess } from "./former-process.ts";
 import type { HandOverResponse } from "./handover-messages.ts";
 

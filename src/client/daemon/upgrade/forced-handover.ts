@@ -5,23 +5,23 @@
  */
 import { readdirSync, readlinkSync, realpathSync } from "node:fs";
 import { constants } from "node:os";
-import { LibcError } from "../../../../ffi/libc/errors.ts";
-import { pidfdClose, pidfdGetFd, pidfdOpen, pidfdSendSignal } from "../../../../ffi/libc/pidfd.ts";
-import { lockPath } from "../../cache/pool/pool-record.ts";
-import type { MountConfig } from "../../../common/config/mount-config.ts";
-import { ControlClient } from "../../control/client.ts";
-import { ControlError } from "../../control/control.ts";
-import type { ReportedStats } from "../../control/stats.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { writePidFile } from "../../../common/process/lifecycle/pid-file.ts";
-import { writeRuntimeEntry } from "../../../common/process/lifecycle/runtime-file.ts";
-import { joinControlGroup } from "../../../common/process/system/control-group.ts";
-import { KERNEL_FEATURES, Kernel } from "../../../common/process/system/kernel-features.ts";
-import type { ClientJob } from "../../assembly/client-job.ts";
-import { openToolClient } from "../../assembly/open-tool-client.ts";
-import { MEMORY_NAME } from "../../supervisor/descriptors.ts";
-import { KeptMemory } from "../../supervisor/kept-memory.ts";
-import { untilEnded } from "../../supervisor/supervisor-process.ts";
+import type { ClientJob } from "#client/assembly/client-job.ts";
+import { openToolClient } from "#client/assembly/open-tool-client.ts";
+import { lockPath } from "#client/cache/pool/pool-record.ts";
+import { ControlClient } from "#client/control/client.ts";
+import { ControlError } from "#client/control/control.ts";
+import type { ReportedStats } from "#client/control/stats.ts";
+import { MEMORY_NAME } from "#client/supervisor/descriptors.ts";
+import { KeptMemory } from "#client/supervisor/kept-memory.ts";
+import { untilEnded } from "#client/supervisor/supervisor-process.ts";
+import type { MountConfig } from "#common/config/mount-config.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { writePidFile } from "#common/process/lifecycle/pid-file.ts";
+import { writeRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
+import { joinControlGroup } from "#common/process/system/control-group.ts";
+import { KERNEL_FEATURES, Kernel } from "#common/process/system/kernel-features.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { pidfdClose, pidfdGetFd, pidfdOpen, pidfdSendSignal } from "#ffi/libc/pidfd.ts";
 import { DeadProcess } from "./dead-process.ts";
 
 /** Release 0.1.0's refusal texts, each with its subject and remedy. The texts must match that released binary. */

@@ -1,9 +1,9 @@
 /** A mount's previous process: alive and handing over (incoming-handover.ts), or crashed (dead-process.ts). */
 
-import type { Filesystem } from "../../fs/filesystem.ts";
-import type { MountLocks } from "../../fs/locks/mount-locks.ts";
-import type { FormerClient } from "../../assembly/client-job.ts";
-import type { FormerSession } from "../../supervisor/kept-memory.ts";
+import type { FormerClient } from "#client/assembly/client-job.ts";
+import type { Filesystem } from "#client/fs/filesystem.ts";
+import type { MountLocks } from "#client/fs/locks/mount-locks.ts";
+import type { FormerSession } from "#client/supervisor/kept-memory.ts";
 import type { BeginResponse, HandedState, HandOverResponse } from "./handover-messages.ts";
 
 export interface FormerProcess extends FormerClient {

@@ -13,9 +13,9 @@
  * is only handed to one that names it in `accepts`.
  */
 import { z } from "zod";
-import { knownStoreSchema } from "../../cache/pool/known-store.ts";
-import type { HandedFiles } from "../../fs/handover.ts";
-import type { HandedSession } from "../../fuse/loop/session.ts";
+import { knownStoreSchema } from "#client/cache/pool/known-store.ts";
+import type { HandedFiles } from "#client/fs/handover.ts";
+import type { HandedSession } from "#client/fuse/loop/session.ts";
 
 /**
  * "datasets": staged ones, and files that are open by passthrough. "locks": held ones, and calls that wait for one. "views": the options

@@ -2,15 +2,15 @@
 
 import { rmSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { DescriptorSocket } from "../../../../ffi/libc/fd-passing.ts";
-import { close } from "../../../../ffi/libc/libc.ts";
-import { publicPath } from "../../cache/pool/directory-handle.ts";
-import { ControlClient, understood } from "../../control/client.ts";
-import type { Filesystem } from "../../fs/filesystem.ts";
-import type { MountLocks } from "../../fs/locks/mount-locks.ts";
-import { withSocketPath } from "../../../common/process/socket-path.ts";
-import type { LentPool } from "../../assembly/client-job.ts";
-import type { FormerSession } from "../../supervisor/kept-memory.ts";
+import type { LentPool } from "#client/assembly/client-job.ts";
+import { publicPath } from "#client/cache/pool/directory-handle.ts";
+import { ControlClient, understood } from "#client/control/client.ts";
+import type { Filesystem } from "#client/fs/filesystem.ts";
+import type { MountLocks } from "#client/fs/locks/mount-locks.ts";
+import type { FormerSession } from "#client/supervisor/kept-memory.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { DescriptorSocket } from "#ffi/libc/fd-passing.ts";
+import { close } from "#ffi/libc/libc.ts";
 import type { FormerProcess } from "./former-process.ts";
 import {
   type BeginResponse,

@@ -2,8 +2,8 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { DescriptorSocket } from "../../../../ffi/libc/fd-passing.ts";
-import { makeCa } from "../../../common/pki/certificates.ts";
+import { makeCa } from "#common/pki/certificates.ts";
+import { DescriptorSocket } from "#ffi/libc/fd-passing.ts";
 import { OutgoingHandover, type OutgoingHandoverParts } from "./outgoing-handover.ts";
 
 const identity = await makeCa("c");

@@ -3,18 +3,18 @@
  * confirms. handover-messages.ts has the steps.
  */
 
-import { sendDescriptor } from "../../../../ffi/libc/fd-passing.ts";
-import { withTimeout } from "../../../common/async/timeout.ts";
-import { publicPath } from "../../cache/pool/directory-handle.ts";
-import { ControlError } from "../../control/control.ts";
-import type { KernelCache } from "../../fs/posix/vfs.ts";
-import type { Logger } from "../../../common/log.ts";
-import type { Handable } from "../../fuse/loop/handover.ts";
-import { grantSerialOf } from "../../../common/pki/grant-scope.ts";
-import { signRenewal } from "../../../common/pki/renewal-proof.ts";
-import { withSocketPath } from "../../../common/process/socket-path.ts";
-import { startTicksOf } from "../../../common/process/system/start-ticks.ts";
-import type { OpenedFilesystem } from "../../assembly/filesystem/open-filesystem.ts";
+import type { OpenedFilesystem } from "#client/assembly/filesystem/open-filesystem.ts";
+import { publicPath } from "#client/cache/pool/directory-handle.ts";
+import { ControlError } from "#client/control/control.ts";
+import type { KernelCache } from "#client/fs/posix/vfs.ts";
+import type { Handable } from "#client/fuse/loop/handover.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { grantSerialOf } from "#common/pki/grant-scope.ts";
+import { signRenewal } from "#common/pki/renewal-proof.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import { startTicksOf } from "#common/process/system/start-ticks.ts";
+import { sendDescriptor } from "#ffi/libc/fd-passing.ts";
 import { type BeginResponse, type HandoverRequest, handedLocksSchema, handoverRequestSchema } from "./handover-messages.ts";
 
 /** Timeout from "hand-over" to "taken", during which applications are blocked. */

@@ -2,12 +2,12 @@
  * Verifies file content by reading each chunk once, in full, as a mount would. It also checks what a mount does not: that the
  * content matches the chunk's id, and that the store itself has the chunk, and not only a node's cache.
  */
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { blockBytes, blockCount, type ChunkRef, sealedChunkBytes } from "../../crypto/chunk-seal.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { openRecord } from "../../crypto/record-seal.ts";
-import { NodeError, UnsupportedError } from "../../../common/protocol/errors.ts";
-import { inodeOfKey, isRegionKey, KEY_KIND_DENTRY, KEY_KIND_INODE, regionOfKey } from "../../../common/protocol/model/record-keys.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { blockBytes, blockCount, type ChunkRef, sealedChunkBytes } from "#client/crypto/chunk-seal.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { openRecord } from "#client/crypto/record-seal.ts";
+import { NodeError, UnsupportedError } from "#common/protocol/errors.ts";
+import { inodeOfKey, isRegionKey, KEY_KIND_DENTRY, KEY_KIND_INODE, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 import { type ChunkSource, decodeRegion, type StoredMap } from "../records/composition.ts";
 import { RecordFormatError } from "../records/inode-record.ts";

@@ -1,8 +1,8 @@
 /** Checks the node's directory counters: entries and subdirectories. */
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { openRecord } from "../../crypto/record-seal.ts";
-import type { Counters } from "../../../common/protocol/messages.ts";
-import { dentryPrefix, prefixEnd } from "../../../common/protocol/model/record-keys.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { openRecord } from "#client/crypto/record-seal.ts";
+import type { Counters } from "#common/protocol/messages.ts";
+import { dentryPrefix, prefixEnd } from "#common/protocol/model/record-keys.ts";
 import { decodeDentry, FileType, RecordFormatError } from "../records/inode-record.ts";
 import { type KeyedRecord, pages } from "../rewrite/rewrite-tools.ts";
 import { type CheckTools, forEach } from "./check-tools.ts";

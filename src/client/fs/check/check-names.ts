@@ -1,7 +1,7 @@
 /** Checks that each directory entry decrypts and refers to its original inode. */
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { openRecord } from "../../crypto/record-seal.ts";
-import { inodeKey, inodeOfKey, NAME_HASH_BYTES } from "../../../common/protocol/model/record-keys.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { openRecord } from "#client/crypto/record-seal.ts";
+import { inodeKey, inodeOfKey, NAME_HASH_BYTES } from "#common/protocol/model/record-keys.ts";
 import { decodeDentry, FileType, RecordFormatError } from "../records/inode-record.ts";
 import type { KeyedRecord } from "../rewrite/rewrite-tools.ts";
 import { hashText } from "../shard/loaded.ts";

@@ -10,7 +10,7 @@
  *
  * It runs concurrently with mounts. An inconsistency is therefore read again, and is reported only if its records have not changed.
  */
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import {
   inodeKey,
   inodeOfKey,
@@ -19,7 +19,7 @@ import {
   KEY_KIND_INODE,
   KEY_KIND_ORPHAN,
   prefixEnd,
-} from "../../../common/protocol/model/record-keys.ts";
+} from "#common/protocol/model/record-keys.ts";
 import { FileType, NO_NAMES } from "../records/inode-record.ts";
 import { type KeyedRecord, pages } from "../rewrite/rewrite-tools.ts";
 import { checkCounters } from "./check-counters.ts";

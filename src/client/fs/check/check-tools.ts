@@ -1,7 +1,8 @@
 /** The context and helpers that the parts of fsck share. check-namespace.ts has the overview. */
-import { forEachConcurrently } from "../../../common/async/concurrently.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import type { StoredRecord } from "../../../common/protocol/messages.ts";
+
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
+import type { StoredRecord } from "#common/protocol/messages.ts";
 import type { FileRef } from "../shard/loaded.ts";
 import type { NodeCalls } from "../shard/node-calls.ts";
 import type { ShardClient } from "../shard/shard-client.ts";

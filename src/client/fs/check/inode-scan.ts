@@ -1,9 +1,9 @@
 /** Checks that the consecutive records of one inode decrypt and are consistent with each other. */
-import type { FileId } from "../../crypto/file-id.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { isAttrKey, isRegionKey, regionOfKey } from "../../../common/protocol/model/record-keys.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { carriedFileId, openRecord } from "#client/crypto/record-seal.ts";
+import { isAttrKey, isRegionKey, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeRegion } from "../records/composition.ts";
 import { decodeInode, type InodeAttributes, RecordFormatError, regionFits } from "../records/inode-record.ts";

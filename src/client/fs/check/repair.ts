@@ -1,5 +1,5 @@
 /** fsck's repairs. Each is one commit, conditional on the state that was found, and returns false if that has changed. */
-import { dentryKey, inodeKey, inodeOfKey, inodePrefix } from "../../../common/protocol/model/record-keys.ts";
+import { dentryKey, inodeKey, inodeOfKey, inodePrefix } from "#common/protocol/model/record-keys.ts";
 import { inodePut } from "../inodes/inode-change.ts";
 import { dentryPut } from "../names/entries.ts";
 import { now } from "../posix/clock.ts";

@@ -1,5 +1,5 @@
 /** fsck's summary of an inode, against which it checks names and counts. */
-import { type FileId, sumHashes } from "../../crypto/file-id.ts";
+import { type FileId, sumHashes } from "#client/crypto/file-id.ts";
 
 export interface SeenInode {
   /** The version of its attribute record. */

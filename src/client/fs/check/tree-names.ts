@@ -1,9 +1,9 @@
 /** Maps inodes to paths. fsck builds it only when it needs a path. */
-import type { FileId } from "../../crypto/file-id.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { openRecord } from "../../crypto/record-seal.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
-import { inodeOfKey, KEY_KIND_DENTRY, KEY_KIND_ORPHAN } from "../../../common/protocol/model/record-keys.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { openRecord } from "#client/crypto/record-seal.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { inodeOfKey, KEY_KIND_DENTRY, KEY_KIND_ORPHAN } from "#common/protocol/model/record-keys.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeDentry, FileType, RecordFormatError } from "../records/inode-record.ts";
 import { pages } from "../rewrite/rewrite-tools.ts";

@@ -2,10 +2,10 @@
  * The chunks of a refused batch. Garbage collection may have deleted some while the mount was disconnected, but the cache may still have
  * them.
  */
-import { blockCount } from "../../crypto/chunk-seal.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { digestOf } from "../../../common/protocol/model/chunk-ids.ts";
-import { isRegionKey } from "../../../common/protocol/model/record-keys.ts";
+import { blockCount } from "#client/crypto/chunk-seal.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { digestOf } from "#common/protocol/model/chunk-ids.ts";
+import { isRegionKey } from "#common/protocol/model/record-keys.ts";
 import { type ChunkSource, chunkSource, decodeRegion, encodeRegion, type StoredMap } from "../records/composition.ts";
 import type { PlainPut } from "../shard/change.ts";
 import { isGoneFromNode, type NodeCalls } from "../shard/node-calls.ts";

@@ -1,6 +1,6 @@
 /** A refused batch, decoded from record operations into changes of inodes and names. Pure. */
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import type { Bump } from "../../../common/protocol/messages.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import type { Bump } from "#common/protocol/messages.ts";
 import {
   inodeOfKey,
   isAttrKey,
@@ -9,7 +9,7 @@ import {
   KEY_KIND_DENTRY,
   KEY_KIND_INODE,
   KEY_KIND_ORPHAN,
-} from "../../../common/protocol/model/record-keys.ts";
+} from "#common/protocol/model/record-keys.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeDentry, decodeInode, FileType, type InodeAttributes } from "../records/inode-record.ts";
 import type { Batch } from "../shard/batch.ts";

@@ -1,7 +1,7 @@
 /** Buffered ACLs and temporary files of a crashed mount reach the node after another mount's conflicting change. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { caller, ROOT, TestFilesystem } from "../../assembly/testing/filesystem.ts";
-import { TestNode } from "../../../node/testing/node.ts";
+import { caller, ROOT, TestFilesystem } from "#client/assembly/testing/filesystem.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { ACCESS_ACL, DEFAULT_ACL } from "../posix/acl.ts";
 import { OpenFlag } from "../posix/vfs.ts";
 

@@ -2,14 +2,14 @@
 import { afterAll, afterEach, beforeAll, beforeEach, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import { until } from "../../../../test/support/deadline.ts";
-import { LocalMount, type OpenFile, outcomeOf } from "../../../../test/support/mount/local-mount.ts";
-import { changeLimits } from "../../../node/space/limits.ts";
-import type { Session } from "../../../node/coherence/sessions/session.ts";
-import { Tenant } from "../../../node/tenant/tenant.ts";
-import { TestNode } from "../../../node/testing/node.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { CHUNK_MAX_BYTES, MIB } from "../../../common/protocol/limits.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_MAX_BYTES, MIB } from "#common/protocol/limits.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import { changeLimits } from "#node/space/limits.ts";
+import { Tenant } from "#node/tenant/tenant.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
+import { LocalMount, type OpenFile, outcomeOf } from "#test/support/mount/local-mount.ts";
 
 const TIMEOUT_MS = 30_000;
 

@@ -1,6 +1,6 @@
 /** Moves the O_APPEND writes of a refused batch to the current end of a file that another mount has changed. */
-import { RECORD_CHUNKS_MAX } from "../../../common/protocol/limits.ts";
-import { regionOfKey } from "../../../common/protocol/model/record-keys.ts";
+import { RECORD_CHUNKS_MAX } from "#common/protocol/limits.ts";
+import { regionOfKey } from "#common/protocol/model/record-keys.ts";
 import { now } from "../posix/clock.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 import { decodeRegion, inlineBytes, type StoredMap, type StoredSource } from "../records/composition.ts";

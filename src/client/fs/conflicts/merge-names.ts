@@ -5,11 +5,11 @@
  * the decision is repeated until it is stable.
  */
 
-import { nameHash } from "../../crypto/name-hash.ts";
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
-import type { Check } from "../../../common/protocol/messages.ts";
-import { dentryKey, dentryPrefix, inodeKey } from "../../../common/protocol/model/record-keys.ts";
+import { nameHash } from "#client/crypto/name-hash.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import type { Check } from "#common/protocol/messages.ts";
+import { dentryKey, dentryPrefix, inodeKey } from "#common/protocol/model/record-keys.ts";
 import { narrowedMode } from "../posix/acl.ts";
 import { InodeFlag } from "../posix/vfs.ts";
 import type { InodeAttributes } from "../records/inode-record.ts";

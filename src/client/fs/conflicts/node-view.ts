@@ -1,11 +1,11 @@
 /** The node's current records, read without leases and cached for one attempt of a rebase. */
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { GET_KEYS_MAX } from "../../../common/protocol/limits.ts";
-import type { StoredRecord } from "../../../common/protocol/messages.ts";
-import { dentryKey, inodeKey, prefixEnd, regionKey } from "../../../common/protocol/model/record-keys.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { carriedFileId, openRecord } from "#client/crypto/record-seal.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { GET_KEYS_MAX } from "#common/protocol/limits.ts";
+import type { StoredRecord } from "#common/protocol/messages.ts";
+import { dentryKey, inodeKey, prefixEnd, regionKey } from "#common/protocol/model/record-keys.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeRegion, type StoredMap } from "../records/composition.ts";
 import { ExtentMap } from "../records/extent-map.ts";

@@ -1,11 +1,11 @@
 /** One attempt to rebase a refused batch: builds the single delta that applies everything that does not conflict, and lists the rest. */
 
-import { pushAll } from "../../../common/arrays.ts";
-import { sumHashes } from "../../crypto/file-id.ts";
-import { nameHash } from "../../crypto/name-hash.ts";
-import { COMMIT_TARGET_BYTES, ROOT_INO } from "../../../common/protocol/limits.ts";
-import type { Bump } from "../../../common/protocol/messages.ts";
-import { dentryKey, inodeKey, inodePrefix } from "../../../common/protocol/model/record-keys.ts";
+import { sumHashes } from "#client/crypto/file-id.ts";
+import { nameHash } from "#client/crypto/name-hash.ts";
+import { pushAll } from "#common/arrays.ts";
+import { COMMIT_TARGET_BYTES, ROOT_INO } from "#common/protocol/limits.ts";
+import type { Bump } from "#common/protocol/messages.ts";
+import { dentryKey, inodeKey, inodePrefix } from "#common/protocol/model/record-keys.ts";
 import { inodePut } from "../inodes/inode-change.ts";
 import { dentryPut } from "../names/entries.ts";
 import { now } from "../posix/clock.ts";

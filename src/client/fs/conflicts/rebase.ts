@@ -10,12 +10,12 @@
  *
  * Copies of conflicting files are stored first, and the plan's delta last. A crash in between can duplicate a copy, but loses nothing.
  */
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import type { Logger } from "../../../common/log.ts";
-import { pathText } from "../../../common/protocol/codec/path-text.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { Check } from "../../../common/protocol/messages.ts";
-import { inodeOfKey, isAttrKey, isRegionKey } from "../../../common/protocol/model/record-keys.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import type { Logger } from "#common/log.ts";
+import { pathText } from "#common/protocol/codec/path-text.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { Check } from "#common/protocol/messages.ts";
+import { inodeOfKey, isAttrKey, isRegionKey } from "#common/protocol/model/record-keys.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeRegion } from "../records/composition.ts";

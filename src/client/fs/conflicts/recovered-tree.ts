@@ -3,11 +3,11 @@
  *
  * The directory of a user has mode 0700, because the original path may have led through private directories.
  */
-import { newFileId } from "../../crypto/file-id.ts";
-import { nameHash } from "../../crypto/name-hash.ts";
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
-import { dentryKey, inodeKey, NAME_HASH_BYTES, regionOfKey, regionPrefix } from "../../../common/protocol/model/record-keys.ts";
+import { newFileId } from "#client/crypto/file-id.ts";
+import { nameHash } from "#client/crypto/name-hash.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { dentryKey, inodeKey, NAME_HASH_BYTES, regionOfKey, regionPrefix } from "#common/protocol/model/record-keys.ts";
 import { inodePut } from "../inodes/inode-change.ts";
 import { newRoot } from "../inodes/open-namespace.ts";
 import { RECOVERED_PATH } from "../journal/losses.ts";

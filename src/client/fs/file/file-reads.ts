@@ -2,7 +2,7 @@
  * read(2) of an open file. It makes sure that the inode or the range is current, that the handle still has its locks, and that buffered
  * appends have their final offset. ../read then finds the bytes.
  */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { MountLocks } from "../locks/mount-locks.ts";

@@ -1,5 +1,5 @@
 /** Extent operations other than read and write: truncate, fallocate, SEEK_DATA and SEEK_HOLE, and sharing chunks between files. */
-import { regionKey, regionPrefix } from "../../../common/protocol/model/record-keys.ts";
+import { regionKey, regionPrefix } from "#common/protocol/model/record-keys.ts";
 import { changePending, pendingOf } from "../inodes/attributes.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { changeInode, type InodeChange } from "../inodes/inode-change.ts";

@@ -5,9 +5,10 @@
  * A call that commits at once first collects other mounts' earlier writes. It must not hold the inode's lock meanwhile: they may be waiting
  * for this mount's flush.
  */
-import type { Logger } from "../../../common/log.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { rangeAt, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
+
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { Logger } from "#common/log.ts";
+import { rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import {
   CAPABILITY_XATTR,
   changeAttributes,

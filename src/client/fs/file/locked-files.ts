@@ -1,5 +1,5 @@
 /** Keeps locked files coherent: a lock's release publishes this mount's writes, and its grant shows those of other mounts. */
-import { TransportError } from "../../../common/protocol/errors.ts";
+import { TransportError } from "#common/protocol/errors.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { LockedContent } from "../locks/mount-locks.ts";
 import { isStale } from "../posix/errno.ts";

@@ -2,10 +2,10 @@
 import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import { until } from "../../../../test/support/deadline.ts";
-import { LocalMount, type OpenFile } from "../../../../test/support/mount/local-mount.ts";
-import { TestNode } from "../../../node/testing/node.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
+import { LocalMount, type OpenFile } from "#test/support/mount/local-mount.ts";
 import { StalePages } from "../inodes/page-bases.ts";
 import { Losses } from "../journal/losses.ts";
 import { OpenFlag } from "../posix/vfs.ts";

@@ -1,6 +1,6 @@
 /** setattr and extended attributes. */
 
-import type { FileId } from "../../crypto/file-id.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
 import { now, type Timestamp } from "../posix/clock.ts";
 import { FsError, isStale } from "../posix/errno.ts";
 import { type Caller, type Name, type SetAttr, XattrFlag } from "../posix/vfs.ts";

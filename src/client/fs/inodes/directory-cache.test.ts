@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import { until } from "../../../../test/support/deadline.ts";
-import { LocalMount } from "../../../../test/support/mount/local-mount.ts";
-import { TestNode } from "../../../node/testing/node.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
+import { LocalMount } from "#test/support/mount/local-mount.ts";
 import { DIRECTORY_ENTRIES_MAX } from "./directory.ts";
 
 test("a lookup evicts the entries of other directories once all of them exceed the limit", async () => {

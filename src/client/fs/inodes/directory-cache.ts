@@ -2,8 +2,8 @@
  * Lookup and listing in one namespace. Entries come from the cache while a directory's lease holds, from the expired cache during an
  * outage, and otherwise from the node. Repeated misses in a small directory list it, which also caches the absence of names.
  */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import type { InodeWant } from "../../../common/protocol/messages.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { InodeWant } from "#common/protocol/messages.ts";
 import { FsError, isStale } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { CorruptionError, placeholderAttributes } from "../shard/corruption.ts";

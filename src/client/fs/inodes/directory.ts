@@ -1,7 +1,7 @@
 /** The cached entries of a directory: some names, negative entries, or the complete listing. */
 
-import type { FileId } from "../../crypto/file-id.ts";
-import type { Counters } from "../../../common/protocol/messages.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import type { Counters } from "#common/protocol/messages.ts";
 import type { Name } from "../posix/vfs.ts";
 import { DirectoryContention } from "./directory-contention.ts";
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { ARENA_MIN_BYTES, BlockArena } from "../../cache/memory/block-arena.ts";
-import { CHUNK_MAX_BYTES, MIB } from "../../../common/protocol/limits.ts";
+import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
+import { CHUNK_MAX_BYTES, MIB } from "#common/protocol/limits.ts";
 import { REGION_BYTES, regionSpans } from "../posix/offsets.ts";
 import type { StoredMap, StoredSource } from "../records/composition.ts";
 import type { ExtentMap } from "../records/extent-map.ts";

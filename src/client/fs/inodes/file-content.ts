@@ -2,8 +2,8 @@
  * This client's view of a file's bytes, in three layers, each hiding those below: writes since the last write-out began (active), writes
  * that the running write-out is committing (frozen), and stored extents.
  */
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { addOffset, distance, maxOffset, offsetInRegion, REGION_BYTES, regionOf, regionSpans, withinRegion } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { inlineBytes, type StoredMap } from "../records/composition.ts";

@@ -3,8 +3,8 @@
  * an ordinary open sends nothing. A file is held explicitly once it has no lease: after a recall, after a reconnect, or when none was
  * granted.
  */
-import { LEASE_INOS_MAX, OPEN_FILES_DECLARED_MAX } from "../../../common/protocol/limits.ts";
-import type { Terms } from "../../../common/protocol/messages.ts";
+import { LEASE_INOS_MAX, OPEN_FILES_DECLARED_MAX } from "#common/protocol/limits.ts";
+import type { Terms } from "#common/protocol/messages.ts";
 import { type NodeCalls, toFsError } from "../shard/node-calls.ts";
 import type { ShardClient } from "../shard/shard-client.ts";
 import type { Inode } from "./inode.ts";

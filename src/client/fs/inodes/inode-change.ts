@@ -1,5 +1,5 @@
 /** Optimistic update of one inode's record: build the change from the cached state, commit it, and rebuild it after a conflict. */
-import { inodeKey } from "../../../common/protocol/model/record-keys.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
 import { encodeInode, type InodeAttributes } from "../records/inode-record.ts";
 import type { BufferedEffect, Change, PlainPut } from "../shard/change.ts";
 import { CorruptionError } from "../shard/corruption.ts";

@@ -1,5 +1,5 @@
 /** The inode cache of a namespace, with its memory limits and eviction. */
-import { type FileId, fileIdTag } from "../../crypto/file-id.ts";
+import { type FileId, fileIdTag } from "#client/crypto/file-id.ts";
 import type { Inode, InodeMemory } from "./inode.ts";
 
 /** Cached entries of all directories of a namespace (about 150 bytes each). */

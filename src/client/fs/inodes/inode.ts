@@ -2,9 +2,9 @@
  * A cached inode: its stored attributes, its uncommitted local changes (dirty-state.ts), and its state. Only its own methods change it.
  */
 
-import type { FileId } from "../../crypto/file-id.ts";
-import { fileIdTag } from "../../crypto/file-id.ts";
-import type { Counters } from "../../../common/protocol/messages.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { fileIdTag } from "#client/crypto/file-id.ts";
+import type { Counters } from "#common/protocol/messages.ts";
 import { isLater } from "../posix/clock.ts";
 import type { CrashNotes } from "../posix/crash-notes.ts";
 import { maxOffset, regionOf } from "../posix/offsets.ts";

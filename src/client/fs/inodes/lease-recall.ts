@@ -3,8 +3,8 @@
  * connection is lost, or the node rolls back.
  */
 
-import { withTimeout } from "../../../common/async/timeout.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import { FsError } from "../posix/errno.ts";
 import type { KernelCache } from "../posix/vfs.ts";
 import type { FileHolds, HeldNamespace } from "./file-holds.ts";

@@ -20,13 +20,13 @@
  * A miss goes to ../shard, and absorb() caches the response. ../names, ../write and ../file change the cached inodes.
  */
 
-import { withTimeout } from "../../../common/async/timeout.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import type { Logger } from "../../../common/log.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { requestNowMs } from "../../../common/process/request-clock.ts";
-import { INO_MAX, ROOT_INO } from "../../../common/protocol/limits.ts";
-import type { InodeWant } from "../../../common/protocol/messages.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { requestNowMs } from "#common/process/request-clock.ts";
+import { INO_MAX, ROOT_INO } from "#common/protocol/limits.ts";
+import type { InodeWant } from "#common/protocol/messages.ts";
 import type { NamespaceJournal } from "../journal/journal.ts";
 import type { CrashNotes } from "../posix/crash-notes.ts";
 import { FsError, isStale } from "../posix/errno.ts";

@@ -1,8 +1,8 @@
 /** Opens a namespace for a mount. The first client creates the root directory, because the node cannot encrypt it. */
 
-import type { FileId } from "../../crypto/file-id.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
-import { inodeKey } from "../../../common/protocol/model/record-keys.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
 import { now } from "../posix/clock.ts";
 import { FsError } from "../posix/errno.ts";
 import { FileType, type InodeAttributes, NO_NAMES, NO_REGIONS } from "../records/inode-record.ts";

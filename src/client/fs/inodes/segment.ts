@@ -2,9 +2,10 @@
  * A write buffer: a log of at most one chunk, filled in arrival order. A sequential writer fills it with one run, and a random writer's
  * small ranges follow each other. It is uploaded whole, as one chunk.
  */
-import { pushAll } from "../../../common/arrays.ts";
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { pushAll } from "#common/arrays.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { ChunkSource, StoredSource } from "../records/composition.ts";
 
 /** Content that is stored, or still in this client's memory. */

@@ -1,5 +1,5 @@
 /** The cache's side of write-behind: ../shard/write-behind.ts reads cached inodes through it, and reports the outcome of each batch. */
-import type { Counters } from "../../../common/protocol/messages.ts";
+import type { Counters } from "#common/protocol/messages.ts";
 import { type Origin, originOf } from "../shard/origin.ts";
 import type { WriteBehindHost } from "../shard/write-behind.ts";
 import type { FileHolds, HeldNamespace } from "./file-holds.ts";

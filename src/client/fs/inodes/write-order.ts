@@ -1,6 +1,6 @@
 /** The leases on byte ranges (../ranges), as the inode cache and the paths of reads and writes use them. */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import type { ByteRange } from "../../../common/protocol/model/byte-ranges.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { ByteRange } from "#common/protocol/model/byte-ranges.ts";
 import type { Caller, Offset } from "../posix/vfs.ts";
 import type { WriteBase } from "../records/write-base.ts";
 import type { Inode } from "./inode.ts";

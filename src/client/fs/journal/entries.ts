@@ -5,8 +5,8 @@
  *
  * Every other entry is a MessagePack array (common/protocol/codec/msgpack.ts). A namespace is its index in the journal's list of names.
  */
-import { packInto, unpackMessage } from "../../../common/protocol/codec/msgpack.ts";
-import type { Bump, Check } from "../../../common/protocol/messages.ts";
+import { packInto, unpackMessage } from "#common/protocol/codec/msgpack.ts";
+import type { Bump, Check } from "#common/protocol/messages.ts";
 import type { Timestamp } from "../posix/clock.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { decodeInode, encodeInode } from "../records/inode-record.ts";

@@ -12,7 +12,7 @@
  * Each change is appended before its reply. Its file or batch holds the entry until the node has the change, and the head then advances.
  * That normally takes seconds. If the ring fills first, writers wait.
  */
-import { SESSION_ID_BYTES } from "../../../common/protocol/limits.ts";
+import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
 import type { Offset } from "../posix/vfs.ts";
 import type { PendingAttributes } from "../records/pending-attributes.ts";
 import type { WriteBase } from "../records/write-base.ts";

@@ -3,7 +3,7 @@
  * outcome of the deltas that were in flight.
  */
 
-import { pushAll } from "../../../common/arrays.ts";
+import { pushAll } from "#common/arrays.ts";
 import { addOffset, distance, maxOffset } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
 import type { PendingAttributes } from "../records/pending-attributes.ts";

@@ -1,8 +1,8 @@
 /** This mount's locks on one file, and their waiters. */
 
-import { LOCKS_PER_FILE_MAX } from "../../../common/protocol/limits.ts";
-import type { DeclaredLocks } from "../../../common/protocol/messages.ts";
-import { conflictsWith, type RangeLock, withLock, withoutRange } from "../../../common/protocol/model/lock-ranges.ts";
+import { LOCKS_PER_FILE_MAX } from "#common/protocol/limits.ts";
+import type { DeclaredLocks } from "#common/protocol/messages.ts";
+import { conflictsWith, type RangeLock, withLock, withoutRange } from "#common/protocol/model/lock-ranges.ts";
 import type { CrashNotes } from "../posix/crash-notes.ts";
 import { FsError } from "../posix/errno.ts";
 import type { HandleId } from "../posix/vfs.ts";

@@ -12,13 +12,13 @@
  * file-locks.ts holds the state of one file. The node's side is in src/node/coherence/locks.
  */
 
-import type { Logger } from "../../../common/log.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { TransportError, UnsupportedError } from "../../../common/protocol/errors.ts";
-import { LOCK_FILES_MAX, LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "../../../common/protocol/limits.ts";
-import type { DeclaredLocks, LockAction, LockOutcome, LockTables, ResponseOf } from "../../../common/protocol/messages.ts";
-import { END_OF_FILE, type RangeLock } from "../../../common/protocol/model/lock-ranges.ts";
-import { LockWaits } from "../../../common/protocol/model/lock-waits.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { Logger } from "#common/log.ts";
+import { TransportError, UnsupportedError } from "#common/protocol/errors.ts";
+import { LOCK_FILES_MAX, LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "#common/protocol/limits.ts";
+import type { DeclaredLocks, LockAction, LockOutcome, LockTables, ResponseOf } from "#common/protocol/messages.ts";
+import { END_OF_FILE, type RangeLock } from "#common/protocol/model/lock-ranges.ts";
+import { LockWaits } from "#common/protocol/model/lock-waits.ts";
 import type { CrashNotes, NotedLocks } from "../posix/crash-notes.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Caller, HandleId, LockRequest } from "../posix/vfs.ts";

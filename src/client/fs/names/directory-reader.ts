@@ -3,7 +3,7 @@
  * fits in memory is read from a snapshot taken at the start, a larger one page by page.
  */
 
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import { DIRECTORY_ENTRIES_MAX } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";

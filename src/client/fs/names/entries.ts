@@ -1,7 +1,7 @@
 /** Helpers shared by the tree operations: finding an entry, building its checks, and removing a link. */
-import { sumHashes } from "../../crypto/file-id.ts";
-import type { Bump, Check } from "../../../common/protocol/messages.ts";
-import { dentryKey, inodeKey, inodePrefix, NODE_SESSION_ID, orphanKey } from "../../../common/protocol/model/record-keys.ts";
+import { sumHashes } from "#client/crypto/file-id.ts";
+import type { Bump, Check } from "#common/protocol/messages.ts";
+import { dentryKey, inodeKey, inodePrefix, NODE_SESSION_ID, orphanKey } from "#common/protocol/model/record-keys.ts";
 import type { DirectoryEntry } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { inodePut, unchanged } from "../inodes/inode-change.ts";

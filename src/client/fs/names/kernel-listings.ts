@@ -5,7 +5,7 @@
  * The kernel fills one cache from all caching handles of a directory, and uses it once a reply has reached the end (fs/fuse/readdir.c).
  * So all those handles must have opened the same state, and one that outlives its state must invalidate what it has added.
  */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { after, type ListingCache } from "../posix/vfs.ts";
 import type { DirectoryHandle } from "../volume.ts";

@@ -1,5 +1,5 @@
 /** The records of an inode that is about to be created: owner, mode, inherited ACLs and birth time. */
-import { newFileId } from "../../crypto/file-id.ts";
+import { newFileId } from "#client/crypto/file-id.ts";
 import { xattrPut } from "../inodes/attributes.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { inodePut } from "../inodes/inode-change.ts";

@@ -1,7 +1,7 @@
 /** Maps inodes back to paths for inspecting a running mount. Uses only the cache and staged datasets, and sends no request. */
 
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { pathText } from "../../../common/protocol/codec/path-text.ts";
+import { pathText } from "#common/protocol/codec/path-text.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { Name } from "../posix/vfs.ts";

@@ -1,9 +1,9 @@
 /** rename(2): one delta that moves, replaces or exchanges names, with checks that prevent directory cycles. */
 
-import { pushAll } from "../../../common/arrays.ts";
-import { sumHashes } from "../../crypto/file-id.ts";
-import type { Check } from "../../../common/protocol/messages.ts";
-import { dentryKey, dentryPrefix, inodeKey, inodePrefix } from "../../../common/protocol/model/record-keys.ts";
+import { sumHashes } from "#client/crypto/file-id.ts";
+import { pushAll } from "#common/arrays.ts";
+import type { Check } from "#common/protocol/messages.ts";
+import { dentryKey, dentryPrefix, inodeKey, inodePrefix } from "#common/protocol/model/record-keys.ts";
 import { requireMayAdd, requireMayRemove } from "../inodes/flags.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { inodePut, unchanged } from "../inodes/inode-change.ts";

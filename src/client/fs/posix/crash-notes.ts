@@ -2,7 +2,7 @@
  * State that a mount process records as it runs, so that the next process can resume after a crash at any point. Each note is a write to
  * shared memory, and never blocks or fails.
  */
-import type { RangeLock } from "../../../common/protocol/model/lock-ranges.ts";
+import type { RangeLock } from "#common/protocol/model/lock-ranges.ts";
 import type { HandleId } from "./vfs.ts";
 
 /** The state of an open file or directory, apart from its inode. */

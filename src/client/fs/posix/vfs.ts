@@ -8,9 +8,9 @@
  * FsErrors; any other error is logged and becomes EIO.
  */
 
-import type { BackingFile } from "../../cache/images/backing-file.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import type { DiskRange } from "../../../common/process/disk-range.ts";
+import type { BackingFile } from "#client/cache/images/backing-file.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { DiskRange } from "#common/process/disk-range.ts";
 import type { FsError } from "./errno.ts";
 
 /** Calls `then` synchronously unless `value` is a Promise. */

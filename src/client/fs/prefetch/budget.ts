@@ -6,9 +6,9 @@
  * Siblings count against their part until they are read, even after L1 has evicted them. So prefetching stops when its data is not used or
  * does not stay. Misses then retire the unread data slowly.
  */
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { blockCount } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { blockCount } from "#client/crypto/chunk-seal.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { RegionCache } from "../read/region-cache.ts";
 import type { ChunkSource } from "../records/composition.ts";
 import { LIMITS } from "./limits.ts";

@@ -3,7 +3,7 @@
  * are listed, so the node and the client work in parallel and the walk hits the cache.
  */
 
-import { requestNowMs } from "../../../common/process/request-clock.ts";
+import { requestNowMs } from "#common/process/request-clock.ts";
 import type { Directory } from "../inodes/directory.ts";
 import type { DirectoryUse } from "../inodes/directory-cache.ts";
 import type { Inode } from "../inodes/inode.ts";

@@ -1,5 +1,5 @@
 /** All limits of prefetching. */
-import { CHUNK_MAX_BYTES, KIB, MIB } from "../../../common/protocol/limits.ts";
+import { CHUNK_MAX_BYTES, KIB, MIB } from "#common/protocol/limits.ts";
 
 export const LIMITS = {
   streams: {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { BlockArena } from "../../cache/memory/block-arena.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { BlockFetcher } from "../read/fetch.ts";
 import { RegionCache } from "../read/region-cache.ts";
 import { chunkSource } from "../records/composition.ts";

@@ -2,7 +2,7 @@
  * Prefetches for a directory pass, which reads most small files of a directory in any order. From the second miss in a directory on, each
  * miss also fetches region 0 of some siblings, and of more each time. sibling-chunks.ts then fetches the data that is not in these records.
  */
-import { maxOf } from "../../../common/arrays.ts";
+import { maxOf } from "#common/arrays.ts";
 import { type DirectoryEntry, LOOKUPS_BEFORE_LISTING } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";

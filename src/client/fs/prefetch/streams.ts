@@ -1,5 +1,5 @@
 /** Reads ahead of streams. Whenever a stream has used half of its window, the window doubles and is filled again. */
-import { CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { addOffset, distance, regionOf, regionSpans } from "../posix/offsets.ts";

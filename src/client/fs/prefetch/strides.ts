@@ -1,5 +1,5 @@
 /** Reads ahead of strides: the blocks of the next records, and none of the gaps. Each record would otherwise wait for its own round trip. */
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { distance, regionSpans } from "../posix/offsets.ts";
 import type { AccessPattern } from "../read/access-pattern.ts";

@@ -1,5 +1,5 @@
 /** Where a file has buffered writes, and whether they would replace another mount's newer ones. */
-import { RangeSet, rangeAt, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
+import { RangeSet, rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import type { DirtyLayer } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";

@@ -1,10 +1,10 @@
 /** Passes the events of a mount's session to the ranges of its namespaces. */
 
-import { Ticker } from "../../../common/async/ticker.ts";
-import { withTimeout } from "../../../common/async/timeout.ts";
-import type { RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import { type ByteRange, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import { Ticker } from "#common/async/ticker.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import { type ByteRange, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { NamespaceRanges } from "./namespace-ranges.ts";
 import { type Flusher, RangeSession } from "./range-session.ts";

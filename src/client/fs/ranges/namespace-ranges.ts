@@ -12,10 +12,10 @@
  *   range-forecast.ts   the ranges to request ahead
  *   dirty-ranges.ts     where writes are buffered, and whether they come too late
  */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { requestNowMs } from "../../../common/process/request-clock.ts";
-import type { RequestOf } from "../../../common/protocol/messages.ts";
-import { type ByteRange, rangeAt, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { requestNowMs } from "#common/process/request-clock.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import { type ByteRange, rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { WriteOrder } from "../inodes/write-order.ts";

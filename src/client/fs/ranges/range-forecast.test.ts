@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { MIB } from "../../../common/protocol/limits.ts";
-import { type ByteRange, RangeSet, rangeAt } from "../../../common/protocol/model/byte-ranges.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { type ByteRange, RangeSet, rangeAt } from "#common/protocol/model/byte-ranges.ts";
 import { RangeForecast } from "./range-forecast.ts";
 
 /** The ranges of each request, if the node grants them all. */

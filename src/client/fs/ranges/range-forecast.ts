@@ -1,6 +1,6 @@
 /** Predicts the ranges that a mount will read, or write, next. One request then covers many accesses. */
-import { MIB, RANGES_AHEAD_MAX } from "../../../common/protocol/limits.ts";
-import { type ByteRange, RANGE_END, rangeAt } from "../../../common/protocol/model/byte-ranges.ts";
+import { MIB, RANGES_AHEAD_MAX } from "#common/protocol/limits.ts";
+import { type ByteRange, RANGE_END, rangeAt } from "#common/protocol/model/byte-ranges.ts";
 
 /** Each request reaches this many times further than the last one, and each recall as much less. */
 const GROWTH = 4;

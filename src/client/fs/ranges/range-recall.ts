@@ -1,6 +1,6 @@
 /** Gives up a range for another mount: stops using it, flushes its writes, and invalidates its pages. No step needs a range. */
-import type { RequestOf } from "../../../common/protocol/messages.ts";
-import { type ByteRange, hull, RANGE_END } from "../../../common/protocol/model/byte-ranges.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import { type ByteRange, hull, RANGE_END } from "#common/protocol/model/byte-ranges.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FILE_MAX_BYTES } from "../posix/offsets.ts";
 import { dirtyRanges } from "./dirty-ranges.ts";

@@ -2,11 +2,12 @@
  * A mount's ranges last for one connection. On the next, it first declares where it has buffered writes, and the node says which of them
  * other mounts may have overtaken meanwhile. Until then they are in doubt. One for each mount.
  */
-import { CLAIMED_FILES_MAX, CLAIMED_RANGES_MAX, IN_FLIGHT_MAX } from "../../../common/protocol/limits.ts";
-import type { RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import { hull } from "../../../common/protocol/model/byte-ranges.ts";
-import { Slots } from "../../../common/async/slots.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+
+import { Slots } from "#common/async/slots.ts";
+import { CLAIMED_FILES_MAX, CLAIMED_RANGES_MAX, IN_FLIGHT_MAX } from "#common/protocol/limits.ts";
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import { hull } from "#common/protocol/model/byte-ranges.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { WriteBase } from "../records/write-base.ts";

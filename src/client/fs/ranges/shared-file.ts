@@ -1,6 +1,7 @@
 /** A file of which the node may know ranges for this mount. */
-import { HeldRanges } from "../../../common/protocol/model/byte-ranges.ts";
-import { Serial } from "../../../common/async/serial.ts";
+
+import { Serial } from "#common/async/serial.ts";
+import { HeldRanges } from "#common/protocol/model/byte-ranges.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { RangeForecast } from "./range-forecast.ts";
 

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { KIB, MIB } from "../../../common/protocol/limits.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
 import { AccessPattern } from "./access-pattern.ts";
 
 /** The classes of one handle's reads of `size` bytes, at offsets in that unit. */

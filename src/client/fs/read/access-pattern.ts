@@ -1,5 +1,5 @@
 /** Classifies each read once. Prefetching and L1's eviction act on the result, and make no guess of their own. */
-import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB, MIB } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB, MIB } from "#common/protocol/limits.ts";
 import { addOffset, distance } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { ReadDensity } from "./read-density.ts";

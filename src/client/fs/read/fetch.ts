@@ -5,13 +5,13 @@
  * once however many readers want it: later ones pin the cell of the running fetch.
  */
 
-import type { DiskCache } from "../../cache/disk/disk-cache.ts";
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { ReadStats } from "../../cache/read-stats.ts";
-import { TieredReads } from "../../cache/tiered-reads.ts";
-import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
-import { DiskStallError } from "../../../common/process/system/stall-watch.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES, DEMAND_BLOCKS_MAX } from "../../../common/protocol/limits.ts";
+import type { DiskCache } from "#client/cache/disk/disk-cache.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { ReadStats } from "#client/cache/read-stats.ts";
+import { TieredReads } from "#client/cache/tiered-reads.ts";
+import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
+import { DiskStallError } from "#common/process/system/stall-watch.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES, DEMAND_BLOCKS_MAX } from "#common/protocol/limits.ts";
 import type { Segment } from "../inodes/segment.ts";
 import type { ChunkSource } from "../records/composition.ts";
 import type { ContentTransfer } from "../shard/chunk-transfer.ts";

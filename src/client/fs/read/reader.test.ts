@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { ARENA_MIN_BYTES, BlockArena } from "../../cache/memory/block-arena.ts";
+import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
 import { FileContent } from "../inodes/file-content.ts";
 import { AccessPattern } from "./access-pattern.ts";
 import { BlockFetcher } from "./fetch.ts";

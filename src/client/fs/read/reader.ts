@@ -10,8 +10,8 @@
  * Nothing here decides what to prefetch. ../prefetch subscribes to the reads.
  */
 
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FsError } from "../posix/errno.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { ARENA_MIN_BYTES, BlockArena } from "../../cache/memory/block-arena.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import { encodeRegion } from "../records/composition.ts";
 import { ExtentMap } from "../records/extent-map.ts";
 import { BlockFetcher } from "./fetch.ts";

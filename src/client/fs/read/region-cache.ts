@@ -4,7 +4,7 @@
  * A cell counts as unread until all its records are used, even after L1 has evicted it. So prefetching stops when its data is not used or
  * does not stay (../prefetch/budget.ts). A used cell stays for the next epoch, until a new one needs its space.
  */
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { RecordCell, RegionPlace, StampedCell } from "../inodes/region-place.ts";
 import { WHOLE_FILE_AT, wholeFileGeneration } from "../records/composition.ts";
 import { type InodeAttributes, regionFits } from "../records/inode-record.ts";

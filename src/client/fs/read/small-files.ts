@@ -2,10 +2,10 @@
  * Region 0 of a file that has no other. It holds the content of a small file, and the extents of a larger one. It comes from L1
  * (region-cache.ts), from a staged dataset, or from the node, which returns those of many files in one response.
  */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import type { DiskRange } from "../../../common/process/disk-range.ts";
-import { freeMemory } from "../../../common/process/free-memory.ts";
-import { KIB } from "../../../common/protocol/limits.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { DiskRange } from "#common/process/disk-range.ts";
+import { freeMemory } from "#common/process/free-memory.ts";
+import { KIB } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";

@@ -1,5 +1,5 @@
 /** Detects reads of equal records at equal distances, such as one rank's part of a shared file, and predicts the next ones. */
-import { KIB } from "../../../common/protocol/limits.ts";
+import { KIB } from "#common/protocol/limits.ts";
 
 /** The kernel widens a read to whole pages, so its offset and size vary by this much. With larger pages, only aligned records are detected. */
 const JITTER_BYTES = 4 * KIB;

@@ -9,9 +9,9 @@
  * Patches of the same form may follow (../shard/record-appends.ts). Each overlays the earlier ones, and the last has the record's
  * generation.
  */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES, RECORD_CHUNKS_MAX } from "../../../common/protocol/limits.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { CHUNK_ID_BYTES, CHUNK_MAX_BYTES, RECORD_CHUNKS_MAX } from "#common/protocol/limits.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { ExtentMap } from "./extent-map.ts";

@@ -14,7 +14,7 @@
  * generations of its first regions. These expose a record that is older or newer than the attributes.
  */
 
-import { FILE_ID_BYTES, type FileId } from "../../crypto/file-id.ts";
+import { FILE_ID_BYTES, type FileId } from "#client/crypto/file-id.ts";
 import { toOffset } from "../posix/offsets.ts";
 import { InodeFlag, type Name, type Offset } from "../posix/vfs.ts";
 

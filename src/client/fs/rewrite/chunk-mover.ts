@@ -2,8 +2,8 @@
  * Re-encrypts chunks: fetches and decrypts each, then uploads it under the newest key, which gives it a new id. Plaintext stays in this
  * process's memory.
  */
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { blockCount } from "../../crypto/chunk-seal.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { blockCount } from "#client/crypto/chunk-seal.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
 import type { ChunkTransfer } from "../shard/chunk-transfer.ts";
 import type { Pace } from "./pace.ts";

@@ -6,13 +6,13 @@
  * keeps its generation, and stays cached.
  */
 
-import type { FileId } from "../../crypto/file-id.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { COMMIT_TARGET_BYTES } from "../../../common/protocol/limits.ts";
-import type { Check, StoredRecord } from "../../../common/protocol/messages.ts";
-import { inodeKey, inodePrefix, isAttrKey, isRegionKey, prefixEnd, regionOfKey } from "../../../common/protocol/model/record-keys.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { carriedFileId, openRecord } from "#client/crypto/record-seal.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { COMMIT_TARGET_BYTES } from "#common/protocol/limits.ts";
+import type { Check, StoredRecord } from "#common/protocol/messages.ts";
+import { inodeKey, inodePrefix, isAttrKey, isRegionKey, prefixEnd, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import { type ChunkSource, decodeRegion, encodeRegion, type StoredMap } from "../records/composition.ts";
 import { ExtentMap } from "../records/extent-map.ts";
 import {

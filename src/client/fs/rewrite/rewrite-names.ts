@@ -1,10 +1,10 @@
 /** Re-encrypts directory entries. Each keeps its record key, which is a hash of its name under the first epoch's key. */
-import type { FileId } from "../../crypto/file-id.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
-import type { Check } from "../../../common/protocol/messages.ts";
-import { inodeKey, inodeOfKey } from "../../../common/protocol/model/record-keys.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { carriedFileId, openRecord } from "#client/crypto/record-seal.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import type { Check } from "#common/protocol/messages.ts";
+import { inodeKey, inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import type { PlainPut } from "../shard/change.ts";
 import { commitMoved, isOldRecord, type KeyedRecord, type RewriteTools } from "./rewrite-tools.ts";
 

@@ -5,10 +5,10 @@
  * (rewrite-names.ts). pace.ts limits the rate. It keeps no state: records of the newest epoch are skipped, so a new run resumes an
  * interrupted one.
  */
-import type { FileId } from "../../crypto/file-id.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { carriedFileId } from "../../crypto/record-seal.ts";
-import { inodeOfKey, isAttrKey, KEY_KIND_DENTRY, KEY_KIND_INODE, KEY_KIND_ORPHAN } from "../../../common/protocol/model/record-keys.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { carriedFileId } from "#client/crypto/record-seal.ts";
+import { inodeOfKey, isAttrKey, KEY_KIND_DENTRY, KEY_KIND_INODE, KEY_KIND_ORPHAN } from "#common/protocol/model/record-keys.ts";
 import { needsRewrite, rewriteInode } from "./rewrite-inode.ts";
 import { NameRewriter } from "./rewrite-names.ts";
 import { type KeyedRecord, pages, type RewriteTools } from "./rewrite-tools.ts";

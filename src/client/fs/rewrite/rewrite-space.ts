@@ -1,7 +1,7 @@
 /** Under a snapshot the old data stays, so a rewrite that cannot finish would only leave the namespace's users without space. */
-import type { FileId } from "../../crypto/file-id.ts";
-import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { isAttrKey, isRegionKey, KEY_KIND_INODE, KEY_KIND_ORPHAN } from "../../../common/protocol/model/record-keys.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { carriedFileId, openRecord } from "#client/crypto/record-seal.ts";
+import { isAttrKey, isRegionKey, KEY_KIND_INODE, KEY_KIND_ORPHAN } from "#common/protocol/model/record-keys.ts";
 import { decodeRegion } from "../records/composition.ts";
 import { isCorruption } from "./rewrite-inode.ts";
 import { isOldRecord, pages, type RewriteTools } from "./rewrite-tools.ts";

@@ -1,8 +1,8 @@
 /** The context and helpers that the parts of a rewrite share. rewrite-namespace.ts has the overview. */
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { epochOfRecord } from "../../crypto/record-seal.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { ResponseOf, StoredRecord } from "../../../common/protocol/messages.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { epochOfRecord } from "#client/crypto/record-seal.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Change, ChangeResult } from "../shard/change.ts";
 import type { NodeCalls } from "../shard/node-calls.ts";

@@ -1,5 +1,5 @@
 /** Acknowledged changes that go to the node as one delta (write-behind.ts). */
-import { COMMIT_TARGET_CHUNKS } from "../../../common/protocol/limits.ts";
+import { COMMIT_TARGET_CHUNKS } from "#common/protocol/limits.ts";
 import type { Change, UnsentChunk } from "./change.ts";
 import { BufferedChange, touchesContent } from "./changes.ts";
 import type { Origin } from "./origin.ts";

@@ -1,7 +1,7 @@
 /** The changes that the filesystem passes to a shard, and their results. */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import type { FileId } from "../../crypto/file-id.ts";
-import type { Bump, Check, ChunkReceipt, Counters } from "../../../common/protocol/messages.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import type { Bump, Check, ChunkReceipt, Counters } from "#common/protocol/messages.ts";
 import type { Offset } from "../posix/vfs.ts";
 import type { Origin } from "./origin.ts";
 

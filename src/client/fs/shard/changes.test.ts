@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import type { Bump, Check } from "../../../common/protocol/messages.ts";
-import { dentryKey, dentryPrefix, inodeKey, inodePrefix, regionKey, regionPrefix } from "../../../common/protocol/model/record-keys.ts";
+import type { Bump, Check } from "#common/protocol/messages.ts";
+import { dentryKey, dentryPrefix, inodeKey, inodePrefix, regionKey, regionPrefix } from "#common/protocol/model/record-keys.ts";
 import type { Change, PlainPut } from "./change.ts";
 import { BufferedChange } from "./changes.ts";
 

@@ -4,10 +4,10 @@
  *
  * A check is kept only if no earlier change touched its record. The others were already evaluated against the batch.
  */
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { COMMIT_ITEMS_MAX } from "../../../common/protocol/limits.ts";
-import type { Bump, Check } from "../../../common/protocol/messages.ts";
-import { inodeOfKey, isAttrKey, isInodePrefix, isRegionKey, KEY_KIND_DENTRY } from "../../../common/protocol/model/record-keys.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { COMMIT_ITEMS_MAX } from "#common/protocol/limits.ts";
+import type { Bump, Check } from "#common/protocol/messages.ts";
+import { inodeOfKey, isAttrKey, isInodePrefix, isRegionKey, KEY_KIND_DENTRY } from "#common/protocol/model/record-keys.ts";
 import { type Change, emptyChange, type PlainPut } from "./change.ts";
 
 const NONE: never[] = [];

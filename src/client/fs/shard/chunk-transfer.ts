@@ -1,6 +1,6 @@
 /** The interface to the chunk workers (src/client/transfer). Data passes through cells of the arena. */
-import type { ChunkKeyName, ChunkRef } from "../../crypto/chunk-seal.ts";
-import type { ChunkReceipt } from "../../../common/protocol/messages.ts";
+import type { ChunkKeyName, ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { ChunkReceipt } from "#common/protocol/messages.ts";
 
 /** "owner": the tenant's owner has refused a receipt for the chunk, so no other chunk server may take it. */
 export type UploadTarget = "any" | "owner";

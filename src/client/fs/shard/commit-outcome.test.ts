@@ -1,14 +1,14 @@
 /** A delta whose first response is lost, against a real node. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { until } from "../../../../test/support/deadline.ts";
-import { makeDelta } from "../../../node/metadata/testing/deltas.ts";
-import { changeLimits } from "../../../node/space/limits.ts";
-import { TestNode } from "../../../node/testing/node.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { Delta } from "../../../common/protocol/messages.ts";
-import { inodeKey } from "../../../common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { Delta } from "#common/protocol/messages.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { changeLimits } from "#node/space/limits.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 import { commitWithOutcome } from "./commit-outcome.ts";
 import type { NodeCalls } from "./node-calls.ts";
 

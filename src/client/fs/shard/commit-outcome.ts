@@ -5,10 +5,10 @@
  *   the node refuses before it looks at the id   as when the first copy has used up the quota. A probe asks for the id alone.
  *   the node has forgotten the session           the delta's checks fail because of its own first copy. Its ciphertext in a record proves that.
  */
-import { NodeError, TransportError, UnsupportedError } from "../../../common/protocol/errors.ts";
-import { INO_MAX } from "../../../common/protocol/limits.ts";
-import type { CommitResult, Delta, RequestOf } from "../../../common/protocol/messages.ts";
-import { inodeKey, isRegionKey } from "../../../common/protocol/model/record-keys.ts";
+import { NodeError, TransportError, UnsupportedError } from "#common/protocol/errors.ts";
+import { INO_MAX } from "#common/protocol/limits.ts";
+import type { CommitResult, Delta, RequestOf } from "#common/protocol/messages.ts";
+import { inodeKey, isRegionKey } from "#common/protocol/model/record-keys.ts";
 import { FsError } from "../posix/errno.ts";
 import type { NodeCalls } from "./node-calls.ts";
 

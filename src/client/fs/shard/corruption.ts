@@ -3,12 +3,12 @@
  * entry with a corrupt name is listed under a placeholder name, so that it can be removed. A directory with corrupt attributes gets
  * placeholder attributes, so that its entries stay reachable.
  */
-import type { FileId } from "../../crypto/file-id.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import type { Logger } from "../../../common/log.ts";
-import { readU32 } from "../../../common/protocol/codec/big-endian.ts";
-import { INO_MAX } from "../../../common/protocol/limits.ts";
-import { NAME_HASH_BYTES } from "../../../common/protocol/model/record-keys.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import type { Logger } from "#common/log.ts";
+import { readU32 } from "#common/protocol/codec/big-endian.ts";
+import { INO_MAX } from "#common/protocol/limits.ts";
+import { NAME_HASH_BYTES } from "#common/protocol/model/record-keys.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { FileType, type InodeAttributes, NO_NAMES, NO_REGIONS, RecordFormatError } from "../records/inode-record.ts";

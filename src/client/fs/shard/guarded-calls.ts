@@ -1,8 +1,8 @@
 /** Wraps a mount's requests to the node, and fails them at once after key destruction or a long outage. */
-import type { ChunkKeyName, ChunkRef } from "../../crypto/chunk-seal.ts";
-import { NodeError, TransportError } from "../../../common/protocol/errors.ts";
-import type { ChunkReceipt, OpName, RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import type { ClientRequestOp } from "../../../common/transport/rpc-client/node-client-options.ts";
+import type { ChunkKeyName, ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import type { ChunkReceipt, OpName, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-options.ts";
 import { FsError } from "../posix/errno.ts";
 import type { ChunkTransfer, ContentTransfer, UploadedChunk, UploadTarget } from "./chunk-transfer.ts";
 import { type CommitWatch, commitWithOutcome } from "./commit-outcome.ts";

@@ -1,5 +1,5 @@
 /** Allocates inode numbers from ranges that the node grants, so that a create needs no round trip for its number. */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 
 /** Numbers per grant. The next grant is requested when half are used. */
 const GRANT_COUNT = 8_192;

@@ -1,8 +1,8 @@
 /** Decrypted records, and the order of a directory's entries. */
-import type { FileId } from "../../crypto/file-id.ts";
-import { readU32 } from "../../../common/protocol/codec/big-endian.ts";
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import type { Counters } from "../../../common/protocol/messages.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { readU32 } from "#common/protocol/codec/big-endian.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import type { Counters } from "#common/protocol/messages.ts";
 import type { Name } from "../posix/vfs.ts";
 import type { StoredMap } from "../records/composition.ts";
 import type { InodeAttributes } from "../records/inode-record.ts";

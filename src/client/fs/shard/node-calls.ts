@@ -1,8 +1,8 @@
 /** The filesystem's interface to the node connection, and the mapping of its failures to errno values. */
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { NodeError, TransportError } from "../../../common/protocol/errors.ts";
-import type { RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import type { ClientRequestOp } from "../../../common/transport/rpc-client/node-client-options.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-options.ts";
 import { FsError } from "../posix/errno.ts";
 import { RecordFormatError } from "../records/inode-record.ts";
 import type { StagedTree } from "./staged-tree.ts";

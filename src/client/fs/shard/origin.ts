@@ -1,5 +1,5 @@
 /** The state and path of an inode before a batch first touched it. A rebase needs them, and the node may no longer have them by then. */
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { Name } from "../posix/vfs.ts";
 import type { InodeAttributes } from "../records/inode-record.ts";
 

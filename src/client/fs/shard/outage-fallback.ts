@@ -1,6 +1,6 @@
 /** Falls back to expired cached state while no node is reachable. */
 
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Outage } from "./node-calls.ts";
 

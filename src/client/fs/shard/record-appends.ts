@@ -3,12 +3,12 @@
  * write them six times. So such a file's region record is encrypted as a chain (client/crypto/record-seal.ts), and later commits append only their
  * patch.
  */
-import { GenerationCache } from "../../crypto/generation-cache.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { type ChainEnd, PIECE_OVERHEAD_BYTES, sealPiece } from "../../crypto/record-seal.ts";
-import { APPENDED_RECORD_MAX_BYTES } from "../../../common/protocol/limits.ts";
-import type { Check, Put } from "../../../common/protocol/messages.ts";
-import { inodeOfKey, regionOfKey } from "../../../common/protocol/model/record-keys.ts";
+import { GenerationCache } from "#client/crypto/generation-cache.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { type ChainEnd, PIECE_OVERHEAD_BYTES, sealPiece } from "#client/crypto/record-seal.ts";
+import { APPENDED_RECORD_MAX_BYTES } from "#common/protocol/limits.ts";
+import type { Check, Put } from "#common/protocol/messages.ts";
+import { inodeOfKey, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import type { PlainPut, RegionPatch } from "./change.ts";
 
 /** Cached chains, about 200 bytes each; up to twice as many are held. Any other file's next commit sends its whole record. */

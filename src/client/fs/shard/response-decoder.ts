@@ -1,8 +1,8 @@
 /** Decrypts the records in a node's responses, checks their consistency, and substitutes placeholders for corrupt ones. */
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import type { InodeBundle, StoredRecord } from "../../../common/protocol/messages.ts";
-import { dentryKey, inodeKey, regionKey, regionOfKey } from "../../../common/protocol/model/record-keys.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { carriedFileId, openRecord } from "#client/crypto/record-seal.ts";
+import type { InodeBundle, StoredRecord } from "#common/protocol/messages.ts";
+import { dentryKey, inodeKey, regionKey, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import type { FsError } from "../posix/errno.ts";
 import { decodeRegion } from "../records/composition.ts";
 import { ExtentMap } from "../records/extent-map.ts";

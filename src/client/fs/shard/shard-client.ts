@@ -12,15 +12,15 @@
  * A read first flushes any buffered change that would affect its result. commit() offers a change to the write-behind queue. If the queue
  * declines it, commit() flushes the queue and sends the change as its own delta.
  */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import type { FileId } from "../../crypto/file-id.ts";
-import { nameHash, xattrNameHash } from "../../crypto/name-hash.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { openRecord, sealRecord } from "../../crypto/record-seal.ts";
-import type { Logger } from "../../../common/log.ts";
-import { NodeError, type NodeErrorCode, UnsupportedError } from "../../../common/protocol/errors.ts";
-import { CHUNK_RELEASE_MAX } from "../../../common/protocol/limits.ts";
-import type { Check, Counters, Delta, InodeWant, RequestOf, ResponseOf, StoredRecord } from "../../../common/protocol/messages.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { nameHash, xattrNameHash } from "#client/crypto/name-hash.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { openRecord, sealRecord } from "#client/crypto/record-seal.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError, type NodeErrorCode, UnsupportedError } from "#common/protocol/errors.ts";
+import { CHUNK_RELEASE_MAX } from "#common/protocol/limits.ts";
+import type { Check, Counters, Delta, InodeWant, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
 import {
   dentryKey,
   inodeKey,
@@ -30,9 +30,9 @@ import {
   regionPrefix,
   xattrKey,
   xattrPrefix,
-} from "../../../common/protocol/model/record-keys.ts";
-import { serializedInos } from "../../../common/protocol/model/touched-inos.ts";
-import type { ClientRequestOp } from "../../../common/transport/rpc-client/node-client-options.ts";
+} from "#common/protocol/model/record-keys.ts";
+import { serializedInos } from "#common/protocol/model/touched-inos.ts";
+import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-options.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeRegion } from "../records/composition.ts";

@@ -5,8 +5,8 @@
  * A result of null only means that a request is needed: for a directory's attributes, an absent name, an inode that is not staged, or a
  * dataset of an earlier release.
  */
-import type { StagedFile } from "../../cache/disk/staging-disk.ts";
-import type { StoredRecord } from "../../../common/protocol/messages.ts";
+import type { StagedFile } from "#client/cache/disk/staging-disk.ts";
+import type { StoredRecord } from "#common/protocol/messages.ts";
 import type { Name } from "../posix/vfs.ts";
 import type { LoadedDentry, LoadedInode } from "./loaded.ts";
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { Delta } from "../../../common/protocol/messages.ts";
-import { dentryKey, inodeKey } from "../../../common/protocol/model/record-keys.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { Delta } from "#common/protocol/messages.ts";
+import { dentryKey, inodeKey } from "#common/protocol/model/record-keys.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Change } from "./change.ts";
 import { WriteBehind } from "./write-behind.ts";

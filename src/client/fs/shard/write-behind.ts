@@ -13,12 +13,12 @@
  * provisional, so the checks of a later batch that builds on it fail, and that batch is rebased too.
  */
 
-import { pushAll } from "../../../common/arrays.ts";
-import { NodeError, type NodeErrorCode } from "../../../common/protocol/errors.ts";
-import { COMMIT_TARGET_CHUNKS } from "../../../common/protocol/limits.ts";
-import type { Check, Counters, Delta } from "../../../common/protocol/messages.ts";
-import { bumped } from "../../../common/protocol/model/counters.ts";
-import { inodeKey } from "../../../common/protocol/model/record-keys.ts";
+import { pushAll } from "#common/arrays.ts";
+import { NodeError, type NodeErrorCode } from "#common/protocol/errors.ts";
+import { COMMIT_TARGET_CHUNKS } from "#common/protocol/limits.ts";
+import type { Check, Counters, Delta } from "#common/protocol/messages.ts";
+import { bumped } from "#common/protocol/model/counters.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
 import { FsError } from "../posix/errno.ts";
 import { Batch, type EarlierDelta } from "./batch.ts";
 import type { BatchRebaser } from "./batch-rebaser.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { UnsupportedError } from "../../../common/protocol/errors.ts";
-import { FEATURES } from "../../../common/protocol/features.ts";
+import { UnsupportedError } from "#common/protocol/errors.ts";
+import { FEATURES } from "#common/protocol/features.ts";
 import type { NodeCalls } from "./node-calls.ts";
 import { WriteQueue } from "./write-queue.ts";
 

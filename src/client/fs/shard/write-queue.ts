@@ -11,8 +11,8 @@
  * A flush gets its turn and the file's state in one request (../write/flush-turn.ts).
  */
 
-import { jitteredBackoffMs } from "../../../common/async/backoff.ts";
-import { UnsupportedError } from "../../../common/protocol/errors.ts";
+import { jitteredBackoffMs } from "#common/async/backoff.ts";
+import { UnsupportedError } from "#common/protocol/errors.ts";
 import { FsError } from "../posix/errno.ts";
 import { type NodeCalls, toFsError } from "./node-calls.ts";
 

@@ -1,5 +1,5 @@
 /** How two inodes of one type differ. Access and change times do not count, nor does a directory's mtime, which follows its entries. */
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import { FileType } from "../records/inode-record.ts";
 import { isDevice } from "../records/spare-fields.ts";
 import { XattrDigest } from "../records/xattr-sum.ts";

@@ -1,6 +1,6 @@
 /** One side of a comparison: a tree of a namespace or snapshot, read from its records without leases or a cache. */
-import type { FileId } from "../../crypto/file-id.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import { type Name, RESERVED_NAME } from "../posix/vfs.ts";
 import { FileType, type InodeAttributes } from "../records/inode-record.ts";
 import type { LoadedEntry } from "../shard/loaded.ts";

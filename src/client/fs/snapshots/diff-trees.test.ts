@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { caller, ROOT, TestFilesystem } from "../../assembly/testing/filesystem.ts";
-import { TestNode } from "../../../node/testing/node.ts";
+import { caller, ROOT, TestFilesystem } from "#client/assembly/testing/filesystem.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { FsError } from "../posix/errno.ts";
 import { OpenFlag, RenameFlag } from "../posix/vfs.ts";
 import { FileType } from "../records/inode-record.ts";

@@ -6,9 +6,9 @@
  * because the kernel may still cache pages under it. Backup tools compare inode numbers, though. So the index derives from the name, and a
  * later snapshot of that name shows applications the numbers of the deleted one, while the kernel knows it by its own index.
  */
-import { NAMESPACES_MAX } from "../../../common/protocol/limits.ts";
-import type { SnapshotInfo } from "../../../common/protocol/messages.ts";
-import { namespaceOf, parseSnapshotAddress, snapshotAddress } from "../../../common/protocol/model/snapshots.ts";
+import { NAMESPACES_MAX } from "#common/protocol/limits.ts";
+import type { SnapshotInfo } from "#common/protocol/messages.ts";
+import { namespaceOf, parseSnapshotAddress, snapshotAddress } from "#common/protocol/model/snapshots.ts";
 import { NAMESPACE_SPAN } from "../inodes/namespace.ts";
 import { FsError, isStale } from "../posix/errno.ts";
 import type { Attr, Name } from "../posix/vfs.ts";

@@ -2,8 +2,8 @@
  * The node, as the cache of a snapshot sees it. The node grants no leases on a snapshot, and none is needed, because nothing changes. This
  * presents every response as leased for ever, so the cache needs no rules of its own for snapshots.
  */
-import type { InodeBundle, RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import type { ClientRequestOp } from "../../../common/transport/rpc-client/node-client-options.ts";
+import type { InodeBundle, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-options.ts";
 import { FsError } from "../posix/errno.ts";
 import type { NodeCalls, Outage } from "../shard/node-calls.ts";
 import type { StagedTree } from "../shard/staged-tree.ts";

@@ -2,8 +2,8 @@
  * On an immutable mount the kernel sends no OPEN or OPENDIR, so reads arrive without a handle. This keeps handles for the files and
  * directories that were read last, because read-ahead and a listing's position need state between requests.
  */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import type { DiskRange } from "../../../common/process/disk-range.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { DiskRange } from "#common/process/disk-range.ts";
 import { after, type HandleId, type Offset, OpenFlag, type ReadResult } from "../posix/vfs.ts";
 import { readOnce } from "../read/small-files.ts";
 import type { DirectoryHandle, FileHandle } from "../volume.ts";

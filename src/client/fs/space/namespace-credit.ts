@@ -2,8 +2,8 @@
  * The mount's credit against one namespace's quota. The node charges a namespace when a commit arrives, not at the upload, so written
  * bytes stay owed until their file's delta has left the write-behind batches.
  */
-import { NodeError, UnsupportedError } from "../../../common/protocol/errors.ts";
-import { KIB } from "../../../common/protocol/limits.ts";
+import { NodeError, UnsupportedError } from "#common/protocol/errors.ts";
+import { KIB } from "#common/protocol/limits.ts";
 import type { NodeCalls } from "../shard/node-calls.ts";
 import type { ShardClient } from "../shard/shard-client.ts";
 import { type Owed, SpaceCredit } from "./space-credit.ts";

@@ -2,7 +2,7 @@
  * Space that fallocate(2) has reserved: unwritten file ranges, and an upper bound on their size at the node. It is part of the mount's
  * credit (space-credit.ts), so unwritten reservations end with the mount.
  */
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { DirtyState } from "../inodes/dirty-state.ts";
 import type { Offset } from "../posix/vfs.ts";
 

@@ -5,8 +5,8 @@
  * The local figure never exceeds the node's: all data that leaves the buffers counts as used, even if it was discarded. Each request
  * restates the mount's need, which corrects the difference.
  */
-import { MIB } from "../../../common/protocol/limits.ts";
-import type { ResponseOf } from "../../../common/protocol/messages.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
 import { FsError } from "../posix/errno.ts";
 import { toFsError } from "../shard/node-calls.ts";
 

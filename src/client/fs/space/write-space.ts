@@ -2,7 +2,7 @@
  * Accounts for the node space that a mount's accepted writes and reservations will need, and obtains credit for it: the tenant's
  * (space-credit.ts) and each namespace's (namespace-credit.ts).
  */
-import { BLOCK_BYTES, KIB, TAG_BYTES } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES, KIB, TAG_BYTES } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FsError } from "../posix/errno.ts";

@@ -2,8 +2,8 @@
  * trash_days is an option of each mount. A namespace's root records the largest value, so that the commands that delete without a mount
  * keep files as long.
  */
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
-import { POLICY_RANGES } from "../../../common/protocol/model/policy.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { POLICY_RANGES } from "#common/protocol/model/policy.ts";
 import { loadXattrs, setXattr } from "../inodes/attributes.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 

@@ -6,9 +6,10 @@
  * - A day appears flat: it shows the entries of its groups and buckets (trash-layout.ts). Only root's mount shows other users' entries.
  * - The owners and permissions of the entries cannot change, because they decide who may restore them.
  */
-import { withTimeout } from "../../../common/async/timeout.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { firstAfter } from "../names/directory-reader.ts";

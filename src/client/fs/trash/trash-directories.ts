@@ -1,5 +1,5 @@
 /** Finds, reads and removes the directories of the trash (trash-layout.ts). */
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { MUST_YIELD } from "../inodes/lease-recall.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";

@@ -1,6 +1,6 @@
 /** Deletes expired entries. Every mount with a trash runs this, by the retention that each entry got at its deletion. */
 
-import { maxOf } from "../../../common/arrays.ts";
+import { maxOf } from "#common/arrays.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { Tree } from "../names/tree.ts";
 import { FsError } from "../posix/errno.ts";

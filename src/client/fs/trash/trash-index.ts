@@ -4,7 +4,7 @@
  *
  * A search for one path reads only the buckets of the directories on that path and below it.
  */
-import { INO_MAX, ROOT_INO } from "../../../common/protocol/limits.ts";
+import { INO_MAX, ROOT_INO } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { isStale } from "../posix/errno.ts";

@@ -1,7 +1,7 @@
 /** Finds or creates the directory that takes a new entry of the trash (trash-layout.ts). */
 
-import type { Logger } from "../../../common/log.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import type { Logger } from "#common/log.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { Tree } from "../names/tree.ts";

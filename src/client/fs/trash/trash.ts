@@ -12,8 +12,8 @@
  * for lack of space, the deletion still succeeds, and is logged. Deleting in the trash is final.
  */
 
-import type { Logger } from "../../../common/log.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import type { Logger } from "#common/log.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
 import { loadXattrs } from "../inodes/attributes.ts";
 import { requireMayRemove } from "../inodes/flags.ts";
 import type { Inode } from "../inodes/inode.ts";

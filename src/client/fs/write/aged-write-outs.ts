@@ -1,5 +1,5 @@
 /** Commits dirty data in the background once it is some seconds old. */
-import type { Logger } from "../../../common/log.ts";
+import type { Logger } from "#common/log.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FsError, isStale } from "../posix/errno.ts";

@@ -5,9 +5,9 @@
  * With POSIX order an append holds the whole file, so only a close-to-open mount or an expired lease can move it.
  */
 
-import { withTimeout } from "../../../common/async/timeout.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { KIB } from "../../../common/protocol/limits.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { KIB } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { addOffset, distance, maxOffset } from "../posix/offsets.ts";

@@ -2,9 +2,9 @@
  * Keeps a region's extents few enough for one record, by rewriting its fragmented parts as contiguous runs. It runs within a write-out,
  * before the delta is built, so readers always see the same bytes.
  */
-import { pushAll } from "../../../common/arrays.ts";
-import { TransportError } from "../../../common/protocol/errors.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { pushAll } from "#common/arrays.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { DirtyLayer } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { Segment, type Source } from "../inodes/segment.ts";

@@ -10,12 +10,12 @@
  *   appends.ts                         O_APPEND across mounts
  */
 
-import { Ticker } from "../../../common/async/ticker.ts";
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import type { Logger } from "../../../common/log.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { violated } from "../../../common/metrics/invariants.ts";
-import { type ByteRange, rangeAt, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { Ticker } from "#common/async/ticker.ts";
+import type { Logger } from "#common/log.ts";
+import { violated } from "#common/metrics/invariants.ts";
+import { type ByteRange, rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import type { FileContent } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";

@@ -2,11 +2,11 @@
 import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import { LocalMount, type OpenFile } from "../../../../test/support/mount/local-mount.ts";
-import { nodeCounts } from "../../../node/monitoring/health/node-counts.ts";
-import { TestNode } from "../../../node/testing/node.ts";
-import { UnsupportedError } from "../../../common/protocol/errors.ts";
-import { FEATURES } from "../../../common/protocol/features.ts";
+import { UnsupportedError } from "#common/protocol/errors.ts";
+import { FEATURES } from "#common/protocol/features.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { LocalMount, type OpenFile } from "#test/support/mount/local-mount.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 
 const TIMEOUT_MS = 60_000;

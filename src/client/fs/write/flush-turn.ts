@@ -2,7 +2,7 @@
  * Flushes of one file on several mounts take turns, because each replaces the file's attributes record. The turn arrives with the current
  * attributes and regions, so a flush of one delta holds the other mounts off for one round trip.
  */
-import { GET_KEYS_MAX } from "../../../common/protocol/limits.ts";
+import { GET_KEYS_MAX } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { REGIONS_PER_RESPONSE } from "../read/regions.ts";

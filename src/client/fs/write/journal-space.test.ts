@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { CHUNK_MAX_BYTES, MIB } from "../../../common/protocol/limits.ts";
+import { CHUNK_MAX_BYTES, MIB } from "#common/protocol/limits.ts";
 import { Inode } from "../inodes/inode.ts";
 import { CrashJournal, journalBytes } from "../journal/journal.ts";
 import { JournalSpace } from "./journal-space.ts";

@@ -1,5 +1,5 @@
 /** Frees journal space for writers by writing out the files and batches that hold the oldest entries. */
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { STREAM_AFTER_BYTES } from "../inodes/file-content.ts";
 import { Inode } from "../inodes/inode.ts";
 import type { CrashJournal } from "../journal/journal.ts";

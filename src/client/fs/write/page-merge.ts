@@ -2,7 +2,7 @@
  * Three-way merge of pages that were written through a shared mapping. Where another mount has changed a page since the kernel cached it, only the bytes
  * that differ from the page's base (../inodes/page-bases.ts) are this mount's. All others take the stored value.
  */
-import { CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { DirtyLayer, MergedRange } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { Base } from "../inodes/page-bases.ts";

@@ -1,7 +1,7 @@
 /** A receipt holds nothing, so a segment keeps its plaintext until the owner has accepted it. */
 import { expect, test } from "bun:test";
-import { ARENA_MIN_BYTES, BlockArena } from "../../cache/memory/block-arena.ts";
-import { TransportError } from "../../../common/protocol/errors.ts";
+import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
+import { TransportError } from "#common/protocol/errors.ts";
 import { Segment } from "../inodes/segment.ts";
 import { BlockFetcher } from "../read/fetch.ts";
 import type { ContentTransfer } from "../shard/chunk-transfer.ts";

@@ -7,7 +7,7 @@
  *
  * An upload to the owner skips the second state. A receipt reaches the owner in a commit (write-out-chunks.ts), or through hold().
  */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { Segment, SegmentReceipt } from "../inodes/segment.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
 import type { ContentTransfer, UploadTarget } from "../shard/chunk-transfer.ts";

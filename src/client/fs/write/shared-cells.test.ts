@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { ARENA_MIN_BYTES, BlockArena } from "../../cache/memory/block-arena.ts";
+import { ARENA_MIN_BYTES, BlockArena } from "#client/cache/memory/block-arena.ts";
 import { FileContent } from "../inodes/file-content.ts";
 import { BlockFetcher } from "../read/fetch.ts";
 import { WriteBuffer } from "./write-buffer.ts";

@@ -2,8 +2,8 @@
  * Moves small segments into shared cells when there are many, or write buffers run short. Even a tiny segment takes a 64 KiB cell, so a few
  * thousand files with one buffered line each would fill the buffers and force a flush on every write.
  */
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { Segment } from "../inodes/segment.ts";
 
 /** A write to a segment in a shared cell copies it out again: this bounds the copy. */

@@ -2,7 +2,7 @@
  * A segment that a record references before the owner holds its chunk (../shard/write-behind.ts). So close() need not wait for the node's
  * disk, or for the owner's response to a receipt.
  */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { Segment } from "../inodes/segment.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
 import type { UnsentChunk } from "../shard/change.ts";

@@ -2,10 +2,10 @@
  * The part of L1 that holds written bytes. A write stays in its segment until close, fsync, a timeout or memory pressure starts a
  * write-out. Once the owner holds a segment's chunk, its cells become cached blocks. One per mount.
  */
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
-import { digestOf } from "../../../common/protocol/model/chunk-ids.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { digestOf } from "#common/protocol/model/chunk-ids.ts";
 import { Segment } from "../inodes/segment.ts";
 import type { BlockFetcher } from "../read/fetch.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";

@@ -5,7 +5,7 @@
  *   in the commit     the receipts of a stream, and of a delta that cannot be buffered. The journal keeps their writes until the response
  *   before the delta  all others, with their receipts in one request
  */
-import { RECEIPTS_MAX } from "../../../common/protocol/limits.ts";
+import { RECEIPTS_MAX } from "#common/protocol/limits.ts";
 import type { DirtyLayer } from "../inodes/file-content.ts";
 import type { Segment } from "../inodes/segment.ts";
 import type { SpaceCredit } from "../space/space-credit.ts";

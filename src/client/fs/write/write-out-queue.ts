@@ -1,6 +1,6 @@
 /** Flushes many files a few at a time. Each running write-out holds its records in memory, so thousands at once take gigabytes. */
-import { forEachConcurrently } from "../../../common/async/concurrently.ts";
-import { TransportError } from "../../../common/protocol/errors.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
+import { TransportError } from "#common/protocol/errors.ts";
 import type { Inode } from "../inodes/inode.ts";
 
 /** Enough to hide the round trips to the node. */

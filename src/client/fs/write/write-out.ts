@@ -2,9 +2,9 @@
  * Write-out: uploads a file's dirty bytes as chunks, or inlines a few of them, and commits the extents and attributes that make them
  * visible. That takes one delta, unless it touches hundreds of regions.
  */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import { COMMIT_TARGET_BYTES, COMMIT_TARGET_CHUNKS } from "../../../common/protocol/limits.ts";
-import { regionKey } from "../../../common/protocol/model/record-keys.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { COMMIT_TARGET_BYTES, COMMIT_TARGET_CHUNKS } from "#common/protocol/limits.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
 import { type DirtyLayer, visitLayers } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
 import { inodePut, unchanged } from "../inodes/inode-change.ts";

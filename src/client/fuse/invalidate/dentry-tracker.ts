@@ -5,9 +5,10 @@
  *   enter    a call that changes a directory holds its kernel lock until the reply, which blocks expiry
  *   yieldTo  breaks the deadlock when that call waits for another mount, which in turn waits for the expiry
  */
-import { withTimeout } from "../../../common/async/timeout.ts";
-import { type Name, UNSEEN_PID } from "../../fs/posix/vfs.ts";
-import { requestNowMs } from "../../../common/process/request-clock.ts";
+
+import { type Name, UNSEEN_PID } from "#client/fs/posix/vfs.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { requestNowMs } from "#common/process/request-clock.ts";
 import type { ImmutableCache } from "./immutable-cache.ts";
 
 /** Dentries tracked in one generation (about 80 bytes each). Further dentries are not cached. */

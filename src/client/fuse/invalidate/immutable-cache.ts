@@ -3,7 +3,7 @@
  * of its own. Dropping the root's dentries frees every unused inode with its pages. Inodes in use are unknown here, because the kernel
  * sends no OPEN, so the wipe then invalidates every number that the kernel may have.
  */
-import { type KernelCache, type Name, NO_HANDLE, RESERVED_NAME, type Vfs } from "../../fs/posix/vfs.ts";
+import { type KernelCache, type Name, NO_HANDLE, RESERVED_NAME, type Vfs } from "#client/fs/posix/vfs.ts";
 import { KnownInodes } from "../wire/known-inodes.ts";
 
 /** About 34 years, which the kernel can add to its clock without overflow. */

@@ -2,10 +2,11 @@
  * Invalidates attributes and pages, by the rule of locked-pages.ts. The kernel locks a page before we see its request, so a thread can still
  * run into one, and nothing interrupts it there. Another thread then takes over its work.
  */
-import { pageBytes } from "../../../../ffi/libc/libc.ts";
-import { FILE_MAX_BYTES } from "../../fs/posix/offsets.ts";
-import type { Offset } from "../../fs/posix/vfs.ts";
-import type { Logger } from "../../../common/log.ts";
+
+import { FILE_MAX_BYTES } from "#client/fs/posix/offsets.ts";
+import type { Offset } from "#client/fs/posix/vfs.ts";
+import type { Logger } from "#common/log.ts";
+import { pageBytes } from "#ffi/libc/libc.ts";
 import { type NodeIdTable, swapRoot } from "../wire/node-ids.ts";
 import { LockedPages, type PageSpan } from "./locked-pages.ts";
 import { putInvalidateInode, putSize } from "./notifications.ts";

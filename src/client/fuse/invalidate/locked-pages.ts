@@ -11,7 +11,7 @@
  *
  * One wait is bounded by a timeout instead: that of a READ for its own mount's appends (client/fs/write/appends.ts).
  */
-import type { Offset } from "../../fs/posix/vfs.ts";
+import type { Offset } from "#client/fs/posix/vfs.ts";
 
 /** Bytes [start, end) of a file. */
 export interface PageSpan {

@@ -1,3 +1,5 @@
+import { Errno } from "#client/fs/posix/errno.ts";
+import type { Name, Offset } from "#client/fs/posix/vfs.ts";
 import {
   FUSE_EXPIRE_ONLY,
   FUSE_NOTIFY_INVAL_ENTRY,
@@ -8,9 +10,7 @@ import {
   fuse_notify_inval_inode_out,
   fuse_notify_store_out,
   fuse_out_header,
-} from "../../../../ffi/libfuse3/kernel.ts";
-import { Errno } from "../../fs/posix/errno.ts";
-import type { Name, Offset } from "../../fs/posix/vfs.ts";
+} from "#ffi/libfuse3/kernel.ts";
 import { putU64 } from "../wire/attributes.ts";
 import { generationBits } from "../wire/node-ids.ts";
 

@@ -1,10 +1,10 @@
 /** A Worker that writes notifications (notifier-worker.ts), and its queue. */
 
 import { readFileSync } from "node:fs";
-import { addresses } from "../../../../ffi/libc/libc.ts";
-import { withTimeout } from "../../../common/async/timeout.ts";
-import type { Logger } from "../../../common/log.ts";
-import { workerUrl } from "../../../common/worker-url.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { workerUrl } from "#common/worker-url.ts";
+import { addresses } from "#ffi/libc/libc.ts";
 import type { PageSpan } from "./locked-pages.ts";
 import { MAX_NOTIFICATION_BYTES } from "./notifications.ts";
 import type { NotifierRequest, NotifierResponse, Progress } from "./notifier-worker.ts";

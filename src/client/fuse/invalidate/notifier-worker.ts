@@ -4,7 +4,7 @@
  */
 import { CFunction, type Pointer, ptr } from "bun:ffi";
 import { readlinkSync } from "node:fs";
-import { FUSE_NOTIFY_STORE, fuse_out_header } from "../../../../ffi/libfuse3/kernel.ts";
+import { FUSE_NOTIFY_STORE, fuse_out_header } from "#ffi/libfuse3/kernel.ts";
 
 /** Words that both threads use during a batch. */
 export interface Progress {

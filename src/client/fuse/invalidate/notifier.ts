@@ -6,10 +6,10 @@
  * invalidate an inode.
  */
 
-import { addOffset, FILE_MAX_BYTES } from "../../fs/posix/offsets.ts";
-import type { Attr, KernelCache, Name, Offset } from "../../fs/posix/vfs.ts";
-import type { Logger } from "../../../common/log.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { addOffset, FILE_MAX_BYTES } from "#client/fs/posix/offsets.ts";
+import type { Attr, KernelCache, Name, Offset } from "#client/fs/posix/vfs.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { Logger } from "#common/log.ts";
 import { type NodeIdTable, swapRoot } from "../wire/node-ids.ts";
 import type { RequestReader } from "../wire/requests.ts";
 import { KernelNames } from "./dentry-tracker.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { Attr, Offset } from "../../fs/posix/vfs.ts";
+import type { Attr, Offset } from "#client/fs/posix/vfs.ts";
 import { PageCache } from "./page-cache.ts";
 
 const INO = 7;

@@ -9,10 +9,10 @@
  * 4. From when such a write is buffered until its reply, the writeback of a mapped page skips the written range, where the page has older
  *    bytes. Before 6.6 the kernel does not write dirty pages back first, and later a mapping can dirty them again.
  */
-import { addOffset, distance } from "../../fs/posix/offsets.ts";
-import { type Attr, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
-import { FileType } from "../../fs/records/inode-record.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { addOffset, distance } from "#client/fs/posix/offsets.ts";
+import { type Attr, type HandleId, type Offset, OpenFlag } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 
 export interface PageCacheSettings {
   readonly writebackCache: boolean;

@@ -6,14 +6,8 @@
  * - It was never open on this connection. A writer past the page cache (Opened.isSerial) does not count: it leaves no pages.
  * - The kernel has evicted it, and could keep its pages anyway. A FORGET can arrive late, so it is no proof that there are none.
  */
-import { write } from "../../../../ffi/libc/libc.ts";
-import {
-  FUSE_FORGET,
-  fuse_batch_forget_in,
-  fuse_forget_one,
-  fuse_notify_store_out,
-  fuse_out_header,
-} from "../../../../ffi/libfuse3/kernel.ts";
+import { write } from "#ffi/libc/libc.ts";
+import { FUSE_FORGET, fuse_batch_forget_in, fuse_forget_one, fuse_notify_store_out, fuse_out_header } from "#ffi/libfuse3/kernel.ts";
 import { BODY, type RequestReader } from "../wire/requests.ts";
 import { putStore } from "./notifications.ts";
 

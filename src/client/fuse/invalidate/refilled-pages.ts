@@ -3,8 +3,8 @@
  * READ brings the old bytes back, and they would outlast the write. This finds such pages, so that the write's reply can wait for their
  * invalidation. The kernel runs one cached write of a file at a time, so only reads since the previous one matter.
  */
-import { addOffset, maxOffset } from "../../fs/posix/offsets.ts";
-import type { Offset } from "../../fs/posix/vfs.ts";
+import { addOffset, maxOffset } from "#client/fs/posix/offsets.ts";
+import type { Offset } from "#client/fs/posix/vfs.ts";
 
 /** Recently invalidated files that are remembered. A write's request follows its copy within milliseconds. */
 const FILES_MAX = 4_096;

@@ -1,8 +1,9 @@
 /** The mount's handle on its lister (lister.ts), which runs only while there is work for it. */
-import { close, seqpacketPair, write } from "../../../../ffi/libc/libc.ts";
-import type { Logger } from "../../../common/log.ts";
-import { sameProgram } from "../../../common/process/lifecycle/own-command.ts";
-import { mountAt } from "../../../common/process/system/mountinfo.ts";
+
+import type { Logger } from "#common/log.ts";
+import { sameProgram } from "#common/process/lifecycle/own-command.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { close, seqpacketPair, write } from "#ffi/libc/libc.ts";
 
 /** The lister exits after this long without work. Starting it takes 15 ms of CPU time. */
 const IDLE_MS = 60_000;

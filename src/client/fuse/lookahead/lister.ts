@@ -5,12 +5,12 @@
  */
 import { fstatSync } from "node:fs";
 import { constants } from "node:os";
-import { POLLIN } from "../../../../ffi/libc/constants.ts";
-import { openByHandle, openDetached, readEntries, resolveName } from "../../../../ffi/libc/directories.ts";
-import { LibcError } from "../../../../ffi/libc/errors.ts";
-import { close, poll, read } from "../../../../ffi/libc/libc.ts";
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import { pollfd } from "../../../../ffi/libfuse3/layout.ts";
+import { POLLIN } from "#ffi/libc/constants.ts";
+import { openByHandle, openDetached, readEntries, resolveName } from "#ffi/libc/directories.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { close, poll, read } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { pollfd } from "#ffi/libfuse3/layout.ts";
 import { FILE_HANDLE_BYTES } from "./file-handle.ts";
 
 const STDIN = 0;

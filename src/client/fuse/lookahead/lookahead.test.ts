@@ -1,5 +1,5 @@
 import { afterEach, expect, test } from "bun:test";
-import { holdClock, releaseClock } from "../../../common/process/request-clock.ts";
+import { holdClock, releaseClock } from "#common/process/request-clock.ts";
 import { KernelNames } from "../invalidate/dentry-tracker.ts";
 import { ImmutableCache } from "../invalidate/immutable-cache.ts";
 import { Lookahead } from "./lookahead.ts";

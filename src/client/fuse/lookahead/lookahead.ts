@@ -3,8 +3,8 @@
  * Only a listing (READDIRPLUS) gives the kernel many dentries at once, and only a process can start one. So after a few lookups in a
  * directory whose entries are all cached, the mount has its lister do that. An entry then costs a third of a lookup, and no waiting.
  */
-import type { Vfs } from "../../fs/posix/vfs.ts";
-import { requestNowMs } from "../../../common/process/request-clock.ts";
+import type { Vfs } from "#client/fs/posix/vfs.ts";
+import { requestNowMs } from "#common/process/request-clock.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
 import { type NodeIdTable, swapRoot } from "../wire/node-ids.ts";
 import { fileHandleOf } from "./file-handle.ts";

@@ -5,7 +5,7 @@
  *
  * Throughput is no basis for this decision: it varies more between two time slices than spinning changes it.
  */
-import { runQueueWaitMs } from "../../../common/process/system/run-queue-wait.ts";
+import { runQueueWaitMs } from "#common/process/system/run-queue-wait.ts";
 
 /** The time between two decisions: a few hundred requests of a sequential application. */
 const PERIOD_MS = 10;

@@ -1,5 +1,5 @@
 /** A request in flight, and the route to its operation. */
-import type { OperationRecord } from "../../../common/metrics/operation-times.ts";
+import type { OperationRecord } from "#common/metrics/operation-times.ts";
 import type { Operation } from "../ops/operations.ts";
 import type { RequestId } from "../wire/reply-writer.ts";
 import type { RequestCaller } from "../wire/requests.ts";

@@ -1,7 +1,8 @@
 /** The mount's /dev/fuse. libfuse mounts it, replies to INIT and unmounts it; the session reads and writes all other messages. */
-import { close, duplicate, setNonBlocking } from "../../../../ffi/libc/libc.ts";
-import { type Libfuse, LowlevelSession } from "../../../../ffi/libfuse3/libfuse3.ts";
-import { Kernel } from "../../../common/process/system/kernel-features.ts";
+
+import { Kernel } from "#common/process/system/kernel-features.ts";
+import { close, duplicate, setNonBlocking } from "#ffi/libc/libc.ts";
+import { type Libfuse, LowlevelSession } from "#ffi/libfuse3/libfuse3.ts";
 import { replyToInit, wishFor } from "../wire/init.ts";
 import type { RequestReader } from "../wire/requests.ts";
 import type { SessionSettings } from "./settings.ts";

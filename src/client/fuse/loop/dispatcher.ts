@@ -1,11 +1,11 @@
 /** Starts each request's operation, and tracks those whose result is a Promise. Every request gets exactly one reply. */
 
-import { isReadable } from "../../../../ffi/libc/libc.ts";
-import { FUSE_SETLKW } from "../../../../ffi/libfuse3/kernel.ts";
-import { Errno, FsError } from "../../fs/posix/errno.ts";
-import type { ReadResult, Vfs } from "../../fs/posix/vfs.ts";
-import type { Logger } from "../../../common/log.ts";
-import { holdClock, releaseClock } from "../../../common/process/request-clock.ts";
+import { Errno, FsError } from "#client/fs/posix/errno.ts";
+import type { ReadResult, Vfs } from "#client/fs/posix/vfs.ts";
+import type { Logger } from "#common/log.ts";
+import { holdClock, releaseClock } from "#common/process/request-clock.ts";
+import { isReadable } from "#ffi/libc/libc.ts";
+import { FUSE_SETLKW } from "#ffi/libfuse3/kernel.ts";
 import { IMMUTABLE_OPERATIONS } from "../ops/immutable-operations.ts";
 import { OpcodeTable } from "../ops/opcodes.ts";
 import { OPERATIONS, type Operation } from "../ops/operations.ts";

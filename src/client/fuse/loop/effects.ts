@@ -1,6 +1,7 @@
 /** Classifies the side effects that a request can have after its caller has stopped waiting (waiting-calls.ts). */
-import { fuse_open_in } from "../../../../ffi/libfuse3/kernel.ts";
-import { OpenFlag, type ReadResult } from "../../fs/posix/vfs.ts";
+
+import { OpenFlag, type ReadResult } from "#client/fs/posix/vfs.ts";
+import { fuse_open_in } from "#ffi/libfuse3/kernel.ts";
 import type { DirectoryBuffer } from "../ops/directory-buffer.ts";
 import { isChangingIoctl } from "../ops/ioctls.ts";
 import type { CreateReply, OpendirReply, OpenReply } from "../ops/open.ts";

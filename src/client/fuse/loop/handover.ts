@@ -3,8 +3,9 @@
  * /dev/fuse descriptor. The old process drains its requests. The new one receives the descriptor and the negotiated state, and continues
  * reading. The old process can resume until the new one confirms.
  */
-import { pollUntil } from "../../../common/async/poll.ts";
-import type { BackingFile } from "../../cache/images/backing-file.ts";
+
+import type { BackingFile } from "#client/cache/images/backing-file.ts";
+import { pollUntil } from "#common/async/poll.ts";
 import type { FuseSession, HandedSession } from "./session.ts";
 
 /** Time limit of one drain attempt, during which applications are blocked. */

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { close, seqpacketPair, write } from "../../../../ffi/libc/libc.ts";
+import { close, seqpacketPair, write } from "#ffi/libc/libc.ts";
 import { IdleSleep } from "./idle-sleep.ts";
 
 test("input ends the sleep, and input that is already there prevents it", async () => {

@@ -2,8 +2,8 @@
  * Leaves an idle mount's main thread to Bun's event loop, which sleeps exactly until the next timer. That loop cannot watch the FUSE
  * device, so the kernel announces the next request with SIGIO.
  */
-import { startInputSignal, stopInputSignal } from "../../../../ffi/libc/input-signal.ts";
-import { isReadable } from "../../../../ffi/libc/libc.ts";
+import { startInputSignal, stopInputSignal } from "#ffi/libc/input-signal.ts";
+import { isReadable } from "#ffi/libc/libc.ts";
 
 /** Only keeps the process alive. */
 const KEEP_ALIVE_MS = 3_600_000;

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { close, seqpacketPair, write } from "../../../../ffi/libc/libc.ts";
+import { close, seqpacketPair, write } from "#ffi/libc/libc.ts";
 import { serve } from "./reactor.ts";
 
 /** Ends a loop that starves the event loop, so that its test fails instead of hanging. */

@@ -2,11 +2,12 @@
  * The main thread's loop over both the FUSE device and Bun's event loop. Bun cannot watch a device, so the pump runs from setImmediate and,
  * when idle, blocks in poll(2) on both. After a longer pause it stops until the next request (idle-sleep.ts).
  */
-import { POLLIN } from "../../../../ffi/libc/constants.ts";
-import { poll } from "../../../../ffi/libc/libc.ts";
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import { pollfd } from "../../../../ffi/libfuse3/layout.ts";
-import { findEventLoopFd } from "../../../common/process/system/event-loop-fd.ts";
+
+import { findEventLoopFd } from "#common/process/system/event-loop-fd.ts";
+import { POLLIN } from "#ffi/libc/constants.ts";
+import { poll } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { pollfd } from "#ffi/libfuse3/layout.ts";
 import { AdaptiveSpin } from "./adaptive-spin.ts";
 import { IdleSleep } from "./idle-sleep.ts";
 

@@ -1,5 +1,5 @@
 /** Statistics and tracing of the kernel's requests. */
-import { OperationTimes } from "../../../common/metrics/operation-times.ts";
+import { OperationTimes } from "#common/metrics/operation-times.ts";
 
 /** A completed request. */
 export interface WatchedRequest {

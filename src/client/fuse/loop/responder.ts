@@ -1,12 +1,12 @@
 /** Replies to a finished operation, or has a Worker do so, and counts it. */
 
-import { ENODEV, ENOENT } from "../../../../ffi/libc/constants.ts";
-import { Errno, FsError } from "../../fs/posix/errno.ts";
-import type { ReadResult } from "../../fs/posix/vfs.ts";
-import { UNSEEN_PID } from "../../fs/posix/vfs.ts";
-import type { Logger } from "../../../common/log.ts";
-import { NOT_WRITTEN } from "../../../common/process/reply-slots.ts";
-import { KIB } from "../../../common/protocol/limits.ts";
+import { Errno, FsError } from "#client/fs/posix/errno.ts";
+import type { ReadResult } from "#client/fs/posix/vfs.ts";
+import { UNSEEN_PID } from "#client/fs/posix/vfs.ts";
+import type { Logger } from "#common/log.ts";
+import { NOT_WRITTEN } from "#common/process/reply-slots.ts";
+import { KIB } from "#common/protocol/limits.ts";
+import { ENODEV, ENOENT } from "#ffi/libc/constants.ts";
 import type { DiskRead } from "../ops/read.ts";
 import type { ReplyWriter } from "../wire/reply-writer.ts";
 import type { FuseCall } from "./call.ts";

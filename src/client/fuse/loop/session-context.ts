@@ -1,6 +1,6 @@
 /** The state that a session's operations share, assembled from its settings and adapted to the kernel. */
 
-import type { HandleId, Vfs } from "../../fs/posix/vfs.ts";
+import type { HandleId, Vfs } from "#client/fs/posix/vfs.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
 import { FOREVER_SEC, ImmutableCache } from "../invalidate/immutable-cache.ts";
 import { Notifier } from "../invalidate/notifier.ts";

@@ -1,8 +1,9 @@
 /** One FUSE session: reads the device's requests, handles those that are no operation, and passes the others to the dispatcher. */
-import { EAGAIN, EINTR, ENODEV, ENOENT } from "../../../../ffi/libc/constants.ts";
-import { read } from "../../../../ffi/libc/libc.ts";
-import { FUSE_BATCH_FORGET, FUSE_FORGET, FUSE_INIT, FUSE_INTERRUPT, fuse_interrupt_in } from "../../../../ffi/libfuse3/kernel.ts";
-import type { BackingFile } from "../../cache/images/backing-file.ts";
+
+import type { BackingFile } from "#client/cache/images/backing-file.ts";
+import { EAGAIN, EINTR, ENODEV, ENOENT } from "#ffi/libc/constants.ts";
+import { read } from "#ffi/libc/libc.ts";
+import { FUSE_BATCH_FORGET, FUSE_FORGET, FUSE_INIT, FUSE_INTERRUPT, fuse_interrupt_in } from "#ffi/libfuse3/kernel.ts";
 import type { HandedModes } from "../passthrough/io-modes.ts";
 import { BODY, type RequestReader } from "../wire/requests.ts";
 import type { FuseDevice } from "./device.ts";

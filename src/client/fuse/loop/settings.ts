@@ -1,5 +1,5 @@
-import type { Logger } from "../../../common/log.ts";
-import type { ReplyWorkers } from "../../../common/process/reply-slots.ts";
+import type { Logger } from "#common/log.ts";
+import type { ReplyWorkers } from "#common/process/reply-slots.ts";
 import type { CommandHandler } from "../ops/operation-context.ts";
 import type { LockOptions } from "../wire/init.ts";
 import type { Account } from "../wire/requests.ts";

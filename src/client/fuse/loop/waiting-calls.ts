@@ -5,8 +5,8 @@
  *   no effect so far   a signal gives EINTR, and the call never takes effect. No change starts while the node is unreachable.
  *   in doubt           the node may have the change. EINTR would invite a retry, so only a terminating signal gets a reply: EIO.
  */
-import { FsError } from "../../fs/posix/errno.ts";
-import { isBeingKilled, pendingSignal } from "../../../common/process/system/pending-signals.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { isBeingKilled, pendingSignal } from "#common/process/system/pending-signals.ts";
 
 /** Interval between checks of waiting calls. */
 const CHECK_MS = 100;

@@ -2,11 +2,11 @@ import { afterEach, beforeEach, expect, mock, test } from "bun:test";
 import { closeSync, mkdtempSync, openSync, readSync, rmSync, writeSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { seqpacketPair } from "../../../../ffi/libc/libc.ts";
-import { until } from "../../../../test/support/deadline.ts";
-import type { DiskRange } from "../../../common/process/disk-range.ts";
-import { NOT_WRITTEN, REPLY_SLOTS, ReplySlots } from "../../../common/process/reply-slots.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import type { DiskRange } from "#common/process/disk-range.ts";
+import { NOT_WRITTEN, REPLY_SLOTS, ReplySlots } from "#common/process/reply-slots.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import { seqpacketPair } from "#ffi/libc/libc.ts";
+import { until } from "#test/support/deadline.ts";
 import { WorkerReplies } from "./worker-replies.ts";
 
 const UNIQUE = 2 ** 40 + 6;

@@ -5,12 +5,13 @@
  * A late reply cannot overtake an invalidation. The kernel keeps the pages of a read locked until the reply, and an invalidation waits for
  * that lock.
  */
-import { close, duplicate } from "../../../../ffi/libc/libc.ts";
-import { fuse_out_header } from "../../../../ffi/libfuse3/kernel.ts";
-import type { ReadResult } from "../../fs/posix/vfs.ts";
-import type { DiskRange } from "../../../common/process/disk-range.ts";
-import { NOT_WRITTEN, REPLY_HEAD_BYTES, REPLY_PIECES_MAX, REPLY_SLOTS, type ReplyWorkers } from "../../../common/process/reply-slots.ts";
-import { KIB } from "../../../common/protocol/limits.ts";
+
+import type { ReadResult } from "#client/fs/posix/vfs.ts";
+import type { DiskRange } from "#common/process/disk-range.ts";
+import { NOT_WRITTEN, REPLY_HEAD_BYTES, REPLY_PIECES_MAX, REPLY_SLOTS, type ReplyWorkers } from "#common/process/reply-slots.ts";
+import { KIB } from "#common/protocol/limits.ts";
+import { close, duplicate } from "#ffi/libc/libc.ts";
+import { fuse_out_header } from "#ffi/libfuse3/kernel.ts";
 
 /** The replies of one tick share a wake-up, until they have this size. Another Worker then takes the next ones. */
 const BATCH_BYTES = 512 * KIB;

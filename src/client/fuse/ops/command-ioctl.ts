@@ -1,8 +1,9 @@
 /** Carries a user's command to the Vfs, and its response back in parts (client/control/user-commands.ts). */
-import { FUSE_IOCTL_DIR, fuse_ioctl_in } from "../../../../ffi/libfuse3/kernel.ts";
-import { FRAME_BYTES, FRAME_HEADER_BYTES } from "../../control/user-commands.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import type { HandleId } from "../../fs/posix/vfs.ts";
+
+import { FRAME_BYTES, FRAME_HEADER_BYTES } from "#client/control/user-commands.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import type { HandleId } from "#client/fs/posix/vfs.ts";
+import { FUSE_IOCTL_DIR, fuse_ioctl_in } from "#ffi/libfuse3/kernel.ts";
 import { BODY, type RequestReader } from "../wire/requests.ts";
 import type { OperationContext } from "./operation-context.ts";
 

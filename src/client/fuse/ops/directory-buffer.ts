@@ -1,6 +1,6 @@
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import { fuse_dirent, fuse_direntplus, fuse_entry_out } from "../../../../ffi/libfuse3/kernel.ts";
-import type { Attr, FillEntry, Name } from "../../fs/posix/vfs.ts";
+import type { Attr, FillEntry, Name } from "#client/fs/posix/vfs.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { fuse_dirent, fuse_direntplus, fuse_entry_out } from "#ffi/libfuse3/kernel.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
 import type { PageCache } from "../invalidate/page-cache.ts";
 import { storeU64 } from "../wire/attributes.ts";

@@ -1,7 +1,7 @@
 /** Connects directory-changing calls, and replies that carry dentries, to dentry-tracker.ts. */
-import { FsError } from "../../fs/posix/errno.ts";
-import type { Attr, Name } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import type { Attr, Name } from "#client/fs/posix/vfs.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { OperationContext } from "./operation-context.ts";
 
 /** A directory entry. `attr` is null for a negative one. */

@@ -2,8 +2,8 @@
  * The operations that differ on an immutable mount. It keeps no state for open files. After one ENOSYS the kernel stops sending that
  * request and its release, and caches pages and listings across opens (fuse_file_open() in fs/fuse/file.c).
  */
-import { FsError } from "../../fs/posix/errno.ts";
-import { NO_HANDLE, type Opened } from "../../fs/posix/vfs.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { NO_HANDLE, type Opened } from "#client/fs/posix/vfs.ts";
 import { OPERATIONS, type Operation } from "./operations.ts";
 import { bytesOf, readImmutable } from "./read.ts";
 

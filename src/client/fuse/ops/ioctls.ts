@@ -4,11 +4,11 @@
  * (command-ioctl.ts).
  */
 
-import * as k from "../../../../ffi/libfuse3/kernel.ts";
-import { CommandIoctl } from "../../control/user-commands.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import { after, InodeFlag } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { CommandIoctl } from "#client/control/user-commands.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { after, InodeFlag } from "#client/fs/posix/vfs.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import * as k from "#ffi/libfuse3/kernel.ts";
 import { BODY } from "../wire/requests.ts";
 import { fetchResponse, sendCommand } from "./command-ioctl.ts";
 import type { OperationContext } from "./operation-context.ts";

@@ -1,8 +1,9 @@
 /** flock(2) and fcntl(2) lock requests. The kernel's ranges are inclusive, and the Vfs's are half-open. */
-import * as k from "../../../../ffi/libfuse3/kernel.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import type { ConflictingLock, LockRequest, Offset } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+
+import { FsError } from "#client/fs/posix/errno.ts";
+import type { ConflictingLock, LockRequest, Offset } from "#client/fs/posix/vfs.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import * as k from "#ffi/libfuse3/kernel.ts";
 import { BODY, type RequestReader } from "../wire/requests.ts";
 import type { OperationContext } from "./operation-context.ts";
 

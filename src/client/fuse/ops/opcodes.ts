@@ -1,6 +1,6 @@
 /** Maps the kernel's opcodes to operations, which are named as in libfuse's fuse_lowlevel_ops. */
-import * as k from "../../../../ffi/libfuse3/kernel.ts";
-import { FUSE_STATX } from "../../../../ffi/libfuse3/statx.ts";
+import * as k from "#ffi/libfuse3/kernel.ts";
+import { FUSE_STATX } from "#ffi/libfuse3/statx.ts";
 import { BODY, type RequestReader } from "../wire/requests.ts";
 
 /** STATX, TMPFILE and RENAME2 each begin like an older request, whose operation tells them apart. */

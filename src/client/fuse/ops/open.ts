@@ -1,7 +1,6 @@
 /** Open, create and release. The reply to an open also selects the I/O mode (see io-modes.ts). */
 
-import * as k from "../../../../ffi/libfuse3/kernel.ts";
-import { FsError } from "../../fs/posix/errno.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
 import {
   type Attr,
   after,
@@ -13,8 +12,9 @@ import {
   type Opened,
   type OpenedFile,
   type Vfs,
-} from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+} from "#client/fs/posix/vfs.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import * as k from "#ffi/libfuse3/kernel.ts";
 import { STORED_MAX_BYTES } from "../invalidate/page-store.ts";
 import type { IoModes, OpenRequest } from "../passthrough/io-modes.ts";
 import { swapRoot } from "../wire/node-ids.ts";

@@ -1,5 +1,5 @@
 /** The session state available to an operation. */
-import type { Caller, HandleId, Vfs } from "../../fs/posix/vfs.ts";
+import type { Caller, HandleId, Vfs } from "#client/fs/posix/vfs.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
 import type { Notifier } from "../invalidate/notifier.ts";
 import type { PageCache } from "../invalidate/page-cache.ts";

@@ -3,11 +3,9 @@
  * calls the Vfs. `reply` encodes the result. Other requests (ACCESS, POLL, BMAP) get ENOSYS, and the kernel then stops sending them.
  */
 
-import * as k from "../../../../ffi/libfuse3/kernel.ts";
-import { FUSE_STATX } from "../../../../ffi/libfuse3/statx.ts";
-import { LINEAGE_XATTR } from "../../control/lineage.ts";
-import { REPORT_XATTR } from "../../control/mount-report.ts";
-import { ACCESS_ACL } from "../../fs/posix/acl.ts";
+import { LINEAGE_XATTR } from "#client/control/lineage.ts";
+import { REPORT_XATTR } from "#client/control/mount-report.ts";
+import { ACCESS_ACL } from "#client/fs/posix/acl.ts";
 import {
   type Attr,
   after,
@@ -18,8 +16,10 @@ import {
   RenameFlag,
   type SetAttr,
   type StatFs,
-} from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+} from "#client/fs/posix/vfs.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import * as k from "#ffi/libfuse3/kernel.ts";
+import { FUSE_STATX } from "#ffi/libfuse3/statx.ts";
 import type { RequestId } from "../wire/reply-writer.ts";
 import { BODY, knownId, type RequestReader } from "../wire/requests.ts";
 import type { DirectoryBuffer } from "./directory-buffer.ts";

@@ -1,7 +1,8 @@
 /** The operations that differ on a passed device. Another process has mounted it, without the options that kiseki would have given. */
-import { fuse_open_in } from "../../../../ffi/libfuse3/kernel.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import { OpenFlag } from "../../fs/posix/vfs.ts";
+
+import { FsError } from "#client/fs/posix/errno.ts";
+import { OpenFlag } from "#client/fs/posix/vfs.ts";
+import { fuse_open_in } from "#ffi/libfuse3/kernel.ts";
 import { BODY } from "../wire/requests.ts";
 import { isChangingIoctl } from "./ioctls.ts";
 import type { OperationContext } from "./operation-context.ts";

@@ -1,8 +1,9 @@
 /** READ, on a mount that can change and on an immutable one. */
-import { FUSE_READ_LOCKOWNER, fuse_read_in } from "../../../../ffi/libfuse3/kernel.ts";
-import { after, NO_HANDLE, type ReadResult } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import type { DiskRange } from "../../../common/process/disk-range.ts";
+
+import { after, NO_HANDLE, type ReadResult } from "#client/fs/posix/vfs.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { DiskRange } from "#common/process/disk-range.ts";
+import { FUSE_READ_LOCKOWNER, fuse_read_in } from "#ffi/libfuse3/kernel.ts";
 import { BODY } from "../wire/requests.ts";
 import type { OperationContext } from "./operation-context.ts";
 

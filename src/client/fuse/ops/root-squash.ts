@@ -3,12 +3,12 @@
  * bits. It sees only requests that reach the mount: root can still traverse dentries that the kernel has cached.
  */
 
-import * as k from "../../../../ffi/libfuse3/kernel.ts";
-import { narrowedMode } from "../../fs/posix/acl.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import { type Attr, after, type Name, OpenFlag, type Vfs } from "../../fs/posix/vfs.ts";
-import { FileType } from "../../fs/records/inode-record.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { narrowedMode } from "#client/fs/posix/acl.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { type Attr, after, type Name, OpenFlag, type Vfs } from "#client/fs/posix/vfs.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import * as k from "#ffi/libfuse3/kernel.ts";
 import type { OwnerOverride } from "../wire/attributes.ts";
 import { type Account, BODY, type RequestReader } from "../wire/requests.ts";
 import { isChangingIoctl } from "./ioctls.ts";

@@ -3,7 +3,7 @@
  * from read-only mounts too. It refuses setxattr(2) there, so a command proves its access with that call (client/control/user-commands.ts).
  * Senders that know nothing of this are judged by their descriptors in /proc.
  */
-import { hasWritableDescriptor } from "../../../common/process/system/writable-descriptor.ts";
+import { hasWritableDescriptor } from "#common/process/system/writable-descriptor.ts";
 
 /** Proofs that no job has taken yet: a full batch for each of 16 jobs. Only a writer can add one. */
 const PROOFS_MAX = 16_384;

@@ -1,10 +1,11 @@
 /** Requests that replace content: writes through the page cache or past it, the writeback of dirty pages, copies and holes. */
-import { pageBytes } from "../../../../ffi/libc/libc.ts";
-import * as k from "../../../../ffi/libfuse3/kernel.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import { addOffset } from "../../fs/posix/offsets.ts";
-import { after, type Caller, FallocateMode, type HandleId, type Offset, OpenFlag } from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+
+import { FsError } from "#client/fs/posix/errno.ts";
+import { addOffset } from "#client/fs/posix/offsets.ts";
+import { after, type Caller, FallocateMode, type HandleId, type Offset, OpenFlag } from "#client/fs/posix/vfs.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { pageBytes } from "#ffi/libc/libc.ts";
+import * as k from "#ffi/libfuse3/kernel.ts";
 import { BODY, type RequestCaller } from "../wire/requests.ts";
 import type { OperationContext } from "./operation-context.ts";
 

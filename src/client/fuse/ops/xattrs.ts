@@ -1,8 +1,8 @@
-import { FUSE_COMPAT_SETXATTR_IN_SIZE, fuse_setxattr_in } from "../../../../ffi/libfuse3/kernel.ts";
-import { WRITE_PROOF_XATTR } from "../../control/user-commands.ts";
-import { isAclName } from "../../fs/posix/acl.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import type { Name } from "../../fs/posix/vfs.ts";
+import { WRITE_PROOF_XATTR } from "#client/control/user-commands.ts";
+import { isAclName } from "#client/fs/posix/acl.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { FUSE_COMPAT_SETXATTR_IN_SIZE, fuse_setxattr_in } from "#ffi/libfuse3/kernel.ts";
 import { BODY, knownId, type RequestReader } from "../wire/requests.ts";
 
 /** The result of getxattr(2) or listxattr(2): the size for a size query, else the bytes. */

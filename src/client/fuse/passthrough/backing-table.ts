@@ -1,8 +1,8 @@
 import { closeSync } from "node:fs";
-import { backingClose, backingOpen } from "../../../../ffi/libfuse3/passthrough.ts";
-import type { BackingFile } from "../../cache/images/backing-file.ts";
-import { Errno } from "../../fs/posix/errno.ts";
-import type { Logger } from "../../../common/log.ts";
+import type { BackingFile } from "#client/cache/images/backing-file.ts";
+import { Errno } from "#client/fs/posix/errno.ts";
+import type { Logger } from "#common/log.ts";
+import { backingClose, backingOpen } from "#ffi/libfuse3/passthrough.ts";
 import type { BackingIds } from "./io-modes.ts";
 
 /** Permanent errors: no privilege, no kernel support (25 is ENOTTY), or an unsuitable backing filesystem. */

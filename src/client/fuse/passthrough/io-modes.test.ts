@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import type { BackingFile } from "../../cache/images/backing-file.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import { type Opened, OpenFlag } from "../../fs/posix/vfs.ts";
+import type { BackingFile } from "#client/cache/images/backing-file.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { type Opened, OpenFlag } from "#client/fs/posix/vfs.ts";
 import { NodeIdTable } from "../wire/node-ids.ts";
 import { type BackingIds, IoModes } from "./io-modes.ts";
 

@@ -11,9 +11,9 @@
  * - An open without a name to look up (/proc/self/fd/N) is retried with the old node id. A reader then gets the original descriptor's
  *   content, and a writer gets EBUSY.
  */
-import type { BackingFile } from "../../cache/images/backing-file.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import { type HandleId, type Opened, OpenFlag } from "../../fs/posix/vfs.ts";
+import type { BackingFile } from "#client/cache/images/backing-file.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { type HandleId, type Opened, OpenFlag } from "#client/fs/posix/vfs.ts";
 import type { NodeIdTable } from "../wire/node-ids.ts";
 
 /** The kernel's backing files; see BackingTable. */

@@ -2,7 +2,7 @@
 import { type Pointer, read } from "bun:ffi";
 import { expect, test } from "bun:test";
 import * as fs from "node:fs";
-import { until } from "../../../../test/support/deadline.ts";
+import { until } from "#test/support/deadline.ts";
 import { Mounted, sys } from "../testing/mounted.ts";
 
 const BYTES = 3 * 1024 * 1024 + 5;

@@ -3,9 +3,9 @@
  * the temporary directory may be unwritable, full or mounted noexec.
  */
 import { closeSync, readFileSync, writeFileSync } from "node:fs";
-import { memfdCreate } from "../../../../ffi/libc/libc.ts";
-import { Libfuse } from "../../../../ffi/libfuse3/libfuse3.ts";
-import { messageOf } from "../../../common/message-of.ts";
+import { messageOf } from "#common/message-of.ts";
+import { memfdCreate } from "#ffi/libc/libc.ts";
+import { Libfuse } from "#ffi/libfuse3/libfuse3.ts";
 import { MountError } from "./mount-error.ts";
 
 /** Sonames: 3 up to libfuse 3.16, 4 from 3.17 on. */

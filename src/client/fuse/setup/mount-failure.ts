@@ -1,6 +1,6 @@
 /** Explains why libfuse could not mount. */
-import { close, duplicate, read, replaceInherited, seqpacketPair } from "../../../../ffi/libc/libc.ts";
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
+import { close, duplicate, read, replaceInherited, seqpacketPair } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
 import { MountError } from "./mount-error.ts";
 
 const STDERR = 2;

@@ -3,10 +3,10 @@
 import { accessSync, constants, existsSync, readFileSync } from "node:fs";
 import { readdir, realpath, stat, statfs } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
-import { MNT_DETACH } from "../../../../ffi/libc/constants.ts";
-import { umount2 } from "../../../../ffi/libc/libc.ts";
-import { withTimeout } from "../../../common/async/timeout.ts";
-import { mountAt } from "../../../common/process/system/mountinfo.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
+import { MNT_DETACH } from "#ffi/libc/constants.ts";
+import { umount2 } from "#ffi/libc/libc.ts";
 import { MountError } from "./mount-error.ts";
 import { CONTAINER_FLAGS } from "./mount-failure.ts";
 

@@ -1,6 +1,6 @@
 import { readFileSync, writeFileSync } from "node:fs";
-import type { Logger } from "../../../common/log.ts";
-import { mountAt } from "../../../common/process/system/mountinfo.ts";
+import type { Logger } from "#common/log.ts";
+import { mountAt } from "#common/process/system/mountinfo.ts";
 import { MAX_READAHEAD_BYTES } from "../wire/init.ts";
 
 /**

@@ -2,8 +2,8 @@
  * An in-memory filesystem for the tests of src/client/fuse, with just enough semantics to observe requests and replies. Some file names fail on
  * purpose; see `misbehave`.
  */
-import { ImageFile } from "../../cache/images/image-file.ts";
-import { FsError } from "../../fs/posix/errno.ts";
+import { ImageFile } from "#client/cache/images/image-file.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
 import {
   type Attr,
   type Caller,
@@ -17,8 +17,8 @@ import {
   type SetAttr,
   type StatFs,
   type Vfs,
-} from "../../fs/posix/vfs.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+} from "#client/fs/posix/vfs.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 
 const S_IFMT = 0o170000;
 const S_IFDIR = 0o040000;

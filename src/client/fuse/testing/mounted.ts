@@ -4,7 +4,7 @@ import { dlopen, ptr, read } from "bun:ffi";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { DEADLINE_MS } from "../../../../test/support/deadline.ts";
+import { DEADLINE_MS } from "#test/support/deadline.ts";
 import type { Command } from "./server.ts";
 
 type Line = Record<string, unknown>;

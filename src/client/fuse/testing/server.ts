@@ -3,7 +3,7 @@
  * options as JSON. It prints JSON lines: {"ready":true} when mounted, one response to each command on stdin, and {"ended":true}.
  */
 import { createInterface } from "node:readline";
-import type { ImageFile } from "../../cache/images/image-file.ts";
+import type { ImageFile } from "#client/cache/images/image-file.ts";
 import { type MountOptions, runMount } from "../run.ts";
 import { MountError } from "../setup/mount-error.ts";
 import { MemoryVfs } from "./memory-vfs.ts";

@@ -1,7 +1,7 @@
-import { fuse_attr } from "../../../../ffi/libfuse3/kernel.ts";
-import { fuse_statx, fuse_sx_time, STATX_BASIC_STATS, STATX_BTIME } from "../../../../ffi/libfuse3/statx.ts";
-import { narrowedMode } from "../../fs/posix/acl.ts";
-import type { Attr, Offset } from "../../fs/posix/vfs.ts";
+import { narrowedMode } from "#client/fs/posix/acl.ts";
+import type { Attr, Offset } from "#client/fs/posix/vfs.ts";
+import { fuse_attr } from "#ffi/libfuse3/kernel.ts";
+import { fuse_statx, fuse_sx_time, STATX_BASIC_STATS, STATX_BTIME } from "#ffi/libfuse3/statx.ts";
 
 const TWO_TO_32 = 2 ** 32;
 /** st_blksize, the I/O size of cp and cat: an eighth of the largest FUSE request. */

@@ -3,15 +3,10 @@
  * socket, patched, and then written to the device.
  */
 import { type Pointer, toArrayBuffer } from "bun:ffi";
-import { close, duplicate, read, replace, seqpacketPair, write } from "../../../../ffi/libc/libc.ts";
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import {
-  FUSE_HANDLE_KILLPRIV_V2,
-  FUSE_PARALLEL_DIROPS,
-  FUSE_SETXATTR_EXT,
-  fuse_init_out,
-  fuse_out_header,
-} from "../../../../ffi/libfuse3/kernel.ts";
+import type { Kernel } from "#common/process/system/kernel-features.ts";
+import { close, duplicate, read, replace, seqpacketPair, write } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { FUSE_HANDLE_KILLPRIV_V2, FUSE_PARALLEL_DIROPS, FUSE_SETXATTR_EXT, fuse_init_out, fuse_out_header } from "#ffi/libfuse3/kernel.ts";
 import {
   FUSE_CAP_ASYNC_DIO,
   FUSE_CAP_ASYNC_READ,
@@ -28,15 +23,14 @@ import {
   FUSE_CAP_READDIRPLUS_AUTO,
   FUSE_CAP_WRITEBACK_CACHE,
   fuse_conn_info,
-} from "../../../../ffi/libfuse3/layout.ts";
+} from "#ffi/libfuse3/layout.ts";
 import {
   FUSE_ALLOW_IDMAP_FLAGS2,
   FUSE_DIRECT_IO_ALLOW_MMAP_FLAGS2,
   FUSE_INIT_EXT,
   FUSE_PASSTHROUGH_FLAGS2,
   fuse_init_out_passthrough,
-} from "../../../../ffi/libfuse3/passthrough.ts";
-import type { Kernel } from "../../../common/process/system/kernel-features.ts";
+} from "#ffi/libfuse3/passthrough.ts";
 import { MAX_IO_BYTES } from "./requests.ts";
 
 /** Read-ahead and writeback requests in flight before the kernel blocks callers. The kernel's default is 12. */

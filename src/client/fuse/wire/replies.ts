@@ -1,3 +1,4 @@
+import type { Attr, ConflictingLock, HandleId, ListingCache, Offset, Opened, ReadResult, StatFs } from "#client/fs/posix/vfs.ts";
 import {
   F_RDLCK,
   F_UNLCK,
@@ -17,10 +18,9 @@ import {
   fuse_lseek_out,
   fuse_open_out,
   fuse_write_out,
-} from "../../../../ffi/libfuse3/kernel.ts";
-import { FOPEN_PASSTHROUGH, fuse_open_out_passthrough } from "../../../../ffi/libfuse3/passthrough.ts";
-import { fuse_statx_out } from "../../../../ffi/libfuse3/statx.ts";
-import type { Attr, ConflictingLock, HandleId, ListingCache, Offset, Opened, ReadResult, StatFs } from "../../fs/posix/vfs.ts";
+} from "#ffi/libfuse3/kernel.ts";
+import { FOPEN_PASSTHROUGH, fuse_open_out_passthrough } from "#ffi/libfuse3/passthrough.ts";
+import { fuse_statx_out } from "#ffi/libfuse3/statx.ts";
 import { type OwnerOverride, putAttr, putStatx, putU64, storeU64, type Timeout } from "./attributes.ts";
 import type { KnownInodes } from "./known-inodes.ts";
 import { generationBits, type NodeIdTable, swapRoot } from "./node-ids.ts";

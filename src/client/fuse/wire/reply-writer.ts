@@ -1,10 +1,10 @@
 /** Writes replies to the FUSE device: a fuse_out_header and a body, in one system call. */
 import { ptr } from "bun:ffi";
-import { writeFrom } from "../../../../ffi/libc/libc.ts";
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import { writev } from "../../../../ffi/libc/writev.ts";
-import { fuse_out_header } from "../../../../ffi/libfuse3/kernel.ts";
-import { iovec } from "../../../../ffi/libfuse3/layout.ts";
+import { writeFrom } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { writev } from "#ffi/libc/writev.ts";
+import { fuse_out_header } from "#ffi/libfuse3/kernel.ts";
+import { iovec } from "#ffi/libfuse3/layout.ts";
 import { storeU64 } from "./attributes.ts";
 import { FUSE_UNIQUE_RESEND_HIGH } from "./requests.ts";
 

@@ -1,10 +1,10 @@
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import { fuse_in_header } from "../../../../ffi/libfuse3/kernel.ts";
-import { FsError } from "../../fs/posix/errno.ts";
-import { type Caller, type Name, type Offset, UNKNOWN_ID } from "../../fs/posix/vfs.ts";
-import { pendingSignal } from "../../../common/process/system/pending-signals.ts";
-import { threadStatus } from "../../../common/process/system/thread-status.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
+import { FsError } from "#client/fs/posix/errno.ts";
+import { type Caller, type Name, type Offset, UNKNOWN_ID } from "#client/fs/posix/vfs.ts";
+import { pendingSignal } from "#common/process/system/pending-signals.ts";
+import { threadStatus } from "#common/process/system/thread-status.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { fuse_in_header } from "#ffi/libfuse3/kernel.ts";
 import { generationOf, inoHigh, swapRoot } from "./node-ids.ts";
 
 /** A page for the headers in front of the data of a WRITE (libfuse's FUSE_BUFFER_HEADER_SIZE). */

@@ -3,10 +3,10 @@
  * the key and of every block's AAD, so a chunk has to be re-encrypted.
  */
 import { createDecipheriv, createHmac } from "node:crypto";
-import { blockNonce, type ChunkRef, chunkHeader } from "../../crypto/chunk-seal.ts";
-import type { EpochKeys } from "../../crypto/epoch-keys.ts";
-import type { KeyRing } from "../../crypto/key-ring.ts";
-import { TAG_BYTES } from "../../../common/protocol/limits.ts";
+import { blockNonce, type ChunkRef, chunkHeader } from "#client/crypto/chunk-seal.ts";
+import type { EpochKeys } from "#client/crypto/epoch-keys.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import { TAG_BYTES } from "#common/protocol/limits.ts";
 
 const VERSION = 1;
 const VERSION_OFFSET = 4;

@@ -13,17 +13,17 @@
  *             extents x {start u32, length u32, chunk index u32 (0xffffffff: inline), offset u32}, inline bytes
  */
 import { createDecipheriv } from "node:crypto";
-import { HmacSha256, hkdfExpand32 } from "../../crypto/hmac.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import type { KeyRing } from "../../crypto/key-ring.ts";
-import { toOffset } from "../../fs/posix/offsets.ts";
-import type { Name } from "../../fs/posix/vfs.ts";
-import { chunkSource, type StoredMap, type StoredSource } from "../../fs/records/composition.ts";
-import { ExtentMap } from "../../fs/records/extent-map.ts";
-import { type InodeAttributes, RecordFormatError } from "../../fs/records/inode-record.ts";
-import { CHUNK_ID_BYTES, TAG_BYTES } from "../../../common/protocol/limits.ts";
-import type { StoredRecord } from "../../../common/protocol/messages.ts";
-import { inodeOfKey } from "../../../common/protocol/model/record-keys.ts";
+import { HmacSha256, hkdfExpand32 } from "#client/crypto/hmac.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import type { KeyRing } from "#client/crypto/key-ring.ts";
+import { toOffset } from "#client/fs/posix/offsets.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import { chunkSource, type StoredMap, type StoredSource } from "#client/fs/records/composition.ts";
+import { ExtentMap } from "#client/fs/records/extent-map.ts";
+import { type InodeAttributes, RecordFormatError } from "#client/fs/records/inode-record.ts";
+import { CHUNK_ID_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
+import type { StoredRecord } from "#common/protocol/messages.ts";
+import { inodeOfKey } from "#common/protocol/model/record-keys.ts";
 
 const VERSION = 1;
 const KEY_LABEL = "kiseki/v1/record";

@@ -1,16 +1,16 @@
 /** Fetches a namespace's encrypted records from the node, and decrypts them, which also verifies them. */
 
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { nameHash } from "../../crypto/name-hash.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { carriedFileId, openRecord } from "../../crypto/record-seal.ts";
-import { decodeRegion, type StoredMap } from "../../fs/records/composition.ts";
-import { decodeDentry, decodeInode, type InodeAttributes, regionFits } from "../../fs/records/inode-record.ts";
-import type { FileRef } from "../../fs/shard/loaded.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
-import type { InodeBundle, RequestOf, ResponseOf, StoredRecord } from "../../../common/protocol/messages.ts";
-import { dentryKey, inodeKey, inodePrefix, prefixEnd, regionKey } from "../../../common/protocol/model/record-keys.ts";
-import type { ClientRequestOp } from "../../../common/transport/rpc-client/node-client-options.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { nameHash } from "#client/crypto/name-hash.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { carriedFileId, openRecord } from "#client/crypto/record-seal.ts";
+import { decodeRegion, type StoredMap } from "#client/fs/records/composition.ts";
+import { decodeDentry, decodeInode, type InodeAttributes, regionFits } from "#client/fs/records/inode-record.ts";
+import type { FileRef } from "#client/fs/shard/loaded.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import type { InodeBundle, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import { dentryKey, inodeKey, inodePrefix, prefixEnd, regionKey } from "#common/protocol/model/record-keys.ts";
+import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-options.ts";
 import type { AnyCalls } from "../any-calls.ts";
 import { abortable } from "./abortable.ts";
 import { countGarbage } from "./garbage.ts";

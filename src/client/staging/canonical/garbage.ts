@@ -2,7 +2,7 @@
  * Forces garbage collections during a run. Responses and cipher state do not count towards the engine's heap, so it would collect only
  * after a gigabyte of them.
  */
-import { KIB, MIB } from "../../../common/protocol/limits.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
 
 /** About 5,000 files of 4 KiB, which take twenty times as long as one collection. */
 const GARBAGE_MAX_BYTES = 64 * MIB;

@@ -1,5 +1,5 @@
 /** Runs transfers concurrently, each with cells of the arena, within a budget of cells. */
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import { abortable } from "../canonical/abortable.ts";
 
 /** Cells in flight: enough to hide node and disk latency, but at most a third of the arena, which concurrent reads also need. */

@@ -4,11 +4,11 @@
  */
 import { closeSync, constants, fdatasync, fstatSync, ftruncateSync, openSync, readv, writev } from "node:fs";
 import { promisify } from "node:util";
-import { ENXIO, SEEK_DATA, SEEK_HOLE } from "../../../../ffi/libc/constants.ts";
-import { seek } from "../../../../ffi/libc/flock.ts";
-import { punchHole } from "../../../../ffi/libc/libc.ts";
-import { padded } from "../../cache/disk/staging-disk.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { padded } from "#client/cache/disk/staging-disk.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { ENXIO, SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
+import { seek } from "#ffi/libc/flock.ts";
+import { punchHole } from "#ffi/libc/libc.ts";
 import { stampOf } from "./image-stamp.ts";
 
 /** The unit in which ranges are zeroed or compared with zeros. */

@@ -6,7 +6,7 @@
  */
 import { existsSync, mkdirSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { ImageFile } from "../../cache/images/image-file.ts";
+import { ImageFile } from "#client/cache/images/image-file.ts";
 import { datasetId } from "../datasets.ts";
 import { type DataFileName, isImage } from "../manifest/chunk-places.ts";
 import type { DatasetName } from "../manifest/manifest.ts";

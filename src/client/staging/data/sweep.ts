@@ -3,11 +3,11 @@
  * No run may be in progress.
  */
 import { join } from "node:path";
-import type { StagingDisk } from "../../cache/disk/staging-disk.ts";
-import type { ImageFile } from "../../cache/images/image-file.ts";
-import { listInBatches } from "../../cache/pool/list-directory.ts";
-import type { Space } from "../../cache/pool/space.ts";
-import { zeroizeFiles } from "../../cache/pool/zeroize.ts";
+import type { StagingDisk } from "#client/cache/disk/staging-disk.ts";
+import type { ImageFile } from "#client/cache/images/image-file.ts";
+import { listInBatches } from "#client/cache/pool/list-directory.ts";
+import type { Space } from "#client/cache/pool/space.ts";
+import { zeroizeFiles } from "#client/cache/pool/zeroize.ts";
 import { datasetId } from "../datasets.ts";
 import type { Manifest } from "../manifest/manifest.ts";
 import { Pacer } from "../pacer.ts";

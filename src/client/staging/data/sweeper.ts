@@ -1,7 +1,7 @@
 /** Decides when to sweep: after each change of the datasets, and again when applications have closed the images that were in use. */
-import type { ImageFile } from "../../cache/images/image-file.ts";
-import type { Logger } from "../../../common/log.ts";
-import { messageOf } from "../../../common/message-of.ts";
+import type { ImageFile } from "#client/cache/images/image-file.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
 import type { Dataset } from "../dataset.ts";
 import type { ManifestFiles } from "../datasets.ts";
 import { type Manifest, ManifestError } from "../manifest/manifest.ts";

@@ -1,10 +1,10 @@
 /** Compares images and packs with the checksums in a manifest, and records the stamps of intact images. */
-import { type FaultKind, faultKind } from "../../cache/disk/disk-faults.ts";
-import { padded } from "../../cache/disk/staging-disk.ts";
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import { blockBytes, blockCount } from "../../crypto/chunk-seal.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { type FaultKind, faultKind } from "#client/cache/disk/disk-faults.ts";
+import { padded } from "#client/cache/disk/staging-disk.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
+import { messageOf } from "#common/message-of.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { Canonical } from "../canonical/canonical.ts";
 import { CRC_BYTES, isImage, type Place } from "../manifest/chunk-places.ts";
 import { type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";

@@ -5,12 +5,12 @@
  */
 
 import { statSync } from "node:fs";
-import { padded, type StagingDisk } from "../../cache/disk/staging-disk.ts";
-import type { BlockArena } from "../../cache/memory/block-arena.ts";
-import type { Space } from "../../cache/pool/space.ts";
-import { blockCount, type ChunkRef } from "../../crypto/chunk-seal.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { padded, type StagingDisk } from "#client/cache/disk/staging-disk.ts";
+import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import type { Space } from "#client/cache/pool/space.ts";
+import { blockCount, type ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { abortable } from "../canonical/abortable.ts";
 import { CellWindow } from "../data/cell-window.ts";
 import { DataFile } from "../data/data-file.ts";

@@ -1,10 +1,10 @@
 /** Resolves the symbolic links of a dataset as the kernel will, so that their targets can be staged with it. Paths have one character per byte. */
 
-import { pushAll } from "../../../common/arrays.ts";
-import { FileType, type InodeAttributes } from "../../fs/records/inode-record.ts";
-import { pathBytes } from "../../../common/protocol/codec/path-text.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
-import type { InodeBundle } from "../../../common/protocol/messages.ts";
+import { FileType, type InodeAttributes } from "#client/fs/records/inode-record.ts";
+import { pushAll } from "#common/arrays.ts";
+import { pathBytes } from "#common/protocol/codec/path-text.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import type { InodeBundle } from "#common/protocol/messages.ts";
 import type { Canonical, FoundEntry } from "../canonical/canonical.ts";
 import type { UnstagedLink } from "../reports.ts";
 

@@ -1,5 +1,5 @@
 /** The second phase of staging: finds the chunks that are in the pool already, and adds up the space for the others. */
-import { padded } from "../../cache/disk/staging-disk.ts";
+import { padded } from "#client/cache/disk/staging-disk.ts";
 import type { Canonical } from "../canonical/canonical.ts";
 import type { Place } from "../manifest/chunk-places.ts";
 import { chunksOf, type FileChunk } from "../manifest/layout.ts";

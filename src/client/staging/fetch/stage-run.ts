@@ -1,6 +1,6 @@
 /** One run of staging a dataset: the walk, the plan, the fetch, and progress reports. It fills a manifest that is not in use yet. */
 
-import { CacheCapacityExceeded } from "../../cache/disk/staging-error.ts";
+import { CacheCapacityExceeded } from "#client/cache/disk/staging-error.ts";
 import type { ManifestSpace } from "../manifest/manifest-space.ts";
 import type { StageProgress } from "../reports.ts";
 import { Fetch, type FetchOptions } from "./fetch.ts";

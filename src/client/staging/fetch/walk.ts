@@ -4,17 +4,17 @@
  * wherever they are in the namespace. The remaining work and the inodes seen are in the manifest too, not in memory.
  */
 
-import { pushAll } from "../../../common/arrays.ts";
-import { StagingError } from "../../cache/disk/staging-error.ts";
-import { fileIdTag } from "../../crypto/file-id.ts";
-import { REGION_BYTES } from "../../fs/posix/offsets.ts";
-import { RESERVED_NAME } from "../../fs/posix/vfs.ts";
-import { FileType, type InodeAttributes } from "../../fs/records/inode-record.ts";
-import { cookieOf } from "../../fs/shard/loaded.ts";
-import { pathBytes, pathText } from "../../../common/protocol/codec/path-text.ts";
-import { ROOT_INO } from "../../../common/protocol/limits.ts";
-import type { InodeBundle, ListEntry, StoredRecord } from "../../../common/protocol/messages.ts";
-import { dentryKey, inodeKey, inodePrefix, NAME_HASH_BYTES, regionKey } from "../../../common/protocol/model/record-keys.ts";
+import { StagingError } from "#client/cache/disk/staging-error.ts";
+import { fileIdTag } from "#client/crypto/file-id.ts";
+import { REGION_BYTES } from "#client/fs/posix/offsets.ts";
+import { RESERVED_NAME } from "#client/fs/posix/vfs.ts";
+import { FileType, type InodeAttributes } from "#client/fs/records/inode-record.ts";
+import { cookieOf } from "#client/fs/shard/loaded.ts";
+import { pushAll } from "#common/arrays.ts";
+import { pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
+import { ROOT_INO } from "#common/protocol/limits.ts";
+import type { InodeBundle, ListEntry, StoredRecord } from "#common/protocol/messages.ts";
+import { dentryKey, inodeKey, inodePrefix, NAME_HASH_BYTES, regionKey } from "#common/protocol/model/record-keys.ts";
 import type { Canonical, WholeInode } from "../canonical/canonical.ts";
 import { DataKind, hasDataOutside, type InodeRow, type Manifest } from "../manifest/manifest.ts";
 import { copyWhole, putWhole } from "../manifest/put-whole.ts";

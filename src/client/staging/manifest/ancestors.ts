@@ -1,6 +1,6 @@
 /** The tables of a manifest with the directories on the paths to the dataset and to its links' targets, for use while no node is reachable. */
-import type { Counters, StoredRecord } from "../../../common/protocol/messages.ts";
-import { inodeKey, inodeOfKey } from "../../../common/protocol/model/record-keys.ts";
+import type { Counters, StoredRecord } from "#common/protocol/messages.ts";
+import { inodeKey, inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import type { KeyFilter } from "./key-filter.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
 

@@ -1,5 +1,5 @@
 /** The table of a manifest that locates the dataset's chunks in the pool's `files/`, with the CRC32 of each block. */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import { KeyFilter } from "./key-filter.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
 

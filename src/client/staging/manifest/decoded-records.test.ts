@@ -3,9 +3,9 @@ import { afterAll, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { newRoot } from "../../fs/inodes/open-namespace.ts";
-import { WHOLE_FILE_AT } from "../../fs/records/composition.ts";
-import { FileType } from "../../fs/records/inode-record.ts";
+import { newRoot } from "#client/fs/inodes/open-namespace.ts";
+import { WHOLE_FILE_AT } from "#client/fs/records/composition.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { DataKind, Manifest, ManifestError, StageState } from "./manifest.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-decoded-"));

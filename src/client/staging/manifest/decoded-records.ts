@@ -2,12 +2,12 @@
  * The records that an epoch needs for each file, as plaintext: its directory entry, its attributes, and the content of a small file. Staging
  * decrypts them anyway, to verify them. Each has a checksum that also covers the numbers that it is found by, because SQLite has none.
  */
-import { FILE_ID_BYTES } from "../../crypto/file-id.ts";
-import { WHOLE_FILE_AT } from "../../fs/records/composition.ts";
-import { decodeInode, encodeInode, type InodeAttributes } from "../../fs/records/inode-record.ts";
-import type { ListedEntry } from "../../fs/shard/staged-tree.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
+import { FILE_ID_BYTES } from "#client/crypto/file-id.ts";
+import { WHOLE_FILE_AT } from "#client/fs/records/composition.ts";
+import { decodeInode, encodeInode, type InodeAttributes } from "#client/fs/records/inode-record.ts";
+import type { ListedEntry } from "#client/fs/shard/staged-tree.ts";
+import { messageOf } from "#common/message-of.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
 import { InlineFile } from "./inline-file.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
 

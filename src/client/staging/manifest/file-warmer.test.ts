@@ -2,7 +2,7 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { FileWarmer } from "./file-warmer.ts";
 
 const [CACHED_MS, COLD_MS] = [0.005, 0.1];

@@ -3,7 +3,7 @@
  * of it. So once cold reads have cost a fraction of a sequential pass, that pass runs in the background.
  */
 import { statSync } from "node:fs";
-import { KIB, MIB } from "../../../common/protocol/limits.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
 import { DatabaseReader } from "./database-reader.ts";
 
 /** A cached read takes about 5 us, and one from NVMe 50 us or more. */

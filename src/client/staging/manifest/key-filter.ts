@@ -2,7 +2,7 @@
  * A Bloom filter of fixed size with one hash function, the key's remainder. With many datasets in a pool, it spares a lookup most of their
  * manifests. A large dataset fills it, and is always queried.
  */
-import { KIB } from "../../../common/protocol/limits.ts";
+import { KIB } from "#common/protocol/limits.ts";
 
 /** 0.5 % of the lookups pass in vain for a dataset of 1,300 files, such as one class of ImageNet. */
 const FILTER_BYTES = 32 * KIB;

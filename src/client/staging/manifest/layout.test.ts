@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { REGION_BYTES } from "../../fs/posix/offsets.ts";
-import { chunkSource, type StoredMap } from "../../fs/records/composition.ts";
-import { ExtentMap } from "../../fs/records/extent-map.ts";
-import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { REGION_BYTES } from "#client/fs/posix/offsets.ts";
+import { chunkSource, type StoredMap } from "#client/fs/records/composition.ts";
+import { ExtentMap } from "#client/fs/records/extent-map.ts";
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { chunksInRegion, layoutOf } from "./layout.ts";
 import { DataKind } from "./manifest.ts";
 

@@ -1,10 +1,10 @@
 /** Chooses how a staged file's data is stored: in its records, as one image, or in packs. */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import { offsetInRegion } from "../../fs/posix/offsets.ts";
-import type { Offset } from "../../fs/posix/vfs.ts";
-import type { StoredMap } from "../../fs/records/composition.ts";
-import { BLOCK_BYTES, KIB } from "../../../common/protocol/limits.ts";
-import { regionOfKey, regionPrefix } from "../../../common/protocol/model/record-keys.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { offsetInRegion } from "#client/fs/posix/offsets.ts";
+import type { Offset } from "#client/fs/posix/vfs.ts";
+import type { StoredMap } from "#client/fs/records/composition.ts";
+import { BLOCK_BYTES, KIB } from "#common/protocol/limits.ts";
+import { regionOfKey, regionPrefix } from "#common/protocol/model/record-keys.ts";
 import type { Canonical } from "../canonical/canonical.ts";
 import { DataKind, type InodeRow, type Manifest } from "./manifest.ts";
 

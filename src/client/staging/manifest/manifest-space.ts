@@ -1,7 +1,7 @@
 /** Reserves pool space for a manifest before it grows. */
 import { statSync } from "node:fs";
-import type { Space } from "../../cache/pool/space.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import type { Space } from "#client/cache/pool/space.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { INLINE_SUFFIX } from "./inline-file.ts";
 
 /** The most that one page of a listing can add to the database and its journal. */

@@ -8,11 +8,19 @@
  */
 import { type Changes, constants, Database, SQLiteError, type SQLQueryBindings, type Statement } from "bun:sqlite";
 import { appendFileSync } from "node:fs";
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import type { InodeAttributes } from "../../fs/records/inode-record.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import type { Counters, InodeBundle, ListEntry, ResponseOf, StoredRecord } from "../../../common/protocol/messages.ts";
-import { dentryKey, dentryPrefix, inodeKey, inodePrefix, NAME_HASH_BYTES, prefixEnd, regionKey } from "../../../common/protocol/model/record-keys.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { InodeAttributes } from "#client/fs/records/inode-record.ts";
+import { messageOf } from "#common/message-of.ts";
+import type { Counters, InodeBundle, ListEntry, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import {
+  dentryKey,
+  dentryPrefix,
+  inodeKey,
+  inodePrefix,
+  NAME_HASH_BYTES,
+  prefixEnd,
+  regionKey,
+} from "#common/protocol/model/record-keys.ts";
 import type { Canonical } from "../canonical/canonical.ts";
 import { ANCESTORS_SCHEMA, Ancestors } from "./ancestors.ts";
 import { ChunkPlaces, placeSchema } from "./chunk-places.ts";

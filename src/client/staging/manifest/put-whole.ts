@@ -1,11 +1,11 @@
 /** Puts an inode with all its records into a manifest. */
 
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { wholeFileGeneration } from "../../fs/records/composition.ts";
-import { FileType, type InodeAttributes } from "../../fs/records/inode-record.ts";
-import { xattrSum } from "../../fs/records/xattr-sum.ts";
-import { freeMemory } from "../../../common/process/free-memory.ts";
-import { inodePrefix, isRegionKey, regionOfKey } from "../../../common/protocol/model/record-keys.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { wholeFileGeneration } from "#client/fs/records/composition.ts";
+import { FileType, type InodeAttributes } from "#client/fs/records/inode-record.ts";
+import { xattrSum } from "#client/fs/records/xattr-sum.ts";
+import { freeMemory } from "#common/process/free-memory.ts";
+import { inodePrefix, isRegionKey, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import type { Canonical, WholeInode } from "../canonical/canonical.ts";
 import type { InlinePlace } from "./decoded-records.ts";
 import { layoutOf, type Region } from "./layout.ts";

@@ -1,5 +1,5 @@
 /** The table of a manifest that holds the walk's remaining work, which can be as large as the dataset. It is empty after the walk. */
-import type { FileId } from "../../crypto/file-id.ts";
+import type { FileId } from "#client/crypto/file-id.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
 
 export const QUEUE_SCHEMA = `

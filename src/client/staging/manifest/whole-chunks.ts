@@ -2,10 +2,10 @@
  * The table of a manifest that names the chunk of each file that is one small chunk, such as a picture. A read then finds its place with
  * one query, and decrypts no record. The table is only a shortcut: a file without a valid row is read through its records.
  */
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
-import type { Offset } from "../../fs/posix/vfs.ts";
-import type { StoredMap } from "../../fs/records/composition.ts";
-import { DISK_RANGE_MAX_BYTES } from "../../../common/process/disk-range.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { Offset } from "#client/fs/posix/vfs.ts";
+import type { StoredMap } from "#client/fs/records/composition.ts";
+import { DISK_RANGE_MAX_BYTES } from "#common/process/disk-range.ts";
 import { type Place, tagOf } from "./chunk-places.ts";
 import type { Tables } from "./tables.ts";
 

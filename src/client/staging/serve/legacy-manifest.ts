@@ -4,9 +4,9 @@
  * places are built in memory.
  */
 import { readFileSync } from "node:fs";
-import type { StagingDisk } from "../../cache/disk/staging-disk.ts";
-import { blockCount } from "../../crypto/chunk-seal.ts";
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import type { StagingDisk } from "#client/cache/disk/staging-disk.ts";
+import { blockCount } from "#client/crypto/chunk-seal.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { Canonical } from "../canonical/canonical.ts";
 import { LEGACY_CRC_SUFFIX, type PoolFiles } from "../data/pool-files.ts";
 import { CRC_BYTES } from "../manifest/chunk-places.ts";

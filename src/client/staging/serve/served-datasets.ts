@@ -1,7 +1,7 @@
 /** Starts and stops serving complete manifests: their records through StagedCalls, their chunks through L2, and their images to the kernel. */
-import type { BackingFile } from "../../cache/images/backing-file.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { namespaceOf } from "../../../common/protocol/model/snapshots.ts";
+import type { BackingFile } from "#client/cache/images/backing-file.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import { Canonical } from "../canonical/canonical.ts";
 import { stampAt } from "../data/image-stamp.ts";
 import type { PoolFiles } from "../data/pool-files.ts";

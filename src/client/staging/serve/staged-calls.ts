@@ -5,12 +5,13 @@
  * A manifest has only those entries of a dataset's ancestors that lead to the dataset. Without a node it can resolve these names, but never
  * list an ancestor: an application would take the part for the whole.
  */
-import { withTimeout } from "../../../common/async/timeout.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { RESPONSE_TARGET_BYTES } from "../../../common/protocol/limits.ts";
-import type { Counters, Delta, InodeBundle, InodeWant, ListEntry, RequestOf, ResponseOf, StoredRecord } from "../../../common/protocol/messages.ts";
-import { inodeKey, inodeOfKey } from "../../../common/protocol/model/record-keys.ts";
-import type { ClientRequestOp } from "../../../common/transport/rpc-client/node-client-options.ts";
+
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { RESPONSE_TARGET_BYTES } from "#common/protocol/limits.ts";
+import type { Counters, Delta, InodeBundle, InodeWant, ListEntry, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import { inodeKey, inodeOfKey } from "#common/protocol/model/record-keys.ts";
+import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-options.ts";
 import type { AnyCalls } from "../any-calls.ts";
 import type { PoolFiles } from "../data/pool-files.ts";
 import { ManifestError } from "../manifest/manifest.ts";

@@ -1,6 +1,6 @@
 /** Tells L2 where staged chunks are, and removes the places of corrupt ones. */
-import type { StagedChunk, StagedChunkSource } from "../../cache/disk/staging-disk.ts";
-import type { ChunkRef } from "../../crypto/chunk-seal.ts";
+import type { StagedChunk, StagedChunkSource } from "#client/cache/disk/staging-disk.ts";
+import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { PoolFiles } from "../data/pool-files.ts";
 import { isImage, type Place } from "../manifest/chunk-places.ts";
 import { type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";

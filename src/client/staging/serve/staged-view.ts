@@ -2,15 +2,15 @@
  * One namespace's staged inodes. Each is served from its complete manifest until this client changes it or the dataset is released. If two
  * datasets contain an inode, the one staged last wins.
  */
-import type { StagedFile } from "../../cache/disk/staging-disk.ts";
-import { fileIdTag } from "../../crypto/file-id.ts";
-import type { NamespaceKeys } from "../../crypto/namespace-keys.ts";
-import { sealRecord } from "../../crypto/record-seal.ts";
-import type { Name } from "../../fs/posix/vfs.ts";
-import type { LoadedInode } from "../../fs/shard/loaded.ts";
-import type { ListedEntry, StagedTree } from "../../fs/shard/staged-tree.ts";
-import type { InodeBundle, ResponseOf, StoredRecord } from "../../../common/protocol/messages.ts";
-import { inodeKey, regionKey } from "../../../common/protocol/model/record-keys.ts";
+import type { StagedFile } from "#client/cache/disk/staging-disk.ts";
+import { fileIdTag } from "#client/crypto/file-id.ts";
+import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
+import { sealRecord } from "#client/crypto/record-seal.ts";
+import type { Name } from "#client/fs/posix/vfs.ts";
+import type { LoadedInode } from "#client/fs/shard/loaded.ts";
+import type { ListedEntry, StagedTree } from "#client/fs/shard/staged-tree.ts";
+import type { InodeBundle, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import { inodeKey, regionKey } from "#common/protocol/model/record-keys.ts";
 import type { PoolFiles } from "../data/pool-files.ts";
 import { DataKind, hasDataOutside, type InodeRow, type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
 

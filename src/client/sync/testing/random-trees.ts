@@ -1,5 +1,5 @@
 /** For tests: small random trees, in a local directory or a namespace. They have so few names that any two collide in many ways. */
-import { FileType } from "../../fs/records/inode-record.ts";
+import { FileType } from "#client/fs/records/inode-record.ts";
 import { type Directory, typeOf } from "../tree.ts";
 
 export const NAMES = ["a", "b", "c", "A"];

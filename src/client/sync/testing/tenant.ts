@@ -2,12 +2,12 @@
 
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import { toolConfig } from "../../assembly/open-tool-client.ts";
-import { createLogger } from "../../../common/log.ts";
-import type { TestNode } from "../../../node/testing/node.ts";
-import { issueForTenant } from "../../../common/pki/cluster.ts";
-import { parseAddress } from "../../../common/protocol/address.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import { toolConfig } from "#client/assembly/open-tool-client.ts";
+import { createLogger } from "#common/log.ts";
+import { issueForTenant } from "#common/pki/cluster.ts";
+import { parseAddress } from "#common/protocol/address.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import type { TestNode } from "#node/testing/node.ts";
 import { parseLocation } from "../location.ts";
 import { type OpenNamespaces, openNamespaces } from "../open-locations.ts";
 

@@ -1,11 +1,11 @@
 /** A storage node that only keeps chunks, in memory. */
-import { issueNode, issueTenant, makeCa } from "../../../common/pki/certificates.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { INSTANCE_ID_BYTES, LEASE_MS } from "../../../common/protocol/limits.ts";
-import type { ChunkServer } from "../../../common/protocol/messages.ts";
-import { type FrameSession, serveFrames } from "../../../common/transport/rpc-server/frame-server.ts";
-import { tcpTls } from "../../../common/transport/tls/tcp-tls.ts";
-import type { TlsIdentity } from "../../../common/transport/transport.ts";
+import { issueNode, issueTenant, makeCa } from "#common/pki/certificates.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { INSTANCE_ID_BYTES, LEASE_MS } from "#common/protocol/limits.ts";
+import type { ChunkServer } from "#common/protocol/messages.ts";
+import { type FrameSession, serveFrames } from "#common/transport/rpc-server/frame-server.ts";
+import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
 
 export interface TestIdentities {
   readonly node: TlsIdentity;

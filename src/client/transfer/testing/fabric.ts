@@ -1,10 +1,10 @@
 /** A thread's fabric and a sink, for tests with real nodes in the same process. */
 
 import { createHash } from "node:crypto";
-import { until } from "../../../../test/support/deadline.ts";
-import { IntegrityError } from "../../crypto/integrity-error.ts";
-import { findEventLoopFd } from "../../../common/process/system/event-loop-fd.ts";
-import { NO_FABRIC_OPTIONS } from "../../../common/protocol/fabric/options.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
+import { findEventLoopFd } from "#common/process/system/event-loop-fd.ts";
+import { NO_FABRIC_OPTIONS } from "#common/protocol/fabric/options.ts";
+import { until } from "#test/support/deadline.ts";
 import type { CheckedSink } from "../chunk-node.ts";
 import type { RdmaPath } from "../rdma-path.ts";
 import { type RdmaSettings, ThreadFabric } from "../thread-fabric.ts";

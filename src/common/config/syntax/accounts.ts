@@ -1,8 +1,8 @@
 /** Users and groups by name or number, and paths that start in a user's home directory. */
 
 import { existsSync } from "node:fs";
-import { homeDirectory } from "../../process/home-directory.ts";
-import { uidForDefaultsIn } from "../../process/system/user-namespace.ts";
+import { homeDirectory } from "#common/process/home-directory.ts";
+import { uidForDefaultsIn } from "#common/process/system/user-namespace.ts";
 
 /** uid_t and gid_t less (id_t)-1, which means "no change" to chown(2). */
 export const ID_MAX = 2 ** 32 - 2;

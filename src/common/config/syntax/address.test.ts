@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { formatAddress } from "../../protocol/address.ts";
+import { formatAddress } from "#common/protocol/address.ts";
 import { parseAddresses } from "./address.ts";
 
 test("a list of hosts, with and without ports", () => {

@@ -1,5 +1,5 @@
 /** A list of addresses, as --data-addr takes it. */
-import { type Address, parseAddress } from "../../protocol/address.ts";
+import { type Address, parseAddress } from "#common/protocol/address.ts";
 
 /** The port that `kiseki serve` listens on unless told otherwise. */
 const PORT_DEFAULT = 9100;

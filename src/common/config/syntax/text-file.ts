@@ -4,8 +4,8 @@
  */
 import { readFileSync } from "node:fs";
 import type { z } from "zod";
-import { messageOf } from "../../message-of.ts";
-import { decodeUtf16 } from "../../process/byte-order-mark.ts";
+import { messageOf } from "#common/message-of.ts";
+import { decodeUtf16 } from "#common/process/byte-order-mark.ts";
 import { jsonSyntaxError } from "./json-syntax.ts";
 
 /** The text with LF line ends. Byte order marks are dropped at the start of any line, where concatenating files leaves them. */

@@ -10,7 +10,7 @@
 
 import { closeSync, mkdirSync, openSync, readSync, writeSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { createLogger, type Logger, reopenLog, STANDARD_ERROR } from "../../log.ts";
+import { createLogger, type Logger, reopenLog, STANDARD_ERROR } from "#common/log.ts";
 import { CommandError, ExitStatus, type Failure } from "../failure.ts";
 import { homeDirectory } from "../home-directory.ts";
 import { uidForDefaultsIn } from "../system/user-namespace.ts";

@@ -5,8 +5,8 @@
 import { lstatSync, readFileSync, readlinkSync } from "node:fs";
 import { constants } from "node:os";
 import { basename } from "node:path";
-import { LibcError } from "../../../../ffi/libc/errors.ts";
-import { pidfdClose, pidfdOpen, pidfdSendSignal } from "../../../../ffi/libc/pidfd.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { pidfdClose, pidfdOpen, pidfdSendSignal } from "#ffi/libc/pidfd.ts";
 import { Kernel } from "../system/kernel-features.ts";
 import { type MountEntry, ownerOfMount } from "../system/mountinfo.ts";
 import { HIDDEN, isRunning, startTicksOf } from "../system/start-ticks.ts";

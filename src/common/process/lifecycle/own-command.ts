@@ -1,7 +1,7 @@
 /** The command and environment with which kiseki starts itself again. */
 
 import { closeSync, openSync, readSync, statSync } from "node:fs";
-import { HAS_JIT } from "../../version.ts";
+import { HAS_JIT } from "#common/version.ts";
 
 /** The binary, or bun and the script when run from source. After an update this is the new binary. */
 export function ownCommand(): [string, ...string[]] {

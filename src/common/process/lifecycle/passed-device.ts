@@ -4,9 +4,9 @@
  */
 import { randomBytes } from "node:crypto";
 import { fstatSync } from "node:fs";
-import { poll } from "../../../../ffi/libc/libc.ts";
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import { pollfd } from "../../../../ffi/libfuse3/layout.ts";
+import { poll } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { pollfd } from "#ffi/libfuse3/layout.ts";
 import { CommandError, ExitStatus } from "../failure.ts";
 
 /** st_rdev of /dev/fuse: major 10, minor 229. */

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync } from "node:fs";
-import { until } from "../../../../test/support/deadline.ts";
+import { until } from "#test/support/deadline.ts";
 import { isRunning } from "../system/start-ticks.ts";
 import { findRuntimeEntry, removeDeadRuntimeFiles, runtimeEntries, runtimeSocketPath, writeRuntimeEntry } from "./runtime-file.ts";
 

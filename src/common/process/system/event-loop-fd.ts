@@ -1,7 +1,7 @@
 /** Finds the epoll descriptor of this thread's event loop, so that the thread can poll(2) it together with other descriptors. */
 
 import { readdirSync } from "node:fs";
-import { unwatch } from "../../../../ffi/libc/epoll.ts";
+import { unwatch } from "#ffi/libc/epoll.ts";
 
 /**
  * Each event loop has one. Ours is the one that watches a newly created socket. /proc/self/fdinfo would show that too, but before Linux 5.14

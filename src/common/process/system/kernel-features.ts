@@ -3,8 +3,8 @@
  * list, `kiseki doctor` prints from it, and a test keeps the table in docs/reference/KERNELS.md equal to it.
  */
 import { version as buildText, release } from "node:os";
-import { fuse_in_header, fuse_init_in } from "../../../../ffi/libfuse3/kernel.ts";
-import { FUSE_INIT_EXT, fuse_init_in_ext } from "../../../../ffi/libfuse3/passthrough.ts";
+import { fuse_in_header, fuse_init_in } from "#ffi/libfuse3/kernel.ts";
+import { FUSE_INIT_EXT, fuse_init_in_ext } from "#ffi/libfuse3/passthrough.ts";
 
 /** The kernel of RHEL 8. */
 export const OLDEST_KERNEL = "4.18";

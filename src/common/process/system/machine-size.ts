@@ -2,7 +2,7 @@
 import { readFileSync } from "node:fs";
 import { availableParallelism, totalmem } from "node:os";
 import { dirname, join, relative } from "node:path";
-import { minOf } from "../../arrays.ts";
+import { minOf } from "#common/arrays.ts";
 import { type MountEntry, parseMountinfo } from "./mountinfo.ts";
 
 export interface MachineSize {

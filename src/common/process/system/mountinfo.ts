@@ -1,5 +1,5 @@
 import { readFileSync } from "node:fs";
-import { pathText } from "../../protocol/codec/path-text.ts";
+import { pathText } from "#common/protocol/codec/path-text.ts";
 
 /**
  * The mark of a kiseki mount whose option subtype shows another type. max_read is the only free value that FUSE shows in the mount table,

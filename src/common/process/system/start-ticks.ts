@@ -1,7 +1,7 @@
 /** A process's start time, which detects pid reuse, and how far the process has exited. */
 import { readFileSync } from "node:fs";
-import { LibcError } from "../../../../ffi/libc/errors.ts";
-import { pidfdClose, pidfdHasExited, pidfdOpen } from "../../../../ffi/libc/pidfd.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { pidfdClose, pidfdHasExited, pidfdOpen } from "#ffi/libc/pidfd.ts";
 
 /** The start time of a process that runs but is not in /proc. hidepid hides a user's own non-dumpable processes, as kiseki's are. */
 export const HIDDEN = "";

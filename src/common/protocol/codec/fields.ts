@@ -2,7 +2,7 @@
  * The building blocks of ../messages/. A field declares a value's type, its MessagePack form (msgpack.ts) and its limits, which are checked
  * both before a message is packed and after one is unpacked. Every check throws ProtocolError.
  */
-import { pushAll } from "../../arrays.ts";
+import { pushAll } from "#common/arrays.ts";
 import { ProtocolError } from "../errors.ts";
 
 /** A value that is packed as it is: this checks it in both directions. `what` names it in an error. */

@@ -1,6 +1,6 @@
 /** The wait-for graph of lock owners, for deadlock detection (EDEADLK). */
 
-import { pushAll } from "../../arrays.ts";
+import { pushAll } from "#common/arrays.ts";
 import { conflictsWith, type RangeLock } from "./lock-ranges.ts";
 
 /** Search limit. As on Linux, a longer cycle may go undetected. */

@@ -3,7 +3,7 @@
  * functions compute a session's policy on the node, and a mount's on the client.
  */
 
-import { minOf } from "../../arrays.ts";
+import { minOf } from "#common/arrays.ts";
 import { KIB, MIB } from "../limits.ts";
 
 const GIB = KIB * MIB;

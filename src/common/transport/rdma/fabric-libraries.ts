@@ -1,15 +1,15 @@
 /** Opens endpoints by the protocol's provider names, through libfabric, ibverbs or plain sockets. Each library is loaded on first use. */
 import { isIP } from "node:net";
-import type { FabricDevice, FabricEndpoint, InitiatorEndpoint, TargetEndpoint } from "../../../../ffi/fabric-endpoint.ts";
-import { Ibverbs } from "../../../../ffi/ibverbs/ibverbs.ts";
-import { comparePorts, portName, rdmaPorts } from "../../../../ffi/ibverbs/ports.ts";
-import { RcEndpoint } from "../../../../ffi/ibverbs/rc-endpoint.ts";
-import { cxiAdapters, cxiAuthKey } from "../../../../ffi/libfabric/cxi.ts";
-import { Libfabric } from "../../../../ffi/libfabric/libfabric.ts";
-import { fabricDevices, RdmEndpoint } from "../../../../ffi/libfabric/rdm-endpoint.ts";
-import { minOf } from "../../arrays.ts";
-import { type FabricOptions, NO_FABRIC_OPTIONS } from "../../protocol/fabric/options.ts";
-import { type FabricProvider, libfabricNames } from "../../protocol/fabric/providers.ts";
+import { minOf } from "#common/arrays.ts";
+import { type FabricOptions, NO_FABRIC_OPTIONS } from "#common/protocol/fabric/options.ts";
+import { type FabricProvider, libfabricNames } from "#common/protocol/fabric/providers.ts";
+import type { FabricDevice, FabricEndpoint, InitiatorEndpoint, TargetEndpoint } from "#ffi/fabric-endpoint.ts";
+import { Ibverbs } from "#ffi/ibverbs/ibverbs.ts";
+import { comparePorts, portName, rdmaPorts } from "#ffi/ibverbs/ports.ts";
+import { RcEndpoint } from "#ffi/ibverbs/rc-endpoint.ts";
+import { cxiAdapters, cxiAuthKey } from "#ffi/libfabric/cxi.ts";
+import { Libfabric } from "#ffi/libfabric/libfabric.ts";
+import { fabricDevices, RdmEndpoint } from "#ffi/libfabric/rdm-endpoint.ts";
 import { TcpClientEndpoint } from "../tcp-direct/client-endpoint.ts";
 import { TcpNodeEndpoint } from "../tcp-direct/node-endpoint.ts";
 import { type FabricRole, libfabricEnvironment } from "./fabric-environment.ts";

@@ -2,11 +2,11 @@
  * Drives the progress of busy fabric endpoints on a thread that also runs an event loop. It polls their completions, and when there are
  * none blocks in poll(2) on both the fabric's and the event loop's descriptors. Providers without a descriptor are busy-polled.
  */
-import type { FabricEndpoint, OnCompletion } from "../../../../ffi/fabric-endpoint.ts";
-import { POLLIN } from "../../../../ffi/libc/constants.ts";
-import { poll } from "../../../../ffi/libc/libc.ts";
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import { pollfd } from "../../../../ffi/libfuse3/layout.ts";
+import type { FabricEndpoint, OnCompletion } from "#ffi/fabric-endpoint.ts";
+import { POLLIN } from "#ffi/libc/constants.ts";
+import { poll } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { pollfd } from "#ffi/libfuse3/layout.ts";
 
 /** Bounds the delay of timers, which the event loop's descriptor does not report. */
 const WAIT_MS = 2;

@@ -1,15 +1,15 @@
 /** Peers of other releases: simulated newer ones, and a node whose release changes between connections. */
 
 import { afterEach, expect, spyOn, test } from "bun:test";
-import { until } from "../../../../test/support/deadline.ts";
-import { makeCa, makeIdentity } from "../../pki/testing/pki.ts";
-import { decodeError, decodeRequest, decodeResponse, encodeRequestFrame } from "../../protocol/codec/codec.ts";
-import { packMessage } from "../../protocol/codec/msgpack.ts";
-import { UnsupportedError } from "../../protocol/errors.ts";
-import { FRAME_FIXED_BYTES, FRAME_VERSION, FrameDecoder } from "../../protocol/frame.ts";
-import { PROTOCOL_VERSION } from "../../protocol/limits.ts";
-import { OPERATIONS } from "../../protocol/messages.ts";
-import { CAPABILITIES, Capabilities } from "../../protocol/negotiation.ts";
+import { makeCa, makeIdentity } from "#common/pki/testing/pki.ts";
+import { decodeError, decodeRequest, decodeResponse, encodeRequestFrame } from "#common/protocol/codec/codec.ts";
+import { packMessage } from "#common/protocol/codec/msgpack.ts";
+import { UnsupportedError } from "#common/protocol/errors.ts";
+import { FRAME_FIXED_BYTES, FRAME_VERSION, FrameDecoder } from "#common/protocol/frame.ts";
+import { PROTOCOL_VERSION } from "#common/protocol/limits.ts";
+import { OPERATIONS } from "#common/protocol/messages.ts";
+import { CAPABILITIES, Capabilities } from "#common/protocol/negotiation.ts";
+import { until } from "#test/support/deadline.ts";
 import { ScriptedNode } from "../testing/scripted-node.ts";
 import { tcpTls } from "../tls/tcp-tls.ts";
 import { NodeClient } from "./node-client.ts";

@@ -1,5 +1,5 @@
 /** The configured and discovered addresses of storage nodes, tried round-robin. */
-import { parseAddress, requireAddress } from "../../protocol/address.ts";
+import { parseAddress, requireAddress } from "#common/protocol/address.ts";
 
 function isAddress(text: string): boolean {
   return parseAddress(text) !== null;

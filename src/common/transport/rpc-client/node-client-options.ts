@@ -1,10 +1,10 @@
 /** The options and results of NodeClient (node-client.ts). */
 
-import type { Logger } from "../../log.ts";
-import type { NodeError } from "../../protocol/errors.ts";
-import type { BodySink } from "../../protocol/frame.ts";
-import type { ClientRole, LockTables, NamespaceState, NodeCallName, OpName, RequestOf, ResponseOf } from "../../protocol/messages.ts";
-import type { Capabilities } from "../../protocol/negotiation.ts";
+import type { Logger } from "#common/log.ts";
+import type { NodeError } from "#common/protocol/errors.ts";
+import type { BodySink } from "#common/protocol/frame.ts";
+import type { ClientRole, LockTables, NamespaceState, NodeCallName, OpName, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import type { Capabilities } from "#common/protocol/negotiation.ts";
 import type { TlsIdentity, Transport } from "../transport.ts";
 import type { KnownStore } from "./rollback-detector.ts";
 

@@ -1,10 +1,10 @@
 import { afterEach, beforeAll, expect, spyOn, test } from "bun:test";
-import { until } from "../../../../test/support/deadline.ts";
-import { makeCa, makeIdentity, type TestCa } from "../../pki/testing/pki.ts";
-import { encodeErrorFrame } from "../../protocol/codec/codec.ts";
-import { NodeError, TransportError } from "../../protocol/errors.ts";
-import { PROTOCOL_VERSION } from "../../protocol/limits.ts";
-import type { OpName } from "../../protocol/messages.ts";
+import { makeCa, makeIdentity, type TestCa } from "#common/pki/testing/pki.ts";
+import { encodeErrorFrame } from "#common/protocol/codec/codec.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import { PROTOCOL_VERSION } from "#common/protocol/limits.ts";
+import type { OpName } from "#common/protocol/messages.ts";
+import { until } from "#test/support/deadline.ts";
 import type { Reply } from "../rpc-server/frame-server.ts";
 import { type Responder, ScriptedNode } from "../testing/scripted-node.ts";
 import { tcpTls } from "../tls/tcp-tls.ts";

@@ -7,16 +7,16 @@
  * In a cluster, snapshot-route.ts sends the reads of snapshots to a replica.
  */
 
-import type { Logger } from "../../log.ts";
-import { OperationTimes } from "../../metrics/operation-times.ts";
-import { decodeError, decodeResponse, encodeRequestFrame } from "../../protocol/codec/codec.ts";
-import { type NodeError, ProtocolError, TransportError, UnsupportedError } from "../../protocol/errors.ts";
-import type { BodyTarget, Frame } from "../../protocol/frame.ts";
-import { IN_FLIGHT_MAX } from "../../protocol/limits.ts";
-import type { OpName, RequestOf, ResponseOf, Terms } from "../../protocol/messages.ts";
-import { isSnapshotRead } from "../../protocol/model/snapshots.ts";
-import { CAPABILITIES, type Capabilities } from "../../protocol/negotiation.ts";
-import { requestedInode, responseProblem } from "../../protocol/response-checks.ts";
+import type { Logger } from "#common/log.ts";
+import { OperationTimes } from "#common/metrics/operation-times.ts";
+import { decodeError, decodeResponse, encodeRequestFrame } from "#common/protocol/codec/codec.ts";
+import { type NodeError, ProtocolError, TransportError, UnsupportedError } from "#common/protocol/errors.ts";
+import type { BodyTarget, Frame } from "#common/protocol/frame.ts";
+import { IN_FLIGHT_MAX } from "#common/protocol/limits.ts";
+import type { OpName, RequestOf, ResponseOf, Terms } from "#common/protocol/messages.ts";
+import { isSnapshotRead } from "#common/protocol/model/snapshots.ts";
+import { CAPABILITIES, type Capabilities } from "#common/protocol/negotiation.ts";
+import { requestedInode, responseProblem } from "#common/protocol/response-checks.ts";
 import type { TlsIdentity } from "../transport.ts";
 import type { CallOptions, CallResult, ClientRequestOp, NodeClientOptions, RequestWait } from "./node-client-options.ts";
 import { NodeConnector } from "./node-connector.ts";

@@ -3,11 +3,11 @@
  * reconnects with backoff. It knows nothing of individual requests.
  */
 
-import { jitteredBackoffMs } from "../../async/backoff.ts";
-import { NodeError, TransportError } from "../../protocol/errors.ts";
-import type { BodyTarget, Frame } from "../../protocol/frame.ts";
-import type { ResponseOf } from "../../protocol/messages.ts";
-import type { Capabilities } from "../../protocol/negotiation.ts";
+import { jitteredBackoffMs } from "#common/async/backoff.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import type { BodyTarget, Frame } from "#common/protocol/frame.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { Capabilities } from "#common/protocol/negotiation.ts";
 import { tcpTls } from "../tls/tcp-tls.ts";
 import { isExpired } from "../tls/tcp-tls-identity.ts";
 import type { TlsIdentity } from "../transport.ts";

@@ -1,14 +1,14 @@
 /** One connection to a storage node, after hello. NodeConnector opens a new one whenever it is lost. */
 
 import { X509Certificate } from "node:crypto";
-import { messageOf } from "../../message-of.ts";
-import { requireAddress } from "../../protocol/address.ts";
-import { decodeError, decodeResponse, encodeRequestFrame, encodeUnknownOpFrame } from "../../protocol/codec/codec.ts";
-import { NodeError, ProtocolError, ProtocolVersionError, TransportError } from "../../protocol/errors.ts";
-import { type BodyTarget, type Frame, FrameDecoder, REQUEST_ID_MAX } from "../../protocol/frame.ts";
-import { FRAME_HEADER_MAX_BYTES, IN_FLIGHT_MAX } from "../../protocol/limits.ts";
-import type { RequestOf, ResponseOf, Terms } from "../../protocol/messages.ts";
-import { BASE_OFFER, type Capabilities, isBaseOnlyRefusal } from "../../protocol/negotiation.ts";
+import { messageOf } from "#common/message-of.ts";
+import { requireAddress } from "#common/protocol/address.ts";
+import { decodeError, decodeResponse, encodeRequestFrame, encodeUnknownOpFrame } from "#common/protocol/codec/codec.ts";
+import { NodeError, ProtocolError, ProtocolVersionError, TransportError } from "#common/protocol/errors.ts";
+import { type BodyTarget, type Frame, FrameDecoder, REQUEST_ID_MAX } from "#common/protocol/frame.ts";
+import { FRAME_HEADER_MAX_BYTES, IN_FLIGHT_MAX } from "#common/protocol/limits.ts";
+import type { RequestOf, ResponseOf, Terms } from "#common/protocol/messages.ts";
+import { BASE_OFFER, type Capabilities, isBaseOnlyRefusal } from "#common/protocol/negotiation.ts";
 import { identityProblem, isIssuer, peerOf } from "../tls/tcp-tls-identity.ts";
 import type { Connection, TlsIdentity, Transport } from "../transport.ts";
 

@@ -1,6 +1,6 @@
 /** Serves the requests that a node sends to its client: recalls of leases, ranges and locks, changes of the cluster's members, and its stop. */
-import { decodeRequest, encodeErrorFrame, encodeResponseFrame } from "../../protocol/codec/codec.ts";
-import type { Frame } from "../../protocol/frame.ts";
+import { decodeRequest, encodeErrorFrame, encodeResponseFrame } from "#common/protocol/codec/codec.ts";
+import type { Frame } from "#common/protocol/frame.ts";
 import type { NodeClientOptions } from "./node-client-options.ts";
 import type { NodeConnector } from "./node-connector.ts";
 import type { NodeLink } from "./node-link.ts";

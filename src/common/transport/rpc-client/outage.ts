@@ -1,4 +1,4 @@
-import { NodeError, TransportError } from "../../protocol/errors.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
 
 /** Whether the error is an outage, not a refusal: no node responds, it is stopping or incompatible, or the tenant has no owner. */
 export function isAway(error: unknown): boolean {

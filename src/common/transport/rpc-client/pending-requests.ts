@@ -1,6 +1,6 @@
 /** A client's pending requests: those sent on the current link, and those queued. One timer checks all their deadlines. */
-import type { BodySink } from "../../protocol/frame.ts";
-import type { OpName, RequestOf } from "../../protocol/messages.ts";
+import type { BodySink } from "#common/protocol/frame.ts";
+import type { OpName, RequestOf } from "#common/protocol/messages.ts";
 import type { CallResult } from "./node-client-options.ts";
 import { HELLO_REQUEST_ID } from "./node-link.ts";
 

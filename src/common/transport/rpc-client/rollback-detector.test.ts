@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { NamespaceState, StoreState } from "../../protocol/messages.ts";
+import type { NamespaceState, StoreState } from "#common/protocol/messages.ts";
 import { id } from "../testing/scripted-node.ts";
 import { StoreMemory } from "./rollback-detector.ts";
 

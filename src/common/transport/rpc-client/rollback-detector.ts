@@ -2,8 +2,8 @@
  * Detects a rolled-back or replaced store. The client remembers the state that responses have shown, and compares it with each hello, so
  * that a restored backup or another data directory is not mistaken for the original.
  */
-import { HELLO_NAMESPACES_MAX } from "../../protocol/limits.ts";
-import type { InodeBundle, NamespaceState, OpName, RequestOf, ResponseOf, StoredRecord, StoreState } from "../../protocol/messages.ts";
+import { HELLO_NAMESPACES_MAX } from "#common/protocol/limits.ts";
+import type { InodeBundle, NamespaceState, OpName, RequestOf, ResponseOf, StoredRecord, StoreState } from "#common/protocol/messages.ts";
 
 /** The persistent form, saved in the pool (client/cache/pool/known-store.ts). Byte strings are hexadecimal. */
 export interface KnownStore {

@@ -2,10 +2,10 @@
  * Sends a client's reads of snapshots to one of the tenant's replicas. Each session ranks the replicas differently, so many clients spread
  * evenly over them, at the cost of one more connection each. The owner serves whatever a replica does not.
  */
-import { messageOf } from "../../message-of.ts";
-import type { OperationTimes } from "../../metrics/operation-times.ts";
-import { NodeError } from "../../protocol/errors.ts";
-import type { Member, OpName, RequestOf } from "../../protocol/messages.ts";
+import { messageOf } from "#common/message-of.ts";
+import type { OperationTimes } from "#common/metrics/operation-times.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { Member, OpName, RequestOf } from "#common/protocol/messages.ts";
 import type { CallOptions, CallResult, ClientRequestOp, NodeClientOptions } from "./node-client-options.ts";
 import type { KnownStore } from "./rollback-detector.ts";
 

@@ -4,7 +4,7 @@
  * the waiting queues, and the event loop reads the sockets between rounds. A queue with credit is served at once, and the others are then
  * held back briefly for its next request.
  */
-import { MIB } from "../../protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 
 /** A tenant that has been the only active one for ALONE_AFTER_MS may run ALONE_MS beyond its credit before it yields to the event loop. */
 const ALONE_AFTER_MS = 20;

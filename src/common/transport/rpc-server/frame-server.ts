@@ -3,8 +3,8 @@
  * nothing of tenants, shards or chunks.
  */
 
-import type { Logger } from "../../log.ts";
-import type { MaybePromise } from "../../async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { Logger } from "#common/log.ts";
 import {
   decodeError,
   decodeRequest,
@@ -13,18 +13,18 @@ import {
   encodeRequestFrame,
   encodeResponseFrame,
   encodeUnknownOpFrame,
-} from "../../protocol/codec/codec.ts";
-import { NodeError, type NodeErrorCode, ProtocolError, TransportError, UnsupportedError } from "../../protocol/errors.ts";
-import { byteLength, type Frame, FrameDecoder, REQUEST_ID_MAX, type UnknownOp } from "../../protocol/frame.ts";
+} from "#common/protocol/codec/codec.ts";
+import { NodeError, type NodeErrorCode, ProtocolError, TransportError, UnsupportedError } from "#common/protocol/errors.ts";
+import { byteLength, type Frame, FrameDecoder, REQUEST_ID_MAX, type UnknownOp } from "#common/protocol/frame.ts";
 import {
   CHUNK_MAX_BYTES,
   FRAME_BODY_MAX_BYTES,
   FRAME_HEADER_MAX_BYTES,
   HELLO_PART_MAX_BYTES,
   IN_FLIGHT_MAX,
-} from "../../protocol/limits.ts";
-import type { NodeCallName, OpName, RequestOf, ResponseOf, Terms } from "../../protocol/messages.ts";
-import { BASE_TERMS, CAPABILITIES, type Capabilities } from "../../protocol/negotiation.ts";
+} from "#common/protocol/limits.ts";
+import type { NodeCallName, OpName, RequestOf, ResponseOf, Terms } from "#common/protocol/messages.ts";
+import { BASE_TERMS, CAPABILITIES, type Capabilities } from "#common/protocol/negotiation.ts";
 import { giveBuffer, takeBuffer } from "../buffer-pool.ts";
 import type { Connection } from "../transport.ts";
 import type { TenantQueue, TenantQueueReader } from "./fair-scheduler.ts";

@@ -1,11 +1,11 @@
 /** A non-blocking socket with queues of spans to send and to receive. The kernel copies each span's bytes straight from or to their place. */
 import type { Pointer } from "bun:ffi";
-import type { FileRange } from "../../../../ffi/fabric-endpoint.ts";
-import { EAGAIN, EINTR } from "../../../../ffi/libc/constants.ts";
-import { LibcError } from "../../../../ffi/libc/errors.ts";
-import { asPointer, close, read } from "../../../../ffi/libc/libc.ts";
-import { type Epoll, send, sendFile } from "../../../../ffi/libc/sockets.ts";
-import { MIB } from "../../protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import type { FileRange } from "#ffi/fabric-endpoint.ts";
+import { EAGAIN, EINTR } from "#ffi/libc/constants.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { asPointer, close, read } from "#ffi/libc/libc.ts";
+import { type Epoll, send, sendFile } from "#ffi/libc/sockets.ts";
 
 /** Bytes in each direction for one call of advance(). Other connections and the event loop get their turn after a fraction of a millisecond. */
 const TURN_BYTES = MIB;

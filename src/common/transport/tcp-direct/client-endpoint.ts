@@ -1,12 +1,12 @@
 /** The client's end of tcp-direct (wire.ts). Each link connects to one node, and executes its commands on the registered memory. */
 import { isIP } from "node:net";
-import type { FabricDevice, FixedMemory, MemoryRegion, TargetEndpoint, TargetLink } from "../../../../ffi/fabric-endpoint.ts";
-import { LibcError } from "../../../../ffi/libc/errors.ts";
-import { adviseHugePages, asPointer } from "../../../../ffi/libc/libc.ts";
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import { Epoll, socketError, startConnect } from "../../../../ffi/libc/sockets.ts";
-import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
-import { SEALED_CHUNK_MAX_BYTES } from "../../protocol/limits.ts";
+import { TCP_DIRECT } from "#common/protocol/fabric/providers.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import type { FabricDevice, FixedMemory, MemoryRegion, TargetEndpoint, TargetLink } from "#ffi/fabric-endpoint.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
+import { adviseHugePages, asPointer } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { Epoll, socketError, startConnect } from "#ffi/libc/sockets.ts";
 import { ByteStream } from "./byte-stream.ts";
 import { ACKNOWLEDGEMENT_BYTES, COMMAND_BYTES, CommandKind, causeOf, decodeCommand, decodeListener, TOKEN_BYTES } from "./wire.ts";
 

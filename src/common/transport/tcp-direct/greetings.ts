@@ -1,6 +1,6 @@
 /** The node's tcp-direct connections that have not sent their token yet. Anyone can open one, so their number and lifetime are limited. */
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import type { Epoll } from "../../../../ffi/libc/sockets.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import type { Epoll } from "#ffi/libc/sockets.ts";
 import { ByteStream } from "./byte-stream.ts";
 import { TOKEN_BYTES } from "./wire.ts";
 

@@ -1,5 +1,6 @@
 /** The node's end of tcp-direct (wire.ts). It matches each connection with a peer by its token, and sends the peers' commands. */
 import type { Pointer } from "bun:ffi";
+import { TCP_DIRECT } from "#common/protocol/fabric/providers.ts";
 import {
   checkRange,
   type FabricDevice,
@@ -9,11 +10,10 @@ import {
   type InsertedPeer,
   type MemoryRegion,
   type OnCompletion,
-} from "../../../../ffi/fabric-endpoint.ts";
-import { adviseHugePages, asPointer, close } from "../../../../ffi/libc/libc.ts";
-import { MappedMemory } from "../../../../ffi/libc/memory.ts";
-import { accept, Epoll, listenAt } from "../../../../ffi/libc/sockets.ts";
-import { TCP_DIRECT } from "../../protocol/fabric/providers.ts";
+} from "#ffi/fabric-endpoint.ts";
+import { adviseHugePages, asPointer, close } from "#ffi/libc/libc.ts";
+import { MappedMemory } from "#ffi/libc/memory.ts";
+import { accept, Epoll, listenAt } from "#ffi/libc/sockets.ts";
 import type { ByteStream, Source } from "./byte-stream.ts";
 import { Greetings } from "./greetings.ts";
 import {

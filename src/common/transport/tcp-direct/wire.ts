@@ -12,8 +12,8 @@
  *   listener  port u16 | IP address as text; none: that of the TLS connection        (the node's name, sent over TLS)
  */
 import { getSystemErrorName } from "node:util";
-import { LibcError } from "../../../../ffi/libc/errors.ts";
-import { messageOf } from "../../message-of.ts";
+import { messageOf } from "#common/message-of.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
 
 export const TOKEN_BYTES = 32;
 export const COMMAND_BYTES = 24;

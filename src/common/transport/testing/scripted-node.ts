@@ -1,7 +1,7 @@
 /** A storage node with scripted responses, for tests. */
-import { INSTANCE_ID_BYTES } from "../../protocol/limits.ts";
-import type { OpName, ResponseOf, StoreState } from "../../protocol/messages.ts";
-import { CAPABILITIES } from "../../protocol/negotiation.ts";
+import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
+import type { OpName, ResponseOf, StoreState } from "#common/protocol/messages.ts";
+import { CAPABILITIES } from "#common/protocol/negotiation.ts";
 import { type ClientOpName, type FrameSession, type Reply, serveFrames } from "../rpc-server/frame-server.ts";
 import { tcpTls } from "../tls/tcp-tls.ts";
 import type { Listener, TlsIdentity } from "../transport.ts";

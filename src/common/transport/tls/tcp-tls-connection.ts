@@ -1,6 +1,6 @@
 /** An established TLS socket as a Connection, with a bounded send queue, write coalescing and a graceful close. */
 import type { Socket } from "bun";
-import { freeMemory } from "../../process/free-memory.ts";
+import { freeMemory } from "#common/process/free-memory.ts";
 import type { Connection, Peer, Receiver } from "../transport.ts";
 
 /** Above this many queued bytes send() asks its caller to wait: two whole chunks in each direction keep a stream busy. */

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { until } from "../../../../test/support/deadline.ts";
-import { makeCa, makeIdentity, type TestCa } from "../../pki/testing/pki.ts";
-import { TransportError } from "../../protocol/errors.ts";
+import { makeCa, makeIdentity, type TestCa } from "#common/pki/testing/pki.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import { until } from "#test/support/deadline.ts";
 import type { Connection, Listener, TlsIdentity } from "../transport.ts";
 import { tcpTls } from "./tcp-tls.ts";
 import { uriNames } from "./tcp-tls-identity.ts";

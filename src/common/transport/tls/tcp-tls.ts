@@ -10,8 +10,8 @@
  */
 import { X509Certificate } from "node:crypto";
 import type { Socket, TCPSocketListener } from "bun";
-import { messageOf } from "../../message-of.ts";
-import { TransportError } from "../../protocol/errors.ts";
+import { messageOf } from "#common/message-of.ts";
+import { TransportError } from "#common/protocol/errors.ts";
 import type { Connection, ConnectOptions, Listener, ListenOptions, TlsIdentity, Transport } from "../transport.ts";
 import { TlsConnection } from "./tcp-tls-connection.ts";
 import { isNode, peerOf, verifyErrorText } from "./tcp-tls-identity.ts";

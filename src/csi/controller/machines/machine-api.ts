@@ -5,7 +5,7 @@
  *   volume-use.ts      whether a pod on it uses the volume
  *   machine-grants.ts  its grants, from issue to revocation
  */
-import type { Logger } from "../../../common/log.ts";
+import type { Logger } from "#common/log.ts";
 import { Code, StatusError, statusOf } from "../../grpc/status.ts";
 import type { KubernetesApi } from "../../kubernetes/api.ts";
 import type { Events } from "../../kubernetes/events.ts";

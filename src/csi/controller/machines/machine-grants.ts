@@ -2,12 +2,12 @@
  * Issues and revokes the grants of machines. A grant's label names the Kubernetes cluster, the volume and the machine, and the storage
  * nodes keep the list of grants. So any controller can continue what another began.
  */
-import { listGrants, revokeGrants } from "../../../client/admin/grants.ts";
-import { issueGrant } from "../../../client/admin/issue-grant.ts";
-import type { Logger } from "../../../common/log.ts";
-import { pause } from "../../../common/async/pause.ts";
-import type { ListedGrant } from "../../../common/protocol/messages.ts";
-import { KeyedSerial } from "../../../common/async/serial.ts";
+import { listGrants, revokeGrants } from "#client/admin/grants.ts";
+import { issueGrant } from "#client/admin/issue-grant.ts";
+import { pause } from "#common/async/pause.ts";
+import { KeyedSerial } from "#common/async/serial.ts";
+import type { Logger } from "#common/log.ts";
+import type { ListedGrant } from "#common/protocol/messages.ts";
 import { Code, StatusError, statusOf } from "../../grpc/status.ts";
 import { ApiError, type KubernetesApi } from "../../kubernetes/api.ts";
 import { type KubernetesObject, pathOf } from "../../kubernetes/objects.ts";

@@ -1,5 +1,5 @@
 /** Which pods use which volume. Everything is read from the API server for each request, because stale data would give out keys. */
-import { GenerationCache } from "../../../client/crypto/generation-cache.ts";
+import { GenerationCache } from "#client/crypto/generation-cache.ts";
 import { DRIVER_NAME } from "../../grpc/identity.ts";
 import type { KubernetesApi } from "../../kubernetes/api.ts";
 import { type Claim, type PersistentVolume, type Pod, pathOf } from "../../kubernetes/objects.ts";

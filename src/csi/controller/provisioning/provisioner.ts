@@ -8,7 +8,7 @@
  *   access-modes.ts       keeps a writable volume from being mounted read-only
  *   reclaim.ts            deletes the volume of a released PersistentVolume
  */
-import type { Logger } from "../../../common/log.ts";
+import type { Logger } from "#common/log.ts";
 import { statusOf } from "../../grpc/status.ts";
 import { isConflict } from "../../kubernetes/api.ts";
 import { follow } from "../../kubernetes/follow.ts";

@@ -1,7 +1,7 @@
 /** Runs one job for each key at a time, and repeats it until it succeeds. A job reads the present state itself, so requests can merge. */
-import { type Backoff, backoffMs } from "../../../common/async/backoff.ts";
-import { pause } from "../../../common/async/pause.ts";
-import { Slots } from "../../../common/async/slots.ts";
+import { type Backoff, backoffMs } from "#common/async/backoff.ts";
+import { pause } from "#common/async/pause.ts";
+import { Slots } from "#common/async/slots.ts";
 
 /** As csi-provisioner's. */
 const RETRY: Backoff = { firstMs: 1_000, maxMs: 300_000 };

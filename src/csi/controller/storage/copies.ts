@@ -4,22 +4,22 @@
  * A copy runs under a grant of its own, which is revoked before the volume is offered and when another copy into the draft starts. So a
  * controller that was frozen or cut off cannot write into a volume that pods already use.
  */
-import { listGrants, revokeGrants } from "../../../client/admin/grants.ts";
-import { issueGrant } from "../../../client/admin/issue-grant.ts";
-import { toolConfig } from "../../../client/assembly/open-tool-client.ts";
-import { DAY_MS } from "../../../common/config/syntax/units.ts";
-import { type Credentials, openCredentialsText } from "../../../client/crypto/credentials.ts";
-import { Errno, FsError } from "../../../client/fs/posix/errno.ts";
-import type { Logger } from "../../../common/log.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { printable } from "../../../common/process/printable.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
-import { Serial } from "../../../common/async/serial.ts";
-import { Slots } from "../../../common/async/slots.ts";
-import { openNamespaces } from "../../../client/sync/open-locations.ts";
-import type { SyncFailure, SyncOptions, SyncProgress } from "../../../client/sync/run.ts";
-import { syncTrees } from "../../../client/sync/sync.ts";
-import { textOf } from "../../../client/sync/tree.ts";
+import { listGrants, revokeGrants } from "#client/admin/grants.ts";
+import { issueGrant } from "#client/admin/issue-grant.ts";
+import { toolConfig } from "#client/assembly/open-tool-client.ts";
+import { type Credentials, openCredentialsText } from "#client/crypto/credentials.ts";
+import { Errno, FsError } from "#client/fs/posix/errno.ts";
+import { openNamespaces } from "#client/sync/open-locations.ts";
+import type { SyncFailure, SyncOptions, SyncProgress } from "#client/sync/run.ts";
+import { syncTrees } from "#client/sync/sync.ts";
+import { textOf } from "#client/sync/tree.ts";
+import { Serial } from "#common/async/serial.ts";
+import { Slots } from "#common/async/slots.ts";
+import { DAY_MS } from "#common/config/syntax/units.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { printable } from "#common/process/printable.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { Code, StatusError } from "../../grpc/status.ts";
 import { type FoundSnapshot, findSnapshot, idOf, noSuchSnapshot } from "./snapshots.ts";
 import { namespacesOf, type Session, type Tenant } from "./tenant.ts";

@@ -9,10 +9,10 @@
  * A second hold records its parameter `stage`.
  */
 import { createHash } from "node:crypto";
-import { ALL_NAMESPACES } from "../../../common/config/mount-config.ts";
-import { NAMESPACE_NAME_PATTERN } from "../../../common/protocol/limits.ts";
-import { SNAPSHOT_NAME_PATTERN } from "../../../common/protocol/model/snapshots.ts";
-import { VOLUME_ORIGINAL_NAME } from "../../../common/protocol/model/volumes.ts";
+import { ALL_NAMESPACES } from "#common/config/mount-config.ts";
+import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { SNAPSHOT_NAME_PATTERN } from "#common/protocol/model/snapshots.ts";
+import { VOLUME_ORIGINAL_NAME } from "#common/protocol/model/volumes.ts";
 import type { ClassParameters } from "./parameters.ts";
 
 /** With a draft's suffix, the 64 characters of a namespace's name. "pvc-UID" has 40. */

@@ -1,8 +1,8 @@
 /** The parameters of a StorageClass. */
 
-import type { RootAttributes } from "../../../client/admin/create-namespace.ts";
-import { parseQuantity } from "../../../common/config/syntax/units.ts";
-import { NAMESPACE_NAME_PATTERN } from "../../../common/protocol/limits.ts";
+import type { RootAttributes } from "#client/admin/create-namespace.ts";
+import { parseQuantity } from "#common/config/syntax/units.ts";
+import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { parseAttributes } from "../../volumes/attributes.ts";
 import { InvalidVolume, quoted } from "../../volumes/volume-error.ts";
 

@@ -1,8 +1,9 @@
 /** Snapshots, by their CSI ids: NAMESPACE@SNAPSHOT. */
-import { batchesOf } from "../../../common/async/batches.ts";
-import { createSnapshot, deleteSnapshot, type Snapshot, snapshotsOf } from "../../../client/admin/snapshots.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { KeyedSerial } from "../../../common/async/serial.ts";
+
+import { createSnapshot, deleteSnapshot, type Snapshot, snapshotsOf } from "#client/admin/snapshots.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { KeyedSerial } from "#common/async/serial.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import { Code, StatusError } from "../../grpc/status.ts";
 import { parseHandle } from "../../volumes/handle.ts";
 import { quoted } from "../../volumes/volume-error.ts";

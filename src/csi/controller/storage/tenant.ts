@@ -1,14 +1,14 @@
 /** The controller's access to its tenant. Each operation has a session of its own, so an outage or a new Secret needs no recovery. */
 import { readFile } from "node:fs/promises";
-import { listVerified } from "../../../client/admin/namespace-table.ts";
-import { withClient } from "../../../client/assembly/with-client.ts";
-import { reasonOf } from "../../../common/config/syntax/text-file.ts";
-import { type Credentials, CredentialsError, openCredentialsText } from "../../../client/crypto/credentials.ts";
-import { issuerOfCertificate } from "../../../common/pki/issuer-identity.ts";
-import { type Address, formatAddress } from "../../../common/protocol/address.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { calledNow } from "../../../common/protocol/model/renamed-namespaces.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
+import { listVerified } from "#client/admin/namespace-table.ts";
+import { withClient } from "#client/assembly/with-client.ts";
+import { type Credentials, CredentialsError, openCredentialsText } from "#client/crypto/credentials.ts";
+import { reasonOf } from "#common/config/syntax/text-file.ts";
+import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
+import { type Address, formatAddress } from "#common/protocol/address.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { Code, StatusError } from "../../grpc/status.ts";
 
 export interface Session {

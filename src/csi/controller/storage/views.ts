@@ -1,5 +1,5 @@
 /** Views: read-only volumes that mount a snapshot as it is. A view has no namespace, only holds on its snapshot (names.ts). */
-import { holdSnapshot, releaseSnapshot } from "../../../client/admin/snapshots.ts";
+import { holdSnapshot, releaseSnapshot } from "#client/admin/snapshots.ts";
 import { Code, StatusError } from "../../grpc/status.ts";
 import { formatHandle } from "../../volumes/handle.ts";
 import { quoted } from "../../volumes/volume-error.ts";

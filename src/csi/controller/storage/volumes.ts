@@ -8,13 +8,13 @@
  *   snapshots.ts   the snapshot calls
  *   parameters.ts  the StorageClass
  */
-import { ensureNamespace } from "../../../client/admin/create-namespace.ts";
-import { listVerified, renameNamed } from "../../../client/admin/namespace-table.ts";
-import { snapshotsOf } from "../../../client/admin/snapshots.ts";
-import type { Logger } from "../../../common/log.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { MIB, RETIRED_MAX } from "../../../common/protocol/limits.ts";
-import { type KeyedSerial, Serial } from "../../../common/async/serial.ts";
+import { ensureNamespace } from "#client/admin/create-namespace.ts";
+import { listVerified, renameNamed } from "#client/admin/namespace-table.ts";
+import { snapshotsOf } from "#client/admin/snapshots.ts";
+import { type KeyedSerial, Serial } from "#common/async/serial.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { MIB, RETIRED_MAX } from "#common/protocol/limits.ts";
 import { Code, StatusError } from "../../grpc/status.ts";
 import { parseHandle } from "../../volumes/handle.ts";
 import type { Copies, CopyHooks } from "./copies.ts";

@@ -7,11 +7,11 @@ import { existsSync, readFileSync, rmSync } from "node:fs";
 import { lstat, mkdir, rm } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { z } from "zod";
-import { withTimeout } from "../../../common/async/timeout.ts";
-import { parseJson } from "../../../common/config/syntax/text-file.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { replaceFileSync } from "../../../common/process/replace-file.ts";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
+import { replaceFileSync } from "#common/process/replace-file.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 
 const PREFIX = "chunk-cache.";
 /** A step of the node's start waits this long for a cache disk, and then continues in the background. */

@@ -1,10 +1,10 @@
 /** The LRU order of one cache directory. It evicts at its size limit, and when the disk is nearly full, because records have priority. */
 import { exists, readdir, stat, statfs, unlink, utimes } from "node:fs/promises";
 import { join } from "node:path";
-import { batchesOf } from "../../../common/async/batches.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
-import { Serial } from "../../../common/async/serial.ts";
-import { DiskSlots } from "../../datadir/disk/disk-slots.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { Serial } from "#common/async/serial.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { DiskSlots } from "#node/datadir/disk/disk-slots.ts";
 import { createCacheDirectory, removeTree } from "./cache-directories.ts";
 import { PARTIAL_SUFFIX } from "./cache-layout.ts";
 import type { DiskGuard } from "./disk-guard.ts";

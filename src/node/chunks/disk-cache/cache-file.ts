@@ -2,7 +2,7 @@
  * A cache file: the stored object, then a CRC32 (big-endian) of each BLOCK_BYTES of it. Every read is verified, so the file needs no sync:
  * data that a crash or the disk has corrupted is fetched again.
  */
-import { BLOCK_BYTES } from "../../../common/protocol/limits.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 
 const SUM_BYTES = 4;
 

@@ -2,7 +2,7 @@
  * Accounts for the files of the chunk cache, in the node's own process. The node and its chunk servers all read and write these files
  * (chunk-cache.ts), so a chunk is cached once, whichever process serves it, and the size limit needs no division among them.
  */
-import type { Logger } from "../../../common/log.ts";
+import type { Logger } from "#common/log.ts";
 import { CacheDisk } from "./cache-disk.ts";
 import type { CacheLayout } from "./cache-layout.ts";
 

@@ -3,7 +3,7 @@
  * <tenant>/<name>.
  */
 import { join } from "node:path";
-import type { Logger } from "../../../common/log.ts";
+import type { Logger } from "#common/log.ts";
 import { DiskGuard } from "./disk-guard.ts";
 
 export class CacheLayout {

@@ -1,7 +1,7 @@
 /** Reads the cache's files, and keeps the recent ones open with their checksums. It makes no system call on the event loop. */
 import * as fs from "node:fs";
 import { promisify } from "node:util";
-import { giveBuffer, takeBuffer } from "../../../common/transport/buffer-pool.ts";
+import { giveBuffer, takeBuffer } from "#common/transport/buffer-pool.ts";
 import type { ObjectPart } from "../objects/object-directory.ts";
 import { blocksAround, objectLength, sumsFit, sumsLength } from "./cache-file.ts";
 import type { CacheLayout } from "./cache-layout.ts";

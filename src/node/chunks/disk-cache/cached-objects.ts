@@ -4,10 +4,10 @@
  * Concurrent reads share a fetch of either kind.
  */
 
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { BLOCK_BYTES, CHUNK_HEADER_BYTES, MIB, SEALED_CHUNK_MAX_BYTES, TAG_BYTES } from "../../../common/protocol/limits.ts";
-import { giveBuffer, takeBuffer } from "../../../common/transport/buffer-pool.ts";
-import { nodeCounts } from "../../monitoring/health/node-counts.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { BLOCK_BYTES, CHUNK_HEADER_BYTES, MIB, SEALED_CHUNK_MAX_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
+import { giveBuffer, takeBuffer } from "#common/transport/buffer-pool.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import type { TakeMemory } from "../chunk-store.ts";
 import type { BatchDeletion, DeletionAttempts, ObjectDirectory, ObjectInfo, ObjectPage, ObjectPart } from "../objects/object-directory.ts";
 import { TRAILER_BYTES, trailerFits } from "../trailer.ts";

@@ -10,11 +10,11 @@
 import { constants } from "node:fs";
 import { type FileHandle, mkdir, open, rename } from "node:fs/promises";
 import { dirname } from "node:path";
-import type { Logger } from "../../../common/log.ts";
-import { DiskStallError } from "../../../common/process/system/stall-watch.ts";
-import { KIB, MIB } from "../../../common/protocol/limits.ts";
-import { giveBuffer } from "../../../common/transport/buffer-pool.ts";
-import { DiskSlots, type TenantSlots } from "../../datadir/disk/disk-slots.ts";
+import type { Logger } from "#common/log.ts";
+import { DiskStallError } from "#common/process/system/stall-watch.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
+import { giveBuffer } from "#common/transport/buffer-pool.ts";
+import { DiskSlots, type TenantSlots } from "#node/datadir/disk/disk-slots.ts";
 import type { TakeMemory } from "../chunk-store.ts";
 import type { ObjectPart } from "../objects/object-directory.ts";
 import { isMissing } from "./cache-directories.ts";

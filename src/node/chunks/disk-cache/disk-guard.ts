@@ -2,9 +2,9 @@
  * Keeps a cache disk that hangs from stopping its process. Every call on such a disk goes through the thread pool, under the deadline of a
  * StallWatch, and can block only the disk's own share of the threads. After a missed deadline no call starts until all have returned.
  */
-import type { Logger } from "../../../common/log.ts";
-import { CACHE_DISK_THREADS } from "../../../common/process/lifecycle/own-command.ts";
-import { DiskStallError, StallWatch } from "../../../common/process/system/stall-watch.ts";
+import type { Logger } from "#common/log.ts";
+import { CACHE_DISK_THREADS } from "#common/process/lifecycle/own-command.ts";
+import { DiskStallError, StallWatch } from "#common/process/system/stall-watch.ts";
 
 export class DiskGuard {
   readonly #watch: StallWatch;

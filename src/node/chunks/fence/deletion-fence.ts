@@ -21,7 +21,7 @@
  * A late upload needs no fence: it has the same bytes, and a sweep removes it if they are no longer used. One fault has no defence: a store
  * that confirms or refuses a deletion, and executes that same request afterwards.
  */
-import { Serial } from "../../../common/async/serial.ts";
+import { Serial } from "#common/async/serial.ts";
 import { ANY_TIME_MS, type ChunkNames, type EndDeletion, numberedName } from "../chunk-names.ts";
 import type { DeletionNotices } from "./deletion-notices.ts";
 import { EndedDeletions } from "./ended-deletions.ts";

@@ -2,7 +2,7 @@
  * Rule 6 of deletion-fence.ts. A notice is a record in the main store, deleting-TENANT.RANDOM, with one chunk name on each line. Its name is
  * used once, so a late request for it cannot affect another notice. A notice that stays by mistake only makes a recovery rename its chunks.
  */
-import { toNodeError } from "../../metadata/tables/errors.ts";
+import { toNodeError } from "#node/metadata/tables/errors.ts";
 import { parseChunkName } from "../chunk-names.ts";
 import type { StoreRecords } from "../store-records.ts";
 

@@ -6,11 +6,11 @@
 import { Database } from "bun:sqlite";
 import { closeSync, existsSync } from "node:fs";
 import { dirname } from "node:path";
-import { openOwned } from "../../../common/process/owned-file.ts";
-import { syncPath, syncPathInBackground } from "../../../common/process/replace-file.ts";
-import { RENAMED_DATA_FORMAT } from "../../datadir/data-format.ts";
-import type { NodeDatabase } from "../../datadir/node-database.ts";
-import { toNodeError } from "../../metadata/tables/errors.ts";
+import { openOwned } from "#common/process/owned-file.ts";
+import { syncPath, syncPathInBackground } from "#common/process/replace-file.ts";
+import { RENAMED_DATA_FORMAT } from "#node/datadir/data-format.ts";
+import type { NodeDatabase } from "#node/datadir/node-database.ts";
+import { toNodeError } from "#node/metadata/tables/errors.ts";
 import type { FenceLedger, FenceLedgers } from "./deletion-fence.ts";
 
 const SCHEMA = `

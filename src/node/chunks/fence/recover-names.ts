@@ -1,7 +1,7 @@
 /** Rule 6 of deletion-fence.ts: finds the names of a tenant's chunks after the ledger was lost or rolled back. It deletes nothing. */
 
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { SEALED_CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { namesByNumber } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
 import { pagesOfParts } from "../listing.ts";

@@ -5,8 +5,8 @@
  * - A later read fills it, so that clients that read the same data share it.
  * - While most filled parts are evicted before their next read, as in epochs over a dataset larger than memory, only a sample is admitted.
  */
-import { readU32 } from "../../../common/protocol/codec/big-endian.ts";
-import { KIB } from "../../../common/protocol/limits.ts";
+import { readU32 } from "#common/protocol/codec/big-endian.ts";
+import { KIB } from "#common/protocol/limits.ts";
 
 /** Reads of a chunk are tracked by their start, in steps of this size. */
 export const PART_BYTES = 512 * KIB;

@@ -3,8 +3,8 @@ import { randomBytes } from "node:crypto";
 import { closeSync, constants, fsyncSync, mkdtempSync, openSync, rmSync, writeSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { contiguousBuffer } from "../../../../ffi/libc/memory.ts";
-import { readCached } from "../../../../ffi/libc/preadv2.ts";
+import { contiguousBuffer } from "#ffi/libc/memory.ts";
+import { readCached } from "#ffi/libc/preadv2.ts";
 import { readInKernel } from "./kernel-reads.ts";
 import { OpenFiles } from "./open-files.ts";
 

@@ -2,8 +2,8 @@
  * Hands small O_DIRECT reads straight to the kernel. The runtime's thread pool takes three context switches for each read, and more CPU
  * time than the read itself. Main thread only.
  */
-import { AioContext } from "../../../../ffi/libc/aio.ts";
-import { LibcError } from "../../../../ffi/libc/errors.ts";
+import { AioContext } from "#ffi/libc/aio.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
 
 /** Above the node's disk slots (src/node/datadir/disk/disk-slots.ts), which limit its concurrent reads. */
 const READS_MAX = 64;

@@ -1,7 +1,7 @@
 /** Lists a directory of chunks in pages. */
 import { setImmediate } from "node:timers/promises";
-import { readDirectory } from "../../../../ffi/libc/read-directory.ts";
-import { batchesOf } from "../../../common/async/batches.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { readDirectory } from "#ffi/libc/read-directory.ts";
 
 /** The caller may stat a page's files synchronously: 1 us each, against 50 us through the thread pool. */
 const PAGE_FILES = 256;

@@ -3,11 +3,11 @@
 import { existsSync } from "node:fs";
 import { readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { batchesOf } from "../../../common/async/batches.ts";
-import { SEALED_CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
-import { DiskShare } from "../../datadir/disk/disk-share.ts";
-import { type ByteLimits, DiskSlots } from "../../datadir/disk/disk-slots.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { DiskShare } from "#node/datadir/disk/disk-share.ts";
+import { type ByteLimits, DiskSlots } from "#node/datadir/disk/disk-slots.ts";
 import type { ChunkNames } from "../chunk-names.ts";
 import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
 import type { SharedDirectory } from "../shared-directory.ts";

@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { mkdtempSync, readdirSync, readlinkSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { contiguousBuffer } from "../../../../ffi/libc/memory.ts";
+import { contiguousBuffer } from "#ffi/libc/memory.ts";
 import { OpenFiles } from "./open-files.ts";
 
 const SECTOR = 4_096;

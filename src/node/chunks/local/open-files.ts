@@ -4,8 +4,8 @@
  */
 
 import { closeSync, constants, fstatSync, openSync, read, readv, statSync } from "node:fs";
-import { duplicate, sizeOf } from "../../../../ffi/libc/libc.ts";
-import { readCached } from "../../../../ffi/libc/preadv2.ts";
+import { duplicate, sizeOf } from "#ffi/libc/libc.ts";
+import { readCached } from "#ffi/libc/preadv2.ts";
 import { readInKernel } from "./kernel-reads.ts";
 
 const OPEN_DEFAULT = 128;

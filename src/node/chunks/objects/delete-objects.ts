@@ -1,6 +1,6 @@
 /** Deletes several objects: with one request if the store has such a request, and otherwise with concurrent single ones. */
-import { batchesOf } from "../../../common/async/batches.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { type Deletions, noDeletions } from "../chunk-locks.ts";
 import { ANY_TIME_MS } from "../chunk-names.ts";
 import { BATCH_CHUNKS_MAX } from "../chunk-store.ts";

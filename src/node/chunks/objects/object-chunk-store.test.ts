@@ -1,5 +1,5 @@
 import { expect, spyOn, test } from "bun:test";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import { ANY_TIME_MS } from "../chunk-names.ts";
 import { MemoryObjects } from "../testing/memory-objects.ts";
 import { ObjectChunkStore } from "./object-chunk-store.ts";

@@ -5,11 +5,11 @@
  * 19.2.1 discards the bytes beyond 4 MiB. So only this process knows the time of a duplicate's upload: see HOLDS_DUPLICATES.
  */
 
-import { batchesOf } from "../../../common/async/batches.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { BLOCK_BYTES, CHUNK_ID_BYTES, MIB, SEALED_CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
-import { Serial } from "../../../common/async/serial.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { Serial } from "#common/async/serial.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { BLOCK_BYTES, CHUNK_ID_BYTES, MIB, SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { ChunkLocks, type Deletions } from "../chunk-locks.ts";
 import { type ChunkNames, isOutdated, PLAIN_NAMES, parseChunkName } from "../chunk-names.ts";
 import type { PromisedBytes } from "../chunk-store.ts";

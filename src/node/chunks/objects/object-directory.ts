@@ -1,6 +1,6 @@
 /** The object store interface that a chunk store needs: create, replace, read a range, list and delete. S3 and RADOS implement it. */
 
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { TakeMemory } from "../chunk-store.ts";
 
 export interface ObjectInfo {

@@ -1,5 +1,5 @@
 /** The node's own objects (../store-records.ts) in an object store. */
-import { MIB } from "../../../common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { RECORDS, type StoreRecords } from "../store-records.ts";
 import type { ObjectPlace } from "./object-place.ts";
 

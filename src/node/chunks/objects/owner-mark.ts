@@ -1,5 +1,5 @@
 /** The object kiseki.json, which names the cluster that a main store belongs to. Calls throw NodeError. */
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import { MARK_NAME, type ObjectPlace } from "./object-place.ts";
 import { MARK_WITH_CLAIMS } from "./object-records.ts";
 

@@ -4,8 +4,8 @@
  *
  * Bun sends 256 HTTP requests at a time, and queues the rest while their timeouts run. The slots of one store add up to less.
  */
-import { SEALED_CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
-import { DiskSlots, type TenantSlots } from "../../datadir/disk/disk-slots.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import { DiskSlots, type TenantSlots } from "#node/datadir/disk/disk-slots.ts";
 import { TRAILER_BYTES } from "../trailer.ts";
 import type { ObjectPlace } from "./object-place.ts";
 

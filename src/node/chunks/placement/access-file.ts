@@ -1,8 +1,8 @@
 /** DIR/stores.json: how the stores of placed tenants are reached. It may change, and never decides where chunks are: record.ts does. */
 import { existsSync, readFileSync } from "node:fs";
 import { z } from "zod";
-import { parseJson, reasonOf } from "../../../common/config/syntax/text-file.ts";
-import { changeFile } from "../../datadir/change-file.ts";
+import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
+import { changeFile } from "#node/datadir/change-file.ts";
 import { accessSchema, type StoredAccess } from "../place-file.ts";
 
 const fileSchema = z.record(z.string(), accessSchema);

@@ -1,6 +1,6 @@
 /** The operator's side of record.ts. Nodes may run meanwhile. */
 
-import type { DataDirectory } from "../../datadir/data-directory.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { pagesOfParts } from "../listing.ts";
 import { objectPages } from "../objects/object-directory.ts";
 import type { ObjectPlace } from "../objects/object-place.ts";

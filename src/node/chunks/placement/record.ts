@@ -4,7 +4,7 @@
  * two can disagree.
  */
 import { z } from "zod";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import type { ObjectPlace } from "../objects/object-place.ts";
 
 const recordSchema = z.strictObject({

@@ -1,6 +1,6 @@
 /** Opens each tenant's store on demand, so that an unreachable one blocks neither the node's start nor other tenants. */
 
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import type { ObjectPlace } from "../objects/object-place.ts";
 import { requireOwner } from "../objects/owner-mark.ts";
 import { openPlace } from "../open-place.ts";

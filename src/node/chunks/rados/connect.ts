@@ -1,7 +1,7 @@
 /** Connects to Ceph with cephx and msgr2's secure mode, whatever ceph.conf says, unless the operator has opted out. */
 import { constants } from "node:os";
 import { z } from "zod";
-import { RadosCluster, RadosError } from "../../../../ffi/librados/librados.ts";
+import { RadosCluster, RadosError } from "#ffi/librados/librados.ts";
 import type { RadosPlace } from "./messages.ts";
 
 const SECURE = { auth_client_required: "cephx", ms_client_mode: "secure", ms_mon_client_mode: "secure" };

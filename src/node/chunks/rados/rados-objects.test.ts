@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { CHUNK_PARTS } from "../../../common/protocol/limits.ts";
+import { CHUNK_PARTS } from "#common/protocol/limits.ts";
 import { PAGE_ENTRIES_MAX } from "../listing.ts";
 import { objectPages } from "../objects/object-directory.ts";
 import type { RadosJob } from "./messages.ts";

@@ -1,8 +1,8 @@
 /** A tenant's chunks in a Ceph pool: objects named by id, in the tenant's own RADOS namespace. */
 import { ptr } from "bun:ffi";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { CHUNK_PARTS } from "../../../common/protocol/limits.ts";
-import { giveBuffer, takeBuffer, withSpare } from "../../../common/transport/buffer-pool.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_PARTS } from "#common/protocol/limits.ts";
+import { giveBuffer, takeBuffer, withSpare } from "#common/transport/buffer-pool.ts";
 import type { TakeMemory } from "../chunk-store.ts";
 import { PAGE_ENTRIES_MAX } from "../listing.ts";
 import {

@@ -1,7 +1,7 @@
 /** The main thread's side of a RADOS Worker: submits jobs and collects their results. */
 import { constants } from "node:os";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { workerUrl } from "../../../common/worker-url.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { workerUrl } from "#common/worker-url.ts";
 import type { FromRadosWorker, RadosJob, RadosPlace, RadosResult, ToRadosWorker } from "./messages.ts";
 
 /** Timeout for stopping a Worker, which may be waiting for an unreachable store. */

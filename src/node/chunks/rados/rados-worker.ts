@@ -4,10 +4,10 @@
  */
 import { constants } from "node:os";
 import { z } from "zod";
-import { asPointer } from "../../../../ffi/libc/libc.ts";
-import { type RadosCluster, RadosError } from "../../../../ffi/librados/librados.ts";
-import { type RadosOperation, type RadosOutcome, RadosPool } from "../../../../ffi/librados/pool.ts";
-import { messageOf } from "../../../common/message-of.ts";
+import { messageOf } from "#common/message-of.ts";
+import { asPointer } from "#ffi/libc/libc.ts";
+import { type RadosCluster, RadosError } from "#ffi/librados/librados.ts";
+import { type RadosOperation, type RadosOutcome, RadosPool } from "#ffi/librados/pool.ts";
 import { connect } from "./connect.ts";
 import type { FromRadosWorker, RadosJob, RadosObject, RadosPlace, RadosResult, ToRadosWorker } from "./messages.ts";
 

@@ -1,6 +1,6 @@
 /** A client for a bucket, from the operator's options and AWS's environment variables. */
-import { ENDPOINT_PATTERN } from "../../../common/config/chunks-place.ts";
-import { isRemoteHttp } from "../../../common/config/loopback.ts";
+import { ENDPOINT_PATTERN } from "#common/config/chunks-place.ts";
+import { isRemoteHttp } from "#common/config/loopback.ts";
 import type { StoredAccess } from "../place-file.ts";
 import { S3Client } from "./s3-client.ts";
 import { S3Credentials } from "./s3-credentials.ts";

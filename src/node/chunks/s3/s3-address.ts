@@ -1,5 +1,5 @@
 /** The URL of a bucket, and the redirects that a request follows. */
-import { isRemoteHttp } from "../../../common/config/loopback.ts";
+import { isRemoteHttp } from "#common/config/loopback.ts";
 
 export interface S3Bucket {
   readonly bucket: string;

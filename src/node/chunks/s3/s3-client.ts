@@ -4,8 +4,8 @@
  */
 import { createHash } from "node:crypto";
 import { AwsV4Signer } from "aws4fetch";
-import { backoffMs, jitteredBackoffMs } from "../../../common/async/backoff.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { backoffMs, jitteredBackoffMs } from "#common/async/backoff.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import { ANY_TIME_MS } from "../chunk-names.ts";
 import type { DeletionAttempts } from "../objects/object-directory.ts";
 import { bucketUrl, redirectTarget, type S3Bucket } from "./s3-address.ts";

@@ -8,8 +8,8 @@
  */
 import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { readTextFile } from "../../../common/config/syntax/text-file.ts";
-import { homeDirectory } from "../../../common/process/home-directory.ts";
+import { readTextFile } from "#common/config/syntax/text-file.ts";
+import { homeDirectory } from "#common/process/home-directory.ts";
 import { type S3Keys, S3Role } from "./s3-role.ts";
 
 type Environment = Readonly<Record<string, string | undefined>>;

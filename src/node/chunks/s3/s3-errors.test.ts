@@ -1,10 +1,10 @@
 /** What the client makes of the responses of a store or gateway on a bad day. */
 import { expect, test } from "bun:test";
 import { createServer } from "node:net";
-import { type BucketResponse, s3Error } from "../../../../test/support/stores/memory-bucket.ts";
-import { bucketClient } from "../../../../test/support/stores/s3-buckets.ts";
-import { SCRIPTED_KEYS, ScriptedS3 } from "../../../../test/support/stores/scripted-s3.ts";
-import { S3Store } from "../../recovery/backup/s3-store.ts";
+import { S3Store } from "#node/recovery/backup/s3-store.ts";
+import { type BucketResponse, s3Error } from "#test/support/stores/memory-bucket.ts";
+import { bucketClient } from "#test/support/stores/s3-buckets.ts";
+import { SCRIPTED_KEYS, ScriptedS3 } from "#test/support/stores/scripted-s3.ts";
 import { ANY_TIME_MS } from "../chunk-names.ts";
 import { S3Objects } from "./s3-objects.ts";
 

@@ -1,8 +1,8 @@
 /** Classifies an S3 store's error responses, by Amazon's list of error codes and what Ceph, MinIO and gateways add to it. */
 
 import { z } from "zod";
-import { REGION_PATTERN } from "../../../common/config/chunks-place.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { REGION_PATTERN } from "#common/config/chunks-place.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import { ANY_TIME_MS } from "../chunk-names.ts";
 import { type HttpResponse, isObject } from "./s3-http.ts";
 import { parseXml } from "./s3-xml.ts";

@@ -1,5 +1,5 @@
 /** Single HTTP exchanges with an S3 store, and their timeouts. */
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import { type EndTransfer, SharedLink } from "./shared-link.ts";
 
 /** One attempt: 4 MiB at 3 Mbit/s. A transfer that shares the link with others gets that much more (shared-link.ts). */

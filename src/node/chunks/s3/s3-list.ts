@@ -1,6 +1,6 @@
 /** Lists a bucket with paginated ListObjectsV2. */
 import { z } from "zod";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import type { S3Client } from "./s3-client.ts";
 import { parseXml } from "./s3-xml.ts";
 

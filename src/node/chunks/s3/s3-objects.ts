@@ -1,5 +1,5 @@
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { giveBuffer, takeBuffer } from "../../../common/transport/buffer-pool.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { giveBuffer, takeBuffer } from "#common/transport/buffer-pool.ts";
 import { parseChunkName } from "../chunk-names.ts";
 import type { TakeMemory } from "../chunk-store.ts";
 import {

@@ -3,7 +3,7 @@ import { afterEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { until } from "../../../../test/support/deadline.ts";
+import { until } from "#test/support/deadline.ts";
 import { S3Client } from "./s3-client.ts";
 import { S3Credentials } from "./s3-credentials.ts";
 import { S3Role } from "./s3-role.ts";

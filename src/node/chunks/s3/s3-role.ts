@@ -2,7 +2,7 @@
  * Temporary credentials from AWS's default provider chain: a profile that assumes a role or runs a credential_process, a web identity token (EKS),
  * a container's role (ECS, EKS Pod Identity), or an EC2 instance's (IMDSv2).
  */
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 
 /** A metadata service is local. Without one, a starting node fails after this long. */
 const METADATA_TIMEOUT_MS = 2_000;

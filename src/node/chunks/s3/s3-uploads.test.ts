@@ -2,7 +2,7 @@
 import { expect, spyOn, test } from "bun:test";
 import { createHash, randomBytes } from "node:crypto";
 import { crc32 } from "node:zlib";
-import { S3Store } from "../../recovery/backup/s3-store.ts";
+import { S3Store } from "#node/recovery/backup/s3-store.ts";
 import { objectRecords } from "../objects/object-records.ts";
 import { trailerOf } from "../trailer.ts";
 import { S3Client } from "./s3-client.ts";

@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import { SharedLink } from "./shared-link.ts";
 
 const TIMEOUT_MS = 12_000;

@@ -1,8 +1,8 @@
 /** The conformance suite for chunk stores. Each store's test file calls it. */
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { SEALED_CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { ChunkStore } from "../chunk-store.ts";
 import { pagesOfParts } from "../listing.ts";
 

@@ -1,6 +1,6 @@
 /** For tests: in-memory objects that count their reads. */
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { CHUNK_PARTS } from "../../../common/protocol/limits.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_PARTS } from "#common/protocol/limits.ts";
 import type { TakeMemory } from "../chunk-store.ts";
 import { PAGE_ENTRIES_MAX } from "../listing.ts";
 import {

@@ -2,9 +2,9 @@
  * The ledger (../../chunks/fence/deletion-fence.ts) of a cluster: deleting/TENANT/CHUNK and renamed/TENANT/CHUNK in etcd. It is written
  * through the owner's log, so a former owner can add no mark that its successor misses.
  */
-import { pollUntil } from "../../../common/async/poll.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { FenceLedger, FenceLedgers } from "../../chunks/fence/deletion-fence.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { FenceLedger, FenceLedgers } from "#node/chunks/fence/deletion-fence.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { Change } from "../etcd/messages.ts";
 import { Key } from "../layout/key-layout.ts";

@@ -9,8 +9,8 @@
  *     mac       16 bytes   truncated HMAC-SHA256 over the tenant's name, a zero, the chunk's id, and all of the above
  */
 import { createHmac, hkdfSync, timingSafeEqual } from "node:crypto";
-import { RECEIPT_BYTES } from "../../../common/protocol/limits.ts";
-import type { StoredElsewhere } from "../../chunks/chunk-store.ts";
+import { RECEIPT_BYTES } from "#common/protocol/limits.ts";
+import type { StoredElsewhere } from "#node/chunks/chunk-store.ts";
 import type { ClusterFile } from "../cluster-file.ts";
 
 /** A client presents a receipt within seconds, so this mostly has to cover the nodes' clock skew. */

@@ -4,9 +4,9 @@
  */
 
 import { type ClientHttp2Session, type ClientHttp2Stream, connect } from "node:http2";
-import { withTimeout } from "../../../common/async/timeout.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import type { TlsIdentity } from "../../../common/transport/transport.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { messageOf } from "#common/message-of.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
 
 const HEADER_BYTES = 5;
 /** grpc-status codes: statuscodes.md. */

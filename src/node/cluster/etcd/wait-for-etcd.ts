@@ -1,5 +1,5 @@
 /** Lets a starting node outlast an outage of etcd, as a running one does. */
-import type { Logger } from "../../../common/log.ts";
+import type { Logger } from "#common/log.ts";
 import { GrpcError, isAccessDenied, isPermanent } from "./grpc.ts";
 
 const RETRY_MS = 250;

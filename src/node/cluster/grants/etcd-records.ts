@@ -3,10 +3,10 @@
  * ClusterState. Each transaction that adds records also writes the key HEAD, whose revision tells a node whether it is up to date.
  */
 
-import { forEachConcurrently } from "../../../common/async/concurrently.ts";
-import { pollUntil } from "../../../common/async/poll.ts";
-import { batchesOf } from "../../../common/async/batches.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { Change, KeyValue, WatchResponse } from "../etcd/messages.ts";
 

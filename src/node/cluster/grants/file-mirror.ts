@@ -2,10 +2,10 @@
  * Revocations and grants as 0.3.0 shares them, below cluster format 6: all revocations in the one key file/pki/revoked, and each grant in
  * file/pki/grants/<tenant>/<serial>.json. This node reads these keys in every format, so it misses nothing that an older node has written.
  */
-import type { GrantRecords } from "../../../common/pki/grant-records.ts";
-import { expiryOf, horizonOf, isSuperseded, parseRevocations, textOfLines } from "../../../common/pki/revocation-lines.ts";
-import type { RevokedList } from "../../../common/pki/revoked.ts";
-import { grantNameOfPath, grantPath, grantText, parseGrant, parseGrantName, type TenantGrant } from "../../../common/pki/stored-grant.ts";
+import type { GrantRecords } from "#common/pki/grant-records.ts";
+import { expiryOf, horizonOf, isSuperseded, parseRevocations, textOfLines } from "#common/pki/revocation-lines.ts";
+import type { RevokedList } from "#common/pki/revoked.ts";
+import { grantNameOfPath, grantPath, grantText, parseGrant, parseGrantName, type TenantGrant } from "#common/pki/stored-grant.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { RECORDS_CLUSTER_FORMAT } from "../layout/cluster-format.ts";
 import { Key } from "../layout/key-layout.ts";

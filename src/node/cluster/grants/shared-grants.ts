@@ -5,14 +5,14 @@
  * Below cluster format 6 they are also written in the form of 0.3.0 (file-mirror.ts). The format is raised when they outgrow that form and
  * every member supports it.
  */
-import { batchesOf } from "../../../common/async/batches.ts";
-import type { Logger } from "../../../common/log.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { GRANT_FILES_MAX } from "../../../common/pki/grant-records.ts";
-import { isSuperseded, parseRevocations, textOfLines } from "../../../common/pki/revocation-lines.ts";
-import { grantName, grantText, parseGrant, parseGrantName, type TenantGrant } from "../../../common/pki/stored-grant.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { VERSION } from "../../../common/version.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { GRANT_FILES_MAX } from "#common/pki/grant-records.ts";
+import { isSuperseded, parseRevocations, textOfLines } from "#common/pki/revocation-lines.ts";
+import { grantName, grantText, parseGrant, parseGrantName, type TenantGrant } from "#common/pki/stored-grant.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { VERSION } from "#common/version.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { RECORDS_CLUSTER_FORMAT } from "../layout/cluster-format.ts";
 import { Key } from "../layout/key-layout.ts";

@@ -1,9 +1,9 @@
 /** Copies revocations and grants between etcd and a pki directory that no node serves: for backups, recoveries and imports. */
-import { batchesOf } from "../../../common/async/batches.ts";
-import { GrantRecords, grantsAmong } from "../../../common/pki/grant-records.ts";
-import { parseRevocations, textOfLines } from "../../../common/pki/revocation-lines.ts";
-import { appendRevoked, REVOKED_FILE, readRevoked } from "../../../common/pki/revoked.ts";
-import { parseGrant } from "../../../common/pki/stored-grant.ts";
+import { batchesOf } from "#common/async/batches.ts";
+import { GrantRecords, grantsAmong } from "#common/pki/grant-records.ts";
+import { parseRevocations, textOfLines } from "#common/pki/revocation-lines.ts";
+import { appendRevoked, REVOKED_FILE, readRevoked } from "#common/pki/revoked.ts";
+import { parseGrant } from "#common/pki/stored-grant.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { Key } from "../layout/key-layout.ts";
 import { putRecords, readRecords } from "./etcd-records.ts";

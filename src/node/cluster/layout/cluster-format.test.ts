@@ -3,7 +3,7 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { TestNode } from "../../testing/node.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { etcdOf, prefixOf } from "../cluster-file.ts";
 import { startEtcd, testClusterFile } from "../testing/etcd.ts";
 

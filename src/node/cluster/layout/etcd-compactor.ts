@@ -1,6 +1,6 @@
 /** Discards etcd's old revisions, which would otherwise fill its quota. */
 
-import type { Logger } from "../../../common/log.ts";
+import type { Logger } from "#common/log.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { isAccessDenied } from "../etcd/grpc.ts";
 

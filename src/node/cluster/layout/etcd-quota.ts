@@ -7,8 +7,8 @@
  *     full       that was not enough: writes fail with ENOSPC, reads work, and the node keeps retrying
  */
 
-import type { Logger } from "../../../common/log.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { isAccessDenied, isOutOfSpace } from "../etcd/grpc.ts";
 

@@ -4,10 +4,10 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { until } from "../../../../test/support/deadline.ts";
-import { dentryKey } from "../../../common/protocol/model/record-keys.ts";
-import { makeDelta } from "../../metadata/testing/deltas.ts";
-import { TestNode } from "../../testing/node.ts";
+import { dentryKey } from "#common/protocol/model/record-keys.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
 import { etcdOf } from "../cluster-file.ts";
 import { startEtcd, testClusterFile } from "../testing/etcd.ts";
 

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { formatSessionState, parseSessionState } from "../../datadir/session-state.ts";
+import { formatSessionState, parseSessionState } from "#node/datadir/session-state.ts";
 import type { TenantLog } from "../replication/tenant-log.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
 import { ClusterSessions } from "./cluster-sessions.ts";

@@ -1,6 +1,7 @@
 /** Stores the sessions of all tenants in etcd, so that a new owner knows which clients to wait for. */
-import { STATE_WORD_PREFIX } from "../../datadir/session-state.ts";
-import type { SessionStore } from "../../coherence/sessions/sessions.ts";
+
+import type { SessionStore } from "#node/coherence/sessions/sessions.ts";
+import { STATE_WORD_PREFIX } from "#node/datadir/session-state.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { TenantLog } from "../replication/tenant-log.ts";
 import type { ClusterState } from "../state/cluster-state.ts";

@@ -4,8 +4,8 @@
  */
 import { createHash } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
-import type { TlsIdentity } from "../../../common/transport/transport.ts";
-import { DataDirectory } from "../../datadir/data-directory.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { Change, Compare, KeyValue } from "../etcd/messages.ts";
 import { Key } from "../layout/key-layout.ts";

@@ -2,8 +2,8 @@
  * Each client request passes through response(). A node that does not own the tenant redirects it. The owner handles it locally, and holds
  * the response until etcd's quorum has every change that it could reveal.
  */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import type { EtcdWriter } from "../layout/etcd-writer.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { Routing } from "../member.ts";

@@ -8,10 +8,10 @@
  * key's deletion.
  */
 
-import { withTimeout } from "../../../common/async/timeout.ts";
-import type { Logger } from "../../../common/log.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { clusterCounts } from "../../monitoring/health/cluster-counts.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { clusterCounts } from "#node/monitoring/health/cluster-counts.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";
 import { Key } from "../layout/key-layout.ts";

@@ -1,6 +1,6 @@
 /** The keys by which other nodes know this one: its data directory, its release, and under its lease its address, fabrics and servers. */
-import type { Logger } from "../../../common/log.ts";
-import type { TlsIdentity } from "../../../common/transport/transport.ts";
+import type { Logger } from "#common/log.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { GrpcError, isAccessDenied } from "../etcd/grpc.ts";
 import { type Change, endOfPrefix } from "../etcd/messages.ts";

@@ -1,7 +1,7 @@
 /** A tenant that a cluster's node serves: its deleted namespaces are kept by kept-namespaces.ts. */
-import type { ChunkStore } from "../../chunks/chunk-store.ts";
-import type { MetadataEngine } from "../../metadata/engine.ts";
-import { Tenant, type TenantSettings } from "../../tenant/tenant.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
+import type { MetadataEngine } from "#node/metadata/engine.ts";
+import { Tenant, type TenantSettings } from "#node/tenant/tenant.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";
 import { KeepingEngine, type KeepingParts } from "./kept-namespaces.ts";
 

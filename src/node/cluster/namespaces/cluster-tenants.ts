@@ -1,12 +1,12 @@
 /** The cluster's tenants and namespaces, as this node has last heard of them, and its copies of them. */
-import { pollUntil } from "../../../common/async/poll.ts";
-import type { GrantedNamespace } from "../../../common/pki/grant-scope.ts";
-import type { ChunkStore } from "../../chunks/chunk-store.ts";
-import type { KeyStore } from "../../datadir/node-database.ts";
-import type { Findings } from "../../monitoring/health/findings.ts";
-import type { MetadataEngine } from "../../metadata/engine.ts";
-import type { SqliteEngine } from "../../metadata/sqlite/engine.ts";
-import type { Tenant, TenantSettings } from "../../tenant/tenant.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import type { GrantedNamespace } from "#common/pki/grant-scope.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
+import type { KeyStore } from "#node/datadir/node-database.ts";
+import type { MetadataEngine } from "#node/metadata/engine.ts";
+import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import type { Findings } from "#node/monitoring/health/findings.ts";
+import type { Tenant, TenantSettings } from "#node/tenant/tenant.ts";
 import { Key, parseKept } from "../layout/key-layout.ts";
 import type { LocalShards, Tenants } from "../member.ts";
 import type { ClusterState } from "../state/cluster-state.ts";

@@ -2,9 +2,9 @@
  * Revivable deleted namespaces in a cluster. Such a namespace keeps its log and its replicas, and the key kept/<tenant>/<namespace> only
  * hides it from clients. Delete and undelete are therefore one etcd write each, and survive a failover.
  */
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { RenamedNamespaces } from "../../../common/protocol/messages.ts";
-import type { MetadataEngine, RetiredShard, Shard } from "../../metadata/engine.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RenamedNamespaces } from "#common/protocol/messages.ts";
+import type { MetadataEngine, RetiredShard, Shard } from "#node/metadata/engine.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { Change } from "../etcd/messages.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";

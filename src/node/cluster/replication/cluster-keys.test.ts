@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { NodeDatabase } from "../../datadir/node-database.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
 import type { Change } from "../etcd/messages.ts";
 import { ClusterKeys } from "./cluster-keys.ts";
 

@@ -11,10 +11,10 @@
  */
 
 import { createHash } from "node:crypto";
-import { pollUntil } from "../../../common/async/poll.ts";
-import type { Logger } from "../../../common/log.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { NodeDatabase } from "../../datadir/node-database.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { NodeDatabase } from "#node/datadir/node-database.ts";
 import type { Change } from "../etcd/messages.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";

@@ -1,6 +1,6 @@
 /** This node's connections to other nodes (peer-links.ts), and theirs to it (peer-connection.ts). */
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { Connection, TlsIdentity } from "../../../common/transport/transport.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { Connection, TlsIdentity } from "#common/transport/transport.ts";
 import type { ChunkHost, Peers } from "../member.ts";
 import type { ClusterKeys } from "./cluster-keys.ts";
 import { PeerConnection, type PeerServices } from "./peer-connection.ts";

@@ -4,10 +4,10 @@
  */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
-import type { Logger } from "../../../common/log.ts";
-import type { TlsIdentity } from "../../../common/transport/transport.ts";
-import type { Findings } from "../../monitoring/health/findings.ts";
-import { corruptionOfCopy } from "../../metadata/sqlite/scrub.ts";
+import type { Logger } from "#common/log.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import { corruptionOfCopy } from "#node/metadata/sqlite/scrub.ts";
+import type { Findings } from "#node/monitoring/health/findings.ts";
 import type { Change } from "../etcd/messages.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";

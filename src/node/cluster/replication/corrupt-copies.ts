@@ -3,7 +3,7 @@
  * key, and only the named node removes it. A corrupt copy still follows the log, because it may be the best that is left. But it serves no
  * snapshots (replica-reads.ts), is replaced from an intact owner (copies.ts), and leaves the tenant to an intact replica (ownership.ts).
  */
-import type { Findings } from "../../monitoring/health/findings.ts";
+import type { Findings } from "#node/monitoring/health/findings.ts";
 import type { Change, KeyEvent } from "../etcd/messages.ts";
 import { Key, parseHas } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";

@@ -1,6 +1,6 @@
 /** No entry of a tenant's log is skipped, whatever happens during the read. */
 import { expect, test } from "bun:test";
-import { until } from "../../../../test/support/deadline.ts";
+import { until } from "#test/support/deadline.ts";
 import type { KeyValue, WatchResponse } from "../etcd/messages.ts";
 import type { WatchStream } from "../etcd/watch-stream.ts";
 import { LogReader } from "./log-reader.ts";

@@ -1,11 +1,11 @@
 /** Serves a connection from another cluster node: wrapped keys, which etcd must not hold, copies of databases, and questions about chunks. */
 import { closeSync, openSync, readSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { LEASE_MS } from "../../../common/protocol/limits.ts";
-import type { RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import type { ClientOpName, FrameHandler, FrameSession, Reply } from "../../../common/transport/rpc-server/frame-server.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { LEASE_MS } from "#common/protocol/limits.ts";
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import type { ClientOpName, FrameHandler, FrameSession, Reply } from "#common/transport/rpc-server/frame-server.ts";
 
 /** The handlers of protocol/model/chunk-peers.ts. */
 export interface ChunkPeerServices {

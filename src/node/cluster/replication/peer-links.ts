@@ -1,8 +1,8 @@
 /** Connections to other nodes that stay open, for short and frequent requests. */
-import { NodeError, TransportError } from "../../../common/protocol/errors.ts";
-import type { RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import type { ClientRequestOp, NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
-import type { TlsIdentity } from "../../../common/transport/transport.ts";
+import { NodeError, TransportError } from "#common/protocol/errors.ts";
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import type { ClientRequestOp, NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
 import { openPeer } from "./peers.ts";
 
 /** A client's transfer waits meanwhile, and then still has time to turn to the owner. */

@@ -1,9 +1,9 @@
 /** Fetches wrapped data keys and whole namespaces from other cluster nodes, over TLS. */
 import { closeSync, fsyncSync, openSync, writeSync } from "node:fs";
-import { COPY_PART_MAX_BYTES, SESSION_ID_BYTES } from "../../../common/protocol/limits.ts";
-import { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
-import type { TlsIdentity } from "../../../common/transport/transport.ts";
-import { VERSION } from "../../../common/version.ts";
+import { COPY_PART_MAX_BYTES, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import { VERSION } from "#common/version.ts";
 
 const CONNECT_TIMEOUT_MS = 2_000;
 /** The first part of a copy arrives only after the peer has copied the whole database. */

@@ -1,10 +1,10 @@
 /** Repeats a step that sends this node's local changes to etcd, and reports when they do not arrive. */
 
-import { pollUntil } from "../../../common/async/poll.ts";
-import type { Logger } from "../../../common/log.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { Serial } from "../../../common/async/serial.ts";
+import { pollUntil } from "#common/async/poll.ts";
+import { Serial } from "#common/async/serial.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 
 /** Poll interval for local changes. */
 const LOOK_MS = 500;

@@ -2,9 +2,9 @@
  * One namespace's log in etcd, as a shard's DeltaLog. Entries stay in memory until the shard's database has them. On losing ownership, the
  * node discards its unconfirmed entries, and reads back any that did reach etcd.
  */
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { consecutiveEntries, type EntryWriter, type JournalEntry } from "../../metadata/journal/journal-entry.ts";
-import type { SharedLog } from "../../metadata/sqlite/writer.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { consecutiveEntries, type EntryWriter, type JournalEntry } from "#node/metadata/journal/journal-entry.ts";
+import type { SharedLog } from "#node/metadata/sqlite/writer.ts";
 import { Key, type LogKey, logKey } from "../layout/key-layout.ts";
 import { BATCH_MAX_BYTES, type Refusal, type TenantLog } from "./tenant-log.ts";
 

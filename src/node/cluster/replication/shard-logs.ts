@@ -3,12 +3,12 @@
  * truncates the entries that all replicas have on disk.
  */
 
-import { minOf } from "../../../common/arrays.ts";
-import type { Logger } from "../../../common/log.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { SharedLogs } from "../../metadata/sqlite/engine.ts";
-import { isCorruptFile, isCorruption } from "../../metadata/tables/errors.ts";
-import { newMark } from "../../metadata/tables/journal-mark.ts";
+import { minOf } from "#common/arrays.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { SharedLogs } from "#node/metadata/sqlite/engine.ts";
+import { isCorruptFile, isCorruption } from "#node/metadata/tables/errors.ts";
+import { newMark } from "#node/metadata/tables/journal-mark.ts";
 import type { Change, KeyEvent, KeyValue } from "../etcd/messages.ts";
 import { formatHas, Key, parseHas, parseLogKey, seqName } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";

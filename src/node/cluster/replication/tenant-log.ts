@@ -7,8 +7,8 @@
  * permanently is split, because etcd may have lower limits than the defaults. A refused single change ends the log.
  */
 
-import { pushAll } from "../../../common/arrays.ts";
-import { clusterCounts } from "../../monitoring/health/cluster-counts.ts";
+import { pushAll } from "#common/arrays.ts";
+import { clusterCounts } from "#node/monitoring/health/cluster-counts.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { type GrpcError, isOutOfSpace, isPermanent } from "../etcd/grpc.ts";
 import type { Change } from "../etcd/messages.ts";

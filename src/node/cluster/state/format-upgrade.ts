@@ -1,7 +1,7 @@
 /** Raises the cluster format (cluster-format.ts) as far as every member supports it. Nodes keep running. */
 
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { VERSION } from "../../../common/version.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { VERSION } from "#common/version.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import {
   DEFAULT_CLUSTER_FORMAT,

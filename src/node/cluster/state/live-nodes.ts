@@ -1,5 +1,5 @@
 /** The cluster's live nodes and their chunk servers, as this node has last heard of them. It tells the clients when they change. */
-import type { ChunkServer, Member as ListedMember } from "../../../common/protocol/messages.ts";
+import type { ChunkServer, Member as ListedMember } from "#common/protocol/messages.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { Nodes, TenantRoute } from "../member.ts";
 import type { ClusterState } from "./cluster-state.ts";

@@ -1,9 +1,9 @@
 /** The release of each member and what it supports, as published in release/<node>. The key outlives the node's process, so a node that is down still counts. */
 import { z } from "zod";
-import { minOf } from "../../../common/arrays.ts";
-import { FEATURES } from "../../../common/protocol/features.ts";
-import { OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION } from "../../../common/protocol/limits.ts";
-import { VERSION } from "../../../common/version.ts";
+import { minOf } from "#common/arrays.ts";
+import { FEATURES } from "#common/protocol/features.ts";
+import { OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION } from "#common/protocol/limits.ts";
+import { VERSION } from "#common/version.ts";
 import { DEFAULT_CLUSTER_FORMAT, NEWEST_CLUSTER_FORMAT, OLDEST_CLUSTER_FORMAT } from "../layout/cluster-format.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { ClusterState } from "./cluster-state.ts";

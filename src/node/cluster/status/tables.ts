@@ -1,5 +1,5 @@
 /** A cluster node's dashboard tables, in addition to those of ../../monitoring/node-page.ts. */
-import type { PageColumn, PageTable } from "../../../common/dashboard/page-data.ts";
+import type { PageColumn, PageTable } from "#common/dashboard/page-data.ts";
 import type { ClusterView } from "./monitor.ts";
 import { etcdState, nodeState, serversState, storeState } from "./report.ts";
 

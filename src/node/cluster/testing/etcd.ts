@@ -2,10 +2,10 @@
 
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
-import { until } from "../../../../test/support/deadline.ts";
-import { freePort } from "../../../../test/support/free-port.ts";
-import { makeCa } from "../../../common/pki/certificates.ts";
-import { INSTANCE_ID_BYTES } from "../../../common/protocol/limits.ts";
+import { makeCa } from "#common/pki/certificates.ts";
+import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
+import { until } from "#test/support/deadline.ts";
+import { freePort } from "#test/support/free-port.ts";
 import { type ClusterFile, etcdOf } from "../cluster-file.ts";
 
 /** Starts etcd with the extra options `more`. It responds after some tenths of a second. */

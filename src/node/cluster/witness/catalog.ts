@@ -1,7 +1,7 @@
 /** DIR/catalog.json: the facts about namespaces that only etcd has. Each node keeps a copy, from which rebuild-etcd.ts restores them. */
 import { z } from "zod";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
-import { readStateFile } from "../../datadir/state-file.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { readStateFile } from "#node/datadir/state-file.ts";
 import { Key, parseHas, parseKept } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
 

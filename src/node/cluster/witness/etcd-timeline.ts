@@ -3,21 +3,12 @@
  * lacks either.
  */
 import { z } from "zod";
-import { parseJson } from "../../../common/config/syntax/text-file.ts";
-import { replaceFile } from "../../../common/process/replace-file.ts";
-import { Serial } from "../../../common/async/serial.ts";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
-import { readStateFile } from "../../datadir/state-file.ts";
-import {
-  advanced,
-  hasPosition,
-  newRun,
-  type Position,
-  positionSchema,
-  runsSchema,
-  type Timeline,
-  timeOf,
-} from "../../datadir/timeline.ts";
+import { Serial } from "#common/async/serial.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { replaceFile } from "#common/process/replace-file.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { readStateFile } from "#node/datadir/state-file.ts";
+import { advanced, hasPosition, newRun, type Position, positionSchema, runsSchema, type Timeline, timeOf } from "#node/datadir/timeline.ts";
 import { type ClusterFile, prefixOf } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { KeyValue } from "../etcd/messages.ts";

@@ -1,8 +1,8 @@
 /** Stops a node from acting on an etcd that was rolled back, and saves the facts that a recovery needs on the node's disk. */
 import { existsSync } from "node:fs";
-import { replaceFile } from "../../../common/process/replace-file.ts";
-import { Serial } from "../../../common/async/serial.ts";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
+import { Serial } from "#common/async/serial.ts";
+import { replaceFile } from "#common/process/replace-file.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { type ClusterFile, prefixOf } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { requireKnownFormat } from "../layout/cluster-format.ts";

@@ -5,7 +5,7 @@
  *   grant    requires that no other session caches the inode; refused with exponential backoff after a recall
  *   recall   resolves when the holders have flushed, or their leases have expired
  */
-import { backoffMs } from "../../../common/async/backoff.ts";
+import { backoffMs } from "#common/async/backoff.ts";
 
 /**
  * For each session, across namespaces: about 20 MiB of node memory. Beyond it the session gets no write-behind. This is twice a mount's

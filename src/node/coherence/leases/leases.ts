@@ -10,7 +10,7 @@
  * change-turns.ts and write-queues.ts order contending commits, by directory and by inode.
  */
 
-import type { ByteRange } from "../../../common/protocol/model/byte-ranges.ts";
+import type { ByteRange } from "#common/protocol/model/byte-ranges.ts";
 import { type ExclusiveHolder, ExclusiveLeases } from "./exclusive-leases.ts";
 import { type OpenerBudget, Openers } from "./openers.ts";
 import { type RangeHolder, RangeLeases } from "./range-leases.ts";

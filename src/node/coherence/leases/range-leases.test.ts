@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { type ByteRange, rangeAt, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
+import { type ByteRange, rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import { type RangeHolder, RangeLeases, type RangeRecall } from "./range-leases.ts";
 
 const INO = 7;

@@ -8,9 +8,10 @@
  *
  * The requests for one file are served in order of arrival. A holder needs no range to flush, so it can always return one.
  */
-import type { RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import { type ByteRange, HeldRanges, hull, overlap, WHOLE_FILE } from "../../../common/protocol/model/byte-ranges.ts";
-import { Serial } from "../../../common/async/serial.ts";
+
+import { Serial } from "#common/async/serial.ts";
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import { type ByteRange, HeldRanges, hull, overlap, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 
 /** Of one holder in one file; a writable range counts twice. Beyond it, all are recalled from that holder. */
 const FILE_RANGES_MAX = 8_192;

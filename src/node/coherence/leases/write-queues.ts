@@ -5,9 +5,9 @@
  *
  * A turn only schedules: the checks of a delta keep it correct. So a turn can be revoked at any time, and the queues need not survive a restart.
  */
-import { withTimeout } from "../../../common/async/timeout.ts";
-import type { Delta } from "../../../common/protocol/messages.ts";
-import { inodeOfKey, isAttrKey } from "../../../common/protocol/model/record-keys.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Delta } from "#common/protocol/messages.ts";
+import { inodeOfKey, isAttrKey } from "#common/protocol/model/record-keys.ts";
 
 /** A holder that has missed a heartbeat (a third of a lease) by a wide margin is frozen or dead. */
 const SILENCE_MAX_MS = 2_500;

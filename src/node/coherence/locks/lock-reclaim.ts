@@ -6,7 +6,7 @@
  *   back later                 reclaims the files on which no lock was granted since
  *   marked                     reclaims nothing
  */
-import { LEASE_MS } from "../../../common/protocol/limits.ts";
+import { LEASE_MS } from "#common/protocol/limits.ts";
 import type { LockSession } from "./member.ts";
 
 /** A client reconnects every 2 s, and its machine may be busy. Shorter than a request's timeout, so that a lock call waits and does not fail. */

@@ -2,7 +2,7 @@
  * The waits for one file's locks, in order of arrival. An unlock wakes only the waiters that can all proceed, so a lock costs the same
  * however many mounts want it. A woken waiter has no claim: it asks again, and keeps its place if another has been faster.
  */
-import { blocks, type RangeLock } from "../../../common/protocol/model/lock-ranges.ts";
+import { blocks, type RangeLock } from "#common/protocol/model/lock-ranges.ts";
 
 /** A woken waiter that has not asked again by then is frozen, or no longer wants the lock. */
 const RETRY_MAX_MS = 500;

@@ -1,7 +1,7 @@
 /** The lock state of one file: its inode number, the locked ranges and their owners. */
-import { LOCKS_PER_FILE_MAX } from "../../../common/protocol/limits.ts";
-import type { LockTables } from "../../../common/protocol/messages.ts";
-import { conflictsWith, type RangeLock, withLock, withoutRange } from "../../../common/protocol/model/lock-ranges.ts";
+import { LOCKS_PER_FILE_MAX } from "#common/protocol/limits.ts";
+import type { LockTables } from "#common/protocol/messages.ts";
+import { conflictsWith, type RangeLock, withLock, withoutRange } from "#common/protocol/model/lock-ranges.ts";
 import { LockWaiters } from "./lock-waiters.ts";
 import type { Member as AnyMember } from "./member.ts";
 import type { Revocation } from "./revocation.ts";

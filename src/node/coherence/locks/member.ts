@@ -1,6 +1,6 @@
 /** The lock state of one session. */
-import { LEASE_MS, LOCK_FILES_MAX } from "../../../common/protocol/limits.ts";
-import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
+import { LEASE_MS, LOCK_FILES_MAX } from "#common/protocol/limits.ts";
+import type { FrameSession } from "#common/transport/rpc-server/frame-server.ts";
 
 /** Far more than the clock drift between two machines. */
 const LEASE_MARGIN_MS = 200;

@@ -3,8 +3,8 @@
  * them with these when the session declares them. A session whose locks conflict with none keeps them.
  */
 
-import type { DeclaredLocks } from "../../../common/protocol/messages.ts";
-import { conflictsWith, type RangeLock } from "../../../common/protocol/model/lock-ranges.ts";
+import type { DeclaredLocks } from "#common/protocol/messages.ts";
+import { conflictsWith, type RangeLock } from "#common/protocol/model/lock-ranges.ts";
 
 /** Exclusive grants, or distinct shared ones, after which all locks of the session count as lost. Until then the file cannot be delegated. */
 const GRANTS_MAX = 64;

@@ -1,12 +1,12 @@
 /** Locks between sessions, on a running node. */
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { DeclaredLocks, LockAction, LockOutcome, LockTables } from "../../../common/protocol/messages.ts";
-import { END_OF_FILE, type RangeLock } from "../../../common/protocol/model/lock-ranges.ts";
-import { inodeKey } from "../../../common/protocol/model/record-keys.ts";
-import type { NodeClient } from "../../../common/transport/rpc-client/node-client.ts";
-import { makeDelta } from "../../metadata/testing/deltas.ts";
-import { randomSessionId, TestNode } from "../../testing/node.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { DeclaredLocks, LockAction, LockOutcome, LockTables } from "#common/protocol/messages.ts";
+import { END_OF_FILE, type RangeLock } from "#common/protocol/model/lock-ranges.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { randomSessionId, TestNode } from "#node/testing/node.ts";
 
 let node: TestNode;
 beforeEach(async () => {

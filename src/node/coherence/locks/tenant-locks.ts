@@ -8,11 +8,11 @@
  *   live upgrade of a mount     the new process's session inherits the old one's locks atomically
  *   restart or failover         each session declares the locks that it holds (lock-reclaim.ts)
  */
-import { withTimeout } from "../../../common/async/timeout.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "../../../common/protocol/limits.ts";
-import type { DeclaredLocks, LockOutcome, LockTables, RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import { LockWaits } from "../../../common/protocol/model/lock-waits.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "#common/protocol/limits.ts";
+import type { DeclaredLocks, LockOutcome, LockTables, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import { LockWaits } from "#common/protocol/model/lock-waits.ts";
 import { StallWatch } from "../sessions/stall-watch.ts";
 import { LockReclaim, REVOKED_LOCKS } from "./lock-reclaim.ts";
 import { keyOf, LockedFile, type Member, owned } from "./locked-file.ts";

@@ -5,9 +5,9 @@
  * count of 0; the node turns this into a plain deletion when no other mount can have the file open. It turns a plain deletion (the last close of the
  * deleting mount, the end of its session, a late batch, an older release) into an orphan record when another mount can.
  */
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { MIB, ROOT_INO } from "../../../common/protocol/limits.ts";
-import type { Check, Delta, Put } from "../../../common/protocol/messages.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { MIB, ROOT_INO } from "#common/protocol/limits.ts";
+import type { Check, Delta, Put } from "#common/protocol/messages.ts";
 import {
   inodeOfKey,
   inodeOfOrphanKey,
@@ -19,9 +19,9 @@ import {
   orphanPrefix,
   prefixEnd,
   regionPrefix,
-} from "../../../common/protocol/model/record-keys.ts";
+} from "#common/protocol/model/record-keys.ts";
+import type { CommitOutcome, CommitRequest, Shard } from "#node/metadata/engine.ts";
 import type { NamespaceLeases } from "../leases/leases.ts";
-import type { CommitOutcome, CommitRequest, Shard } from "../../metadata/engine.ts";
 import type { Session } from "../sessions/session.ts";
 import type { Mounts } from "./mounts.ts";
 

@@ -4,7 +4,7 @@
  * FREE_MS, and the holder may serve its cache until it handles the recall.
  */
 
-import { withTimeout } from "../../../common/async/timeout.ts";
+import { withTimeout } from "#common/async/timeout.ts";
 
 /** A round trip and the invalidation of the kernel's caches. */
 const FREE_MS = 20;

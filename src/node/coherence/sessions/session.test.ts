@@ -1,5 +1,5 @@
 import { expect, mock, test } from "bun:test";
-import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
+import type { FrameSession } from "#common/transport/rpc-server/frame-server.ts";
 import { Session } from "./session.ts";
 
 const INO = 7;

@@ -6,20 +6,20 @@
  * ends its leases, except exclusive ones and ranges, for which it may still have changes to send.
  */
 
-import type { Logger } from "../../../common/log.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { TransportError } from "../../../common/protocol/errors.ts";
-import { LEASE_INOS_MAX, LEASE_MS } from "../../../common/protocol/limits.ts";
-import type { ClientInfo, ClientKind } from "../../../common/protocol/messages.ts";
-import type { ByteRange } from "../../../common/protocol/model/byte-ranges.ts";
-import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
-import { NEW_SESSION, type SessionState } from "../../datadir/session-state.ts";
-import { nodeCounts } from "../../monitoring/health/node-counts.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { TransportError } from "#common/protocol/errors.ts";
+import { LEASE_INOS_MAX, LEASE_MS } from "#common/protocol/limits.ts";
+import type { ClientInfo, ClientKind } from "#common/protocol/messages.ts";
+import type { ByteRange } from "#common/protocol/model/byte-ranges.ts";
+import type { FrameSession } from "#common/transport/rpc-server/frame-server.ts";
+import type { Grant } from "#node/access/grant.ts";
+import { NEW_SESSION, type SessionState } from "#node/datadir/session-state.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import type { ExclusiveHolder } from "../leases/exclusive-leases.ts";
 import type { LeaseHolder } from "../leases/leases.ts";
 import type { RangeHolder, RangeRecall } from "../leases/range-leases.ts";
 import type { StallWatch } from "./stall-watch.ts";
-import type { Grant } from "../../access/grant.ts";
 
 /** Far more than the clock drift between two machines. */
 const LEASE_MARGIN_MS = 200;

@@ -1,17 +1,17 @@
 /** Silent sessions on fake timers, with a real tenant and the node's real database. */
 
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
-import { MIB, SESSION_TIMEOUT_MS } from "../../../common/protocol/limits.ts";
-import type { Delta } from "../../../common/protocol/messages.ts";
-import { inodeKey, orphanKey } from "../../../common/protocol/model/record-keys.ts";
-import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
-import { HOLDS_DUPLICATES } from "../../datadir/session-state.ts";
-import { makeDelta } from "../../metadata/testing/deltas.ts";
-import { ChunkHolds } from "../../tenant/references/chunk-holds.ts";
+import { MIB, SESSION_TIMEOUT_MS } from "#common/protocol/limits.ts";
+import type { Delta } from "#common/protocol/messages.ts";
+import { inodeKey, orphanKey } from "#common/protocol/model/record-keys.ts";
+import type { FrameSession } from "#common/transport/rpc-server/frame-server.ts";
+import { HOLDS_DUPLICATES } from "#node/datadir/session-state.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { ChunkHolds } from "#node/tenant/references/chunk-holds.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
+import { randomSessionId, TestNode } from "#node/testing/node.ts";
 import type { Session } from "./session.ts";
-import { randomSessionId, TestNode } from "../../testing/node.ts";
 import { Sessions } from "./sessions.ts";
-import type { Tenant } from "../../tenant/tenant.ts";
 
 const NS = "default";
 const MINUTE_MS = 60_000;

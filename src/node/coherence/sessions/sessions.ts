@@ -12,21 +12,21 @@
  *   applied delta ids           beyond the day, until the tenant's session limit is reached
  */
 
-import type { Logger } from "../../../common/log.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { LEASE_MS, MIB, RESPONSE_RECORDS_MAX, ROOT_INO, SESSION_ID_BYTES, SESSION_TIMEOUT_MS } from "../../../common/protocol/limits.ts";
-import type { ClientInfo, ClientRole } from "../../../common/protocol/messages.ts";
-import { KEY_KIND_ORPHAN, NODE_SESSION_ID, orphanPrefix, prefixEnd } from "../../../common/protocol/model/record-keys.ts";
-import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
-import type { NodeDatabase } from "../../datadir/node-database.ts";
-import { formatSessionState, HOLDS_DUPLICATES, NEW_SESSION, parseSessionState, uncommittedTimes } from "../../datadir/session-state.ts";
-import type { Shard } from "../../metadata/engine.ts";
-import { unlessCorrupt } from "../../metadata/tables/errors.ts";
-import type { Namespace } from "../../tenant/namespace-set.ts";
-import type { GrantValidity } from "../../access/grant.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { LEASE_MS, MIB, RESPONSE_RECORDS_MAX, ROOT_INO, SESSION_ID_BYTES, SESSION_TIMEOUT_MS } from "#common/protocol/limits.ts";
+import type { ClientInfo, ClientRole } from "#common/protocol/messages.ts";
+import { KEY_KIND_ORPHAN, NODE_SESSION_ID, orphanPrefix, prefixEnd } from "#common/protocol/model/record-keys.ts";
+import type { FrameSession } from "#common/transport/rpc-server/frame-server.ts";
+import type { GrantValidity } from "#node/access/grant.ts";
+import type { NodeDatabase } from "#node/datadir/node-database.ts";
+import { formatSessionState, HOLDS_DUPLICATES, NEW_SESSION, parseSessionState, uncommittedTimes } from "#node/datadir/session-state.ts";
+import type { Shard } from "#node/metadata/engine.ts";
+import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
+import type { Namespace } from "#node/tenant/namespace-set.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import { Session } from "./session.ts";
 import { StallWatch } from "./stall-watch.ts";
-import type { Tenant } from "../../tenant/tenant.ts";
 
 const SWEEP_MS = 2_000;
 /** A session without a connection becomes dormant after this much silence. */

@@ -2,7 +2,7 @@
  * Runs checkpoints on a Worker. A checkpoint copies and syncs megabytes: on the event loop, one tenant's untar stalls all others for 0.7 s.
  * The Worker starts with the first job. Each open shard has at most one job, which bounds the queue.
  */
-import { workerUrl } from "../../../common/worker-url.ts";
+import { workerUrl } from "#common/worker-url.ts";
 import { type CheckpointJob, CheckpointState } from "./checkpoint-job.ts";
 
 let worker: Bun.Worker | null = null;

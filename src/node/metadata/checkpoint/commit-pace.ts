@@ -1,6 +1,6 @@
 /** Decides when to commit the open transaction, from its size, its age and the last failure. */
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { APPENDED_RECORD_MAX_BYTES } from "../../../common/protocol/limits.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { APPENDED_RECORD_MAX_BYTES } from "#common/protocol/limits.ts";
 import { toNodeError } from "../tables/errors.ts";
 
 /**

@@ -3,7 +3,7 @@
  * that the data read back is still SQLite's. Format: sqlite.org/fileformat2.html, section 4.
  */
 import { fdatasyncSync, readSync, writeSync } from "node:fs";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 
 /** This magic selects checksums over little-endian words, the writing machine's byte order. */
 const MAGIC = 0x377f0682;

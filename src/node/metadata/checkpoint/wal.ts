@@ -2,8 +2,8 @@
 import type { Database } from "bun:sqlite";
 import { constants, fdatasyncSync, openSync, statSync } from "node:fs";
 import { copyFile } from "node:fs/promises";
-import { FileSync, whileWriting } from "../../datadir/disk/file-sync.ts";
-import { nodeCounts } from "../../monitoring/health/node-counts.ts";
+import { FileSync, whileWriting } from "#node/datadir/disk/file-sync.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import { CheckpointState, stateAfter } from "./checkpoint-job.ts";
 import { BackgroundCheckpoint } from "./checkpointer.ts";
 import { rewriteWal } from "./wal-rewrite.ts";

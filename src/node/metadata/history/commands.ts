@@ -2,8 +2,8 @@
  * Creating, holding or deleting a snapshot is a delta, so it has a place in the journal and in a cluster's log, and every replay applies it at the
  * same point. The delta belongs to the node's own session, and has one put: a key of its own kind, and the command as JSON.
  */
-import type { Delta } from "../../../common/protocol/messages.ts";
-import { KEY_KIND_SNAPSHOT, NODE_SESSION_ID } from "../../../common/protocol/model/record-keys.ts";
+import type { Delta } from "#common/protocol/messages.ts";
+import { KEY_KIND_SNAPSHOT, NODE_SESSION_ID } from "#common/protocol/model/record-keys.ts";
 import type { CommitRequest } from "../engine.ts";
 
 export type SnapshotCommand =

@@ -12,8 +12,8 @@
  * All changes stand inside a transaction of the shard.
  */
 import type { Database } from "bun:sqlite";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { Counters } from "../../../common/protocol/messages.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { Counters } from "#common/protocol/messages.ts";
 import type { StoredSnapshot } from "../engine.ts";
 import type { ChunkSizes } from "../tables/chunk-sizes.ts";
 import type { RecordTotal, Statements } from "../tables/database.ts";

@@ -6,7 +6,7 @@
  * before are counted in the background, from the highest rowid down. Until then the count is too low, and a quota is stricter.
  */
 import type { Database, Statement } from "bun:sqlite";
-import { CHUNK_ID_BYTES } from "../../../common/protocol/limits.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import { chargedOf } from "../tables/chunk-sizes.ts";
 
 /** Rows and chunk references that one slice counts: about a millisecond. */

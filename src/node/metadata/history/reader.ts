@@ -2,9 +2,9 @@
  * Reads one snapshot: the live rows that have not changed since, and the history's rows of that time. Every step looks the snapshot up
  * again, so a read fails once the snapshot is deleted, and never sees a partly purged history.
  */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { RECORD_KEY_MAX_BYTES } from "../../../common/protocol/limits.ts";
-import type { InodeBundle } from "../../../common/protocol/messages.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { RECORD_KEY_MAX_BYTES } from "#common/protocol/limits.ts";
+import type { InodeBundle } from "#common/protocol/messages.ts";
 import type { Listing, RangeResponse, ShardReader } from "../engine.ts";
 import { type Records, recordsOf, type StepReads } from "../read-steps.ts";
 import type { Statements } from "../tables/database.ts";

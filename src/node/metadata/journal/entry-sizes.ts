@@ -8,7 +8,7 @@
  *
  * Clients choose the ids. As base64 they cannot look like an entry to a release that searches them for one.
  */
-import { CHUNK_ID_BYTES } from "../../../common/protocol/limits.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import type { ChunkSize, SizeChanges } from "../engine.ts";
 
 const LENGTH_AT = 8;

@@ -11,8 +11,8 @@
  *
  * An entry records effects only: it omits the checks, and includes the clock reading. The sizes of chunks may follow it: entry-sizes.ts.
  */
-import { CHUNK_ID_BYTES, SESSION_ID_BYTES } from "../../../common/protocol/limits.ts";
-import type { Delta, Put } from "../../../common/protocol/messages.ts";
+import { CHUNK_ID_BYTES, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import type { Delta, Put } from "#common/protocol/messages.ts";
 import type { SizeChanges } from "../engine.ts";
 import { readSizes, sizesBytes, sizesEnd, writeSizes } from "./entry-sizes.ts";
 import { FRAME_HEADER_BYTES, writeFrameHeader } from "./journal-frame.ts";

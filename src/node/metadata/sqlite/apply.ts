@@ -1,10 +1,10 @@
 /** Applies deltas inside the transaction that the shard has begun. */
-import { freeMemory } from "../../../common/process/free-memory.ts";
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { APPENDED_RECORD_MAX_BYTES } from "../../../common/protocol/limits.ts";
-import type { Check, Counters, Delta, Put } from "../../../common/protocol/messages.ts";
-import { bumped } from "../../../common/protocol/model/counters.ts";
+import { freeMemory } from "#common/process/free-memory.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { APPENDED_RECORD_MAX_BYTES } from "#common/protocol/limits.ts";
+import type { Check, Counters, Delta, Put } from "#common/protocol/messages.ts";
+import { bumped } from "#common/protocol/model/counters.ts";
 import {
   dentryPrefix,
   inodeOfKey,
@@ -13,7 +13,7 @@ import {
   isRegionKey,
   prefixEnd,
   regionPrefix,
-} from "../../../common/protocol/model/record-keys.ts";
+} from "#common/protocol/model/record-keys.ts";
 import type { ChunkSize, CommitOutcome, NewChunks } from "../engine.ts";
 import { commandOf, isCommand } from "../history/commands.ts";
 import type { History } from "../history/history.ts";

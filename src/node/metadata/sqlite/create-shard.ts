@@ -5,7 +5,7 @@
 import { existsSync } from "node:fs";
 import { mkdir, writeFile } from "node:fs/promises";
 import { dirname } from "node:path";
-import { replaceFile, syncPathInBackground } from "../../../common/process/replace-file.ts";
+import { replaceFile, syncPathInBackground } from "#common/process/replace-file.ts";
 import { journalPaths } from "../journal/journal.ts";
 import { emptyShardFile } from "../tables/database.ts";
 import { MARK_NAME, markNumber } from "../tables/journal-mark.ts";

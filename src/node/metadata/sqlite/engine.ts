@@ -2,12 +2,12 @@
 import { constants, copyFileSync, existsSync, linkSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
 import { copyFile } from "node:fs/promises";
 import { basename, dirname, join, relative } from "node:path";
-import { replaceFile, syncPath } from "../../../common/process/replace-file.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../../../common/protocol/limits.ts";
-import type { RenamedNamespaces } from "../../../common/protocol/messages.ts";
-import type { TenantQueue } from "../../../common/transport/rpc-server/fair-scheduler.ts";
-import type { TenantDisk } from "../../datadir/disk/disk-share.ts";
+import { replaceFile, syncPath } from "#common/process/replace-file.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import type { RenamedNamespaces } from "#common/protocol/messages.ts";
+import type { TenantQueue } from "#common/transport/rpc-server/fair-scheduler.ts";
+import type { TenantDisk } from "#node/datadir/disk/disk-share.ts";
 import { hasWal } from "../checkpoint/wal.ts";
 import type { MetadataEngine, RetiredShard, Shard } from "../engine.ts";
 import { LazyShard, OpenShards } from "../lazy-shard.ts";

@@ -1,11 +1,11 @@
 /** Measures what a delta would add to a shard. It compares the delta with the stored rows, and ignores the delta's checks. */
 
-import { pushAll } from "../../../common/arrays.ts";
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { KIB } from "../../../common/protocol/limits.ts";
-import type { Delta, Put } from "../../../common/protocol/messages.ts";
-import { isChunkKeyKey } from "../../../common/protocol/model/namespace-epochs.ts";
-import { inodeKey, inodeOfKey, isAttrKey, isInodePrefix, isRegionKey, isXattrKey, prefixEnd } from "../../../common/protocol/model/record-keys.ts";
+import { pushAll } from "#common/arrays.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { KIB } from "#common/protocol/limits.ts";
+import type { Delta, Put } from "#common/protocol/messages.ts";
+import { isChunkKeyKey } from "#common/protocol/model/namespace-epochs.ts";
+import { inodeKey, inodeOfKey, isAttrKey, isInodePrefix, isRegionKey, isXattrKey, prefixEnd } from "#common/protocol/model/record-keys.ts";
 import type { Growth } from "../engine.ts";
 import { type History, KEPT_COUNTERS_MIN_BYTES } from "../history/history.ts";
 import { chunkListBytes } from "../tables/chunk-list.ts";

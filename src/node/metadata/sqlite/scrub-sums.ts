@@ -1,6 +1,6 @@
 /** Compares chunk_sums with the rows of chunk_refs (../tables/chunk-sizes.ts), in short steps between which both may change. */
 import type { Database } from "bun:sqlite";
-import { CHUNK_ID_BYTES, CHUNK_PARTS } from "../../../common/protocol/limits.ts";
+import { CHUNK_ID_BYTES, CHUNK_PARTS } from "#common/protocol/limits.ts";
 import type { PartSums, SumsPosition } from "../engine.ts";
 import { hasKeptCounts, keptOf } from "../history/kept-bytes.ts";
 import { chargedOf, countedOf } from "../tables/chunk-sizes.ts";

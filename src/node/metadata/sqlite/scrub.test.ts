@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { inodeKey } from "../../../common/protocol/model/record-keys.ts";
+import { inodeKey } from "#common/protocol/model/record-keys.ts";
 import { makeDelta } from "../testing/deltas.ts";
 import { corruptionOfCopy } from "./scrub.ts";
 import { SqliteShard } from "./shard.ts";

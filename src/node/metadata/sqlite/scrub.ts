@@ -1,7 +1,7 @@
 /** Checks a shard's records, live and in snapshots, in short steps between which it may change. verify.ts checks more, but blocks. */
 import type { Database } from "bun:sqlite";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { inodeOfKey } from "../../../common/protocol/model/record-keys.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import type { RowPosition, ScrubStep } from "../engine.ts";
 import { hasHistoryTables } from "../history/tables.ts";
 import { decodeChunkList } from "../tables/chunk-list.ts";

@@ -6,8 +6,8 @@
  * each ordinary connection must lock before it reads. The node's own connections use the VFS unix-excl, which never locks that byte.
  */
 import { closeSync, constants, openSync } from "node:fs";
-import { tryLockByte } from "../../../../ffi/libc/flock.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { tryLockByte } from "#ffi/libc/flock.ts";
 
 /** SQLite's PENDING_BYTE, the first of the lock-byte page (sqlite.org/fileformat.html, 1.4). */
 const PENDING_BYTE = 0x4000_0000;

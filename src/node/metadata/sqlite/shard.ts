@@ -6,14 +6,14 @@
  * those that arrive meanwhile share the next one.
  */
 
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { violated } from "../../../common/metrics/invariants.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { CHUNK_ID_BYTES, INO_MAX, ROOT_INO, SESSION_ID_BYTES } from "../../../common/protocol/limits.ts";
-import type { Delta, InodeBundle, StoredRecord } from "../../../common/protocol/messages.ts";
-import { inosOfDelta } from "../../../common/protocol/model/touched-inos.ts";
-import type { TenantQueue } from "../../../common/transport/rpc-server/fair-scheduler.ts";
-import { PIECE_BYTES, type TenantDisk } from "../../datadir/disk/disk-share.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { violated } from "#common/metrics/invariants.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_ID_BYTES, INO_MAX, ROOT_INO, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
+import type { Delta, InodeBundle, StoredRecord } from "#common/protocol/messages.ts";
+import { inosOfDelta } from "#common/protocol/model/touched-inos.ts";
+import type { TenantQueue } from "#common/transport/rpc-server/fair-scheduler.ts";
+import { PIECE_BYTES, type TenantDisk } from "#node/datadir/disk/disk-share.ts";
 import type {
   ChunkRow,
   ChunkSize,

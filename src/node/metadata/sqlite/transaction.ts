@@ -5,7 +5,7 @@
  * the journal from the last commit. The writer decides when to commit.
  */
 import type { Database } from "bun:sqlite";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import type { CommitPace } from "../checkpoint/commit-pace.ts";
 import type { ShardWal } from "../checkpoint/wal.ts";
 import type { History } from "../history/history.ts";

@@ -1,6 +1,6 @@
 /** Checks a whole shard for corruption: `kiseki serve --verify`. */
 import type { Database } from "bun:sqlite";
-import { inodeOfKey } from "../../../common/protocol/model/record-keys.ts";
+import { inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import type { PartSums, SumsPosition } from "../engine.ts";
 import { hasHistoryTables } from "../history/tables.ts";
 import { ChunkIdSet } from "../tables/chunk-id-set.ts";

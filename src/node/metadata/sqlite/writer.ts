@@ -14,9 +14,9 @@
  */
 import type { Database } from "bun:sqlite";
 import { dirname } from "node:path";
-import { syncPath } from "../../../common/process/replace-file.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { nodeCounts } from "../../monitoring/health/node-counts.ts";
+import { syncPath } from "#common/process/replace-file.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import { CommitPace } from "../checkpoint/commit-pace.ts";
 import { CommitTimer } from "../checkpoint/commit-timer.ts";
 import { hasWal, ShardWal } from "../checkpoint/wal.ts";

@@ -1,6 +1,6 @@
 /** Tracks each session's applied deltas, to deduplicate retries: in memory for lookups, and in the shard's tables for restarts. */
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import type { DeltaEffects } from "../journal/journal-entry.ts";
 import type { Statements } from "./database.ts";
 

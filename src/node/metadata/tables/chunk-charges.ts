@@ -1,5 +1,5 @@
 /** What a chunk costs a namespace. */
-import { KIB } from "../../../common/protocol/limits.ts";
+import { KIB } from "#common/protocol/limits.ts";
 
 /**
  * A file system gives even the smallest chunk a block. Mounts rarely upload smaller ones. The triggers of stored shards contain this

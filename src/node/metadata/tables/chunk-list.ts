@@ -2,9 +2,9 @@
  * The chunks of one record as one blob: ids of 32 bytes, then CRC32 (big-endian) of the ids. null for none.
  * Ids are compared as latin1 strings: one character a byte, so that they can be Map and Set keys.
  */
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { CHUNK_ID_BYTES } from "../../../common/protocol/limits.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 
 const CRC_BYTES = 4;
 const NO_IDS = new Uint8Array(0);

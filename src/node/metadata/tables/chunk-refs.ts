@@ -1,5 +1,5 @@
 /** The table chunk_refs counts the records, live and in the history, that reference each chunk. */
-import { violated } from "../../../common/metrics/invariants.ts";
+import { violated } from "#common/metrics/invariants.ts";
 import type { Statements } from "./database.ts";
 
 /** The count of a chunk whose true count is unknown. No deletions bring it down to 0, and `kiseki serve --verify` reports it. */

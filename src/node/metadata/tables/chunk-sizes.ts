@@ -5,8 +5,8 @@
  * they run in every release. A shard gets the additions when it is opened, which reads and rewrites no row.
  */
 import type { Database, Statement } from "bun:sqlite";
-import { CHUNK_ID_BYTES } from "../../../common/protocol/limits.ts";
-import type { Delta } from "../../../common/protocol/messages.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
+import type { Delta } from "#common/protocol/messages.ts";
 import type { ChunkRow, ChunkSize, ChunkSums } from "../engine.ts";
 import { CHUNK_CHARGE_MIN_BYTES, chargedBytes } from "./chunk-charges.ts";
 import { chunkName } from "./chunk-list.ts";

@@ -7,8 +7,8 @@
  *
  * Only region records are deleted this way, because no others reference chunks.
  */
-import { byteText } from "../../../common/protocol/codec/byte-text.ts";
-import { isRegionKey, prefixEnd } from "../../../common/protocol/model/record-keys.ts";
+import { byteText } from "#common/protocol/codec/byte-text.ts";
+import { isRegionKey, prefixEnd } from "#common/protocol/model/record-keys.ts";
 import { readableIds } from "./chunk-list.ts";
 import { dropReference } from "./chunk-refs.ts";
 import type { DropRow, RecordTotal, Statements } from "./database.ts";

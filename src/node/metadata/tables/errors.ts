@@ -1,8 +1,8 @@
 /** Translates SQLite and system errors. */
 
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { messageOf } from "#common/message-of.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 
 /** Maps a SQLite (sqlite3.h) or filesystem error to a NodeError: no_space, damaged, or else io. A NodeError passes through. */
 export function toNodeError(error: unknown): NodeError {

@@ -1,5 +1,5 @@
 import { randomInt } from "node:crypto";
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import { MARK_BYTES } from "../journal/journal-entry.ts";
 import type { Statements } from "./database.ts";
 

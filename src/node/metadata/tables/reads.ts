@@ -1,5 +1,5 @@
 /** Reads of a shard. They are synchronous, and therefore consistent. A point read costs 2 us. */
-import type { Counters, InodeBundle, ListEntry, StoredRecord } from "../../../common/protocol/messages.ts";
+import type { Counters, InodeBundle, ListEntry, StoredRecord } from "#common/protocol/messages.ts";
 import {
   dentryKey,
   dentryPrefix,
@@ -8,7 +8,7 @@ import {
   NAME_HASH_BYTES,
   prefixEnd,
   regionKey,
-} from "../../../common/protocol/model/record-keys.ts";
+} from "#common/protocol/model/record-keys.ts";
 import type { Listing, RangeResponse } from "../engine.ts";
 import { type KeyedRecordRow, type RecordRow, recordCrc, type Statements } from "./database.ts";
 import type { Drops } from "./drops.ts";

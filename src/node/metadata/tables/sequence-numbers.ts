@@ -2,7 +2,7 @@
  * Allocates a shard's sequence numbers. A number is never reused, because clients may remember deltas that a power failure lost. So numbers
  * are reserved on disk in runs, and a start skips the rest of the last run.
  */
-import { NodeError } from "../../../common/protocol/errors.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import type { Statements } from "./database.ts";
 
 /** Numbers in a run. */

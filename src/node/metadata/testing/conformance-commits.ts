@@ -1,8 +1,8 @@
 /** Conformance tests for deltas: checks, order, counters, retries and notifications. */
 import { expect, test } from "bun:test";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { APPENDED_RECORD_MAX_BYTES } from "../../../common/protocol/limits.ts";
-import { dentryKey, dentryPrefix, inodeKey, inodePrefix, regionKey, xattrKey } from "../../../common/protocol/model/record-keys.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { APPENDED_RECORD_MAX_BYTES } from "#common/protocol/limits.ts";
+import { dentryKey, dentryPrefix, inodeKey, inodePrefix, regionKey, xattrKey } from "#common/protocol/model/record-keys.ts";
 import { ANY_BYTES, bump, bytes, type EngineUnderTest, hashOf, put, SESSION, textOf } from "./conformance-fixture.ts";
 
 export function commitConformance(tested: EngineUnderTest): void {

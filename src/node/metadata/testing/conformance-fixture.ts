@@ -1,6 +1,6 @@
 /** The engine under test, and helpers for the conformance tests. */
 import { afterEach, beforeEach } from "bun:test";
-import type { Bump, Delta, StoredRecord } from "../../../common/protocol/messages.ts";
+import type { Bump, Delta, StoredRecord } from "#common/protocol/messages.ts";
 import type { CommitOutcome, MetadataEngine, Shard } from "../engine.ts";
 import { makeDelta } from "./deltas.ts";
 

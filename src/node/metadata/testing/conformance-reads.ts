@@ -1,6 +1,6 @@
 /** Conformance tests for reads: order, bounds, and the content of one response. */
 import { expect, test } from "bun:test";
-import { dentryKey, dentryPrefix, inodeKey, prefixEnd, regionKey } from "../../../common/protocol/model/record-keys.ts";
+import { dentryKey, dentryPrefix, inodeKey, prefixEnd, regionKey } from "#common/protocol/model/record-keys.ts";
 import { ANY_BYTES, bump, type EngineUnderTest, hashOf, MANY, put, textOf } from "./conformance-fixture.ts";
 
 export function readConformance(tested: EngineUnderTest): void {

@@ -1,6 +1,6 @@
 /** The conformance suite for metadata engines. Each engine's test file calls it. */
 import { describe, expect, test } from "bun:test";
-import { inodeKey, inodePrefix, orphanKey, regionKey } from "../../../common/protocol/model/record-keys.ts";
+import { inodeKey, inodePrefix, orphanKey, regionKey } from "#common/protocol/model/record-keys.ts";
 import { commitConformance } from "./conformance-commits.ts";
 import { type EngineFixture, engineUnderTest, put, SESSION } from "./conformance-fixture.ts";
 import { readConformance } from "./conformance-reads.ts";

@@ -1,5 +1,5 @@
 /** Deltas for tests of the node. */
-import type { Delta } from "../../../common/protocol/messages.ts";
+import type { Delta } from "#common/protocol/messages.ts";
 
 /** Omitted parts are empty. */
 export function makeDelta(id: number, parts: Partial<Delta> = {}): Delta {

@@ -1,5 +1,5 @@
 /** The node's cluster counters. They are process-wide, like ./node-counts.ts. */
-import { LatencyHistogram } from "../../../common/metrics/latency-histogram.ts";
+import { LatencyHistogram } from "#common/metrics/latency-histogram.ts";
 
 export const clusterCounts = {
   /** Confirmed log transactions: latency from the first attempt, number of changes, and bytes of values. */

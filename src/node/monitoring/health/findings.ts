@@ -1,7 +1,7 @@
 /** The corruption that this node knows of, from reads, scrubs and other nodes. It is logged once, and is a problem in `status` until it is gone. */
 import { z } from "zod";
-import type { Logger } from "../../../common/log.ts";
-import type { NodeError } from "../../../common/protocol/errors.ts";
+import type { Logger } from "#common/log.ts";
+import type { NodeError } from "#common/protocol/errors.ts";
 
 /** Corrupt records of one shard, and corrupt chunks, that are remembered and logged. A failed disk can have millions. */
 const NAMED_MAX = 4_096;

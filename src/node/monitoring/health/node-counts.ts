@@ -1,7 +1,7 @@
 /** The node's process-wide counters, apart from client requests. They are plain numbers, read on demand. */
 
-import { LatencyHistogram } from "../../../common/metrics/latency-histogram.ts";
-import { OperationTimes } from "../../../common/metrics/operation-times.ts";
+import { LatencyHistogram } from "#common/metrics/latency-histogram.ts";
+import { OperationTimes } from "#common/metrics/operation-times.ts";
 
 export const nodeCounts = {
   /** fsync(2) and fdatasync(2) of journals, databases and their directories. */

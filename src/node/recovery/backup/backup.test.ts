@@ -3,8 +3,8 @@ import { afterEach, expect, test } from "bun:test";
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { DataDirectory } from "../../datadir/data-directory.ts";
-import { TestNode } from "../../testing/node.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { DirectoryStore } from "./directory-store.ts";
 import { restoreBackup } from "./restore.ts";
 

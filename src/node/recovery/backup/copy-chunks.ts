@@ -1,8 +1,8 @@
 /** Copies the chunks that a store lacks from another, and verifies each. */
 
-import { numberedName, PLAIN_NAMES, parseChunkName } from "../../chunks/chunk-names.ts";
-import { trailerFits } from "../../chunks/trailer.ts";
-import { ChunkIdSet } from "../../metadata/tables/chunk-id-set.ts";
+import { numberedName, PLAIN_NAMES, parseChunkName } from "#node/chunks/chunk-names.ts";
+import { trailerFits } from "#node/chunks/trailer.ts";
+import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
 import type { BackupStore } from "./store.ts";
 
 /** Up to 4 MiB each: enough to keep a disk and a network busy. */

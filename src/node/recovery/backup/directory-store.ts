@@ -2,9 +2,9 @@
 import { closeSync, existsSync, mkdirSync, openSync, rmSync } from "node:fs";
 import { mkdir, readdir, readFile, rm, stat, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import { tryLock } from "../../../../ffi/libc/flock.ts";
-import { readDirectory } from "../../../../ffi/libc/read-directory.ts";
-import { replaceFile, syncPath } from "../../../common/process/replace-file.ts";
+import { replaceFile, syncPath } from "#common/process/replace-file.ts";
+import { tryLock } from "#ffi/libc/flock.ts";
+import { readDirectory } from "#ffi/libc/read-directory.ts";
 import type { BackupStore } from "./store.ts";
 
 /** Subdirectory for temporary files. The node also cleans up a directory of this name. */

@@ -1,16 +1,16 @@
 /** Gets the snapshot that a backup reads: from a running node through its control socket, or from a stopped node's directory. */
 
 import { existsSync } from "node:fs";
-import { withSocketPath } from "../../../common/process/socket-path.ts";
-import type { ChunkStores } from "../../chunks/chunk-store.ts";
-import { OwnLedger } from "../../chunks/fence/own-ledger.ts";
-import { openStoredChunks } from "../../chunks/open-stores.ts";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
-import { NodeDatabase } from "../../datadir/node-database.ts";
-import { removeSnapshot, takeSnapshot } from "../../datadir/snapshot.ts";
-import { backupEventSchema, copiedSchema } from "../../maintenance/control-socket.ts";
-import { type FrozenShards, SqliteEngine } from "../../metadata/sqlite/engine.ts";
-import { openTenants } from "../../tenant/open-tenants.ts";
+import { withSocketPath } from "#common/process/socket-path.ts";
+import type { ChunkStores } from "#node/chunks/chunk-store.ts";
+import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
+import { openStoredChunks } from "#node/chunks/open-stores.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
+import { removeSnapshot, takeSnapshot } from "#node/datadir/snapshot.ts";
+import { backupEventSchema, copiedSchema } from "#node/maintenance/control-socket.ts";
+import { type FrozenShards, SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { openTenants } from "#node/tenant/open-tenants.ts";
 
 export interface HeldSnapshot extends AsyncDisposable {
   readonly files: FrozenShards["files"];

@@ -1,19 +1,19 @@
 /** Writes the metadata of the tenants that this node serves to the chunk store (metadata-objects.ts), and removes the keys of shredded tenants from it. */
 import { existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { pushAll } from "../../../common/arrays.ts";
-import type { Logger } from "../../../common/log.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { Serial } from "../../../common/async/serial.ts";
-import { isShared } from "../../cluster/replication/shared-files.ts";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
-import type { NodeDatabase } from "../../datadir/node-database.ts";
-import type { DeletionPermit } from "../../maintenance/disposal.ts";
-import { formatRenamed } from "../../metadata/renamed-text.ts";
-import { unlessCorrupt } from "../../metadata/tables/errors.ts";
-import { repeat } from "../../../common/async/repeat.ts";
-import type { Tenant } from "../../tenant/tenant.ts";
+import { pushAll } from "#common/arrays.ts";
+import { repeat } from "#common/async/repeat.ts";
+import { Serial } from "#common/async/serial.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { isShared } from "#node/cluster/replication/shared-files.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import type { NodeDatabase } from "#node/datadir/node-database.ts";
+import type { DeletionPermit } from "#node/maintenance/disposal.ts";
+import { formatRenamed } from "#node/metadata/renamed-text.ts";
+import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import { type BackedUpNamespace, type BackedUpTenant, type MetadataObjects, UnreadableObject } from "./metadata-objects.ts";
 import { type GrantSources, SiteGrants } from "./site-grants.ts";
 

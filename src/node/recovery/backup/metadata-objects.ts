@@ -10,9 +10,9 @@ import { createCipheriv, createDecipheriv, createPrivateKey, hkdfSync, randomByt
 import { promisify } from "node:util";
 import { gunzipSync, gzip } from "node:zlib";
 import { z } from "zod";
-import { parseJson } from "../../../common/config/syntax/text-file.ts";
-import { MIB, NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "../../../common/protocol/limits.ts";
-import type { StoreRecords } from "../../chunks/store-records.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { MIB, NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import type { StoreRecords } from "#node/chunks/store-records.ts";
 
 const CIPHER = "aes-256-gcm";
 const KEY_BYTES = 32;

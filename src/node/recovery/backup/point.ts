@@ -8,8 +8,8 @@
  *     chunks/<tenant>/<2 hex>/<64 hex>                deduplicated across points, as in the data directory
  */
 import { z } from "zod";
-import { CHUNK_ID_BYTES, TENANT_NAME_PATTERN } from "../../../common/protocol/limits.ts";
-import type { ChunkIdSet } from "../../metadata/tables/chunk-id-set.ts";
+import { CHUNK_ID_BYTES, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import type { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
 import type { BackupStore } from "./store.ts";
 
 const POINTS = "points";

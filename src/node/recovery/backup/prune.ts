@@ -1,8 +1,8 @@
 /** Deletes old and unfinished backups, and the chunks that only they needed. */
 
-import { parseChunkName } from "../../chunks/chunk-names.ts";
-import { BATCH_CHUNKS_MAX } from "../../chunks/chunk-store.ts";
-import { ChunkIdSet } from "../../metadata/tables/chunk-id-set.ts";
+import { parseChunkName } from "#node/chunks/chunk-names.ts";
+import { BATCH_CHUNKS_MAX } from "#node/chunks/chunk-store.ts";
+import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
 import { chunksDirectory, readIds, readPoints, removePoint } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 

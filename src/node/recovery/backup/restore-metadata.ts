@@ -1,16 +1,16 @@
 /** Builds a data directory from the metadata backup in a chunk store. The chunks stay where they are, and the store is only read. */
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join, relative } from "node:path";
-import type { CertificateAndKey } from "../../../common/pki/certificates.ts";
-import { adoptCluster } from "../../../common/pki/cluster.ts";
-import type { StoreRecords } from "../../chunks/store-records.ts";
-import { isShared } from "../../cluster/replication/shared-files.ts";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
-import { NodeDatabase } from "../../datadir/node-database.ts";
-import { overwriteFile } from "../../datadir/overwrite-file.ts";
-import { raiseFormatForShards } from "../../datadir/snapshot-format.ts";
-import { parseRenamed } from "../../metadata/renamed-text.ts";
-import { SqliteEngine } from "../../metadata/sqlite/engine.ts";
+import type { CertificateAndKey } from "#common/pki/certificates.ts";
+import { adoptCluster } from "#common/pki/cluster.ts";
+import type { StoreRecords } from "#node/chunks/store-records.ts";
+import { isShared } from "#node/cluster/replication/shared-files.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
+import { overwriteFile } from "#node/datadir/overwrite-file.ts";
+import { raiseFormatForShards } from "#node/datadir/snapshot-format.ts";
+import { parseRenamed } from "#node/metadata/renamed-text.ts";
+import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import { DirectoryStore } from "./directory-store.ts";
 import { MetadataObjects } from "./metadata-objects.ts";
 import { restoreGrants } from "./site-grants.ts";

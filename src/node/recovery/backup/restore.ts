@@ -1,9 +1,9 @@
 /** Restores a backup into a new data directory, or only verifies it. */
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, relative } from "node:path";
-import { DataDirectory } from "../../datadir/data-directory.ts";
-import { isReadableFormat, newerFormatError } from "../../datadir/data-format.ts";
-import { TenantChunkIds } from "../../metadata/tables/chunk-id-set.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { isReadableFormat, newerFormatError } from "#node/datadir/data-format.ts";
+import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
 import { copyChunks, type Place, readFrom } from "./copy-chunks.ts";
 import { DirectoryStore } from "./directory-store.ts";
 import { chunksDirectory, idsPath, type Point, pointPath, readIds, readPoints, sha256 } from "./point.ts";

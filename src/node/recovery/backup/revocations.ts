@@ -6,16 +6,16 @@
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
-import { decodeText } from "../../../common/config/syntax/text-file.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { listTenants } from "../../../common/pki/cluster.ts";
-import { GRANTS_DATABASE, GrantRecords, grantsAmong } from "../../../common/pki/grant-records.ts";
-import { expiryOf, horizonOf, isSuperseded, parseRevocations, type Revocations } from "../../../common/pki/revocation-lines.ts";
-import { appendRevoked, REVOKED_FILE, readRevoked } from "../../../common/pki/revoked.ts";
-import { grantNameOfPath, type TenantGrant } from "../../../common/pki/stored-grant.ts";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
-import { GRANTS_DATA_FORMAT } from "../../datadir/data-format.ts";
-import { NodeDatabase } from "../../datadir/node-database.ts";
+import { decodeText } from "#common/config/syntax/text-file.ts";
+import { messageOf } from "#common/message-of.ts";
+import { listTenants } from "#common/pki/cluster.ts";
+import { GRANTS_DATABASE, GrantRecords, grantsAmong } from "#common/pki/grant-records.ts";
+import { expiryOf, horizonOf, isSuperseded, parseRevocations, type Revocations } from "#common/pki/revocation-lines.ts";
+import { appendRevoked, REVOKED_FILE, readRevoked } from "#common/pki/revoked.ts";
+import { grantNameOfPath, type TenantGrant } from "#common/pki/stored-grant.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { GRANTS_DATA_FORMAT } from "#node/datadir/data-format.ts";
+import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { type Point, pointPath } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { bucketClient } from "../../../../test/support/stores/s3-buckets.ts";
-import { deletesChunks, SCRIPTED_KEYS, ScriptedS3 } from "../../../../test/support/stores/scripted-s3.ts";
-import { trailerOf } from "../../chunks/trailer.ts";
+import { trailerOf } from "#node/chunks/trailer.ts";
+import { bucketClient } from "#test/support/stores/s3-buckets.ts";
+import { deletesChunks, SCRIPTED_KEYS, ScriptedS3 } from "#test/support/stores/scripted-s3.ts";
 import { copyChunks, readFrom } from "./copy-chunks.ts";
 import { S3Store } from "./s3-store.ts";
 

@@ -1,15 +1,15 @@
 /** A backup in a bucket, or below a prefix in it. Large files are split into objects PATH/00000000, PATH/00000001 ... */
 
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
-import { type ChunkNames, namesByNumber } from "../../chunks/chunk-names.ts";
-import { DeletionNotices } from "../../chunks/fence/deletion-notices.ts";
-import type { DeletionAttempts } from "../../chunks/objects/object-directory.ts";
-import type { S3Client } from "../../chunks/s3/s3-client.ts";
-import { deleteRequest } from "../../chunks/s3/s3-delete.ts";
-import { OBJECT_OR_MISSING } from "../../chunks/s3/s3-errors.ts";
-import { listDirectories, listObjects } from "../../chunks/s3/s3-list.ts";
-import { S3Uploads } from "../../chunks/s3/s3-uploads.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { type ChunkNames, namesByNumber } from "#node/chunks/chunk-names.ts";
+import { DeletionNotices } from "#node/chunks/fence/deletion-notices.ts";
+import type { DeletionAttempts } from "#node/chunks/objects/object-directory.ts";
+import type { S3Client } from "#node/chunks/s3/s3-client.ts";
+import { deleteRequest } from "#node/chunks/s3/s3-delete.ts";
+import { OBJECT_OR_MISSING } from "#node/chunks/s3/s3-errors.ts";
+import { listDirectories, listObjects } from "#node/chunks/s3/s3-list.ts";
+import { S3Uploads } from "#node/chunks/s3/s3-uploads.ts";
 import type { BackupStore } from "./store.ts";
 
 /** Each part is one request, which must finish within its timeout. */

@@ -2,11 +2,11 @@
 import { Database } from "bun:sqlite";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
-import { calledNow } from "../../../common/protocol/model/renamed-namespaces.ts";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
-import { parseRenamed } from "../../metadata/renamed-text.ts";
-import { SqliteShard } from "../../metadata/sqlite/shard.ts";
-import type { ChunkIdSet } from "../../metadata/tables/chunk-id-set.ts";
+import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { parseRenamed } from "#node/metadata/renamed-text.ts";
+import { SqliteShard } from "#node/metadata/sqlite/shard.ts";
+import type { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
 import { idsPath, type Point, pointPath } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 

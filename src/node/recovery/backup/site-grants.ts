@@ -5,12 +5,12 @@
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { decodeText } from "../../../common/config/syntax/text-file.ts";
-import { GrantRecords, grantsAmong } from "../../../common/pki/grant-records.ts";
-import { parseRevocations, textOfLines } from "../../../common/pki/revocation-lines.ts";
-import { appendRevoked, REVOKED_FILE, type RevokedList } from "../../../common/pki/revoked.ts";
-import { grantName, grantPath, grantText, parseGrant } from "../../../common/pki/stored-grant.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { decodeText } from "#common/config/syntax/text-file.ts";
+import { GrantRecords, grantsAmong } from "#common/pki/grant-records.ts";
+import { parseRevocations, textOfLines } from "#common/pki/revocation-lines.ts";
+import { appendRevoked, REVOKED_FILE, type RevokedList } from "#common/pki/revoked.ts";
+import { grantName, grantPath, grantText, parseGrant } from "#common/pki/stored-grant.ts";
+import { MIB } from "#common/protocol/limits.ts";
 import type { MetadataObjects, Site } from "./metadata-objects.ts";
 
 /** The site is one object, no larger than a chunk. This leaves space for its other files. */

@@ -1,4 +1,4 @@
-import type { ChunkNames } from "../../chunks/chunk-names.ts";
+import type { ChunkNames } from "#node/chunks/chunk-names.ts";
 
 /** The storage for a backup or a restore: files by path, each written atomically. */
 export interface BackupStore {

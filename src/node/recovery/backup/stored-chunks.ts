@@ -1,15 +1,15 @@
 /** Reads a data directory's chunks, from the directory or its object store, while its node may be running. */
 
 import { relative } from "node:path";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { SEALED_CHUNK_MAX_BYTES } from "../../../common/protocol/limits.ts";
-import { namesByNumber } from "../../chunks/chunk-names.ts";
-import type { ChunkStore } from "../../chunks/chunk-store.ts";
-import { readLedger } from "../../chunks/fence/own-ledger.ts";
-import { openStoredChunks } from "../../chunks/open-stores.ts";
-import { readPlace } from "../../chunks/place-file.ts";
-import { trailerOf } from "../../chunks/trailer.ts";
-import type { DataDirectory } from "../../datadir/data-directory.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+import { namesByNumber } from "#node/chunks/chunk-names.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
+import { readLedger } from "#node/chunks/fence/own-ledger.ts";
+import { openStoredChunks } from "#node/chunks/open-stores.ts";
+import { readPlace } from "#node/chunks/place-file.ts";
+import { trailerOf } from "#node/chunks/trailer.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { type ReadChunk, readFrom } from "./copy-chunks.ts";
 import { DirectoryStore } from "./directory-store.ts";
 

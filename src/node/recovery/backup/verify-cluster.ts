@@ -2,14 +2,14 @@
 
 import { existsSync, mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { forEachConcurrently } from "../../../common/async/concurrently.ts";
-import { trailerFits } from "../../chunks/trailer.ts";
-import type { ClusterFile } from "../../cluster/cluster-file.ts";
-import { DataDirectory } from "../../datadir/data-directory.ts";
-import type { ShardName } from "../../monitoring/health/findings.ts";
-import type { VerifyReport } from "../../maintenance/verify.ts";
-import { retiredShard } from "../../metadata/sqlite/engine.ts";
-import { ChunkIdSet } from "../../metadata/tables/chunk-id-set.ts";
+import { forEachConcurrently } from "#common/async/concurrently.ts";
+import { trailerFits } from "#node/chunks/trailer.ts";
+import type { ClusterFile } from "#node/cluster/cluster-file.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import type { VerifyReport } from "#node/maintenance/verify.ts";
+import { retiredShard } from "#node/metadata/sqlite/engine.ts";
+import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
+import type { ShardName } from "#node/monitoring/health/findings.ts";
 import { type ClusterChunks, holdCluster, openClusterChunks } from "./cluster-snapshot.ts";
 import { DirectoryStore } from "./directory-store.ts";
 import { problemsOfCopy, verifyReplicas } from "./verify-replicas.ts";

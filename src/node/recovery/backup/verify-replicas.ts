@@ -1,16 +1,16 @@
 /** Verifies the replicas' copies of a running cluster's metadata, and tells nodes of their corrupt copies, which they then replace. */
 import { mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { issueNode } from "../../../common/pki/certificates.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { type ClusterFile, etcdOf, prefixOf } from "../../cluster/cluster-file.ts";
-import { Key, parseHas } from "../../cluster/layout/key-layout.ts";
-import { fetchCopy } from "../../cluster/replication/peers.ts";
-import { ranked } from "../../cluster/state/placement.ts";
-import { readKeys } from "../../cluster/state/read-keys.ts";
-import type { ShardName } from "../../monitoring/health/findings.ts";
-import { SqliteShard } from "../../metadata/sqlite/shard.ts";
-import { toNodeError } from "../../metadata/tables/errors.ts";
+import { issueNode } from "#common/pki/certificates.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { type ClusterFile, etcdOf, prefixOf } from "#node/cluster/cluster-file.ts";
+import { Key, parseHas } from "#node/cluster/layout/key-layout.ts";
+import { fetchCopy } from "#node/cluster/replication/peers.ts";
+import { ranked } from "#node/cluster/state/placement.ts";
+import { readKeys } from "#node/cluster/state/read-keys.ts";
+import { SqliteShard } from "#node/metadata/sqlite/shard.ts";
+import { toNodeError } from "#node/metadata/tables/errors.ts";
+import type { ShardName } from "#node/monitoring/health/findings.ts";
 
 const IDENTITY_DAYS = 1;
 

@@ -1,6 +1,6 @@
 /** Calls in both directions between a node and one of its chunk servers. They arrive in the order in which they were made. */
-import { messageOf } from "../../../common/message-of.ts";
-import { NodeError, type NodeErrorCode } from "../../../common/protocol/errors.ts";
+import { messageOf } from "#common/message-of.ts";
+import { NodeError, type NodeErrorCode } from "#common/protocol/errors.ts";
 
 /** Carries structured clones, in order. */
 export interface Channel {

@@ -1,13 +1,13 @@
 /** A client's connection to a chunk server in a child process, which has no list of revocations: it asks the node at hello. */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { RequestOf } from "../../../common/protocol/messages.ts";
-import type { ClientOpName, Reply } from "../../../common/transport/rpc-server/frame-server.ts";
-import type { Connection } from "../../../common/transport/transport.ts";
-import type { AuditedPeer } from "../../access/audit-log.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import type { ClientOpName, Reply } from "#common/transport/rpc-server/frame-server.ts";
+import type { Connection } from "#common/transport/transport.ts";
+import type { AuditedPeer } from "#node/access/audit-log.ts";
+import { describeRequest } from "#node/access/audited-requests.ts";
+import type { PeerRole } from "#node/access/authorization.ts";
 import { ChunkConnection, type ChunkServices } from "../chunk-server/chunk-connection.ts";
-import { describeRequest } from "../../access/audited-requests.ts";
-import type { PeerRole } from "../../access/authorization.ts";
 import type { Calls } from "./channel.ts";
 import type { NodeCalls, ServerCalls } from "./messages.ts";
 import type { ServerTraffic, TrafficSource } from "./server-traffic.ts";

@@ -1,9 +1,9 @@
 /** Runs a chunk server as a process of this binary: both ends. */
 import { EventEmitter } from "node:events";
-import { dieWithParent } from "../../../../ffi/libc/protect.ts";
-import { CommandError, ExitStatus } from "../../../common/process/failure.ts";
-import { sameProgram } from "../../../common/process/lifecycle/own-command.ts";
-import { tcpTls } from "../../../common/transport/tls/tcp-tls.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { sameProgram } from "#common/process/lifecycle/own-command.ts";
+import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
+import { dieWithParent } from "#ffi/libc/protect.ts";
 import type { Channel } from "./channel.ts";
 import { ChildServer } from "./child-server.ts";
 import type { StartedServer } from "./supervised-server.ts";

@@ -5,21 +5,21 @@
  * before it responds. So a revocation takes effect within that second, even if either process was frozen.
  */
 
-import { withTimeout } from "../../../common/async/timeout.ts";
-import type { Logger } from "../../../common/log.ts";
-import { processNumbers } from "../../../common/metrics/prometheus-page.ts";
-import { FairScheduler } from "../../../common/transport/rpc-server/fair-scheduler.ts";
-import type { Connection, TlsIdentity, Transport } from "../../../common/transport/transport.ts";
-import type { AuditEvent } from "../../access/audit-log.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { processNumbers } from "#common/metrics/prometheus-page.ts";
+import { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
+import type { Connection, TlsIdentity, Transport } from "#common/transport/transport.ts";
+import type { AuditEvent } from "#node/access/audit-log.ts";
+import { Grant } from "#node/access/grant.ts";
+import { endingOf } from "#node/access/grants.ts";
+import type { ChunkStores } from "#node/chunks/chunk-store.ts";
+import { nodeCounts, serverCounts } from "#node/monitoring/health/node-counts.ts";
+import { AdmissionControl } from "../admission.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
 import { ChunkServer } from "../chunk-server/chunk-server.ts";
-import type { ChunkStores } from "../../chunks/chunk-store.ts";
-import { AdmissionControl } from "../admission.ts";
 import { ClientListener } from "../client-listener.ts";
 import { RdmaService } from "../fabric/rdma-service.ts";
-import { endingOf } from "../../access/grants.ts";
-import { nodeCounts, serverCounts } from "../../monitoring/health/node-counts.ts";
-import { Grant } from "../../access/grant.ts";
 import { Calls, type Channel } from "./channel.ts";
 import { ChildConnection, type ChildServices } from "./child-connection.ts";
 import type { NodeCalls, ServerCalls, ServerReport, ServerSettings } from "./messages.ts";

@@ -1,15 +1,15 @@
 /** The calls between a node and a chunk server in a child process (channel.ts). */
 
-import type { Logger } from "../../../common/log.ts";
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import type { OperationSnapshot } from "../../../common/metrics/operation-times.ts";
-import type { TlsIdentity } from "../../../common/transport/transport.ts";
-import type { AuditEvent } from "../../access/audit-log.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { Logger } from "#common/log.ts";
+import type { OperationSnapshot } from "#common/metrics/operation-times.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import type { AuditEvent } from "#node/access/audit-log.ts";
+import type { StoredPlace } from "#node/chunks/place-file.ts";
+import type { DescriptorBudget } from "#node/datadir/descriptors.ts";
+import type { ServerCounts } from "#node/monitoring/health/node-counts.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
-import type { StoredPlace } from "../../chunks/place-file.ts";
-import type { DescriptorBudget } from "../../datadir/descriptors.ts";
 import type { ProviderStart } from "../fabric/messages.ts";
-import type { ServerCounts } from "../../monitoring/health/node-counts.ts";
 import type { Traffic } from "./server-traffic.ts";
 
 /** The location of the node's chunks. */

@@ -1,5 +1,5 @@
 /** A chunk server's access to the index of the chunk cache, which its node keeps. */
-import type { CacheLedger } from "../../chunks/disk-cache/cache-index.ts";
+import type { CacheLedger } from "#node/chunks/disk-cache/cache-index.ts";
 import type { Calls } from "./channel.ts";
 import type { NodeCalls, ServerCalls } from "./messages.ts";
 

@@ -1,16 +1,16 @@
 /** Opens a node's chunks in one of its child processes. The node has already checked that the store is its own. */
 
-import type { Logger } from "../../../common/log.ts";
-import type { ChunkStores } from "../../chunks/chunk-store.ts";
-import type { CacheLedger } from "../../chunks/disk-cache/cache-index.ts";
-import { CacheLayout } from "../../chunks/disk-cache/cache-layout.ts";
-import { CacheReader } from "../../chunks/disk-cache/cache-reader.ts";
-import { ChunkCache } from "../../chunks/disk-cache/chunk-cache.ts";
-import { LocalChunkStores } from "../../chunks/local/local-stores.ts";
-import { openPlace } from "../../chunks/open-place.ts";
-import { TenantPlaces } from "../../chunks/placement/tenant-places.ts";
-import { SharedDirectory } from "../../chunks/shared-directory.ts";
-import { DataDirectory } from "../../datadir/data-directory.ts";
+import type { Logger } from "#common/log.ts";
+import type { ChunkStores } from "#node/chunks/chunk-store.ts";
+import type { CacheLedger } from "#node/chunks/disk-cache/cache-index.ts";
+import { CacheLayout } from "#node/chunks/disk-cache/cache-layout.ts";
+import { CacheReader } from "#node/chunks/disk-cache/cache-reader.ts";
+import { ChunkCache } from "#node/chunks/disk-cache/chunk-cache.ts";
+import { LocalChunkStores } from "#node/chunks/local/local-stores.ts";
+import { openPlace } from "#node/chunks/open-place.ts";
+import { TenantPlaces } from "#node/chunks/placement/tenant-places.ts";
+import { SharedDirectory } from "#node/chunks/shared-directory.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { ServerSettings } from "./messages.ts";
 
 /** @throws Error, NodeError */
@@ -25,7 +25,7 @@ export async function openServedStore(
     const directory = new DataDirectory(dataDir, store.path, store.writer);
     return new LocalChunkStores(directory, filesMax, undefined, "server", SharedDirectory.of(directory));
   }
-  const { ObjectChunkStores } = await import("../../chunks/placement/object-chunk-stores.ts");
+  const { ObjectChunkStores } = await import("#node/chunks/placement/object-chunk-stores.ts");
   const place = await openPlace(store.place.chunks, store.place);
   const layout = new CacheLayout(store.cacheDirectories, logger);
   const cache = store.cacheDirectories.length === 0 ? null : new ChunkCache(layout, ledger, new CacheReader(layout, filesMax));

@@ -1,6 +1,6 @@
 /** Counts a chunk server's requests, for the node's metrics and for kiseki clients. */
-import { OperationTimes } from "../../../common/metrics/operation-times.ts";
-import type { ClientOpName } from "../../../common/transport/rpc-server/frame-server.ts";
+import { OperationTimes } from "#common/metrics/operation-times.ts";
+import type { ClientOpName } from "#common/transport/rpc-server/frame-server.ts";
 
 /** A client's requests and their content, since the last report. */
 export interface Traffic {

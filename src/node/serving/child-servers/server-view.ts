@@ -1,8 +1,8 @@
 /** A node's chunk servers in child processes, for kiseki status, the metrics and the dashboard. */
 
-import type { PageTable } from "../../../common/dashboard/page-data.ts";
-import { mergeOperations } from "../../../common/metrics/operation-times.ts";
-import { addCounts, nodeCounts, serverCounts } from "../../monitoring/health/node-counts.ts";
+import type { PageTable } from "#common/dashboard/page-data.ts";
+import { mergeOperations } from "#common/metrics/operation-times.ts";
+import { addCounts, nodeCounts, serverCounts } from "#node/monitoring/health/node-counts.ts";
 import type { ServerReport } from "./messages.ts";
 
 export interface ViewedServer {

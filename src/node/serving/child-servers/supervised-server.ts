@@ -1,15 +1,15 @@
 /** The node's side of one chunk server: starts it, responds to its questions, and replaces it when it dies or stops responding. */
 
-import { withTimeout } from "../../../common/async/timeout.ts";
-import { backoffMs } from "../../../common/async/backoff.ts";
-import type { Logger } from "../../../common/log.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { mergeOperations } from "../../../common/metrics/operation-times.ts";
-import type { RevokedList } from "../../../common/pki/revoked.ts";
-import type { AuditLog } from "../../access/audit-log.ts";
+import { backoffMs } from "#common/async/backoff.ts";
+import { withTimeout } from "#common/async/timeout.ts";
+import type { Logger } from "#common/log.ts";
+import { messageOf } from "#common/message-of.ts";
+import { mergeOperations } from "#common/metrics/operation-times.ts";
+import type { RevokedList } from "#common/pki/revoked.ts";
+import type { AuditLog } from "#node/access/audit-log.ts";
+import type { CacheIndex, CacheLedger } from "#node/chunks/disk-cache/cache-index.ts";
+import { addCounts, NO_SERVER_COUNTS } from "#node/monitoring/health/node-counts.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
-import type { CacheIndex, CacheLedger } from "../../chunks/disk-cache/cache-index.ts";
-import { addCounts, NO_SERVER_COUNTS } from "../../monitoring/health/node-counts.ts";
 import { Calls, type Channel } from "./channel.ts";
 import type { NodeCalls, ServerCalls, ServerReport, ServerSettings, ServerTotals } from "./messages.ts";
 import type { Traffic } from "./server-traffic.ts";

@@ -1,5 +1,5 @@
 /** Joins the questions of one turn of the event loop into batches. */
-import { LOOKUP_IDS_MAX } from "../../../common/protocol/messages/peers.ts";
+import { LOOKUP_IDS_MAX } from "#common/protocol/messages/peers.ts";
 
 interface Waiting<Item, Result> extends PromiseWithResolvers<Result> {
   readonly item: Item;

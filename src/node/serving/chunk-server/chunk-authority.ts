@@ -2,10 +2,10 @@
  * The questions that a chunk server asks its node. All arguments and results are plain data, so that a child process can relay them to its
  * parent. The server batches them, and keeps the responses about tenants and reads (chunk-server.ts). node-authority.ts responds.
  */
-import type { GrantScope } from "../../../common/pki/grant-scope.ts";
-import type { ResponseOf } from "../../../common/protocol/messages.ts";
-import type { GrantValidity } from "../../access/grant.ts";
-import type { Referral } from "../../space/held-allowance.ts";
+import type { GrantScope } from "#common/pki/grant-scope.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import type { GrantValidity } from "#node/access/grant.ts";
+import type { Referral } from "#node/space/held-allowance.ts";
 
 export interface GrantFacts extends GrantValidity {
   readonly scope: GrantScope;

@@ -2,22 +2,22 @@
  * One chunk-only connection (hello with the role "chunks"). It belongs to no session. The process that accepts it must call `closeIfEnded`
  * regularly, and close it when its certificate is revoked.
  */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { DISCOVER_TTL_MS } from "../../../common/protocol/limits.ts";
-import type { RequestOf } from "../../../common/protocol/messages.ts";
-import { isSnapshotRead, type SnapshotReadOp } from "../../../common/protocol/model/snapshots.ts";
-import type { FairScheduler } from "../../../common/transport/rpc-server/fair-scheduler.ts";
-import type { ClientOpName, FrameHandler, FrameSession, Reply } from "../../../common/transport/rpc-server/frame-server.ts";
-import type { AuditedPeer, AuditLog } from "../../access/audit-log.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { DISCOVER_TTL_MS } from "#common/protocol/limits.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import { isSnapshotRead, type SnapshotReadOp } from "#common/protocol/model/snapshots.ts";
+import type { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
+import type { ClientOpName, FrameHandler, FrameSession, Reply } from "#common/transport/rpc-server/frame-server.ts";
+import type { AuditedPeer, AuditLog } from "#node/access/audit-log.ts";
+import { describeRequest, isAudited, isRefusal } from "#node/access/audited-requests.ts";
+import type { GrantValidity } from "#node/access/grant.ts";
+import { ScopeError } from "#node/access/grant-access.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
+import { DONE, then } from "#node/replies.ts";
 import type { AdmissionControl } from "../admission.ts";
-import { describeRequest, isAudited, isRefusal } from "../../access/audited-requests.ts";
 import { chunkReply } from "../chunk-reply.ts";
 import { ConnectionFabric, type Fabrics } from "../fabric/connection-fabric.ts";
-import { ScopeError } from "../../access/grant-access.ts";
-import { nodeCounts } from "../../monitoring/health/node-counts.ts";
-import { DONE, then } from "../../replies.ts";
-import type { GrantValidity } from "../../access/grant.ts";
 import type { ChunkClient } from "./chunk-authority.ts";
 import type { ChunkServer } from "./chunk-server.ts";
 

@@ -3,12 +3,12 @@
  * Any other node asks the replicas in turn. The owner is asked last, because it has all other work of the tenant.
  */
 
-import type { ChunkLookup, LookupResult } from "../../../common/protocol/messages.ts";
-import type { FairScheduler } from "../../../common/transport/rpc-server/fair-scheduler.ts";
-import type { Member } from "../../cluster/member.ts";
-import { UNTIL_COLLECTED } from "../../access/grant-access.ts";
-import type { MetadataEngine, Shard } from "../../metadata/engine.ts";
-import type { Tenant } from "../../tenant/tenant.ts";
+import type { ChunkLookup, LookupResult } from "#common/protocol/messages.ts";
+import type { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
+import { UNTIL_COLLECTED } from "#node/access/grant-access.ts";
+import type { Member } from "#node/cluster/member.ts";
+import type { MetadataEngine, Shard } from "#node/metadata/engine.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 
 interface LookupParts {
   readonly engine: Pick<MetadataEngine, "open">;

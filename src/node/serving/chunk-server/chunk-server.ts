@@ -10,15 +10,15 @@
  *
  * The client's certificate names the tenant, and a chunk's location ties it to that tenant.
  */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { ResponseOf } from "../../../common/protocol/messages.ts";
-import { namesByNumber } from "../../chunks/chunk-names.ts";
-import { type ChunkStore, type ChunkStores, checkSealedSize } from "../../chunks/chunk-store.ts";
-import { namespaceOfUpload, ScopeError } from "../../access/grant-access.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { ResponseOf } from "#common/protocol/messages.ts";
+import { namespaceOfUpload, ScopeError } from "#node/access/grant-access.ts";
+import { namesByNumber } from "#node/chunks/chunk-names.ts";
+import { type ChunkStore, type ChunkStores, checkSealedSize } from "#node/chunks/chunk-store.ts";
+import type { Referral } from "#node/space/held-allowance.ts";
 import { Batcher } from "./batcher.ts";
 import type { Admission, ChunkAuthority, ChunkClient, GrantFacts, TenantFacts, Upload, UploadResult } from "./chunk-authority.ts";
-import type { Referral } from "../../space/held-allowance.ts";
 import { ReadableChunks } from "./readable-chunks.ts";
 
 /** Clients whose questions are batched. Forgetting one only splits a batch. */

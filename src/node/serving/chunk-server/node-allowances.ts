@@ -1,12 +1,12 @@
 /** Connects the allowances that this node holds (held-allowance.ts) with those that it gives as an owner (renew-allowance.ts). */
-import { urisOfScope } from "../../../common/pki/grant-scope.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { AllowanceRenewal, RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import type { Member } from "../../cluster/member.ts";
-import type { Tenant } from "../../tenant/tenant.ts";
+import { urisOfScope } from "#common/pki/grant-scope.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { AllowanceRenewal, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import type { Member } from "#node/cluster/member.ts";
+import { HeldAllowance } from "#node/space/held-allowance.ts";
+import { type RenewalParts, renewAllowance } from "#node/space/renew-allowance.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import type { ChunkClient } from "./chunk-authority.ts";
-import { HeldAllowance } from "../../space/held-allowance.ts";
-import { type RenewalParts, renewAllowance } from "../../space/renew-allowance.ts";
 
 interface AllowanceParts extends RenewalParts {
   readonly member: Pick<Member, "lease" | "nodes" | "peers">;

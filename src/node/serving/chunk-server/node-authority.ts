@@ -1,25 +1,25 @@
 /** Responds to the questions of a node's chunk servers (chunk-authority.ts), in a cluster or on a single node. */
 
-import type { GrantedNamespace } from "../../../common/pki/grant-scope.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { LEASE_MS } from "../../../common/protocol/limits.ts";
-import type { OpName, ResponseOf } from "../../../common/protocol/messages.ts";
-import { isMarked, isMarkedFor } from "../../../common/protocol/model/chunk-ids.ts";
-import { isNamespaceEpoch } from "../../../common/protocol/model/namespace-epochs.ts";
-import type { FairScheduler } from "../../../common/transport/rpc-server/fair-scheduler.ts";
-import { TRAILER_BYTES } from "../../chunks/trailer.ts";
-import type { Member } from "../../cluster/member.ts";
-import type { KeyStore } from "../../datadir/node-database.ts";
-import type { MetadataEngine } from "../../metadata/engine.ts";
-import { CHUNK_CHARGE_MIN_BYTES } from "../../metadata/tables/chunk-charges.ts";
-import { type LimitsStore, limitsOfNamespace } from "../../space/limits.ts";
-import type { Tenant } from "../../tenant/tenant.ts";
+import type { GrantedNamespace } from "#common/pki/grant-scope.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { LEASE_MS } from "#common/protocol/limits.ts";
+import type { OpName, ResponseOf } from "#common/protocol/messages.ts";
+import { isMarked, isMarkedFor } from "#common/protocol/model/chunk-ids.ts";
+import { isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
+import type { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
+import { TRAILER_BYTES } from "#node/chunks/trailer.ts";
+import type { Member } from "#node/cluster/member.ts";
+import type { KeyStore } from "#node/datadir/node-database.ts";
+import type { MetadataEngine } from "#node/metadata/engine.ts";
+import { CHUNK_CHARGE_MIN_BYTES } from "#node/metadata/tables/chunk-charges.ts";
+import type { Referral } from "#node/space/held-allowance.ts";
+import { type HeldAllowance, NO_OWNER } from "#node/space/held-allowance.ts";
+import { type LimitsStore, limitsOfNamespace } from "#node/space/limits.ts";
+import type { RenewalParts } from "#node/space/renew-allowance.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import type { Admission, ChunkAuthority, ChunkClient, GrantFacts, TenantFacts, Upload, UploadResult } from "./chunk-authority.ts";
 import { ChunkLookups } from "./chunk-lookups.ts";
-import type { Referral } from "../../space/held-allowance.ts";
-import { type HeldAllowance, NO_OWNER } from "../../space/held-allowance.ts";
 import { NodeAllowances } from "./node-allowances.ts";
-import type { RenewalParts } from "../../space/renew-allowance.ts";
 
 /** A child whose parent is frozen stops serving after this time. */
 const FACTS_VALID_MS = 1_000;

@@ -1,6 +1,6 @@
 /** The fabric of one connection, be it a session's or a chunk server's. The caller authorizes each transfer as it does one over TLS. */
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import type { RdmaPeer } from "./rdma-peer.ts";
 import type { RdmaService } from "./rdma-service.ts";
 

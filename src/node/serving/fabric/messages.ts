@@ -1,7 +1,8 @@
 /** Messages between RdmaThread and its Worker. Bodies stay in the shared buffers. */
-import type { FileRange } from "../../../../ffi/fabric-endpoint.ts";
-import type { FabricOptions } from "../../../common/protocol/fabric/options.ts";
-import type { FabricOffer } from "../../../common/protocol/messages.ts";
+
+import type { FabricOptions } from "#common/protocol/fabric/options.ts";
+import type { FabricOffer } from "#common/protocol/messages.ts";
+import type { FileRange } from "#ffi/fabric-endpoint.ts";
 
 /** A segment of the buffers. */
 export interface BufferMemory {

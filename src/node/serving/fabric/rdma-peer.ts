@@ -1,13 +1,13 @@
 /** The memory of one client's connection, and the transfers to and from it. */
 import { closeSync } from "node:fs";
-import type { FileRange } from "../../../../ffi/fabric-endpoint.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { BodyMac } from "../../../common/protocol/fabric/body-mac.ts";
-import { TCP_DIRECT } from "../../../common/protocol/fabric/providers.ts";
-import { KIB } from "../../../common/protocol/limits.ts";
-import type { RdmaBody, RequestOf, ResponseOf } from "../../../common/protocol/messages.ts";
-import { takeBuffer } from "../../../common/transport/buffer-pool.ts";
-import type { ChunkStore } from "../../chunks/chunk-store.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { BodyMac } from "#common/protocol/fabric/body-mac.ts";
+import { TCP_DIRECT } from "#common/protocol/fabric/providers.ts";
+import { KIB } from "#common/protocol/limits.ts";
+import type { RdmaBody, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import { takeBuffer } from "#common/transport/buffer-pool.ts";
+import type { FileRange } from "#ffi/fabric-endpoint.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 import { type RdmaThread, StalledTransfer } from "./rdma-thread.ts";
 import { BUFFER_MAX_BYTES, SLACK_BYTES, type TransferBuffer } from "./transfer-buffers.ts";
 

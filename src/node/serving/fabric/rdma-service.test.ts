@@ -1,9 +1,9 @@
 /** A real Worker with tcp-direct, which opens late, cannot open, or dies. */
 
 import { expect, test } from "bun:test";
-import { until } from "../../../../test/support/deadline.ts";
-import { freePort } from "../../../../test/support/free-port.ts";
-import { TCP_DIRECT } from "../../../common/protocol/fabric/providers.ts";
+import { TCP_DIRECT } from "#common/protocol/fabric/providers.ts";
+import { until } from "#test/support/deadline.ts";
+import { freePort } from "#test/support/free-port.ts";
 import { RdmaService, type RdmaServiceOptions, spawnRdmaWorker } from "./rdma-service.ts";
 
 const HOST = "127.0.0.1";

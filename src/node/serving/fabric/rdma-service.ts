@@ -4,12 +4,12 @@
  * While there is none, the node offers no fabric, and clients use TLS.
  */
 
-import { backoffMs } from "../../../common/async/backoff.ts";
-import type { Logger } from "../../../common/log.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { fabricProvider } from "../../../common/protocol/fabric/providers.ts";
-import type { FabricOffer, RequestOf } from "../../../common/protocol/messages.ts";
-import { workerUrl } from "../../../common/worker-url.ts";
+import { backoffMs } from "#common/async/backoff.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { fabricProvider } from "#common/protocol/fabric/providers.ts";
+import type { FabricOffer, RequestOf } from "#common/protocol/messages.ts";
+import { workerUrl } from "#common/worker-url.ts";
 import type { ProviderStart, Started } from "./messages.ts";
 import { RdmaPeer } from "./rdma-peer.ts";
 import { RdmaThread } from "./rdma-thread.ts";

@@ -1,7 +1,7 @@
 /** One life of the Worker that owns the node's endpoints (rdma-worker.ts), with its buffers, peers and transfers in flight. */
 import { closeSync } from "node:fs";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { FabricOffer } from "../../../common/protocol/messages.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { FabricOffer } from "#common/protocol/messages.ts";
 import type { FromRdmaWorker, ProviderStart, Started, ToRdmaWorker, Transfer } from "./messages.ts";
 import { TransferBuffers } from "./transfer-buffers.ts";
 

@@ -1,13 +1,13 @@
 /** A Worker that owns the node's endpoints, and transfers data between the node's buffers and clients' memory. */
 
-import type { InitiatorEndpoint, MemoryRegion } from "../../../../ffi/fabric-endpoint.ts";
-import { asPointer, close } from "../../../../ffi/libc/libc.ts";
-import { messageOf } from "../../../common/message-of.ts";
-import { findEventLoopFd } from "../../../common/process/system/event-loop-fd.ts";
-import { type FabricProvider, fabricProvider } from "../../../common/protocol/fabric/providers.ts";
-import { FABRICS_MAX } from "../../../common/protocol/limits.ts";
-import { FabricLibraries } from "../../../common/transport/rdma/fabric-libraries.ts";
-import { FabricPump, type Pumped } from "../../../common/transport/rdma/fabric-pump.ts";
+import { messageOf } from "#common/message-of.ts";
+import { findEventLoopFd } from "#common/process/system/event-loop-fd.ts";
+import { type FabricProvider, fabricProvider } from "#common/protocol/fabric/providers.ts";
+import { FABRICS_MAX } from "#common/protocol/limits.ts";
+import { FabricLibraries } from "#common/transport/rdma/fabric-libraries.ts";
+import { FabricPump, type Pumped } from "#common/transport/rdma/fabric-pump.ts";
+import type { InitiatorEndpoint, MemoryRegion } from "#ffi/fabric-endpoint.ts";
+import { asPointer, close } from "#ffi/libc/libc.ts";
 import type { BufferMemory, FromRdmaWorker, ToRdmaWorker, Transfer } from "./messages.ts";
 
 declare const self: Worker;

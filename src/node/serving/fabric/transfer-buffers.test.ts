@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
-import { until } from "../../../../test/support/deadline.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { MIB } from "../../../common/protocol/limits.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { until } from "#test/support/deadline.ts";
 import { BUFFER_MAX_BYTES, type TransferBuffer, TransferBuffers } from "./transfer-buffers.ts";
 
 /** Buffers of which `furtherMax` segments can be pinned after the first. */

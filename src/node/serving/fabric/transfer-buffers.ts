@@ -2,10 +2,11 @@
  * The node's registered memory. A transfer borrows as many bytes as its body has, for as long as the store needs them, so this bounds the
  * bytes in flight and not the requests. Adapters pin it, so it grows in segments under load and shrinks again.
  */
-import { MappedMemory, preferHugePages } from "../../../../ffi/libc/memory.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { CHUNK_MAX_BYTES, KIB } from "../../../common/protocol/limits.ts";
-import { alignedBytes, FreeRanges } from "../../../common/transport/rdma/free-ranges.ts";
+
+import { NodeError } from "#common/protocol/errors.ts";
+import { CHUNK_MAX_BYTES, KIB } from "#common/protocol/limits.ts";
+import { alignedBytes, FreeRanges } from "#common/transport/rdma/free-ranges.ts";
+import { MappedMemory, preferHugePages } from "#ffi/libc/memory.ts";
 import type { BufferMemory } from "./messages.ts";
 
 /** A store's trailer, and a page at either end for reads with O_DIRECT. */

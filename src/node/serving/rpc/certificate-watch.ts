@@ -1,12 +1,12 @@
 /** Periodic checks: ends the use of revoked certificates and expired grants, and renews the node's own certificate. */
 import { hostname } from "node:os";
-import type { Logger } from "../../../common/log.ts";
-import { renewNode } from "../../../common/pki/cluster.ts";
-import type { RevokedList } from "../../../common/pki/revoked.ts";
-import type { TlsIdentity } from "../../../common/transport/transport.ts";
-import type { GrantRegistry } from "../../access/grant-registry.ts";
-import type { Grants } from "../../access/grants.ts";
-import type { Sessions } from "../../coherence/sessions/sessions.ts";
+import type { Logger } from "#common/log.ts";
+import { renewNode } from "#common/pki/cluster.ts";
+import type { RevokedList } from "#common/pki/revoked.ts";
+import type { TlsIdentity } from "#common/transport/transport.ts";
+import type { GrantRegistry } from "#node/access/grant-registry.ts";
+import type { Grants } from "#node/access/grants.ts";
+import type { Sessions } from "#node/coherence/sessions/sessions.ts";
 import type { NodeListener } from "./listener.ts";
 
 /** A revocation takes effect within this time. */

@@ -10,17 +10,17 @@
  * certificate-watch.ts closes the connections of revoked certificates.
  */
 
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { DISCOVER_TTL_MS, LEASE_MS } from "../../../common/protocol/limits.ts";
-import type { RequestOf } from "../../../common/protocol/messages.ts";
-import type { ClientOpName, FrameHandler, FrameSession, HandlerTable, Reply } from "../../../common/transport/rpc-server/frame-server.ts";
-import type { AuditEvent, AuditedPeer } from "../../access/audit-log.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { DISCOVER_TTL_MS, LEASE_MS } from "#common/protocol/limits.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import type { ClientOpName, FrameHandler, FrameSession, HandlerTable, Reply } from "#common/transport/rpc-server/frame-server.ts";
+import type { AuditEvent, AuditedPeer } from "#node/access/audit-log.ts";
+import { describeRequest, describeSuccess, isAudited, isRedirection, isRefusal } from "#node/access/audited-requests.ts";
+import type { PeerRole } from "#node/access/authorization.ts";
+import { ScopeError } from "#node/access/grant-access.ts";
+import { isDenied, serveInScope } from "#node/access/scope-rules.ts";
 import { ChunkConnection } from "../chunk-server/chunk-connection.ts";
-import { describeRequest, describeSuccess, isAudited, isRedirection, isRefusal } from "../../access/audited-requests.ts";
-import type { PeerRole } from "../../access/authorization.ts";
-import { ScopeError } from "../../access/grant-access.ts";
-import { isDenied, serveInScope } from "../../access/scope-rules.ts";
 import { ConnectionState } from "./connection-state.ts";
 import { adminHandlers } from "./handlers/admin.ts";
 import { chunkHandlers } from "./handlers/chunks.ts";

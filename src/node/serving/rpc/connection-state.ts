@@ -1,13 +1,13 @@
 /** The state of one client connection, shared by the handshake and the handlers. A getter throws if the request came too early. */
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { FrameSession } from "../../../common/transport/rpc-server/frame-server.ts";
-import type { PeerRole } from "../../access/authorization.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { FrameSession } from "#common/transport/rpc-server/frame-server.ts";
+import type { PeerRole } from "#node/access/authorization.ts";
+import type { Grant } from "#node/access/grant.ts";
+import type { GrantAccess } from "#node/access/grant-access.ts";
+import type { Issuer } from "#node/access/issuer.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import { ConnectionFabric } from "../fabric/connection-fabric.ts";
-import type { GrantAccess } from "../../access/grant-access.ts";
-import type { Issuer } from "../../access/issuer.ts";
-import type { Grant } from "../../access/grant.ts";
-import type { Session } from "../../coherence/sessions/session.ts";
-import type { Tenant } from "../../tenant/tenant.ts";
 import type { NodeServices } from "./node-services.ts";
 
 /** The state of a connection after hello. */

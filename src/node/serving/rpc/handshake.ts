@@ -1,13 +1,13 @@
 /** hello, the first request on every client connection. */
 
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { LEASE_MS } from "../../../common/protocol/limits.ts";
-import type { NamespaceState, RequestOf, StoreState } from "../../../common/protocol/messages.ts";
-import type { Reply } from "../../../common/transport/rpc-server/frame-server.ts";
-import { GrantAccess } from "../../access/grant-access.ts";
-import { unlessCorrupt } from "../../metadata/tables/errors.ts";
-import type { Namespace } from "../../tenant/namespace-set.ts";
-import type { Tenant } from "../../tenant/tenant.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { LEASE_MS } from "#common/protocol/limits.ts";
+import type { NamespaceState, RequestOf, StoreState } from "#common/protocol/messages.ts";
+import type { Reply } from "#common/transport/rpc-server/frame-server.ts";
+import { GrantAccess } from "#node/access/grant-access.ts";
+import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
+import type { Namespace } from "#node/tenant/namespace-set.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import type { ConnectionState } from "./connection-state.ts";
 import { requireKeySupport } from "./namespace-epochs.ts";
 import type { NodeServices } from "./node-services.ts";

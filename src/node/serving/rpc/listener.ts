@@ -1,9 +1,9 @@
 /** The node's own listener. A connection from another node of the cluster is handed to the member's peers. */
 
-import type { Logger } from "../../../common/log.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import { serveFrames } from "../../../common/transport/rpc-server/frame-server.ts";
-import type { Connection } from "../../../common/transport/transport.ts";
+import type { Logger } from "#common/log.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { serveFrames } from "#common/transport/rpc-server/frame-server.ts";
+import type { Connection } from "#common/transport/transport.ts";
 import type { AdmissionControl } from "../admission.ts";
 import { ClientListener, type ListenerParts } from "../client-listener.ts";
 import { ClientConnection } from "./client-connection.ts";

@@ -2,10 +2,10 @@
  * The node's part in namespace epochs (common/protocol/model/namespace-epochs.ts). A client without them would take their records for corrupt
  * ones, and write chunks that no grant can read. So such a client and such an epoch exclude each other.
  */
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { RequestOf } from "../../../common/protocol/messages.ts";
-import { FIRST_NAMESPACE_EPOCH, isNamespaceEpoch, NAMESPACE_KEYS_FEATURE } from "../../../common/protocol/model/namespace-epochs.ts";
-import type { Session } from "../../coherence/sessions/session.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import { FIRST_NAMESPACE_EPOCH, isNamespaceEpoch, NAMESPACE_KEYS_FEATURE } from "#common/protocol/model/namespace-epochs.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
 import type { ConnectionState } from "./connection-state.ts";
 import type { NodeServices } from "./node-services.ts";
 

@@ -1,27 +1,27 @@
 /** The interface between the RPC layer and the rest of the node. StorageNode implements it. */
-import type { MaybePromise } from "../../../common/async/maybe-promise.ts";
-import type { RequestOf } from "../../../common/protocol/messages.ts";
-import type { FairScheduler } from "../../../common/transport/rpc-server/fair-scheduler.ts";
-import type { AuditLog } from "../../access/audit-log.ts";
-import type { ChunkServices } from "../chunk-server/chunk-connection.ts";
-import type { Receipts } from "../../cluster/chunks/receipts.ts";
-import type { Member } from "../../cluster/member.ts";
-import type { SnapshotFeature } from "../../cluster/state/format-upgrade.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import type { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
+import type { AuditLog } from "#node/access/audit-log.ts";
+import type { GrantRegistry } from "#node/access/grant-registry.ts";
+import type { Grants } from "#node/access/grants.ts";
+import type { Receipts } from "#node/cluster/chunks/receipts.ts";
+import type { Member } from "#node/cluster/member.ts";
+import type { SnapshotFeature } from "#node/cluster/state/format-upgrade.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import type { Sessions } from "#node/coherence/sessions/sessions.ts";
+import type { KeyStore } from "#node/datadir/node-database.ts";
+import type { GarbageCollector } from "#node/maintenance/gc.ts";
+import type { Migrations } from "#node/maintenance/migrations.ts";
+import type { FileHost } from "#node/maintenance/settings.ts";
+import type { ViewedNode } from "#node/monitoring/node-view.ts";
+import type { DiskReserve } from "#node/space/disk-reserve.ts";
+import type { LimitsStore } from "#node/space/limits.ts";
+import type { PolicyStore } from "#node/tenant/policy/policy-store.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import type { AdmissionControl } from "../admission.ts";
-import type { DiskReserve } from "../../space/disk-reserve.ts";
-import type { KeyStore } from "../../datadir/node-database.ts";
+import type { ChunkServices } from "../chunk-server/chunk-connection.ts";
 import type { Fabrics } from "../fabric/connection-fabric.ts";
-import type { GrantRegistry } from "../../access/grant-registry.ts";
-import type { Grants } from "../../access/grants.ts";
-import type { GarbageCollector } from "../../maintenance/gc.ts";
-import type { Migrations } from "../../maintenance/migrations.ts";
-import type { FileHost } from "../../maintenance/settings.ts";
-import type { ViewedNode } from "../../monitoring/node-view.ts";
-import type { LimitsStore } from "../../space/limits.ts";
-import type { PolicyStore } from "../../tenant/policy/policy-store.ts";
-import type { Session } from "../../coherence/sessions/session.ts";
-import type { Sessions } from "../../coherence/sessions/sessions.ts";
-import type { Tenant } from "../../tenant/tenant.ts";
 
 export interface NodeServices {
   readonly cluster: string;

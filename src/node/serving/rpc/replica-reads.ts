@@ -3,16 +3,16 @@
  * the log, so no read needs the owner or etcd. For anything else, and from a corrupt copy, the response is "not_found", and the client asks
  * the owner.
  */
-import type { GrantScope } from "../../../common/pki/grant-scope.ts";
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { RequestOf } from "../../../common/protocol/messages.ts";
-import { parseSnapshotAddress, type SnapshotReadOp } from "../../../common/protocol/model/snapshots.ts";
-import type { HandlerTable, Reply } from "../../../common/transport/rpc-server/frame-server.ts";
+import type { GrantScope } from "#common/pki/grant-scope.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import { parseSnapshotAddress, type SnapshotReadOp } from "#common/protocol/model/snapshots.ts";
+import type { HandlerTable, Reply } from "#common/transport/rpc-server/frame-server.ts";
+import { ScopeError } from "#node/access/grant-access.ts";
+import type { Tenants } from "#node/cluster/member.ts";
+import type { MetadataEngine } from "#node/metadata/engine.ts";
+import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import type { ChunkClient } from "../chunk-server/chunk-authority.ts";
-import type { Tenants } from "../../cluster/member.ts";
-import { ScopeError } from "../../access/grant-access.ts";
-import { nodeCounts } from "../../monitoring/health/node-counts.ts";
-import type { MetadataEngine } from "../../metadata/engine.ts";
 import { snapshotReadHandlers } from "./handlers/snapshot-reads.ts";
 
 type Handlers = Pick<HandlerTable, SnapshotReadOp>;

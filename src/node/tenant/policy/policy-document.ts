@@ -4,8 +4,8 @@
  *     { "version": 1, "levels": { "/": {cluster}, "/acme": {organization}, "/acme/default": {project}, "/acme/default/train": {workload} } }
  */
 import { z } from "zod";
-import { parseJson } from "../../../common/config/syntax/text-file.ts";
-import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN, WORKLOAD_NAME_PATTERN } from "../../../common/protocol/limits.ts";
+import { parseJson } from "#common/config/syntax/text-file.ts";
+import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN, WORKLOAD_NAME_PATTERN } from "#common/protocol/limits.ts";
 import {
   CACHE_MODES,
   CEILING_KEYS,
@@ -17,7 +17,7 @@ import {
   POLICY_RANGES,
   type PolicyLevel,
   type PolicyNumber,
-} from "../../../common/protocol/model/policy.ts";
+} from "#common/protocol/model/policy.ts";
 
 /** Identifies a level. The names below that level are null, so all null means the cluster. */
 export const scopeSchema = z.strictObject({

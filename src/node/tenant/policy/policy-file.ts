@@ -1,9 +1,9 @@
 /** Changes DIR/policy.json atomically and under a lock, whether or not a node is running. */
 import { existsSync } from "node:fs";
-import { RELOADED_FILE_MAX_BYTES } from "../../../common/config/reloaded-file.ts";
-import type { PolicyLevel } from "../../../common/protocol/model/policy.ts";
-import { changeFile } from "../../datadir/change-file.ts";
-import { DataDirectory } from "../../datadir/data-directory.ts";
+import { RELOADED_FILE_MAX_BYTES } from "#common/config/reloaded-file.ts";
+import type { PolicyLevel } from "#common/protocol/model/policy.ts";
+import { changeFile } from "#node/datadir/change-file.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { levelPath, type PolicyDocument, type PolicyScope } from "./policy-document.ts";
 import { readPolicyDocument } from "./policy-store.ts";
 

@@ -1,5 +1,5 @@
 /** Describes the levels of a policy, and checks that a level only narrows those above it. */
-import { describeEffective, formatPolicyValue } from "../../../common/config/policy-values.ts";
+import { describeEffective, formatPolicyValue } from "#common/config/policy-values.ts";
 import {
   clusterPolicy,
   DEFAULT_POLICY,
@@ -9,7 +9,7 @@ import {
   type PolicyKey,
   type PolicyLevel,
   widenings,
-} from "../../../common/protocol/model/policy.ts";
+} from "#common/protocol/model/policy.ts";
 import { levelPath, levelsDownTo, type PolicyDocument, type PolicyScope, policyOfLevels } from "./policy-document.ts";
 
 /** "cluster", "acme", "acme/default". */

@@ -2,8 +2,8 @@ import { afterAll, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { DEFAULT_POLICY, type PolicyLevel, STRICTEST_POLICY } from "../../../common/protocol/model/policy.ts";
-import { TestNode } from "../../testing/node.ts";
+import { DEFAULT_POLICY, type PolicyLevel, STRICTEST_POLICY } from "#common/protocol/model/policy.ts";
+import { TestNode } from "#node/testing/node.ts";
 import { PolicyStore, readPolicyDocument } from "./policy-store.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "kiseki-policy-"));

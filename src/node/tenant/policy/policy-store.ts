@@ -5,10 +5,10 @@
  * If the file is unreadable or invalid, the last good version stays in force. If there was none since the node started, sessions get the
  * strictest policy, because caching against the operator's will is worse than reading slowly.
  */
-import { type FileFormat, loadFile, ReloadedFile } from "../../../common/config/reloaded-file.ts";
-import { reasonOf } from "../../../common/config/syntax/text-file.ts";
-import type { Logger } from "../../../common/log.ts";
-import { type CeilingKey, type EffectivePolicy, STRICTEST_POLICY } from "../../../common/protocol/model/policy.ts";
+import { type FileFormat, loadFile, ReloadedFile } from "#common/config/reloaded-file.ts";
+import { reasonOf } from "#common/config/syntax/text-file.ts";
+import type { Logger } from "#common/log.ts";
+import { type CeilingKey, type EffectivePolicy, STRICTEST_POLICY } from "#common/protocol/model/policy.ts";
 import { EMPTY_DOCUMENT, type PolicyDocument, parsePolicyDocument, policyOfSession, unsetKeys } from "./policy-document.ts";
 
 const FORMAT: FileFormat<PolicyDocument> = { absent: EMPTY_DOCUMENT, parse: parsePolicyDocument };

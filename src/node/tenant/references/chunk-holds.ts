@@ -4,9 +4,9 @@
  * expired session (sessions.ts) last some minutes longer, and so do those of a data connection whose session does not exist, unless their
  * grant has ended.
  */
-import { violated } from "../../../common/metrics/invariants.ts";
-import { chunkIdOf, chunkName } from "../../metadata/tables/chunk-list.ts";
-import type { GrantValidity } from "../../access/grant.ts";
+import { violated } from "#common/metrics/invariants.ts";
+import type { GrantValidity } from "#node/access/grant.ts";
+import { chunkIdOf, chunkName } from "#node/metadata/tables/chunk-list.ts";
 
 /** Retention of a lost session's uploads. A client that returns from an outage commits them first. */
 const LOST_SESSION_HOLD_MS = 600_000;

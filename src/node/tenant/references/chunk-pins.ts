@@ -2,8 +2,8 @@
  * Protects the chunks of deltas in flight from garbage collection. A delta may reference 32,768, and computing their names blocks the event
  * loop for 10 ms. So the names are computed lazily, when garbage collection asks.
  */
-import type { Delta } from "../../../common/protocol/messages.ts";
-import { chunkName } from "../../metadata/tables/chunk-list.ts";
+import type { Delta } from "#common/protocol/messages.ts";
+import { chunkName } from "#node/metadata/tables/chunk-list.ts";
 
 interface Pin {
   readonly puts: Delta["puts"];

@@ -5,15 +5,15 @@
  *   pinned      while a delta that references it is in flight
  *   referenced  by a record of a live or retired namespace
  */
-import { violated } from "../../../common/metrics/invariants.ts";
-import type { Delta } from "../../../common/protocol/messages.ts";
-import type { ChunkStore, StoredElsewhere, UploadRestriction } from "../../chunks/chunk-store.ts";
-import type { ChunkSize, Shard } from "../../metadata/engine.ts";
-import { chargedBytes } from "../../metadata/tables/chunk-charges.ts";
-import { chunkName } from "../../metadata/tables/chunk-list.ts";
+import { violated } from "#common/metrics/invariants.ts";
+import type { Delta } from "#common/protocol/messages.ts";
+import type { ChunkStore, StoredElsewhere, UploadRestriction } from "#node/chunks/chunk-store.ts";
+import type { ChunkSize, Shard } from "#node/metadata/engine.ts";
+import { chargedBytes } from "#node/metadata/tables/chunk-charges.ts";
+import { chunkName } from "#node/metadata/tables/chunk-list.ts";
+import type { ChunkUsage } from "#node/space/chunk-usage.ts";
+import type { Reservation, SpaceAccount } from "#node/space/space-account.ts";
 import type { NamespaceSet } from "../namespace-set.ts";
-import type { ChunkUsage } from "../../space/chunk-usage.ts";
-import type { Reservation, SpaceAccount } from "../../space/space-account.ts";
 import type { ChunkHolds } from "./chunk-holds.ts";
 import { ChunkPins } from "./chunk-pins.ts";
 import { requireChunks } from "./require-chunks.ts";

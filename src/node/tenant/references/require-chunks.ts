@@ -1,5 +1,5 @@
-import { NodeError } from "../../../common/protocol/errors.ts";
-import type { ChunkStore } from "../../chunks/chunk-store.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 
 /** Chunks checked in one step. Each takes 2 us on disk, and a delta may reference 32,768. */
 const STEP_CHUNKS = 256;

@@ -1,11 +1,5 @@
 /** The model's access control: the user root, and users that may read and write below one prefix. */
-import {
-  FAILED_PRECONDITION,
-  GrpcError,
-  INVALID_ARGUMENT,
-  PERMISSION_DENIED,
-  UNAUTHENTICATED,
-} from "../../../../src/node/cluster/etcd/grpc.ts";
+import { FAILED_PRECONDITION, GrpcError, INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED } from "#node/cluster/etcd/grpc.ts";
 
 export interface EtcdUser {
   readonly user: string;

@@ -1,5 +1,5 @@
 /** Connections to the model of etcd, in the place of gRPC over HTTP/2. */
-import { type GrpcChannel, GrpcError, type GrpcStream, type StreamOptions, UNAVAILABLE } from "../../../../src/node/cluster/etcd/grpc.ts";
+import { type GrpcChannel, GrpcError, type GrpcStream, type StreamOptions, UNAVAILABLE } from "#node/cluster/etcd/grpc.ts";
 import type { EtcdModel } from "./model.ts";
 
 /** One direction of a connection. `send` runs a callback at the other end, later and in the order of the calls. */

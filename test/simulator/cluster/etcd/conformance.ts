@@ -1,10 +1,10 @@
 /** Everything that kiseki relies on in etcd, through kiseki's client. The real etcd and the model run this one suite. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { EtcdClient } from "../../../../src/node/cluster/etcd/client.ts";
-import { decodeWatch, encodeCompaction, encodeRange, encodeWatch, encodeWatchProgress } from "../../../../src/node/cluster/etcd/codec.ts";
-import { DATA_LOSS, isAccessDenied, isOutOfSpace, isPermanent } from "../../../../src/node/cluster/etcd/grpc.ts";
-import { type Change, endOfPrefix, type KeyValue, type WatchResponse } from "../../../../src/node/cluster/etcd/messages.ts";
-import { etcdNetwork } from "../../../../src/node/cluster/etcd/network.ts";
+import { EtcdClient } from "#node/cluster/etcd/client.ts";
+import { decodeWatch, encodeCompaction, encodeRange, encodeWatch, encodeWatchProgress } from "#node/cluster/etcd/codec.ts";
+import { DATA_LOSS, isAccessDenied, isOutOfSpace, isPermanent } from "#node/cluster/etcd/grpc.ts";
+import { type Change, endOfPrefix, type KeyValue, type WatchResponse } from "#node/cluster/etcd/messages.ts";
+import { etcdNetwork } from "#node/cluster/etcd/network.ts";
 import { until } from "../../../support/deadline.ts";
 import { callEtcd, type EtcdUnderTest, setCorruptAlarm } from "./real.ts";
 import type { EtcdVersion } from "./versions.ts";

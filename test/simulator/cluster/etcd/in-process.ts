@@ -1,5 +1,5 @@
 /** For tests: makes every EtcdClient of this process reach a model instead of the network. */
-import { etcdNetwork } from "../../../../src/node/cluster/etcd/network.ts";
+import { etcdNetwork } from "#node/cluster/etcd/network.ts";
 import { ModelChannel, type Route } from "./channel.ts";
 import type { EtcdModel } from "./model.ts";
 

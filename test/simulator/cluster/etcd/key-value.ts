@@ -1,6 +1,6 @@
 /** etcd's Range and Txn requests, on the model's store. Field numbers are those of api/etcdserverpb/rpc.proto. */
-import { GrpcError, INVALID_ARGUMENT } from "../../../../src/node/cluster/etcd/grpc.ts";
-import type { KeyValue } from "../../../../src/node/cluster/etcd/messages.ts";
+import { GrpcError, INVALID_ARGUMENT } from "#node/cluster/etcd/grpc.ts";
+import type { KeyValue } from "#node/cluster/etcd/messages.ts";
 import { type ProtoFields, ProtoWriter } from "./protobuf.ts";
 import { contains, type KeyRange, type Operation, type Store } from "./store.ts";
 

@@ -2,14 +2,7 @@
  * An etcd cluster in memory, which speaks etcd's protobuf messages, so kiseki's real client runs against it. conformance.ts holds it to the real etcd.
  * Raft is not modelled: all members share one store, and a request takes effect at one instant. The members differ in what they can serve.
  */
-import {
-  DATA_LOSS,
-  GrpcError,
-  INVALID_ARGUMENT,
-  NOT_FOUND,
-  RESOURCE_EXHAUSTED,
-  UNAVAILABLE,
-} from "../../../../src/node/cluster/etcd/grpc.ts";
+import { DATA_LOSS, GrpcError, INVALID_ARGUMENT, NOT_FOUND, RESOURCE_EXHAUSTED, UNAVAILABLE } from "#node/cluster/etcd/grpc.ts";
 import { Access } from "./access.ts";
 import { comparesHold, operationsOf, readRange } from "./key-value.ts";
 import { ProtoFields, ProtoWriter } from "./protobuf.ts";

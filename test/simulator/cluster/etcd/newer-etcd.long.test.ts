@@ -1,8 +1,8 @@
 /** The conformance suite on the etcd of Debian unstable, 3.5.30 or newer. The default run covers Debian 12's. */
 import { afterAll, expect, test } from "bun:test";
 import { join } from "node:path";
+import { EtcdClient } from "#node/cluster/etcd/client.ts";
 import { debianRoot } from "../../../../scripts/debian/packages.ts";
-import { EtcdClient } from "../../../../src/node/cluster/etcd/client.ts";
 import { cleanUp } from "../../../support/harness.ts";
 import { etcdConformance } from "./conformance.ts";
 import { startRealEtcd, versionOfBinary } from "./real.ts";

@@ -1,10 +1,10 @@
 /** For tests: a real etcd of one member, and the administration that kiseki's client lacks. */
 
-import { decodeToken, encodeAuthenticate } from "../../../../src/node/cluster/etcd/codec.ts";
-import { callOnce } from "../../../../src/node/cluster/etcd/grpc.ts";
-import { endOfPrefix } from "../../../../src/node/cluster/etcd/messages.ts";
-import { etcdNetwork } from "../../../../src/node/cluster/etcd/network.ts";
-import { startEtcd } from "../../../../src/node/cluster/testing/etcd.ts";
+import { decodeToken, encodeAuthenticate } from "#node/cluster/etcd/codec.ts";
+import { callOnce } from "#node/cluster/etcd/grpc.ts";
+import { endOfPrefix } from "#node/cluster/etcd/messages.ts";
+import { etcdNetwork } from "#node/cluster/etcd/network.ts";
+import { startEtcd } from "#node/cluster/testing/etcd.ts";
 import { until } from "../../../support/deadline.ts";
 import { tempDirectory } from "../../../support/resources.ts";
 import { runOk } from "../../../support/run.ts";

@@ -1,6 +1,6 @@
 /** The model's key-value store, with etcd's revisions and history. Keys are ASCII, so they sort as their bytes do. */
-import { GrpcError, OUT_OF_RANGE } from "../../../../src/node/cluster/etcd/grpc.ts";
-import type { KeyEvent, KeyValue } from "../../../../src/node/cluster/etcd/messages.ts";
+import { GrpcError, OUT_OF_RANGE } from "#node/cluster/etcd/grpc.ts";
+import type { KeyEvent, KeyValue } from "#node/cluster/etcd/messages.ts";
 
 /** `end` "": the one key; "\0": all keys from it on. */
 export interface KeyRange {

@@ -1,6 +1,6 @@
 /** The watches of one stream, at one member of the model. */
-import { GrpcError } from "../../../../src/node/cluster/etcd/grpc.ts";
-import type { KeyEvent } from "../../../../src/node/cluster/etcd/messages.ts";
+import { GrpcError } from "#node/cluster/etcd/grpc.ts";
+import type { KeyEvent } from "#node/cluster/etcd/messages.ts";
 import { encodeKeyValue, rangeOf } from "./key-value.ts";
 import { type ProtoFields, ProtoWriter } from "./protobuf.ts";
 import { contains, type KeyRange, type Store } from "./store.ts";

@@ -2,7 +2,7 @@
  * Traces of chunk reads, and reference policies to replay them with, for eviction tests and benchmarks. All chunks are one block here, so a
  * cache's capacity is a number of chunks.
  */
-import { BLOCK_BYTES } from "../../../../common/protocol/limits.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import { ChunkIndex } from "../../index/chunk-index.ts";
 import { Eviction } from "../eviction.ts";
 

@@ -4,8 +4,8 @@
  */
 import { closeSync, existsSync, openSync, readFileSync, unlinkSync, writeFileSync, writeSync } from "node:fs";
 import { join } from "node:path";
-import { Chance, SEED } from "../../../../../test/random/settings.ts";
-import { KIB } from "../../../../common/protocol/limits.ts";
+import { KIB } from "#common/protocol/limits.ts";
+import { Chance, SEED } from "#test/random/settings.ts";
 import { CacheDirectory } from "../cache-directory.ts";
 import { Pool, type PoolOwner } from "../pool.ts";
 import { scrub } from "../scrub.ts";

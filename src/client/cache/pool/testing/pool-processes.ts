@@ -1,7 +1,7 @@
 /** Starts pool-process.ts, and inspects the remains of its pools. */
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { SEED } from "../../../../../test/random/settings.ts";
+import { SEED } from "#test/random/settings.ts";
 import { MARKER } from "./pool-process.ts";
 
 const SCRIPT = join(import.meta.dir, "./pool-process.ts");

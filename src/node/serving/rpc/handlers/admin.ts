@@ -1,16 +1,16 @@
 /** Administration of a tenant: status, keys, limits, policy, garbage collection and migration. */
 
-import { NodeError } from "../../../../common/protocol/errors.ts";
-import { CLIENTS_LISTED_MAX } from "../../../../common/protocol/limits.ts";
-import type { RequestOf } from "../../../../common/protocol/messages.ts";
-import { FIRST_NAMESPACE_EPOCH } from "../../../../common/protocol/model/namespace-epochs.ts";
-import type { HandlerTable, Reply } from "../../../../common/transport/rpc-server/frame-server.ts";
-import { beyondIssuer } from "../../../access/issuer.ts";
-import { GC_GRACE_SHORT_MS } from "../../../maintenance/gc.ts";
-import { setLimits } from "../../../maintenance/settings.ts";
-import { statusOf } from "../../../monitoring/node-view.ts";
-import type { LimitsChange } from "../../../space/limits.ts";
-import { DONE } from "../../../replies.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { CLIENTS_LISTED_MAX } from "#common/protocol/limits.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import { FIRST_NAMESPACE_EPOCH } from "#common/protocol/model/namespace-epochs.ts";
+import type { HandlerTable, Reply } from "#common/transport/rpc-server/frame-server.ts";
+import { beyondIssuer } from "#node/access/issuer.ts";
+import { GC_GRACE_SHORT_MS } from "#node/maintenance/gc.ts";
+import { setLimits } from "#node/maintenance/settings.ts";
+import { statusOf } from "#node/monitoring/node-view.ts";
+import { DONE } from "#node/replies.ts";
+import type { LimitsChange } from "#node/space/limits.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { addEpoch } from "../namespace-epochs.ts";
 

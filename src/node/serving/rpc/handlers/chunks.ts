@@ -1,9 +1,9 @@
 /** Chunk transfers, in frame bodies or by RDMA. */
 
-import { NodeError } from "../../../../common/protocol/errors.ts";
-import type { HandlerTable } from "../../../../common/transport/rpc-server/frame-server.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
+import { DONE, then } from "#node/replies.ts";
 import { chunkReply } from "../../chunk-reply.ts";
-import { DONE, then } from "../../../replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { recordDuplicate } from "./duplicates.ts";
 import { takeReceipt, takeReceipts } from "./receipts.ts";

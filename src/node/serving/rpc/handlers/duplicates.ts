@@ -1,6 +1,6 @@
 /** Lets a deduplicated upload outlast a restart or failover of the node. */
-import { NodeError } from "../../../../common/protocol/errors.ts";
-import { HOLDS_DUPLICATES } from "../../../datadir/session-state.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { HOLDS_DUPLICATES } from "#node/datadir/session-state.ts";
 import type { ConnectionState } from "../connection-state.ts";
 
 /** Call before the upload is acknowledged. @throws NodeError */

@@ -1,7 +1,7 @@
 /** A session's open files and its file locks. */
 
-import type { HandlerTable } from "../../../../common/transport/rpc-server/frame-server.ts";
-import { DONE } from "../../../replies.ts";
+import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
+import { DONE } from "#node/replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 
 type FileOp = "fileHold" | "fileRelease" | "fileDeclare" | "lock" | "lockDeclare" | "lockInherit" | "lockReturn";

@@ -1,7 +1,7 @@
 /** The life cycle and the state of a tenant's namespaces. */
 
-import type { HandlerTable, Reply } from "../../../../common/transport/rpc-server/frame-server.ts";
-import { DONE } from "../../../replies.ts";
+import type { HandlerTable, Reply } from "#common/transport/rpc-server/frame-server.ts";
+import { DONE } from "#node/replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { namespaceState } from "../handshake.ts";
 

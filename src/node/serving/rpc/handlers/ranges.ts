@@ -1,9 +1,9 @@
 /** A session's leases on byte ranges. */
-import { NodeError } from "../../../../common/protocol/errors.ts";
-import type { RequestOf } from "../../../../common/protocol/messages.ts";
-import type { HandlerTable } from "../../../../common/transport/rpc-server/frame-server.ts";
-import { DONE } from "../../../replies.ts";
-import type { Session } from "../../../coherence/sessions/session.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { RequestOf } from "#common/protocol/messages.ts";
+import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
+import type { Session } from "#node/coherence/sessions/session.ts";
+import { DONE } from "#node/replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 
 type RangeOp = "rangeLease" | "rangeFlush" | "rangeClaim" | "rangeRelease";

@@ -1,13 +1,13 @@
 /** Metadata reads. A read first recalls other sessions' exclusive leases, and may grant a lease on the inodes that it returns. */
 
-import type { MaybePromise } from "../../../../common/async/maybe-promise.ts";
-import { RESPONSE_TARGET_BYTES } from "../../../../common/protocol/limits.ts";
-import type { InodeBundle, InodeWant, StoredRecord } from "../../../../common/protocol/messages.ts";
-import { inodeOfKey, regionKey } from "../../../../common/protocol/model/record-keys.ts";
-import type { HandlerTable } from "../../../../common/transport/rpc-server/frame-server.ts";
-import type { RangeResponse } from "../../../metadata/engine.ts";
-import type { Namespace } from "../../../tenant/namespace-set.ts";
-import { then } from "../../../replies.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { RESPONSE_TARGET_BYTES } from "#common/protocol/limits.ts";
+import type { InodeBundle, InodeWant, StoredRecord } from "#common/protocol/messages.ts";
+import { inodeOfKey, regionKey } from "#common/protocol/model/record-keys.ts";
+import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
+import type { RangeResponse } from "#node/metadata/engine.ts";
+import { then } from "#node/replies.ts";
+import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { GET_MAX_BYTES, recordsReply } from "./records-reply.ts";
 

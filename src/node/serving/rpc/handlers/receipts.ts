@@ -1,8 +1,8 @@
 /** Takes the receipts of chunks that a chunk server has stored, so that the session holds those chunks as if it had uploaded them here. */
 
-import { NodeError } from "../../../../common/protocol/errors.ts";
-import type { ChunkReceipt, CommitResult } from "../../../../common/protocol/messages.ts";
-import { missingChunk } from "../../../tenant/references/require-chunks.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { ChunkReceipt, CommitResult } from "#common/protocol/messages.ts";
+import { missingChunk } from "#node/tenant/references/require-chunks.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { recordDuplicate } from "./duplicates.ts";
 

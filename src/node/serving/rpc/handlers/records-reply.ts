@@ -1,9 +1,9 @@
 /** The reply to `get`, for a live namespace or a snapshot. */
-import { freeMemory } from "../../../../common/process/free-memory.ts";
-import { NodeError } from "../../../../common/protocol/errors.ts";
-import { FRAME_HEADER_MAX_BYTES } from "../../../../common/protocol/limits.ts";
-import type { StoredRecord } from "../../../../common/protocol/messages.ts";
-import type { Reply } from "../../../../common/transport/rpc-server/frame-server.ts";
+import { freeMemory } from "#common/process/free-memory.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { FRAME_HEADER_MAX_BYTES } from "#common/protocol/limits.ts";
+import type { StoredRecord } from "#common/protocol/messages.ts";
+import type { Reply } from "#common/transport/rpc-server/frame-server.ts";
 
 /** Total size of the records in one `get`. The rest of the frame is left for MessagePack's overhead. */
 export const GET_MAX_BYTES = FRAME_HEADER_MAX_BYTES / 2;

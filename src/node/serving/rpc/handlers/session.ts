@@ -1,8 +1,8 @@
 /** Operations on the session itself, and discovery of the cluster. */
-import { NodeError } from "../../../../common/protocol/errors.ts";
-import { DISCOVER_TTL_MS } from "../../../../common/protocol/limits.ts";
-import type { HandlerTable } from "../../../../common/transport/rpc-server/frame-server.ts";
-import { DONE } from "../../../replies.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { DISCOVER_TTL_MS } from "#common/protocol/limits.ts";
+import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
+import { DONE } from "#node/replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 
 type SessionOp = "introduce" | "ping" | "bye" | "discover" | "chunkServers" | "nodeTime" | "sessionRenew";

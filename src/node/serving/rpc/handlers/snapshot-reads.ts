@@ -1,10 +1,10 @@
 /** Metadata reads of a snapshot. Nothing in it changes, so they recall nothing and grant no lease, and any node with a copy can serve them. */
-import type { MaybePromise } from "../../../../common/async/maybe-promise.ts";
-import { RESPONSE_TARGET_BYTES } from "../../../../common/protocol/limits.ts";
-import type { SnapshotReadOp } from "../../../../common/protocol/model/snapshots.ts";
-import type { HandlerTable } from "../../../../common/transport/rpc-server/frame-server.ts";
-import type { ShardReader } from "../../../metadata/engine.ts";
-import { then } from "../../../replies.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { RESPONSE_TARGET_BYTES } from "#common/protocol/limits.ts";
+import type { SnapshotReadOp } from "#common/protocol/model/snapshots.ts";
+import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
+import type { ShardReader } from "#node/metadata/engine.ts";
+import { then } from "#node/replies.ts";
 import { GET_MAX_BYTES, recordsReply } from "./records-reply.ts";
 
 /** Runs `read` on the snapshot with this address. @throws NodeError "not_found" */

@@ -3,9 +3,9 @@
  * counts across a restart or failover, while the mount is unreachable, and while it reads only from a replica or from its caches.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { NodeError } from "../../../../common/protocol/errors.ts";
-import { parseSnapshotAddress, snapshotAddress } from "../../../../common/protocol/model/snapshots.ts";
-import type { SnapshotUsers } from "../../../tenant/namespace-snapshots.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import { parseSnapshotAddress, snapshotAddress } from "#common/protocol/model/snapshots.ts";
+import type { SnapshotUsers } from "#node/tenant/namespace-snapshots.ts";
 import type { ConnectionState } from "../connection-state.ts";
 
 /** The snapshot's address follows. */

@@ -1,13 +1,13 @@
 /** Creating, listing, holding and deleting snapshots, and the requests that name one as NAMESPACE@ID. */
-import { NodeError } from "../../../../common/protocol/errors.ts";
-import type { SNAPSHOT_OPS } from "../../../../common/protocol/messages/namespaces.ts";
-import type { SnapshotInfo } from "../../../../common/protocol/messages.ts";
-import { type KeepReason, namespaceOf, parseSnapshotAddress } from "../../../../common/protocol/model/snapshots.ts";
-import { isVolume } from "../../../../common/protocol/model/volumes.ts";
-import type { HandlerTable } from "../../../../common/transport/rpc-server/frame-server.ts";
-import type { Shard } from "../../../metadata/engine.ts";
-import { isCommand } from "../../../metadata/history/commands.ts";
-import { DONE } from "../../../replies.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { SNAPSHOT_OPS } from "#common/protocol/messages/namespaces.ts";
+import type { SnapshotInfo } from "#common/protocol/messages.ts";
+import { type KeepReason, namespaceOf, parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
+import { isVolume } from "#common/protocol/model/volumes.ts";
+import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
+import type { Shard } from "#node/metadata/engine.ts";
+import { isCommand } from "#node/metadata/history/commands.ts";
+import { DONE } from "#node/replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { snapshotReadHandlers } from "./snapshot-reads.ts";
 import { markAsMount, olderMountDetector, usersOfSnapshots } from "./snapshot-users.ts";

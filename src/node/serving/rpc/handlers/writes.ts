@@ -1,11 +1,11 @@
 /** Metadata changes, and the resources that a writer holds: inode numbers, space credit, places in write queues, and leases. */
 
-import { NodeError } from "../../../../common/protocol/errors.ts";
-import type { CommitResult, Delta } from "../../../../common/protocol/messages.ts";
-import type { HandlerTable } from "../../../../common/transport/rpc-server/frame-server.ts";
-import { isNoSpace } from "../../../space/disk-reserve.ts";
-import type { Shard } from "../../../metadata/engine.ts";
-import { DONE } from "../../../replies.ts";
+import { NodeError } from "#common/protocol/errors.ts";
+import type { CommitResult, Delta } from "#common/protocol/messages.ts";
+import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
+import type { Shard } from "#node/metadata/engine.ts";
+import { DONE } from "#node/replies.ts";
+import { isNoSpace } from "#node/space/disk-reserve.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { withReceipts } from "./receipts.ts";
 
