@@ -1,27 +1,25 @@
 /**
  * The storage node: a transactional store of encrypted records and chunks. node-storage.ts opens the data directory. This file connects
- * the parts below, starts them, and shuts them down in order. A directory imports only those that are listed after it.
+ * the groups below, starts them, and shuts them down in order. A group imports only from its own layer and those below it.
  *
- *   rpc/            the listener, and the handler of each operation; monitoring/ has the metrics, the status and the dashboard
- *   child-servers/  runs chunk servers in child processes
- *   recovery/       disaster recovery: rebuilds etcd, and imports a data directory into a cluster
- *   chunk-server/   transfers chunks for any tenant, without its metadata
- *   backup/         backups into a directory or a bucket, and of the metadata into the chunk store
- *   connections/    admission control and authorization, for nodes and chunk servers alike
- *   maintenance/    garbage collection, the safeguards that decide whether deleting is safe, scrubbing, settings and the control socket
- *   grants/         certificates with a scope
- *   cluster/        the node's place among others (member.ts): alone, or with replication and failover through etcd
- *   tenant/         one tenant's commit path and chunks, and the table of sessions; tenant-registry.ts holds all tenants
- *   quota/          usage and reservations, of namespaces/ with their open-files/; references/ keeps uncommitted chunks
- *   timeline/       tells current metadata from a restored or copied state; fabric/ moves chunks by RDMA
- *   sessions/       a client's identity and its grant; it owns locks/ and leases/
- *   chunks/         chunks on a local disk, in Ceph or in S3
- *   policy/         the operator's cache policy and limits; datadir/ has the data directory's layout and node.db
- *   metadata/       records in SQLite, behind a journal; disk/ shares a disk between tenants
- *   audit/          the audit log; health/ has counters and known corruption
+ *   serving/      listeners, the handler of each request, chunk servers and fabrics
+ *   monitoring/   status, metrics and the dashboard. Every group counts its events in health/
+ *
+ *   maintenance/  garbage collection, scrubbing, settings and the control socket
+ *   recovery/     backups, the safeguards against lost metadata, and the rebuilding of a cluster
+ *
+ *   tenant/       one tenant's namespaces, commit path, chunk references and cache policy
+ *   coherence/    sessions, with their leases, locks and open files
+ *   space/        quotas, usage, and the space that is promised to writers
+ *   access/       certificates, grants and the audit log
+ *   cluster/      ownership, replication and failover through etcd
+ *
+ *   metadata/     records in SQLite, behind a journal
+ *   chunks/       chunks on a local disk, in Ceph or in S3
+ *   datadir/      the data directory, its formats and its disk
  *
  * A request goes from its ClientConnection to the Tenant that the peer's certificate names. A read goes on to the namespace's shard and may
- * grant a lease. A commit first reserves space (quota/), and recalls other sessions' leases before its response is sent.
+ * grant a lease. A commit first reserves space, and recalls other sessions' leases before its response is sent.
  */
 
 import { rmSync } from "node:fs";

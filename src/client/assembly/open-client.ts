@@ -5,6 +5,8 @@
  *   open-keys.ts      the key ring
  *   open-transfer.ts  L1's memory and the chunk workers
  *   open-caches.ts    L1, L2 and staging
+ *   credentials/      their renewal and expiry
+ *   keys/, rdma/      data keys and certificate expiry; fabric selection
  * ./filesystem/open-filesystem.ts adds the namespaces.
  */
 

@@ -1,14 +1,8 @@
 /**
- * The mount process, and the entry to src/client, which assembles the lower layers into running clients.
- *   credentials/  their renewal and expiry
- *   keys/, rdma/  data keys and certificate expiry; fabric selection
- *   supervisor/   the supervisor process, and the shared memory that it preserves across a crash
- *   core/         the client: node session, keys, cache policy, L1, L2 pool and chunk workers
- *   filesystem/   a client's namespaces as one Vfs, without FUSE
- *   admin/        fsck, rekey and quota, which need a client but no mount
- *   upgrade/      the handover from a previous process, alive or crashed
- *   status/       control socket, metrics, dashboard and health
- *   daemon/       the mount process and the staging daemon
+ * The mount process, and the entry to src/client/daemon.
+ *
+ *   upgrade/  the handover from a previous process, alive or crashed
+ *   status/   control socket, metrics, dashboard and health
  *
  * mountMain opens the client and its namespaces (assembly/filesystem/open-filesystem.ts), and serves them through client/fuse/run.ts. Once
  * mounted, it starts the supervisor. After unmounting, it flushes and closes everything. A crash restart and a live upgrade take the same

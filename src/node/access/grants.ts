@@ -5,10 +5,9 @@
  *   grant-registry.ts records, listings and revocation; proven-time.ts decides when to forget a grant
  *   scope-rules.ts    the rule for each request
  *   grant-access.ts   the namespaces and chunks that a grant reaches
- *   grant-space.ts    bounds its credit and its uncommitted uploads
- *   recall-budget.ts  bounds the time that writers wait for a read-only holder
  *
- * session-renewal.ts moves a session to a new grant.
+ * session-renewal.ts moves a session to a new grant. space/grant-space.ts bounds a grant's credit and uncommitted uploads, and
+ * coherence/sessions/recall-budget.ts the time that writers wait for a read-only holder.
  */
 
 import type { Logger } from "#common/log.ts";

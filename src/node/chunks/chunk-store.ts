@@ -6,7 +6,6 @@
  *   objects/      chunks in an object store, through s3/ or rados/; placement/ picks each tenant's store
  *   disk-cache/   caches an object store's chunks on the node's disk
  *   fence/        keeps a late deletion from removing a chunk that is in use again
- *   references/   protects uploaded and in-flight chunks from garbage collection
  *
  * An upload is held for its session, waits for a slot (disk-slots.ts), and is stored once (write-once.ts), with a checksum
  * (trailer.ts). A read from an object store tries the disk cache first.

@@ -1,11 +1,34 @@
 /**
- * Enforces one quota (limits.ts): a tenant's together with the disk's capacity, or a namespace's. It counts stored data, writes in flight,
- * and the sessions' credits (space-credits.ts). Each upload, and each commit under a quota, reserves its space here first.
- * Some changes may exceed the limit on bytes, within its overdraft (overdraft.ts).
+ * Enforces one quota: a tenant's together with the disk's capacity, or a namespace's. This is the entry to src/node/space.
  *
- * Write-behind is acknowledged before the node sees it, so it must always fit. Each session that uses it has a headroom below the limits
- * that exceeds its largest backlog. A request that would use the headroom first waits until all those sessions have flushed and stopped
- * buffering. Likewise, a request that needs the space of allowances (allowances.ts) first waits for their return.
+ * Refusing a write is easy. The difficulty is that kiseki accepts most writes before the owner sees them: a mount returns from write(2)
+ * with the bytes in its memory, batches its changes of names, and uploads through other nodes. Such a write must never fail later for lack
+ * of space. So whoever accepts writes holds a promise of space, and the owner treats promised space as taken:
+ *
+ *     0                                                                                limit
+ *     |  stored  |  reservations  |  credits  |  headroom  |  allowances  |    free    |  overdraft  |
+ *      ---------- never taken back ----------- -- recalled on demand -----
+ *
+ * Stored       records and chunks. Each shard keeps its sums, and chunk-usage.ts counts a shared chunk once.
+ * Reservation  one upload or commit in flight, so that two concurrent ones cannot both take the last bytes. It draws first on its session's
+ *              credit, then on free space, and last on the overdraft. commit-space.ts measures a delta for it.
+ * Credit       what a mount may accept without asking (space-credits.ts). If it gets no more, write(2) itself fails. An upload names no
+ *              namespace, so a mount also holds a namespace credit under each namespace's quota, which the commit uses up
+ *              (namespace-quotas.ts). The mount's side of both is src/client/fs/space.
+ * Headroom     a fixed amount for each session with write-behind, above its largest backlog. Nobody asks for it, so a create costs no
+ *              request. A request that would use it first waits until those sessions have flushed and stopped buffering.
+ * Allowance    what another node's chunk servers may store without asking the owner (allowances.ts; held-allowance.ts is that node's side).
+ *              A request that needs this space waits for its return.
+ * Overdraft    a bounded amount above the limit (overdraft.ts). Freeing space can take some first, above all under a snapshot.
+ *
+ * Far from a limit, all of these are generous and cost almost no requests. Near it, headroom and allowances are recalled and credits
+ * shrink, so the quota fills up to its last bytes, at the price of round trips. Two further bounds protect others:
+ *
+ * Grant space   the credit and uncommitted uploads of one grant (grant-space.ts), which no namespace's quota covers.
+ * Disk reserve  an allocated file (disk-reserve.ts), released on a full disk for the requests that free space.
+ *
+ * Each has a ledger of its own, because each ends differently: a reservation with its request, credit with its session, headroom with a
+ * lease, and an allowance with a timer. Only the stored bytes and the limits (limits.ts) outlive the owner.
  */
 
 import type { MaybePromise } from "#common/async/maybe-promise.ts";

@@ -1,9 +1,9 @@
 /**
  * One tenant on the node. The rest of the node uses only this class, which connects three parts. The methods are documented there.
  *
- *   ././       the life cycle of its namespaces
+ *   namespace-set.ts     the life cycle of its namespaces
  *   commit-path.ts       the steps of a commit
- *   chunk-references.ts  chunk uploads, and which chunks are in use
+ *   references/          chunk uploads, and which chunks are in use
  */
 
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
