@@ -2,12 +2,15 @@
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
 import { peakMemoryMib } from "../harness/machine.ts";
-import { type Round, type Row, rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
+import { type Round, type Row, rowsOf, type Scenario, type Subject, type Table } from "../harness/scenario.ts";
 import { type Dataset, onDataset, onFile, shell } from "../harness/workload.ts";
 import { cpuMicroseconds, mainThreadMicroseconds } from "../scaling/cpu-time.ts";
 import { kisekiSubject } from "../subjects/kiseki.ts";
 
-const WORKERS = 4;
+const withWorkers = (count: number): Subject => kisekiSubject(`${count} workers`, { mount: [`transfer_workers=${count}`] });
+const MEASURED = withWorkers(4);
+/** The default from 9 CPUs on. */
+const LARGE_DEFAULT = withWorkers(8);
 const PROCESSES = 16;
 /** A text sample, a picture of ImageNet, and one of MLPerf Storage's RetinaNet. The pictures exceed L1. */
 const SAMPLES = {
@@ -85,6 +88,6 @@ const stream: Scenario = {
 
 export const MOUNT_CPU: Table = {
   name: "mount-cpu",
-  subjects: [kisekiSubject(`${WORKERS} workers`, { mount: [`transfer_workers=${WORKERS}`] })],
-  scenarios: [epochs("6k"), epochs("110k"), epochs("323k"), create, stream],
+  subjects: [MEASURED, LARGE_DEFAULT],
+  scenarios: [epochs("110k"), ...[epochs("6k"), epochs("323k"), create, stream].map((scenario) => ({ ...scenario, subjects: [MEASURED] }))],
 };
