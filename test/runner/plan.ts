@@ -19,7 +19,7 @@ const FILE_TIMEOUT_MS: Record<Size, number> = { quick: 4 * MINUTE_MS, default: 1
 
 /** Defaults of each size. The caller's environment overrides them. */
 const VARIABLES: Record<Size, Variables> = {
-  quick: { KISEKI_TEST_OPS: "2000", KISEKI_TEST_CRASHES: "3", KISEKI_TEST_CLUSTER_KILLS: "3", KISEKI_TEST_SIMULATOR_S: "15" },
+  quick: { KISEKI_TEST_OPS: "2000", KISEKI_TEST_CRASHES: "3", KISEKI_TEST_SIMULATOR_S: "15" },
   // 11 kills: each kind of process once.
   default: { KISEKI_TEST_CLUSTER_KILLS: "11", KISEKI_TEST_OPS: "6000", KISEKI_TEST_LIES: "50" },
   long: {
@@ -127,7 +127,7 @@ const QUICK = [
   "test/posix/{attributes,links,names,read-write,rename}.test.ts",
   "test/consistency/{model,two-mounts}.test.ts",
   "test/crash/crash.test.ts",
-  "test/cluster/cluster-crash.test.ts",
+  "test/cluster/{cluster-power,mount-during-failover}.test.ts",
   "test/datasets/staging.test.ts",
   "test/grants/immutable-chunks.test.ts",
   "test/upgrade/stored-projects.test.ts",
