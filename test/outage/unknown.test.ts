@@ -1,6 +1,7 @@
 /** An outage never turns what a mount does not know into an empty or absent result. The call waits, and gets the whole result later. */
 import { afterAll, expect, test } from "bun:test";
 import { basename, join } from "node:path";
+import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { poolOf, stage } from "../support/mount/staging.ts";
 
@@ -92,4 +93,22 @@ test("stage --release-all fails for a pool whose process hangs", async () => {
   mount.resume();
   expect(result).toMatchObject({ status: 1, stdout: "", stderr: expect.stringContaining("does not respond, so its datasets stay staged") });
   await mount.unmount();
+});
+
+test("[OUTAGE-1, SHARE-2] a mount that was cut off while it was frozen waits for the node, and shows no old listing", async () => {
+  const node = await TestNode.start();
+  const [frozen, other] = [await TestMount.mount(node, { args: ["--log-level", "debug"] }), await TestMount.mount(node)];
+  expect(await sh(frozen.path, "mkdir d; touch d/a; sync d; ls d")).toBe("a\n");
+  frozen.freeze();
+  await sh(other.path, "touch d/b; sync d");
+  expect(node.log()).toContain("cut off a client");
+  // The mount notices the lost connection, and gets no new one yet.
+  node.freeze();
+  frozen.resume();
+  await until(() => frozen.log().includes("disconnected"), "the mount to notice");
+  const listing = sh(frozen.path, "ls d");
+  await Bun.sleep(300);
+  node.resume();
+  expect(await listing).toBe("a\nb\n");
+  for (const mount of [frozen, other]) await mount.unmount();
 });

@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, expect, jest, test } from "bun:test";
+import { afterEach, beforeEach, expect, jest, spyOn, test } from "bun:test";
 import { ConnectionWatch, type WatchedNode } from "./connection-watch.ts";
 
 class FakeNode implements WatchedNode {
@@ -84,4 +84,29 @@ test("a connected but silent node is waited for until the limit", async () => {
   await elapseUntil(() => watch.isExpired);
   expect(watch.isOn).toBeFalse();
   expect(events).toEqual(["expired"]);
+});
+
+/** Moves the clock without running a timer, as in a process that was stopped. */
+function pause(ms: number) {
+  const now = performance.now.bind(performance);
+  return spyOn(performance, "now").mockImplementation(() => now() + ms);
+}
+
+test("a pause of the process is no outage, until the node has had its time to respond", async () => {
+  using _ = pause(6_000);
+  node.connected = false;
+  expect(watch.isOn).toBeFalse();
+  await elapse(LIMIT_MS / 4);
+  expect(watch.isOn).toBeFalse();
+  await elapse(LIMIT_MS);
+  expect(watch.isOn).toBeTrue();
+});
+
+test("a pause does not interrupt an outage", async () => {
+  node.connected = false;
+  await elapse(LIMIT_MS);
+  using _ = pause(6_000);
+  expect(watch.isOn).toBeTrue();
+  await elapse(LIMIT_MS / 4);
+  expect(watch.isOn).toBeTrue();
 });

@@ -22,6 +22,8 @@ const TICKS_PER_LIMIT = 10;
 const PINGS_PER_LIMIT = 3;
 /** Rounding tolerance between the monotonic clock and uptime(), which also counts suspend. */
 const CLOCK_SLACK_MS = 2_000;
+/** Ticks this far apart mean that the process has not run. A shorter pause and the gap between two heartbeats add up to no outage. */
+const PAUSED_AFTER_MS = 2_500;
 /** A tick this late means that the process was frozen or the machine asleep. */
 const FROZEN_AFTER_MS = 5_000;
 /** After that the node gets this long to respond before calls fail: it may have been there all the time. */
@@ -58,6 +60,9 @@ export class ConnectionWatch implements Disposable {
   /** Both clocks at the last tick. */
   #ticked = { atMs: performance.now(), uptimeMs: uptime() * 1_000 };
   #thawedAtMs = Number.NEGATIVE_INFINITY;
+  /** The end of the last pause that began outside an outage. */
+  #listensSinceMs = Number.NEGATIVE_INFINITY;
+  #wasOnAtTick = false;
 
   constructor(options: ConnectionWatchOptions) {
     this.#options = options;
@@ -75,7 +80,13 @@ export class ConnectionWatch implements Disposable {
 
   /** Whether there is an outage: cached data may then be used at any age. */
   get isOn(): boolean {
-    return !this.#options.node.connected && performance.now() - this.#responseAtMs > this.#outageAfterMs;
+    if (this.#options.node.connected || this.#hasPaused) return false;
+    return performance.now() - Math.max(this.#responseAtMs, this.#listensSinceMs) > this.#outageAfterMs;
+  }
+
+  /** The process has not run since the last tick. Its own silence says nothing about the node, which may have cut it off for that. */
+  get #hasPaused(): boolean {
+    return !this.#wasOnAtTick && performance.now() - this.#ticked.atMs > PAUSED_AFTER_MS;
   }
 
   /** No node has responded for max_disconnect, so nothing cached may be served. */
@@ -114,6 +125,7 @@ export class ConnectionWatch implements Disposable {
     const ticked = { atMs: performance.now(), uptimeMs: uptime() * 1_000 };
     if (Math.max(ticked.atMs - this.#ticked.atMs, ticked.uptimeMs - this.#ticked.uptimeMs) > FROZEN_AFTER_MS)
       this.#thawedAtMs = ticked.atMs;
+    if (this.#hasPaused) this.#listensSinceMs = ticked.atMs;
     this.#ticked = ticked;
     if (responseAtMs !== this.#seen.responseAtMs) this.#seen = { responseAtMs, uptimeMs: ticked.uptimeMs };
     if (this.#expiredSince !== null && this.#expiredSince !== responseAtMs) {
@@ -123,7 +135,8 @@ export class ConnectionWatch implements Disposable {
     const awakeMs = performance.now() - responseAtMs;
     const silentMs = Math.max(awakeMs, ticked.uptimeMs - this.#seen.uptimeMs - CLOCK_SLACK_MS);
     if (silentMs > maxDisconnectMs / PINGS_PER_LIMIT) this.#ping();
-    if (this.isOn) {
+    this.#wasOnAtTick = this.isOn;
+    if (this.#wasOnAtTick) {
       for (const listener of [...this.#listeners]) listener();
       this.#listeners.clear();
     }

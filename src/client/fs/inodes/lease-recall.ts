@@ -23,6 +23,7 @@ interface InodeCache extends HeldNamespace {
   readonly holds: FileHolds | null;
   readonly ranges: WriteOrder | null;
   readonly kernel: KernelCache | null;
+  leasesHold(): boolean;
   mountIno(number: number): number;
   invalidate(inode: Inode): void;
 }
@@ -33,6 +34,11 @@ export class LeaseRecall {
   readonly #removed: RemovedInodes;
   /** Recalls in progress. */
   readonly #running = new Map<readonly number[], Promise<void>>();
+  /**
+   * Recalls that came after the leases had expired, and have invalidated nothing yet. The node may no longer wait for them, so a response
+   * that follows them must not make the cache valid again.
+   */
+  overdue = 0;
 
   constructor(cache: InodeCache, table: InodeTable, removed: RemovedInodes) {
     this.#cache = cache;
@@ -54,8 +60,11 @@ export class LeaseRecall {
   async #invalidate(numbers: readonly number[]): Promise<void> {
     this.#cache.shard.recalled(numbers);
     this.#cache.ranges?.changed(numbers);
+    const isOverdue = !this.#cache.leasesHold();
+    if (isOverdue) this.overdue++;
     // Let the responses that arrived before the recall be processed first, because they are older.
     await new Promise((resolve) => setImmediate(resolve));
+    if (isOverdue) this.overdue--;
     const waits: Promise<void>[] = [];
     for (const number of numbers) {
       const inode = this.#table.get(number);

@@ -185,7 +185,7 @@ export class NamespaceCache {
 
   /** The node has responded recently enough that it cannot have revoked the session's leases. */
   leasesHold(): boolean {
-    return requestNowMs() < this.#calls.leaseValidUntilMs;
+    return requestNowMs() < this.#calls.leaseValidUntilMs && this.leases.overdue === 0;
   }
 
   /** No other mount can have changed the inode since it was fetched. */
