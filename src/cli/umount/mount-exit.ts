@@ -39,11 +39,8 @@ async function activityOf({ control }: RuntimeEntry): Promise<MountActivity | nu
 
 /** The open files of a mount that still serves after its unmount. null: it does not. */
 export async function openFilesElsewhere(entry: RuntimeEntry): Promise<number | null> {
-  const deadline = performance.now() + SETTLE_MS;
-  for (; ; await Bun.sleep(EXIT_POLL_MS)) {
-    const activity = await activityOf(entry);
-    if (activity === null || performance.now() > deadline) return activity?.openFiles ?? null;
-  }
+  const hasEnded = await pollUntil(async () => (await activityOf(entry)) === null, { everyMs: EXIT_POLL_MS, timeoutMs: SETTLE_MS });
+  return hasEnded ? null : ((await activityOf(entry))?.openFiles ?? null);
 }
 
 /**

@@ -161,10 +161,9 @@ export class SupervisorProcess {
 
   /** Resolves when the process has died, with the time that it served. Startup is excluded, as it can take seconds on a slow machine. */
   async #servedMs(next: Bun.Subprocess): Promise<number> {
-    while (this.#word(LISTENER_AT) !== next.pid) {
-      if (next.exitCode !== null || next.signalCode !== null) return 0;
-      await Bun.sleep(LOOK_MS);
-    }
+    const isServing = (): boolean => this.#word(LISTENER_AT) === next.pid;
+    await pollUntil(() => isServing() || next.exitCode !== null || next.signalCode !== null, { everyMs: LOOK_MS });
+    if (!isServing()) return 0;
     const since = performance.now();
     await untilDead(next.pid, next.exited);
     return performance.now() - since;

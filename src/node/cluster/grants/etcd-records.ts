@@ -204,12 +204,12 @@ export class EtcdRecords {
   async catchUp(): Promise<void> {
     const deadlineMs = performance.now() + CATCH_UP_TIMEOUT_MS;
     const { changed } = await this.#head();
-    while (!this.isLoaded || this.#revision < changed) {
-      if (this.failure !== null) throw new NodeError("io", `the node cannot store the cluster's grants: ${this.failure}`);
-      if (this.#stopped || performance.now() > deadlineMs)
-        throw new NodeError("io", "the node is still reading the cluster's grants and revocations from etcd; try again");
-      await Bun.sleep(POLL_MS);
-    }
+    const isCurrent = (): boolean => this.isLoaded && this.#revision >= changed;
+    const timeoutMs = deadlineMs - performance.now();
+    await pollUntil(() => isCurrent() || this.failure !== null || this.#stopped, { everyMs: POLL_MS, timeoutMs });
+    if (isCurrent()) return;
+    if (this.failure !== null) throw new NodeError("io", `the node cannot store the cluster's grants: ${this.failure}`);
+    throw new NodeError("io", "the node is still reading the cluster's grants and revocations from etcd; try again");
   }
 
   /** @throws GrpcError */
