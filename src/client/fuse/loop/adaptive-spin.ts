@@ -12,7 +12,7 @@ const PERIOD_MS = 10;
 /** With the longest pause, failed attempts spin for 2% of the time. */
 const PAUSE_MAX_MS = 640;
 /** The CPU counts as shared above this part of the time on the run queue: half of what a busy neighbour causes. The JIT compiler causes less. */
-const WAITED_PART_MAX = 1 / 4;
+export const WAITED_PART_MAX = 1 / 4;
 /**
  * The cost of a spin that finds nothing, in saved wake-ups of 25 us. The kernel may have woken the application on the loop's own CPU, where
  * it waits for all 200 us of the spin. The loop's run queue wait does not show that.

@@ -9,6 +9,7 @@ import { poll } from "#ffi/libc/libc.ts";
 import { MappedMemory } from "#ffi/libc/memory.ts";
 import { pollfd } from "#ffi/libfuse3/layout.ts";
 import { AdaptiveSpin } from "./adaptive-spin.ts";
+import { Gathering } from "./gathering.ts";
 import { IdleSleep } from "./idle-sleep.ts";
 
 /** Requests handled before yielding to sockets, timers and promises. */
@@ -50,6 +51,8 @@ export interface RequestSource {
   readonly inFlight: number;
   /** It has lately replied to a large read or write. The threads that move the data then need the CPU more than a spinning loop does. */
   readonly isMovingData: boolean;
+  /** Many small reads are with the Workers, and it has lately had no other request. */
+  readonly hasOnlyManyReaders: boolean;
   /** Reads and handles one request. Returns false when none is waiting. */
   handleOne(): boolean;
   /** True once there will be no more requests. */
@@ -106,10 +109,12 @@ export function serve(source: RequestSource): Promise<void> {
     return isReady;
   };
 
+  const gathering = new Gathering();
   const wait = (): void => {
     const wasActive = active;
     active = false;
     pollfds.watch(source.isPaused ? NO_FD : source.fd);
+    if (wasActive && source.hasOnlyManyReaders) pollfds.sleep(gathering.nextMs());
     // After a timeout only timers can have become due, and they run in the one round before the next wait.
     const ready = (wasActive && !source.isMovingData && spin()) || pollfds.wait(source.inFlight > 0 ? WAIT_FOR_RESPONSE_MS : WAIT_MS);
     if (!ready) return;
@@ -182,6 +187,11 @@ class PollSet {
   wait(timeoutMs: number): boolean {
     const ready = poll(this.#memory.address, this.#count, this.#blind ? Math.min(timeoutMs, BLIND_WAIT_MS) : timeoutMs);
     return ready !== 0;
+  }
+
+  /** Blocks, whatever becomes ready. */
+  sleep(ms: number): void {
+    if (ms > 0) poll(this.#memory.address, 0, ms);
   }
 
   close(): void {

@@ -14,8 +14,10 @@ import type { Responder } from "./responder.ts";
 import { type ContextParts, SessionContext } from "./session-context.ts";
 import type { SessionSettings } from "./settings.ts";
 
-/** For this long after a large read or write, more of them are likely to follow. */
-const MOVING_DATA_MS = 20;
+/** For this long after a request, more of its kind are likely to follow. */
+const RECENT_MS = 20;
+/** With fewer reads in flight, the Workers would finish them all while the loop lets others gather. */
+const MANY_READERS = 8;
 
 /** The state shared by the kernel and a session, for a handover. */
 export interface HandedSession {
@@ -100,7 +102,12 @@ export class FuseSession implements RequestSource, AsyncDisposable {
   }
 
   get isMovingData(): boolean {
-    return performance.now() - this.#responder.movedAtMs < MOVING_DATA_MS;
+    return performance.now() - this.#responder.movedAtMs < RECENT_MS;
+  }
+
+  get hasOnlyManyReaders(): boolean {
+    if (this.inFlight - this.#dispatcher.lockWaits.size < MANY_READERS) return false;
+    return this.isMovingData && performance.now() - this.#responder.urgentAtMs >= RECENT_MS;
   }
 
   /** Unmounted, or the device was closed. */
