@@ -84,12 +84,12 @@ async function close(): Promise<void> {
 }
 
 self.onmessage = ({ data }: MessageEvent<ToWorker>): void => {
-  if (Array.isArray(data)) {
+  if (data === "reply") {
+    running?.writeReplies();
+  } else if (Array.isArray(data)) {
     for (const job of unpackGets(data)) void run(job);
   } else if (data.kind === "jobs") {
     for (const job of data.jobs) void run(job);
-  } else if (data.kind === "reply") {
-    running?.writeReplies();
   } else if (data.kind === "keepBuffers") {
     running?.pipeline.keepBuffers(data.count);
   } else if (data.kind === "start") {

@@ -100,8 +100,8 @@ export type ToWorker =
   | { readonly kind: "jobs"; readonly jobs: readonly NumberedJob[] }
   /** Frees the idle buffers for whole chunks beyond this number. */
   | { readonly kind: "keepBuffers"; readonly count: number }
-  /** A reply is queued. */
-  | { readonly kind: "reply" }
+  /** A reply is queued. Like PackedGets, it needs no serializing. */
+  | "reply"
   | { readonly kind: "close" };
 
 /** An error as plain data, because structured clone drops classes. */

@@ -120,7 +120,7 @@ export class WorkerThread {
   }
 
   wakeForReply(): void {
-    if (Atomics.exchange(this.#isWoken, 0, 1) === 0) this.#post({ kind: "reply" });
+    if (Atomics.exchange(this.#isWoken, 0, 1) === 0) this.#post("reply");
   }
 
   keepBuffers(count: number): void {

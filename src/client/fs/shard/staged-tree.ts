@@ -26,7 +26,7 @@ export interface StagedTree {
   entries(dir: number, after: number, limit: number): ListedEntry[] | null;
   /** The plaintext of a region record that is all of its file (WHOLE_FILE_AT). The caller must zero it after use. */
   inlineRegion(number: number): Uint8Array | null;
-  /** The place of a small chunk that is all of its file. */
+  /** The place of a small chunk that is all of its file. Only for a snapshot: it does not ask whether the file has changed. */
   wholeChunk(number: number): StagedFile | null;
   /** Region 0 of any other file, encrypted. */
   firstRegion(number: number): StoredRecord | null;

@@ -38,8 +38,8 @@ export class PoolFiles {
   readonly #collected = new FinalizationRegistry<string>((path) => {
     if (this.#images.get(path)?.deref() === undefined) this.#images.delete(path);
   });
-  /** Saves a hash for each read. */
-  readonly #packPrefixes = new WeakMap<DatasetName, string>();
+  /** By the pack's number. It saves each read the hashes of the dataset's name and of a new path. */
+  readonly #packPaths = new WeakMap<DatasetName, string[]>();
 
   constructor(path: string) {
     this.path = path;
@@ -51,12 +51,14 @@ export class PoolFiles {
 
   pathOf(dataset: DatasetName, name: DataFileName): string {
     if (isImage(name)) return `${this.#directoryOf(dataset)}/${name.file}-${name.version}`;
-    let prefix = this.#packPrefixes.get(dataset);
-    if (prefix === undefined) {
-      prefix = join(this.#directoryOf(dataset), datasetId(dataset));
-      this.#packPrefixes.set(dataset, prefix);
+    let paths = this.#packPaths.get(dataset);
+    if (paths === undefined) {
+      paths = [];
+      this.#packPaths.set(dataset, paths);
     }
-    return `${prefix}-${-name.file}.pack`;
+    const pack = -name.file;
+    paths[pack] ??= join(this.#directoryOf(dataset), `${datasetId(dataset)}-${pack}.pack`);
+    return paths[pack];
   }
 
   createDirectory(dataset: DatasetName): void {

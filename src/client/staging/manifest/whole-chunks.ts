@@ -11,10 +11,10 @@ import type { Tables } from "./tables.ts";
 
 /** Release 0.4.0 has the same version of manifests without this table, and ignores it. */
 export const WHOLE_CHUNKS_SCHEMA =
-  "CREATE TABLE whole (ino INTEGER PRIMARY KEY, tag INTEGER NOT NULL, id BLOB NOT NULL, crc INTEGER NOT NULL);";
+  "CREATE TABLE whole (ino INTEGER PRIMARY KEY, inodeVersion INTEGER NOT NULL, size INTEGER NOT NULL, tag INTEGER NOT NULL, id BLOB NOT NULL, crc INTEGER NOT NULL);";
 
 /** Without the plus sign, this join takes four times as long. */
-const FIND_PLACE = "SELECT file, offset, version, crcs, tag, crc FROM whole JOIN place USING (tag, id) WHERE ino = +?";
+const FIND_PLACE = "SELECT file, offset, version, crcs, inodeVersion, size, tag, crc FROM whole JOIN place USING (tag, id) WHERE ino = +?";
 
 /** The required part of InodeRow. */
 interface Row {
@@ -23,7 +23,7 @@ interface Row {
   readonly bytes: number;
 }
 
-type WholePlace = Pick<Place, "file" | "version" | "offset" | "crcs">;
+type WholePlace = Pick<Place, "file" | "version" | "offset" | "crcs"> & { readonly size: number };
 
 /** The chunk that holds exactly the `size` bytes of a small file with this first region. */
 export function wholeChunkOf(size: Offset, { extents: [extent] }: StoredMap): ChunkRef | null {
@@ -34,15 +34,18 @@ export function wholeChunkOf(size: Offset, { extents: [extent] }: StoredMap): Ch
 
 export class WholeChunks {
   readonly #tables: Tables;
+  /** A dataset of tiny or large files then costs no query. */
+  #hasRows: boolean | undefined;
 
   constructor(tables: Tables) {
     this.#tables = tables;
   }
 
-  placeOf(row: Row): WholePlace | null {
-    if (row.bytes > DISK_RANGE_MAX_BYTES) return null;
-    const found = this.#tables.get<WholePlace & { tag: number; crc: number }>(FIND_PLACE, row.ino);
-    if (found === null || found.crc !== checksum(row, found.tag)) return null;
+  /** Only for a complete manifest. The file may have changed since it was staged. */
+  placeOf(ino: number): WholePlace | null {
+    this.#hasRows ??= this.#tables.get("SELECT 1 FROM whole") !== null;
+    const found = this.#hasRows ? this.#tables.get<WholePlace & { inodeVersion: number; tag: number; crc: number }>(FIND_PLACE, ino) : null;
+    if (found === null || found.crc !== checksum({ ino, version: found.inodeVersion, bytes: found.size }, found.tag)) return null;
     // SQLite does not check its pages. The block checksums reject any other corruption of the place.
     return found.crcs instanceof Uint8Array && Number.isSafeInteger(found.offset) && found.offset >= 0 ? found : null;
   }
@@ -54,7 +57,15 @@ export class WholeChunks {
 
   put(row: Row, id: Uint8Array): void {
     const tag = tagOf(id);
-    this.#tables.run("INSERT OR REPLACE INTO whole VALUES (?, ?, ?, ?)", row.ino, tag, id, checksum(row, tag));
+    this.#tables.run(
+      "INSERT OR REPLACE INTO whole VALUES (?, ?, ?, ?, ?, ?)",
+      row.ino,
+      row.version,
+      row.bytes,
+      tag,
+      id,
+      checksum(row, tag),
+    );
   }
 
   delete(ino: number): void {

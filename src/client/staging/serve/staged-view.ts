@@ -12,7 +12,7 @@ import type { ListedEntry, StagedTree } from "#client/fs/shard/staged-tree.ts";
 import type { InodeBundle, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
 import { inodeKey, regionKey } from "#common/protocol/model/record-keys.ts";
 import type { PoolFiles } from "../data/pool-files.ts";
-import { DataKind, hasDataOutside, type InodeRow, type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
+import { DataKind, type InodeRow, type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
 
 /** Slots for recent results of find(), which one request calls several times. */
 const RECENT_SLOTS = 1_024;
@@ -146,11 +146,12 @@ export class StagedView implements StagedTree {
   }
 
   wholeChunk(ino: number): StagedFile | null {
-    const staged = this.find(ino);
-    if (staged === undefined || !hasDataOutside(staged.row.kind)) return null;
-    const { manifest, row } = staged;
-    const place = this.#guarded(() => manifest.wholeChunks?.placeOf(row) ?? null);
-    return place && { path: this.#parts.files.pathOf(manifest.name, place), offset: place.offset, crcs: place.crcs, bytes: row.bytes };
+    for (const manifest of this.#manifests) {
+      const place = manifest.inodeFilter.mayHave(ino) ? this.#guarded(() => manifest.wholeChunks?.placeOf(ino) ?? null) : null;
+      if (place !== null)
+        return { path: this.#parts.files.pathOf(manifest.name, place), offset: place.offset, crcs: place.crcs, bytes: place.size };
+    }
+    return null;
   }
 
   firstRegion(ino: number): StoredRecord | null {
