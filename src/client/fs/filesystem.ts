@@ -386,11 +386,7 @@ export class Filesystem implements Vfs {
 
   read(caller: Caller, ino: number, handle: HandleId, offset: Offset, size: number): MaybePromise<ReadResult> {
     if (size === 0) return EMPTY_READ;
-    if (handle === NO_HANDLE)
-      return (
-        this.#unopened.readStaged(ino, offset, size) ??
-        after(this.#unopened.file(ino), (file) => file.volume.reads.read(file, caller, offset, size))
-      );
+    if (handle === NO_HANDLE) return this.#unopened.read(caller, ino, offset, size);
     const file = this.#handles.file(handle);
     return file.volume.reads.read(file, caller, offset, size);
   }

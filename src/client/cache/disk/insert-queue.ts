@@ -26,8 +26,6 @@ const COLLECTED_MAX = 32;
  * more than one chunk: it runs rarely, and most of its time goes into CPU cache misses.
  */
 const BATCH_PART = 1 / 4;
-/** A batch of small chunks ends at this count. */
-const BATCH_CHUNKS = 16;
 /** Chunks of up to this many blocks are packed, if there are enough of them to outweigh the pack's header. */
 const PACKED_BLOCKS_MAX = 8;
 const PACK_CHUNKS_MIN = 4;
@@ -109,8 +107,7 @@ export class InsertQueue {
     if (!this.#parts.canWrite()) return;
     if (this.#cells + cells.length > this.#cellsMax) this.dropped += cells.length;
     else this.#admit({ ref, first, cells });
-    const isBatchFull = this.#batchCells >= this.#cellsMax * BATCH_PART || this.#waiting.length >= BATCH_CHUNKS;
-    if (isBatchFull && !this.#isBlocked) void this.#reserveAndWrite();
+    if (this.#batchCells >= this.#cellsMax * BATCH_PART && !this.#isBlocked) void this.#reserveAndWrite();
     this.#timer ??= setTimeout(() => this.#collectedLongEnough(), COLLECT_MS);
   }
 

@@ -168,6 +168,12 @@ export class BlockArena {
     this.#linkFirst(cell);
   }
 
+  /** The same for all cached blocks of a chunk. */
+  touchChunk(chunkKey: string): void {
+    const cells = this.cellsOf(chunkKey);
+    for (let block = 0; block < cells.length; block++) if (cells[block] !== NONE) this.touch(cells[block] as number);
+  }
+
   /** Changes when the cell is taken, and when its block leaves the cache. A caller that remembers both needs no lookup by key. */
   stampOf(cell: number): number {
     return this.#stamps[cell] as number;

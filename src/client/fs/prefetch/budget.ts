@@ -21,8 +21,10 @@ export class PrefetchBudget {
   #askedBytes = 0;
   /** Each stream with the clock value of its last request, the oldest first. */
   readonly #streams = new Map<object, number>();
-  /** The prefetched chunks by their unread files, the least recently renewed first. */
+  /** The prefetched chunks by their unread files, the oldest first. */
   readonly #chunks = new Map<object, ChunkSource>();
+  /** They are renewed in turn. */
+  #toRenew = this.#chunks.values();
   #chunkBytes = 0;
   #requestedBytes = 0;
   #retirableBytes = 0;
@@ -91,12 +93,14 @@ export class PrefetchBudget {
   chunkRead(file: object, bytes: number): void {
     if (!this.#removeChunk(file) && !this.hasSpaceForChunk) this.missed(blockCount(bytes) * BLOCK_BYTES);
     // In a shuffled epoch a file is read long after its prefetch. At twice the reads' pace, all are renewed before L1 has turned over.
-    let cells = Math.min(2 * blockCount(bytes), this.#chunkBytes / BLOCK_BYTES);
-    for (const [unread, chunk] of this.#chunks) {
-      if (cells <= 0) break;
-      this.#chunks.delete(unread);
-      this.#chunks.set(unread, chunk);
-      for (let block = 0; block < blockCount(chunk.ref.bytes); block++, cells--) this.#arena.find(chunk.key, block);
+    for (let cells = Math.min(2 * blockCount(bytes), this.#chunkBytes / BLOCK_BYTES); cells > 0; ) {
+      const chunk = this.#toRenew.next().value;
+      if (chunk === undefined) {
+        this.#toRenew = this.#chunks.values();
+        continue;
+      }
+      this.#arena.touchChunk(chunk.key);
+      cells -= blockCount(chunk.ref.bytes);
     }
   }
 

@@ -118,7 +118,7 @@ export class BlockFetcher {
     // Take all cells at once, while holding none: readers that each held some and waited for more would deadlock.
     const absentCount = this.#countAbsent(blocks, isDirect);
     let spare = arena.tryTake(absentCount) ?? (await arena.take(absentCount));
-    if (this.#countAbsent(blocks, isDirect) > absentCount) {
+    if (absentCount < blocks.length && this.#countAbsent(blocks, isDirect) > absentCount) {
       // Some blocks were evicted meanwhile.
       arena.unpinAll(spare);
       spare = await arena.take(blocks.length);

@@ -185,8 +185,13 @@ export class FileReader {
     using retry = namespace.shard.queue.retrier();
     for (let tries = 0, evictions = 0; evictions < ASSEMBLE_TRIES_MAX; tries++) {
       let fetched: PinnedBlocks | null = null;
-      if (missing.length > 0) fetched = await this.#pin(namespace, inode, version, missing, isDirect);
-      else if (inode.isGone) throw new FsError("ESTALE");
+      if (missing.length > 0) {
+        try {
+          fetched = await this.#fetcher.pin(missing, isDirect);
+        } catch (error) {
+          await requireChanged(namespace, inode, version, error);
+        }
+      } else if (inode.isGone) throw new FsError("ESTALE");
       else if (tries > 0 || inode.size > REGION_BYTES) await loadRegions(namespace, inode, offset, length);
       else if (await this.smallFiles.load(namespace, inode)) this.#listener.onRecordMiss(namespace, inode);
       // The appends may have moved beyond `length`, behind those of another mount.
@@ -208,25 +213,15 @@ export class FileReader {
     }
     throw new FsError("EIO", `inode ${inode.ino}: its blocks were evicted before they could be read; raise cache_l1_max`);
   }
+}
 
-  /** null: the file has changed since `version`, and its old chunks are gone. @throws FsError, also if the node has lost a live chunk */
-  async #pin(
-    namespace: NamespaceCache,
-    inode: Inode,
-    version: number,
-    missing: readonly BlockWant[],
-    isDirect: boolean,
-  ): Promise<PinnedBlocks | null> {
-    try {
-      return await this.#fetcher.pin(missing, isDirect);
-    } catch (error) {
-      if (!isGoneFromNode(error) || inode.isGone) throw error;
-      // The pool has lost the chunk too, so only the node's version of a staged file can be read.
-      namespace.giveUpStaged(inode);
-      if (await hasChanged(namespace, inode, version)) return null;
-      throw new FsError("EIO", `inode ${inode.ino}: one of its chunks is missing or corrupt on the storage node`, { cause: error });
-    }
-  }
+/** A fetch has failed. Returns if that is because the file has changed since `version`, and its old chunks are gone. @throws FsError */
+async function requireChanged(namespace: NamespaceCache, inode: Inode, version: number, error: unknown): Promise<void> {
+  if (!isGoneFromNode(error) || inode.isGone) throw error;
+  // The pool has lost the chunk too, so only the node's version of a staged file can be read.
+  namespace.giveUpStaged(inode);
+  if (await hasChanged(namespace, inode, version)) return;
+  throw new FsError("EIO", `inode ${inode.ino}: one of its chunks is missing or corrupt on the storage node`, { cause: error });
 }
 
 /** Whether another mount has moved the file's end under appends that readers see. They would hide its bytes, or follow a gap of zeros. */

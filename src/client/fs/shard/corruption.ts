@@ -8,7 +8,7 @@ import { IntegrityError } from "#client/crypto/integrity-error.ts";
 import type { Logger } from "#common/log.ts";
 import { readU32 } from "#common/protocol/codec/big-endian.ts";
 import { INO_MAX } from "#common/protocol/limits.ts";
-import { NAME_HASH_BYTES } from "#common/protocol/model/record-keys.ts";
+import { inodeOfKey, isAttrKey, isRegionKey, isXattrKey, NAME_HASH_BYTES, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { FileType, type InodeAttributes, NO_NAMES, NO_REGIONS, RecordFormatError } from "../records/inode-record.ts";
@@ -99,7 +99,7 @@ export class CorruptionReport {
   }
 
   /** Returns the result of `open` for the record under `key`; null if it is corrupt. */
-  attempt<T>(what: string, key: Uint8Array, open: () => T): T | null {
+  attempt<T>(key: Uint8Array, open: () => T): T | null {
     try {
       return open();
     } catch (error) {
@@ -108,8 +108,16 @@ export class CorruptionReport {
       if (this.#logged.has(record)) return null;
       if (this.#logged.size >= LOGGED_MAX) this.#logged.clear();
       this.#logged.add(record);
-      this.#log?.error({ namespace: this.#namespace, record, cause: error.message }, `corrupt on the storage node: ${what} can't be read`);
+      const fields = { namespace: this.#namespace, record, cause: error.message };
+      this.#log?.error(fields, `corrupt on the storage node: ${describeRecord(key)} can't be read`);
       return null;
     }
   }
+}
+
+function describeRecord(key: Uint8Array): string {
+  const ino = inodeOfKey(key);
+  if (isAttrKey(key)) return `the attributes of inode ${ino}`;
+  if (isRegionKey(key)) return `region ${regionOfKey(key)} of inode ${ino}`;
+  return isXattrKey(key) ? `an extended attribute of inode ${ino}` : `the name of an entry of directory ${ino}`;
 }

@@ -41,7 +41,7 @@ export class ResponseDecoder {
     if (attr === null) return null;
     const { version } = attr;
     const key = inodeKey(ino);
-    const attributes = this.#shard.corruption.attempt(`the attributes of inode ${ino}`, key, () => this.#openAttributes(key, attr));
+    const attributes = this.#shard.corruption.attempt(key, () => this.#openAttributes(key, attr));
     if (attributes === null) {
       return { number: ino, version, isCorrupt: true, attributes: placeholderAttributes(known), counters, region0: null, leased: false };
     }
@@ -61,9 +61,7 @@ export class ResponseDecoder {
   entry(dir: FileRef, hash: Uint8Array, record: StoredRecord, bundle: InodeBundle | null, askedAt: number): LoadedEntry {
     const { number: parent } = dir;
     const key = dentryKey(parent, hash);
-    const dentry = this.#shard.corruption.attempt(`the name of an entry of directory ${parent}`, key, () =>
-      this.#openDentry(dir, key, hash, record),
-    );
+    const dentry = this.#shard.corruption.attempt(key, () => this.#openDentry(dir, key, hash, record));
     if (dentry === null) return this.#placeholder(parent, hash, record.version, bundle, askedAt);
     const inode = bundle && this.inode(bundle, askedAt, { type: dentry.type, parent, fileId: dentry.fileId });
     if (inode === null || inode.isCorrupt) return { dentry, inode };
@@ -120,7 +118,7 @@ export class ResponseDecoder {
   /** null: the record is corrupt. A caller that needs it fetches it separately and gets the error. */
   regionOrNull(file: FileRef, key: Uint8Array, record: StoredRecord | null): StoredRegion | null {
     if (record === null) return { version: 0, generation: 0, map: new ExtentMap() };
-    const opened = this.#shard.corruption.attempt(`region ${regionOfKey(key)} of inode ${file.number}`, key, () =>
+    const opened = this.#shard.corruption.attempt(key, () =>
       decodeRegion(openRecord(this.#shard.keys, key, record.link, file.fileId, record.value), this.#shard.keys.namespace),
     );
     return opened === null ? null : { version: record.version, ...opened };

@@ -314,14 +314,12 @@ export class ShardClient {
   /** Decrypts a result of firstRegions; null if it is corrupt. */
   decryptFirstRegion(file: FileRef, { link, value }: StoredRecord): Uint8Array | null {
     const key = regionKey(file.number, 0);
-    return this.#corruption.attempt(`region 0 of inode ${file.number}`, key, () => openRecord(this.#keys, key, link, file.fileId, value));
+    return this.#corruption.attempt(key, () => openRecord(this.#keys, key, link, file.fileId, value));
   }
 
   /** Decodes a result of decryptFirstRegion, and keeps views of it; null if it is corrupt. */
   decodeFirstRegion({ number }: FileRef, plaintext: Uint8Array): Omit<StoredRegion, "version"> | null {
-    return this.#corruption.attempt(`region 0 of inode ${number}`, regionKey(number, 0), () =>
-      decodeRegion(plaintext, this.#keys.namespace),
-    );
+    return this.#corruption.attempt(regionKey(number, 0), () => decodeRegion(plaintext, this.#keys.namespace));
   }
 
   /** Up to `limit` stored regions with numbers of `from` or more, in order. */
@@ -344,9 +342,7 @@ export class ShardClient {
       const { response } = await this.#call("range", { ns: this.name, from, to, limit: XATTRS_PER_RESPONSE });
       for (const { key, record } of response.records) {
         from = Buffer.concat([key, new Uint8Array(1)]);
-        const opened = this.#corruption.attempt(`an extended attribute of inode ${file.number}`, key, () =>
-          openRecord(this.#keys, key, record.link, file.fileId, record.value),
-        );
+        const opened = this.#corruption.attempt(key, () => openRecord(this.#keys, key, record.link, file.fileId, record.value));
         if (opened === null) {
           corrupt.add(Buffer.from(key).toString("hex"));
           continue;

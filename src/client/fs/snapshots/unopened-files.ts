@@ -4,9 +4,10 @@
  */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { DiskRange } from "#common/process/disk-range.ts";
-import { after, type HandleId, type Offset, OpenFlag, type ReadResult } from "../posix/vfs.ts";
+import type { Inode } from "../inodes/inode.ts";
+import { after, type Caller, type HandleId, type Offset, OpenFlag, type ReadResult } from "../posix/vfs.ts";
 import { readOnce } from "../read/small-files.ts";
-import type { DirectoryHandle, FileHandle } from "../volume.ts";
+import type { DirectoryHandle, FileHandle, Volume } from "../volume.ts";
 import { numberOf, type VolumeTable } from "../volume-table.ts";
 
 /** A stream loses its read-ahead window if this many other files are read between two of its requests. */
@@ -23,23 +24,28 @@ export class UnopenedFiles {
     this.#volumes = volumes;
   }
 
-  file(ino: number): MaybePromise<FileHandle> {
-    const known = this.#files.get(ino);
-    if (known !== undefined) return known;
+  read(caller: Caller, ino: number, offset: Offset, size: number): MaybePromise<ReadResult> {
     const volume = this.#volumes.of(ino);
-    return after(
-      volume.namespace.get(numberOf(ino)),
-      (inode) => this.#files.get(ino) ?? this.#files.add(ino, volume.openHandle(inode, OpenFlag.O_RDONLY)),
-    );
+    // A small staged file needs neither a handle nor its inode.
+    const region = volume.namespace.shard.staged?.inlineRegion(numberOf(ino)) ?? null;
+    if (region !== null) return readOnce(region, Number(offset), size);
+    return after(volume.namespace.get(numberOf(ino)), (inode) => {
+      // No request follows one for the whole file.
+      if (offset === 0 && size >= inode.size) return volume.readUnopened(inode, caller, size);
+      return volume.reads.read(this.#handleOf(volume, inode), caller, offset, size);
+    });
   }
 
-  /** Reads a small staged file, which needs neither a handle nor its inode. null: it is another file. */
-  readStaged(ino: number, offset: Offset, size: number): ReadResult | null {
-    const region = this.#volumes.of(ino).namespace.shard.staged?.inlineRegion(numberOf(ino)) ?? null;
-    return region && readOnce(region, Number(offset), size);
+  file(ino: number): MaybePromise<FileHandle> {
+    const volume = this.#volumes.of(ino);
+    return after(volume.namespace.get(numberOf(ino)), (inode) => this.#handleOf(volume, inode));
   }
 
-  /** The same for a staged file that is one small chunk. Its bytes pass through neither L1 nor this thread. */
+  #handleOf(volume: Volume, inode: Inode): FileHandle {
+    return this.#files.get(inode.ino) ?? this.#files.add(inode.ino, volume.openHandle(inode, OpenFlag.O_RDONLY));
+  }
+
+  /** Finds a staged file that is one small chunk. Its bytes pass through neither L1 nor this thread. */
   locateStaged(ino: number, offset: Offset, size: number): MaybePromise<DiskRange | null> {
     const { namespace, smallFiles } = this.#volumes.of(ino);
     return smallFiles.locateStaged(namespace, numberOf(ino), Number(offset), size);
