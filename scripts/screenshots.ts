@@ -14,12 +14,15 @@ const WIDTH = 1_180;
 /** The charts show at least a minute. */
 const JOB_MS = 62_000;
 const LOADERS = 4;
-/** Pictures as in ImageNet. They exceed L1. */
+/** Pictures as in ImageNet. They exceed L1 and L2, so the node serves some in every epoch. */
 const DATASET = { seed: 0, files: 12_000, fileBytes: 110_000, filesPerDirectory: 1_000 };
-const CHECKPOINT_BYTES = 256 * MIB;
+const L2_MAX = "512M";
+const CHECKPOINT_BYTES = 64 * MIB;
+/** The charts' newest values then cover only reads. */
+const INTO_EPOCH_MS = 4_000;
 
 async function mountWithDataset(node: Pick<TestNode, "addr" | "credentials">, port: number): Promise<TestMount> {
-  const mount = await TestMount.mount(node, { tenant: TENANT, path: "/mnt/data", args: ["-o", `http=${port}`] });
+  const mount = await TestMount.mount(node, { tenant: TENANT, path: "/mnt/data", args: ["-o", `http=${port},cache_l2_max=${L2_MAX}`] });
   await onDataset("create", { ...DATASET, path: join(mount.path, "train") }, LOADERS);
   await emptyPageCache();
   return mount;
@@ -27,17 +30,15 @@ async function mountWithDataset(node: Pick<TestNode, "addr" | "credentials">, po
 
 /** Ends within an epoch, so that the newest values are those of a running job. */
 async function train({ path }: TestMount, takePictures: () => Promise<void>): Promise<void> {
-  let isOver = false;
-  const job = async (): Promise<void> => {
-    for (let epoch = 1; !isOver; epoch++) {
-      await onDataset("epoch", { ...DATASET, path: join(path, "train") }, LOADERS);
-      await onFile("write", { path: join(path, `checkpoint-${epoch}`), seed: epoch, bytes: CHECKPOINT_BYTES });
-      // As if the dataset were larger than the machine's memory.
-      await shell('rm -f "$1"; echo 1 >/proc/sys/vm/drop_caches', join(path, `checkpoint-${epoch - 1}`));
-    }
-  };
-  const pictures = Bun.sleep(JOB_MS).then(takePictures);
-  await Promise.all([job(), pictures.finally(() => (isOver = true))]);
+  const epoch = (): Promise<number> => onDataset("epoch", { ...DATASET, path: join(path, "train") }, LOADERS);
+  const endMs = performance.now() + JOB_MS;
+  for (let count = 1; performance.now() < endMs; count++) {
+    await epoch();
+    await onFile("write", { path: join(path, `checkpoint-${count}`), seed: count, bytes: CHECKPOINT_BYTES });
+    // As if the dataset were larger than the machine's memory.
+    await shell('rm -f "$1"; echo 1 >/proc/sys/vm/drop_caches', join(path, `checkpoint-${count - 1}`));
+  }
+  await Promise.all([epoch(), Bun.sleep(INTO_EPOCH_MS).then(takePictures)]);
 }
 
 function dashboard(port: number, height: number): Promise<BrowserPage> {
@@ -51,7 +52,7 @@ async function pictureSingleNode(): Promise<void> {
   await runOk(KISEKI, ["namespace", "create", "climate", "--bytes", "10T", "--inodes", "2M", ...admin]);
   await runOk(KISEKI, ["namespace", "create", "genomics", "--bytes", "50T", "--inodes", "5M", ...admin]);
   const mount = await mountWithDataset(node, mountPort);
-  const [ofMount, ofNode] = [await dashboard(mountPort, 860), await dashboard(nodePort, 1_260)];
+  const [ofMount, ofNode] = [await dashboard(mountPort, 834), await dashboard(nodePort, 1_220)];
   await ofNode.prefer("dark");
   await train(mount, async () => {
     await ofMount.picture(join(PICTURES, "page-mount.png"));
@@ -66,7 +67,7 @@ async function pictureFailover(): Promise<void> {
   const mount = await mountWithDataset(cluster, await freePort());
   await cluster.node(await cluster.owner(TENANT)).kill();
   await shell('touch "$1/failover" && sync "$1"', mount.path);
-  const page = await dashboard(ports.get(await cluster.owner(TENANT)) ?? 0, 1_840);
+  const page = await dashboard(ports.get(await cluster.owner(TENANT)) ?? 0, 1_690);
   await train(mount, () => page.picture(join(PICTURES, "page-cluster.png")));
 }
 

@@ -30,7 +30,14 @@ export class BrowserPage {
   static async open(url: string, size: { width: number; height: number }): Promise<BrowserPage> {
     const profile = tempDirectory("chromium-");
     // Chromium's sandbox does not work as root.
-    const flags = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--remote-debugging-port=0"];
+    const flags = [
+      "--headless=new",
+      "--no-sandbox",
+      "--disable-gpu",
+      "--disable-dev-shm-usage",
+      "--hide-scrollbars",
+      "--remote-debugging-port=0",
+    ];
     const child = Bun.spawn(["chromium", ...flags, `--user-data-dir=${profile}`, "about:blank"], { stdio: ["ignore", "ignore", "ignore"] });
     const endNow = (): void => child.kill("SIGKILL");
     onCleanUp({
