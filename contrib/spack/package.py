@@ -12,7 +12,7 @@ class Kiseki(Package):
     homepage = "https://example.invalid/kiseki"
     has_code = False
 
-    version("0.5.0")
+    version("0.6.0")
 
     # For users who are not root.
     depends_on("libfuse@3:", type="run")

@@ -14,6 +14,8 @@ const COMMITS = {
   "9cc5e22": "9cc5e2221a7b70cbf09fad9ac6d4b71a191431e6",
   /** Release 0.4.0: data format 5, cluster format 6. */
   "01afa83": "01afa831c0d44f2d751b639aa8c742323670bc1a",
+  /** Release 0.5.0: data format 6, cluster format 6. */
+  "570f43d": "570f43dbbc3dd198fe2409b078f3ebe0f21571ce",
 } as const;
 export type Release = keyof typeof COMMITS;
 export const isRelease = (name: string): name is Release => Object.hasOwn(COMMITS, name);
