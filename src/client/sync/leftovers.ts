@@ -34,10 +34,16 @@ export async function discardEntry(run: Run, directory: Directory, name: Name): 
 
 /** A partial entry that has neither been completed nor changed while its directory was synced belongs to no run. */
 export async function discardUnchanged(run: Run, directory: Directory, partials: ReadonlyMap<Name, Stat>): Promise<void> {
-  for (const [name, { ctime }] of partials) {
+  for (const [name, before] of partials) {
     const now = run.removals.waiting.has(name) ? null : await directory.lookup(name);
-    if (now?.ctime.sec === ctime.sec && now.ctime.nsec === ctime.nsec) await discardEntry(run, directory, name);
+    if (now !== null && isUnchanged(before, now)) await discardEntry(run, directory, name);
   }
+}
+
+/** Only a complete file gets further names. Its ctime says nothing about this one, because the run itself changes the others. */
+function isUnchanged(before: Stat, now: Stat): boolean {
+  if (typeOf(before) !== FileType.DIRECTORY && before.nlink > 1) return now.id === before.id;
+  return now.ctime.sec === before.ctime.sec && now.ctime.nsec === before.ctime.nsec;
 }
 
 /** For a directory below a partial name, which an interrupted run has filled from an earlier state of the source. */

@@ -215,6 +215,18 @@ describe.each([
     expect(await sync(from, to, { deletes: true, verifies: true })).toMatchObject({ copiedBytes: 1, failed: [] });
   });
 
+  test("[SYNC-2] a partial name of a hard link is discarded, although the run changes its inode through another name", async () => {
+    const [from, to] = [local({ a: "1" }), place()];
+    fs.linkSync(join(from, "a"), join(from, "b"));
+    await sync(from, to, { filter: new Filter([{ includes: false, pattern: "b" }]) });
+    await sync(from, to, { deletes: true }, async (_, root) => {
+      await root.link(uniqueName("b"), root, "a");
+      // Within one tick of the kernel's clock, a further link would leave the ctime as it is.
+      await Bun.sleep(20);
+    });
+    expect(await listed(to)).toEqual(["a", "b"]);
+  });
+
   test("two runs at once both succeed", async () => {
     const files = Object.fromEntries(Array.from({ length: 100 }, (_, i) => [`d${i % 3}/f${i}`, randomBytes(i * 500)]));
     const [from, to] = [local({ ...files, large }), place()];
