@@ -56,6 +56,8 @@ export const LEASE_INOS_MAX = 4_096;
 export const OPEN_FILES_DECLARED_MAX = 262_144;
 /** Chunk ids in one chunkRelease. */
 export const CHUNK_RELEASE_MAX = 4_096;
+/** Chunk ids in one chunkReferences, which the node looks up in about 2 ms. */
+export const CHUNK_REFERENCES_MAX = 1_024;
 /** Namespaces of one tenant. They must fit one response. */
 export const NAMESPACES_MAX = 4_096;
 /** Deleted namespaces of a tenant that are kept to be revived. */

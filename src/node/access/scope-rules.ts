@@ -194,6 +194,7 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   chunkGet: fetches,
   rdmaGet: fetches,
   chunkVerify: fetches,
+  chunkReferences: writes,
   chunkPut: uploads,
   rdmaPut: uploads,
   chunkStored: uploads,

@@ -65,6 +65,8 @@ export interface ChunkRow extends Omit<ChunkSize, "bytes"> {
   /** null: an earlier release has committed it. */
   readonly bytes: number | null;
   readonly isReferenced: boolean;
+  /** By live records, and by the replaced ones that snapshots keep. */
+  readonly references: number;
 }
 
 export interface ChunkSums {

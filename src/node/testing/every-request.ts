@@ -94,6 +94,7 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
     certificateRevoke: { serials: ["5c3f"], force: true, all: false },
     credit: { bytes: 1_000, needed: 1_000 },
     chunkPut: { id: chunk },
+    chunkReferences: { ns, ids: [chunk] },
     chunkVerify: { id: chunk },
     chunkRelease: { ids: [chunk] },
     chunkStored: { id: chunk, receipt: new Uint8Array(33) },

@@ -172,6 +172,7 @@ function startFilesystem(
         if (writer.dirtyCount > 0) await finalFlush(writer.writeOutAll(), lifecycle.wait, stop);
         const flushed = [...volumes.values()].map(({ namespace }) => namespace.shard.flush());
         await finalFlush(Promise.all(flushed), lifecycle.wait, stop);
+        await writer.compactor.finish();
       } finally {
         set.close();
         journal?.wipe();

@@ -109,10 +109,20 @@ export class FileWrites {
     requireKept(inode);
     await this.#dropCapabilities(inode);
     await this.#namespace.ranges?.collect(inode, rangeAt(change.size ?? 0));
-    await inode.locked(() => truncate(this.#namespace, this.#writer, inode, caller, change));
+    await this.#cutting(inode, () => truncate(this.#namespace, this.#writer, inode, caller, change));
     // The former size must not reach the kernel after this one.
     await inode.laggingSize?.raising;
     await this.#invalidateIfModeChanged(inode, mode);
+  }
+
+  /** Runs a change that may drop extents, under the inode's lock. */
+  #cutting(inode: Inode, change: () => Promise<void>): Promise<void> {
+    return inode.locked(async () => {
+      const [{ allocated }, { dirtyBytes }] = [inode.stored, inode.content];
+      await change();
+      // It may have flushed first.
+      this.#writer.compactor.changed(this.#namespace, inode, allocated, Math.max(0, dirtyBytes - inode.content.dirtyBytes));
+    });
   }
 
   /**
@@ -182,7 +192,7 @@ export class FileWrites {
     requireMayWrite(inode, (mode & ~FallocateMode.KEEP_SIZE) === 0);
     await this.#dropCapabilities(inode);
     await this.#namespace.ranges?.collect(inode, rangeAt(offset, length));
-    await inode.locked(() => fallocate(this.#namespace, this.#writer, inode, caller, mode, offset, length));
+    await this.#cutting(inode, () => fallocate(this.#namespace, this.#writer, inode, caller, mode, offset, length));
     const end = addOffset(offset, length);
     if ((mode & FallocateMode.KEEP_SIZE) === 0) await this.#namespace.invalidateZeroed(inode, end, end);
     await this.#invalidateIfModeChanged(inode, before);
@@ -211,7 +221,10 @@ export class FileWrites {
     await this.#dropCapabilities(target);
     const shared = await target.locked(async () => {
       await this.#writer.writeOutLocked(this.#namespace, target, false);
-      return await shareRange(this.#namespace, caller, from, target, targetOffset);
+      const { allocated } = target.stored;
+      const range = await shareRange(this.#namespace, caller, from, target, targetOffset);
+      if (allocated > 0) this.#writer.compactor.changed(this.#namespace, target, allocated, range.length);
+      return range;
     });
     for (const { offset, data } of shared.inline) {
       await this.#writer.write(this.#namespace, target, caller, offset, data, false);

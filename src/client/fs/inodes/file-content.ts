@@ -470,6 +470,11 @@ export class FileContent {
     return this.#mappableCount > 0;
   }
 
+  /** Of the dirty and the stale pages, while no write-out runs. */
+  get pageBases(): BaseMap[] {
+    return [...this.#active.bases.values(), ...(this.#stalePages?.regions.values() ?? [])];
+  }
+
   /** Some open handle can fill the kernel's page cache. */
   get hasReaders(): boolean {
     return this.readerCount > 0 || this.#mappableCount > 0;

@@ -58,6 +58,9 @@ export class WriteSpace implements Owed {
   #writes = 0;
   #settledWrites = 0;
   #settledFiles = 0;
+  /** The credit that compactions have, and the running total of what they have used. */
+  #lentBytes = 0;
+  #settledLoanBytes = 0;
 
   constructor(calls: Pick<NodeCalls, "call">, cells: CellCounts, writeOutAll: () => Promise<void>) {
     this.credit = new SpaceCredit(async (bytes, needed) => (await calls.call("credit", { bytes, needed })).response, this, "tenant");
@@ -80,11 +83,18 @@ export class WriteSpace implements Owed {
   }
 
   get writtenBytes(): number {
-    return this.#cells.dirtyCells * CELL_OWES_BYTES + this.#dirty.size * FILE_OWES_BYTES + this.#writes * WRITE_OWES_BYTES;
+    return (
+      this.#cells.dirtyCells * CELL_OWES_BYTES + this.#dirty.size * FILE_OWES_BYTES + this.#writes * WRITE_OWES_BYTES + this.#lentBytes
+    );
   }
 
   get settledBytes(): number {
-    return this.#cells.releasedCells * CELL_OWES_BYTES + this.#settledFiles * FILE_OWES_BYTES + this.#settledWrites * WRITE_OWES_BYTES;
+    return (
+      this.#cells.releasedCells * CELL_OWES_BYTES +
+      this.#settledFiles * FILE_OWES_BYTES +
+      this.#settledWrites * WRITE_OWES_BYTES +
+      this.#settledLoanBytes
+    );
   }
 
   /** There is a new connection to the node. */
@@ -120,6 +130,27 @@ export class WriteSpace implements Owed {
     // If no credit is available, the write-out itself gets the error.
     if (this.credit.spare < 0) await this.credit.obtain(0).catch(() => undefined);
     return this.credit.spare >= 0;
+  }
+
+  /**
+   * Credit for a compaction's new chunks, which would otherwise use up that of accepted writes. Dispose of it after their commit.
+   * @throws FsError EDQUOT, ENOSPC
+   */
+  async borrow(namespace: NamespaceCache, number: number, chunkBytes: number): Promise<Disposable> {
+    const quota = this.#quotaOf(namespace);
+    const bytes = quotaFor(chunkBytes, true);
+    const short = (): SpaceCredit | undefined => [quota.credit, this.credit].find(({ spare }) => spare < bytes);
+    quota.settle();
+    for (let credit = short(); credit !== undefined; credit = short()) await credit.obtain(bytes);
+    this.#lentBytes += bytes;
+    quota.writtenBytes += bytes;
+    return {
+      [Symbol.dispose]: () => {
+        this.#lentBytes -= bytes;
+        this.#settledLoanBytes += bytes;
+        quota.writtenOut(number, bytes);
+      },
+    };
   }
 
   /** Call it after accepting a write, so that more credit is requested in time. */

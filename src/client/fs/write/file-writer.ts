@@ -7,6 +7,7 @@
  *   write-out.ts                       uploads segments as chunks, and commits their extents through the shard
  *   segment-uploads.ts                 the states of an upload, until the tenant's owner holds its chunk
  *   compaction.ts, page-merge.ts       before a commit: defragment regions, and merge mapped pages
+ *   dead-bytes/                        after a commit: frees overwritten bytes
  *   appends.ts                         O_APPEND across mounts
  */
 
@@ -34,6 +35,7 @@ import type { NodeCalls } from "../shard/node-calls.ts";
 import { cellsFor, WriteSpace } from "../space/write-space.ts";
 import { AgedWriteOuts, DIRTY_CHECK_MS } from "./aged-write-outs.ts";
 import { placeAppended } from "./appends.ts";
+import { Compactor } from "./dead-bytes/compactor.ts";
 import { JournalSpace } from "./journal-space.ts";
 import { WriteBuffer } from "./write-buffer.ts";
 import { writeOutLocked } from "./write-out.ts";
@@ -64,6 +66,7 @@ export interface FileWriterOptions {
 export class FileWriter {
   readonly buffer: WriteBuffer;
   readonly space: WriteSpace;
+  readonly compactor: Compactor;
   readonly #log: Logger;
   readonly #losses: Losses;
   readonly #journal: JournalSpace;
@@ -75,6 +78,7 @@ export class FileWriter {
   constructor(fetcher: BlockFetcher, { calls, log, journal, losses }: FileWriterOptions) {
     this.buffer = new WriteBuffer(fetcher, () => this.space.coverCopies());
     this.space = new WriteSpace(calls, this.buffer, () => this.writeOutAll());
+    this.compactor = new Compactor({ calls, cache: fetcher, space: this.space }, log);
     this.#log = log;
     this.#losses = losses;
     this.#journal = new JournalSpace(journal, (inode) => {
@@ -84,6 +88,7 @@ export class FileWriter {
     const aged = new AgedWriteOuts(this, this.space.dirtyFiles, log);
     const check = (): void => {
       aged.start();
+      this.compactor.startDue();
       this.#checkCounts();
       this.space.rest();
     };
@@ -127,7 +132,7 @@ export class FileWriter {
         while (this.buffer.dirtyCells + cellsWanted > this.buffer.dirtyCellsMax) await this.#relieve();
         await this.#journal.wait(inode, offset, data.length);
         while (!this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length))
-          await this.space.obtainFor(namespace, inode, positionOf(inode, offset, append), data.length);
+          await this.compactor.yieldSpace(() => this.space.obtainFor(namespace, inode, positionOf(inode, offset, append), data.length));
         // Last, because another mount can recall the range during any wait.
         const missing: ByteRange | null = isWriteThrough ? null : missingRange(namespace, inode, range);
         if (missing !== null) isWriteThrough = (await namespace.ranges?.beforeWrite(inode, missing)) === false;
@@ -269,6 +274,7 @@ export class FileWriter {
   /** The same for a caller that holds the inode's lock. */
   async writeOutLocked(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void> {
     const quotaBytes = this.space.dirtyFiles.get(inode)?.quotaBytes ?? 0;
+    const [{ allocated }, dirtyBytes] = [inode.stored, inode.hasContent ? inode.content.dirtyBytes : 0];
     this.#runningWriteOuts++;
     try {
       await writeOutLocked(namespace, this.buffer, inode, durable, this.space.credit);
@@ -279,6 +285,7 @@ export class FileWriter {
     } finally {
       this.#runningWriteOuts--;
     }
+    if (dirtyBytes > 0) this.compactor.changed(namespace, inode, allocated, dirtyBytes);
     if (inode.needsWriteOut) this.space.partlySettled(inode, quotaBytes);
     else this.untrack(inode);
     if (this.dirtyCount < MANY_FILES) return;
@@ -345,6 +352,7 @@ export class FileWriter {
 
   close(): void {
     this.#ticker.stop();
+    this.compactor.close();
   }
 
   /** Writes out the files with the most dirty data. Concurrent callers share the work. Throws if a write-out fails. */

@@ -355,6 +355,7 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     response: fc.record({ areStored: few(fc.boolean()) }),
   },
   chunkStored: { request: fc.record({ id, receipt: bytes(33, 33) }), response: fc.record({ isStored: fc.boolean() }) },
+  chunkReferences: { request: fc.record({ ns, ids: few(id) }), response: fc.record({ counts: few(count), snapshotSeq: count }) },
   chunkVerify: { request: fc.record({ id }), response: nothing },
   chunkRelease: { request: fc.record({ ids: few(id) }), response: nothing },
   chunkGet: {

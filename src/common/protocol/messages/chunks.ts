@@ -15,6 +15,7 @@ import {
   text,
 } from "../codec/fields.ts";
 import {
+  CHUNK_REFERENCES_MAX,
   CHUNK_RELEASE_MAX,
   CHUNK_SERVERS_MAX,
   FABRIC_NAME_MAX_BYTES,
@@ -27,7 +28,7 @@ import {
   SEALED_CHUNK_MAX_BYTES,
   TAG_BYTES,
 } from "../limits.ts";
-import { address, chunkId, shortText } from "./common.ts";
+import { address, chunkId, namespace, shortText } from "./common.ts";
 
 /** Names of providers and devices. */
 const fabricName = text(64);
@@ -98,6 +99,15 @@ export const CHUNK_OPS = {
   chunkReceipts: operation(195, { receipts }, { areStored: list(flag, RECEIPTS_MAX) }),
   /** Reads the whole chunk from the store, past the node's caches. Fails with "damaged" if it is missing or corrupt. */
   chunkVerify: operation(150, { id: chunkId }, {}),
+  /**
+   * How many of the namespace's records reference each chunk, including the replaced ones that snapshots keep. The newest snapshot also
+   * sees the live records with a version up to `snapshotSeq`, which is 0 without one.
+   */
+  chunkReferences: operation(
+    151,
+    { ns: namespace, ids: list(chunkId, CHUNK_REFERENCES_MAX) },
+    { counts: list(count, CHUNK_REFERENCES_MAX), snapshotSeq: count },
+  ),
   /** The node's fabrics, best first, and its cluster's nodes (empty outside a cluster). Valid for `ttlMs`. */
   discover: operation(60, {}, { fabrics: list(fabricOffer, FABRICS_MAX), cluster: shortText, members, ttlMs: count }),
   /** Node to client: the cluster's nodes or the chunk servers have changed. `members` is empty outside a cluster. */

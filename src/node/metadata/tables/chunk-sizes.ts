@@ -99,7 +99,7 @@ export function addChunkSizes(db: Database): void {
 }
 
 function toRow({ id, refs, bytes, counted }: StoredRow): ChunkRow {
-  return { id, bytes, isReferenced: refs > 0, isCounted: counted !== 0 };
+  return { id, bytes, isReferenced: refs > 0, references: refs, isCounted: counted !== 0 };
 }
 
 export function sizesByName(sizes: readonly ChunkSize[]): Map<string, ChunkSize> {

@@ -15,6 +15,7 @@ type ChunkOp =
   | "chunkRelease"
   | "chunkGet"
   | "chunkVerify"
+  | "chunkReferences"
   | "rdmaOpen"
   | "rdmaProbe"
   | "rdmaPut"
@@ -38,6 +39,12 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
       const corruption = await connection.tenant.chunks.verify(id);
       if (corruption !== null) throw new NodeError("damaged", corruption);
       return DONE;
+    },
+    chunkReferences: async ({ ns, ids }) => {
+      const { shard } = connection.tenant.namespace(ns);
+      const counts = new Map((await shard.chunkRows(ids)).map(({ id, references }) => [id.toHex(), references]));
+      const snapshotSeq = (await shard.snapshots()).at(-1)?.seq ?? 0;
+      return { response: { counts: ids.map((id) => counts.get(id.toHex()) ?? 0), snapshotSeq } };
     },
 
     rdmaOpen: async (request) => ({ response: await connection.fabric.open(services.rdma, request, connection.tenant.name) }),

@@ -1,0 +1,89 @@
+/** Points a file's regions at the copies of their bytes. As after a key rotation, the file gets a new generation, and keeps its times. */
+import { COMMIT_TARGET_BYTES, COMMIT_TARGET_CHUNKS } from "#common/protocol/limits.ts";
+import type { Inode } from "../../inodes/inode.ts";
+import { inodePut, unchanged } from "../../inodes/inode-change.ts";
+import type { NamespaceCache } from "../../inodes/namespace.ts";
+import { loadRegionList } from "../../read/regions.ts";
+import type { StoredMap } from "../../records/composition.ts";
+import { nextGeneration, withGenerations } from "../../records/inode-record.ts";
+import type { PlainPut } from "../../shard/change.ts";
+import { regionPut } from "../write-out.ts";
+import type { Relocation } from "./relocation.ts";
+
+/** The file's flushes wait while these are fetched and committed. */
+const REGIONS_PER_DELTA = 16;
+
+export interface Relocated {
+  /** How many of the regions are done. */
+  readonly count: number;
+  /** The keys of the chunks that are new to a record. The delta has ended one hold of each. */
+  readonly added: ReadonlySet<string>;
+}
+
+/** No other mount is writing the file, and this one knows its state. */
+export function isUndisturbed(namespace: NamespaceCache, inode: Inode): boolean {
+  if (namespace.peek(inode.number) !== inode || !namespace.isCurrent(inode) || inode.isStale || inode.isFreed) return false;
+  return !inode.isWriteLost && !namespace.isStaged(inode) && namespace.ranges?.isInDoubt(inode) !== true;
+}
+
+/** Commits some leading ones of the regions. null: another mount came first. The caller holds the inode's lock. @throws FsError */
+export async function commitRelocation(
+  namespace: NamespaceCache,
+  inode: Inode,
+  regions: readonly number[],
+  relocation: Relocation,
+): Promise<Relocated | null> {
+  const { content } = inode;
+  const some = regions.slice(0, REGIONS_PER_DELTA);
+  if (isUndisturbed(namespace, inode)) await loadRegionList(namespace, inode, some);
+  if (!isUndisturbed(namespace, inode) || !some.every((region) => content.isRegionKnown(region))) return null;
+  const { stored } = inode;
+  const generation = nextGeneration(stored.generation);
+  const { maps, puts, ...relocated } = relocate(inode, some, relocation, generation);
+  if (maps.size === 0) return relocated;
+  const attributes = { ...stored, generation, regionGenerations: withGenerations(stored.regionGenerations, maps.keys(), generation) };
+  // Durable and never buffered: its loss or refusal would count as that of an application's writes.
+  const change = { checks: [unchanged(inode)], puts: [...puts, inodePut(inode.number, attributes)], durable: true };
+  const result = await namespace.shard.commit(change).catch((error: unknown) => {
+    // It may have been applied.
+    inode.requireRevalidation();
+    throw error;
+  });
+  if (!result.ok) return null;
+  const followsKernel = inode.arePagesCurrent;
+  if (!inode.committed(result.seq, attributes)) content.forgetStored();
+  else if (followsKernel) inode.pagesMatch();
+  content.replaceStored(maps);
+  // The merge of a mapped page would otherwise read its base from a chunk that is about to be deleted.
+  for (const bases of content.pageBases) bases.overlay(relocation.changesOf(bases));
+  return relocated;
+}
+
+/** The new records of as many regions as fit in a delta. */
+function relocate(
+  inode: Inode,
+  regions: readonly number[],
+  relocation: Relocation,
+  generation: number,
+): Relocated & { maps: Map<number, StoredMap>; puts: PlainPut[] } {
+  const maps = new Map<number, StoredMap>();
+  const puts: PlainPut[] = [];
+  const added = new Set<string>();
+  let [count, bytes, chunks] = [0, 0, 0];
+  for (const region of regions) {
+    if (bytes >= COMMIT_TARGET_BYTES || chunks >= COMMIT_TARGET_CHUNKS) break;
+    count++;
+    const map = inode.content.storedRegion(region).clone();
+    const changes = relocation.changesOf(map);
+    if (changes.isEmpty) continue;
+    const known = new Set(map.extents.flatMap(({ source }) => (source.kind === "chunk" ? source.key : [])));
+    for (const { source } of changes.extents) if (!known.has(source.key)) added.add(source.key);
+    map.overlay(changes);
+    const put = regionPut(inode, region, map, generation);
+    maps.set(region, map);
+    puts.push(put);
+    bytes += put.plaintext.length;
+    chunks += put.chunks.length;
+  }
+  return { count, added, maps, puts };
+}

@@ -1,0 +1,72 @@
+/**
+ * Chooses the chunks to compact. A mount waits until half of a file's space is dead, and takes the sparsest chunks. So it copies fewer bytes
+ * than it frees, and since applications have uploaded those, it at most doubles their uploads.
+ */
+import { batchesOf } from "#common/async/batches.ts";
+import { UnsupportedError } from "#common/protocol/errors.ts";
+import { CHUNK_REFERENCES_MAX, KIB } from "#common/protocol/limits.ts";
+import { type NodeCalls, toFsError } from "../../shard/node-calls.ts";
+import { CHUNK_COST_MIN_BYTES, type ChunkUse, chunkCost, type Survey } from "./survey.ts";
+
+/** "bounded": the mount's own compaction. "thorough": `kiseki compact`. */
+export type Goal = "bounded" | "thorough";
+
+/** A file may take twice its live bytes plus this. It is half of the promised 256 KiB, which also covers attributes and a store's overhead. */
+const SLACK_BYTES = 128 * KIB;
+/** A store adds a header to each chunk, which the survey does not know. */
+const STORE_OVERHEAD_BYTES = 64;
+/** A chunk with a larger live part stays. */
+const LIVE_PART_MAX: Readonly<Record<Goal, number>> = { bounded: 2 / 3, thorough: 15 / 16 };
+/**
+ * The same for a chunk that a snapshot or another file uses too. A copy frees nothing until all have left it, but without one, rolling
+ * snapshots would keep dead bytes for ever. Two files that each use more than this are within their bound together.
+ */
+const SHARED_LIVE_PART_MAX = 1 / 4;
+
+function livePart({ liveBytes, source }: ChunkUse): number {
+  return liveBytes / chunkCost(source.ref.bytes);
+}
+
+export function liveBytesOf(chunks: readonly ChunkUse[]): number {
+  return chunks.reduce((sum, { liveBytes }) => sum + liveBytes, 0);
+}
+
+/** The space that a file loses if these chunks are compacted together. */
+export function gainOf(chunks: readonly ChunkUse[]): number {
+  return Math.max(0, chunks.reduce((sum, { source }) => sum + chunkCost(source.ref.bytes), 0) - chunkCost(liveBytesOf(chunks)));
+}
+
+/** The sparsest first; none if the file has reached the goal. `kept`: chunks that stay, whose dead bytes must not count against the others. */
+export function sparseChunks(survey: Survey, goal: Goal, kept: ReadonlySet<ChunkUse> = new Set()): ChunkUse[] {
+  let excessBytes = survey.physicalBytes + survey.chunks.size * STORE_OVERHEAD_BYTES - 2 * survey.liveBytes;
+  for (const { source, liveBytes } of kept) excessBytes -= Math.max(0, chunkCost(source.ref.bytes) - 2 * liveBytes);
+  if (goal === "bounded" && excessBytes <= SLACK_BYTES) return [];
+  const sparse = [...survey.chunks.values()].filter((use) => livePart(use) <= LIVE_PART_MAX[goal] && !kept.has(use));
+  return gainOf(sparse) < CHUNK_COST_MIN_BYTES ? [] : sparse.sort((a, b) => livePart(a) - livePart(b));
+}
+
+/** The shared chunks that stay. Copies of the others take at most `spareBytes`. */
+export function keptChunks(shared: Iterable<ChunkUse>, spareBytes: number): Set<ChunkUse> {
+  const kept = new Set<ChunkUse>();
+  let left = spareBytes;
+  for (const use of shared) {
+    if (livePart(use) <= SHARED_LIVE_PART_MAX && use.liveBytes <= left) left -= use.liveBytes;
+    else kept.add(use);
+  }
+  return kept;
+}
+
+/** Those that a snapshot or another file of the namespace uses too. An older node does not tell, so all may be. @throws FsError */
+export async function sharedChunks(calls: Pick<NodeCalls, "call">, ns: string, chunks: readonly ChunkUse[]): Promise<Set<ChunkUse>> {
+  const shared = new Set<ChunkUse>();
+  try {
+    for (const batch of batchesOf(chunks, CHUNK_REFERENCES_MAX)) {
+      const { counts, snapshotSeq } = (await calls.call("chunkReferences", { ns, ids: batch.map(({ source }) => source.ref.id) })).response;
+      for (const [i, use] of batch.entries()) if (use.version <= snapshotSeq || (counts[i] ?? 0) > use.regions.length) shared.add(use);
+    }
+  } catch (error) {
+    if (error instanceof UnsupportedError) return new Set(chunks);
+    throw toFsError(error, "counting the references of chunks");
+  }
+  return shared;
+}
