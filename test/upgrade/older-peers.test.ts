@@ -16,6 +16,7 @@ describe.each([
   ["c722b16", "0.1.0"],
   ["49f8500", "0.1.0"],
   ["01afa83", "0.4.0"],
+  ["570f43d", "0.5.0"],
 ] as const)("release %s", (release, version) => {
   const isFirst = release === "c722b16";
   let binary: string;
@@ -89,6 +90,7 @@ test("the tools of earlier releases read this release's mount", async () => {
     ["49f8500", "cache", "stats"],
     ["49f8500", "status"],
     ["01afa83", "status"],
+    ["570f43d", "status"],
   ] as const) {
     expect(JSON.parse(await runOk(await releaseBinary(release), [...command, mount.path, "--json"])).pid).toBe(mount.pid);
   }

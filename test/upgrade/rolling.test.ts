@@ -21,6 +21,7 @@ async function restart(node: TestNode, binary: string): Promise<void> {
 test.each([
   [OLD_VERSION, "49f8500"],
   ["0.4.0", "01afa83"],
+  ["0.5.0", "570f43d"],
 ] as const)("a single node of %s is upgraded, rolled back and upgraded again, then the mounts are replaced", async (version, release) => {
   const old = await releaseBinary(release);
   const node = await TestNode.start({ binary: old });
