@@ -147,7 +147,13 @@ export class StorageNode implements NodeServices {
     this.keys = keys;
     this.receipts = receipts;
     this.policy = new PolicyStore(directory.policy, options.logger);
-    this.sessions = new Sessions(member.sessions, tenants, options.logger, options.sessionTimeoutMs ?? SESSION_TIMEOUT_MS);
+    this.sessions = new Sessions(
+      member.sessions,
+      tenants,
+      (name) => member.routing.serves(name),
+      options.logger,
+      options.sessionTimeoutMs ?? SESSION_TIMEOUT_MS,
+    );
     this.#scrubber = new Scrubber({
       tenants,
       shards: member.tenants.localShards(engine),
@@ -249,10 +255,10 @@ export class StorageNode implements NodeServices {
     const { port, cluster, fabrics = [], logger } = this.#options;
     const { directory, tls, isRestored, database, member, chunks, safeguards } = this.#storage;
     this.grantRegistry.migrate();
+    if (fabrics.length > 0) this.#rdma = await RdmaService.start(fabrics, logger);
     this.sessions.load();
     if (isRestored) await this.#adoptAll();
     rmSync(directory.restored, { force: true });
-    if (fabrics.length > 0) this.#rdma = await RdmaService.start(fabrics, logger);
     await this.#listener.listen(port, tls);
     if (cluster?.file.chunks.startsWith("/") === true) removeServersFiles(cluster.file.chunks, cluster.node);
     this.#children = this.#createChildren(tls);
@@ -447,11 +453,13 @@ export class StorageNode implements NodeServices {
 
   /** Stops accepting, drains requests in flight for a bounded time, and flushes everything. */
   async stop(): Promise<void> {
-    this.#listener.stopAccepting();
     // A copy of a stopped single node's directory must contain every file that was closed before the stop.
     if (this.#options.cluster === undefined) await withTimeout(this.#tenants.recallBuffered(), LAST_RECALL_MS);
     await this.#listener.announceStop(LAST_SYNC_MS);
     await this.protection.stop();
+    // Not earlier: the steps above may wait until a dead mount's leases expire, and a live one must be able to reconnect meanwhile.
+    this.sessions.stopCounting();
+    this.#listener.stopAccepting();
     // Hands the tenants to other nodes, so that no client waits for the drain.
     await this.member.stop();
     try {

@@ -11,6 +11,7 @@ import type { RequestOf } from "#common/protocol/messages.ts";
 import { END_OF_FILE } from "#common/protocol/model/lock-ranges.ts";
 import type { LockSession } from "#node/coherence/locks/member.ts";
 import { TenantLocks } from "#node/coherence/locks/tenant-locks.ts";
+import { ServiceTime } from "#node/coherence/sessions/service-time.ts";
 
 const NS = "default";
 const STEP_MS = 100;
@@ -54,7 +55,7 @@ export class LockSite {
   restartNode(): void {
     for (const mount of this.mounts) mount.cut();
     this.node = new TenantLocks();
-    this.node.awaitDeclarations(this.mounts);
+    this.node.awaitDeclarations(this.mounts, new ServiceTime(() => true));
   }
 }
 
@@ -136,7 +137,7 @@ export class LockMount implements LockSession {
     return response;
   }
 
-  get lastHeardMs(): number {
+  get silentSinceMs(): number {
     return this.meta === null ? this.#cutAtMs : performance.now();
   }
 

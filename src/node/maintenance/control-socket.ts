@@ -180,18 +180,21 @@ class BackupSlot {
     };
     // A snapshot in progress cannot be cancelled.
     let isOver = false;
+    const aborted = Promise.withResolvers<void>();
     this.#end = () => {
       isOver = true;
+      aborted.resolve();
     };
     request.signal.addEventListener("abort", () => this.end());
     try {
-      await this.#node.recallBuffered();
-      this.#shards = await takeSnapshot(this.#node);
+      // During a shutdown, the recall of a silent mount never ends.
+      await Promise.race([this.#node.recallBuffered(), aborted.promise]);
+      if (!isOver) this.#shards = await takeSnapshot(this.#node);
     } catch (error) {
       end();
       throw error;
     }
-    if (isOver) {
+    if (isOver || this.#shards === null) {
       end();
       return Response.json({ error: "the backup was aborted" }, { status: 500 });
     }

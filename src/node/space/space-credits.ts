@@ -22,13 +22,14 @@ export class SpaceCredits {
     this.#disk = disk;
   }
 
-  /** Waits up to `timeoutMs` for these sessions (hexadecimal ids) to declare their credit from the previous run. */
-  awaitDeclarations(ids: Iterable<string>, timeoutMs: number): void {
+  /** Waits for these sessions (hexadecimal ids) to declare their credit from the previous run. */
+  awaitDeclarations(ids: Iterable<string>): void {
     for (const id of ids) this.#awaited.add(id);
-    setTimeout(() => {
-      this.#awaited.clear();
-      this.#allDeclared.resolve();
-    }, timeoutMs).unref();
+  }
+
+  stopAwaiting(): void {
+    this.#awaited.clear();
+    this.#allDeclared.resolve();
   }
 
   #isDeclared(key: string): void {

@@ -46,6 +46,7 @@ export class NamespaceSet {
   /** Deleted namespaces, by id. They are inaccessible, but their chunks are kept. */
   readonly #retired = new Map<string, RetiredShard & { readonly shard: Shard }>();
   #renamed: RenamedNamespaces | null = null;
+  #changes = 0;
   #lastChange: Promise<unknown> = Promise.resolve();
   /** Set while a namespace is being retired or revived, and is in neither map. After a failure it stays rejected until a reload. */
   #moving: Promise<unknown> | null = null;
@@ -157,7 +158,8 @@ export class NamespaceSet {
 
   /** Serializes changes to the set of namespaces. */
   async #serialize(work: () => Promise<void>): Promise<void> {
-    const done = this.#lastChange.then(work);
+    this.#changes++;
+    const done = this.#lastChange.then(work).finally(() => this.#changes--);
     this.#lastChange = done.catch(() => {});
     await done;
   }
@@ -250,7 +252,8 @@ export class NamespaceSet {
   async deleteExpired(): Promise<void> {
     const now = Date.now() / 1_000;
     for (const { id, untilSec, shard } of [...this.#retired.values()]) {
-      if (untilSec > now) continue;
+      // A shutdown waits for this, and another change may wait for a silent mount. The next call deletes it.
+      if (untilSec > now || this.#changes > 0) continue;
       await this.#serialize(async () => {
         if (this.#retired.has(id)) await this.#deleteShard(id, shard, () => this.#retired.delete(id));
       });

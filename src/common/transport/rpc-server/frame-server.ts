@@ -70,12 +70,14 @@ export interface FrameSession {
   readonly terms: Terms;
   /** Requests without a response yet. */
   readonly inFlight: number;
+  /** This end has kept the peer from being heard for a while: it has stopped reading at a limit, or owes the response to hello. */
+  readonly isHeldBack: boolean;
   /**
    * Sends a request to the client, and waits for its response.
    * @throws TransportError "timeout" or "closed"; NodeError for an error response; UnsupportedError
    */
   call<O extends NodeCallName>(op: O, request: RequestOf<O>, timeoutMs: number): Promise<ResponseOf<O>>;
-  /** Refuses new requests as "shutting_down", and resolves when those in flight have completed. */
+  /** Refuses new requests as "shutting_down", and resolves when those in flight have completed or the peer has left. */
   drain(): Promise<void>;
   /** Marks the peer as authenticated: lifts the size limits, and schedules it in this queue. */
   greeted(tenantQueue?: TenantQueue): void;
@@ -92,6 +94,9 @@ const RECORDS_OPS: ReadonlySet<OpName> = new Set(["get", "list", "range"]);
 /** Errors that an operator must see. Each connection rate-limits them, because a failing disk fails every request. */
 const TROUBLES: ReadonlySet<NodeErrorCode> = new Set<NodeErrorCode>(["io", "damaged", "no_space"]);
 const TROUBLE_LOG_MS = 10_000;
+
+/** Shorter pauses are ordinary scheduling, and delay no heartbeat by much. */
+const HELD_BACK_MS = 1_000;
 
 const NO_BODY: readonly Uint8Array[] = [];
 
@@ -122,6 +127,8 @@ class FrameServer implements FrameSession {
   /** The peer does not read its responses fast enough. */
   #congested = false;
   #paused = false;
+  #pausedAtMs = 0;
+  #owesHello = false;
   #starting = false;
   #tenantQueue: TenantQueue | null = null;
   #heldBytes = 0;
@@ -173,6 +180,10 @@ class FrameServer implements FrameSession {
 
   get inFlight(): number {
     return this.#inFlight;
+  }
+
+  get isHeldBack(): boolean {
+    return this.#owesHello || (this.#paused && !this.#congested && performance.now() - this.#pausedAtMs >= HELD_BACK_MS);
   }
 
   call<O extends NodeCallName>(op: O, request: RequestOf<O>, timeoutMs: number): Promise<ResponseOf<O>> {
@@ -362,7 +373,11 @@ class FrameServer implements FrameSession {
       return request.offer === undefined ? reply : { ...reply, response: { ...reply.response, terms } };
     };
     const reply = this.#handler.handle("hello", request, frame.body, frame.requestId);
-    return reply instanceof Promise ? reply.then(withTerms) : withTerms(reply);
+    if (!(reply instanceof Promise)) return withTerms(reply);
+    this.#owesHello = true;
+    return reply.then(withTerms).finally(() => {
+      this.#owesHello = false;
+    });
   }
 
   #finishLater(frame: Frame, costBytes: number, reply: Reply<ClientOpName> | null, error: unknown): void {
@@ -451,6 +466,7 @@ class FrameServer implements FrameSession {
   #setPaused(paused: boolean): void {
     if (paused === this.#paused || this.#closed) return;
     this.#paused = paused;
+    if (paused) this.#pausedAtMs = performance.now();
     if (paused) this.connection.pause();
     else this.connection.resume();
   }
@@ -467,6 +483,7 @@ class FrameServer implements FrameSession {
       call.reject(new TransportError("closed", `the connection was closed: ${reason}`));
     }
     this.#calls.clear();
+    this.#draining?.resolve();
     this.#handler.onClose?.(reason);
   }
 }

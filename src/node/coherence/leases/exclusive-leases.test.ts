@@ -1,10 +1,12 @@
 import { afterEach, expect, jest, test } from "bun:test";
+import { ServiceTime } from "../sessions/service-time.ts";
 import { ExclusiveLeases } from "./exclusive-leases.ts";
 
 afterEach(() => jest.useRealTimers());
 
 class Holder {
   exclusiveCount = 0;
+  readonly service = new ServiceTime(() => true);
   readonly asked: number[][] = [];
   response = (): void => {};
 

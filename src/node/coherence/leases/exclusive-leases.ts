@@ -6,6 +6,7 @@
  *   recall   resolves when the holders have flushed, or their leases have expired
  */
 import { backoffMs } from "#common/async/backoff.ts";
+import type { ServiceTime } from "../sessions/service-time.ts";
 
 /**
  * For each session, across namespaces: about 20 MiB of node memory. Beyond it the session gets no write-behind. This is twice a mount's
@@ -23,6 +24,7 @@ const DEBUG_RECALL_MS = Number(process.env.KISEKI_DEBUG_RECALL_MS ?? 0);
 
 export interface ExclusiveHolder {
   exclusiveCount: number;
+  readonly service: ServiceTime;
   /** With `keepsLeases` the holder flushes its batches and keeps caching the inodes. Never rejects. */
   recall(namespace: string, inos: number[], keepsLeases: boolean): Promise<void>;
   /** Its leases from before a reconnect or a restart have ended without a recall. */
@@ -115,27 +117,26 @@ export class ExclusiveLeases<Holder extends ExclusiveHolder> {
     if (held === undefined) return;
     const former = new Set(held);
     this.#former.set(holder, former);
-    setTimeout(() => {
+    holder.service.after(FORMER_MS, () => {
       if (this.#former.get(holder) !== former) return;
       this.#former.delete(holder);
       holder.formerLeasesEnded();
       for (const ino of former) if (!this.#recalls.has(ino)) this.release(holder, ino);
-    }, FORMER_MS).unref();
+    });
   }
 
   /** After a restart, makes other sessions wait until this one has flushed or its leases have expired. */
   awaitReturn(holder: Holder): void {
     const { promise, resolve } = Promise.withResolvers<void>();
-    const timer = setTimeout(() => {
+    const cancelTimer = holder.service.after(FORMER_MS, () => {
       holder.formerLeasesEnded();
       resolve();
-    }, FORMER_MS);
-    timer.unref();
+    });
     void holder.recall(this.#namespace, [], true).then(resolve);
     this.#returning.set(
       holder,
       promise.then(() => {
-        clearTimeout(timer);
+        cancelTimer();
         this.#returning.delete(holder);
       }),
     );

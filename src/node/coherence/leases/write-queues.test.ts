@@ -10,7 +10,7 @@ class FakeSession {
   ended = false;
   frozenAtMs: number | null = null;
 
-  get lastHeardMs(): number {
+  get silentSinceMs(): number {
     return this.frozenAtMs ?? performance.now();
   }
 }

@@ -23,8 +23,8 @@ const WAIT_MAX_MS = 5_000;
 const SESSION_PLACES_MAX = 256;
 
 export interface Contender {
-  /** performance.now() of its last request. */
-  readonly lastHeardMs: number;
+  /** See Session.silentSinceMs. */
+  readonly silentSinceMs: number;
   readonly ended: boolean;
 }
 
@@ -176,5 +176,5 @@ export class WriteQueues<Who extends Contender> {
 function remainingMs({ places: [holder], turnSinceMs }: Queue<Contender>): number {
   if (holder === undefined || holder.who.ended) return 0;
   const limitMs = turnSinceMs + (holder.isClaimed ? TURN_MAX_MS : UNCLAIMED_TURN_MAX_MS);
-  return Math.max(0, Math.min(limitMs, holder.who.lastHeardMs + SILENCE_MAX_MS) - performance.now());
+  return Math.max(0, Math.min(limitMs, holder.who.silentSinceMs + SILENCE_MAX_MS) - performance.now());
 }

@@ -7,6 +7,7 @@
  *   marked                     reclaims nothing
  */
 import { LEASE_MS } from "#common/protocol/limits.ts";
+import type { ServiceTime } from "../sessions/service-time.ts";
 import type { LockSession } from "./member.ts";
 
 /** A client reconnects every 2 s, and its machine may be busy. Shorter than a request's timeout, so that a lock call waits and does not fail. */
@@ -31,7 +32,7 @@ export class LockReclaim {
     return this.#grace?.promise ?? null;
   }
 
-  begin(sessions: Iterable<LockSession>): void {
+  begin(sessions: Iterable<LockSession>, service: ServiceTime): void {
     for (const session of sessions) {
       const name = session.id.toHex();
       if (!session.isDormant) this.#absent.add(name);
@@ -42,8 +43,8 @@ export class LockReclaim {
     if (this.#absent.size === 0) return;
     this.#grace ??= Promise.withResolvers();
     // A marked session has nothing to reclaim, but uses its locks until its lease expires.
-    setTimeout(() => this.#stopAwaiting((name) => !this.#claimants.has(name)), LEASE_MS).unref();
-    setTimeout(() => this.#stopAwaiting(() => true), GRACE_MS).unref();
+    service.after(LEASE_MS, () => this.#stopAwaiting((name) => !this.#claimants.has(name)));
+    service.after(GRACE_MS, () => this.#stopAwaiting(() => true));
   }
 
   #stopAwaiting(isDue: (name: string) => boolean): void {

@@ -7,7 +7,7 @@ const LEASE_MARGIN_MS = 200;
 
 export interface LockSession {
   readonly id: Uint8Array;
-  readonly lastHeardMs: number;
+  readonly silentSinceMs: number;
   readonly ended: boolean;
   /** It has been silent for so long that nothing waits for it after a restart. */
   readonly isDormant: boolean;
@@ -61,9 +61,9 @@ export class Member<File = unknown> {
     return this.files.size < LOCK_FILES_MAX;
   }
 
-  /** Time until its locks can be revoked. `resumedAtMs`: before this the node itself was stalled, and heard nobody. */
-  leaseLeftMs(resumedAtMs: number): number {
+  /** Time until its locks can be revoked. */
+  leaseLeftMs(): number {
     if (this.session.ended) return 0;
-    return Math.max(this.session.lastHeardMs, resumedAtMs) + LEASE_MS + LEASE_MARGIN_MS - performance.now();
+    return this.session.silentSinceMs + LEASE_MS + LEASE_MARGIN_MS - performance.now();
   }
 }

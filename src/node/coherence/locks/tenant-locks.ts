@@ -13,7 +13,7 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "#common/protocol/limits.ts";
 import type { DeclaredLocks, LockOutcome, LockTables, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import { LockWaits } from "#common/protocol/model/lock-waits.ts";
-import { StallWatch } from "../sessions/stall-watch.ts";
+import type { ServiceTime } from "../sessions/service-time.ts";
 import { LockReclaim, REVOKED_LOCKS } from "./lock-reclaim.ts";
 import { keyOf, LockedFile, type Member, owned } from "./locked-file.ts";
 import { type LockSession, Member as SessionMember } from "./member.ts";
@@ -41,11 +41,10 @@ export class TenantLocks {
   readonly #recalls = new Map<LockedFile, Promise<void>>();
   readonly #reclaim = new LockReclaim();
   #sweeper: ReturnType<typeof setInterval> | null = null;
-  #stalls = new StallWatch();
 
   /** These sessions may have locks of the node's previous run. */
-  awaitDeclarations(sessions: Iterable<LockSession>): void {
-    this.#reclaim.begin(sessions);
+  awaitDeclarations(sessions: Iterable<LockSession>, service: ServiceTime): void {
+    this.#reclaim.begin(sessions, service);
   }
 
   /** Messages on the old connection may be lost, so the session must declare its locks again. */
@@ -202,7 +201,7 @@ export class TenantLocks {
         return response("done");
       }
       const conflicts = file.conflicts(isFlock, member, lock);
-      const gone = conflicts.find((conflict) => this.#leaseLeftMs(conflict.member) <= 0);
+      const gone = conflicts.find((conflict) => conflict.member.leaseLeftMs() <= 0);
       if (gone !== undefined) {
         this.#revoke(file, gone.member);
         continue;
@@ -293,7 +292,6 @@ export class TenantLocks {
     if (file === undefined) {
       file = new LockedFile(ns, ino);
       this.#files.set(key, file);
-      if (this.#sweeper === null) this.#stalls = new StallWatch();
       this.#sweeper ??= setInterval(() => this.#sweep(), SWEEP_MS).unref();
     }
     return file;
@@ -308,7 +306,7 @@ export class TenantLocks {
 
   async #recallNow(file: LockedFile, from: Member): Promise<void> {
     while (file.delegate === from) {
-      if (this.#leaseLeftMs(from) <= 0) {
+      if (from.leaseLeftMs() <= 0) {
         this.#revoke(file, from);
         return;
       }
@@ -321,8 +319,8 @@ export class TenantLocks {
       const asked = meta.call("lockRecall", { ns: file.ns, ino: file.ino }, HAND_OVER_MS).catch(() => null);
       let locks: LockTables | null | undefined;
       // Silence ends the lease, even if the connection is still open.
-      while (locks === undefined && this.#leaseLeftMs(from) > 0) {
-        locks = await withTimeout(asked, Math.max(RETRY_MS, this.#leaseLeftMs(from)));
+      while (locks === undefined && from.leaseLeftMs() > 0) {
+        locks = await withTimeout(asked, Math.max(RETRY_MS, from.leaseLeftMs()));
       }
       if (locks === undefined) {
         if (file.delegate === from) this.#revoke(file, from);
@@ -337,10 +335,6 @@ export class TenantLocks {
       file.drop(from);
       file.importLocks(from, locks);
     }
-  }
-
-  #leaseLeftMs(member: Member): number {
-    return member.leaseLeftMs(this.#stalls.check());
   }
 
   /** The session's lease has expired, so its client already knows that its locks may be lost. */
@@ -364,8 +358,7 @@ export class TenantLocks {
   }
 
   #sweep(): void {
-    this.#stalls.check();
-    const isSilent = (lock: { member: Member }): boolean => this.#leaseLeftMs(lock.member) <= 0;
+    const isSilent = (lock: { member: Member }): boolean => lock.member.leaseLeftMs() <= 0;
     for (const file of this.#files.values()) {
       const { waiting, flocks, ranges } = file;
       if (waiting.size > 0 && (waiting.isStalled || flocks.some(isSilent) || ranges.some(isSilent))) this.#wake(file, waiting.wakeAll());

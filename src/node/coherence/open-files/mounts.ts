@@ -1,4 +1,5 @@
 /** The sessions of one tenant that report their open files, and those of the node's previous run that have not reported yet. */
+import type { ServiceTime } from "../sessions/service-time.ts";
 import type { Session } from "../sessions/session.ts";
 
 /** After a restart or failover, every deleted file is kept for this long unless all mounts are back: the same grace period as for locks. */
@@ -36,12 +37,15 @@ export class Mounts {
   }
 
   /** The node has started to serve the tenant, and has found these sessions in its store. */
-  awaitReturn(sessions: Iterable<Session>): void {
+  awaitReturn(sessions: Iterable<Session>, service: ServiceTime): void {
     for (const session of sessions) {
       if (session.state.phase !== "expired") this.#absent.set(session, 0);
       if (!session.isDormant) this.#graceFor.add(session);
     }
-    const graceEndMs = performance.now() + GRACE_MS;
+    let isGraceOver = false;
+    service.after(GRACE_MS, () => {
+      isGraceOver = true;
+    });
     const timer = setInterval(() => {
       for (const [session, checks] of this.#absent) {
         if (neverReports(session, checks)) this.stopAwaiting(session);
@@ -49,7 +53,7 @@ export class Mounts {
       }
       // Sessions that have ended and are still awaited have moved to another node.
       if (this.#absent.keys().every(({ ended }) => ended)) return clearInterval(timer);
-      if (!this.isInGrace || performance.now() < graceEndMs) return;
+      if (!this.isInGrace || !isGraceOver) return;
       this.#graceFor.clear();
       this.#onChange();
     }, CHECK_MS);

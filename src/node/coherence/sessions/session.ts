@@ -19,7 +19,7 @@ import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import type { ExclusiveHolder } from "../leases/exclusive-leases.ts";
 import type { LeaseHolder } from "../leases/leases.ts";
 import type { RangeHolder, RangeRecall } from "../leases/range-leases.ts";
-import type { StallWatch } from "./stall-watch.ts";
+import { ServiceTime } from "./service-time.ts";
 
 /** Far more than the clock drift between two machines. */
 const LEASE_MARGIN_MS = 200;
@@ -34,6 +34,13 @@ interface RecallSubject {
   readonly ino: number | undefined;
   /** The client may have buffered changes, so the recall outlasts a reconnect. */
   readonly hasWrites: boolean;
+}
+
+/** The node, as one tenant's sessions see it. */
+export interface SessionHost {
+  readonly logger: Logger;
+  readonly stopping: AbortSignal;
+  serves(): boolean;
 }
 
 export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
@@ -68,7 +75,7 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
   /** Meta connections so far. A request that arrived on an earlier one has been sent again, or its process is dead. */
   generation = 0;
   readonly #store: (state: SessionState) => void;
-  readonly #stalls: StallWatch | undefined;
+  readonly service: ServiceTime;
   readonly #logger: Logger | undefined;
   /** All connections. Recalls go to `meta`. */
   readonly connections = new Set<FrameSession>();
@@ -80,9 +87,9 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
   /** The client has received the response to its hello, so the connection can carry recalls. */
   #canRecall = false;
 
-  constructor(id: Uint8Array, tenant: string, store: (state: SessionState) => void, logger?: Logger, stalls?: StallWatch) {
-    this.#stalls = stalls;
-    this.#logger = logger;
+  constructor(id: Uint8Array, tenant: string, store: (state: SessionState) => void, host?: SessionHost) {
+    this.service = new ServiceTime(() => host?.serves() !== false && this.meta?.isHeldBack !== true, host?.stopping);
+    this.#logger = host?.logger;
     this.id = id;
     this.tenant = tenant;
     this.#store = store;
@@ -100,6 +107,11 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
   /** Silent for more than a minute: nobody waits for it. */
   get isDormant(): boolean {
     return this.state.phase !== "active";
+  }
+
+  /** performance.now() since which the node would have heard it. After an interruption it may have to reconnect, so it gets a whole lease. */
+  get silentSinceMs(): number {
+    return this.isDormant ? this.lastHeardMs : Math.max(this.lastHeardMs, this.service.check());
   }
 
   get marks(): ReadonlySet<string> {
@@ -225,25 +237,29 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
   #recall(subject: RecallSubject, send: (meta: FrameSession) => Promise<void>): Promise<void> {
     const { promise, resolve } = Promise.withResolvers<void>();
     const pending = subject.hasWrites ? this.#buffered : this.#cached;
-    let timer: ReturnType<typeof setTimeout> | undefined;
+    let cancelTimer: (() => void) | undefined;
     const finish = (): void => {
-      clearTimeout(timer);
+      cancelTimer?.();
       pending.delete(finish);
       resolve();
     };
     const ask = (): void => {
       const meta = this.#canRecall ? this.meta : null;
       if (meta === null) return;
+      const askedAtMs = performance.now();
       send(meta).then(finish, (error) => {
+        const kind = error instanceof TransportError ? error.kind : null;
+        // A connection that is still held back may wait for this very recall, and only a new one can carry the response.
+        const isExcused = kind === "timeout" && this.service.check() > askedAtMs && !meta.isHeldBack;
+        if (isExcused && pending.has(finish)) ask();
         // Closing the connection lets the leases expire.
-        if (!(error instanceof TransportError && error.kind === "closed")) this.#cutOff(meta, subject, messageOf(error));
+        else if (kind !== "closed") this.#cutOff(meta, subject, messageOf(error));
       });
     };
     const waitForEnd = (): void => {
-      const resumedAtMs = this.isDormant ? undefined : this.#stalls?.check();
-      const leftMs = Math.max(this.lastHeardMs, resumedAtMs ?? this.lastHeardMs) + LEASE_MS + LEASE_MARGIN_MS - performance.now();
+      const leftMs = this.silentSinceMs + LEASE_MS + LEASE_MARGIN_MS - performance.now();
       if (leftMs > 0) {
-        timer = setTimeout(waitForEnd, leftMs);
+        cancelTimer = this.service.after(leftMs, waitForEnd);
         return;
       }
       if (subject.hasWrites) this.#expireRanges(subject);

@@ -24,13 +24,14 @@ let node: TestNode;
 let tenant: Tenant;
 let sessions: Sessions;
 let errors: object[];
+let isServing: boolean;
 
 /** Simulates a node restart: the database stays, and all holds are lost. */
 function restart(): void {
   sessions?.close();
   Object.assign(tenant, { holds: new ChunkHolds() });
   const logger = { info: () => {}, error: (fields: object) => void errors.push(fields) };
-  sessions = new Sessions(node.node.database, new Map([[tenant.name, tenant]]), logger, SESSION_TIMEOUT_MS, SESSIONS_MAX);
+  sessions = new Sessions(node.node.database, new Map([[tenant.name, tenant]]), () => isServing, logger, SESSION_TIMEOUT_MS, SESSIONS_MAX);
   sessions.load();
 }
 
@@ -40,6 +41,7 @@ beforeEach(async () => {
   await node.node.collector.stop();
   tenant = await node.node.tenant("acme");
   errors = [];
+  isServing = true;
   jest.useFakeTimers();
   restart();
 });
@@ -184,6 +186,45 @@ test("[SHARE-9] at the session limit, the session that has been silent longest i
   ids.push(visit().session.id);
   await pass(0);
   expect(sessions.all.map(({ id }) => id)).toEqual(ids.slice(1));
+});
+
+/** Each keeps the node from serving for ten minutes. */
+const INTERRUPTIONS: Record<string, () => Promise<void>> = {
+  "a stall": async () => {
+    const now = performance.now.bind(performance);
+    jest.spyOn(performance, "now").mockImplementation(() => now() + 10 * MINUTE_MS);
+  },
+  "a handover": async () => {
+    isServing = false;
+    await pass(10 * MINUTE_MS);
+    isServing = true;
+  },
+};
+
+test.each(Object.keys(INTERRUPTIONS))("[SHARE-8, SHARE-10] %s does not use up a mount's time to return after a restart", async (name) => {
+  const { id } = await busySession();
+  restart();
+  const session = sessions.find(id) as Session;
+  let isLocked = false;
+  const other = visit().session;
+  tenant.locks.declare(other, [], []);
+  const lock = { owner: "p", isExclusive: true, start: 0, end: 1 };
+  void tenant.locks.lock(other, { ns: NS, ino: ORPHAN, action: "try", isFlock: false, lock }).then(() => {
+    isLocked = true;
+  });
+  const kept = () => ({
+    ranges: !session.mayHaveLostRanges,
+    batches: tenant.namespace(NS).leases.exclusive.mayHaveBatches(session),
+    locks: !isLocked,
+    openFiles: tenant.mounts.isInGrace,
+    credit: tenant.space.credits.before(other.id) !== null,
+    session: !session.isDormant,
+  });
+  await INTERRUPTIONS[name]();
+  await pass(3_000);
+  expect(kept()).toEqual({ ranges: true, batches: true, locks: true, openFiles: true, credit: true, session: true });
+  await pass(2 * MINUTE_MS);
+  expect(Object.values(kept())).not.toContain(true);
 });
 
 test("[ATOMIC-7] a delta that arrived on a replaced connection is not applied", async () => {

@@ -25,8 +25,8 @@ import type { Shard } from "#node/metadata/engine.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
+import { ServiceTime } from "./service-time.ts";
 import { Session } from "./session.ts";
-import { StallWatch } from "./stall-watch.ts";
 
 const SWEEP_MS = 2_000;
 /** A session without a connection becomes dormant after this much silence. */
@@ -73,7 +73,8 @@ export class Sessions {
   readonly #dormantAfterMs: number;
   readonly #perTenantMax: number;
   readonly #sessions = new Map<string, Session>();
-  readonly #stalls = new StallWatch();
+  readonly #serves: (tenant: string) => boolean;
+  readonly #stopping = new AbortController();
   readonly #sweeper: ReturnType<typeof setInterval>;
   /** By tenant: sessions of the previous run that have not reconnected, and a function that ends the wait. */
   readonly #awaited = new Map<string, { ids: Set<string>; over: () => void }>();
@@ -90,6 +91,7 @@ export class Sessions {
   constructor(
     database: SessionStore,
     tenants: ReadonlyMap<string, Tenant>,
+    serves: (tenant: string) => boolean,
     logger: Logger,
     timeoutMs = SESSION_TIMEOUT_MS,
     perTenantMax = SESSIONS_PER_TENANT_MAX,
@@ -98,13 +100,14 @@ export class Sessions {
     this.#dormantAfterMs = Math.min(DORMANT_AFTER_MS, timeoutMs);
     this.#database = database;
     this.#tenants = tenants;
+    this.#serves = serves;
     this.#logger = logger;
     this.#timeoutMs = timeoutMs;
     this.#sweeper = setInterval(() => this.#sweep(), Math.min(SWEEP_MS, timeoutMs));
     this.#sweeper.unref();
   }
 
-  /** Restores the sessions of the node's previous run. Call it once, before the first client connects. */
+  /** Restores the sessions of the node's previous run. Their time runs from here, so call it just before the node listens. */
   load(): void {
     for (const { session, tenant } of this.#database.sessions()) this.#restore(session, tenant);
     for (const tenant of this.#tenants.values()) this.#await(tenant);
@@ -149,8 +152,9 @@ export class Sessions {
   #await(tenant: Tenant): void {
     const { name } = tenant;
     const own = [...this.#sessions.values()].filter((session) => session.tenant === name);
-    tenant.locks.awaitDeclarations(own);
-    tenant.mounts.awaitReturn(own);
+    const service = new ServiceTime(() => this.#isCounting(name), this.#stopping.signal);
+    tenant.locks.awaitDeclarations(own, service);
+    tenant.mounts.awaitReturn(own, service);
     // The leases of dormant sessions ended long ago.
     const active = own.filter((session) => !session.isDormant);
     const ids = new Set(active.map(({ id }) => nameOf(id)));
@@ -164,7 +168,8 @@ export class Sessions {
         this.#awaited.delete(name);
       }),
     );
-    tenant.space.credits.awaitDeclarations(ids, LEASE_MS);
+    tenant.space.credits.awaitDeclarations(ids);
+    service.after(LEASE_MS, () => tenant.space.credits.stopAwaiting());
     for (const session of active) {
       if (!session.buffers) continue;
       for (const namespace of tenant.namespaces())
@@ -196,14 +201,17 @@ export class Sessions {
     session.buffers = true;
   }
 
+  /** Once a tenant has left this node, its remaining timers only end waits, and must not run for ever. */
+  #isCounting(tenant: string): boolean {
+    return this.#serves(tenant) || !this.#tenants.has(tenant);
+  }
+
   #add(id: Uint8Array, tenant: string): Session {
-    const session = new Session(
-      id,
-      tenant,
-      (state) => this.#database.setSessionState(id, formatSessionState(state)),
-      this.#logger,
-      this.#stalls,
-    );
+    const session = new Session(id, tenant, (state) => this.#database.setSessionState(id, formatSessionState(state)), {
+      logger: this.#logger,
+      stopping: this.#stopping.signal,
+      serves: () => this.#isCounting(tenant),
+    });
     this.#sessions.set(nameOf(id), session);
     return session;
   }
@@ -320,7 +328,7 @@ export class Sessions {
   }
 
   #sweep(): void {
-    this.#stalls.check();
+    for (const { service } of this.#sessions.values()) service.check();
     let updates = 0;
     for (const session of this.#sessions.values()) {
       if (updates >= UPDATES_PER_SWEEP) break;
@@ -344,13 +352,13 @@ export class Sessions {
     const { phase } = session.state;
     if (phase === "expired") return false;
     if (phase === "dormant") {
-      if (nowMs < (this.#expiresAtMs.get(session) ?? 0)) return false;
+      if (nowMs < Math.max(this.#expiresAtMs.get(session) ?? 0, session.service.check() + this.#dormantAfterMs)) return false;
       // A session that has never committed has no delta to retry.
       if (session.namespaces.size === 0) this.#endOrLog(session, true);
       else this.#expire(session).catch((error: unknown) => this.#logFailure(session, error));
       return true;
     }
-    const silentMs = nowMs - session.lastHeardMs;
+    const silentMs = nowMs - session.silentSinceMs;
     if (silentMs > SILENT_CONNECTION_MS) for (const connection of session.connections) connection.close("silent for too long");
     if (session.connections.size > 0 || silentMs <= this.#dormantAfterMs)
       return this.#recordUploads(session) || this.#endDuplicates(session);
@@ -358,7 +366,7 @@ export class Sessions {
       this.#endOrLog(session, true);
       return true;
     }
-    this.#makeDormant(session, silentMs);
+    this.#makeDormant(session, nowMs - session.lastHeardMs);
     // With a short timeout it has expired already.
     this.#age(session);
     return true;
@@ -510,8 +518,15 @@ export class Sessions {
     }
   }
 
-  close(): void {
+  /** The node starts to refuse clients. Nothing of theirs expires from here on, so a request that waits for another client may never end. */
+  stopCounting(): void {
+    this.#stopping.abort();
     clearInterval(this.#sweeper);
+  }
+
+  close(): void {
+    this.stopCounting();
+    for (const session of this.#sessions.values()) session.ended = true;
     for (const { over } of this.#awaited.values()) over();
   }
 }
