@@ -38,3 +38,6 @@ jobs:
         with:
           init-shell: none
       - run: scripts/test --keep-going ${{ matrix.size }}
+        env:
+          # CI has a fixed seed otherwise. The simulator counts up from this one, so the nights are far apart.
+          KISEKI_TEST_SEED: ${{ github.run_number }}00000

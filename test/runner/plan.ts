@@ -125,7 +125,8 @@ const SHORTER_VARIANT: Variables = { KISEKI_TEST_OPS: "2000", KISEKI_TEST_CRASHE
 const QUICK = [
   "{src,ffi,scripts}/**",
   "test/posix/{attributes,links,names,read-write,rename}.test.ts",
-  "test/consistency/{model,two-mounts}.test.ts",
+  "test/consistency/{model,posix-order,two-mounts}.test.ts",
+  "test/parallel/history/history.test.ts",
   "test/crash/crash.test.ts",
   "test/cluster/{cluster-power,mount-during-failover}.test.ts",
   "test/datasets/staging.test.ts",

@@ -1,0 +1,34 @@
+/** Several processes on each of three mounts use one growing file at once. history.long.test.ts tries many more combinations. */
+import { afterEach, expect, test } from "bun:test";
+import { howToRepeat, OPERATIONS } from "../../random/settings.ts";
+import { cleanUp } from "../../support/harness.ts";
+import { FAULTS, Site } from "./site.ts";
+
+/** Of each process. */
+const CALLS = Math.ceil(OPERATIONS / 100);
+
+afterEach(cleanUp);
+console.log(howToRepeat("history/history"));
+
+test("[SHARE-3] a read finds each record while other processes extend the file", async () => {
+  const site = await Site.start(2);
+  expect(await site.violations({ mix: "records", calls: 10 * CALLS })).toEqual([]);
+});
+
+test("[SHARE-3, WRITE-6] concurrent writes, appends, truncates, reads, sizes and copies have one order", async () => {
+  const site = await Site.start(3);
+  for (const mix of ["log", "all"] as const)
+    expect(await site.violations({ mix, calls: CALLS, roundTripMs: site.chance.pick([0, 2]) }), mix).toEqual([]);
+});
+
+test("[SHARE-10] the order holds across clean restarts and kills of the node and of mount processes", async () => {
+  const site = await Site.start(3);
+  const roundTripMs = site.chance.pick([2, 4, 8]);
+  expect(await site.violations({ mix: "grid", calls: 1, roundTripMs, faults: ["node-restart"] })).toEqual([]);
+  expect(await site.violations({ mix: "all", calls: 1, roundTripMs, faults: FAULTS })).toEqual([]);
+});
+
+test("[SHARE-11] the same checks find violations on mounts with close-to-open consistency", async () => {
+  const site = await Site.start(2, ["-o", "consistency=cto"]);
+  expect(await site.violations({ mix: "records", calls: 50 })).toContainEqual(expect.stringMatching(/^(early end|old bytes): /));
+});

@@ -1,0 +1,50 @@
+/** A slow network in front of a single node: a TCP relay on the loopback interface that delays and counts all bytes. */
+import { type AddressInfo, createConnection, createServer, type Socket } from "node:net";
+import { requireAddress } from "#common/protocol/address.ts";
+import { onCleanUp } from "../resources.ts";
+
+export class DelayRelay {
+  /** It may change at any time. */
+  roundTripMs = 0;
+  /** In both directions. */
+  carriedBytes = 0;
+  readonly #server = createServer({ noDelay: true, allowHalfOpen: true });
+  readonly #sockets = new Set<Socket>();
+
+  /** `target` is HOST:PORT. */
+  static async open(target: string): Promise<DelayRelay> {
+    const relay = new DelayRelay();
+    relay.#server.on("connection", (near) => {
+      const far = createConnection({ ...requireAddress(target), noDelay: true, allowHalfOpen: true });
+      relay.#carry(near, far);
+      relay.#carry(far, near);
+    });
+    await new Promise<void>((resolve) => relay.#server.listen(0, "127.0.0.1", resolve));
+    onCleanUp({ end: () => relay.#close(), endNow: () => relay.#close() });
+    return relay;
+  }
+
+  get addr(): string {
+    return `127.0.0.1:${(this.#server.address() as AddressInfo).port}`;
+  }
+
+  #carry(from: Socket, to: Socket): void {
+    let delivered: Promise<unknown> = Promise.resolve();
+    const inOrder = (deliver: () => unknown): void => {
+      delivered = Promise.all([delivered, this.roundTripMs > 0 && Bun.sleep(this.roundTripMs / 2)]).then(deliver);
+    };
+    this.#sockets.add(from.setNoDelay());
+    from.on("data", (bytes: Buffer) => {
+      this.carriedBytes += bytes.length;
+      inOrder(() => to.writable && to.write(bytes));
+    });
+    from.on("end", () => inOrder(() => to.end()));
+    from.on("error", () => inOrder(() => to.destroy()));
+    from.on("close", () => this.#sockets.delete(from));
+  }
+
+  #close(): void {
+    this.#server.close();
+    for (const socket of this.#sockets) socket.destroy();
+  }
+}
