@@ -20,6 +20,7 @@ import { IDLE } from "./tables/idle.ts";
 import { IMPORTS, S3_IMPORTS } from "./tables/imports.ts";
 import { MOUNT_CPU } from "./tables/mount-cpu.ts";
 import { PARALLEL } from "./tables/parallel.ts";
+import { SHARING } from "./tables/sharing.ts";
 import { STREAMS } from "./tables/streams.ts";
 import { TRAINING } from "./tables/training.ts";
 import { WORKLOADS } from "./tables/workloads.ts";
@@ -27,7 +28,7 @@ import { WORKLOADS } from "./tables/workloads.ts";
 const REPO = join(import.meta.dir, "../..");
 /** Those of docs/reference/PERFORMANCE.md, which a run without words measures. */
 const PUBLISHED = [WORKLOADS, TRAINING, STREAMS, PARALLEL];
-const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, MOUNT_CPU, IDLE];
+const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, MOUNT_CPU, SHARING, IDLE];
 /** The figures of docs/reference/SCALING.md, whose text calculates with them. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {
   "scaling-bandwidth": benchBandwidth,

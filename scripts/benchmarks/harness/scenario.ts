@@ -1,4 +1,5 @@
 /** What the benchmarks are made of. A table has scenarios, and a scenario measures its rows on several subjects. */
+import type { DelayRelay } from "#test/support/node/delay-relay.ts";
 
 export interface MountOptions {
   /** For a row that reads from kiseki's L2. Otherwise L2 is on tmpfs, which stands in for the disk of a separate compute node. */
@@ -10,6 +11,8 @@ export interface MountOptions {
 /** A running filesystem. cleanUp() ends it. */
 export interface Filesystem {
   readonly path: string;
+  /** Between the server and all its clients. Absent: they connect directly. */
+  readonly relay?: DelayRelay;
   /** Flushes, and starts a new client with empty caches. */
   remount(options?: MountOptions): Promise<void>;
   /** Mounts the same files with a further client, as another machine would. */

@@ -3,6 +3,7 @@ import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:f
 import { join } from "node:path";
 import { until } from "#test/support/deadline.ts";
 import { isMounted, onCleanUp, runOk, tempDirectory } from "#test/support/harness.ts";
+import { DelayRelay } from "#test/support/node/delay-relay.ts";
 import { TestS3 } from "#test/support/stores/test-s3.ts";
 import type { Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
 import { STEP_TIMEOUT_MS, shell } from "../harness/workload.ts";
@@ -17,6 +18,7 @@ interface Setup {
   readonly mount?: readonly string[];
   /** It imports with kiseki sync. */
   readonly syncs?: boolean;
+  readonly hasRelay?: boolean;
 }
 
 async function startKiseki(binary: string, setup: Setup): Promise<Filesystem> {
@@ -25,8 +27,10 @@ async function startKiseki(binary: string, setup: Setup): Promise<Filesystem> {
   const node = startDaemon([binary, "serve", "--data-dir", data, "--listen", "127.0.0.1:0", ...(setup.serve ?? [])], setup.env);
   await until(() => node.isRunning() && existsSync(join(data, "listen")), "the node to listen");
   await runOk(binary, ["tenant", "create", "t", "--ca", join(data, "pki"), "--out", credentials]);
-  const connection = ["--data-addr", readFileSync(join(data, "listen"), "utf8").trim(), "--credentials", credentials];
-  return await mountKiseki(binary, connection, setup);
+  const addr = readFileSync(join(data, "listen"), "utf8").trim();
+  const relay = setup.hasRelay === true ? await DelayRelay.open(addr) : null;
+  const filesystem = await mountKiseki(binary, ["--data-addr", relay?.addr ?? addr, "--credentials", credentials], setup);
+  return relay === null ? filesystem : { ...filesystem, relay };
 }
 
 async function mountKiseki(binary: string, connection: readonly string[], setup: Setup): Promise<Filesystem> {
