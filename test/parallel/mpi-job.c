@@ -1,9 +1,9 @@
 /* Writes one array in the usual ways of MPI-IO, parallel HDF5 and PnetCDF, without hints, and prints "FILE: right" or "FILE: wrong" for each.
  *
- *   mpi-job write DIRECTORY ROUNDS    4 ranks write each file, and each then reads all of it
+ *   mpi-job write DIRECTORY ROUNDS    8 ranks write each file, and each then reads all of it
  *   mpi-job verify DIRECTORY ROUNDS   any number of ranks only read
  *
- * Rank r owns the rows r, r + 4 and so on. A row is no multiple of a page, so neighbours share pages. */
+ * Rank r owns the rows r, r + 8 and so on. A row is no multiple of a page, so neighbours share pages. */
 #include <hdf5.h>
 #include <mpi.h>
 #include <pnetcdf.h>
@@ -11,7 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { RANKS = 4, OWN_ROWS = 6, ROWS = RANKS * OWN_ROWS, COLUMNS = 2938, ROW_BYTES = COLUMNS * sizeof(int), CHUNK_ROWS = 8, FILL = -7 };
+enum { RANKS = 8, OWN_ROWS = 4, ROWS = RANKS * OWN_ROWS, COLUMNS = 2938, ROW_BYTES = COLUMNS * sizeof(int), CHUNK_ROWS = 8, FILL = -7 };
 
 static int rank, own[OWN_ROWS][COLUMNS], whole[ROWS][COLUMNS];
 static char path[4096];

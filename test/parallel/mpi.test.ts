@@ -1,11 +1,13 @@
-/** Debian's Open MPI, parallel HDF5 and PnetCDF. As on separate machines, each rank has its own mount at the same path. */
+/** Debian's Open MPI, parallel HDF5 and PnetCDF. As on separate machines, each group of ranks has its own mount at the same path. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { FORGET_OTHER_MOUNTS } from "../support/mount/other-mounts.ts";
 
 /** Those of mpi-job.c. */
-const [RANKS, CASES] = [4, 10];
+const CASES = 10;
+/** The mount of each rank. Neighbouring ranks share pages, both within a mount and between two. */
+const PLACEMENT = [0, 0, 0, 1, 2, 1, 2, 2];
 const ROUNDS = process.env.KISEKI_TEST_LONG === undefined ? 2 : 25;
 const JOB_TIMEOUT_MS = ROUNDS * 60_000;
 
@@ -25,10 +27,10 @@ beforeAll(async () => {
   const libraries = (await runOk("pkg-config", ["--cflags", "--libs", "hdf5-openmpi", "pnetcdf"])).trim().split(/\s+/);
   await runOk("gcc", ["-O1", "-Wall", "-Werror", "-o", program, join(import.meta.dir, "mpi-job.c"), ...libraries]);
   node = await TestNode.start();
-  while (mounts.length < RANKS) mounts.push(await TestMount.mount(node));
+  while (mounts.length < new Set(PLACEMENT).size) mounts.push(await TestMount.mount(node));
 });
 
-/** Runs one rank on each mount, in a network namespace without a route out. Returns the lines about wrong files. */
+/** Runs one rank for each entry of `on`, in a network namespace without a route out. Returns the lines about wrong files. */
 async function wrongFiles(action: "write" | "verify", layer: string, on: readonly TestMount[]): Promise<string[]> {
   const common = tempDirectory("scratch-");
   const bindOwnMount = `mount --bind "$0" "${common}" && exec "$@"`;
@@ -41,9 +43,16 @@ async function wrongFiles(action: "write" | "verify", layer: string, on: readonl
   return lines.filter((line) => !line.endsWith(": right"));
 }
 
-test.each(["ompio", "romio321"])("[SHARE-3] MPI-IO, HDF5 and PnetCDF store right files from four mounts, with %s", async (layer) => {
-  await runOk("mkdir", [join(mounts[0].path, layer)]);
-  const inJob = await wrongFiles("write", layer, mounts);
-  await using fresh = await TestMount.mount(node);
-  expect({ inJob, stored: await wrongFiles("verify", layer, [fresh]) }).toEqual({ inJob: [], stored: [] });
-});
+test.each(["ompio", "romio321"])(
+  "[SHARE-3] MPI-IO, HDF5 and PnetCDF store right files from 8 ranks on 3 mounts, with %s",
+  async (layer) => {
+    await runOk("mkdir", [join(mounts[0].path, layer)]);
+    const inJob = await wrongFiles(
+      "write",
+      layer,
+      PLACEMENT.map((index) => mounts[index]),
+    );
+    await using fresh = await TestMount.mount(node);
+    expect({ inJob, stored: await wrongFiles("verify", layer, [fresh]) }).toEqual({ inJob: [], stored: [] });
+  },
+);
