@@ -102,6 +102,15 @@ export function copyOf(dataDir: string): string {
   return copy;
 }
 
+/** The paths of all chunks below a directory, sorted. */
+export function chunkFiles(directory: string): string[] {
+  const paths = readdirSync(directory, { recursive: true, encoding: "utf8" }).map((path) => join(directory, path));
+  return paths.filter((path) => /\/[0-9a-f]{64}(-\d+)?$/.test(path)).sort();
+}
+
+export const giveToNodeUser = (...paths: string[]): Promise<string> => runOk("chown", ["-R", "65534:65534", ...paths]);
+export const rootsFiles = (...paths: string[]): Promise<string> => runOk("find", [...paths, "-user", "root"]);
+
 export class Site {
   readonly etcd: LoneEtcd;
   readonly chunks: string;

@@ -3,6 +3,8 @@ import { resolve } from "node:path";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { readPlace } from "#node/chunks/place-file.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { importDirectory } from "#node/recovery/import-directory.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { chunksOf } from "../shared/options/chunks-options.ts";
@@ -27,6 +29,7 @@ export async function clusterImport(options: ClusterImportOptions): Promise<void
   const file = fileOf(options);
   const dataDir = resolve(options.dataDir);
   const chunks = chunksOf(options, file.access);
+  const oldStore = readPlace(new DataDirectory(dataDir).chunksPlace);
   process.umask(0o077);
   const stop = untilStopped();
   using line = new ProgressLine("import", json === true);
@@ -57,6 +60,6 @@ export async function clusterImport(options: ClusterImportOptions): Promise<void
   process.stdout.write(
     `kiseki: ${counted(tenants, "tenant")}, ${counted(namespaces, "namespace")}, ${counted(count, "chunk")} (${humanBytes(copiedBytes)} copied and verified) imported; next: kiseki serve --cluster ${options.cluster} --node-id ${nodeId} --data-dir ${options.dataDir} --advertise HOST:PORT\n`,
   );
-  if (copiedBytes > 0)
+  if (copiedBytes > 0 && oldStore === null)
     process.stdout.write(`kiseki: once the cluster serves them, the original chunks can be deleted: rm -r ${dataDir}/tenants/*/chunks\n`);
 }

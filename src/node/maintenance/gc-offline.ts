@@ -1,6 +1,7 @@
 /** `kiseki gc --data-dir`: sweeps the tenants of a data directory. */
 
 import { existsSync } from "node:fs";
+import { keepingOwner } from "#common/process/hand-over.ts";
 import type { ChunkStores } from "#node/chunks/chunk-store.ts";
 import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
 import { recoverOwnNames } from "#node/chunks/fence/recover-names.ts";
@@ -44,6 +45,7 @@ function uncommittedUploads(database: NodeDatabase): Returning | null {
 
 async function gcStoppedNode(directory: DataDirectory, request: OperatorGc): Promise<TenantSwept[]> {
   directory.requireAlone("run for each tenant, while the cluster is up: kiseki gc --data-addr HOST:PORT --tenant NAME");
+  using _owner = keepingOwner(directory.path);
   const database = new NodeDatabase(directory.database);
   const engine = new SqliteEngine(directory.tenants);
   let chunks: ChunkStores | null = null;

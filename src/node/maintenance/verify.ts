@@ -1,6 +1,7 @@
 /** Checks every record and chunk of a stopped node's data directory for corruption. */
 
 import { existsSync } from "node:fs";
+import { keepingOwner } from "#common/process/hand-over.ts";
 import type { ChunkStores } from "#node/chunks/chunk-store.ts";
 import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
 import { pagesOfParts } from "#node/chunks/listing.ts";
@@ -29,6 +30,7 @@ export async function verifyDataDirectory(dataDir: string, onCorruption: (line: 
   const directory = new DataDirectory(dataDir);
   if (!existsSync(directory.database)) throw new Error(`${dataDir}: not a storage node's data directory`);
   directory.requireAlone();
+  using _owner = keepingOwner(directory.path);
   const database = new NodeDatabase(directory.database);
   const engine = new SqliteEngine(directory.tenants);
   let chunks: ChunkStores | null = null;

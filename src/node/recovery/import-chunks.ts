@@ -7,7 +7,6 @@ import { parseChunksPlace } from "#common/config/chunks-place.ts";
 import type { ChunkStore, ChunkStores } from "#node/chunks/chunk-store.ts";
 import { LocalChunkStores } from "#node/chunks/local/local-stores.ts";
 import { type ChunkStoreOptions, openChunkStores } from "#node/chunks/open-stores.ts";
-import { readPlace } from "#node/chunks/place-file.ts";
 import { carryPlacements } from "#node/chunks/placement/place-tenant.ts";
 import { TRAILER_BYTES, trailerFits } from "#node/chunks/trailer.ts";
 import type { ClusterFile } from "#node/cluster/cluster-file.ts";
@@ -22,6 +21,8 @@ export interface ImportedChunks {
   readonly directory: DataDirectory;
   readonly file: ClusterFile;
   readonly chunks: ChunkStoreOptions;
+  /** The cluster's store is the one that the directory uses. */
+  readonly isThere: boolean;
   readonly needed: TenantChunkIds;
   /** A tenant's part of the cluster's stores, with the names that its chunks will have in the cluster. */
   readonly storeOf: (stores: ChunkStores, tenant: string) => Promise<ChunkStore>;
@@ -32,9 +33,8 @@ export interface ImportedChunks {
 
 /** Copied chunks stay after a failure, and the next run finds them. @throws Error, NodeError, and the reason of `stop` */
 export async function copyFromDirectory(job: ImportedChunks): Promise<{ chunks: number; copiedBytes: number }> {
-  const { directory, file, needed, stop, onProgress, onCorruption } = job;
+  const { directory, needed, stop, isThere, onProgress, onCorruption } = job;
   const { total } = needed;
-  const isThere = readPlace(directory.chunksPlace)?.chunks === file.chunks;
   using source = await openStored(directory);
   const target = await openTarget(job);
   const progress = { done: 0, copiedBytes: 0 };
@@ -42,7 +42,8 @@ export async function copyFromDirectory(job: ImportedChunks): Promise<{ chunks: 
     for (const [tenant, ids] of needed) {
       const [read, store] = [source.of(tenant), await job.storeOf(target.stores, tenant)];
       const copyChunk = async (id: Uint8Array): Promise<void> => {
-        if (!(await store.exists(id))) {
+        // An earlier run, or another tool, may have left a corrupt copy.
+        if (isThere ? !(await store.exists(id)) : (await store.verify(id)) !== null) {
           const stored = isThere ? null : await read(id.toHex());
           if (stored === null) onCorruption(`tenant ${tenant}: chunk ${id.toHex()} is missing`);
           else if (!trailerFits(stored)) onCorruption(`tenant ${tenant}: chunk ${id.toHex()} fails its checksum`);

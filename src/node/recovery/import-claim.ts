@@ -1,8 +1,9 @@
 /** Whether an import may use the cluster's chunk store, and how the store's claim passes to the cluster. */
-import { existsSync, mkdirSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { join } from "node:path";
+import { createFor, otherOwnerOf } from "#common/process/hand-over.ts";
 import { readPlace } from "#node/chunks/place-file.ts";
-import { StoreClaim } from "#node/chunks/store-claim.ts";
+import { readClaim, StoreClaim } from "#node/chunks/store-claim.ts";
 import type { StoreRecords } from "#node/chunks/store-records.ts";
 import type { ClusterFile } from "#node/cluster/cluster-file.ts";
 import { EtcdTimeline, type TimelineEtcd } from "#node/cluster/witness/etcd-timeline.ts";
@@ -18,12 +19,18 @@ async function holds(directory: DataDirectory, records: StoreRecords): Promise<b
   return (await claim.admit({ isEmpty: false, isRestored: existsSync(directory.restored) })).kind === "holder";
 }
 
+/** Whether these are the records of the directory's own object store. Another service may have a bucket or pool of the same name. */
+export async function usesStore(directory: DataDirectory, records: StoreRecords): Promise<boolean> {
+  if (readPlace(directory.chunksPlace)?.chunks.replace(/\/$/, "") !== records.name.replace(/\/$/, "")) return false;
+  return (await readClaim(records)) !== null || (await records.wasUsedUnclaimed());
+}
+
 /**
  * Runs before any chunk is copied. `isRestored`: the operator says that the store was the original's, so the cluster becomes its guest.
  * @returns a function to call once the chunks are in the store @throws Error, one line; GrpcError, NodeError
  */
 export async function admitImport(
-  { file, isRestored }: { readonly file: ClusterFile; readonly isRestored: boolean },
+  { file, isRestored, isThere }: { readonly isThere: boolean; readonly file: ClusterFile; readonly isRestored: boolean },
   directory: DataDirectory,
   etcd: TimelineEtcd,
   records: StoreRecords,
@@ -32,9 +39,9 @@ export async function admitImport(
   const claim = new StoreClaim(records, timeline);
   const own = readPlace(directory.chunksPlace);
   // Until the import is certain to finish, the single node must be able to start again.
-  if (own?.chunks === file.chunks && (await holds(directory, records))) return () => claim.joinTerm().then(() => claim.take());
+  if (isThere && (await holds(directory, records))) return () => claim.joinTerm().then(() => claim.take());
   // Placed tenants stay in their stores, whichever main store the cluster has.
-  if (own !== null && own.chunks !== file.chunks && existsSync(directory.stores)) {
+  if (own !== null && !isThere && existsSync(directory.stores)) {
     await using store = await openRecords(own.chunks, own);
     if (!(await holds(directory, store.records))) {
       if (!isRestored)
@@ -43,7 +50,7 @@ export async function admitImport(
     }
   }
   const isDirectory = file.chunks.startsWith("/");
-  if (isDirectory) mkdirSync(file.chunks, { recursive: true });
+  if (isDirectory) createFor(file.chunks, otherOwnerOf(directory.path));
   // An interrupted import has used the store, and has told etcd nothing.
   const isEmpty = (await timeline.isEmpty()) && !existsSync(join(directory.path, "import"));
   const admission = await claim.admit({ isEmpty, isRestored: isRestored && isEmpty });

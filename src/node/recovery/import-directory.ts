@@ -8,6 +8,7 @@
 
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
+import { keepingOwner, otherOwnerOf } from "#common/process/hand-over.ts";
 import { syncPath } from "#common/process/replace-file.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { ChunkStoreOptions } from "#node/chunks/open-stores.ts";
@@ -30,9 +31,9 @@ import { SqliteShard } from "#node/metadata/sqlite/shard.ts";
 import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
 import { closeDatabase, openShardDatabase, prepareStatements } from "#node/metadata/tables/database.ts";
 import { newMark } from "#node/metadata/tables/journal-mark.ts";
-import { openRecords } from "./cluster-store.ts";
+import { handOverShared, openRecords } from "./cluster-store.ts";
 import { copyFromDirectory, type ImportedChunks } from "./import-chunks.ts";
-import { admitImport } from "./import-claim.ts";
+import { admitImport, usesStore } from "./import-claim.ts";
 import { ImportedNames } from "./import-names.ts";
 
 /** etcd allows 128 operations in a transaction by default (--max-txn-ops). */
@@ -77,6 +78,7 @@ export async function importDirectory(job: ImportJob): Promise<ImportReport> {
   const directory = new DataDirectory(dataDir);
   if (!existsSync(directory.database)) throw new Error(`${dataDir}: not a storage node's data directory`);
   requireOneAuthority(directory, file);
+  using _owner = keepingOwner(dataDir);
   // Locks the directory: no node runs in it.
   const database = new NodeDatabase(directory.database);
   const etcd = etcdOf(file);
@@ -89,13 +91,15 @@ export async function importDirectory(job: ImportJob): Promise<ImportReport> {
     const found = namespacesIn(directory, tenants);
     const left = await requireFree(job, etcd, database, tenants);
     await using store = await openRecords(file.chunks, job.chunks);
-    const handOverStore = await admitImport(job, directory, etcd, store.records);
+    const isThere = await usesStore(directory, store.records);
+    const handOverStore = await admitImport({ ...job, isThere }, directory, etcd, store.records);
     const names = new ImportedNames(directory, job.isRestored || existsSync(directory.restored) ? store.records : null, job.stop);
-    const imported = await new Import(job, directory).run(found, names);
+    const imported = await new Import(job, directory).run(found, names, isThere);
     if (imported.damages === 0 || job.findChunks !== undefined) {
       const { hasHistory, hasHolds } = raiseFormatForShards(directory, database);
       if (hasHistory) await raiseForSnapshots(etcd, prefixOf(file), hasHolds ? "holds" : "snapshots");
       await handOverStore();
+      if (file.chunks.startsWith("/")) handOverShared(file.chunks, tenants, otherOwnerOf(dataDir), "all");
       await register(job, etcd, directory, database, left, found, names);
     }
     return { tenants: tenants.length, namespaces: found.length, ...imported };
@@ -210,7 +214,11 @@ class Import {
   }
 
   /** Verifies all records, and copies the chunks that they reference. */
-  async run(found: readonly FoundNamespace[], names: ImportedNames): Promise<{ chunks: number; copiedBytes: number; damages: number }> {
+  async run(
+    found: readonly FoundNamespace[],
+    names: ImportedNames,
+    isThere: boolean,
+  ): Promise<{ chunks: number; copiedBytes: number; damages: number }> {
     using needed = new TenantChunkIds();
     for (const { tenant, namespace, path } of found) {
       this.#job.stop.throwIfAborted();
@@ -233,6 +241,7 @@ class Import {
       directory: this.#directory,
       file,
       chunks,
+      isThere,
       needed,
       storeOf: (stores, tenant) => names.storeOf(stores, tenant),
       stop,
@@ -309,6 +318,7 @@ async function register(
       { put: Key.shredded(tenant), value: "" },
     ]);
   rmSync(directory.restored, { force: true });
+  if (file.chunks.startsWith("/")) rmSync(directory.chunksPlace, { force: true });
   renameSync(directory.importing, directory.member);
   syncPath(directory.path);
 }

@@ -1,6 +1,7 @@
 /** Gets the snapshot that a backup reads: from a running node through its control socket, or from a stopped node's directory. */
 
 import { existsSync } from "node:fs";
+import { keepingOwner } from "#common/process/hand-over.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import type { ChunkStores } from "#node/chunks/chunk-store.ts";
 import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
@@ -89,6 +90,7 @@ async function ofStoppedNode(directory: DataDirectory): Promise<HeldSnapshot> {
   const engine = new SqliteEngine(directory.tenants);
   let chunks: ChunkStores | null = null;
   const end = async (): Promise<void> => {
+    using _owner = keepingOwner(directory.path);
     removeSnapshot(directory);
     chunks?.close();
     await engine.close();

@@ -3,6 +3,7 @@ import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } 
 import { basename, join, relative } from "node:path";
 import type { CertificateAndKey } from "#common/pki/certificates.ts";
 import { adoptCluster } from "#common/pki/cluster.ts";
+import { keepingOwner } from "#common/process/hand-over.ts";
 import type { StoreRecords } from "#node/chunks/store-records.ts";
 import { isShared } from "#node/cluster/replication/shared-files.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -28,6 +29,7 @@ export interface RestoredMetadata {
 export async function buildDirectory<T>(directory: DataDirectory, build: () => Promise<T>): Promise<T> {
   const entries = (): string[] => (existsSync(directory.path) ? readdirSync(directory.path).filter((name) => name !== "lost+found") : []);
   if (entries().length > 0) throw new Error(`${directory.path}: not empty; restore into a new or empty directory`);
+  using _owner = keepingOwner(directory.path);
   mkdirSync(directory.tenants, { recursive: true, mode: 0o700 });
   chmodSync(directory.path, 0o700);
   writeFileSync(directory.restoring, "", { flush: true });
