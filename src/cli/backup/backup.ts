@@ -1,4 +1,6 @@
 /** Implements `kiseki backup`. */
+
+import { mkdirSync } from "node:fs";
 import { resolve } from "node:path";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
@@ -7,6 +9,7 @@ import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { clusterSource } from "#node/recovery/backup/cluster-snapshot.ts";
 import { createBackup, directorySource } from "#node/recovery/backup/create-backup.ts";
 import { DirectoryStore } from "#node/recovery/backup/directory-store.ts";
+import { lockFile } from "#node/recovery/lock-file.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
@@ -16,6 +19,12 @@ import { requireSeparateBackup } from "./overlap.ts";
 import { openPlace, workDirectory } from "./place.ts";
 
 const KEEP_MAX = 10_000;
+
+/** Backups to different buckets share one work directory. */
+function lockWork({ path, backupWork }: DataDirectory): Disposable {
+  mkdirSync(path, { recursive: true, mode: 0o700 });
+  return lockFile(`${backupWork}.lock`, `${path}: another backup of this data directory is running`);
+}
 
 /** @throws CommandError, NodeError, and system errors */
 export async function backupCommand(options: BackupOptions): Promise<void> {
@@ -34,6 +43,7 @@ export async function backupCommand(options: BackupOptions): Promise<void> {
     requireSeparateBackup(place.name, directory, "data directory");
     if (file?.chunks.startsWith("/") === true) requireSeparateBackup(place.name, file.chunks, "cluster's chunk directory");
   }
+  using _work = place.store instanceof DirectoryStore ? null : lockWork(new DataDirectory(directory));
   const stop = untilStopped();
   using line = new ProgressLine("backup", json === true);
   const job = createBackup({
@@ -43,6 +53,7 @@ export async function backupCommand(options: BackupOptions): Promise<void> {
     version: VERSION,
     keep: count,
     force: options.force === true,
+    verify: options.verify === true,
     stop,
     onProgress: ({ chunks, chunksDone, newChunks, newBytes }) =>
       line.show(

@@ -13,6 +13,7 @@ export interface BackupOptions extends PlaceOptions {
   readonly cluster?: string;
   readonly to: string;
   readonly keep: string;
+  readonly verify?: boolean;
   readonly force?: boolean;
   readonly json?: boolean;
 }

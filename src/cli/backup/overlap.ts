@@ -2,9 +2,10 @@
 import { existsSync, realpathSync, statSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { CORRUPT_CHUNKS } from "#node/recovery/backup/suspect-chunks.ts";
 
 /** The subdirectories in which a backup creates and deletes files. */
-const BACKUP_SUBDIRECTORIES = ["points", "chunks", "tmp", "work"];
+const BACKUP_SUBDIRECTORIES = ["points", "chunks", "tmp", "work", CORRUPT_CHUNKS];
 
 /** Resolves the symbolic links in an absolute path whose last components may not exist yet. */
 function canonical(path: string): string {

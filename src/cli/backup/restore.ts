@@ -1,13 +1,17 @@
 /** Implements `kiseki restore`. */
+
+import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { pushAll } from "#common/arrays.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { handOver, otherOwnerOf } from "#common/process/hand-over.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { DirectoryStore } from "#node/recovery/backup/directory-store.ts";
 import { readPoints } from "#node/recovery/backup/point.ts";
 import { restoreBackup } from "#node/recovery/backup/restore.ts";
 import { type RevocationReport, readRevocationSource } from "#node/recovery/backup/revocations.ts";
 import type { BackupStore } from "#node/recovery/backup/store.ts";
+import { CORRUPT_CHUNKS } from "#node/recovery/backup/suspect-chunks.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
@@ -41,6 +45,8 @@ export async function restoreCommand(options: RestoreOptions): Promise<void> {
   using line = new ProgressLine(check === true ? "checking" : "restore", json === true);
   const target = dataDir === undefined ? null : resolve(dataDir);
   if (target !== null && store instanceof DirectoryStore) requireSeparateRestore(source, target);
+  // The next backup, perhaps another user's, must be able to use the marks of corrupt chunks.
+  const owner = store instanceof DirectoryStore ? otherOwnerOf(source) : null;
   const job = restoreBackup({
     store,
     dataDir: target,
@@ -52,7 +58,9 @@ export async function restoreCommand(options: RestoreOptions): Promise<void> {
       line.show(chunksDone, chunks, () => `${humanCount(chunksDone)} of ${counted(chunks, "chunk")} (${humanBytes(bytes)})`),
     onCorruption: (corruption) => void process.stderr.write(`kiseki: ${corruption}\n`),
   });
-  const report = await explainingInterruption(job, stop);
+  const report = await explainingInterruption(job, stop).finally(() => {
+    if (existsSync(join(source, CORRUPT_CHUNKS))) for (const name of [CORRUPT_CHUNKS, "tmp"]) handOver(join(source, name), owner, "all");
+  });
   line[Symbol.dispose]();
   if (json === true) process.stdout.write(`${JSON.stringify(report)}\n`);
   else {

@@ -50,7 +50,7 @@ export class MemoryBucket {
 
   execute(request: BucketRequest): BucketResponse {
     const { kind, keys, query } = request;
-    if (kind === "list") return this.#list(query.get("prefix") ?? "");
+    if (kind === "list") return this.#list(query.get("prefix") ?? "", query.has("delimiter"));
     if (kind === "put") return this.#put(request);
     if (!isDeletion(request)) return this.#read(request);
     for (const key of keys) if (this.objects.delete(key)) this.onDeleted(key);
@@ -58,7 +58,13 @@ export class MemoryBucket {
     return kind === "delete" ? { status: 204 } : { status: 200, body: `<DeleteResult>${deleted}</DeleteResult>` };
   }
 
-  #list(prefix: string): BucketResponse {
+  #list(prefix: string, isDelimited: boolean): BucketResponse {
+    if (isDelimited) {
+      const below = [...this.objects.keys()].filter((key) => key.startsWith(prefix) && key.includes("/", prefix.length));
+      const directories = new Set(below.map((key) => key.slice(0, key.indexOf("/", prefix.length) + 1)));
+      const listed = [...directories].map((directory) => `<CommonPrefixes><Prefix>${directory}</Prefix></CommonPrefixes>`);
+      return { status: 200, body: `<ListBucketResult>${listed.join("")}</ListBucketResult>` };
+    }
     let contents = "";
     for (const [key, { bytes, modified }] of this.objects)
       if (key.startsWith(prefix))

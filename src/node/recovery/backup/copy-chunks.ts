@@ -1,9 +1,10 @@
 /** Copies the chunks that a store lacks from another, and verifies each. */
 
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { numberedName, PLAIN_NAMES, parseChunkName } from "#node/chunks/chunk-names.ts";
 import { trailerFits } from "#node/chunks/trailer.ts";
 import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
-import type { BackupStore } from "./store.ts";
+import type { BackupStore, StoredFile } from "./store.ts";
 
 /** Up to 4 MiB each: enough to keep a disk and a network busy. */
 const CHUNKS_AT_ONCE = 8;
@@ -37,7 +38,12 @@ export function readFrom({ store, directory }: Place): ReadChunk {
     const number = (await parts.getOrInsertComputed(id.slice(0, 2), (part) => numbersIn(store, `${directory}/${part}`))).get(id);
     return number === undefined ? null : await store.get(pathOfChunk(directory, numberedName(id, number)));
   };
-  return async (id) => (await store.get(pathOfChunk(directory, id))) ?? (await readRenamed(id));
+  return async (id) => {
+    const plain = await store.get(pathOfChunk(directory, id));
+    // Only the chunk's present name gets a repair.
+    const isUsable = plain !== null && (store.chunkNames === undefined || trailerFits(plain));
+    return isUsable ? plain : ((await readRenamed(id)) ?? plain);
+  };
 }
 
 export interface ChunkCopyJob {
@@ -46,19 +52,26 @@ export interface ChunkCopyJob {
   readonly to: Place | null;
   /** Sorted; there may be many millions. */
   readonly ids: Iterable<Uint8Array>;
+  /** Whether the target's copy must be read, and replaced if it is corrupt. */
+  readonly isSuspect?: (id: string, file: StoredFile) => boolean;
   readonly stop: AbortSignal;
   /** `bytes` is null if the target already had the chunk. */
   readonly onChunk: (bytes: number | null) => void;
-  readonly onCorruption: (line: string) => void;
+  readonly onCorruption: (line: string, id: string) => MaybePromise<void>;
 }
 
 /** @throws the stores' errors, or the reason of `stop`, after all copies in flight have ended */
-export async function copyChunks({ from, to, ids, stop, onChunk, onCorruption }: ChunkCopyJob): Promise<void> {
+export async function copyChunks({ from, to, ids, isSuspect, stop, onChunk, onCorruption }: ChunkCopyJob): Promise<void> {
   const names = (await to?.store.chunkNames?.()) ?? PLAIN_NAMES;
+  using suspects = new ChunkIdSet();
   const copy = async (id: string): Promise<void> => {
+    if (to !== null && suspects.delete(Uint8Array.fromHex(id)) > 0) {
+      const there = await to.store.get(pathOfChunk(to.directory, names.of(id)));
+      if (there !== null && trailerFits(there)) return onChunk(null);
+    }
     const bytes = await from(id);
-    if (bytes === null) onCorruption(`chunk ${id} is missing`);
-    else if (!trailerFits(bytes)) onCorruption(`chunk ${id} fails its checksum`);
+    if (bytes === null) await onCorruption(`chunk ${id} is missing`, id);
+    else if (!trailerFits(bytes)) await onCorruption(`chunk ${id} fails its checksum`, id);
     else await to?.store.put(pathOfChunk(to.directory, names.of(id)), bytes);
     onChunk(bytes?.length ?? 0);
   };
@@ -76,9 +89,10 @@ export async function copyChunks({ from, to, ids, stop, onChunk, onCorruption }:
     if (to !== null && id.slice(0, 2) !== part) {
       await copyBatch();
       part = id.slice(0, 2);
-      for await (const file of to.store.files(`${to.directory}/${part}`)) {
-        const found = parseChunkName(file)?.id;
-        if (found !== undefined && names.of(found) === file) present.add(Uint8Array.fromHex(found));
+      for await (const file of to.store.entries(`${to.directory}/${part}`)) {
+        const found = parseChunkName(file.name)?.id;
+        if (found !== undefined && names.of(found) === file.name)
+          (isSuspect?.(found, file) ? suspects : present).add(Uint8Array.fromHex(found));
       }
     }
     if (present.delete(chunk) > 0) onChunk(null);

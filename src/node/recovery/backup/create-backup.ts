@@ -19,10 +19,11 @@ import { type ChunkIdSet, TenantChunkIds } from "#node/metadata/tables/chunk-id-
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import { copyChunks, type ReadChunk } from "./copy-chunks.ts";
 import { type HeldSnapshot, holdSnapshot } from "./hold-snapshot.ts";
-import { chunksDirectory, idsPath, LAYOUT_FORMAT, type Point, pointName, pointPath, readPoints, sha256 } from "./point.ts";
+import { chunksDirectory, idsPath, LAYOUT_FORMAT, type Point, pointName, pointPath, readPoints, removePoint, sha256 } from "./point.ts";
 import { prune } from "./prune.ts";
 import type { BackupStore } from "./store.ts";
 import { openStored, type StoredChunks } from "./stored-chunks.ts";
+import { clearMarks, finishedMs, markCorrupt, suspectsOf } from "./suspect-chunks.ts";
 
 /** A snapshot is retaken if its files changed during the copy. */
 const SNAPSHOTS_MAX = 5;
@@ -37,6 +38,8 @@ export interface BackupJob {
   readonly keep: number;
   /** Tenants of the previous backup may be missing. */
   readonly force: boolean;
+  /** Every chunk that the store has already is read, and replaced if it is corrupt. */
+  readonly verify: boolean;
   readonly stop: AbortSignal;
   readonly onProgress: (progress: BackupProgress) => void;
   readonly onCorruption: (line: string) => void;
@@ -89,7 +92,7 @@ export async function createBackup(job: BackupJob): Promise<BackupReport> {
     using chunks = await source.openChunks();
     return await new Backup(job, held, at, chunks.of).run();
   } finally {
-    store.close();
+    await store.close();
   }
 }
 
@@ -177,7 +180,10 @@ class Backup {
     using needed = new TenantChunkIds();
     await this.#readShards(dataFormat, needed);
     this.#progress.chunks = needed.total;
-    for (const [tenant, ids] of needed) await this.#copyChunks(tenant, ids);
+    const previous = [...points.keys()].at(-1);
+    // The first backup has only its own chunks, and resumes without reading them.
+    const previousMs = previous === undefined ? Number.POSITIVE_INFINITY : await finishedMs(store, previous);
+    for (const [tenant, ids] of needed) await this.#copyChunks(tenant, ids, this.#job.verify ? 0 : previousMs);
     for (const [tenant, ids] of needed) await writeIds(join(workDirectory, idsPath(tenant)), ids);
     const files: Point["files"] = [];
     for (const path of filesBelow(workDirectory)) {
@@ -187,6 +193,9 @@ class Backup {
     }
     // The chunks must have been held until the end.
     this.#held.lost.throwIfAborted();
+    // A node that starts takes this directory for a killed backup's.
+    if (!existsSync(new DataDirectory(workDirectory).database))
+      throw new Error(`${workDirectory}: was deleted during the backup; run it again to resume`);
     const counts = { namespaces: this.#held.files.length, chunks: this.#progress.chunks, damages: this.#corruptions };
     const point: Point = {
       format: LAYOUT_FORMAT,
@@ -198,8 +207,14 @@ class Backup {
       tenants: [...needed.keys()],
       files,
     };
+    await store.confirmLock?.();
     await store.put(pointPath(name), Buffer.from(JSON.stringify(point)));
-    const kept = await prune(store, keep);
+    await store.confirmLock?.().catch(async (error: unknown) => {
+      await removePoint(store, name);
+      throw error;
+    });
+    const kept = await prune(store, keep, name);
+    await clearMarks(store);
     return { name, ...counts, ...this.#progress, kept };
   }
 
@@ -242,13 +257,14 @@ class Backup {
     if (isMigratingFormat(dataFormat)) for (const ids of needed.values()) removeReplacedChunks(ids);
   }
 
-  async #copyChunks(tenant: string, ids: ChunkIdSet): Promise<void> {
+  async #copyChunks(tenant: string, ids: ChunkIdSet, suspectSinceMs: number): Promise<void> {
     const { store, stop, onProgress } = this.#job;
     const progress = this.#progress;
     await copyChunks({
       from: this.#chunks(tenant),
       to: { store, directory: chunksDirectory(tenant) },
       ids,
+      isSuspect: await suspectsOf(store, tenant, suspectSinceMs),
       stop: AbortSignal.any([stop, this.#held.lost]),
       onChunk: (bytes) => {
         progress.chunksDone++;
@@ -256,7 +272,11 @@ class Backup {
         progress.newBytes += bytes ?? 0;
         onProgress(progress);
       },
-      onCorruption: (line) => this.#corruption(`tenant ${tenant}: ${line}`),
+      onCorruption: (line, id) => {
+        this.#corruption(`tenant ${tenant}: ${line}`);
+        // The store may have a corrupt copy, which the next backup must not take for an intact one.
+        return markCorrupt(store, tenant, id);
+      },
     });
   }
 }

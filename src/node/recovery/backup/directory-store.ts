@@ -1,11 +1,12 @@
 /** A backup in a local or network-mounted directory. */
-import { closeSync, existsSync, mkdirSync, openSync, rmSync } from "node:fs";
+import { closeSync, existsSync, mkdirSync, openSync, rmSync, statSync } from "node:fs";
 import { mkdir, readdir, readFile, rm, stat, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { replaceFile, syncPath } from "#common/process/replace-file.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
 import { readDirectory } from "#ffi/libc/read-directory.ts";
-import type { BackupStore } from "./store.ts";
+import { listFiles } from "#node/chunks/local/list-files.ts";
+import type { BackupStore, StoredFile } from "./store.ts";
 
 /** Subdirectory for temporary files. The node also cleans up a directory of this name. */
 const TEMPORARY_DIRECTORY = "tmp";
@@ -26,6 +27,16 @@ export class DirectoryStore implements BackupStore {
     if (!existsSync(path)) return;
     for (const { name, type } of readDirectory(path))
       if (type === "unknown" ? (await stat(join(path, name))).isFile() : type === "file") yield name;
+  }
+
+  async *entries(directory: string): AsyncGenerator<StoredFile> {
+    const path = join(this.#root, directory);
+    for await (const names of existsSync(path) ? listFiles(path) : []) {
+      for (const name of names) {
+        const stats = statSync(join(path, name), { throwIfNoEntry: false });
+        if (stats?.isFile()) yield { name, bytes: stats.size, modifiedMs: stats.mtimeMs };
+      }
+    }
   }
 
   async directories(directory: string): Promise<string[]> {

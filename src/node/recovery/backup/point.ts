@@ -6,6 +6,8 @@
  *     points/<time>/tenants/<tenant>/namespaces/...
  *     points/<time>/tenants/<tenant>/chunks.ids       the sorted ids of all chunks that it needs, 32 bytes each
  *     chunks/<tenant>/<2 hex>/<64 hex>                deduplicated across points, as in the data directory
+ *     corrupt-chunks/<tenant>/<64 hex>                see suspect-chunks.ts
+ *     locks/                                          in an object store; see store-lock.ts
  */
 import { z } from "zod";
 import { CHUNK_ID_BYTES, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";

@@ -6,12 +6,14 @@ import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
 import { chunksDirectory, readIds, readPoints, removePoint } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 
-/** @returns the number of remaining backups */
-export async function prune(store: BackupStore, keep: number): Promise<number> {
+/** `own`, the new backup, stays even if a wrong clock makes it look old. @returns the number of remaining backups */
+export async function prune(store: BackupStore, keep: number, own: string): Promise<number> {
   const { points, broken } = await readPoints(store);
+  // Without the lock, an unfinished backup may be a running one.
+  await store.confirmLock?.();
   // The newest backup without corruption may have the only good copy of some data.
   const intact = [...points].findLast(([, { damages: corruptions }]) => corruptions === 0)?.[0];
-  const old = [...points.keys()].slice(0, -keep).filter((name) => name !== intact);
+  const old = [...points.keys()].slice(0, -keep).filter((name) => name !== intact && name !== own);
   for (const name of [...broken, ...old]) await removePoint(store, name);
   for (const name of old) points.delete(name);
   if (broken.length + old.length > 0) await sweep(store, points);

@@ -1,6 +1,8 @@
 /** Restores a backup into a new data directory, or only verifies it. */
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, relative } from "node:path";
+import { messageOf } from "#common/message-of.ts";
+import { keepingOwner } from "#common/process/hand-over.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { isReadableFormat, newerFormatError } from "#node/datadir/data-format.ts";
 import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
@@ -10,6 +12,7 @@ import { chunksDirectory, idsPath, type Point, pointPath, readIds, readPoints, s
 import { laterBackups, mergeRevocations, type RevocationReport, type RevocationSource } from "./revocations.ts";
 import { keepOnlyTenant, readChunksOfShard, type Selected, type Selection, select } from "./selection.ts";
 import type { BackupStore } from "./store.ts";
+import { markCorrupt } from "./suspect-chunks.ts";
 
 export interface RestoreJob {
   readonly store: BackupStore;
@@ -51,6 +54,7 @@ export async function restoreBackup(job: RestoreJob): Promise<RestoreReport> {
   if (foreign !== undefined)
     throw new Error(`${foreign.name}: belongs to cluster ${foreign.cluster}, but the backup belongs to ${point.cluster}`);
   mkdirSync(directory.path, { recursive: true, mode: 0o700 });
+  using _owner = keepingOwner(directory.path, "all");
   writeFileSync(directory.restoring, part === "" ? name : `${name}\n${part}`);
   const report = await put(job, name, point, directory);
   // Before the directory can be served.
@@ -91,6 +95,11 @@ async function put(job: RestoreJob, name: string, point: Selected, directory: Da
     corruptions++;
     onCorruption(line);
   };
+  let canMark = true;
+  const cannotMark = (error: unknown): void => {
+    if (canMark) onCorruption(`warning: corrupt chunks cannot be marked for repair (${messageOf(error)}); give the next backup --verify`);
+    canMark = false;
+  };
   using needed = new TenantChunkIds();
   const { shard } = point;
   // A backup lists the chunks of whole tenants, so a namespace's come from its shard.
@@ -115,7 +124,10 @@ async function put(job: RestoreJob, name: string, point: Selected, directory: Da
       ids,
       stop,
       onChunk,
-      onCorruption: (line) => corruption(`tenant ${tenant}: ${line}`),
+      onCorruption: async (line, id) => {
+        corruption(`tenant ${tenant}: ${line}`);
+        if (canMark) await markCorrupt(store, tenant, id).catch(cannotMark);
+      },
     });
   }
   await putFiles(store, name, { ...point, files: point.files.filter(({ path }) => path !== shard) }, target);

@@ -10,7 +10,8 @@ import { deleteRequest } from "#node/chunks/s3/s3-delete.ts";
 import { OBJECT_OR_MISSING } from "#node/chunks/s3/s3-errors.ts";
 import { listDirectories, listObjects } from "#node/chunks/s3/s3-list.ts";
 import { S3Uploads } from "#node/chunks/s3/s3-uploads.ts";
-import type { BackupStore } from "./store.ts";
+import type { BackupStore, StoredFile } from "./store.ts";
+import { StoreLock } from "./store-lock.ts";
 
 /** Each part is one request, which must finish within its timeout. */
 const PART_BYTES = 4 * MIB;
@@ -35,6 +36,8 @@ export class S3Store implements BackupStore {
     "all",
   );
 
+  #lock: StoreLock | null = null;
+
   constructor(client: S3Client, prefix: string) {
     this.#client = client;
     this.#prefix = prefix === "" ? "" : `${prefix}/`;
@@ -42,8 +45,13 @@ export class S3Store implements BackupStore {
   }
 
   async *files(directory: string): AsyncGenerator<string> {
+    for await (const { name } of this.entries(directory)) yield name;
+  }
+
+  async *entries(directory: string): AsyncGenerator<StoredFile> {
     const prefix = `${this.#prefix}${directory}/`;
-    for await (const { key } of listObjects(this.#client, prefix)) yield key.slice(prefix.length);
+    for await (const { key, bytes, modified = "" } of listObjects(this.#client, prefix))
+      yield { name: key.slice(prefix.length), bytes, modifiedMs: Date.parse(modified) };
   }
 
   async directories(directory: string): Promise<string[]> {
@@ -106,6 +114,7 @@ export class S3Store implements BackupStore {
       },
     };
     try {
+      await this.confirmLock();
       for (const name of names) await this.#client.send({ ...deleteRequest(`${this.#prefix}${directory}/${name}`), attempts });
     } finally {
       if (unsettled === 0) await withdraw();
@@ -117,10 +126,19 @@ export class S3Store implements BackupStore {
     return namesByNumber((id) => (unsafe.get(id) ?? -1) + 1);
   }
 
-  /** An object store has no locks, so the operator must avoid concurrent backups into one place. */
-  async lock(): Promise<void> {}
+  async lock(): Promise<void> {
+    const lock = new StoreLock(this);
+    await lock.acquire();
+    this.#lock = lock;
+  }
 
-  close(): void {}
+  async confirmLock(): Promise<void> {
+    await this.#lock?.confirm();
+  }
+
+  async close(): Promise<void> {
+    await this.#lock?.release();
+  }
 }
 
 function partOf(path: string, part: number): string {

@@ -1,9 +1,19 @@
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { ChunkNames } from "#node/chunks/chunk-names.ts";
+
+export interface StoredFile {
+  readonly name: string;
+  readonly bytes: number;
+  /** By the store's clock. */
+  readonly modifiedMs: number;
+}
 
 /** The storage for a backup or a restore: files by path, each written atomically. */
 export interface BackupStore {
   /** The names of a directory's files, which may be millions, and may be removed meanwhile. None if the directory does not exist. */
   files(directory: string): AsyncIterable<string>;
+  /** As files, with their sizes and times. */
+  entries(directory: string): AsyncIterable<StoredFile>;
   directories(directory: string): Promise<string[]>;
   /** Creates or replaces a file, durably. */
   put(path: string, content: Uint8Array): Promise<void>;
@@ -19,7 +29,9 @@ export interface BackupStore {
   removeChunks?(directory: string, names: readonly string[]): Promise<void>;
   /** The names under which no such removal can hit a chunk. Absent: their ids. */
   chunkNames?(): Promise<Pick<ChunkNames, "of">>;
-  /** Excludes other writers until `close`, if the store supports locks. @throws Error if it is in use */
+  /** Excludes other writers until `close`. @throws Error if it is in use */
   lock(): Promise<void>;
-  close(): void;
+  /** Rejects if the lock was lost. Absent where it lasts as long as the process. */
+  confirmLock?(): Promise<void>;
+  close(): MaybePromise<void>;
 }

@@ -1,0 +1,139 @@
+/** A backup that exits with 0 can be restored, whatever other backups do, and whatever has happened to the earlier ones. */
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { readFileSync, truncateSync, utimesSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanEnvironment } from "../support/run.ts";
+import { type BucketRequest, chunkOfKey, isDeletion, s3Error } from "../support/stores/memory-bucket.ts";
+import { SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
+import { chunkFiles, copyOf, inMount, refused, writeFiles } from "./site.ts";
+
+afterAll(cleanUp);
+
+const env = SCRIPTED_KEYS;
+/** Two stopped nodes of one CA, without a chunk in common. */
+let [monday, tuesday] = ["", ""];
+
+beforeAll(async () => {
+  const node = await TestNode.start();
+  const credentials = await node.credentials("t");
+  await inMount(node.addr, credentials, writeFiles("monday", 4));
+  await node.stop();
+  monday = copyOf(node.dataDir);
+  await node.restart();
+  await inMount(node.addr, credentials, `truncate -s 0 monday*; ${writeFiles("tuesday", 2)}`);
+  await node.stop();
+  tuesday = node.dataDir;
+});
+
+class Bucket extends ScriptedS3 {
+  backupArgs(dataDir: string, prefix = "backups"): string[] {
+    return ["backup", "--data-dir", dataDir, "--keep", "1", "--to", `s3://bucket/${prefix}`, "--s3-endpoint", this.endpoint];
+  }
+
+  backUp(dataDir: string, prefix?: string): ReturnType<typeof run> {
+    return run(KISEKI, this.backupArgs(dataDir, prefix), { env });
+  }
+
+  restore(flag: string): Promise<string> {
+    return runOk(KISEKI, ["restore", flag, "--from", "s3://bucket/backups", "--s3-endpoint", this.endpoint], { env });
+  }
+
+  /** Resolves when such a request has come, to a function that lets it and its retries continue. */
+  stall(matches: (request: BucketRequest) => boolean): Promise<() => void> {
+    const [arrived, released] = [Promise.withResolvers<() => void>(), Promise.withResolvers<void>()];
+    let key: string | undefined;
+    this.rule = (request) => {
+      if (!matches(request) || (key ?? request.keys[0]) !== request.keys[0]) return undefined;
+      [key] = request.keys;
+      arrived.resolve(released.resolve);
+      return released.promise.then(() => this.bucket.execute(request));
+    };
+    return arrived.promise;
+  }
+
+  get locks(): string[] {
+    return [...this.bucket.objects.keys()].filter((key) => key.includes("/locks/"));
+  }
+
+  /** Makes the lock look like that of another host, silent for this long. */
+  ageLock(minutes: number): void {
+    const bytes = Buffer.from(JSON.stringify({ host: "far", pidSpace: "other", pid: 1, startTicks: "1" }));
+    for (const key of this.locks) this.bucket.objects.set(key, { bytes, modified: new Date(Date.now() - minutes * 60_000) });
+  }
+}
+
+const putsChunk = ({ kind, keys }: BucketRequest): boolean => kind === "put" && chunkOfKey(keys[0]) !== undefined;
+
+test("[BACKUP-10] a second backup to a bucket, or from the same directory, is refused and leaves the first whole", async () => {
+  using s3 = new Bucket();
+  const [stalled, first] = [s3.stall(putsChunk), s3.backUp(monday)];
+  const release = await stalled;
+  s3.ageLock(5);
+  const others = await Promise.all([s3.backUp(tuesday), s3.backUp(monday, "elsewhere")]);
+  release();
+  expect(others).toMatchObject([refused("(process 1 on far)"), refused("another backup of this data directory")]);
+  expect(await first).toMatchObject({ status: 0 });
+  expect(await s3.restore("--check")).toContain("4 chunks read");
+  expect(s3.locks).toEqual([]);
+});
+
+test.each([
+  ["copies", putsChunk],
+  ["writes its manifest", ({ kind, keys }: BucketRequest) => kind === "put" && keys[0].endsWith("backup.json")],
+  ["prunes", ({ kind, keys }: BucketRequest) => kind === "put" && keys[0].includes("/notices/")],
+])("[BACKUP-10] a backup that loses its lock while it %s fails, and harms no other", async (_, matches) => {
+  using s3 = new Bucket();
+  expect(await s3.backUp(tuesday)).toMatchObject({ status: 0 });
+  const [stalled, first] = [s3.stall(matches), s3.backUp(monday)];
+  const release = await stalled;
+  s3.ageLock(11);
+  expect(await s3.backUp(tuesday)).toMatchObject({ status: 0 });
+  release();
+  expect(await first).toMatchObject(refused("another backup has taken this place"));
+  expect(await s3.restore("--list")).toMatch(/^.* 2 chunks.*\n$/);
+  expect(await s3.restore("--check")).toContain("2 chunks read");
+});
+
+test("[BACKUP-2] a killed backup to a bucket resumes at once, also with credentials that cannot delete", async () => {
+  using s3 = new Bucket();
+  const stalled = s3.stall(putsChunk);
+  const child = Bun.spawn([KISEKI, ...s3.backupArgs(monday)], { env: cleanEnvironment(env) });
+  await stalled;
+  child.kill("SIGKILL");
+  await child.exited;
+  s3.rule = (request) => (isDeletion(request) ? s3Error(403, "AccessDenied") : undefined);
+  expect(await s3.backUp(monday)).toMatchObject({ status: 0 });
+  expect(s3.locks.map((key) => s3.bucket.objects.get(key)?.bytes.length)).toEqual([0, 0]);
+  expect(await s3.restore("--check")).toContain("4 chunks read");
+});
+
+test("[BACKUP-11] a backup replaces a chunk that has changed, that a check has reported, or that --verify finds", async () => {
+  const [to, dataDir] = [tempDirectory("backups-"), copyOf(monday)];
+  const backUp = (...more: string[]) => run(KISEKI, ["backup", "--data-dir", dataDir, "--to", to, ...more]);
+  const check = () => run(KISEKI, ["restore", "--from", to, "--check"]);
+  await backUp();
+  const [chunk] = chunkFiles(join(to, "chunks"));
+  const intact = readFileSync(chunk);
+  const rot = (): void => {
+    writeFileSync(chunk, Buffer.from(intact).fill(0, 100, 200));
+    utimesSync(chunk, 1, 1);
+  };
+  const expectRepair = async (...more: string[]): Promise<void> => {
+    expect(await backUp(...more)).toMatchObject({ status: 0, stdout: expect.stringContaining("of these 1 new") });
+    expect(readFileSync(chunk)).toEqual(intact);
+  };
+  truncateSync(chunk, 5_000);
+  await expectRepair();
+  rot();
+  expect(await check()).toMatchObject(refused("fails its checksum"));
+  await expectRepair();
+  expect(chunkFiles(join(to, "corrupt-chunks"))).toEqual([]);
+  rot();
+  await expectRepair("--verify");
+
+  // Without an intact copy, every later backup fails too.
+  rot();
+  truncateSync(chunkFiles(dataDir)[0], 5_000);
+  expect([await backUp("--verify"), await backUp()]).toMatchObject([refused("1 corrupt item"), refused("1 corrupt item")]);
+});
