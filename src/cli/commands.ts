@@ -16,6 +16,7 @@ import { registerCat } from "./cat/command.ts";
 import { registerCertificate } from "./certificate/command.ts";
 import { registerClients } from "./clients/command.ts";
 import { registerCluster } from "./cluster/command.ts";
+import { registerCompact } from "./compact/command.ts";
 import { registerCsi } from "./csi/command.ts";
 import { registerDebug } from "./debug/command.ts";
 import { registerDoctor } from "./doctor/command.ts";
@@ -49,7 +50,7 @@ import { registerWarmup } from "./warmup/command.ts";
 /** In the order of `kiseki --help`. Tests find the commands under headings that end in "commands:". */
 const GROUPS = {
   "Mount commands:": [registerMount, registerUmount, registerRun, registerTrash, registerCsi],
-  "Data commands:": [registerSync, registerLs, registerCat],
+  "Data commands:": [registerSync, registerLs, registerCat, registerCompact],
   "Cache commands:": [registerStage, registerWarmup, registerCache, registerScrub, registerPolicy],
   "Storage node commands:": [registerServe, registerCluster, registerGc, registerBackup, registerMigrate],
   "Tenant and access commands:": [registerTenant, registerNamespace, registerSnapshot, registerQuota, registerCertificate],

@@ -123,6 +123,8 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
   ["kiseki info /mnt/data/file", { before: "head -c 10M /dev/urandom > /mnt/data/file; sync /mnt/data/file" }],
   ["kiseki du -h -d 1 /mnt/data", PLAIN],
   ["kiseki du --by-owner -h /mnt/data", PLAIN],
+  ["kiseki du --physical -h /mnt/data", PLAIN],
+  ["kiseki compact /mnt/data", PLAIN],
   ["kiseki quota /mnt/data", PLAIN],
   ["kiseki clients --data-addr node1:9100 --credentials acme.json", { after: UMOUNT }],
   ["kiseki mount /mnt/data --data-addr node1:9100 --tenant acme -o http=9401", { after: `${LISTENS.replace("9100", "9401")}; ${UMOUNT}` }],

@@ -83,7 +83,8 @@ async function observeMount(): Promise<void> {
   await ok(`stage --dataset /set ${CACHE}`);
   await json("stage --status", CACHE);
   await runOk("cp", ["mnt/set/file", "/dev/null"]);
-  for (const command of ["cache stats", "status", "quota", "fsck", "du"]) await json(command, "mnt");
+  for (const command of ["cache stats", "status", "quota", "fsck", "du", "compact"]) await json(command, "mnt");
+  await json("du", "mnt --physical");
   await json("info", "mnt/set/file mnt/set");
   await json("status");
   await json("debug", "mnt --out debug.tar.gz");

@@ -1,7 +1,7 @@
 /** The totals of `kiseki du --by-owner`. Only a mount can compute them, because the nodes cannot see owners. */
 import type { Stats } from "node:fs";
 import { accountNames } from "#common/config/syntax/accounts.ts";
-import { BLOCK_BYTES, type Totals } from "./totals.ts";
+import { addTo, NOTHING, type Totals } from "./totals.ts";
 
 export interface OwnerUsage extends Totals {
   readonly path: string;
@@ -15,31 +15,15 @@ export class OwnerTotals {
   readonly #users = new Map<number, Totals>();
   readonly #groups = new Map<number, Totals>();
 
-  add(stat: Stats): void {
-    for (const totals of [totalsOf(this.#users, stat.uid), totalsOf(this.#groups, stat.gid)]) {
-      if (stat.isDirectory()) {
-        totals.folders++;
-        continue;
-      }
-      totals.files++;
-      totals.bytes += stat.size;
-      totals.storedBytes += stat.blocks * BLOCK_BYTES;
-    }
+  add({ uid, gid }: Stats, totals: Totals): void {
+    addTo(this.#users.getOrInsert(uid, { ...NOTHING }), totals);
+    addTo(this.#groups.getOrInsert(gid, { ...NOTHING }), totals);
   }
 
   /** Users, then groups, each with the largest first. */
   list(path: string): OwnerUsage[] {
     return [...listOf(path, "user", this.#users), ...listOf(path, "group", this.#groups)];
   }
-}
-
-function totalsOf(byId: Map<number, Totals>, id: number): Totals {
-  let totals = byId.get(id);
-  if (totals === undefined) {
-    totals = { bytes: 0, storedBytes: 0, files: 0, folders: 0 };
-    byId.set(id, totals);
-  }
-  return totals;
 }
 
 function listOf(path: string, kind: OwnerUsage["kind"], byId: ReadonlyMap<number, Totals>): OwnerUsage[] {

@@ -10,6 +10,7 @@ export function registerDu(program: Command): void {
     .option("-h, --human", "print human-readable sizes")
     .option("-d, --depth <n>", "also list subdirectories down to this depth", "0")
     .option("--by-owner", "show the totals of each user and each group instead")
+    .option("--physical", "also show the space at the nodes, including overwritten bytes that are still stored")
     .option("--json", "print one JSON object per line of the table")
     .helpOption("--help", "display help for command")
     .addHelpText("after", "\nExample:\n  kiseki du -h -d 1 /mnt/data")

@@ -3,5 +3,6 @@ export interface DuOptions {
   readonly human?: boolean;
   readonly depth: string;
   readonly byOwner?: boolean;
+  readonly physical?: boolean;
   readonly json?: boolean;
 }

@@ -42,13 +42,15 @@ export const userCommandSchema = z.discriminatedUnion("command", [
   z.object({ command: z.literal("subdir") }),
   /** `treePath`: the same file's path as a dataset would have it. */
   z.object({ command: z.literal("info"), path, treePath: z.string() }),
+  z.object({ command: z.literal("physical-sizes"), paths: z.array(path) }),
+  z.object({ command: z.literal("compact"), path, job: z.uuid() }),
   z.object({ command: z.literal("trash-list"), path, sinceMs: z.number(), job }),
   z.object({ command: z.literal("trash-restore"), path, to: path, sinceMs: z.number(), job, proves }),
   z.object({ command: z.literal("trash-empty"), path, allUsers: z.boolean(), job, proves }),
 ]);
 export type UserCommand = z.infer<typeof userCommandSchema>;
 
-/** In entries of the trash. `total` is null while the trash is being read. */
+/** In entries of the trash, or in bytes that a compaction copies. `total` is null while the trash is being read. */
 const progressSchema = z.object({ done: z.number(), total: z.number().nullable() });
 export type CommandProgress = z.infer<typeof progressSchema>;
 
@@ -63,6 +65,16 @@ export type UserResponse = z.infer<typeof userResponseSchema>;
 
 /** `isMoved`: the subdir option's path no longer leads to the mounted directory. */
 export const subdirStateSchema = z.object({ isMoved: z.boolean() });
+
+/** The name of the errno with which one file has failed. */
+const failure = z.object({ code: z.string() });
+
+/** `isSparse`: it has chunks that are worth compacting. */
+export const physicalSizeSchema = z.object({ physicalBytes: z.number(), isSparse: z.boolean() }).or(failure);
+export type PhysicalSize = z.infer<typeof physicalSizeSchema>;
+
+export const compactedSchema = z.object({ copiedBytes: z.number(), freedBytes: z.number(), sharedBytes: z.number() }).or(failure);
+export type Compacted = z.infer<typeof compactedSchema>;
 
 export const trashListSchema = z.array(
   z.object({

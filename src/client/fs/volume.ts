@@ -23,6 +23,7 @@ import type { WriteSpace } from "./space/write-space.ts";
 import { type MountOwner, ReservedDirectories } from "./trash/reserved-directories.ts";
 import { Trash, type TrashOptions } from "./trash/trash.ts";
 import { TrashUsage } from "./trash/trash-usage.ts";
+import type { Compactor } from "./write/dead-bytes/compactor.ts";
 import type { FileWriter } from "./write/file-writer.ts";
 
 /** An open file. */
@@ -75,6 +76,7 @@ export class Volume {
   readonly lockedFiles: LockedFiles;
   /** Of the whole mount. */
   readonly space: WriteSpace;
+  readonly compactor: Compactor;
   readonly #reader: FileReader;
   readonly #prefetcher: Prefetcher;
   readonly #writer: FileWriter;
@@ -112,6 +114,7 @@ export class Volume {
     this.writes = new FileWrites(namespace, writer, log);
     this.lockedFiles = new LockedFiles(namespace, writer, hasKernelWriteback);
     this.space = writer.space;
+    this.compactor = writer.compactor;
     this.#reader = reader;
     this.#prefetcher = prefetcher;
     this.#writer = writer;

@@ -34,6 +34,8 @@ const REASONS: Readonly<Record<string, string>> = {
 /** Errors of open(2) after which the directory above is tried. */
 const PASSED_OVER: ReadonlySet<string> = new Set(["ENOENT", "ENOTDIR", "EACCES", "ELOOP", "ENAMETOOLONG"]);
 
+type Subject = Pick<LocatedPath, "path">;
+
 export class CommandChannel implements Disposable {
   readonly #subject: string;
   /** Without a final slash. */
@@ -41,7 +43,7 @@ export class CommandChannel implements Disposable {
   readonly #fd: number;
 
   /** Opens the deepest directory that the user may read and that is at or above all the paths, which need not exist. @throws CommandError */
-  constructor(first: LocatedPath, ...others: LocatedPath[]) {
+  constructor(first: Subject, ...others: Subject[]) {
     this.#subject = first.path;
     const mounts = readMounts();
     const own = mountOf(first.path, mounts);
@@ -70,7 +72,7 @@ export class CommandChannel implements Disposable {
   }
 
   /** One of the constructor's paths, in the form of a command. */
-  relative({ path }: LocatedPath): string {
+  relative({ path }: Subject): string {
     return pathBytes(path.slice(this.#directory.length).replace(/\/$/, "")).toString("latin1");
   }
 

@@ -12,7 +12,7 @@ export function requireUnmovedSubdir(mount: MountEntry, purpose = "to stage from
   const { mountpoint } = mount;
   const entry = findMount(mountpoint);
   if (entry === null || entry.subdir === "/" || entry.snapshot !== null) return;
-  using channel = new CommandChannel({ path: mountpoint, mount, treePath: "/" });
+  using channel = new CommandChannel({ path: mountpoint });
   if (!channel.send({ command: "subdir" }, subdirStateSchema).isMoved) return;
   const cause = `subdir ${printable(entry.subdir)} was renamed or deleted`;
   throw new CommandError(ExitStatus.failure, `${printable(mountpoint)}: ${cause}; ${purpose}, mount again with its new path`);

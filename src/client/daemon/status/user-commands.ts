@@ -15,6 +15,7 @@ import type { CommandHandler, SenderAccess } from "#client/fuse/ops/operation-co
 import type { MountConfig } from "#common/config/mount-config.ts";
 import { NodeError, TransportError } from "#common/protocol/errors.ts";
 import { CommandJobs, type Pause } from "./command-jobs.ts";
+import { compactFile, physicalSizes } from "./space-commands.ts";
 import { executeTrash } from "./trash-commands.ts";
 import type { FindWritable } from "./writable-entries.ts";
 
@@ -32,8 +33,11 @@ export function userCommands(filesystem: Filesystem, mount: MountView, config: M
     const { volume, number } = locate(filesystem, ino);
     const view = new UserView(volume.namespace, await volume.namespace.getDirectory(number), caller, config);
     if (command.command === "info") return { result: await info(mount, view, command) };
+    if (command.command === "physical-sizes") return { result: await physicalSizes(view, command.paths) };
     if (command.command !== "trash-list" && (config.readOnly || volume.isReadOnly)) throw new FsError("EROFS");
     return await jobs.advance(command.job, view, async (onProgress, pause) => {
+      if (command.command === "compact")
+        return await compactFile(view, volume, command.path, onProgress, byProofs(command.job, access, pause));
       const job = command.command !== "trash-list" && command.proves === true ? command.job : undefined;
       if (job !== undefined) return await executeTrash(view, volume, command, onProgress, byProofs(job, access, pause));
       if (command.command !== "trash-list" && !(await access.isOpenWritably(caller.pid, ino, { isTree: true })))

@@ -1,0 +1,4 @@
+/** The parsed options of `kiseki compact`. */
+export interface CompactOptions {
+  readonly json?: boolean;
+}

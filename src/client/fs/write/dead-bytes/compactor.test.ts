@@ -1,0 +1,164 @@
+/** Compaction concurrently with other changes, on a real node that collects garbage at once. */
+import { afterAll, afterEach, beforeAll, beforeEach, expect, spyOn, test } from "bun:test";
+import { randomBytes } from "node:crypto";
+import { readdirSync } from "node:fs";
+import { join } from "node:path";
+import { NodeError, UnsupportedError } from "#common/protocol/errors.ts";
+import { FEATURES } from "#common/protocol/features.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { Chance, SEED } from "#test/random/settings.ts";
+import { until } from "#test/support/deadline.ts";
+import { LocalMount, type LocalTenant, type OpenFile, outcomeOf } from "#test/support/mount/local-mount.ts";
+import { FallocateMode } from "../../posix/vfs.ts";
+import { surveyStored } from "./survey.ts";
+
+let node: TestNode;
+let tenant: LocalTenant;
+let a: LocalMount;
+let b: LocalMount;
+
+beforeAll(async () => {
+  node = await TestNode.start({ gcGraceMs: 100 });
+});
+afterAll(() => node.stop());
+beforeEach(async () => {
+  tenant = { node, tenant: `t-${randomBytes(4).toHex()}`, kek: randomBytes(32), cacheDir: join(node.dataDir, "cache") };
+  [a, b] = [await LocalMount.start(tenant), await LocalMount.start(tenant)];
+});
+afterEach(() => Promise.all([a.opened.close(), b.opened.close()]));
+
+const text = (bytes: number): string => randomBytes(bytes).toString("latin1");
+const compact = async ({ ino }: OpenFile) => await a.volume.compactor.compact(a.volume.namespace, await a.volume.namespace.get(ino));
+const survey = ({ ino }: OpenFile) => surveyStored(a.volume.namespace.shard, a.volume.namespace.peek(ino));
+const chunkCount = (): number =>
+  readdirSync(join(node.dataDir, "tenants", tenant.tenant, "chunks"), { recursive: true }).filter((name) => name.includes("/")).length;
+
+async function store(mount: LocalMount, file: OpenFile, content: string, at: number | "end"): Promise<void> {
+  await mount.write(file, content, at);
+  await mount.fs.fsync(mount.caller, file.ino, file.handle);
+}
+
+/** It stays open, and has too few dead bytes for the mount to start by itself. */
+async function sparseFile(size = 100 * KIB): Promise<[OpenFile, string]> {
+  const [file, content] = [await a.open("f"), text(MIB)];
+  await store(a, file, content, 0);
+  await a.fs.setattr(a.caller, file.ino, { size });
+  return [file, content.slice(0, size)];
+}
+
+function beforeNextUpload(action: () => Promise<unknown>): void {
+  const { transfer } = a.opened.client.store;
+  const spy = spyOn(transfer, "upload").mockImplementation(async (...args) => {
+    spy.mockRestore();
+    await action();
+    return await transfer.upload(...args);
+  });
+}
+
+test.each(["the same", "another"])("[COMPACT-2] a write of %s mount during the copy neither waits nor is undone", async (which) => {
+  const [file, content] = await sparseFile();
+  beforeNextUpload(async () => {
+    await (which === "another" ? b : a).put("f", "newer", 10);
+    await until(async () => (await a.volume.namespace.fetch(file.ino)).isLeased, "the writer to return its range");
+  });
+  await compact(file);
+  await until(() => chunkCount() === 1);
+  expect((await survey(file)).physicalBytes).toBeLessThan(101 * KIB);
+  for (const mount of [a, b]) expect(await mount.read("f")).toBe(`${content.slice(0, 10)}newer${content.slice(15)}`);
+});
+
+test("a copy that no record needs any more is collected", async () => {
+  const [file] = await sparseFile();
+  beforeNextUpload(() => a.fs.setattr(a.caller, file.ino, { size: 0 }));
+  await compact(file);
+  await until(() => chunkCount() === 0);
+  expect(await b.read("f")).toBe("");
+});
+
+test("[COMPACT-2] a failed copy fails no write, and leaks neither memory nor credit", async () => {
+  const [file, content] = await sparseFile();
+  await a.write(file, "more", "end");
+  beforeNextUpload(() => Promise.reject(new NodeError("no_space")));
+  expect(await outcomeOf(compact(file))).toBe("ENOSPC");
+  expect(await a.fsync("f")).toBe("ok");
+  await until(() => a.opened.client.arena.pinnedCount === 0);
+  expect(a.volume.space.bytes).toBe(0);
+  expect(await b.read("f")).toBe(`${content}more`);
+});
+
+test("[COMPACT-2] a dirty mapped page is stored after the chunk of its base was collected", async () => {
+  const [file, content] = await sparseFile();
+  const page = text(4 * KIB);
+  await a.fs.write({ ...a.caller, isWriteback: true }, file.ino, file.handle, 0, Buffer.from(page, "latin1"), false);
+  await compact(file);
+  await until(() => chunkCount() === 1);
+  const pin = spyOn(a.opened.client.store, "pin");
+  expect(await a.fsync("f")).toBe("ok");
+  expect(pin).not.toHaveBeenCalled();
+  expect(await b.read("f")).toBe(page + content.slice(page.length));
+});
+
+test("[COMPACT-2] buffered writes survive a crash after a compaction", async () => {
+  const [file, content] = await sparseFile();
+  await a.write(file, "newer", 0);
+  await compact(file);
+  a = await a.restart();
+  expect(await a.fsync("f")).toBe("ok");
+  expect(await b.read("f")).toBe(`newer${content.slice(5)}`);
+});
+
+test("with a node that cannot count references, every chunk is treated as shared", async () => {
+  const call = a.opened.client.node.call.bind(a.opened.client.node);
+  spyOn(a.opened.client.node, "call").mockImplementation((op, ...rest) =>
+    op === "chunkReferences" ? Promise.reject(new UnsupportedError("the node", FEATURES["chunk-references"])) : call(op, ...rest),
+  );
+  const [file] = await sparseFile(400 * KIB);
+  expect(await compact(file)).toMatchObject({ copiedBytes: 0, freedBytes: 0 });
+});
+
+test("[COMPACT-1] files that are written once or appended to, also by two mounts, are not examined", async () => {
+  await a.put("once", text(5 * MIB));
+  for (let i = 0; i < 40; i++) {
+    const mount = i % 2 === 0 ? a : b;
+    await mount.put("log", text(20 * KIB), "end");
+    await mount.put("strided", text(20 * KIB), i * 20 * KIB);
+    expect(await mount.volume.compactor.finish()).toBe(false);
+  }
+});
+
+test("[COMPACT-1] a file that two mounts overwrite is left alone until they have closed it", async () => {
+  const writers = [[a, await a.open("f"), 0] as const, [b, await b.open("f"), 32 * MIB] as const];
+  const calls = writers.map(([mount]) => spyOn(mount.opened.client.node, "call"));
+  for (let i = 0; i < 12; i++) {
+    for (const [mount, file, start] of writers) await mount.write(file, text(500 * KIB), start + i * KIB);
+    for (const [mount, { ino, handle }] of writers) await mount.fs.fsync(mount.caller, ino, handle);
+  }
+  expect(calls.flatMap(({ mock }) => mock.calls.map(([op]) => op)).filter((op) => op === "range" || op === "chunkReferences")).toEqual([]);
+  expect(await outcomeOf(compact(writers[0][1]))).toBe("EBUSY");
+  for (const [mount, file] of writers) await mount.close(file);
+  await until(async () => (await survey(writers[0][1])).physicalBytes < 2 * MIB);
+});
+
+test("[COMPACT-1, COMPACT-2] random changes of an open file match a model, and its space stays bounded", async () => {
+  const [chance, file, model] = [new Chance(SEED), await a.open("f"), randomBytes(2 * MIB)];
+  await store(a, file, model.toString("latin1"), 0);
+  for (let i = 0; i < 300; i++) {
+    const length = 1 + chance.below(chance.pick([100, 40 * KIB, 900 * KIB]));
+    const at = chance.below(model.length - length);
+    if (chance.below(8) === 0) {
+      model.fill(0, at, at + length);
+      await a.fs.fallocate(a.caller, file.ino, file.handle, FallocateMode.PUNCH_HOLE | FallocateMode.KEEP_SIZE, at, length);
+    } else {
+      randomBytes(length).copy(model, at);
+      await a.write(file, model.toString("latin1", at, at + length), at);
+      if (chance.below(2) === 0) await a.fs.flush(a.caller, file.ino, file.handle, "");
+    }
+    if (i % 50 === 49) expect((await b.read("f")) === model.toString("latin1"), `content after change ${i}`).toBe(true);
+  }
+  await until(() => survey(file).then(({ physicalBytes, liveBytes }) => physicalBytes <= 2.25 * liveBytes + 5 * MIB));
+  await a.close(file);
+  await until(() => survey(file).then(({ physicalBytes, liveBytes }) => physicalBytes <= 2 * liveBytes + 256 * KIB));
+  await until(async () => chunkCount() === (await survey(file)).chunks.size, "all other chunks to be collected");
+  expect((await b.read("f")) === model.toString("latin1")).toBe(true);
+});
