@@ -3,14 +3,11 @@ import { resolve } from "node:path";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { CHUNK_PARTS } from "#common/protocol/limits.ts";
 import type { GcReport } from "#common/protocol/messages.ts";
-import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { gcDataDirectory } from "#node/maintenance/gc-offline.ts";
 import { NO_CHUNKS, sumReports } from "#node/maintenance/gc-report.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import type { GcOptions } from "./options.ts";
-
-const PING_INTERVAL_MS = 5_000;
 
 /** @throws CommandError, TransportError, NodeError */
 export async function gcCommand(options: GcOptions): Promise<void> {
@@ -35,17 +32,9 @@ export async function gcCommand(options: GcOptions): Promise<void> {
     throw new CommandError(ExitStatus.usage, "give --data-dir DIR of a stopped node, or --data-addr HOST:PORT of a running one");
   await withNode({ ...options, dataAddr }, async (client, tenant) => {
     let all = NO_CHUNKS;
-    for (let part = 0; part < CHUNK_PARTS; part++) all = sumReports(all, await sweepPart(client, part, dryRun));
+    for (let part = 0; part < CHUNK_PARTS; part++) all = sumReports(all, (await client.call("gc", { part, dryRun })).response);
     print(tenant, all, options);
   });
-}
-
-/** A part of a large store takes hours. So the request has no timeout, and fails only when a ping does. */
-async function sweepPart(client: NodeClient, part: number, dryRun: boolean): Promise<GcReport> {
-  const silence = Promise.withResolvers<never>();
-  const timer = setInterval(() => client.call("ping", {}).catch(silence.reject), PING_INTERVAL_MS);
-  const sweep = client.call("gc", { part, dryRun }, { timeoutMs: Number.POSITIVE_INFINITY });
-  return (await Promise.race([sweep, silence.promise]).finally(() => clearInterval(timer))).response;
 }
 
 function failed(error: unknown): never {

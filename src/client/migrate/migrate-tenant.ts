@@ -14,7 +14,7 @@ import { inodePrefix, KEY_KIND_ORPHAN } from "#common/protocol/model/record-keys
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { InodePass } from "./convert-inodes.ts";
 import { convertNames } from "./convert-names.ts";
-import { ALL_CHUNKS_TIMEOUT_MS, ConflictError, MigrationSession } from "./migration-session.ts";
+import { ConflictError, MigrationSession } from "./migration-session.ts";
 import { type MigrationContext, NamespaceRecords } from "./namespace-records.ts";
 
 /** A conflict has a one-time cause (see ConflictError), so more of them mean a faulty node. */
@@ -48,7 +48,7 @@ export async function migrateTenant(job: MigrationJob): Promise<MigrationProgres
   using ring = KeyRing.open(job.kek, (await session.call("keyList", {})).response.keys);
   const { names } = (await session.call("namespaceList", {})).response;
   const unchanged = { bytes: undefined, inodes: undefined, namespaces: undefined };
-  const { used } = (await session.call("tenantLimit", unchanged, { timeoutMs: ALL_CHUNKS_TIMEOUT_MS })).response;
+  const { used } = (await session.call("tenantLimit", unchanged)).response;
   const totals = { namespaces: names.length, inodesTotal: used.inodes, bytesTotal: used.bytes };
   const progress: MigrationProgress = { ...totals, inodes: 0, names: 0, bytesPassed: 0, chunks: 0, bytes: 0 };
   for (const name of names) {

@@ -12,8 +12,6 @@ const PAUSE_MS = 500;
 const BEGIN_TIMEOUT_MS = 5_000;
 /** Covers a restart of the node. */
 const REQUEST_TIMEOUT_MS = 60_000;
-/** For a request that makes the node look at every chunk file of the tenant. */
-export const ALL_CHUNKS_TIMEOUT_MS = 3_600_000;
 
 /** A record changed after it was read: the last commit of a killed `kiseki migrate` arrived late, or the node deleted an orphan. */
 export class ConflictError extends Error {}
@@ -81,12 +79,12 @@ export class MigrationSession {
   /** Has the node find and release the chunks of an earlier run's last batch, if there may be any. An empty list asks for that. */
   async releaseLeftovers(onPaused: () => void): Promise<void> {
     if (!this.mayHaveLeftovers) return;
-    await this.#release([], onPaused, { timeoutMs: ALL_CHUNKS_TIMEOUT_MS });
+    await this.#release([], onPaused);
     this.mayHaveLeftovers = false;
   }
 
-  async #release(chunks: Uint8Array[], onPaused: () => void, options: CallOptions = {}): Promise<void> {
-    while ((await this.call("migrate", { step: "release", chunks }, options)).response.state === "paused") {
+  async #release(chunks: Uint8Array[], onPaused: () => void): Promise<void> {
+    while ((await this.call("migrate", { step: "release", chunks })).response.state === "paused") {
       onPaused();
       await Bun.sleep(PAUSE_MS);
     }

@@ -485,3 +485,18 @@ test("a connection that breaks the protocol is closed with a reason, and harms n
   await client.call("ping", {});
   expect(node.closedBecause.length).toBe(20);
 });
+
+test("a request whose work grows with the data outlasts its timeout, until the node stops responding", async () => {
+  const copy = Promise.withResolvers<Reply<OpName>>();
+  const node = await startNode((op) => (op === "ping" ? { response: {} } : op === "replicaCopy" ? copy.promise : undefined));
+  node.leaseMs = 1_500;
+  const client = clientOf(node, { requestTimeoutMs: 3_000 });
+  await client.connect();
+  const copied = client.call("replicaCopy", { tenant: "t", ns: "n", offset: 0, length: 1 });
+  const swept = failure(client.call("gc", { part: 0, dryRun: true }));
+  expect(await failure(client.call("keyList", {}))).toMatchObject({ kind: "timeout" });
+  copy.resolve({ response: { seq: 7, totalBytes: 0 } });
+  expect((await copied).response.seq).toBe(7);
+  node.response = () => undefined;
+  expect(await swept).toMatchObject({ kind: "timeout" });
+});

@@ -18,6 +18,7 @@ import { isSnapshotRead } from "#common/protocol/model/snapshots.ts";
 import { CAPABILITIES, type Capabilities } from "#common/protocol/negotiation.ts";
 import { requestedInode, responseProblem } from "#common/protocol/response-checks.ts";
 import type { TlsIdentity } from "../transport.ts";
+import { LONG_REQUESTS } from "./long-requests.ts";
 import type { CallOptions, CallResult, ClientRequestOp, NodeClientOptions, RequestWait } from "./node-client-options.ts";
 import { NodeConnector } from "./node-connector.ts";
 import type { NodeLink } from "./node-link.ts";
@@ -375,10 +376,20 @@ export class NodeClient {
       pending.stalled ??= "overdue";
       return;
     }
+    if (this.#isWorkedOn(pending)) {
+      pending.deadlineMs = this.#lastResponseAtMs + pending.timeoutMs;
+      return;
+    }
     const state = this.#connector.link === null ? "; not connected" : "";
     const waitedMs = Math.round(Math.min(pending.timeoutMs, performance.now() - (pending.deadlineMs - pending.timeoutMs)));
     this.times.of(pending.op).ended(waitedMs, "timeout");
     this.#giveUp(pending, new TransportError("timeout", `${pending.op}: no response within ${waitedMs} ms${state}`));
+  }
+
+  /** Whether a long request is with a node that still responds. An application's call keeps the mount's own timeout. */
+  #isWorkedOn({ id, op, usesMountTimeout, sentAtMs, timeoutMs }: Pending): boolean {
+    if (!LONG_REQUESTS.has(op) || usesMountTimeout === true || this.#requests.sentWith(id) === undefined) return false;
+    return this.#lastResponseAtMs > Math.max(sentAtMs, performance.now() - timeoutMs);
   }
 
   // Receiving

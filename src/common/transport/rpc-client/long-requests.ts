@@ -1,0 +1,24 @@
+/**
+ * Requests whose work on the node grows with the data. No total time suits them, so their timeout counts from the node's last response,
+ * pings included. The node fails a step of that work which makes no progress, such as a request to its store.
+ */
+import type { OpName } from "#common/protocol/messages.ts";
+
+export const LONG_REQUESTS: ReadonlySet<OpName> = new Set<OpName>([
+  // They copy, search or delete whole databases.
+  "replicaCopy",
+  "namespaceDelete",
+  "namespaceRetire",
+  "namespaceRevive",
+  // They flush every mount, or commit once for each snapshot.
+  "snapshotCreate",
+  "snapshotExpire",
+  // It deletes the metadata backup.
+  "keyShred",
+  // They list the chunk store; the last three if an earlier release has recorded no sizes.
+  "gc",
+  "migrate",
+  "tenantLimit",
+  "namespaceLimit",
+  "statfs",
+]);
