@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, jest, test } from "bun:test";
-import { withTimeout } from "./timeout.ts";
+import { withStallTimeout, withTimeout } from "./timeout.ts";
 
 beforeEach(() => void jest.useFakeTimers());
 afterEach(() => void jest.useRealTimers());
@@ -19,4 +19,20 @@ test("late work gives the fallback, and its failure is then ignored", async () =
   jest.advanceTimersByTime(100);
   expect((await results).map(({ value, reason }) => reason?.message ?? value)).toEqual([undefined, 2, "late"]);
   work.reject(new Error("unhandled, it would fail this test"));
+});
+
+test("work may take any time while it makes progress", async () => {
+  let done = 0;
+  const result = withStallTimeout(
+    new Promise(() => {}),
+    100,
+    () => done,
+    () => done,
+  );
+  for (let period = 0; period < 6; period++) {
+    done = Math.min(5, done + 1);
+    jest.advanceTimersByTime(100);
+    await new Promise((resolve) => setImmediate(resolve));
+  }
+  expect(await result).toBe(5);
 });

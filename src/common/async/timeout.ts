@@ -13,3 +13,14 @@ export async function withTimeout(work: Promise<unknown>, ms: number, whenLate?:
     clearTimeout(timer);
   }
 }
+
+/** As withTimeout, but the time starts again whenever `progress` has changed within it. */
+export async function withStallTimeout<T>(work: Promise<T>, ms: number, progress: () => number, whenStalled: () => T): Promise<T> {
+  const before = progress();
+  const ended = await withTimeout(
+    work.then((result) => ({ result })),
+    ms,
+  );
+  if (ended !== undefined) return ended.result;
+  return progress() === before ? whenStalled() : await withStallTimeout(work, ms, progress, whenStalled);
+}

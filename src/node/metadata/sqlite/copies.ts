@@ -2,13 +2,21 @@
  * Consistent copies of a shard that stays in use. copyTo() checkpoints and writes a new database file. freeze() suspends checkpoints,
  * so that a backup process can copy the files itself.
  */
+import { statSync } from "node:fs";
+import { Serial } from "#common/async/serial.ts";
+import { withStallTimeout } from "#common/async/timeout.ts";
 import type { ShardWal } from "../checkpoint/wal.ts";
 import { toNodeError } from "../tables/errors.ts";
 import type { ShardTransaction } from "./transaction.ts";
 
+/** A copy fails if its file is not written for this long. A clone of a large file shows no progress until it is complete. */
+const STALL_MS = 300_000;
+
 export class ShardCopies {
   readonly #transaction: ShardTransaction;
   readonly #wal: ShardWal;
+  /** A copy's checkpoint would change the file under the one that is running. */
+  readonly #copies = new Serial();
   readonly #commitBlocker: () => Promise<void> | null;
 
   /** `commitBlocker` returns null if the transaction may be committed now, or else a promise after which to call it again. */
@@ -19,13 +27,20 @@ export class ShardCopies {
   }
 
   /** Copies the current database into a new file. @returns the sequence number of its last delta @throws NodeError */
-  async copyTo(path: string): Promise<number> {
+  copyTo(path: string): Promise<number> {
+    return this.#copies.run(() => this.#copyTo(path));
+  }
+
+  async #copyTo(path: string): Promise<number> {
     for (let wait = this.#commitBlocker(); wait !== null; wait = this.#commitBlocker()) await wait;
     try {
       this.#transaction.checkReadable();
       this.#transaction.commitAndCheckpoint();
       const seq = this.#transaction.committedSeq;
-      await this.#wal.copyTo(path);
+      const writtenMs = (): number => statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? 0;
+      await withStallTimeout(this.#wal.copyTo(path), STALL_MS, writtenMs, () => {
+        throw new Error("the copy of the database makes no progress; check the node's disk");
+      });
       return seq;
     } catch (error) {
       throw toNodeError(error);
