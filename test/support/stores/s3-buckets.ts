@@ -37,7 +37,7 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
         expect(await request().then(() => "done", String)).toContain("there is no such bucket");
     });
 
-    test("replacing an object in a versioned bucket leaves one version", async () => {
+    test("replacing an object in a versioned bucket leaves one version, and erasing it none", async () => {
       const client = await createBucket(server(), "versioned.with.dots");
       const body = Buffer.from(VERSIONING);
       await client.send({ method: "PUT", key: "", query: { versioning: "" }, body });
@@ -51,6 +51,10 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
           .match(/<Version>/g),
       ).toHaveLength(1);
       expect(Buffer.from((await objects.get(NAME, 0, 7))?.bytes ?? []).toString()).toBe("content");
+      await objects.put(NAME, Buffer.from("repeated"), NO_TRAILER);
+      for (let i = 0; i < 2; i++) await objects.erase(NAME);
+      const left = await client.send({ method: "GET", key: "", query: { versions: "" } });
+      expect(Buffer.from(left.bytes).toString()).not.toMatch(/<Version>|<DeleteMarker>/);
     });
 
     test("one request deletes several objects, and a versioned bucket keeps their versions", async () => {

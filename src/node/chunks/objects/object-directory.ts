@@ -63,6 +63,8 @@ export interface ObjectDirectory {
   hasExclusiveCreate(): Promise<boolean>;
   /** As put, and deletes the version that it replaces. Absent where a store has no versions. */
   replace?(name: string, body: Uint8Array): Promise<void>;
+  /** As delete, and leaves no version of an object that this directory has written or looked up. Absent like `replace`. */
+  erase?(name: string): Promise<void>;
   /** `length` bytes from `offset`, fewer at the end; null where there is no such object. */
   get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null>;
   stat(name: string): Promise<ObjectInfo | null>;

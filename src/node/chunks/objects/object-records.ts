@@ -34,7 +34,7 @@ export function objectRecords(place: ObjectPlace, storeName: string, requirePres
       await objects.create(name, content, new Uint8Array(0));
     },
     names: (prefix) => place.names(RECORDS, prefix),
-    delete: (name) => objects.delete(name),
+    delete: (name) => objects.erase?.(name) ?? objects.delete(name),
     wasUsedUnclaimed: async () => (await place.mark())?.includes(`"${MARK_WITH_CLAIMS}"`) === false,
   };
 }

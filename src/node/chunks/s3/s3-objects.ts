@@ -33,6 +33,8 @@ export class S3Objects implements ObjectDirectory {
   /** Ends with a slash. */
   readonly #prefix: string;
   readonly #uploads: S3Uploads;
+  /** A response has named a version. Other buckets are spared the lookups of `erase`. */
+  #hasVersions = false;
   #batchRefusedMs = Number.NEGATIVE_INFINITY;
 
   /** `uploads`: shared by the tenants of a store, so that it is probed once. */
@@ -79,6 +81,7 @@ export class S3Objects implements ObjectDirectory {
     whole.set(body);
     whole.set(trailer, body.length);
     const response = await this.#uploads.put({ ...options, key: this.#key(name), body: whole }, crc);
+    this.#hasVersions ||= versionOf(response.headers) !== null;
     // An attempt that was given up may still read it, and so may one that the store has refused before its end.
     if (!response.isRepeated && response.status < 300) giveBuffer(whole);
     return response;
@@ -146,14 +149,16 @@ export class S3Objects implements ObjectDirectory {
   }
 
   /** Instead of HEAD, whose 404 has no body to tell a missing object from a missing bucket. */
-  #firstByte(name: string): Promise<S3Response> {
-    return this.#client.send({
+  async #firstByte(name: string): Promise<S3Response> {
+    const response = await this.#client.send({
       method: "GET",
       key: this.#key(name),
       headers: { range: "bytes=0-0" },
       expected: [416],
       ...OBJECT_OR_MISSING,
     });
+    this.#hasVersions ||= versionOf(response.headers) !== null;
+    return response;
   }
 
   #ownTime(text: string | null | undefined): number {
@@ -164,6 +169,20 @@ export class S3Objects implements ObjectDirectory {
 
   async delete(name: string, attempts?: DeletionAttempts): Promise<void> {
     await this.#client.send({ ...deleteRequest(this.#key(name)), attempts });
+  }
+
+  /** A repeated upload leaves several versions, and deleting one uncovers the next. */
+  async erase(name: string): Promise<void> {
+    for (let tried: string | null = null; this.#hasVersions; ) {
+      const { status, headers } = await this.#firstByte(name);
+      if (status === 404) return;
+      const version = versionOf(headers);
+      if (version === null || version === tried) break;
+      tried = version;
+      // Object Lock or the bucket's policy may forbid it. The object must still disappear.
+      await this.#client.send(deleteRequest(this.#key(name), version)).catch(() => undefined);
+    }
+    await this.delete(name);
   }
 
   async deleteBatch(names: readonly string[], attempts: DeletionAttempts): Promise<BatchDeletion> {
