@@ -331,6 +331,7 @@ export class StorageNode implements NodeServices {
   /** After a renewal of the node's certificate. */
   async useIdentity(tls: TlsIdentity): Promise<void> {
     this.#trustedCa = tls.ca;
+    this.member.peers.useIdentity(tls);
     this.#children?.useIdentity(tls);
     await this.#listener.relisten(tls);
   }

@@ -6,6 +6,7 @@ import type {
   ClusterInitOptions,
   ClusterOptions,
   ClusterRecoverOptions,
+  ClusterRemoveOptions,
   ClusterStatusOptions,
   ClusterUpgradeOptions,
 } from "./options.ts";
@@ -102,9 +103,10 @@ Example:
       await clusterUpgrade(options);
     });
   withFile(cluster.command("remove"))
-    .description("Remove a stopped node from the cluster.")
+    .description("Remove a stopped node from the cluster. Running nodes must have copies of its tenants.")
     .argument("<node>")
-    .action(async (node: string, options: ClusterOptions) => {
+    .option("--force", "remove it even if it may have the last copy of a tenant")
+    .action(async (node: string, options: ClusterRemoveOptions) => {
       const { clusterRemove } = await import("./manage.ts");
       await clusterRemove(node, options);
     });

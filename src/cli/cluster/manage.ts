@@ -4,15 +4,20 @@ import { pollUntil } from "#common/async/poll.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { EtcdClient } from "#node/cluster/etcd/client.ts";
 import { endOfPrefix } from "#node/cluster/etcd/messages.ts";
-import { Key } from "#node/cluster/layout/key-layout.ts";
+import { below, Key } from "#node/cluster/layout/key-layout.ts";
+import { tenantsDependingOn } from "#node/cluster/state/holdings.ts";
+import { readKeys } from "#node/cluster/state/read-keys.ts";
 import { etcdState, nodeState, reportCluster, serversState, storeState } from "#node/cluster/status/report.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { columns } from "../shared/output/columns.ts";
-import type { ClusterOptions, ClusterStatusOptions } from "./options.ts";
+import type { ClusterOptions, ClusterRemoveOptions, ClusterStatusOptions } from "./options.ts";
 import { withEtcd } from "./with-etcd.ts";
 
+/** A drain fails after this long without progress. */
 const DRAIN_TIMEOUT_MS = 30_000;
 const DRAIN_POLL_MS = 50;
+/** Tenants that an error names. */
+const NAMED_MAX = 5;
 
 export async function clusterStatus(options: ClusterStatusOptions): Promise<void> {
   const file = fileOf(options);
@@ -57,6 +62,21 @@ async function isRunning(etcd: EtcdClient, prefix: string, node: string): Promis
   return (await etcd.get(prefix + Key.node(node))) !== null;
 }
 
+/** Waits while tenants move, or their next owners fetch copies. @returns how many tenants still have no other owner @throws GrpcError */
+async function untilDrained(etcd: EtcdClient, prefix: string, node: string): Promise<number> {
+  let [fewest, stalledMs, polledMs] = [Number.POSITIVE_INFINITY, 0, performance.now()];
+  const outcome = async (): Promise<number | null> => {
+    const { state } = await readKeys(etcd, prefix, [Key.tenant.below(), Key.owner.below(), Key.copying.below()]);
+    const waiting = [...state.below(Key.tenant.below())].filter(([tenant]) => (state.text(Key.owner(tenant)) ?? node) === node).length;
+    // A copy only stops the clock, because it may fail again and again.
+    if (state.below(Key.copying.below()).every(([, copy]) => copy === "")) stalledMs += performance.now() - polledMs;
+    polledMs = performance.now();
+    if (waiting < fewest) [fewest, stalledMs] = [waiting, 0];
+    return waiting === 0 || stalledMs > DRAIN_TIMEOUT_MS ? waiting : null;
+  };
+  return (await pollUntil(outcome, { everyMs: DRAIN_POLL_MS })) ?? fewest;
+}
+
 export async function clusterDrain(node: string, options: ClusterOptions): Promise<void> {
   await withEtcd(options, async (etcd, prefix) => {
     await requireMember(etcd, prefix, node);
@@ -72,36 +92,48 @@ export async function clusterDrain(node: string, options: ClusterOptions): Promi
         `node ${node} cannot be drained: no other node is available for its tenants; start one first`,
       );
     await etcd.txn([], [{ put: prefix + Key.drain(node), value: "" }]);
-    let waiting = 0;
-    const isDrained = async (): Promise<boolean> => {
-      const owned = (await etcd.list(prefix + Key.owner.below())).values.filter(({ value }) => Buffer.from(value).toString() === node);
-      const tenants = (await etcd.list(prefix + Key.tenant.below())).values.length;
-      const served = (await etcd.list(prefix + Key.owner.below())).values.length;
-      waiting = tenants - served + owned.length;
-      return owned.length === 0 && served === tenants;
-    };
-    if (!(await pollUntil(isDrained, { everyMs: DRAIN_POLL_MS, timeoutMs: DRAIN_TIMEOUT_MS })))
-      throw new CommandError(ExitStatus.failure, `${waiting} tenants have no new owner yet; see: kiseki cluster status`);
+    const waiting = await untilDrained(etcd, prefix, node);
+    if (waiting > 0)
+      throw new CommandError(
+        ExitStatus.failure,
+        `${waiting} tenants have no new owner yet; leave node ${node} running, and see: kiseki cluster status`,
+      );
     process.stdout.write(`kiseki: node ${node} is drained and can be stopped; it rejoins the cluster when it restarts\n`);
   });
 }
 
-export async function clusterRemove(node: string, options: ClusterOptions): Promise<void> {
+/** Names the tenants of which the node may have the last copy; null if there is none. @throws GrpcError */
+async function lastCopiesOn(etcd: EtcdClient, prefix: string, node: string): Promise<string | null> {
+  // base/ before has/: both rise during writes, and the other order would make a complete node look outdated.
+  const kinds = [Key.ns, Key.base, Key.keys, Key.has, Key.corrupt, Key.shredded, Key.node];
+  const { state } = await readKeys(
+    etcd,
+    prefix,
+    kinds.map((kind) => kind.below()),
+  );
+  const tenants = tenantsDependingOn(state, node);
+  if (tenants.length === 0) return null;
+  const more = tenants.length > NAMED_MAX ? ` and ${tenants.length - NAMED_MAX} more` : "";
+  return `tenant ${tenants.slice(0, NAMED_MAX).join(", ")}${more}`;
+}
+
+export async function clusterRemove(node: string, options: ClusterRemoveOptions): Promise<void> {
   await withEtcd(options, async (etcd, prefix) => {
     await requireMember(etcd, prefix, node);
-    if (await isRunning(etcd, prefix, node))
-      throw new CommandError(ExitStatus.failure, `node ${node} is running; run kiseki cluster drain ${node} and stop it first`);
-    const has = prefix + Key.has.below(node);
-    await etcd.txn(
-      [],
-      [
-        { remove: prefix + Key.member(node) },
-        { remove: prefix + Key.release(node) },
-        { remove: prefix + Key.drain(node) },
-        { remove: prefix + Key.folder(node) },
-        { remove: has, end: endOfPrefix(has) },
-      ],
-    );
-    process.stdout.write(`kiseki: node ${node} was removed from the cluster; its data directory can be deleted\n`);
+    const running = new CommandError(ExitStatus.failure, `node ${node} is running; run kiseki cluster drain ${node} and stop it first`);
+    if (await isRunning(etcd, prefix, node)) throw running;
+    const last = await lastCopiesOn(etcd, prefix, node);
+    if (last !== null && options.force !== true)
+      throw new CommandError(
+        ExitStatus.failure,
+        `node ${node} cannot be removed: no running node has a complete copy of ${last}; start node ${node} and wait until kiseki cluster status succeeds, or give --force if its disk is lost`,
+      );
+    const changes = [
+      ...[Key.member, Key.release, Key.drain, Key.folder, Key.problem, Key.room].map((key) => ({ remove: key(node) })),
+      ...[Key.has.below(node), Key.corrupt.below(node)].map((start) => ({ remove: start, end: endOfPrefix(start) })),
+    ].map((change) => below(prefix, change));
+    if (!(await etcd.txn([{ key: prefix + Key.node(node), modRevision: 0 }], changes)).succeeded) throw running;
+    const advice = last === null ? "its data directory can be deleted" : `keep its data directory, which may have the last copy of ${last}`;
+    process.stdout.write(`kiseki: node ${node} was removed from the cluster; ${advice}\n`);
   });
 }

@@ -38,6 +38,10 @@ export interface ClusterStatusOptions extends ClusterOptions {
   readonly json?: boolean;
 }
 
+export interface ClusterRemoveOptions extends ClusterOptions {
+  readonly force?: boolean;
+}
+
 export interface ClusterUpgradeOptions extends ClusterOptions {
   readonly dryRun?: boolean;
 }

@@ -49,11 +49,14 @@ import { ClusterTenants } from "./namespaces/cluster-tenants.ts";
 import { ClusterKeys } from "./replication/cluster-keys.ts";
 import { ClusterPeers } from "./replication/cluster-peers.ts";
 import { Copies, type CopiesHost } from "./replication/copies.ts";
+import { freeBytesIn, removeLeftCopies } from "./replication/copy-files.ts";
 import { CorruptCopies } from "./replication/corrupt-copies.ts";
 import { LogReader } from "./replication/log-reader.ts";
+import { LogRetention } from "./replication/log-retention.ts";
 import { fetchKeys } from "./replication/peers.ts";
 import { ShardLogs } from "./replication/shard-logs.ts";
 import { SharedFiles } from "./replication/shared-files.ts";
+import { SurplusCopies } from "./replication/surplus-copies.ts";
 import { ClusterState } from "./state/cluster-state.ts";
 import { raiseForSnapshots, type SnapshotFeature } from "./state/format-upgrade.ts";
 import { LiveNodes } from "./state/live-nodes.ts";
@@ -63,9 +66,10 @@ import type { EtcdWitness } from "./witness/etcd-witness.ts";
 
 /** The kinds of keys whose changes chunk servers must learn of. */
 const TENANT_FACT_KINDS: ReadonlySet<string | undefined> = new Set([Key.ns, Key.kept, Key.renamed, Key.shredded].map(({ kind }) => kind));
+/** With less free space, a node could not take writes for long. */
+const OWNER_FREE_MIN_BYTES = 8 * 1024 * 1024;
 
 export interface ClusterHost extends TenantHost, CopiesHost {
-  follow(tenant: string, namespace: string): Promise<void>;
   /** Forgets the applied delta ids of a session that has ended. */
   forgetSession(tenant: string, namespace: string, session: Uint8Array): Promise<void>;
   /** Copies the namespace's database into a new file. @returns the sequence number of its last delta */
@@ -181,11 +185,13 @@ export class ClusterMember implements Member {
     const replica = { ...base, host, logs: this.logs, keys: this.keys, findings: this.findings };
     this.peers = new ClusterPeers({ ...replica, cluster: file.cluster });
     this.#corrupt = new CorruptCopies(replica);
-    this.#copies = new Copies({ ...replica, corrupt: this.#corrupt, identity: () => this.peers.identity });
+    const surplus = new SurplusCopies(replica);
+    this.#copies = new Copies({ ...replica, surplus, corrupt: this.#corrupt, identity: () => this.peers.identity });
 
     this.ownership = new Ownership({
       ...replica,
       isReady: (tenant) => this.#started && this.logs.isComplete(tenant) && this.keys.isComplete(tenant),
+      isPoorChoice: (tenant) => this.#isPoorChoice(tenant),
       shouldYield: (tenant) => this.#corrupt.shouldYield(tenant),
     });
     const owner = { ...replica, ownership: this.ownership };
@@ -200,6 +206,9 @@ export class ClusterMember implements Member {
       nodes: this.nodes,
       presence: this.#presence,
       copies: this.#copies,
+      surplus,
+      retention: new LogRetention(base),
+      monitor: this.monitor,
       corrupt: this.#corrupt,
       considerAll: () => this.#considerAll(),
     });
@@ -215,7 +224,7 @@ export class ClusterMember implements Member {
   }
 
   get problems(): string[] {
-    return [...this.grants.problems, this.#files.problem].filter((problem) => problem !== null);
+    return [...this.grants.problems, this.#files.problem, this.#copies.problem].filter((problem) => problem !== null);
   }
 
   get displaced(): AbortSignal {
@@ -227,6 +236,7 @@ export class ClusterMember implements Member {
     const directory = new DataDirectory(this.#options.directory);
     if (!existsSync(directory.member) && directory.tenantNames().length > 0)
       await waitForEtcd(() => this.#requireOwnDirectory(), logger, stop);
+    removeLeftCopies(directory.path);
     adoptCluster(directory.pki, file);
     writeFileSync(directory.member, node);
     const identity = await ensureCluster(directory.pki, hostname());
@@ -242,7 +252,7 @@ export class ClusterMember implements Member {
 
   async start(tls: TlsIdentity, address: string, fabrics: () => readonly string[], stop?: AbortSignal): Promise<void> {
     const { file, logger } = this.#options;
-    this.peers.start(tls);
+    this.peers.useIdentity(tls);
     this.#presence.advertise(address, fabrics);
     const step = (work: () => Promise<void>): Promise<void> => waitForEtcd(work, logger, stop);
     await step(() => this.#etcdQuota.observe(requireEtcdFormat(this.#etcd, prefixOf(file))));
@@ -281,7 +291,7 @@ export class ClusterMember implements Member {
 
   #changed(event: KeyEvent, before: string | null): void {
     const [kind, name = ""] = event.key.split("/");
-    if (kind === Key.member.kind) this.#placement.membersChanged();
+    if (kind === Key.member.kind || kind === Key.drain.kind) this.#placement.membersChanged();
     this.logs.changed(event, before);
     if (event.key.startsWith(MIRROR_PREFIX)) this.grants.changed(event.key);
     if (kind === Key.file.kind) this.#files.changed(event.key.slice(Key.file.below().length));
@@ -290,7 +300,7 @@ export class ClusterMember implements Member {
     if (kind === Key.owner.kind) this.ownership.changed(name);
     this.nodes.changed(kind);
     if (!this.#started) return;
-    if (kind === Key.drain.kind && name === this.#options.node && !event.deleted) void this.ownership.handOverAll();
+    if (kind === Key.drain.kind && !event.deleted) this.#considerAll();
     if (kind === Key.tenant.kind && !event.deleted) this.#consider(name);
     if (kind === Key.keys.kind || kind === Key.keymark.kind || kind === Key.shredded.kind) this.keys.changed(name);
   }
@@ -304,6 +314,13 @@ export class ClusterMember implements Member {
     this.logs.consider(tenant);
     this.ownership.consider(tenant);
     this.ownership.yieldIfCorrupt(tenant);
+    this.ownership.leaveIfDrained(tenant);
+  }
+
+  #isPoorChoice(tenant: string): boolean {
+    const { node, directory } = this.#options;
+    const isFit = this.#placement.replicasOf(tenant).includes(node) && freeBytesIn(directory) >= OWNER_FREE_MIN_BYTES;
+    return isFit ? this.#corrupt.shouldYield(tenant) : this.#corrupt.hasIntactReplica(tenant);
   }
 
   /** Other nodes may own this node's tenants by now. */

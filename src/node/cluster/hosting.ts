@@ -1,5 +1,6 @@
 /** Connects the cluster to the storage node: opens and closes tenants on failover, and applies the log on replicas. */
 
+import { statSync } from "node:fs";
 import type { Sessions } from "#node/coherence/sessions/sessions.ts";
 import { DEFAULT_NAMESPACE } from "#node/metadata/engine.ts";
 import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
@@ -77,6 +78,11 @@ export class Hosting implements ClusterHost {
 
   async adopt(tenant: string, namespace: string, path: string): Promise<void> {
     await this.#parts.engine.adopt(tenant, namespace, path);
+  }
+
+  bytesOf(tenant: string, namespace: string): number {
+    const file = this.#parts.engine.fileOf(tenant, namespace);
+    return [file, `${file}-wal`].reduce((sum, path) => sum + (statSync(path, { throwIfNoEntry: false })?.size ?? 0), 0);
   }
 
   announceMembers(): void {

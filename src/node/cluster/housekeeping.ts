@@ -4,14 +4,15 @@ import type { Logger } from "#common/log.ts";
 import type { EtcdClient } from "./etcd/client.ts";
 import { EtcdCompactor } from "./layout/etcd-compactor.ts";
 import type { EtcdWriter } from "./layout/etcd-writer.ts";
-import { Key } from "./layout/key-layout.ts";
-import type { Ownership } from "./membership/ownership.ts";
 import type { Presence } from "./membership/presence.ts";
 import type { Copies } from "./replication/copies.ts";
 import type { CorruptCopies } from "./replication/corrupt-copies.ts";
+import type { LogRetention } from "./replication/log-retention.ts";
 import type { ShardLogs } from "./replication/shard-logs.ts";
+import type { SurplusCopies } from "./replication/surplus-copies.ts";
 import type { ClusterState } from "./state/cluster-state.ts";
 import type { LiveNodes } from "./state/live-nodes.ts";
+import type { ClusterMonitor } from "./status/monitor.ts";
 
 const INTERVAL_MS = 2_000;
 /** etcd takes 128 operations in a transaction by default. */
@@ -23,11 +24,12 @@ export interface HousekeepingOptions {
   readonly state: ClusterState;
   readonly nodes: LiveNodes;
   readonly presence: Presence;
-  readonly ownership: Ownership;
+  readonly monitor: ClusterMonitor;
   readonly logs: ShardLogs;
   readonly copies: Copies;
   readonly corrupt: CorruptCopies;
-  readonly replicasOf: (tenant: string) => string[];
+  readonly surplus: SurplusCopies;
+  readonly retention: LogRetention;
   /** Lets each part act on each tenant's current state. */
   readonly considerAll: () => void;
   readonly logger: Logger;
@@ -71,20 +73,16 @@ export class Housekeeping {
   }
 
   async #round(): Promise<void> {
-    const { etcd, writer, state, nodes, presence, ownership, logs, copies, corrupt, replicasOf, considerAll } = this.#options;
+    const { etcd, writer, state, nodes, presence, monitor, logs, copies, corrupt, surplus, retention, considerAll } = this.#options;
     considerAll();
     presence.publishServers();
     // Not awaited: a copy can take minutes, and the log must be truncated meanwhile.
-    void copies.fetch();
-    const reports = presence.isJoined ? [...logs.reports(), ...corrupt.reports(), ...presence.fabricReports()] : [];
+    if (presence.isJoined) void copies.fetch();
+    const reports = presence.isJoined ? [...logs.reports(), ...copies.reports(), ...corrupt.reports(), ...presence.fabricReports()] : [];
     for (const batch of batchesOf(reports, REPORTS_AT_ONCE)) await writer.write(batch);
-    for (const tenant of ownership.tenants) {
-      const replicas = replicasOf(tenant);
-      const living = replicas.filter((node) => state.text(Key.node(node)) !== null);
-      logs.cut(tenant, replicas, living);
-    }
-    await copies.drop();
+    logs.truncate((owned) => retention.plan(owned, monitor.etcdQuotaBytes));
     await etcd.findLeader();
     await this.#compactor.tick(state.revision, nodes.isFirst);
+    if (presence.isJoined) await surplus.sweep();
   }
 }

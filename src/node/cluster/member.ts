@@ -107,6 +107,8 @@ export interface TenantRoute {
 export interface Peers extends Pick<PeerLinks, "call"> {
   /** Returns a handler if the connection is from another node; otherwise null. */
   accept(connection: Connection, version: string): PeerConnection | null;
+  /** New connections present this certificate. */
+  useIdentity(tls: TlsIdentity): void;
   /** Call before the member starts. */
   serveChunks(host: ChunkHost): void;
 }
@@ -121,6 +123,8 @@ export interface ChunkHost extends ChunkPeerServices {
 export interface Routing {
   /** True while this node is certain to be the tenant's owner. */
   serves(tenant: string): boolean;
+  /** The tenant is about to be handed over, so no deletion of its chunks should begin. */
+  isLeaving(tenant: string): boolean;
   /** Resolves when etcd has all of the tenant's local changes, or ownership is lost; null if there is nothing to wait for. */
   settled(tenant: string): Promise<void> | null;
   /**

@@ -44,7 +44,7 @@ export interface DisposalOptions {
 
 export interface DisposalParts {
   readonly tenants: ReadonlyMap<string, Tenant>;
-  readonly routing: Pick<Routing, "serves" | "settled">;
+  readonly routing: Pick<Routing, "serves" | "isLeaving" | "settled">;
   readonly permit: DeletionPermit;
   /** A backup runs, or the node is stopping. */
   readonly isSuspended: () => boolean;
@@ -112,7 +112,7 @@ export class Disposal {
 
   /** Why the chunk is kept whatever its age; null if there is no reason. */
   #judgeUse(tenant: Tenant, id: Uint8Array, dryRun: boolean): Outcome | null {
-    if (!this.serves(tenant) || tenant.isUnmigrated) return "held";
+    if (!this.serves(tenant) || this.#parts.routing.isLeaving(tenant.name) || tenant.isUnmigrated) return "held";
     // Before the holds: a commit ends its hold without queueing the chunk again.
     if (tenant.isPinned(id)) return "recent";
     if (tenant.holds.isHeld(id)) return "held";

@@ -140,10 +140,8 @@ export class Safeguards implements DeletionPermit {
       if (error === null || error instanceof GrpcError || error instanceof NodeError) return;
       this.#options.logger.warn({ err: error }, message);
     };
-    const record = async (): Promise<void> => {
-      await this.#record();
-      await this.witness?.report(problems());
-    };
+    // A node with a full disk cannot record, and must still say so.
+    const record = (): Promise<void> => this.#record().finally(() => (stop.aborted ? undefined : this.witness?.report(problems())));
     repeat(POSITION_INTERVAL_MS, stop, record, logFailure("the metadata's position cannot be recorded; retrying"));
     repeat(CLAIM_INTERVAL_MS, stop, () => this.#keepClaim(), logFailure("the chunk store's claim cannot be updated; retrying"));
   }

@@ -33,6 +33,8 @@ const UNMARK_RETRY_MS = 5_000;
 export interface FenceLedger {
   /** The tenant has another owner, or the node has stopped. All changes fail. */
   isClosed(): boolean;
+  /** Asks an orderly change of owner to wait until the batch has removed its marks and its notice. */
+  keepOpenFor?(batch: Promise<void>): void;
   numberOf(id: string): number;
   marks(): Promise<{ readonly ids: readonly string[]; readonly revision: number }>;
   mark(ids: readonly string[]): Promise<number>;
@@ -117,9 +119,14 @@ export class DeletionFence implements ChunkNames {
   async beginDeletion(all: readonly string[]): Promise<EndDeletion> {
     const ids = all.filter((id) => this.#marks.get(id)?.isLasting !== true);
     if (ids.length === 0) return () => undefined;
-    const withdraw = await this.#notices.post(ids.map((id) => this.of(id)));
+    const batch = Promise.withResolvers<void>();
+    this.#ledger.keepOpenFor?.(batch.promise);
+    const withdraw = await this.#notices.post(ids.map((id) => this.of(id))).catch((error: unknown) => {
+      batch.resolve();
+      throw error;
+    });
     const marks = await this.#mark(ids).catch((error: unknown) => {
-      void withdraw();
+      batch.resolve(withdraw());
       throw error;
     });
     return async (unsettled) => {
@@ -128,10 +135,11 @@ export class DeletionFence implements ChunkNames {
       const release = async (lateMs: number): Promise<void> => {
         if (!(await this.#release(groups.get(lateMs) ?? []))) return this.#later(UNMARK_RETRY_MS, () => release(lateMs));
         groups.delete(lateMs);
-        if (groups.size === 0 && !marks.some(({ isLasting }) => isLasting)) void withdraw();
+        if (groups.size === 0 && !marks.some(({ isLasting }) => isLasting)) batch.resolve(withdraw());
       };
       for (const lateMs of groups.keys()) if (lateMs > 0 && lateMs < ANY_TIME_MS) this.#later(lateMs, () => release(lateMs));
       if (groups.has(0)) await release(0);
+      batch.resolve();
     };
   }
 

@@ -26,7 +26,7 @@ interface EtcdLedgerParts {
 
 interface EtcdLedgersParts extends Pick<EtcdLedgerParts, "etcd" | "prefix"> {
   readonly state: ClusterState;
-  readonly ownership: Pick<Ownership, "logOf">;
+  readonly ownership: Pick<Ownership, "logOf" | "deleting">;
 }
 
 export function etcdLedgers({ etcd, prefix, state, ownership }: EtcdLedgersParts): FenceLedgers {
@@ -35,7 +35,10 @@ export function etcdLedgers({ etcd, prefix, state, ownership }: EtcdLedgersParts
       return state.revision;
     },
     renamedChunks: (tenant) => new Map([...state.below(Key.renamed.below(tenant))].map(([id, number]) => [id, Number(number)])),
-    ledgerOf: (tenant) => etcdLedger({ etcd, prefix, state, tenant, log: ownership.logOf(tenant) }),
+    ledgerOf: (tenant) => ({
+      ...etcdLedger({ etcd, prefix, state, tenant, log: ownership.logOf(tenant) }),
+      keepOpenFor: (batch) => ownership.deleting(tenant, batch),
+    }),
   };
 }
 

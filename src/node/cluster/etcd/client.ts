@@ -94,7 +94,7 @@ export class EtcdClient {
   readonly #authenticating = new Map<GrpcChannel, Promise<string>>();
   /** etcd's revision at the last keep-alive. */
   #committed = 0;
-  readonly #quotas = new Map<string, { bytes: number | null; untilMs: number }>();
+  readonly #quotas = new Map<string, { bytes: number; untilMs: number }>();
 
   constructor(settings: EtcdSettings) {
     this.#settings = settings;
@@ -331,7 +331,7 @@ export class EtcdClient {
     if (cached !== undefined && performance.now() < cached.untilMs) return cached.bytes;
     const found = Number(/^etcd_server_quota_backend_bytes (\S+)\n/m.exec(await etcdNetwork.readMetrics(url, this.#settings.tls))?.[1]);
     const bytes = found > 0 ? found : null;
-    this.#quotas.set(url, { bytes, untilMs: performance.now() + QUOTA_CACHE_MS });
+    if (bytes !== null) this.#quotas.set(url, { bytes, untilMs: performance.now() + QUOTA_CACHE_MS });
     return bytes;
   }
 

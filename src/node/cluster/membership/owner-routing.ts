@@ -29,6 +29,10 @@ export class OwnerRouting implements Routing {
     return this.#options.ownership.serving(tenant) !== null;
   }
 
+  isLeaving(tenant: string): boolean {
+    return this.#options.ownership.isLeaving(tenant);
+  }
+
   settled(tenant: string): Promise<void> | null {
     return this.#options.ownership.serving(tenant)?.barrier() ?? null;
   }

@@ -1,7 +1,7 @@
 /**
  * Ownership and failover of tenants. The owner is the node that has put owner/<tenant> under its lease. If the key is absent, the tenant's
- * replicas compete for it in rank order. A node that sees its own key reads the rest of the tenant's log, from which all others are now
- * fenced, and starts serving.
+ * replicas compete for it in rank order, and after them any other node that is complete, such as a former replica. A node that sees its
+ * own key reads the rest of the tenant's log, from which all others are now fenced, and starts serving.
  *
  * This node's view of etcd can be arbitrarily stale, so serving never depends on it. A key disappears only when its lease ends or its owner
  * deletes it. To prevent split brain, a node serves under a key only while that key's own lease is valid, and never after it has sent the
@@ -18,6 +18,7 @@ import { Key } from "../layout/key-layout.ts";
 import type { ShardLogs } from "../replication/shard-logs.ts";
 import { TenantLog } from "../replication/tenant-log.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
+import { canOwn } from "../state/holdings.ts";
 import { ranked } from "../state/placement.ts";
 import type { NodeLease } from "./node-lease.ts";
 
@@ -26,13 +27,15 @@ const RANK_DELAY_MS = 100;
 /** After a failed failover, a node abstains for this long. As the first choice it would otherwise always win again. */
 const GAVE_UP_MS = 5_000;
 
-/** A node with a corrupt copy leaves the first claim to intact replicas for this long. They may be unable to serve. */
+/** A node that is a poor choice leaves the first claim to intact replicas for this long. They may be unable to serve. */
 const YIELD_MS = 5_000;
 /** It hands a tenant over at most this often, because each attempt pauses the clients. */
 const YIELD_INTERVAL_MS = 60_000;
 
 /** Timeout for pending writes during a handover. etcd may be at its quota. */
 const HAND_OVER_MS = 5_000;
+/** Timeout for the chunk deletions in flight before a handover. The tenant is served meanwhile. */
+const DELETIONS_MS = 10_000;
 
 /** Implemented by the storage node. */
 export interface TenantHost {
@@ -55,6 +58,8 @@ export interface OwnershipOptions {
   readonly isReady: (tenant: string) => boolean;
   /** Whether this node's metadata of the tenant is corrupt, and another replica's is not. */
   readonly shouldYield: (tenant: string) => boolean;
+  /** Whether an intact replica would be a better owner than this node. */
+  readonly isPoorChoice: (tenant: string) => boolean;
   readonly replicasOf: (tenant: string) => string[];
   readonly logger: Logger;
 }
@@ -70,6 +75,10 @@ interface Owned extends Claim {
   readonly log: TenantLog;
   /** The host has opened the tenant. */
   serving: boolean;
+  /** Batches of chunk deletions in flight. Those that a handover interrupts stay marked for ever. */
+  readonly deletions: Set<Promise<void>>;
+  /** The handover, once it has begun. */
+  leaving: Promise<void> | null;
 }
 
 export class Ownership {
@@ -111,6 +120,16 @@ export class Ownership {
     return this.#owned.get(tenant)?.log ?? null;
   }
 
+  isLeaving(tenant: string): boolean {
+    return (this.#owned.get(tenant)?.leaving ?? null) !== null;
+  }
+
+  /** A handover of the tenant waits for this batch, which must not reject. */
+  deleting(tenant: string, batch: Promise<void>): void {
+    const deletions = this.#owned.get(tenant)?.deletions.add(batch);
+    void batch.then(() => deletions?.delete(batch));
+  }
+
   /** null: the key is absent, another node's, or under a lease that may have ended. */
   #claimOf(tenant: string): Claim | null {
     const { state, lease } = this.#options;
@@ -137,8 +156,8 @@ export class Ownership {
       tenant,
       replicasOf(tenant).filter((replica) => state.text(Key.node(replica)) !== null),
     );
-    const rank = choices.indexOf(node);
-    if (rank < 0 || this.#trying.has(tenant) || state.text(Key.owner(tenant)) !== null) return;
+    const rank = choices.includes(node) ? choices.indexOf(node) : choices.length;
+    if (state.text(Key.node(node)) === null || this.#trying.has(tenant) || state.text(Key.owner(tenant)) !== null) return;
     this.#trying.add(tenant);
     setTimeout(() => {
       this.#trying.delete(tenant);
@@ -148,7 +167,7 @@ export class Ownership {
 
   /** @throws GrpcError */
   async claim(tenant: string): Promise<void> {
-    const { etcd, prefix, node, state, lease, isReady, replicasOf } = this.#options;
+    const { etcd, prefix, node, state, lease, isReady } = this.#options;
     if (
       this.#stopped ||
       this.#claiming.has(tenant) ||
@@ -156,7 +175,6 @@ export class Ownership {
       state.text(Key.drain(node)) !== null ||
       state.text(Key.owner(tenant)) !== null ||
       performance.now() < (this.#left.get(tenant) ?? 0) ||
-      !replicasOf(tenant).includes(node) ||
       !isReady(tenant) ||
       this.#isYielding(tenant)
     )
@@ -171,7 +189,7 @@ export class Ownership {
   }
 
   #isYielding(tenant: string): boolean {
-    if (!this.#options.shouldYield(tenant)) return false;
+    if (!this.#options.isPoorChoice(tenant)) return false;
     const sinceMs = this.#yieldingSince.get(tenant) ?? performance.now();
     this.#yieldingSince.set(tenant, sinceMs);
     return performance.now() - sinceMs < YIELD_MS;
@@ -181,11 +199,24 @@ export class Ownership {
   yieldIfCorrupt(tenant: string): void {
     const { shouldYield, etcdQuota, logger } = this.#options;
     const isRecent = performance.now() - (this.#yieldedAt.get(tenant) ?? Number.NEGATIVE_INFINITY) < YIELD_INTERVAL_MS;
+    const owned = this.#owned.get(tenant);
     // A full etcd would refuse the next owner's claim.
-    if (this.serving(tenant) === null || isRecent || etcdQuota.isFull || !shouldYield(tenant)) return;
+    if (owned === undefined || this.serving(tenant) === null || isRecent || etcdQuota.isFull || !shouldYield(tenant)) return;
     this.#yieldedAt.set(tenant, performance.now());
     logger.info({ tenant }, "this node's metadata of the tenant is corrupt: it hands the tenant to an intact replica");
+    owned.serving = false;
     void this.#handOver(tenant);
+  }
+
+  /** If this node is drained, it hands the tenant over as soon as a replica can serve it. */
+  leaveIfDrained(tenant: string): void {
+    if (this.#owned.has(tenant) && this.#mustLeave(tenant)) void this.#handOver(tenant);
+  }
+
+  #mustLeave(tenant: string): boolean {
+    const { node, state, logs, replicasOf } = this.#options;
+    if (state.text(Key.drain(node)) === null) return false;
+    return replicasOf(tenant).some((replica) => canOwn(state, replica, tenant, logs.namespaces(tenant)));
   }
 
   #enqueue(tenant: string, work: () => Promise<void>): void {
@@ -200,7 +231,7 @@ export class Ownership {
   }
 
   async #take(tenant: string, claim: Claim): Promise<void> {
-    const { etcd, prefix, node, state, lease, logs, host, etcdQuota, logger, isReady } = this.#options;
+    const { etcd, prefix, state, lease, logs, host, etcdQuota, logger, isReady } = this.#options;
     const { epoch, leaseId } = claim;
     const isObsolete = (): boolean => this.#owned.has(tenant) || this.#claimOf(tenant)?.epoch !== epoch;
     if (isObsolete()) return;
@@ -212,7 +243,7 @@ export class Ownership {
     if (isObsolete()) return;
     const isReleased = epoch <= (this.#released.get(tenant) ?? 0);
     // If the log was truncated meanwhile, this node first needs a copy from another.
-    if (isReleased || this.#stopped || state.text(Key.drain(node)) !== null || !isReady(tenant)) {
+    if (isReleased || this.#stopped || this.#mustLeave(tenant) || !isReady(tenant)) {
       await this.#release(tenant, epoch);
       return;
     }
@@ -232,7 +263,7 @@ export class Ownership {
       },
       etcdQuota,
     });
-    const owned = { ...claim, log, serving: false };
+    const owned: Owned = { ...claim, log, serving: false, deletions: new Set(), leaving: null };
     this.#owned.set(tenant, owned);
     this.#served.set(tenant, epoch);
     logs.own(tenant, log);
@@ -284,10 +315,16 @@ export class Ownership {
     await etcd.txn([{ key, modRevision: epoch }], [{ remove: key }]).catch(() => undefined);
   }
 
-  /** Hands a tenant over, after its pending writes. */
+  /** Hands a tenant over, after its pending deletions and writes. */
   async #handOver(tenant: string): Promise<void> {
     const owned = this.#owned.get(tenant);
     if (owned === undefined) return;
+    owned.leaving ??= this.#leave(tenant, owned);
+    await owned.leaving;
+  }
+
+  async #leave(tenant: string, owned: Owned): Promise<void> {
+    if (owned.deletions.size > 0) await withTimeout(Promise.all(owned.deletions), owned.serving ? DELETIONS_MS : HAND_OVER_MS);
     owned.serving = false;
     await withTimeout(owned.log.barrier() ?? Promise.resolve(), HAND_OVER_MS);
     this.lose(tenant);
@@ -295,12 +332,8 @@ export class Ownership {
     await this.#changes.get(tenant);
   }
 
-  async handOverAll(): Promise<void> {
-    await Promise.all(this.tenants.map((tenant) => this.#handOver(tenant)));
-  }
-
   async stop(): Promise<void> {
     this.#stopped = true;
-    await this.handOverAll();
+    await Promise.all(this.tenants.map((tenant) => this.#handOver(tenant)));
   }
 }

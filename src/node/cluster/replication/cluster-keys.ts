@@ -2,6 +2,7 @@
  * Replicates the tenants' wrapped data keys. They never enter etcd, which keeps old revisions. etcd has only their number (keys/<tenant>), and
  * nodes fetch missing keys from each other. A key is valid once a quorum of the tenant's replicas has it. Shredding completes when every
  * live replica has destroyed the keys; an absent one finds shredded/<tenant> before it serves.
+ * keyquorum/<tenant> records how many keys have reached a quorum, so that they stay valid while new replicas lack them.
  *
  * A node that failed before it recorded a new key in etcd has an invalid key, whose number may have been reused. keymark/<tenant>
  * identifies the valid keys. It is updated only by compare-and-swap, so each value extends the previous one.
@@ -95,8 +96,14 @@ export class ClusterKeys {
     return counts.sort((a, b) => b - a)[Math.floor(replicas.length / 2)] ?? 0;
   }
 
+  #recordedSpread(tenant: string): number {
+    return Number(this.#options.state.text(Key.keyquorum(tenant)) ?? 0);
+  }
+
   keys(tenant: string): WrappedKey[] {
-    return this.#options.database.keys(tenant).slice(0, this.#spread(tenant));
+    return this.#options.database
+      .keys(tenant)
+      .slice(0, Math.max(this.#spread(tenant), Math.min(this.#count(tenant), this.#recordedSpread(tenant))));
   }
 
   /** All keys on this node, for other nodes. */
@@ -143,7 +150,7 @@ export class ClusterKeys {
   /** Reconciles this node's keys with etcd, after a change of keys/<tenant> or shredded/<tenant> or a possible failure. */
   changed(tenant: string): void {
     if (this.#stopped) return;
-    const { state, database, shredHere, node, logger } = this.#options;
+    const { state, database, shredHere, node, write, logger } = this.#options;
     const has = state.text(Key.hasKeys(node, tenant));
     if (state.text(`${SHREDDED}/${tenant}`) !== null) {
       try {
@@ -157,6 +164,9 @@ export class ClusterKeys {
     else {
       const count = this.#count(tenant);
       if (count > 0 && has !== String(count)) this.#publish(tenant, String(count)).catch(() => undefined);
+      // Only a node with all keys knows that they are the valid ones.
+      if (count > this.#recordedSpread(tenant) && this.#spread(tenant) >= count)
+        write([{ put: Key.keyquorum(tenant), value: String(count) }]).catch(() => undefined);
     }
   }
 
@@ -171,7 +181,12 @@ export class ClusterKeys {
         if (this.#stopped) return;
         // Keys that were shredded meanwhile must not be restored.
         if (database.isShredded(tenant)) break;
-        if (this.#fits(tenant, keys)) database.setKeys(tenant, keys.slice(0, this.#total(tenant)));
+        try {
+          if (this.#fits(tenant, keys)) database.setKeys(tenant, keys.slice(0, this.#total(tenant)));
+        } catch (error) {
+          if (!isLogged) logger.warn({ tenant, err: error }, "cannot store the tenant's data keys on this node; retrying");
+          isLogged = true;
+        }
       }
       if (this.isComplete(tenant)) break;
       if (!isLogged)

@@ -1,4 +1,5 @@
 /** This node's connections to other nodes (peer-links.ts), and theirs to it (peer-connection.ts). */
+import { KeyedSerial } from "#common/async/serial.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { Connection, TlsIdentity } from "#common/transport/transport.ts";
 import type { ChunkHost, Peers } from "../member.ts";
@@ -16,6 +17,7 @@ export interface ClusterPeersOptions extends Pick<PeerServices, "cluster" | "dir
 export class ClusterPeers implements Peers {
   readonly #options: ClusterPeersOptions;
   readonly #links = new PeerLinks(() => this.identity);
+  readonly #copyQueue = new KeyedSerial();
   #tls: TlsIdentity | null = null;
   #chunkHost: ChunkHost | null = null;
   #stopped = false;
@@ -26,7 +28,7 @@ export class ClusterPeers implements Peers {
     this.#options = options;
   }
 
-  start(tls: TlsIdentity): void {
+  useIdentity(tls: TlsIdentity): void {
     this.#tls = tls;
   }
 
@@ -52,6 +54,7 @@ export class ClusterPeers implements Peers {
       version,
       instance: keys.instance,
       directory,
+      copyQueue: this.#copyQueue,
       chunks: () => (this.#stopped ? null : this.#chunkHost),
       keys: (tenant) => keys.keysHere(tenant),
       copy: async (tenant, namespace, path) => {

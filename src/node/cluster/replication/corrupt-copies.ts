@@ -5,8 +5,9 @@
  */
 import type { Findings } from "#node/monitoring/health/findings.ts";
 import type { Change, KeyEvent } from "../etcd/messages.ts";
-import { Key, parseHas } from "../layout/key-layout.ts";
+import { Key } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
+import { canOwnIntact } from "../state/holdings.ts";
 import type { ShardLogs } from "./shard-logs.ts";
 
 export interface CorruptCopiesOptions {
@@ -48,11 +49,6 @@ export class CorruptCopies {
     ];
   }
 
-  /** Of another node's copy. */
-  isCorrupt(node: string, tenant: string, namespace: string): boolean {
-    return this.#options.state.text(Key.corrupt(node, tenant, namespace)) !== null;
-  }
-
   /** Whether this node has a corrupt copy, and another could serve the tenant without one. */
   shouldYield(tenant: string): boolean {
     return this.#options.findings.shards.some((shard) => shard.tenant === tenant) && this.hasIntactReplica(tenant);
@@ -61,12 +57,7 @@ export class CorruptCopies {
   /** Whether a node other than this one and `except` can become the owner, and has no copy that is known to be corrupt. */
   hasIntactReplica(tenant: string, except = ""): boolean {
     const { node: self, state, logs, replicasOf } = this.#options;
-    const number = (key: string): number => Number(state.text(key) ?? 0);
-    const isComplete = (node: string, of: string): boolean =>
-      parseHas(state.text(Key.has.below(node) + of), state.text(Key.ns.below() + of) ?? "") >= number(Key.base.below() + of);
-    return replicasOf(tenant)
-      .filter((node) => node !== self && node !== except && state.text(Key.node(node)) !== null && state.text(Key.drain(node)) === null)
-      .filter((node) => number(Key.hasKeys(node, tenant)) >= number(Key.keys(tenant)))
-      .some((node) => logs.namespaces(tenant).every((ns) => isComplete(node, `${tenant}/${ns}`) && !this.isCorrupt(node, tenant, ns)));
+    const namespaces = logs.namespaces(tenant);
+    return replicasOf(tenant).some((node) => node !== self && node !== except && canOwnIntact(state, node, tenant, namespaces));
   }
 }

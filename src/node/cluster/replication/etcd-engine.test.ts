@@ -193,7 +193,7 @@ test("the next owner's entry with the same number does not hide that this node's
     onLost: () => lost.resolve(),
     etcdQuota,
   });
-  const log = new ShardLog("t", "n", newMark());
+  const log = new ShardLog("t", "n", newMark(), () => undefined);
   log.own(owner);
   const entries = new EntryWriter(log.mark);
   entries.add({ session: new Uint8Array(16), delta: makeDelta(1), seq: 5, previousSeq: 4, syncedSeq: 4, timeMs: 1 });
@@ -260,7 +260,7 @@ test("a node that starts a new lease releases all keys of the previous one", asy
 });
 
 test("a large delta is read back from etcd, where its parts are sorted by key", () => {
-  const log = new ShardLog("t", "n", newMark());
+  const log = new ShardLog("t", "n", newMark(), () => undefined);
   const entries = new EntryWriter(log.mark);
   const value = crypto.getRandomValues(new Uint8Array(60 * 1024));
   const puts = Array.from({ length: 13 }, (_, i) => ({ key: new Uint8Array(9).fill(i), link: 0, chunks: [], value }));

@@ -1,11 +1,12 @@
 /** Serves a connection from another cluster node: wrapped keys, which etcd must not hold, copies of databases, and questions about chunks. */
-import { closeSync, openSync, readSync, rmSync } from "node:fs";
-import { join } from "node:path";
+import { type FileHandle, open, rm } from "node:fs/promises";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import type { KeyedSerial } from "#common/async/serial.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { LEASE_MS } from "#common/protocol/limits.ts";
 import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import type { ClientOpName, FrameHandler, FrameSession, Reply } from "#common/transport/rpc-server/frame-server.ts";
+import { newCopyPath } from "./copy-files.ts";
 
 /** The handlers of protocol/model/chunk-peers.ts. */
 export interface ChunkPeerServices {
@@ -22,6 +23,8 @@ export interface PeerServices {
   readonly instance: Uint8Array;
   /** For copies that are being fetched. */
   readonly directory: string;
+  /** Shared by all connections: requests for one namespace wait here, where those of closed connections can be skipped. */
+  readonly copyQueue: KeyedSerial;
   keys(tenant: string): { epoch: number; wrapped: Uint8Array }[];
   /** Copies a namespace's database into a new file. @returns the sequence number of its last delta */
   copy(tenant: string, namespace: string, path: string): Promise<number>;
@@ -31,7 +34,7 @@ export interface PeerServices {
 
 interface Copy {
   readonly of: string;
-  readonly fd: number;
+  readonly file: FileHandle;
   readonly seq: number;
   readonly totalBytes: number;
 }
@@ -98,31 +101,32 @@ export class PeerConnection implements FrameHandler {
     if (offset === 0) {
       this.#end();
       this.#release ??= this.#services.hold(() => this.#frames?.close("the disk is full: chunks are deleted"));
-      this.#copy = await this.#make(tenant, ns, of);
+      this.#copy = await this.#services.copyQueue.run(of, () => this.#make(tenant, ns, of));
       // onClose has already run, so nothing else would close the copy.
       if (this.#closed) this.#end();
     }
     const copy = this.#copy;
     if (copy?.of !== of) throw new NodeError("bad_request", "a copy must be fetched from offset 0");
     const part = Buffer.allocUnsafe(Math.max(0, Math.min(length, copy.totalBytes - offset)));
-    const read = readSync(copy.fd, part, 0, part.length, offset);
-    return { response: { seq: copy.seq, totalBytes: copy.totalBytes }, body: [part.subarray(0, read)] };
+    const { bytesRead } = await copy.file.read(part, 0, part.length, offset);
+    return { response: { seq: copy.seq, totalBytes: copy.totalBytes }, body: [part.subarray(0, bytesRead)] };
   }
 
   async #make(tenant: string, ns: string, of: string): Promise<Copy> {
-    const path = join(this.#services.directory, `copy-${crypto.randomUUID()}`);
+    if (this.#closed) throw new NodeError("io", "the connection has ended");
+    const path = newCopyPath(this.#services.directory, "copy");
     try {
       const seq = await this.#services.copy(tenant, ns, path);
-      const fd = openSync(path, "r");
-      return { of, fd, seq, totalBytes: Bun.file(path).size };
+      return { of, seq, totalBytes: Bun.file(path).size, file: await open(path, "r") };
     } finally {
       // It lasts as long as its descriptor.
-      rmSync(path, { force: true });
+      await rm(path, { force: true });
     }
   }
 
   #end(): void {
-    if (this.#copy !== null) closeSync(this.#copy.fd);
+    // Freeing a large file takes seconds.
+    this.#copy?.file.close().catch(() => undefined);
     this.#copy = null;
   }
 

@@ -1,13 +1,22 @@
 /** Fetches wrapped data keys and whole namespaces from other cluster nodes, over TLS. */
-import { closeSync, fsyncSync, openSync, writeSync } from "node:fs";
+import { open } from "node:fs/promises";
+import { issueNode } from "#common/pki/certificates.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import { COPY_PART_MAX_BYTES, SESSION_ID_BYTES } from "#common/protocol/limits.ts";
-import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { type CallResult, NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import { VERSION } from "#common/version.ts";
+import type { ClusterFile } from "../cluster-file.ts";
 
 const CONNECT_TIMEOUT_MS = 2_000;
-/** The first part of a copy arrives only after the peer has copied the whole database. */
+/** The first part of a copy may take longer, while the peer copies its database: see long-requests.ts of the client. */
 const REQUEST_TIMEOUT_MS = 60_000;
+const IDENTITY_DAYS = 1;
+
+/** Lets a command connect as a node. Take a new one for each connection, because the copies of a large cluster may outlast it. */
+export async function commandIdentity(file: ClusterFile): Promise<TlsIdentity> {
+  return { ca: file.ca.cert, ...(await issueNode(file.ca, file.cluster, "backup", [], IDENTITY_DAYS)) };
+}
 
 /** `onLost`: the connection has ended. @throws TransportError, NodeError */
 export async function openPeer(address: string, tls: TlsIdentity, onLost: (reason: string) => void = () => undefined): Promise<NodeClient> {
@@ -47,25 +56,36 @@ export async function fetchKeys(address: string, tls: TlsIdentity, tenant: strin
   return await withPeer(address, tls, async (peer) => (await peer.call("replicaKeys", { tenant })).response.keys);
 }
 
+/** Gets the size of a copy before its file is created, and may refuse it by throwing. */
+type AdmitCopy = (bytes: number) => Promise<void>;
+
 /** Fetches a namespace's database into a new file. @returns the sequence number of its last delta @throws TransportError, NodeError */
-export async function fetchCopy(address: string, tls: TlsIdentity, tenant: string, ns: string, path: string): Promise<number> {
-  return await withPeer(address, tls, (peer) => copyInto(peer, tenant, ns, path));
+export async function fetchCopy(
+  address: string,
+  tls: TlsIdentity,
+  tenant: string,
+  ns: string,
+  path: string,
+  admit?: AdmitCopy,
+): Promise<number> {
+  return await withPeer(address, tls, (peer) => copyInto(peer, tenant, ns, path, admit));
 }
 
-/** Like fetchCopy, over an open connection. @throws TransportError, NodeError */
-export async function copyInto(peer: NodeClient, tenant: string, ns: string, path: string): Promise<number> {
-  const fd = openSync(path, "w", 0o600);
-  try {
-    for (let offset = 0; ; ) {
-      const { response, body } = await peer.call("replicaCopy", { tenant, ns, offset, length: COPY_PART_MAX_BYTES });
-      for (let done = 0; done < body.length; ) done += writeSync(fd, body, done, body.length - done, offset + done);
-      offset += body.length;
-      if (offset >= response.totalBytes || body.length === 0) {
-        fsyncSync(fd);
-        return response.seq;
-      }
-    }
-  } finally {
-    closeSync(fd);
+/** Like fetchCopy, over an open connection. Blocking on a large file would cost a node its lease. @throws TransportError, NodeError */
+export async function copyInto(peer: NodeClient, tenant: string, ns: string, path: string, admit?: AdmitCopy): Promise<number> {
+  const bodyInto = new Uint8Array(COPY_PART_MAX_BYTES);
+  const partAt = (offset: number): Promise<CallResult<"replicaCopy">> =>
+    peer.call("replicaCopy", { tenant, ns, offset, length: bodyInto.length }, { bodyInto });
+  const first = await partAt(0);
+  const { seq, totalBytes } = first.response;
+  await admit?.(totalBytes);
+  await using file = await open(path, "w", 0o600);
+  for (let offset = 0; offset < totalBytes; ) {
+    const { body } = offset === 0 ? first : await partAt(offset);
+    if (body.length === 0) throw new NodeError("io", `the copy of ${tenant}/${ns} ends after ${offset} of ${totalBytes} bytes`);
+    for (let done = 0; done < body.length; ) done += (await file.write(body, done, body.length - done, offset + done)).bytesWritten;
+    offset += body.length;
   }
+  await file.sync();
+  return seq;
 }

@@ -6,10 +6,17 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { consecutiveEntries, type EntryWriter, type JournalEntry } from "#node/metadata/journal/journal-entry.ts";
 import type { SharedLog } from "#node/metadata/sqlite/writer.ts";
 import { Key, type LogKey, logKey } from "../layout/key-layout.ts";
+import { LogSize } from "./log-size.ts";
 import { BATCH_MAX_BYTES, type Refusal, type TenantLog } from "./tenant-log.ts";
 
 /** After a permanent refusal, appends of that size or more fail at once for this long. It outlasts the reload and the clients' retries. */
 const REFUSAL_HOLDS_MS = 30_000;
+
+/**
+ * A replica's shard gets only this much beyond what is on its disk. It replays all of that in one step when it opens, and after each failed
+ * commit, so a long backlog would cost the node its lease.
+ */
+const FOLLOW_WINDOW_BYTES = 4 * 1024 * 1024;
 
 /** The entries of one append. */
 interface Piece {
@@ -40,8 +47,12 @@ export class ShardLog implements SharedLog {
   #refusal: (Refusal & { readonly untilMs: number }) | null = null;
   #turnedSeq = 0;
   #held = false;
-  /** Approximate size in etcd since the last truncation. */
-  storedBytes = 0;
+  /** Entries up to this delta were discarded, although the database may lack them. */
+  #base = 0;
+  /** Entries wait beyond FOLLOW_WINDOW_BYTES. */
+  #hasBacklog = false;
+  readonly #onBacklog: () => void;
+  readonly size = new LogSize();
   /** The newest delta on this node's disk. */
   persistedSeq = 0;
   /** While a copy is fetched, the entries after this delta stay in memory and in etcd, because the copy may lack them. */
@@ -49,7 +60,9 @@ export class ShardLog implements SharedLog {
   length = 0;
   inosReserved = 0;
 
-  constructor(tenant: string, namespace: string, mark: Uint8Array) {
+  /** `onBacklog`: the shard can now get entries that were received earlier. */
+  constructor(tenant: string, namespace: string, mark: Uint8Array, onBacklog: () => void) {
+    this.#onBacklog = onBacklog;
     this.#tenant = tenant;
     this.#namespace = namespace;
     this.mark = mark;
@@ -76,8 +89,8 @@ export class ShardLog implements SharedLog {
 
   /** Accepts a key read from etcd, possibly a duplicate. @returns whether there is something new to apply */
   received({ seq, part, parts }: LogKey, value: Uint8Array): boolean {
+    this.size.add(seq, parts === 1 ? value.length : parts * BATCH_MAX_BYTES);
     if (this.#owner !== null || seq <= this.lastSeq) return false;
-    this.storedBytes += value.length;
     const name = `${seq}/${parts}`;
     const came = this.#parts.get(name) ?? new Map<number, Uint8Array>();
     this.#parts.set(name, came.set(part, value));
@@ -125,7 +138,7 @@ export class ShardLog implements SharedLog {
       throw new NodeError("io", `the cluster's etcd refuses this change: ${refusal.reason}`);
     const bytes = Buffer.from(entries.bytes);
     this.length += bytes.length;
-    this.storedBytes += bytes.length;
+    this.size.add(lastSeq, bytes.length);
     const parts = Math.ceil(bytes.length / BATCH_MAX_BYTES);
     for (let part = 0; part < parts; part++) {
       const key = logKey({ tenant: this.#tenant, namespace: this.#namespace, seq: lastSeq, part, parts });
@@ -151,6 +164,16 @@ export class ShardLog implements SharedLog {
     this.#held = false;
     this.persistedSeq = Math.max(this.persistedSeq, this.#turnedSeq);
     this.#pieces = this.#pieces.filter((piece) => piece.seq > this.releasedSeq);
+    if (this.#hasBacklog) this.#onBacklog();
+    this.#hasBacklog = false;
+  }
+
+  /** etcd has no entries up to `base` any more. A replica that has not stored them needs a copy, and would hoard them until then. */
+  truncated(base: number): void {
+    this.size.truncated(base);
+    if (this.#owner !== null || base <= this.persistedSeq) return;
+    this.#base = base;
+    this.#pieces = this.#pieces.filter((piece) => piece.seq > base);
   }
 
   clear(seq: number): void {
@@ -172,8 +195,15 @@ export class ShardLog implements SharedLog {
         `the database is at delta ${seq} but had reached ${this.persistedSeq}: the disk has lost data, or an older copy was restored`,
       );
     const entries: JournalEntry[] = [];
+    if (this.#owner === null && seq < this.#base) return entries;
     let last = seq;
+    let unstoredBytes = 0;
     for (const piece of this.#pieces) {
+      if (this.#owner === null && unstoredBytes >= FOLLOW_WINDOW_BYTES) {
+        this.#hasBacklog = true;
+        break;
+      }
+      if (piece.seq > this.persistedSeq) unstoredBytes += piece.bytes.length;
       if (piece.seq <= seq) continue;
       if (entries.length >= limit) break;
       for (const entry of consecutiveEntries(piece.bytes, this.mark)) {

@@ -1,9 +1,8 @@
 /**
  * The logs of all namespaces. A replica applies the entries from log-reader.ts, so that a failover is fast. The owner appends, and
- * truncates the entries that all replicas have on disk.
+ * truncates as log-retention.ts decides.
  */
 
-import { minOf } from "#common/arrays.ts";
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { SharedLogs } from "#node/metadata/sqlite/engine.ts";
@@ -12,14 +11,11 @@ import { newMark } from "#node/metadata/tables/journal-mark.ts";
 import type { Change, KeyEvent, KeyValue } from "../etcd/messages.ts";
 import { formatHas, Key, parseHas, parseLogKey, seqName } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
+import { baseOf } from "../state/holdings.ts";
 import type { LogReader } from "./log-reader.ts";
+import type { OwnedLog } from "./log-retention.ts";
 import { ShardLog } from "./shard-log.ts";
 import type { TenantLog } from "./tenant-log.ts";
-
-/** Log size retained for absent replicas. Beyond it they need a full copy when they return. */
-const LOG_MAX_BYTES = 32 * 1024 * 1024;
-/** The same limit for all logs together. etcd's default quota is 2 GiB. */
-const LOGS_MAX_BYTES = 512 * 1024 * 1024;
 
 export interface ShardLogsOptions {
   readonly node: string;
@@ -41,6 +37,8 @@ interface KnownLog {
   /** `following`: entries are being applied. `more`: new ones have arrived meanwhile. */
   following: boolean;
   more: boolean;
+  /** The highest base that this node has sent. Its watch may lag, and a lower one would make an outdated copy look complete. */
+  sentBase: number;
   /** Why the local database cannot follow the log: it does not match it, or its file is corrupt. */
   fault: "mismatch" | "corrupt" | null;
 }
@@ -62,16 +60,25 @@ export class ShardLogs implements SharedLogs {
     return [...this.#of(tenant)].map(({ namespace }) => namespace);
   }
 
+  knows(tenant: string, namespace: string): boolean {
+    return this.#logs.has(`${tenant}/${namespace}`);
+  }
+
+  /** Whether this node uses the tenant's databases as their owner, or has not closed them yet. */
+  isOwned(tenant: string): boolean {
+    return this.#owners.has(tenant) || this.#closing.has(tenant);
+  }
+
   #of(tenant: string): KnownLog[] {
     return [...this.#logs.values()].filter((known) => known.tenant === tenant);
   }
 
   #add(tenant: string, namespace: string, mark: Uint8Array): KnownLog {
-    const log = new ShardLog(tenant, namespace, mark);
+    const log = new ShardLog(tenant, namespace, mark, () => this.#follow(known));
     const { node, state } = this.#options;
     log.persistedSeq = parseHas(state.text(Key.has(node, tenant, namespace)), mark.toHex());
     log.inosReserved = Number(state.text(Key.inos(tenant, namespace)) ?? 0);
-    const known = { tenant, namespace, log, following: false, more: false, fault: null };
+    const known: KnownLog = { tenant, namespace, log, following: false, more: false, sentBase: 0, fault: null };
     this.#logs.set(`${tenant}/${namespace}`, known);
     return known;
   }
@@ -162,7 +169,7 @@ export class ShardLogs implements SharedLogs {
   /** Whether this node applies the namespace's log to a whole copy, and so has only deltas that etcd has accepted. */
   follows(tenant: string, namespace: string): boolean {
     const known = this.#logs.get(`${tenant}/${namespace}`);
-    return known !== undefined && !this.#owners.has(tenant) && !this.#closing.has(tenant) && this.#isWhole(known) && this.#keeps(tenant);
+    return known !== undefined && !this.isOwned(tenant) && this.#isWhole(known) && this.#keeps(tenant);
   }
 
   /** The namespaces of the tenants that this node owns or replicates. */
@@ -194,6 +201,12 @@ export class ShardLogs implements SharedLogs {
     );
   }
 
+  /** Whether the log was truncated beyond this node's copy. */
+  isOutdated(tenant: string, namespace: string): boolean {
+    const log = this.#logs.get(`${tenant}/${namespace}`)?.log;
+    return log !== undefined && log.persistedSeq < this.#base(tenant, namespace);
+  }
+
   /** Keeps the entries that a copy made from now on may lack, although the present database goes on applying them. */
   retain(tenant: string, namespace: string): Disposable {
     const log = this.#logs.get(`${tenant}/${namespace}`)?.log;
@@ -205,16 +218,16 @@ export class ShardLogs implements SharedLogs {
     };
   }
 
-  /** Stops using the database until copied(). False if this node has become the owner, and needs it. */
+  /** Stops using the database until replaced(). False if this node has become the owner, and needs it. */
   abandon(tenant: string, namespace: string): boolean {
     const known = this.#logs.get(`${tenant}/${namespace}`);
-    if (known === undefined || this.#owners.has(tenant) || this.#closing.has(tenant)) return false;
+    if (known === undefined || this.isOwned(tenant)) return false;
     known.fault = "mismatch";
     return true;
   }
 
-  /** The database was replaced by a copy with the deltas up to `seq`. */
-  copied(tenant: string, namespace: string, seq: number): void {
+  /** The database was replaced by a copy with the deltas up to `seq`, or deleted for 0. */
+  replaced(tenant: string, namespace: string, seq: number): void {
     const known = this.#logs.get(`${tenant}/${namespace}`);
     if (known === undefined) return;
     known.fault = null;
@@ -228,7 +241,7 @@ export class ShardLogs implements SharedLogs {
   }
 
   #base(tenant: string, namespace: string): number {
-    return Number(this.#options.state.text(Key.base(tenant, namespace)) ?? 0);
+    return baseOf(this.#options.state, tenant, namespace);
   }
 
   /** Whether changes in etcd are this node's own. It may see the next owner and its writes before it has closed the tenant. */
@@ -297,7 +310,9 @@ export class ShardLogs implements SharedLogs {
         // Yield, so that entries are applied in batches.
         await new Promise((resolve) => setImmediate(resolve));
         known.more = false;
-        if (!this.#owners.has(known.tenant) && this.#isWhole(known)) await this.#options.follow(known.tenant, known.namespace);
+        const { tenant, namespace } = known;
+        if (this.knows(tenant, namespace) && !this.#owners.has(tenant) && this.#isWhole(known))
+          await this.#options.follow(tenant, namespace);
       }
     } catch (error) {
       if (isCorruption(error)) known.fault ??= isCorruptFile(error) ? "corrupt" : "mismatch";
@@ -319,37 +334,23 @@ export class ShardLogs implements SharedLogs {
     return changes;
   }
 
-  /** Truncates the entries that all replicas have. For a long log, only live replicas count. */
-  cut(tenant: string, replicas: readonly string[], living: readonly string[]): void {
-    const owner = this.#owners.get(tenant);
-    if (owner === undefined) return;
-    const isMuch = [...this.#logs.values()].reduce((sum, { log }) => sum + log.storedBytes, 0) > LOGS_MAX_BYTES;
-    for (const known of this.#of(tenant)) {
-      const { namespace } = known;
-      // This node may serve the tenant without being one of its replicas any more.
-      const counted = [this.#options.node, ...(isMuch || known.log.storedBytes > LOG_MAX_BYTES ? living : replicas)];
-      const seq = minOf(
-        counted.map((node) => parseHas(this.#options.state.text(Key.has(node, tenant, namespace)), known.log.mark.toHex())),
-      );
-      if (seq <= this.#base(tenant, namespace) || this.#deleting.has(`${tenant}/${namespace}`)) continue;
-      known.log.storedBytes = 0;
-      const log = Key.log.below(tenant, namespace);
-      owner.push({ put: Key.base(tenant, namespace), value: String(seq) }, { remove: log, end: `${log}${seqName(seq + 1)}` });
+  /** Truncates each log of this node's tenants up to the delta that `plan` gives. @throws NodeError "no_space" */
+  truncate(plan: (logs: readonly OwnedLog[]) => ReadonlyMap<OwnedLog, number>): void {
+    const owned: OwnedLog[] = [];
+    for (const [path, { tenant, namespace, log }] of this.#logs) {
+      // The watch may still show an earlier namespace of this name.
+      if (this.#options.state.text(Key.ns(tenant, namespace)) !== log.mark.toHex()) continue;
+      log.truncated(this.#base(tenant, namespace));
+      if (this.#owners.has(tenant) && !this.#deleting.has(path)) owned.push({ tenant, namespace, size: log.size });
     }
-  }
-
-  /** Namespaces whose local copy is redundant: all of the tenant's replicas are live and have one. */
-  surplus(isAlive: (node: string) => boolean): { tenant: string; namespace: string }[] {
-    const { node, state, replicasOf } = this.#options;
-    return [...this.#logs.values()].filter(({ tenant, namespace, log }) => {
-      if (state.text(Key.has(node, tenant, namespace)) === null || this.#owners.has(tenant) || this.#keeps(tenant)) return false;
-      const has = (replica: string): number => parseHas(state.text(Key.has(replica, tenant, namespace)), log.mark.toHex());
-      return replicasOf(tenant).every((replica) => isAlive(replica) && has(replica) > 0 && has(replica) >= this.#base(tenant, namespace));
-    });
-  }
-
-  /** This node's copy is gone. */
-  dropped(tenant: string, namespace: string): void {
-    this.#logs.get(`${tenant}/${namespace}`)?.log.replaced(0);
+    for (const [{ tenant, namespace }, seq] of plan(owned)) {
+      const known = this.#logs.get(`${tenant}/${namespace}`);
+      if (known === undefined || seq <= this.#base(tenant, namespace) || seq < known.sentBase) continue;
+      known.sentBase = seq;
+      const log = Key.log.below(tenant, namespace);
+      this.#owners
+        .get(tenant)
+        ?.push({ put: Key.base(tenant, namespace), value: String(seq) }, { remove: log, end: `${log}${seqName(seq + 1)}` });
+    }
   }
 }

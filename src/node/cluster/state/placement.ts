@@ -14,13 +14,20 @@ export function ranked(tenant: string, nodes: Iterable<string>): string[] {
     .map(({ node }) => node);
 }
 
+/** `count` of the members. If all of those are drained, one more takes the tenant, which could otherwise never leave them. */
+export function replicasAmong(state: Pick<ClusterState, "text">, tenant: string, members: Iterable<string>, count: number): string[] {
+  const order = ranked(tenant, members);
+  const firstUndrained = order.findIndex((node) => state.text(Key.drain(node)) === null);
+  return order.filter((_, rank) => rank < count || rank === firstUndrained);
+}
+
 /** Remembers each tenant's replicas, because finding them takes a pass over all keys of the cluster. */
 export class Placement {
-  readonly #state: Pick<ClusterState, "below">;
+  readonly #state: Pick<ClusterState, "text" | "below">;
   readonly #replicaCount: number;
   readonly #replicas = new Map<string, readonly string[]>();
 
-  constructor(state: Pick<ClusterState, "below">, replicaCount: number) {
+  constructor(state: Pick<ClusterState, "text" | "below">, replicaCount: number) {
     this.#state = state;
     this.#replicaCount = replicaCount;
   }
@@ -30,7 +37,7 @@ export class Placement {
     let replicas = this.#replicas.get(tenant);
     if (replicas === undefined) {
       const members = [...this.#state.below(Key.member.below())].map(([node]) => node);
-      replicas = ranked(tenant, members).slice(0, this.#replicaCount);
+      replicas = replicasAmong(this.#state, tenant, members, this.#replicaCount);
       this.#replicas.set(tenant, replicas);
     }
     return [...replicas];

@@ -1,4 +1,5 @@
 /** This node's view of the cluster, for its metrics, dashboard and status. It comes from memory, so it works while etcd is down. */
+import { minOf } from "#common/arrays.ts";
 import type { ClusterFile } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import type { EtcdQuota } from "../layout/etcd-quota.ts";
@@ -13,6 +14,8 @@ import { type ClusterReport, describeCluster, type EtcdStatuses } from "./report
 const SAMPLE_MS = 2_000;
 /** Poll interval for etcd's members. Each poll costs a member one TLS handshake for each node. */
 const ETCD_STATUS_MS = 10_000;
+/** etcd's default --quota-backend-bytes. */
+const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
 
 export interface ClusterView {
   /** This node's name. */
@@ -51,6 +54,8 @@ interface Awaited {
 
 export class ClusterMonitor {
   readonly #options: ClusterMonitorOptions;
+  /** The smallest quota that etcd's members have last told. */
+  etcdQuotaBytes = DEFAULT_QUOTA_BYTES;
   #statuses: EtcdStatuses = [];
   /** By the key in which the replica reports a namespace. */
   #awaited = new Map<string, Awaited>();
@@ -73,6 +78,8 @@ export class ClusterMonitor {
 
   async #pollEtcd(): Promise<void> {
     this.#statuses = await this.#options.etcd.statuses();
+    const quotas = this.#statuses.flatMap(({ status }) => status?.quotaBytes ?? []).filter((bytes) => bytes > 0);
+    if (quotas.length > 0) this.etcdQuotaBytes = minOf(quotas);
   }
 
   #publish(value: string): void {

@@ -4,7 +4,7 @@ import { type ClusterFile, etcdOf, prefixOf } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { Key, parseHas, parseLogKey, STORE_OK } from "../layout/key-layout.ts";
 import { commonFormat, type NodeRelease, releaseOf } from "../state/node-release.ts";
-import { ranked } from "../state/placement.ts";
+import { replicasAmong } from "../state/placement.ts";
 import { type PublishedServer, serversOf } from "../state/published-servers.ts";
 import { type KnownKeys, readKeys } from "../state/read-keys.ts";
 
@@ -157,7 +157,7 @@ export function describeCluster(
   const names = nodes.map(({ name }) => name);
   const tenants = below(Key.tenant.below()).map((name) => {
     const namespaces = (byTenant.get(name) ?? []).map((path) => path.slice(name.length + 1));
-    const replicas = ranked(name, names).slice(0, file.replicas);
+    const replicas = replicasAmong(state, name, names, file.replicas);
     const count = (node: string, isShort: (seq: number, namespace: string) => boolean): number =>
       namespaces.filter((ns) => isShort(parseHas(state.text(Key.has(node, name, ns)), state.text(Key.ns(name, ns)) ?? ""), ns)).length;
     return {

@@ -6,7 +6,6 @@
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { pollUntil } from "#common/async/poll.ts";
-import { issueNode } from "#common/pki/certificates.ts";
 import { adoptCluster } from "#common/pki/cluster.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { type ChunkNames, namesByNumber, parseChunkName } from "#node/chunks/chunk-names.ts";
@@ -17,7 +16,7 @@ import { type ClusterFile, etcdOf, prefixOf } from "#node/cluster/cluster-file.t
 import type { EtcdClient } from "#node/cluster/etcd/client.ts";
 import { downloadGrants } from "#node/cluster/grants/transfer-grants.ts";
 import { Key, parseKept } from "#node/cluster/layout/key-layout.ts";
-import { copyInto, openPeer } from "#node/cluster/replication/peers.ts";
+import { commandIdentity, copyInto, openPeer } from "#node/cluster/replication/peers.ts";
 import { isShared } from "#node/cluster/replication/shared-files.ts";
 import { EtcdTimeline, EtcdWentBack, readSeen } from "#node/cluster/witness/etcd-timeline.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -29,7 +28,6 @@ import { DirectoryStore } from "./directory-store.ts";
 import type { HeldSnapshot } from "./hold-snapshot.ts";
 import { readObject, type StoredChunks } from "./stored-chunks.ts";
 
-const IDENTITY_DAYS = 1;
 /** A tenant may be in a failover. */
 const OWNER_TIMEOUT_MS = 30_000;
 const OWNER_POLL_MS = 200;
@@ -116,7 +114,6 @@ export async function holdCluster(file: ClusterFile, work: string, stop: AbortSi
     let known = await Known.read(file, etcd);
     writeShared(directory, file, known);
     if (purpose === "backup") await downloadGrants(etcd, prefixOf(file), directory.pki);
-    const tls = { ca: file.ca.cert, ...(await issueNode(file.ca, file.cluster, "backup", [], IDENTITY_DAYS)) };
     const engine = new SqliteEngine(directory.tenants);
     const database = new NodeDatabase(directory.database);
     const files: HeldSnapshot["files"][number][] = [];
@@ -129,7 +126,7 @@ export async function holdCluster(file: ClusterFile, work: string, stop: AbortSi
           known = await Known.read(file, etcd);
           return known;
         });
-        const owner = await openPeer(address, tls, (reason) =>
+        const owner = await openPeer(address, await commandIdentity(file), (reason) =>
           lost.abort(
             new Error(`lost the connection to the node at ${address}, which held the snapshot for the ${purpose} (${reason}); ${remedy}`),
           ),

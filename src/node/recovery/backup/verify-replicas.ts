@@ -1,18 +1,15 @@
 /** Verifies the replicas' copies of a running cluster's metadata, and tells nodes of their corrupt copies, which they then replace. */
 import { mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { issueNode } from "#common/pki/certificates.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { type ClusterFile, etcdOf, prefixOf } from "#node/cluster/cluster-file.ts";
 import { Key, parseHas } from "#node/cluster/layout/key-layout.ts";
-import { fetchCopy } from "#node/cluster/replication/peers.ts";
+import { commandIdentity, fetchCopy } from "#node/cluster/replication/peers.ts";
 import { ranked } from "#node/cluster/state/placement.ts";
 import { readKeys } from "#node/cluster/state/read-keys.ts";
 import { SqliteShard } from "#node/metadata/sqlite/shard.ts";
 import { toNodeError } from "#node/metadata/tables/errors.ts";
 import type { ShardName } from "#node/monitoring/health/findings.ts";
-
-const IDENTITY_DAYS = 1;
 
 export interface ReplicaCheck {
   readonly file: ClusterFile;
@@ -55,7 +52,6 @@ export async function verifyReplicas({ file, work, corruptAtOwner, stop, onCorru
     ]);
     const tell = (node: string, { tenant, namespace }: ShardName) =>
       etcd.txn([], [{ put: prefix + Key.corrupt(node, tenant, namespace), value: "" }]);
-    const tls = { ca: file.ca.cert, ...(await issueNode(file.ca, file.cluster, "backup", [], IDENTITY_DAYS)) };
     const members = [...state.below(Key.member.below())].map(([node]) => node);
     const path = join(work, "shard.db");
     for (const [of, mark] of state.below(Key.ns.below())) {
@@ -68,7 +64,7 @@ export async function verifyReplicas({ file, work, corruptAtOwner, stop, onCorru
         if (address === null || !isComplete || node === state.text(Key.owner(tenant))) continue;
         rmSync(work, { recursive: true, force: true });
         mkdirSync(work, { mode: 0o700 });
-        const problems = await fetchCopy(address, tls, tenant, namespace, path).then(
+        const problems = await fetchCopy(address, await commandIdentity(file), tenant, namespace, path).then(
           () => Array.fromAsync(problemsOfCopy(path, () => undefined)),
           (error: unknown) => {
             // "not_found": the namespace was deleted meanwhile, or is too new for this replica.

@@ -1,0 +1,138 @@
+/**
+ * Decides how far an owner truncates its logs. An entry stays until every replica has stored it, but a full etcd stops all tenants. So each
+ * kind of replica may hold back only so much, and needs a copy beyond that:
+ *
+ *   copying     it fetches this namespace, and will need every entry since its copy was made
+ *   following   it stores entries, although perhaps more slowly than they arrive
+ *   idle        it is down, has stopped storing entries, as on a full disk, or has not begun the copy that it needs
+ */
+import type { Logger } from "#common/log.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { Key } from "../layout/key-layout.ts";
+import { baseOf, storedSeq } from "../state/holdings.ts";
+import type { KnownKeys } from "../state/read-keys.ts";
+import type { LogSize } from "./log-size.ts";
+
+/** Parts of etcd's quota: for all copies in the cluster, for one owner's following replicas, and for all idle replicas in the cluster. */
+const COPYING_PART = 1 / 2;
+const FOLLOWING_PART = 1 / 4;
+const IDLE_PART = 1 / 4;
+/** For idle replicas, of one log. */
+const IDLE_LOG_MAX_BYTES = 32 * MIB;
+/** A replica that is behind and has stored nothing for this many rounds (20 s of housekeeping) is idle. */
+const STALLED_ROUNDS = 10;
+
+export interface OwnedLog {
+  readonly tenant: string;
+  readonly namespace: string;
+  readonly size: LogSize;
+}
+
+export interface LogRetentionOptions {
+  readonly node: string;
+  readonly state: Pick<KnownKeys, "text" | "below">;
+  readonly replicasOf: (tenant: string) => string[];
+  readonly logger: Logger;
+}
+
+/** One replica's need for one log. */
+interface Need {
+  readonly log: OwnedLog;
+  readonly replica: string;
+  readonly kind: "copying" | "following" | "idle";
+  /** The newest delta that it has. */
+  readonly seq: number;
+  readonly heldBytes: number;
+}
+
+interface Progress {
+  readonly seq: number;
+  readonly stalledRounds: number;
+  /** It fetches a copy, or has not caught up since. */
+  readonly isCopying: boolean;
+}
+
+/** The smallest needs that fit in `bytes` together. Replicas of one log share its entries. */
+function fitting(needs: readonly Need[], bytes: number): Need[] {
+  const held = new Map<OwnedLog, number>();
+  let total = 0;
+  return needs
+    .toSorted((a, b) => a.heldBytes - b.heldBytes)
+    .filter(({ log, heldBytes }) => {
+      total += heldBytes - (held.get(log) ?? 0);
+      held.set(log, heldBytes);
+      return total <= bytes;
+    });
+}
+
+export class LogRetention {
+  readonly #options: LogRetentionOptions;
+  /** As of the last round, by has/ key. */
+  #progress = new Map<string, Progress>();
+
+  constructor(options: LogRetentionOptions) {
+    this.#options = options;
+  }
+
+  /** Call once in each round. @returns the delta up to which each log may be truncated */
+  plan(logs: readonly OwnedLog[], quotaBytes: number): Map<OwnedLog, number> {
+    const { node, state, logger } = this.#options;
+    const before = this.#progress;
+    this.#progress = new Map();
+    const needs = logs.flatMap((log) => this.#needsOf(log, before));
+    const { copying = [], following = [], idle = [] } = Object.groupBy(needs, ({ kind }) => kind);
+    const shortIdle = idle.filter(({ heldBytes }) => heldBytes <= IDLE_LOG_MAX_BYTES);
+    const idleBytes = (quotaBytes * IDLE_PART) / this.#distinctValues(Key.owner.below());
+    const copyBytes = (quotaBytes * COPYING_PART) / this.#distinctValues(Key.copying.below());
+    const met = [
+      ...copying.map(({ log, seq }) => ({ log, seq: Math.max(seq, log.size.baseFor(copyBytes)) })),
+      ...fitting(following, quotaBytes * FOLLOWING_PART),
+      ...fitting(shortIdle, idleBytes),
+    ];
+    // This node may serve a tenant without being one of its replicas.
+    const bases = new Map(logs.map((log) => [log, storedSeq(state, node, log.tenant, log.namespace)]));
+    for (const { log, seq } of met) bases.set(log, Math.min(seq, bases.get(log) ?? 0));
+    for (const { log, replica, seq } of needs) {
+      const { tenant, namespace } = log;
+      if (seq >= baseOf(state, tenant, namespace) && seq < (bases.get(log) ?? 0))
+        logger.warn({ tenant, namespace, replica }, "a replica is too far behind for etcd to keep its log: it will need a new copy");
+    }
+    return bases;
+  }
+
+  /** At least 1. */
+  #distinctValues(prefix: string): number {
+    return new Set([...this.#options.state.below(prefix)].flatMap(([, value]) => value || [])).size || 1;
+  }
+
+  #needsOf(log: OwnedLog, before: ReadonlyMap<string, Progress>): Need[] {
+    const { node, state, replicasOf } = this.#options;
+    const { tenant, namespace, size } = log;
+    const ownKey = Key.has(node, tenant, namespace);
+    this.#progress.set(ownKey, { seq: storedSeq(state, node, tenant, namespace), stalledRounds: 0, isCopying: false });
+    // Nodes report once in a round, so a replica is behind only if it lacks what the owner had a round ago.
+    const dueSeq = before.get(ownKey)?.seq ?? 0;
+    return replicasOf(tenant)
+      .filter((replica) => replica !== node)
+      .map((replica) => {
+        const key = Key.has(replica, tenant, namespace);
+        const seq = storedSeq(state, replica, tenant, namespace);
+        const last = before.get(key);
+        const stalledRounds = last?.seq === seq && seq < dueSeq ? last.stalledRounds + 1 : 0;
+        const isCatchingUp =
+          last?.isCopying === true && seq >= baseOf(state, tenant, namespace) && seq < dueSeq && stalledRounds < STALLED_ROUNDS;
+        const progress = { seq, stalledRounds, isCopying: isCatchingUp || state.text(Key.copying(replica)) === `${tenant}/${namespace}` };
+        this.#progress.set(key, progress);
+        return { log, replica, seq, kind: this.#kindOf(replica, log, progress), heldBytes: size.bytesBetween(seq, dueSeq) };
+      });
+  }
+
+  #kindOf(replica: string, { tenant, namespace }: OwnedLog, { seq, stalledRounds, isCopying }: Progress): Need["kind"] {
+    const { state } = this.#options;
+    if (state.text(Key.node(replica)) === null) return "idle";
+    if (isCopying) return "copying";
+    // Releases before 0.6.0 do not announce their copies.
+    if (seq < baseOf(state, tenant, namespace)) return state.text(Key.copying(replica)) === null ? "following" : "idle";
+    return stalledRounds < STALLED_ROUNDS ? "following" : "idle";
+  }
+}
