@@ -105,3 +105,18 @@ test("--files-from and --one-file-system copy and delete as rsync does", async (
   expect(await failure("echo a/none | kiseki sync in new --files-from -")).toMatch(/^1 .*in\/a\/none: --files-from lists it/);
   expect(await failure("echo ../old | kiseki sync in new --files-from -")).toMatch(/^2 .*line 1: \.\.\/old/);
 });
+
+test.each(["", "--delete", "--shard 1/2"])("[SYNC-4] a file that a directory replaces counts as a deletion, with %j", async (flags) => {
+  const { sh, failure } = await project(node);
+  await sh("mkdir -p in/x out; touch in/x/f; echo only > out/x");
+  expect(await failure(`kiseki sync in out --max-delete 0 ${flags}`)).toMatch(/^1 .*--max-delete is 0, but 1 would/s);
+  expect(await sh(`cat out/x; kiseki sync in out -v ${flags} | grep ^delete`)).toBe("only\ndelete x\n");
+});
+
+test("--files-from gives the attributes of the source's root only to a new destination, or if it lists that root", async () => {
+  const { sh } = await project(node);
+  await sh("install -d -m 750 -o 5 in; touch in/f; mkdir -m 700 old listed; kiseki sync old $NS/old");
+  await sh(`for to in old new $NS/old $NS/new; do echo ./f | kiseki sync in $to --files-from - --verify; done
+    echo . | kiseki sync in listed --files-from -; kiseki sync $NS back`);
+  expect(await sh("stat -c %a:%u old back/old new back/new listed")).toBe("700:0\n700:0\n750:5\n750:5\n750:5\n");
+});

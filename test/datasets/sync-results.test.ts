@@ -95,3 +95,55 @@ test("[SYNC-8] a restore at a quota on inodes needs no flag, also with a trash, 
   expect(await sh("cat m/*")).toBe("good\n".repeat(20));
   expect(await sh(`kiseki snapshot restore m ${undo} >&2; cat m/*`)).toBe("bad\n".repeat(29));
 });
+
+/** Writes the files in/1 to in/8. */
+const version = (size: string): string => `mkdir -p in; for i in $(seq 8); do head -c ${size} /dev/urandom > in/$i; done`;
+const KEPT = /^1 .*the result needs about \d+ more (bytes|inodes), so changed files keep their old versions/s;
+
+test.each([
+  ["larger files", version("900k"), ""],
+  ["larger files, of which a shard's own would fit", version("270k"), "--shard 1/3"],
+  ["a new directory", "mkdir in/new; head -c 1M /dev/urandom > in/new/f", ""],
+  ["too many files", "touch in/new{1..30}", ""],
+  ["old versions that have other names", "cp -al top/disk/d top/disk/backup", ""],
+])("[SYNC-8] --delete-before keeps the old versions if the result cannot fit: %s", async (_, change, flags) => {
+  const { sh, failure, mountOther } = await project(node);
+  await mountOther("top/disk", "-t tmpfs -o size=2M,nr_inodes=30 none");
+  await sh(`${version("240k")}; kiseki sync in top/disk/d; ${version("240k")}; ${change}`);
+  expect(await failure(`kiseki sync in top/disk/d --delete-before ${flags}`)).toMatch(KEPT);
+  // The same, where the full disk lies below the destination's root.
+  await sh("mkdir -p above/disk; mv in above/disk/d");
+  expect(await failure(`kiseki sync above top --delete-before --exclude backup ${flags}`)).toMatch(KEPT);
+  expect(await sh("cat top/disk/d/[1-8] | wc -c")).toBe(`${8 * 240 * 1024}\n`);
+});
+
+test("[SYNC-8] old versions count for --max-delete, and are listed; holes need no space", async () => {
+  const { sh, failure, mountOther } = await project(node);
+  await mountOther("disk", "-t tmpfs -o size=2M none");
+  await sh(`${version("240k")}; kiseki sync in disk; cp -a in old; ${version("250k")}; truncate -s 3M in/*`);
+  expect(await failure("kiseki sync in disk --delete-before --max-delete 7")).toMatch(/^1 .*--max-delete is 7, but 8 would/s);
+  const listed = await sh("diff -r old disk; kiseki sync in disk --delete-before --max-delete 8 -v; diff -r in disk");
+  expect(listed.match(/^delete \d$/gm)).toHaveLength(8);
+});
+
+test("[SYNC-8] at a quota, old versions go only if that frees enough", async () => {
+  const { sh, failure } = await project(node, "--bytes 8600K --ca $CA");
+  await sh(`${version("1M")}; kiseki sync in $NS/d; ${version("1200k")}`);
+  expect(await failure("kiseki sync in $NS/d --delete-before")).toMatch(KEPT);
+  await sh(version("1M"));
+  expect(await failure("kiseki sync in $NS/d --delete-before --trash-days 1")).toMatch(KEPT);
+  expect(await failure("kiseki snapshot create $NS s; kiseki sync in $NS/d --delete-before --trash-days 0")).toMatch(KEPT);
+  expect(await sh("kiseki ls $NS/d | wc -l")).toBe("8\n");
+  // A copy shares the chunks, which only a deletion shows.
+  await sh("kiseki snapshot delete $NS s; kiseki sync $NS/d $NS/copy");
+  expect(await failure("kiseki sync in $NS/d --delete-before --trash-days 0")).toMatch(
+    /^1 .*d\/\d: deleting its old version has freed no/s,
+  );
+  expect(await sh("kiseki ls $NS/d | wc -l")).toBe("7\n");
+});
+
+test("[SYNC-8] files that fill a quota are replaced by others of their size", async () => {
+  const { sh } = await project(node, "--bytes 8600K --ca $CA");
+  await sh(`${version("1M")}; kiseki sync in $NS; ${version("1M")}`);
+  expect(await sh("kiseki sync in $NS --delete-before --verify")).toMatch(/8 copied.* 8 deleted/);
+});

@@ -23,10 +23,11 @@ export function registerSync(program: Command): void {
     )
     .argument("<source>", "a local directory, or kiseki://NAMESPACE[@SNAPSHOT]/PATH")
     .argument("<destination>", "a local directory, or kiseki://NAMESPACE/PATH; created if it is missing")
+    .option("-a, --archive", "no effect: attributes and links are always copied, as by rsync -aHAX")
     .option("--delete", "delete what the source does not have, after everything was copied and verified without a failure")
     .option(
       "--delete-before",
-      "like --delete, but first; if the destination is still too full, also delete the old versions of changed files",
+      "like --delete, but first; also delete the old versions of changed files, if the result fits only without them",
     )
     .option("--max-delete <n>", "delete nothing, and fail, if more than n files and directories would be deleted")
     .option(

@@ -36,10 +36,13 @@ export async function readSelection({
     throw usage("only one list can come from standard input; give the other as a file");
   const expanded: FilterRule[] = [];
   for (const rule of rules) {
-    if ("file" in rule) for (const line of await readLines("--exclude-from", rule.file, from0)) addRule(expanded, line);
-    else expanded.push(rule);
+    if ("file" in rule) for (const line of await readLines("--exclude-from", rule.file, from0)) addLine(expanded, line);
+    else addRule(expanded, rule);
   }
-  const filter = new Filter(expanded, files.length > 0);
+  const filter = new Filter(
+    expanded,
+    rules.some((rule) => "file" in rule || !rule.includes),
+  );
   if (filesFrom === undefined) return { filter, list: undefined };
   const list = new FileList(recursive);
   for (const { text, origin } of await readLines("--files-from", filesFrom, from0)) {
@@ -50,14 +53,15 @@ export async function readSelection({
 }
 
 /** As in rsync, "+ " starts an include, "- " an exclude, and "!" drops the rules before it. */
-function addRule(rules: FilterRule[], { text, origin }: Line): void {
-  if (text === "!") {
-    rules.length = 0;
-    return;
-  }
+function addRule(rules: FilterRule[], rule: FilterRule): void {
+  const [prefix = "", sign] = /^\uFEFF*([+-]) /.exec(rule.pattern) ?? [];
+  if (rule.pattern === "!") rules.length = 0;
+  else rules.push({ ...rule, includes: sign === undefined ? rule.includes : sign === "+", pattern: rule.pattern.slice(prefix.length) });
+}
+
+function addLine(rules: FilterRule[], { text, origin }: Line): void {
   // Spaces around a pattern are invisible, and would silently end its protection. A name can have them too, so both readings count.
-  for (const reading of new Set([text, text.trim()]))
-    rules.push({ includes: reading.startsWith("+ "), pattern: reading.replace(/^[+-] /, ""), origin });
+  for (const pattern of new Set([text, text.trim() === "!" ? text : text.trim()])) addRule(rules, { includes: false, pattern, origin });
 }
 
 async function readLines(flag: Flag, file: string, isByNul: boolean): Promise<Iterable<Line>> {

@@ -30,12 +30,12 @@ export async function attributesOf(source: TreeNode): Promise<Attributes> {
 
 /** null: the destination keeps all of its own. */
 export async function directoryAttributes(
-  { only, keepsRootAccess }: SyncOptions,
+  { only, list, keepsRootAccess }: SyncOptions,
   source: Directory,
   destination: Directory | null,
   path: Name,
 ): Promise<Attributes | null> {
-  if (path === "" && only !== undefined) return null;
+  if (path === "" && (only !== undefined || list?.takesAllOf("") === false)) return null;
   return { ...(await attributesOf(source)), keepsAccess: keepsRootAccess === true && destination?.traits.isNamespaceRoot === true };
 }
 

@@ -9,14 +9,13 @@ import { CHUNK_MAX_BYTES, MIB } from "#common/protocol/limits.ts";
 import { changedError, fromSource, isUnreadable } from "./failures.ts";
 import type { Run } from "./run.ts";
 import type { Buffers } from "./slots.ts";
-import type { File, Stat } from "./tree.ts";
+import { type File, STAT_BLOCK_BYTES, type Stat } from "./tree.ts";
 
 /** Parts start at its multiples, so that each becomes one chunk, and equal files are deduplicated. */
 export const PART_BYTES = CHUNK_MAX_BYTES;
 const PARTS_AT_ONCE = 4;
 /** Two steps fill the write buffer of the default cache_l1_max. */
 const STEP_BYTES = 64 * MIB;
-const BLOCK_BYTES = 512;
 
 /** An open file of the source. */
 export interface Source {
@@ -33,7 +32,7 @@ interface Range {
 
 function mayHaveHoles({ size, blocks }: Stat): boolean {
   // Preallocated blocks can make up for a hole.
-  return blocks * BLOCK_BYTES < size || size > PART_BYTES;
+  return blocks * STAT_BLOCK_BYTES < size || size > PART_BYTES;
 }
 
 /** The parts of a range that are not holes. */
@@ -44,6 +43,14 @@ async function* dataRanges(nextData: (offset: number) => Promise<Range | null>, 
     at = Math.min(data.end, end);
     yield { start: data.start, end: at };
   }
+}
+
+/** The bytes that a copy writes. The file's blocks do not tell, because its filesystem may compress it. */
+export async function contentBytes(file: File, stat: Stat): Promise<number> {
+  if (!mayHaveHoles(stat)) return stat.size;
+  let bytes = 0;
+  for await (const { start, end } of dataRanges((at) => fromSource(file.nextData(at)), { start: 0, end: stat.size })) bytes += end - start;
+  return bytes;
 }
 
 function* partsOf({ start, end }: Range, partBytes: number): Generator<Range> {

@@ -25,15 +25,12 @@ type Purpose = "check" | "list" | "delete" | "abandon";
 /** Takes the run's removals. Returns false if a failure has prevented them. @throws the reason of the run's `stop` */
 export async function deleteRemovals(run: Run, source: Directory, destination: Directory): Promise<boolean> {
   const { removals, counts } = run;
-  const { dryRun = false, deletionsMax = Number.POSITIVE_INFINITY } = run.options;
+  const { dryRun = false } = run.options;
   run.removals = new Removals();
   const pass = (purpose: Purpose): Promise<number> => new Pass(run, purpose).run(removals, source, destination);
-  const total = counts.failures > 0 ? 0 : counts.deleted + (await pass("check"));
+  const excess = counts.failures > 0 ? null : run.excessDeletions(await pass("check"));
   if (dryRun && counts.failures === 0) await pass("list");
-  if (total > deletionsMax) {
-    const message = `--max-delete is ${deletionsMax}, but ${total} would be deleted; check the list of --dry-run, and raise the limit`;
-    run.fail({ path: "", side: "destination", message });
-  }
+  if (excess !== null) run.fail({ path: "", side: "destination", message: `${excess}; check the list of --dry-run, and raise the limit` });
   const mayDelete = counts.failures === 0;
   if (dryRun || removals.isEmpty || (!mayDelete && removals.waiting.size === 0)) return mayDelete;
   await pass(mayDelete ? "delete" : "abandon");
@@ -121,26 +118,25 @@ class Pass {
       if (current !== null && typeOf(current) !== old.type) return;
       throw new EntryError("destination", "another process has deleted its new copy; run the command again");
     }
-    if (old.type !== FileType.DIRECTORY) await this.#unlink(directory, old);
-    else if (!(await this.#remove(directory, old, path, options.deletes === true && filter.selects(path, true))))
+    if (!(await this.#remove(directory, old, path, options.deletes === true && filter.selects(path, true))))
       throw new EntryError("destination", "a directory has this name, and some of its entries cannot be deleted or are excluded");
     if (this.#purpose === "delete") await directory.rename(partial, name);
   }
 
-  /** Returns whether it is gone. `isDeletion` is false for a directory that only makes way if it is empty. */
-  async #remove(directory: Directory, entry: ListedName, path: Name, isDeletion = true): Promise<boolean> {
+  /** Returns whether it is gone. `isRecursive` is false for a directory that only makes way if it is empty. */
+  async #remove(directory: Directory, entry: ListedName, path: Name, isRecursive = true): Promise<boolean> {
     const run = this.#run;
     if (entry.type === FileType.DIRECTORY) {
       using inner = await directory
         .openDirectory(entry.name)
         .catch((error) => (GONE_ERRNOS.includes(errnoOf(error)) ? null : Promise.reject(error)));
       if (inner === null) return true;
-      if (run.staysOutOf(inner)) return false;
+      if (run.staysOutOf(inner, path)) return false;
       await run.guard.enter("destination", inner);
       if (inner.traits.isMountPoint) throw new EntryError("destination", "a mount point cannot be deleted; unmount or exclude it");
-      if (!(await (isDeletion ? this.#removeEntries(inner, path) : isEmpty(inner)))) return false;
+      if (!(await (isRecursive ? this.#removeEntries(inner, path) : isEmpty(inner)))) return false;
     }
-    if (!(await this.#unlink(directory, entry)) || !isDeletion) return true;
+    if (!(await this.#unlink(directory, entry))) return true;
     this.#count++;
     if (this.#purpose !== "check") await run.note({ action: "delete", path, type: entry.type, bytes: 0 });
     return true;

@@ -13,6 +13,8 @@ export class FileList {
   readonly #names = new Map<Name, Set<Name>>();
   /** The paths that bring their entries. */
   readonly #whole = new Set<Name>();
+  /** The directories that are not listed, but lie above a path that is. */
+  readonly #implied = new Set<Name>();
 
   constructor(isRecursive: boolean) {
     this.#isRecursive = isRecursive;
@@ -23,12 +25,19 @@ export class FileList {
     let path = "";
     for (const name of listed.split("/")) {
       if (name === "" || name === ".") continue;
+      if (!this.namesIn(path).has(name)) this.#implied.add(childPath(path, name));
       this.#names.set(path, (this.#names.get(path) ?? new Set()).add(name));
       path = childPath(path, name);
     }
+    this.#implied.delete(path);
     const hasSlash = /(?:^|\/)\.?$/.test(listed);
     if (hasSlash && !this.#names.has(path)) this.#names.set(path, new Set());
     if (hasSlash || this.#isRecursive) this.#whole.add(path);
+  }
+
+  /** Whether it is copied only for the sake of the listed paths below it. */
+  isOnlyImplied(path: Name): boolean {
+    return this.#implied.has(path) && !this.takesAllOf(parentPath(path));
   }
 
   needsDirectory(path: Name): boolean {
@@ -43,6 +52,12 @@ export class FileList {
   takesAllOf(directory: Name): boolean {
     for (let at = directory; !this.#whole.has(at); at = parentPath(at)) if (at === "" || !this.#isRecursive) return false;
     return true;
+  }
+
+  /** The number of names in the nearest path that brings this directory's entries. --one-file-system stays in the filesystem of that. */
+  startDepthOf(directory: Name): number {
+    for (let at = directory; at !== ""; at = parentPath(at)) if (this.#whole.has(at)) return at.split("/").length;
+    return this.#whole.has("") ? 0 : Number.POSITIVE_INFINITY;
   }
 
   selects(path: Name): boolean {

@@ -63,6 +63,11 @@ test("includes alone select only their matches, and {a,b} lists alternatives, as
   expect(selected(["+/val/train/**"])).toEqual(["val/", "val/train/", "val/train/4.jpg"]);
 });
 
+test("without a wildcard a backslash stands for itself, and before punctuation it also escapes", () => {
+  const filter = new Filter(["LAB\\bob", "a\\ b", "{x,y}"].map((pattern) => ({ includes: false, pattern })));
+  expect(["LAB\\bob", "LABbob", "a\\ b", "a b", "{x,y}", "x"].filter((name) => filter.selects(name, true))).toEqual(["LABbob"]);
+});
+
 test.each(["", "/", "[z-a]", "[[:none:]]"])("the pattern %j is refused", (pattern) => {
   expect(() => new Filter([{ includes: false, pattern }])).toThrow(`--exclude ${JSON.stringify(pattern)}: `);
 });

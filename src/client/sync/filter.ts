@@ -29,6 +29,7 @@ const CLASSES: Readonly<Record<string, string>> = {
   upper: "A-Z",
   xdigit: "0-9A-Fa-f",
 };
+const WILDCARD = /[*?[]/;
 const TOKEN = /\\(.)|\*+|\[[!^]?\]?(?:\[:\w+:\]|\\.|[^\]])*\]|\{[^{}]*,[^{}]*\}|./gs;
 
 interface Rule {
@@ -43,15 +44,19 @@ export class Filter {
   readonly #rules: readonly Rule[];
   readonly #hasOnlyIncludes: boolean;
 
-  /** `hasExcludeList`: some rules, or none, come from --exclude-from, which counts as an exclude. @throws CommandError */
-  constructor(rules: readonly FilterRule[], hasExcludeList = false) {
-    this.#hasOnlyIncludes = !hasExcludeList && rules.length > 0 && rules.every(({ includes }) => includes);
+  /** `hasExcludeFlag`: --exclude or --exclude-from was given, which counts as an exclude whatever its rules are. @throws CommandError */
+  constructor(rules: readonly FilterRule[], hasExcludeFlag = false) {
+    this.#hasOnlyIncludes = !hasExcludeFlag && rules.length > 0 && rules.every(({ includes }) => includes);
     this.#rules = rules.flatMap(readingsOf).map((rule) => compile(rule, this.#hasOnlyIncludes));
+  }
+
+  get isEmpty(): boolean {
+    return this.#rules.length === 0;
   }
 
   /** `path` is relative to the root, and its parent was selected. */
   selects(path: Name, isDirectory: boolean): boolean {
-    if (this.#rules.length === 0) return true;
+    if (this.isEmpty) return true;
     const whole = isDirectory ? `/${path}/` : `/${path}`;
     const found = this.#rules.find(({ regex }) => regex.test(whole));
     if (found !== undefined || !this.#hasOnlyIncludes) return found?.includes ?? true;
@@ -80,11 +85,23 @@ function compile(rule: FilterRule, coversContent: boolean): Rule {
   const head = anchor === "/" ? "^/" : body.startsWith("**") ? "^" : "/";
   try {
     // The lookbehind keeps a wildcard from matching the empty name after a directory's slash.
-    const regex = new RegExp(`${head}${translate(body)}(?<!/)${tail}`, "s");
+    const regex = new RegExp(`${head}(?:${expressionsOf(body, WILDCARD.test(pattern)).join("|")})(?<!/)${tail}`, "s");
     return { includes, regex, prefix: anchor === "/" ? `/${body.replace(/[*?[{\\].*/s, "")}` : "/" };
   } catch {
     throw invalid(rule, "a [...] in it is not a valid set of characters");
   }
+}
+
+/** For rsync, braces are ordinary characters, and so is a backslash in a pattern without wildcards. */
+function expressionsOf(body: string, hasWildcard: boolean): string[] {
+  if (hasWildcard) return [translate(body)];
+  // Before punctuation or a space, a backslash may also be meant as an escape.
+  return [
+    ...new Set([
+      body.replace(/./gs, literal),
+      translate(body.replace(/\\./gs, (pair) => (/[\w\x80-\xff]/.test(pair) ? `\\${pair}` : pair))),
+    ]),
+  ];
 }
 
 function translate(pattern: string): string {
@@ -93,7 +110,7 @@ function translate(pattern: string): string {
     if (token.startsWith("*")) return token.length === 1 ? "[^/]*" : ".*";
     if (escaped !== undefined || token.length === 1) return literal(escaped ?? token);
     const inner = token.slice(1, -1);
-    if (token.startsWith("{")) return `(?:${inner.split(",").map(translate).join("|")})`;
+    if (token.startsWith("{")) return `(?:${inner.split(",").map(translate).join("|")}|\\{${translate(inner)}\\})`;
     const members = inner.replace(/^[!^]/, "").replace(/\[:(\w+):\]|\\(.)|[^-]/gs, (member, name?: string, quoted?: string) => {
       if (name === undefined) return literal(quoted ?? member);
       if (!Object.hasOwn(CLASSES, name)) throw new RangeError(name);

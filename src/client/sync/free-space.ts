@@ -1,16 +1,14 @@
 /** Gets a copy into a destination that has space for the result, but not for old and new entries together. */
 
-import { Errno } from "#client/fs/posix/errno.ts";
-import { FileType } from "#client/fs/records/inode-record.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { deleteRemovals } from "./deletion.ts";
-import { Entries } from "./entries.ts";
-import { fromSource, isFull } from "./failures.ts";
+import { isFull } from "./failures.ts";
 import { discardUseless } from "./leftovers.ts";
+import { OldVersions } from "./old-versions.ts";
 import { Removals } from "./removals.ts";
-import type { Run, SyncChange } from "./run.ts";
-import { type Directory, ignoring, type Tree, typeOf } from "./tree.ts";
-import { type Pair, walk } from "./walk.ts";
+import type { Run } from "./run.ts";
+import type { Directory, Tree } from "./tree.ts";
+import { walk } from "./walk.ts";
 
 const POLL_MS = 500;
 /** The free space also varies a little without deletions, as when credit is returned. */
@@ -52,15 +50,19 @@ async function* remedies(run: Run, source: Directory, destination: Directory): A
   }
   yield* lastAttempts(run, destination.tree, discarded + run.counts.deleted > 0);
   if (run.counts.failures > 0) return;
-  if (deletesBefore !== true) {
+  const oldVersions = new OldVersions(run, source, destination);
+  if (deletesBefore === true) {
+    // The space of the last attempt's partial file must be free before it is measured.
+    await destination.tree.sync();
+    if (!(await oldVersions.deleteIfResultFits())) return;
+  } else {
     if (mayDeleteBefore === undefined) return;
     // The caller measures the free space, so no partial entry may hold any.
     run.removals = new Removals();
     await discardUseless(run, null, destination);
     await destination.tree.sync();
-    if (!(await mayDeleteBefore()) || !(await deleteExtras(run, source, destination))) return;
+    if (!(await mayDeleteBefore()) || !(await deleteExtras(run, source, destination)) || !(await oldVersions.deleteAll())) return;
   }
-  await deleteOldVersions(run, source, destination);
   await discardUseless(run, source, destination);
   yield;
   yield* lastAttempts(run, destination.tree, true);
@@ -84,15 +86,4 @@ async function gainsSpace(run: Run, tree: Tree): Promise<boolean> {
     if (free > most + GAIN_MIN_BYTES) [most, endMs] = [free, performance.now() + delayMs * QUIET_PART];
   }
   return most > before;
-}
-
-/** Deletes the files that the copy would replace, if their new versions can be opened. */
-async function deleteOldVersions(run: Run, source: Directory, destination: Directory): Promise<void> {
-  const unlink = async ({ action }: SyncChange, { source: from, destination: to, name, stat }: Pair): Promise<void> => {
-    if (action === "update" || to === null) return;
-    using _readable = typeOf(stat) === FileType.REGULAR ? await fromSource(from.openFile(name)) : null;
-    await ignoring([Errno.ENOENT, Errno.EISDIR], to.unlink(name));
-  };
-  await new Entries(run, "plan", destination, unlink).walkShard(source, "entries");
-  await destination.tree.sync();
 }

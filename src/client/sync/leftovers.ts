@@ -64,7 +64,7 @@ export async function discardUseless(run: Run, source: Directory | null, destina
   let count = 0;
   const descend = async (name: Name): Promise<number> => {
     using to = await destination.openDirectory(name);
-    if (run.staysOutOf(to)) return 0;
+    if (run.staysOutOf(to, childPath(path, name))) return 0;
     await run.guard.enter("destination", to);
     using from = (await source?.openDirectory(name).catch(unlessFinal)) ?? null;
     return await discardUseless(run, from, to, childPath(path, name));

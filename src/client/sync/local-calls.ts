@@ -29,9 +29,9 @@ const LOCAL_CALLS = {
   chown: (path: string, uid: number, gid: number): void => fs.chownSync(bytes(path), uid, gid),
   chmod: (path: string, mode: number): void => fs.chmodSync(bytes(path), mode),
   truncate: (fd: number, size: number): void => fs.ftruncateSync(fd, size),
-  freeBytes: (path: string): number => {
-    const { bavail, bsize } = fs.statfsSync(path);
-    return bavail * bsize;
+  statfs: (path: string): Pick<fs.StatsFs, "bsize" | "bfree" | "bavail" | "files" | "ffree"> => {
+    const { bsize, bfree, bavail, files, ffree } = fs.statfsSync(path);
+    return { bsize, bfree, bavail, files, ffree };
   },
   fsync: (fd: number): void => fs.fsyncSync(fd),
   /** Short only at the end of the file. */

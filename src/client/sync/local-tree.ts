@@ -21,6 +21,7 @@ import { LocalPosition } from "./local-position.ts";
 import { callInThread } from "./local-threads.ts";
 import {
   type AttributeChange,
+  type Capacity,
   type Directory,
   type DirectoryTraits,
   errnoOf,
@@ -31,6 +32,7 @@ import {
   PRIVATE_FILE,
   reservedNameError,
   SERVER_FREEING_DELAY_MS,
+  STAT_BLOCK_BYTES,
   type Stat,
   type Tree,
   type TreeNode,
@@ -45,6 +47,8 @@ const FUSE_TYPE = 0x65735546;
 const FAT_TYPE = 0x4d44;
 /** Larger reads and writes always run in another thread. */
 const SHORT_MAX_BYTES = 256 * KIB;
+/** A network filesystem reports the size of its transfers as its block size. Its disks usually have this one. */
+const REMOTE_BLOCK_BYTES = 4 * KIB;
 const SECOND_NS = 1e9;
 /** Another shard can make the directory read-only again between the chmod and the call. */
 const UNLOCK_ATTEMPTS_MAX = 16;
@@ -68,7 +72,6 @@ class LocalTree implements Tree {
   readonly isFuse: boolean;
   readonly hasTrueIds: boolean;
   readonly rootFd: number;
-  readonly rootDevice: string;
   /** It starts at the coarsest value, and each ctime can only prove a finer one. */
   timeStepNs: number;
   evictsPages = false;
@@ -81,7 +84,6 @@ class LocalTree implements Tree {
   constructor(rootFd: number, { isKiseki }: LocalPosition, isWritable: boolean) {
     const type = statfsSync(pathOf(rootFd)).type >>> 0;
     this.rootFd = rootFd;
-    this.rootDevice = requireStatus(callHere("stat", [rootFd, ""])).device;
     this.hasTrueIds = isKiseki || type !== FUSE_TYPE;
     this.isWritable = isWritable;
     this.isRemote = !DISK_TYPES.includes(type);
@@ -125,8 +127,26 @@ class LocalTree implements Tree {
     }
   }
 
-  async freeBytes(): Promise<number> {
-    return await this.call("freeBytes", pathOf(this.rootFd));
+  #statfs(device: string): MaybePromise<ResultOf<"statfs">> {
+    return this.call("statfs", pathOf(this.filesystems.get(device) ?? this.rootFd));
+  }
+
+  /** With root's reserve, which a deletion refills first. */
+  async freeBytes(device = ""): Promise<number> {
+    const { bfree, bsize } = await this.#statfs(device);
+    return bfree * bsize;
+  }
+
+  async capacity(device: string): Promise<Capacity> {
+    const { bavail, bsize, files, ffree } = await this.#statfs(device);
+    const blockBytes = this.isRemote ? REMOTE_BLOCK_BYTES : bsize;
+    const costOf = (bytes: number): number => Math.ceil(bytes / blockBytes) * blockBytes;
+    return {
+      // A filesystem without a table of inodes reports none.
+      free: { bytes: bavail * bsize, inodes: files === 0 ? Number.POSITIVE_INFINITY : ffree },
+      costOf,
+      gainOf: ({ blocks }) => ({ bytes: costOf(blocks * STAT_BLOCK_BYTES), inodes: 1 }),
+    };
   }
 
   async freeingDelayMs(): Promise<number> {
@@ -232,23 +252,26 @@ class LocalDirectory extends LocalNode implements Directory {
   readonly traits: DirectoryTraits;
   readonly #id: string;
   readonly #position: LocalPosition;
+  readonly #depth: number;
 
-  private constructor(tree: LocalTree, fd: number, position: LocalPosition, { device, ino }: InodeStatus) {
+  private constructor(tree: LocalTree, fd: number, position: LocalPosition, { device, ino }: InodeStatus, parent?: LocalDirectory) {
     super(tree, fd);
     this.#id = `${device}:${ino}`;
     this.#position = position;
+    this.#depth = parent === undefined ? 0 : parent.#depth + 1;
     this.traits = {
       isMountPoint: position.isMountPoint,
-      isOtherFilesystem: device !== tree.rootDevice,
+      device,
+      deviceDepth: parent?.traits.device === device ? parent.traits.deviceDepth : this.#depth,
       isNamespaceRoot: position.isKiseki && numberOf(Number(ino)) === ROOT_INO,
       mayIgnoreCase: !position.isKiseki,
     };
   }
 
-  static async adopt(tree: LocalTree, fd: number, position: LocalPosition): Promise<LocalDirectory> {
+  static async adopt(tree: LocalTree, fd: number, position: LocalPosition, parent?: LocalDirectory): Promise<LocalDirectory> {
     try {
       const status = requireStatus(await tree.call("stat", fd, ""));
-      const directory = new LocalDirectory(tree, fd, position, status);
+      const directory = new LocalDirectory(tree, fd, position, status, parent);
       if (tree.isWritable && !tree.filesystems.has(status.device)) tree.filesystems.set(status.device, await directory.#openForReading());
       return directory;
     } catch (error) {
@@ -322,7 +345,7 @@ class LocalDirectory extends LocalNode implements Directory {
   }
 
   async openDirectory(name: Name): Promise<Directory> {
-    return await LocalDirectory.adopt(this.tree, await this.#open(name, O_PATH | O_DIRECTORY), this.#position.child(name));
+    return await LocalDirectory.adopt(this.tree, await this.#open(name, O_PATH | O_DIRECTORY), this.#position.child(name), this);
   }
 
   /** The name may have become a FIFO or a terminal since its lookup. The caller sees that in stat(). */

@@ -5,7 +5,7 @@ import type { QuotasLeft, Space } from "./quotas.ts";
 
 /** Bounds on the records of one entry, without its content. */
 const RECORDS_MIN_BYTES = 128;
-const RECORDS_MAX_BYTES = KIB;
+export const RECORDS_MAX_BYTES = KIB;
 /** The credit that a small write needs beyond its bytes (fs/space). */
 const TENANT_MARGIN_BYTES = 512 * KIB;
 /** For the deletions of one day (client/fs/trash/trash-layout.ts). */
@@ -21,11 +21,11 @@ export interface RestorePlan {
   readonly sharedBytes: number;
 }
 
-function writableBytes({ tenant, namespace }: QuotasLeft): number {
+export function writableBytes({ tenant, namespace }: QuotasLeft): number {
   return Math.min(tenant.bytes - TENANT_MARGIN_BYTES, namespace.bytes - NAMESPACE_MARGIN_BYTES);
 }
 
-function freeInodes({ tenant, namespace }: QuotasLeft): number {
+export function freeInodes({ tenant, namespace }: QuotasLeft): number {
   return Math.min(tenant.inodes, namespace.inodes);
 }
 

@@ -57,14 +57,14 @@ export class Restore {
     const [namespaces, live] = [this.#namespaces, this.#liveParent];
     const plan = { created: { bytes: 0, inodes: 0 }, deleted: { bytes: 0, inodes: 0 }, sharedBytes: 0 };
     const namesLeft = new Map<number, number>();
-    const onChange = async ({ action, path, bytes }: SyncChange): Promise<void> => {
+    const onChange = async ({ action, path, type, bytes }: SyncChange): Promise<void> => {
       if (action === "update" || path === "") return;
       if (action === "copy") plan.created.inodes++;
       plan.created.bytes += inlineBytes(bytes);
       plan.sharedBytes += bytes - inlineBytes(bytes);
       const old = await attrAt(namespaces, { ...live, path: [...live.path, ...path.split("/")] });
-      // A replaced directory is also reported as deleted.
-      if (old === null || (typeOf(old) === FileType.DIRECTORY && action !== "delete")) return;
+      // A replaced directory is also reported as deleted, and so is a file that a directory replaces.
+      if (old === null || ([type, typeOf(old)].includes(FileType.DIRECTORY) && action !== "delete")) return;
       const left = typeOf(old) === FileType.DIRECTORY ? 0 : (namesLeft.get(old.ino) ?? old.nlink) - 1;
       if (left > 0) return void namesLeft.set(old.ino, left);
       plan.deleted.inodes++;

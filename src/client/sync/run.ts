@@ -67,7 +67,7 @@ export interface SyncProgress extends Readonly<SyncCounts> {
 
 export interface SyncOptions {
   readonly deletes?: boolean | undefined;
-  /** With `deletes`: deletes before it copies, and in a full destination also the old versions of changed files. */
+  /** With `deletes`: deletes before it copies, and in a full destination also the old versions of changed files, if the result fits. */
   readonly deletesBefore?: boolean | undefined;
   /** With `deletes`: asked once if the destination is full. True has the effect of `deletesBefore`. */
   readonly mayDeleteBefore?: (() => Promise<boolean>) | undefined;
@@ -120,6 +120,8 @@ export class Run {
   readonly directories = new Slots(DIRECTORIES_AT_ONCE);
   readonly smallBuffers = new Buffers(64, 256 * KIB);
   readonly largeBuffers = new Buffers(16, CHUNK_MAX_BYTES);
+  /** Deletions during a walk take turns, so that each sees the count of the others. */
+  readonly earlyDeletions = new Serial();
   #failed = new AbortController();
   /** Several walks can meet the same failure. */
   readonly #reported = new Set<bigint>();
@@ -153,8 +155,16 @@ export class Run {
   }
 
   /** Whether its entries are neither copied nor deleted. */
-  staysOutOf({ traits }: Directory): boolean {
-    return this.options.oneFilesystem === true && traits.isOtherFilesystem;
+  staysOutOf({ traits }: Directory, path: Name): boolean {
+    const { oneFilesystem, list } = this.options;
+    return oneFilesystem === true && traits.deviceDepth > (list?.startDepthOf(path) ?? 0);
+  }
+
+  /** Why this many further deletions are too many; null: they are not. */
+  excessDeletions(count: number): string | null {
+    const { deletionsMax = Number.POSITIVE_INFINITY } = this.options;
+    const total = this.counts.deleted + count;
+    return total > deletionsMax ? `--max-delete is ${deletionsMax}, but ${total} would be deleted` : null;
   }
 
   /** Runs the creation of an entry. */

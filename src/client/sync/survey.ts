@@ -30,7 +30,7 @@ export async function* selectedEntries(run: Run, directory: Directory, path: Nam
   }
   const { list } = options;
   if (list !== undefined) for await (const page of listedEntries(run, list, directory, path)) yield page.filter(isSelected);
-  if (list?.takesAllOf(path) === false || run.staysOutOf(directory)) return;
+  if (list?.takesAllOf(path) === false || run.staysOutOf(directory, path)) return;
   const listed = list?.namesIn(path);
   const pages = directory.list()[Symbol.asyncIterator]();
   try {
@@ -50,11 +50,27 @@ async function* listedEntries(run: Run, list: FileList, directory: Directory, pa
       if (stat === null) throw new EntryError("source", "--files-from lists it, but it does not exist");
       if (typeOf(stat) !== FileType.DIRECTORY && list.needsDirectory(childPath(path, name)))
         throw new EntryError("source", "--files-from lists it as a directory, but it is none; for a symbolic link, list its target");
-      page.push({ name, type: typeOf(stat) });
+      if (run.filter.isEmpty || (await bringsAnything(run, list, directory, path, { name, type: typeOf(stat) })))
+        page.push({ name, type: typeOf(stat) });
     };
     await Promise.all(names.map((name) => run.attempt(childPath(path, name), () => find(name))));
     yield page;
   }
+}
+
+/** False if the filter excludes the entry, or all the listed paths that imply it. Its copy must then keep its attributes. */
+async function bringsAnything(run: Run, list: FileList, parent: Directory, above: Name, { name, type }: ListedName): Promise<boolean> {
+  const path = childPath(above, name);
+  if (!run.filter.selects(path, type === FileType.DIRECTORY)) return false;
+  if (type !== FileType.DIRECTORY || !list.isOnlyImplied(path)) return true;
+  using directory = await fromSource(parent.openDirectory(name));
+  for (const child of list.namesIn(path)) {
+    await run.pause();
+    const stat = await fromSource(directory.lookup(child));
+    // The walk reports a missing one.
+    if (stat === null || (await bringsAnything(run, list, directory, path, { name: child, type: typeOf(stat) }))) return true;
+  }
+  return false;
 }
 
 interface Visitor {

@@ -43,8 +43,9 @@ export async function syncEndpoints(job: SyncJob, opened: OpenSource): Promise<S
   if (isNew && to !== null) {
     // A missing path can lead to an old directory, as new/.. does.
     if (typeof destination === "string") await requireHarmless(job, opened);
-    // A new root gets its access now, because a later run would take it for the project's choice.
-    else if (to.traits.isNamespaceRoot && only === undefined) await copyAttributes(await attributesOf(directory), to);
+    // No walk changes the access of these roots, because it cannot tell a new one from one whose owner has chosen it.
+    const keepsAccess = to.traits.isNamespaceRoot || options.list !== undefined;
+    if (keepsAccess && only === undefined && (await isEmpty(to))) await copyAttributes(await attributesOf(directory), to);
   }
   return await syncTrees(directory, to, { ...options, only, keepsRootAccess: true });
 }

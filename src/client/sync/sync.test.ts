@@ -172,7 +172,7 @@ describe.each([
     await sync(local({ "old/a": "", "kept/b.log": "", "kept/c": "", "swap/d": "", flip: "" }), to);
     const from = local({ swap: "file", "flip/e": "" });
     const options = { deletes: true, filter: new Filter([{ includes: false, pattern: "*.log" }]) };
-    const changes = ["copy flip/e", "copy swap", ...["kept/c", "old", "old/a", "swap", "swap/d"].map((path) => `delete ${path}`)];
+    const changes = ["copy flip/e", "copy swap", ...["flip", "kept/c", "old", "old/a", "swap", "swap/d"].map((path) => `delete ${path}`)];
     expect(await sync(from, to, { ...options, dryRun: true })).toMatchObject({ changes, failed: [] });
     expect((await sync(from, to, { dryRun: true })).failed).toEqual([expect.stringContaining("swap: a directory that is not empty")]);
     expect(await sync(from, to, options)).toMatchObject({ changes, failed: [] });

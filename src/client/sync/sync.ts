@@ -13,6 +13,7 @@
  *   attributes.ts                      owners, modes, times and extended attributes
  *   removals.ts, deletion.ts           the entries that the source lacks
  *   leftovers.ts, free-space.ts        partial entries of earlier runs, and a full destination
+ *   old-versions.ts, space-plan.ts     the files that make way in it; namespace-capacity.ts measures a namespace
  *   filter.ts, file-list.ts, scope.ts  the entries that the options and the shard select; survey.ts lists them
  *   run.ts, failures.ts, slots.ts      counts, failures and limits
  *   restore.ts, restore-space.ts       the restore of a snapshot

@@ -41,7 +41,9 @@ export async function findTarget(run: Run, mode: Mode, named: Named, isDirectory
   if (existing === null || (typeOf(existing) === FileType.DIRECTORY) === isDirectory) return { target: name, existing };
   if (isDirectory && !run.shard.isWhole) {
     // All shards fill this directory, and none of them knows when it is complete.
-    if (mode === "copy") await ignoring([Errno.ENOENT, Errno.EISDIR], destination.unlink(name));
+    const old = { name, type: typeOf(existing) };
+    if (mode === "copy") await run.earlyDeletions.run(() => deleteAtOnce(run, destination, old, path));
+    else if (run.options.dryRun === true && run.shard.takes(path)) run.removals.add(parentPath(path), old);
     return { target: name, existing: null };
   }
   if (!isDirectory && run.options.deletes !== true) {
@@ -50,6 +52,12 @@ export async function findTarget(run: Run, mode: Mode, named: Named, isDirectory
       throw new EntryError("destination", "a directory that is not empty has this name; add --delete to replace it");
   }
   return await replace(run, mode, { ...named, destination }, { name, type: typeOf(existing) }, isDirectory);
+}
+
+async function deleteAtOnce(run: Run, directory: Directory, { name, type }: ListedName, path: Name): Promise<void> {
+  const excess = run.excessDeletions(1);
+  if (excess !== null) throw new EntryError("destination", `a file has this directory's name: ${excess}; raise the limit`);
+  if (await ignoring([Errno.ENOENT, Errno.EISDIR], directory.unlink(name))) await run.note({ action: "delete", path, type, bytes: 0 });
 }
 
 function requireReplaceable(run: Run, path: Name, other: OtherCase): void {

@@ -9,6 +9,7 @@ import { FsError } from "#client/fs/posix/errno.ts";
 import type { Name } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
+import type { Space } from "./quotas.ts";
 
 export interface Stat {
   /** Equal for the hard links of one file. */
@@ -41,6 +42,16 @@ export interface ListedName {
   readonly type: number;
 }
 
+/** The space of one filesystem or namespace. */
+export interface Capacity {
+  /** Negative above a quota. */
+  readonly free: Space;
+  /** The bytes that a copy with this much content takes. */
+  costOf(bytes: number): number;
+  /** The space that deleting all names of this file frees, as far as the tree can tell. */
+  gainOf(stat: Stat): Space;
+}
+
 export interface Tree {
   /** The owner of new files. */
   readonly uid: number;
@@ -48,7 +59,10 @@ export interface Tree {
   readonly timeStepNs: number;
   /** False: the names of one file may show different ids, as on sshfs. */
   readonly hasTrueIds: boolean;
-  freeBytes(): Promise<number>;
+  /** `device`: of a directory that was opened; by default of the root. */
+  freeBytes(device?: string): Promise<number>;
+  /** For copies from `source`. */
+  capacity(device: string, source: Tree): Promise<Capacity>;
   /** How long deleted files may still count as used space. */
   freeingDelayMs(): Promise<number>;
   maySetUser(uid: number): boolean;
@@ -76,8 +90,9 @@ export interface TreeNode extends Disposable {
 
 export interface DirectoryTraits {
   readonly isMountPoint: boolean;
-  /** Its device is not that of the tree's root. */
-  readonly isOtherFilesystem: boolean;
+  readonly device: string;
+  /** The number of names from the tree's root to the directory where that device begins. */
+  readonly deviceDepth: number;
   readonly isNamespaceRoot: boolean;
   readonly mayIgnoreCase: boolean;
 }
@@ -126,6 +141,9 @@ export interface File extends TreeNode {
 
 /** A server frees the space of deleted files in the background, as Lustre and a node with a full disk do. */
 export const SERVER_FREEING_DELAY_MS = 6_000;
+
+/** The unit of Stat.blocks. */
+export const STAT_BLOCK_BYTES = 512;
 
 /** The permissions of new inodes, until they get those of their source. */
 export const PRIVATE_FILE = 0o600;

@@ -14,9 +14,11 @@ import { numberOf } from "#client/fs/volume-table.ts";
 import { Serial } from "#common/async/serial.ts";
 import { MIB, ROOT_INO } from "#common/protocol/limits.ts";
 import { namespaceOf } from "#common/protocol/model/snapshots.ts";
+import { namespaceCapacity } from "./namespace-capacity.ts";
 import { quotasLeft } from "./quotas.ts";
 import {
   type AttributeChange,
+  type Capacity,
   type Directory,
   type DirectoryTraits,
   errnoOf,
@@ -83,6 +85,12 @@ export class VfsTree implements Tree {
     return (await this.filesystem.locate(this.#rootIno).volume.namespace.shard.statfs()).freeBytes;
   }
 
+  capacity(_device: string, source: Tree): Promise<Capacity> {
+    const { volume } = this.filesystem.locate(this.#rootIno);
+    const isShared = source instanceof VfsTree && namespaceOf(source.filesystem.locate(source.#rootIno).volume.name) === volume.name;
+    return namespaceCapacity(this.opened.client.node, volume, isShared);
+  }
+
   async freeingDelayMs(): Promise<number> {
     const { tenant, namespace } = await quotasLeft(this.opened.client.node, this.filesystem.locate(this.#rootIno).volume.name);
     return tenant.bytes < namespace.bytes ? TENANT_FREEING_DELAY_MS : SERVER_FREEING_DELAY_MS;
@@ -139,7 +147,7 @@ export class VfsDirectory extends VfsNode implements Directory {
   #haveChangesOverlapped = false;
 
   get traits(): DirectoryTraits {
-    return { isMountPoint: false, isOtherFilesystem: false, isNamespaceRoot: numberOf(this.ino) === ROOT_INO, mayIgnoreCase: false };
+    return { isMountPoint: false, device: "", deviceDepth: 0, isNamespaceRoot: numberOf(this.ino) === ROOT_INO, mayIgnoreCase: false };
   }
 
   identities(): Promise<string[]> {

@@ -104,7 +104,7 @@ class Walk {
     if (isNew || destination === null || this.#options.kind === "entries" || this.#options.mode === "verify") return null;
     const isWaiting = destinationPath !== path;
     if (isWaiting) await discardOutdated(run, source, destination, path);
-    const deletes = run.options.deletes === true && !isWaiting && !run.staysOutOf(source) && !run.staysOutOf(destination);
+    const deletes = run.options.deletes === true && !isWaiting && !run.staysOutOf(source, path) && !run.staysOutOf(destination, path);
     const before: Before = {
       isEmpty: true,
       names: deletes ? { present: new NameSet(), wanted: new NameSet() } : null,
@@ -124,6 +124,7 @@ class Walk {
 
   #mayDelete(directory: Name, { name, type }: ListedName): boolean {
     const path = childPath(directory, name);
+    if (this.#run.options.list?.isOnlyImplied(path) === true) return false;
     return keyOfPartial(name) === null && this.#run.shard.takes(path) && this.#run.selects(path, type === FileType.DIRECTORY);
   }
 
@@ -185,7 +186,7 @@ class Walk {
     const { mode, kind } = this.#options;
     const { destination: parent, name, path } = named;
     using source = await fromSource(named.source.openDirectory(name));
-    if (!run.staysOutOf(source)) await run.guard.enter("source", source);
+    if (!run.staysOutOf(source, path) || run.options.list?.needsDirectory(path) === true) await run.guard.enter("source", source);
     const { target, existing } = await (kind === "extras" ? remainingDirectory(named) : findTarget(run, mode, named, true));
     const creates = existing === null && mode === "copy" && parent !== null;
     // Other shards do the same at the same time.
