@@ -29,6 +29,9 @@ export const CLUSTER_KILLS = integer("KISEKI_TEST_CLUSTER_KILLS", 50);
 /** The number of network faults between a cluster's hosts. 18 covers every kind. */
 export const PARTITIONS = integer("KISEKI_TEST_PARTITIONS", 18);
 
+/** The half years of the ageing test. Its credentials last for 19. */
+export const AGEING_CYCLES = integer("KISEKI_TEST_AGEING_CYCLES", 6);
+
 /** How long the simulator runs, in seconds. */
 export const SIMULATOR_S = integer("KISEKI_TEST_SIMULATOR_S", process.env.KISEKI_TEST_LONG === undefined ? 160 : 3_600);
 

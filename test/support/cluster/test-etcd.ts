@@ -17,6 +17,8 @@ export interface TestEtcdOptions {
   hosts?: readonly TestHost[];
   /** The data directory. */
   directory?: string;
+  /** The lifetime of its certificate. Default: 10. */
+  certificateDays?: number;
 }
 
 const THIS_HOST: TestHost = { name: "this", ip: "127.0.0.1", via: [] };
@@ -39,7 +41,8 @@ export class TestEtcd {
     };
     onCleanUp({ end: endNow, endNow });
     const ca = await makeCa("etcd");
-    const { cert, key } = await issueNode(ca, "etcd", "member", ["127.0.0.1", ...(options.hosts ?? []).map(({ ip }) => ip)], 10);
+    const addresses = ["127.0.0.1", ...(options.hosts ?? []).map(({ ip }) => ip)];
+    const { cert, key } = await issueNode(ca, "etcd", "member", addresses, options.certificateDays ?? 10);
     for (const [name, pem] of Object.entries({ ca: ca.cert, cert, key })) writeFileSync(etcd.#pem(name), pem, { mode: 0o600 });
     for (const url of etcd.urls) etcd.startMember(url);
     return etcd;
@@ -56,8 +59,18 @@ export class TestEtcd {
 
   /** The names of all keys, one on each line. */
   keys(): Promise<string> {
+    return this.#getAll("--keys-only");
+  }
+
+  /** The size of all keys and their current values. */
+  async contentBytes(): Promise<number> {
+    const { kvs } = JSON.parse(await this.#getAll("--write-out=json")) as { kvs: { key: string; value?: string }[] };
+    return kvs.reduce((sum, { key, value = "" }) => sum + atob(key).length + atob(value).length, 0);
+  }
+
+  #getAll(option: string): Promise<string> {
     const tls = ["--cacert", this.#pem("ca"), "--cert", this.#pem("cert"), "--key", this.#pem("key")];
-    return runOk("etcdctl", ["--endpoints", this.urls.join(), ...tls, "get", "", "--prefix", "--keys-only"], { env: { ETCDCTL_API: "3" } });
+    return runOk("etcdctl", ["--endpoints", this.urls.join(), ...tls, "get", "", "--prefix", option], { env: { ETCDCTL_API: "3" } });
   }
 
   #host(index: number): TestHost {
