@@ -9,6 +9,7 @@
  * description is the command's summary.
  */
 import type { Command } from "commander";
+import { registerMoveChunks } from "./move-chunks/command.ts";
 import { registerBackup } from "./backup/command.ts";
 import { registerBench } from "./bench/command.ts";
 import { registerCache } from "./cache/command.ts";
@@ -52,7 +53,7 @@ const GROUPS = {
   "Mount commands:": [registerMount, registerUmount, registerRun, registerTrash, registerCsi],
   "Data commands:": [registerSync, registerLs, registerCat, registerCompact],
   "Cache commands:": [registerStage, registerWarmup, registerCache, registerScrub, registerPolicy],
-  "Storage node commands:": [registerServe, registerCluster, registerGc, registerBackup, registerMigrate],
+  "Storage node commands:": [registerServe, registerCluster, registerGc, registerBackup, registerMoveChunks, registerMigrate],
   "Tenant and access commands:": [registerTenant, registerNamespace, registerSnapshot, registerQuota, registerCertificate],
   "Monitoring commands:": [registerStatus, registerStats, registerProfile, registerClients, registerInfo, registerDu],
   "Troubleshooting commands:": [registerDoctor, registerFsck, registerBench, registerTransports, registerDebug],

@@ -295,6 +295,7 @@ const OTHERS: readonly (readonly [RegExp, string])[] = [
   [/^(ffi\/|src\/|scripts\/ test\/)/, "where things are"],
   [/^kiseki cluster | --cluster /, "needs etcd and several nodes: test/cluster/cluster.test.ts"],
   [/^kiseki (ls|cat) | -- rclone /, "needs an imported dataset: test/stores/rclone.test.ts reads these lines"],
+  [/^kiseki (move-chunks|restore .* --chunks) /, "needs an object store: test/recovery/move-chunks.test.ts"],
   [/^kiseki restore --in-place /, "needs an object store: test/recovery/single-node.test.ts"],
   [/ --chunks (s3|rados):/, "needs an object store: test/stores/object-stores.test.ts"],
   [/^(systemctl restart kiseki-node|kiseki mount --replace --all)$/, "an update: test/packaging/package.test.ts has the package do both"],

@@ -30,6 +30,10 @@ export function registerBackup(program: Command): void {
     .description("Restore, list or verify backups.")
     .requiredOption("--from <place>", "backup directory, or s3://BUCKET/PREFIX")
     .option("--data-dir <dir>", "data directory to restore into: new, empty, or that of an interrupted restore")
+    .option("--chunks <place>", "with --data-dir: restore the chunks into this unused store, s3://BUCKET/PREFIX or rados://POOL/NAMESPACE")
+    .option("--chunks-s3-endpoint <url>", "URL of the S3 service of --chunks (default: as --s3-endpoint)")
+    .option("--chunks-s3-region <name>", "region of the bucket of --chunks (default: as --s3-region)")
+    .option("--chunks-s3-credentials <file>", "AWS credentials file for --chunks (default: as --s3-credentials)")
     .option("--backup <name>", "backup to use (default: the newest)")
     .option("--tenant <name>", "restore or check only this tenant")
     .option("--namespace <name>", "with --tenant and --data-dir: restore only this namespace")
@@ -43,8 +47,11 @@ export function registerBackup(program: Command): void {
       "restore a lost node from the metadata backup in its object store, without copying chunks; --from is the node's --chunks",
     )
     .option("--ca <dir>", "with --in-place: a copy of the lost node's pki directory")
-    .option("--ceph-conf <file>", "with --in-place: Ceph configuration file that names the keyring (default: /etc/ceph/ceph.conf)")
-    .option("--ceph-user <name>", "with --in-place: Ceph user, as in client.NAME (default: admin)")
+    .option(
+      "--ceph-conf <file>",
+      "with --in-place or --chunks: Ceph configuration file that names the keyring (default: /etc/ceph/ceph.conf)",
+    )
+    .option("--ceph-user <name>", "with --in-place or --chunks: Ceph user, as in client.NAME (default: admin)")
     .option("--list", "list the backups")
     .option("--check", "read and verify a backup without restoring it");
   withS3Options(restore)

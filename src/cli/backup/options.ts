@@ -21,6 +21,10 @@ export interface BackupOptions extends PlaceOptions {
 export interface RestoreOptions extends PlaceOptions {
   readonly from: string;
   readonly dataDir?: string;
+  readonly chunks?: string;
+  readonly chunksS3Endpoint?: string;
+  readonly chunksS3Region?: string;
+  readonly chunksS3Credentials?: string;
   readonly backup?: string;
   readonly tenant?: string;
   readonly namespace?: string;

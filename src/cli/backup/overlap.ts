@@ -13,7 +13,7 @@ function canonical(path: string): string {
 }
 
 /** Whether `path` is `directory` or lies below it. Compares inodes, so a bind mount of `directory` counts too. */
-function isInside(path: string, directory: string): boolean {
+export function isInside(path: string, directory: string): boolean {
   const outer = statSync(directory, { bigint: true, throwIfNoEntry: false });
   if (outer === undefined) return false;
   for (let at = canonical(path); ; at = dirname(at)) {

@@ -9,13 +9,15 @@ import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { DirectoryStore } from "#node/recovery/backup/directory-store.ts";
 import { readPoints } from "#node/recovery/backup/point.ts";
 import { restoreBackup } from "#node/recovery/backup/restore.ts";
+import type { ObjectStoreAddress } from "#node/recovery/backup/restore-to-store.ts";
 import { type RevocationReport, readRevocationSource } from "#node/recovery/backup/revocations.ts";
 import type { BackupStore } from "#node/recovery/backup/store.ts";
 import { CORRUPT_CHUNKS } from "#node/recovery/backup/suspect-chunks.ts";
+import { accessOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
-import type { RestoreOptions } from "./options.ts";
+import type { PlaceOptions, RestoreOptions } from "./options.ts";
 import { requireSeparateRestore } from "./overlap.ts";
 import { openPlace } from "./place.ts";
 import { restoreInPlace } from "./restore-in-place.ts";
@@ -32,9 +34,10 @@ export async function restoreCommand(options: RestoreOptions): Promise<void> {
     throw new CommandError(ExitStatus.usage, "--namespace needs --tenant NAME and --data-dir DIR");
   if (tenant !== undefined && (list === true || options.inPlace === true))
     throw new CommandError(ExitStatus.usage, "--list and --in-place cover all tenants; give them without --tenant");
+  const chunkStore = chunkStoreOf(options);
   if (options.inPlace === true) return await restoreInPlace(options);
-  if ((options.ca ?? options.cephConf ?? options.cephUser) !== undefined)
-    throw new CommandError(ExitStatus.usage, "--ca, --ceph-conf and --ceph-user need --in-place");
+  if (options.ca !== undefined || (chunkStore === undefined && (options.cephConf ?? options.cephUser) !== undefined))
+    throw new CommandError(ExitStatus.usage, "--ca, --ceph-conf and --ceph-user need --in-place; the last two also go with --chunks");
   process.umask(0o077);
   const { store, name: source } = await openPlace("--from", from, options);
   if (list === true) {
@@ -50,6 +53,7 @@ export async function restoreCommand(options: RestoreOptions): Promise<void> {
   const job = restoreBackup({
     store,
     dataDir: target,
+    chunkStore,
     point: backup ?? null,
     selection: tenant === undefined ? undefined : { tenant, namespace: namespace ?? null },
     revocations: revocationsFrom.map((path) => readRevocationSource(resolve(path))),
@@ -71,6 +75,28 @@ export async function restoreCommand(options: RestoreOptions): Promise<void> {
   }
   if (report.damages > 0)
     throw new CommandError(ExitStatus.failure, `${source}: the backup has ${counted(report.damages, "corrupt item")}, listed above`);
+}
+
+/** The object store of --chunks. @throws CommandError */
+function chunkStoreOf(options: RestoreOptions): ObjectStoreAddress | undefined {
+  const { chunks, chunksS3Endpoint, chunksS3Region, chunksS3Credentials } = options;
+  const isS3 = chunks?.startsWith("s3:") === true;
+  if (!isS3 && (chunksS3Endpoint ?? chunksS3Region ?? chunksS3Credentials) !== undefined)
+    throw new CommandError(ExitStatus.usage, "the options --chunks-s3-* need --chunks s3://BUCKET/PREFIX");
+  if (chunks === undefined) return undefined;
+  if (options.dataDir === undefined || options.inPlace === true)
+    throw new CommandError(ExitStatus.usage, "--chunks needs --data-dir DIR, and does not go with --in-place");
+  const defaults: PlaceOptions = isS3 ? options : {};
+  const access = accessOf({
+    ...options,
+    s3Endpoint: chunksS3Endpoint ?? defaults.s3Endpoint,
+    s3Region: chunksS3Region ?? defaults.s3Region,
+    s3Credentials: chunksS3Credentials ?? defaults.s3Credentials,
+  });
+  const [name = "", backup] = [chunks, options.from].map((place) => place.replace(/\/$/, ""));
+  if (access.endpoint === options.s3Endpoint && `${name}/`.startsWith(`${backup}/`))
+    throw new CommandError(ExitStatus.usage, `--chunks ${name}: inside the backup, where pruning deletes objects; give another prefix`);
+  return { chunks: name, access };
 }
 
 function printRevocations({ merged, accepted, shreddedSince }: RevocationReport, madeAt: string, pki: string): void {

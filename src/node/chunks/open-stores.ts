@@ -26,6 +26,8 @@ export interface ChunkStoreOptions extends StoredAccess {
   readonly cacheDisks?: readonly string[] | undefined;
   /** The node's name in its cluster. */
   readonly node?: string | undefined;
+  /** The cluster's chunks have moved, so the directory's record of their store may be outdated. */
+  readonly hasMoved?: boolean;
   readonly logger?: Logger;
 }
 
@@ -43,20 +45,21 @@ type OpenCache = () => Promise<NodeCache | null>;
 export async function openChunkStores(
   directory: DataDirectory,
   cluster: string,
-  { place, cacheMaxBytes = 0, cacheDisks = [], node, logger, ...access }: ChunkStoreOptions,
+  { place, cacheMaxBytes = 0, cacheDisks = [], node, hasMoved = false, logger, ...access }: ChunkStoreOptions,
   openFilesMax?: number,
   disk?: DiskShare,
 ): Promise<NodeStores> {
-  const stored = readPlace(directory.chunksPlace);
+  const stored = hasMoved || directory.sharedChunks !== null ? null : readPlace(directory.chunksPlace);
+  const isNew = stored === null && !hasMoved;
   const name = place === undefined ? stored?.chunks : formatChunksPlace(place);
-  if (stored === null && name !== undefined && directory.tenantNames().length > 0) {
+  if (isNew && name !== undefined && directory.tenantNames().length > 0) {
     throw new Error(
-      `${directory.path}: its chunks are in the directory itself, not in ${name}; start it without --chunks, or use a new directory`,
+      `${directory.path}: its chunks are in the directory itself, not in ${name}; start it without --chunks, or use a new directory; kiseki move-chunks changes the store`,
     );
   }
   if (stored !== null && name !== stored.chunks) {
     throw new Error(
-      `${directory.path}: its chunks are in ${stored.chunks}, not in ${name}; start it without --chunks, or use a new directory`,
+      `${directory.path}: its chunks are in ${stored.chunks}, not in ${name}; start it without --chunks, or use a new directory; kiseki move-chunks changes the store`,
     );
   }
   if (name === undefined) return new LocalChunkStores(directory, openFilesMax, disk, "node", SharedDirectory.of(directory));
@@ -72,7 +75,7 @@ export async function openChunkStores(
     const directories = await chooseCacheDirectories(directory, settings);
     return directories.length === 0 ? null : await NodeCache.open(directories, cacheMaxBytes, openFilesMax, logger);
   };
-  const stores = await openObjectStores(directory, now, stored === null, cache);
+  const stores = await openObjectStores(directory, now, isNew, cache);
   await writePlace(directory.chunksPlace, now);
   return stores;
 }

@@ -8,6 +8,8 @@
  * The claim is overwritten all the time, so it cannot decide between two copies that both take the store. Each change of the holder therefore
  * begins a term, with a record term-N that is created only once. Metadata may begin only the term after its own, and is foreign once another
  * has done so. Restored metadata belongs to the term in which it was restored.
+ *
+ * A claim is closed while its store is being filled, and after the chunks have moved on (recovery/move). All metadata is foreign to it.
  */
 
 import { z } from "zod";
@@ -18,7 +20,17 @@ import type { StoreRecords } from "./store-records.ts";
 import { probeExclusiveCreate } from "./write-once.ts";
 
 const CLAIM = "claim";
-const claimSchema = z.object({ position: positionSchema, home: z.string(), term: z.int().optional() });
+const closedSchema = z.object({ reason: z.string(), remedy: z.string(), reservation: z.uuid().optional() });
+const claimSchema = z.object({
+  position: positionSchema,
+  home: z.string(),
+  term: z.int().optional(),
+  /** Where it was written. */
+  store: z.object({ name: z.string(), inode: z.string().optional() }).optional(),
+  closed: closedSchema.optional(),
+});
+const COPY_REMEDY =
+  "return to the original and run kiseki move-chunks, or if it is lost, recover on this copy (kiseki serve --restored, kiseki cluster recover --force)";
 type Claim = z.infer<typeof claimSchema>;
 /** On a store without exclusive creation, a rival's record replaces ours within this time, unless its request is delayed. */
 const RIVAL_MS = 5_000;
@@ -26,7 +38,7 @@ const RIVAL_MS = 5_000;
 export type Standing =
   | { readonly kind: "holder" }
   | { readonly kind: "guest"; readonly problem: string }
-  | { readonly kind: "foreign"; readonly reason: string };
+  | { readonly kind: "foreign"; readonly reason: string; readonly remedy?: string };
 
 /** null: there is none. A term's record has the same form. @throws NodeError, and the system's errors */
 export async function readClaim(records: StoreRecords, name = CLAIM): Promise<Claim | "corrupt" | null> {
@@ -38,6 +50,12 @@ export async function readClaim(records: StoreRecords, name = CLAIM): Promise<Cl
   }
 }
 
+/** No metadata contains the position, so earlier releases refuse the store too. @throws NodeError, and the system's errors */
+export async function closeClaim(records: StoreRecords, home: string, closed: z.infer<typeof closedSchema>): Promise<void> {
+  const position = { writer: "_closed", run: "", count: Number.MAX_SAFE_INTEGER, atMs: Date.now() };
+  await records.put(CLAIM, Buffer.from(`${JSON.stringify({ position, home, closed })}\n`));
+}
+
 export function guestProblem(store: string): string {
   return `nothing is deleted or backed up: this metadata was restored or copied, and ${store} may belong to the original; if the original is permanently gone, run: kiseki gc --data-dir DIR --take-store`;
 }
@@ -46,7 +64,7 @@ function unclaimedProblem(store: string): string {
   return `nothing is deleted or backed up: ${store} has lost its claim, and may be another store; if it has the chunks, run: kiseki gc --data-dir DIR --take-store`;
 }
 
-function termName(term: number): string {
+export function termName(term: number): string {
   return `term-${term}`;
 }
 
@@ -82,14 +100,26 @@ export class StoreClaim {
       this.isCurrent = false;
       return recorded === null ? { kind: "holder" } : { kind: "guest", problem: unclaimedProblem(records.name) };
     }
+    if (claim.closed !== undefined)
+      return { kind: "foreign", reason: `${records.name} ${claim.closed.reason}`, remedy: claim.closed.remedy };
     // A former holder's write has arrived late.
     if ((claim.term ?? term) < term) {
       this.isCurrent = false;
       return (await this.#hasBegun(term)) ? { kind: "holder" } : guest;
     }
-    if (await timeline.contains(claim.position)) return claim.home === (await timeline.home()) ? { kind: "holder" } : guest;
+    if (await timeline.contains(claim.position)) {
+      if (claim.home !== (await timeline.home())) return guest;
+      if (!(await this.#isCopied(claim))) return { kind: "holder" };
+      return { kind: "foreign", reason: `${records.name} is a copy of ${claim.store?.name}, and may lack chunks`, remedy: COPY_REMEDY };
+    }
     const reason = `${records.name} is in use by newer or other metadata than ${timeline.name} has (last change: ${timeOf(claim.position)})`;
     return { kind: "foreign", reason };
+  }
+
+  async #isCopied({ store }: Claim): Promise<boolean> {
+    const { records } = this;
+    if (store === undefined || store.name.replace(/\/$/, "") === records.name.replace(/\/$/, "")) return false;
+    return store.inode === undefined || store.inode !== (await records.inode?.());
   }
 
   async #latestTerm(known: number): Promise<number> {
@@ -150,7 +180,16 @@ export class StoreClaim {
   }
 
   async #format(term: number): Promise<Uint8Array> {
-    return Buffer.from(`${JSON.stringify({ position: this.timeline.latest, home: await this.timeline.home(), term })}\n`);
+    const store = { name: this.records.name, inode: await this.records.inode?.() };
+    return Buffer.from(`${JSON.stringify({ position: this.timeline.latest, home: await this.timeline.home(), term, store })}\n`);
+  }
+
+  /** Becomes the holder of a store that was just filled for this metadata. A restore counts the terms there, so each gets its record. */
+  async establish(): Promise<void> {
+    await this.advance();
+    const own = (await this.timeline.term()) ?? 0;
+    for (let term = 1; term <= own; term++) await this.records.create(termName(term), await this.#format(term));
+    await this.publish();
   }
 
   /** Becomes the holder. Nodes of the previous holder and of other copies stop at their next check. @throws NodeError if one was first */

@@ -15,6 +15,8 @@ export const RECORDS = "_kiseki";
 export interface StoreRecords {
   /** As given to --chunks. */
   readonly name: string;
+  /** For a directory: a number that it keeps under another path, and that a copy of it lacks. */
+  inode?(): Promise<string>;
   get(name: string): Promise<Uint8Array | null>;
   has(name: string): Promise<boolean>;
   /** Atomic and durable. */
@@ -47,6 +49,11 @@ export function directoryRecords(root: string, requireMounted: () => void = () =
     mounted(() => mkdir(directory, { mode: 0o700 }).catch(ignoring("EEXIST", undefined)).then(work));
   return {
     name: root,
+    inode: async () => {
+      // The first claim has it too.
+      await write(async () => undefined);
+      return (await stat(directory, { bigint: true })).ino.toString();
+    },
     async get(name) {
       const bytes = await mounted(() => readFile(join(directory, name)).catch(ignoring("ENOENT", null)));
       // A shared directory that is gone says nothing about its records.

@@ -28,6 +28,8 @@ export const clusterFileSchema = z.strictObject({
   chunks: z.string().refine((place) => place.startsWith("/") || parseChunksPlace(place) !== null),
   /** How nodes reach the object store, unless their own options say otherwise. */
   access: accessSchema.optional(),
+  /** How often the chunks have moved to another store. Releases before 0.6.0 refuse a file that has it. */
+  moves: z.int().positive().optional(),
   /** Nodes that keep each tenant's metadata. */
   replicas: z.int().min(1).max(9),
   /** A tenant fails over when its owner has been silent for this long. */

@@ -36,6 +36,7 @@ export async function admitImport(
   records: StoreRecords,
 ): Promise<() => Promise<void>> {
   const timeline = new EtcdTimeline(etcd, file, WRITER, null);
+  await timeline.requireLatestMove();
   const claim = new StoreClaim(records, timeline);
   const own = readPlace(directory.chunksPlace);
   // Until the import is certain to finish, the single node must be able to start again.

@@ -68,6 +68,7 @@ export async function recoverCluster(job: RecoverJob): Promise<RecoverReport> {
   await requireStopped(file, etcd);
   await using store = await openRecords(file.chunks, job.chunks);
   const timeline = new EtcdTimeline(etcd, file, node, null);
+  if (!force) await requireOpen(store.records);
   if (!force) await requireUsefulDisks(disks, timeline, store.records);
   return await buildDirectory(directory, async () => {
     const backups = disks.length > 0 ? [] : (await restoreMetadata(store.records, file, directory, stop)).tenants;
@@ -98,7 +99,8 @@ export async function recoverCluster(job: RecoverJob): Promise<RecoverReport> {
   });
 }
 
-async function requireStopped(file: ClusterFile, etcd: EtcdClient): Promise<void> {
+/** @throws Error, one line; GrpcError */
+export async function requireStopped(file: ClusterFile, etcd: EtcdClient): Promise<void> {
   const start = prefixOf(file) + Key.node.below();
   let running: string[] = [];
   const areStopped = async (): Promise<boolean> => {
@@ -107,6 +109,12 @@ async function requireStopped(file: ClusterFile, etcd: EtcdClient): Promise<void
   };
   if (!(await pollUntil(areStopped, { everyMs: LEASE_POLL_MS, timeoutMs: file.leaseSeconds * 1_000 + LEASE_SLACK_MS })))
     throw new Error(`node ${running.join(", ")} is running; stop all nodes first`);
+}
+
+async function requireOpen(records: StoreRecords): Promise<void> {
+  const claim = await readClaim(records);
+  if (claim === "corrupt" || claim?.closed === undefined) return;
+  throw new Error(`${records.name} ${claim.closed.reason}; use the latest cluster file, or give --force to lose the chunks that it lacks`);
 }
 
 async function requireUsefulDisks([newest]: readonly NodeDisk[], timeline: EtcdTimeline, records: StoreRecords): Promise<void> {

@@ -111,6 +111,8 @@ export class Safeguards implements DeletionPermit {
       this.#found(await claim.admit({ isEmpty, isRestored: isRestored && !isEmpty }));
       this.failed.throwIfAborted();
       if (shared?.isMarked === false) await this.#requireMounted(claim).then(() => shared.mark());
+      // It names an object store from before a move or an import.
+      if (shared !== null) rmSync(directory.chunksPlace, { force: true });
       this.#claim = new StoreClaim(stores.records, timeline);
     } catch (error) {
       // It is no verdict on the store, and the start repeats this call.
@@ -205,7 +207,7 @@ export class Safeguards implements DeletionPermit {
     const wasHolder = this.#standing.kind === "holder";
     this.#standing = standing;
     this.#checkedMs = performance.now();
-    if (standing.kind === "foreign") this.#fail(new Error(`${standing.reason}; ${this.witness === null ? SINGLE_REMEDY : CLUSTER_REMEDY}`));
+    if (standing.kind === "foreign") this.#fail(new Error(`${standing.reason}; ${standing.remedy ?? (this.witness === null ? SINGLE_REMEDY : CLUSTER_REMEDY)}`));
     else if (wasHolder) for (const problem of this.problems) this.#options.logger.warn({}, problem);
   }
 

@@ -29,14 +29,14 @@ function checkS3Endpoint(endpoint: string | undefined, insecure = false): void {
 /**
  * The connection settings of the --chunks store, to be saved for all nodes. @throws CommandError, also for options of another store type
  */
-export function accessOf(options: ChunksOptions): StoredAccess {
+export function accessOf(options: ChunksOptions, option = "--chunks"): StoredAccess {
   const { place, endpoint, region, credentials, cephConf, cephUser, insecure } = chunksOf(options);
   if (place?.kind !== "s3" && (endpoint ?? credentials) !== undefined)
-    throw new CommandError(ExitStatus.usage, "--s3-endpoint and --s3-credentials need --chunks s3://BUCKET/PREFIX");
+    throw new CommandError(ExitStatus.usage, `--s3-endpoint and --s3-credentials need ${option} s3://BUCKET/PREFIX`);
   if (place?.kind !== "s3" && options.s3Region !== undefined)
-    throw new CommandError(ExitStatus.usage, "--s3-region needs --chunks s3://BUCKET/PREFIX");
+    throw new CommandError(ExitStatus.usage, `--s3-region needs ${option} s3://BUCKET/PREFIX`);
   if (place?.kind !== "rados" && (cephConf ?? cephUser) !== undefined)
-    throw new CommandError(ExitStatus.usage, "--ceph-conf and --ceph-user need --chunks rados://POOL/NAMESPACE");
+    throw new CommandError(ExitStatus.usage, `--ceph-conf and --ceph-user need ${option} rados://POOL/NAMESPACE`);
   return place?.kind === "s3" ? { endpoint, region, credentials, insecure } : { cephConf, cephUser, insecure };
 }
 

@@ -20,6 +20,8 @@ export interface ObjectPart {
 
 export interface NamedObject extends ObjectInfo {
   readonly name: string;
+  /** Changes when the object does. Absent where `modifiedMs` does that, and is the same in each listing. */
+  readonly version?: string;
 }
 
 export interface ObjectPage {

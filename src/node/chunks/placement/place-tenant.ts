@@ -95,7 +95,7 @@ async function hasChunks(place: ObjectPlace, tenant: string): Promise<boolean> {
 }
 
 /** Some S3 stores ignore If-None-Match: there a node could overwrite the operator's record. */
-async function requireExclusiveCreate(main: ObjectPlace, name: string): Promise<void> {
+export async function requireExclusiveCreate(main: ObjectPlace, name: string): Promise<void> {
   for (const text of ["first", "second"]) await main.setMark(text, PROBE_NAME);
   if ((await main.mark(PROBE_NAME)) !== "first")
     throw new Error(`${name}: does not support conditional writes (If-None-Match), which are required to place a tenant`);

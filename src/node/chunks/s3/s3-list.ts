@@ -9,12 +9,15 @@ export interface ListedObject {
   readonly bytes: number;
   /** As the store writes it, by its own clock. */
   readonly modified: string | undefined;
+  readonly etag: string | undefined;
 }
 
 const pageSchema = z.object({
   IsTruncated: z.string().optional(),
   NextContinuationToken: z.string().optional(),
-  Contents: z.array(z.object({ Key: z.string(), Size: z.string().regex(/^\d+$/), LastModified: z.string().optional() })).default([]),
+  Contents: z
+    .array(z.object({ Key: z.string(), Size: z.string().regex(/^\d+$/), LastModified: z.string().optional(), ETag: z.string().optional() }))
+    .default([]),
   CommonPrefixes: z.array(z.object({ Prefix: z.string() })).default([]),
 });
 const responseSchema = z.object({ ListBucketResult: z.preprocess((page) => (page === "" ? {} : page), pageSchema) });
@@ -35,7 +38,12 @@ export async function listPage(client: S3Client, query: Readonly<Record<string, 
   const next = page.IsTruncated === "true" ? (page.NextContinuationToken ?? "") : null;
   if (next === "" || next === token) throw unreadable();
   return {
-    objects: page.Contents.map(({ Key, Size, LastModified }) => ({ key: Key, bytes: Number(Size), modified: LastModified })),
+    objects: page.Contents.map(({ Key, Size, LastModified, ETag }) => ({
+      key: Key,
+      bytes: Number(Size),
+      modified: LastModified,
+      etag: ETag,
+    })),
     prefixes: page.CommonPrefixes.map(({ Prefix }) => Prefix),
     token: next,
   };

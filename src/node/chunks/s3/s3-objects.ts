@@ -203,9 +203,9 @@ export class S3Objects implements ObjectDirectory {
 
   async list(part: number, cursor?: string): Promise<ObjectPage> {
     const page = await listPage(this.#client, { prefix: `${this.#prefix}${part.toString(16).padStart(2, "0")}/` }, cursor);
-    const objects = page.objects.flatMap(({ key, bytes, modified }) => {
+    const objects = page.objects.flatMap(({ key, bytes, modified, etag }) => {
       const name = key.slice(key.lastIndexOf("/") + 1);
-      return parseChunkName(name) === null ? [] : [{ name, bytes, modifiedMs: this.#ownTime(modified) }];
+      return parseChunkName(name) === null ? [] : [{ name, bytes, modifiedMs: this.#ownTime(modified), version: `${modified} ${etag}` }];
     });
     return { objects, cursor: page.token };
   }

@@ -67,6 +67,7 @@ export const Key = {
   guest: keyKind("~history/guest"),
   term: keyKind("~history/term"),
   instance: keyKind("~history/instance"),
+  moves: keyKind("~history/moves"),
   room: keyKind("~room", "NODE"),
 } as const;
 

@@ -28,6 +28,14 @@ export class EtcdWentBack extends Error {
   }
 }
 
+export class ChunksMoved extends Error {
+  override readonly name = "RecoveryError";
+
+  constructor() {
+    super("--cluster: the chunks have moved to another store; use the file that kiseki move-chunks --switch wrote, or repeat that command");
+  }
+}
+
 /** null: the directory has never joined with a release that records it. @throws Error, one line */
 export function readSeen(directory: DataDirectory): Seen | null {
   return readStateFile(directory.etcdSeen, seenSchema);
@@ -39,6 +47,7 @@ export class EtcdTimeline implements Timeline {
   readonly #etcd: TimelineEtcd;
   readonly #prefix: string;
   readonly #writer: string;
+  readonly #moves: number;
   readonly #run = newRun();
   readonly #steps = new Serial();
   #seen: Seen;
@@ -49,6 +58,7 @@ export class EtcdTimeline implements Timeline {
     this.#etcd = etcd;
     this.#prefix = prefixOf(file);
     this.#writer = writer;
+    this.#moves = file.moves ?? 0;
     this.#seen = seen ?? { position: null, revision: 0, instance: file.instance };
     this.#saved = seen;
   }
@@ -88,6 +98,20 @@ export class EtcdTimeline implements Timeline {
   async recoveredInstance(): Promise<string | null> {
     const { found } = await this.#read(Key.instance());
     return found === undefined ? null : Buffer.from(found.value).toString();
+  }
+
+  /** See recovery/move/cluster-site.ts. */
+  async lastMove(): Promise<{ moves: number; reservation: string }> {
+    const { found } = await this.#read(Key.moves());
+    const [moves, reservation = ""] = Buffer.from(found?.value ?? [])
+      .toString()
+      .split(" ");
+    return { moves: Number(moves), reservation };
+  }
+
+  /** @throws ChunksMoved if the cluster file names a former store */
+  async requireLatestMove(): Promise<void> {
+    if ((await this.lastMove()).moves > this.#moves) throw new ChunksMoved();
   }
 
   /** Checks that etcd has everything seen so far, and then moves on to its latest position. */

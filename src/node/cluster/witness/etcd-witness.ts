@@ -9,7 +9,7 @@ import { requireKnownFormat } from "../layout/cluster-format.ts";
 import { Key } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
 import { catalogOf } from "./catalog.ts";
-import { EtcdTimeline, EtcdWentBack, readSeen } from "./etcd-timeline.ts";
+import { ChunksMoved, EtcdTimeline, EtcdWentBack, readSeen } from "./etcd-timeline.ts";
 
 /** The report of a node that never returns expires after this. A running node renews its own. */
 const PROBLEM_TTL_SECONDS = 3_600;
@@ -57,11 +57,11 @@ export class EtcdWitness {
     this.#attached = { etcd, state, timeline: new EtcdTimeline(etcd, this.#file, this.#node, readSeen(this.#directory)) };
     client.list = async (...request) => {
       const listed = await etcd.list(...request);
-      await this.verify();
+      await this.#verifyWithStore();
       return listed;
     };
     client.grantLease = async (...request) => {
-      await this.verify();
+      await this.#verifyWithStore();
       return await etcd.grantLease(...request);
     };
   }
@@ -89,6 +89,7 @@ export class EtcdWitness {
     if (instance !== null && (readSeen(this.#directory)?.instance ?? instance) !== instance)
       throw new Error(`${this.#directory.path}: is from before the cluster was recovered; move it away and start with an empty directory`);
     await timeline.verify();
+    await timeline.requireLatestMove();
     const isEmpty = await timeline.isEmpty();
     if (isEmpty && this.#hasData) throw new EtcdWentBack(`it is empty, and ${this.#directory.path} has tenants`);
     return { isEmpty };
@@ -98,6 +99,14 @@ export class EtcdWitness {
   async verify(): Promise<void> {
     await this.timeline.verify().catch((error: unknown) => {
       if (error instanceof EtcdWentBack) this.#onWentBack(error);
+      throw error;
+    });
+  }
+
+  /** A node that was frozen or cut off during a move of the chunks must not return with the old store. */
+  async #verifyWithStore(): Promise<void> {
+    await Promise.all([this.verify(), this.timeline.requireLatestMove()]).catch((error: unknown) => {
+      if (error instanceof ChunksMoved) this.#onWentBack(error);
       throw error;
     });
   }

@@ -74,6 +74,7 @@ async function requireCurrentEtcd(file: ClusterFile, directory: DataDirectory): 
   try {
     const timeline = new EtcdTimeline(etcd, file, "", readSeen(directory));
     await timeline.verify();
+    await timeline.requireLatestMove();
     if (await timeline.isEmpty()) throw new EtcdWentBack("it is empty");
   } finally {
     etcd.close();

@@ -6,9 +6,10 @@ import { keepingOwner } from "#common/process/hand-over.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { isReadableFormat, newerFormatError } from "#node/datadir/data-format.ts";
 import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
-import { copyChunks, type Place, readFrom } from "./copy-chunks.ts";
+import { type ChunkCopyJob, copyChunks, type Place, readFrom } from "./copy-chunks.ts";
 import { DirectoryStore } from "./directory-store.ts";
 import { chunksDirectory, idsPath, type Point, pointPath, readIds, readPoints, sha256 } from "./point.ts";
+import { type ObjectStoreAddress, openRestoredStore, type RestoredStore } from "./restore-to-store.ts";
 import { laterBackups, mergeRevocations, type RevocationReport, type RevocationSource } from "./revocations.ts";
 import { keepOnlyTenant, readChunksOfShard, type Selected, type Selection, select } from "./selection.ts";
 import type { BackupStore } from "./store.ts";
@@ -18,6 +19,8 @@ export interface RestoreJob {
   readonly store: BackupStore;
   /** null verifies everything and writes nothing. */
   readonly dataDir: string | null;
+  /** Absent: the chunks go into `dataDir`. */
+  readonly chunkStore?: ObjectStoreAddress | undefined;
   /** The name of a backup; null: the newest. */
   readonly point: string | null;
   /** Absent: everything. A namespace needs `dataDir`. */
@@ -56,10 +59,14 @@ export async function restoreBackup(job: RestoreJob): Promise<RestoreReport> {
   mkdirSync(directory.path, { recursive: true, mode: 0o700 });
   using _owner = keepingOwner(directory.path, "all");
   writeFileSync(directory.restoring, part === "" ? name : `${name}\n${part}`);
-  const report = await put(job, name, point, directory);
+  // An interrupted run may have had another store.
+  rmSync(directory.chunksPlace, { force: true });
+  await using chunkStore = job.chunkStore && (await openRestoredStore(job.chunkStore, directory, point));
+  const report = await put(job, name, point, directory, chunkStore);
   // Before the directory can be served.
   if (selection !== undefined) keepOnlyTenant(directory, selection.tenant);
   const revocations = await mergeRevocations(directory, given, laterBackups(job.store, points, name, job.onCorruption));
+  await chunkStore?.finish();
   rmSync(directory.restoring);
   return { ...report, revocations };
 }
@@ -87,7 +94,13 @@ function begunIn(directory: DataDirectory, wanted: string | null, part: string):
   return wanted;
 }
 
-async function put(job: RestoreJob, name: string, point: Selected, directory: DataDirectory | null): Promise<RestoreReport> {
+async function put(
+  job: RestoreJob,
+  name: string,
+  point: Selected,
+  directory: DataDirectory | null,
+  chunkStore?: RestoredStore,
+): Promise<RestoreReport> {
   const target = directory && new DirectoryStore(directory.path);
   const { store, stop, onCorruption } = job;
   let corruptions = point.damages;
@@ -118,7 +131,7 @@ async function put(job: RestoreJob, name: string, point: Selected, directory: Da
       progress.bytes += bytes ?? 0;
       job.onProgress(progress);
     };
-    await copyChunks({
+    const copy: ChunkCopyJob = {
       from: readFrom({ store, directory: chunksDirectory(tenant) }),
       to,
       ids,
@@ -128,7 +141,8 @@ async function put(job: RestoreJob, name: string, point: Selected, directory: Da
         corruption(`tenant ${tenant}: ${line}`);
         if (canMark) await markCorrupt(store, tenant, id).catch(cannotMark);
       },
-    });
+    };
+    await (chunkStore === undefined ? copyChunks(copy) : chunkStore.copy(tenant, copy));
   }
   await putFiles(store, name, { ...point, files: point.files.filter(({ path }) => path !== shard) }, target);
   return { name, namespaces: point.namespaces, chunks, damages: corruptions, madeAt: point.madeAt };

@@ -1,0 +1,128 @@
+/**
+ * Moves the chunks of a node or a cluster to another store. Runs without the switch copy while the nodes serve. The switch copies the rest
+ * while they are stopped, gives the claim to the new store, and closes the old one's. No chunk is deleted.
+ *
+ * Unreferenced chunks move too: a mount outlasts the stop, and then commits the chunks that it has uploaded before it.
+ */
+import { existsSync, rmSync } from "node:fs";
+import { join } from "node:path";
+import { messageOf } from "#common/message-of.ts";
+import { handOver, keepingOwner, otherOwnerOf } from "#common/process/hand-over.ts";
+import { requireOwner } from "#node/chunks/objects/owner-mark.ts";
+import { readAccess } from "#node/chunks/placement/access-file.ts";
+import { closeClaim, guestProblem, StoreClaim } from "#node/chunks/store-claim.ts";
+import { RECORDS } from "#node/chunks/store-records.ts";
+import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
+import { lockFile } from "../lock-file.ts";
+import { ClusterSite, type MovedCluster } from "./cluster-site.ts";
+import { CopyJournal, moveDirectory } from "./copy-journal.ts";
+import { type CopyCounts, copyStore, NOTHING_COPIED, type StoreCopy } from "./copy-store.ts";
+import { PlacedTenants } from "./placed-tenants.ts";
+import { openRawStore, type RawStore, type StoreAddress } from "./raw-store.ts";
+import { openSingleSite } from "./single-site.ts";
+import type { Site } from "./site.ts";
+import { alreadyThere, isSameStore, requireReservation, reserve } from "./target-store.ts";
+
+export interface MoveJob extends Pick<StoreCopy, "isSwitch" | "stop" | "onProgress" | "onCorruption"> {
+  readonly dataDir: string;
+  readonly cluster: MovedCluster | null;
+  readonly to: StoreAddress;
+  /** The copies of earlier runs are read again. */
+  readonly verify: boolean;
+}
+
+export interface MoveReport extends Omit<CopyCounts, "chunksDone"> {
+  readonly from: string;
+  readonly to: string;
+  /** They stay in their own stores. */
+  readonly placedTenants: readonly string[];
+  readonly switched: boolean;
+}
+
+/** Copies stay after a failure, and the next run resumes. @throws Error, one line; GrpcError, NodeError, and the reason of `stop` */
+export async function moveChunks(job: MoveJob): Promise<MoveReport> {
+  const { dataDir, cluster, to, isSwitch, stop } = job;
+  const directory = new DataDirectory(dataDir);
+  if (!existsSync(directory.database)) throw new Error(`${dataDir}: not a storage node's data directory`);
+  using _lock = lockFile(`${moveDirectory(dataDir)}.lock`, `${dataDir}: another kiseki move-chunks is running; wait for it to end`);
+  using _owner = keepingOwner(dataDir);
+  using site = await (cluster === null ? openSingleSite(directory, to, isSwitch) : ClusterSite.open({ ...cluster, directory, to, stop }));
+  if (site.source.chunks === null && to.chunks === null) throw alreadyThere(dataDir);
+  await using source = await openRawStore(site.source, dataDir);
+  await using target = await openRawStore(to, dataDir);
+  const {
+    reservation,
+    chunksDone: _,
+    ...copied
+  } = await (site.committed === null ? fill(job, site, source, target) : resume(site.committed, source, target));
+  const switched = isSwitch && copied.damages === 0;
+  if (switched) {
+    stop.throwIfAborted();
+    await site.commit(target, reservation);
+    await closeSource(job, site, source, target);
+    rmSync(moveDirectory(dataDir), { recursive: true, force: true });
+  }
+  return { from: source.name, to: target.name, ...copied, switched };
+}
+
+type Filled = CopyCounts & Pick<MoveReport, "placedTenants"> & { readonly reservation: string };
+
+async function resume(reservation: string, source: RawStore, target: RawStore): Promise<Filled> {
+  if (source.records !== null && target.records !== null && (await isSameStore(source.records, target.records)))
+    throw new Error(`${target.name}: the cluster has switched stores; use the new cluster file, or repeat that switch with its --to`);
+  return { ...NOTHING_COPIED, placedTenants: [], reservation };
+}
+
+async function fill(job: MoveJob, site: Site, source: RawStore, target: RawStore): Promise<Filled> {
+  const { dataDir } = job;
+  const { cluster, timeline } = site;
+  const accessFile = new DataDirectory(dataDir).stores;
+  await requireHeld(site, source);
+  await using placed = new PlacedTenants(source, target, accessFile, cluster);
+  // A tenant is placed before its first use.
+  const all = [...new Set([...(await site.tenants()), ...(target.place === null ? [] : readAccess(accessFile).keys())])];
+  const moving = await placed.sourcesOf(all);
+  const applicant = { cluster, dataDir, timeline, tenants: [...moving.keys()], home: await timeline.home(), source: source.records };
+  const reservation = await reserve(target, { ...applicant, command: "kiseki move-chunks --switch" });
+  await placed.carry(all);
+  using journal = new CopyJournal(dataDir, reservation);
+  if (job.verify) journal.forgetCopies();
+  const counts = await copyAll({ ...job, site, source, target, placed, journal });
+  // A store that was unmounted or replaced meanwhile has listed too little.
+  if (job.isSwitch) await requireHeld(site, source);
+  await requireReservation(target, reservation);
+  return { ...counts, reservation, placedTenants: all.filter((tenant) => !moving.has(tenant)) };
+}
+
+async function copyAll(job: StoreCopy): Promise<CopyCounts> {
+  using referenced = new TenantChunkIds();
+  // The bulk may take days, for which the references must not suspend garbage collection.
+  const bulk = job.isSwitch ? NOTHING_COPIED : await copyStore(job, referenced, false);
+  if (bulk.damages > 0) return bulk;
+  await using references = await job.site.references(referenced, job.journal);
+  return references === null ? bulk : await copyStore(job, referenced, references.isExact, bulk);
+}
+
+/** Only a store's holder knows the names of its chunks, and may close it. */
+async function requireHeld({ cluster, timeline, isAhead }: Site, { place, records }: RawStore): Promise<void> {
+  if (place !== null) await requireOwner(place, cluster);
+  if (records === null) return;
+  if (await timeline.isGuest()) throw new Error(`the chunks cannot move while ${guestProblem(records.name)}`);
+  if (isAhead) return;
+  const standing = await new StoreClaim(records, timeline).standing();
+  if (standing.kind === "guest") throw new Error(`the chunks cannot move while ${standing.problem}`);
+  if (standing.kind === "foreign") throw new Error(`${standing.reason}; ${standing.remedy ?? "recover the metadata first"}`);
+}
+
+async function closeSource({ to, dataDir, onCorruption }: MoveJob, site: Site, source: RawStore, target: RawStore): Promise<void> {
+  if (source.records === null) return;
+  const reason = `was replaced by ${target.name}${to.access.endpoint === undefined ? "" : ` at ${to.access.endpoint}`}`;
+  try {
+    await closeClaim(source.records, await site.timeline.home(), { reason, remedy: site.remedy });
+    if (source.place === null) handOver(join(source.name, RECORDS), otherOwnerOf(dataDir), "all");
+  } catch (error) {
+    // The switch is in force, and a full or read-only store is a reason to move.
+    onCorruption(`warning: ${source.name} could not be marked as replaced (${messageOf(error)}); start no node on it again`);
+  }
+}
