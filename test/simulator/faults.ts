@@ -24,7 +24,8 @@ const renewing = new WeakSet<Mount>();
 
 /** A mount gets a new grant, and its old one is revoked. It must keep its session, with its locks and open files. */
 const renewal: Fault = async ({ world, mount: aimed }) => {
-  const mount = [aimed, ...world.mounts].find((each) => each.hasGrant && !renewing.has(each));
+  // A workload's own mount has a grant of another scope, and may end before it has taken the new one.
+  const mount = [aimed, ...world.mounts].find((each) => world.mounts.includes(each) && each.hasGrant && !renewing.has(each));
   if (mount === undefined) return;
   renewing.add(mount);
   const next = await unlessRefused(world, grantAll(world));

@@ -39,6 +39,8 @@ const COLLECTION_AFTER_CRASH_MS = 720_000;
 const POLL_MS = 15_000;
 /** Enough for one writer to starve another. */
 const CONTENDED_STEPS = 100;
+/** One way. The longest stands for hundreds of mounts: a pass through a file's queue then takes seconds. */
+const CROWD_DISTANCES_MS = [2, 20, 150];
 /** Part of the runs in which an operator takes snapshots. */
 const SNAPSHOT_CHANCE = 0.3;
 /** The same for mounts with a grant, and for limits on the tenant and its namespaces. */
@@ -90,6 +92,7 @@ class Run {
   readonly #stored: StoredState;
   #snapshots: SnapshotOperator | null = null;
   #freeAtStart = 0;
+  #isCrowded = false;
 
   constructor(world: World, plan: Plan) {
     this.#plan = plan;
@@ -137,13 +140,18 @@ class Run {
 
   async #setUp(): Promise<void> {
     const [world, random] = [this.#world, this.#random];
-    const kinds = random.some(select(WORKLOADS, this.#plan.workloads), world.isContended ? 1 : random.pick([1, 1, 2, 3]));
+    const chosen = random.some(select(WORKLOADS, this.#plan.workloads), world.isContended ? 1 : random.pick([1, 1, 2, 3]));
+    const crowded = chosen.find(([, { isCrowded }]) => isCrowded);
+    const kinds = crowded === undefined ? chosen : [crowded];
+    this.#isCrowded = crowded !== undefined;
     world.namespaces.push(...kinds.flatMap(([, { namespace }]) => namespace ?? []));
     await this.#topology.start();
     await this.#setUpTenant();
     const hasGrants = random.chance(GRANT_CHANCE) || this.#plan.faults?.includes("renewal");
-    for (let i = 0, count = random.pick([1, 2, 2, 2, 2, 2, 3, 3, 3, 5]); i < count; i++) {
-      if (random.chance(0.3)) world.network.distanceMs.set(`m${i}`, random.pick([0.5, 1, 20]));
+    const crowdDistanceMs = this.#isCrowded ? random.pick(CROWD_DISTANCES_MS) : null;
+    for (let i = 0, count = random.pick(this.#isCrowded ? [4, 6] : [1, 2, 2, 2, 2, 2, 3, 3, 3, 5]); i < count; i++) {
+      if (crowdDistanceMs !== null) world.network.distanceMs.set(`m${i}`, crowdDistanceMs);
+      else if (random.chance(0.3)) world.network.distanceMs.set(`m${i}`, random.pick([0.5, 1, 20]));
       const options = Object.assign(Mount.chooseOptions(random), ...kinds.map(([, { mountOptions }]) => mountOptions));
       world.mounts.push(await this.#mount(`m${i}`, options, hasGrants && random.chance(0.7) ? await grantAll(world) : undefined));
     }
@@ -181,11 +189,11 @@ class Run {
     const running = this.#workloads.flatMap((workload, w) => {
       // The mount that created the files has exclusive leases on them.
       const first = random.chance(0.7) ? 0 : random.integer(0, world.mounts.length - 1);
-      const paceMs = random.pick([0.1, 5, 100, 1_000]);
-      const hasIntruders = faults.length > 0 && random.chance(0.6);
+      const paceMs = this.#isCrowded ? 1 : random.pick([0.1, 5, 100, 1_000]);
+      const hasIntruders = !this.#isCrowded && faults.length > 0 && random.chance(0.6);
       return workload.steps.map(async (step, i) => {
         const app = this.#app(world.mounts[(first + i) % world.mounts.length], `${"abc"[w]}${i}`);
-        const burst = isContended ? CONTENDED_STEPS : random.integer(1, faults.length > 0 ? 3 : 15);
+        const burst = this.#isCrowded ? 1 : isContended ? CONTENDED_STEPS : random.integer(1, faults.length > 0 ? 3 : 15);
         await this.#repeat(app, step, { burst, paceMs: isContended ? 0 : paceMs, isIntruder: hasIntruders && i > 0 });
         await workload.finish?.(app);
       });

@@ -20,6 +20,8 @@ export const RECONNECT_MS = 8_000;
 /** After a disturbance, a mount has this long to reconnect and send its batches. */
 const RECOVERY_MS = 30_000;
 const OPERATOR_TIMEOUT_MS = 5_000;
+/** No mount loses a range by these, however long they last. */
+const KEEPING_RANGES = new Set(["node-kill", "node-restart", "node-freeze", "drain", "gc", "key-rotation"]);
 
 interface Disturbance {
   readonly mount: Mount | null;
@@ -134,6 +136,11 @@ export class World {
   /** Whether the leases of the mount, or of any mount, may have been expired at some time since `sinceMs`. */
   wasCutOff(mount: Mount | null, sinceMs = 0): boolean {
     return this.outageMs(mount, sinceMs) >= HARMLESS_MS;
+  }
+
+  /** SHARE-10: whether other mounts may have continued without its buffered writes. */
+  mayHaveLostRanges(mount: Mount, sinceMs = 0): boolean {
+    return !this.faultNames.isSubsetOf(KEEPING_RANGES) && this.wasCutOff(mount, sinceMs);
   }
 
   /** The period that ends now. After a power loss, any closed file may be lost. */

@@ -10,6 +10,7 @@ import { order } from "./order.ts";
 import { privateFiles } from "./private-files.ts";
 import { publish } from "./publish.ts";
 import { quota } from "./quota.ts";
+import { ranks } from "./ranks.ts";
 import { spool } from "./spool.ts";
 import { staging } from "./staging.ts";
 import { trash } from "./trash.ts";
@@ -24,12 +25,15 @@ export interface Kind {
   readonly mountOptions?: Readonly<Record<string, string>>;
   /** Most of its value is in snapshots, so the operator usually takes some. */
   readonly wantsSnapshots?: boolean;
+  /** It runs alone, on many mounts behind a slow network, and its applications hardly pause. */
+  readonly isCrowded?: boolean;
 }
 
 export const WORKLOADS: Readonly<Record<string, Kind>> = {
   log: { create: log },
   checkpoint: { create: checkpoint },
   order: { create: order },
+  ranks: { create: ranks, isCrowded: true },
   spool: { create: spool },
   publish: { create: publish },
   counter: { create: counter },

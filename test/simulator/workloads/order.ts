@@ -10,8 +10,6 @@ import { linger, type Setting, type Workload } from "./workload.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 const HOLE = "";
-/** No mount loses a range by these, however long they last. */
-const KEEPING_RANGES = new Set(["node-kill", "node-restart", "drain", "gc", "key-rotation"]);
 
 interface Change {
   /** null: the creation of the file. */
@@ -37,8 +35,7 @@ export function order({ world, directory, random }: Setting): Workload {
   const existences = Array.from({ length: count }, (): Register<boolean> => [{ change: created, value: false }]);
   let clock = 0;
 
-  const wasCutOff = ({ app, startedMs }: Change): boolean =>
-    app !== null && !world.faultNames.isSubsetOf(KEEPING_RANGES) && world.wasCutOff(app.mount, startedMs);
+  const wasCutOff = ({ app, startedMs }: Change): boolean => app !== null && world.mayHaveLostRanges(app.mount, startedMs);
 
   function isInOrder<Value>(register: Register<Value>, seen: Value, began: number): boolean {
     const due = register.filter(({ change }) => (wasCutOff(change) ? change.synced : change.returned) < began);
@@ -107,7 +104,7 @@ export function order({ world, directory, random }: Setting): Workload {
   const step = (app: Application) =>
     attempt(app, () => app.withFile(path, OpenFlag.O_RDWR, (file) => work(app, file)), { mayConflict: true });
   return {
-    steps: Array(random.integer(2, world.mounts.length + 1)).fill(step),
+    steps: Array(random.integer(2, 2 * world.mounts.length + 1)).fill(step),
     setUp: (app) => app.writeFile(path, ""),
     verify: (app) => app.withFile(path, OpenFlag.O_RDONLY, (file) => observe(app, file, 0, count)),
   };
