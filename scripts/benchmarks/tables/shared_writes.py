@@ -10,6 +10,8 @@ import random
 import sys
 import time
 
+# A rank computes between the lines of a log. Without that, its mount would append all of them in one turn.
+LINE_PAUSE_S = 0.02
 PATTERN, LENGTH, WRITES, PATHS = sys.argv[1], int(sys.argv[2]), int(sys.argv[3]), sys.argv[4:]
 places = list(range(WRITES * len(PATHS)))
 if PATTERN == "random":
@@ -26,6 +28,8 @@ def work(rank: int) -> None:
     for place in places[rank :: len(PATHS)]:
         # With O_APPEND, Linux ignores the offset.
         os.pwrite(file, records[place], place * LENGTH)
+        if PATTERN == "append":
+            time.sleep(LINE_PAUSE_S)
     os.close(file)
 
 
