@@ -40,6 +40,8 @@ export const MFD_CLOEXEC = 0x1;
 export const MADV_DONTNEED = 4;
 export const MADV_HUGEPAGE = 14;
 
+/** linux/falloc.h */
+export const FALLOC_KEEP_SIZE = 0x01;
 /** linux/falloc.h: FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE */
 export const FALLOC_PUNCH_HOLE = 0x03;
 

@@ -16,6 +16,7 @@ import {
   F_SETLEASE,
   F_SETSIG,
   F_WRLCK,
+  FALLOC_KEEP_SIZE,
   FALLOC_PUNCH_HOLE,
   MADV_DONTNEED,
   MADV_HUGEPAGE,
@@ -144,9 +145,9 @@ export function ioctl(fd: number, request: number, argument: Uint8Array): number
   return result < 0 ? -errno() : result;
 }
 
-/** fallocate(2): gives a file blocks for its first `bytes`. */
-export function allocate(fd: number, bytes: number): void {
-  check("fallocate", libc.fallocate(fd, 0, 0, bytes));
+/** fallocate(2): gives a file blocks for a range, and leaves its length as it is. */
+export function allocateAhead(fd: number, offset: number, bytes: number): void {
+  check("fallocate", libc.fallocate(fd, FALLOC_KEEP_SIZE, offset, bytes));
 }
 
 /** close(2). */

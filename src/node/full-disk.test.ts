@@ -47,6 +47,8 @@ test.skipIf(!mounted)(
 
       for (let code = "ok"; code === "ok"; ) code = await codeOf(commit(lastId % 3 === 0));
       for (const durable of [false, true]) expect(await codeOf(commit(durable))).toBe("no_space");
+      // Records leave a margin, which another process takes.
+      Bun.spawnSync(["sh", "-c", "cat /dev/zero > filler"], { cwd: directory });
       expect(await codeOf(client.call("keyPut", { epoch: 1, wrapped: new Uint8Array(40) }))).toBe("no_space");
       expect(await codeOf(client.call("namespaceCreate", { name: "other" }))).toBe("no_space");
       expect(await codeOf(client.call("get", { ns: NS, keys: [inodeKey(12)] }))).toBe("ok");

@@ -18,9 +18,12 @@ import { singleNode } from "#node/cluster/single-node.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { GRANTS_DATA_FORMAT } from "#node/datadir/data-format.ts";
 import type { DescriptorBudget } from "#node/datadir/descriptors.ts";
+import { DiskReserve } from "#node/datadir/disk/disk-reserve.ts";
 import { DiskShare } from "#node/datadir/disk/disk-share.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
-import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { rewriteShards } from "#node/metadata/shrink/rewrite.ts";
+import { emptySpentJournals } from "#node/metadata/shrink/spent-journals.ts";
+import { SqliteEngine, shardFiles } from "#node/metadata/sqlite/engine.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import { Safeguards } from "#node/recovery/safeguards.ts";
 import type { PartialLimits } from "#node/serving/admission.ts";
@@ -42,6 +45,8 @@ export interface StorageNodeOptions {
   readonly stop?: AbortSignal;
   /** The data directory was restored from a backup. It gets a new instance id, and skips all numbers that may have been used. */
   readonly restored?: boolean;
+  /** Before it serves, the node rewrites the databases that cannot shrink. */
+  readonly rewriteMetadata?: boolean;
   readonly admission?: PartialLimits;
   readonly descriptors?: DescriptorBudget;
   readonly gcGraceMs?: number;
@@ -68,6 +73,7 @@ export interface NodeStorage {
   readonly tls: TlsIdentity;
   readonly isRestored: boolean;
   readonly database: NodeDatabase;
+  readonly reserve: DiskReserve;
   readonly revoked: RevokedList;
   readonly records: GrantRecords;
   readonly member: Member;
@@ -94,12 +100,14 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
   );
   directory.prepare();
   if (options.cluster === undefined) directory.requireAlone();
+  const reserve = new DiskReserve(directory.path);
   const revoked = new RevokedList(directory.pki, options.cluster !== undefined);
   const isRestored = options.restored === true || existsSync(directory.restored);
   const database = new NodeDatabase(
     directory.database,
     isRestored,
     options.cluster === undefined ? () => directory.tenantNames() : undefined,
+    () => emptySpentJournals(shardFiles(directory)),
   );
   const records = new GrantRecords(directory.pki, () => database.raiseFormat(GRANTS_DATA_FORMAT));
   const ownLedger = new OwnLedger(directory.chunkNames, database);
@@ -118,6 +126,10 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
   const limits = new LimitsStore(directory.limits, (problem) => logger.error({ path: directory.limits }, problem));
   const disk = new DiskShare();
   const engine = new SqliteEngine(directory.tenants, {
+    space: {
+      onFull: () => reserve.releaseIfFull(),
+      onShrinkFailure: (path, err) => logger.warn({ path, err }, "a database cannot return its unused space"),
+    },
     disk: (tenant) => disk.tenant(tenant),
     shared: member.logs,
     tenantQueue: (tenant) => scheduler.tenantQueue(tenant),
@@ -128,6 +140,7 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
       if (options.cluster !== undefined) return;
       // A new shard has no earlier clients and no orphans.
       if (recoveredSeq === null) return;
+      reserve.releaseIfFull();
       database.recordRecovered(tenant, namespace, recoveredSeq);
       node()
         ?.sessions.adopt(tenant, namespace, shard)
@@ -137,6 +150,7 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
     },
   });
   try {
+    if (options.rewriteMetadata === true) rewriteShards(shardFiles(directory), logger);
     const { cluster, tls } = await member.identify(options.stop);
     chunks = await openChunkStores(
       directory,
@@ -150,7 +164,11 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
     for (const tenant of database.shreddedTenants) void chunks.cacheIndex?.forget(tenant);
     if (chunks.cacheIndex === undefined && options.chunks?.cacheDisks?.length)
       logger.warn({}, "--chunk-cache-dir has no effect: the cache needs an object store, and a --chunk-cache-max above 0");
-    const settingsOf = (tenant: string): TenantSettings => ({ limits: () => limits.of(tenant), logger });
+    const settingsOf = (tenant: string): TenantSettings => ({
+      limits: () => limits.of(tenant),
+      metadataDisk: () => reserve.space(),
+      logger,
+    });
     // A cluster's node opens a tenant when it becomes its owner.
     if (options.cluster === undefined) {
       if (isRestored || !safeguards.mayDelete) {
@@ -167,6 +185,7 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
       tls,
       isRestored,
       database,
+      reserve,
       revoked,
       records,
       member,

@@ -44,6 +44,7 @@ import type { SnapshotFeature } from "#node/cluster/state/format-upgrade.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
 import { Sessions } from "#node/coherence/sessions/sessions.ts";
 import { HOLDS_DATA_FORMAT, SNAPSHOT_DATA_FORMAT } from "#node/datadir/data-format.ts";
+import type { DiskReserve } from "#node/datadir/disk/disk-reserve.ts";
 import type { KeyStore, NodeDatabase } from "#node/datadir/node-database.ts";
 import { type NodeControl, serveNodeControl } from "#node/maintenance/control-socket.ts";
 import { GarbageCollector, GC_GRACE_DEFAULT_MS, returningAtStart } from "#node/maintenance/gc.ts";
@@ -67,7 +68,6 @@ import { CertificateWatch } from "#node/serving/rpc/certificate-watch.ts";
 import { NodeListener } from "#node/serving/rpc/listener.ts";
 import type { NodeServices } from "#node/serving/rpc/node-services.ts";
 import { ReplicaReads } from "#node/serving/rpc/replica-reads.ts";
-import { DiskReserve } from "#node/space/disk-reserve.ts";
 import type { LimitsStore } from "#node/space/limits.ts";
 import { renamePolicyLevels } from "#node/tenant/policy/policy-file.ts";
 import { PolicyStore } from "#node/tenant/policy/policy-store.ts";
@@ -139,8 +139,8 @@ export class StorageNode implements NodeServices {
       total: options.descriptors?.connections,
       ...options.admission,
     });
-    this.reserve = new DiskReserve(directory.path);
-    this.#tenants = new TenantRegistry(tenants, { engine, chunks, ledgers, limits, member, logger: options.logger });
+    this.reserve = storage.reserve;
+    this.#tenants = new TenantRegistry(tenants, { engine, chunks, ledgers, limits, reserve: this.reserve, member, logger: options.logger });
     this.scheduler = scheduler;
     this.database = database;
     this.member = member;
@@ -177,6 +177,7 @@ export class StorageNode implements NodeServices {
     const grants = { revoked, records, loaded: shared.loaded };
     this.protection = new Protection({
       safeguards,
+      reserve: this.reserve,
       findings,
       member,
       grants,
@@ -271,6 +272,7 @@ export class StorageNode implements NodeServices {
     );
     this.#watch();
     this.#control = this.#serveControl();
+    this.reserve.start(logger);
     this.collector.start();
     this.protection.start();
     this.#scrubber.start();
@@ -373,6 +375,7 @@ export class StorageNode implements NodeServices {
       connections: () => this.#listener.connectionCount,
       inFlight: () => this.#listener.inFlight,
       limits: (tenant) => this.limits.of(tenant),
+      metadataDisk: () => this.reserve.space(),
       fileProblems: () => [this.limits.problem, this.policy.problem, this.#storage.revoked.problem].filter((problem) => problem !== null),
       protection: this.protection,
       monitor: this.member.monitor,
@@ -483,8 +486,7 @@ export class StorageNode implements NodeServices {
     this.chunkServices?.server.close();
     this.authority.stop();
     await this.#storage.chunks.close();
-    // Before the last checkpoints, which may need its space.
-    this.reserve.close();
     await closeMetadata(this.#storage);
+    this.reserve.close();
   }
 }

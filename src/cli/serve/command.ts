@@ -63,6 +63,10 @@ export function registerServe(program: Command): void {
     .option("--log-file <file>", "file to append the log to; SIGHUP and SIGUSR1 reopen it (default: standard error)")
     .option("--restored", "the data directory was restored from a backup, so existing mounts must remount; give this for one start only")
     .option(
+      "--rewrite-metadata",
+      "before serving, rewrite the databases from before release 0.6.0, so that their files and backups can shrink",
+    )
+    .option(
       "--verify",
       "verify every record and chunk instead of serving, and exit with 1 on corruption; with --cluster, verify all running nodes",
     )

@@ -24,4 +24,5 @@ export interface ServeOptions extends ChunksOptions, FabricFlags {
   readonly logFile?: string;
   readonly verify?: boolean;
   readonly restored?: boolean;
+  readonly rewriteMetadata?: boolean;
 }

@@ -44,9 +44,11 @@ function parseListen(text: string): { host: string; port: number } {
 }
 
 /** Converts a startup error into a one-line CommandError. */
-function startFailure(error: unknown, listen: string): unknown {
+function startFailure(error: unknown, { listen, dataDir }: Pick<ServeOptions, "listen" | "dataDir">): unknown {
   if (!(error instanceof Error)) return error;
   const code = "code" in error ? error.code : undefined;
+  if (code === "SQLITE_FULL")
+    return new CommandError(ExitStatus.failure, `${dataDir}: the metadata disk is full, and has no reserve left; free 64 MiB on it`);
   if (code === "EADDRINUSE") return new CommandError(ExitStatus.failure, `${listen}: address already in use; give another --listen`);
   if (code === "EADDRNOTAVAIL")
     return new CommandError(ExitStatus.failure, `${listen}: not an address of this machine; give another --listen`);
@@ -71,7 +73,7 @@ async function findCorruptions(dataDir: string, cluster: string | undefined): Pr
 
 async function verify(dataDir: string, cluster: string | undefined): Promise<void> {
   const report = await findCorruptions(dataDir, cluster).catch((error: unknown) => {
-    throw startFailure(error, "");
+    throw startFailure(error, { listen: "", dataDir });
   });
   process.stdout.write(
     `kiseki: ${report.namespaces} namespaces, ${report.chunks} chunks, ${report.damages} damages, ${report.unreferenced} chunks that nothing refers to\n`,
@@ -188,6 +190,7 @@ export async function serve(options: ServeOptions): Promise<void> {
     metadataBackupIntervalMs,
     ...(scrubBytesPerSecond === undefined ? {} : { scrubBytesPerSecond }),
     restored,
+    rewriteMetadata: options.rewriteMetadata === true,
     cluster,
     fabrics,
     chunks: { ...chunks, cacheDisks },
@@ -198,7 +201,7 @@ export async function serve(options: ServeOptions): Promise<void> {
     stop: stopped,
   }).catch((error: unknown) => {
     if (stopped.aborted && error === stopped.reason) return null;
-    throw startFailure(error, options.listen);
+    throw startFailure(error, options);
   });
   if (node === null) return;
   if (createsCa) logger.info({ pki }, "created a certificate authority; give this directory to kiseki tenant create as --ca");
@@ -210,5 +213,5 @@ export async function serve(options: ServeOptions): Promise<void> {
   logger[failed.aborted ? "error" : "info"]({ reason: String(ended.reason) }, "stopping");
   await pageServer?.close();
   await node.stop();
-  if (failed.aborted) throw startFailure(failed.reason, options.listen);
+  if (failed.aborted) throw startFailure(failed.reason, options);
 }

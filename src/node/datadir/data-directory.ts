@@ -25,7 +25,8 @@
  *     DIR/member                                 marks a cluster node; see requireAlone
  *     DIR/importing                              becomes `member` when kiseki cluster import finishes
  *     DIR/restoring  DIR/restored                a restore is unfinished; it finished, and the node has not started since
- *     DIR/tmp/<tenant>/                          partly written chunks
+ *     DIR/reserve-0 ... reserve-4                allocated space for a full disk; see disk/disk-reserve.ts
+ *     DIR/tmp/<tenant>/                          partly written chunks; on another disk they are in chunks/tmp/
  *     DIR/tenants/<tenant>/namespaces/<name>/    one shard each
  *     DIR/tenants/<tenant>/chunks/<2 hex>/       encrypted chunks
  */

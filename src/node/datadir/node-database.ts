@@ -14,6 +14,7 @@ import { INSTANCE_ID_BYTES, KEY_EPOCHS_MAX } from "#common/protocol/limits.ts";
 import { closeDatabase } from "#node/metadata/tables/database.ts";
 import { toNodeError } from "#node/metadata/tables/errors.ts";
 import { BASE_DATA_FORMAT, isReadableFormat, MIGRATING_OFFSET, newerFormatError } from "./data-format.ts";
+import { DiskReserve } from "./disk/disk-reserve.ts";
 import { overwriteFile } from "./overwrite-file.ts";
 import { parseSessionState } from "./session-state.ts";
 import { formatOf, lockOutFormat1 } from "./stored-format.ts";
@@ -36,6 +37,9 @@ export interface StoredSession {
   session: Uint8Array;
   tenant: string;
 }
+
+/** The WAL starts over at this size, and then needs no more free space. */
+const WAL_PAGES = 64;
 
 /** Remembered starts. A client that has missed more must drop its cache. */
 const STARTS_KEPT = 4_096;
@@ -134,17 +138,21 @@ export class NodeDatabase {
    * @param renew the data was restored: it gets a new instance id, and its earlier starts and sessions are forgotten
    * @param format1Tenants lists the tenants of a format 1 directory. Without it such a directory is refused, because its upgrade cannot be
    * undone.
+   * @param makeSpace is called before the first write, if the disk is full and has no reserve
    * @throws Error if another process has the directory, or its format is refused
    */
-  constructor(path: string, renew = false, format1Tenants?: () => string[]) {
+  constructor(path: string, renew = false, format1Tenants?: () => string[], makeSpace?: () => void) {
+    const lacksSpace = !new DiskReserve(dirname(path)).releaseForStart();
     const db = new Database(path, { create: true, readwrite: true, strict: true });
     try {
       db.run("PRAGMA locking_mode=EXCLUSIVE");
       db.run("PRAGMA journal_mode=WAL");
       db.run("PRAGMA synchronous=FULL");
+      db.run(`PRAGMA wal_autocheckpoint=${WAL_PAGES}`);
       // Deleted data is overwritten with zeros, and VACUUM's copy never touches a disk.
       db.run("PRAGMA secure_delete=ON");
       db.run("PRAGMA temp_store=MEMORY");
+      if (lacksSpace && isReadableFormat(formatOf(db))) makeSpace?.();
       upgrade(db, dirname(path), format1Tenants);
       // The lock is taken by the first write.
       db.run("BEGIN IMMEDIATE");

@@ -283,6 +283,8 @@ export interface Shard extends ShardReader {
   chunkCount(): MaybePromise<number>;
   /** Copies the database into a new file. @returns the sequence number of its last delta */
   copyTo(path: string): Promise<number>;
+  /** The size that such a copy would have. */
+  fileBytes(): MaybePromise<number>;
   /** Forgets the applied delta ids of a session that has ended. */
   forgetSession(session: Uint8Array): Promise<void>;
   /** Checks the next few records, live or in a snapshot, and corrects wrong sums. `from` is null for the first step. */

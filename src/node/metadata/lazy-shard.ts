@@ -33,6 +33,8 @@ const PLACE_POLL_MS = 5;
 export interface ClosableShard extends Shard {
   /** The shard has background work. */
   readonly isBusy: boolean;
+  /** It is returning space to the disk. Closing interrupts that until the next open. */
+  readonly isShrinking: boolean;
   /** Applies one batch of other nodes' entries from the shared log. Returns whether more may remain. */
   follow(): boolean;
   /** See ShardCopies. */
@@ -99,7 +101,7 @@ export class OpenShards {
     const before = performance.now() - IDLE_MS;
     let left = CLOSED_AT_ONCE_MAX;
     for (const shard of this.#open) {
-      if (left === 0 || !shard.isIdle || shard.usedMs >= before) continue;
+      if (left === 0 || !shard.isIdle || shard.isShrinking || shard.usedMs >= before) continue;
       left--;
       void shard.evict();
     }
@@ -165,6 +167,10 @@ export class LazyShard implements Shard {
 
   get isIdle(): boolean {
     return this.#users === 0 && this.#closing === null && this.#shard?.isBusy !== true;
+  }
+
+  get isShrinking(): boolean {
+    return this.#shard?.isShrinking === true;
   }
 
   get isOpen(): boolean {
@@ -287,6 +293,9 @@ export class LazyShard implements Shard {
   /** Copies the database into a new file. @returns the sequence number of its last delta @throws NodeError */
   async copyTo(path: string): Promise<number> {
     return await this.#use((shard) => shard.copyTo(path));
+  }
+  fileBytes(): MaybePromise<number> {
+    return this.#use((shard) => shard.fileBytes());
   }
   async sync(): Promise<number> {
     return await this.#use((shard) => shard.sync());

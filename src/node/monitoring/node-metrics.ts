@@ -84,10 +84,15 @@ export async function nodeMetrics(node: ViewedNode): Promise<string> {
   );
   addNamespaceMetrics(page, node);
   const disk = diskOf(node);
-  if (disk !== null) {
-    page.gauge("kiseki_node_disk_size_bytes", "Capacity of the chunk storage.", [[{}, disk.totalBytes]]);
-    page.gauge("kiseki_node_disk_free_bytes", "Free space of the chunk storage.", [[{}, disk.freeBytes]]);
-  }
+  page.gauge("kiseki_node_disk_size_bytes", "Capacity of the chunk storage or the metadata disk, whichever is fuller.", [
+    [{}, disk.totalBytes],
+  ]);
+  page.gauge("kiseki_node_disk_free_bytes", "Free space of the chunk storage or the metadata disk, whichever is fuller.", [
+    [{}, disk.freeBytes],
+  ]);
+  const metadata = node.metadataDisk();
+  page.gauge("kiseki_node_metadata_disk_size_bytes", "Capacity of the data directory's disk.", [[{}, metadata.totalBytes]]);
+  page.gauge("kiseki_node_metadata_disk_free_bytes", "Free space of the data directory's disk.", [[{}, metadata.freeBytes]]);
   page.histogram("kiseki_node_sync_duration_seconds", "Time to sync a journal or database to disk.", [[{}, nodeCounts.syncs.snapshot()]]);
   page.counter("kiseki_node_sync_failures_total", "Failed syncs of a journal or database.", [[{}, nodeCounts.syncFailures]]);
   page.counter("kiseki_node_commit_batches_total", "Committed batches of deltas.", [[{}, nodeCounts.batches]]);

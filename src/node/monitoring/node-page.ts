@@ -34,7 +34,7 @@ export async function nodePage(node: ViewedNode): Promise<PageData> {
     writtenBytes: bytes(PUTS) + counts.carriedInBytes,
     latency: latencyOf([...Object.values(operations), ...Object.values(requests)]),
     cache: null,
-    space: disk === null ? [] : [{ name: "disk", usedBytes: disk.totalBytes - disk.freeBytes, totalBytes: disk.totalBytes }],
+    space: [{ name: "disk", usedBytes: disk.totalBytes - disk.freeBytes, totalBytes: disk.totalBytes }],
     tables: [
       ...(cluster === null ? [] : clusterTables(cluster)),
       ...serverTables(node.servers),

@@ -13,6 +13,7 @@ import type { ClientInfo, ResponseOf } from "#common/protocol/messages.ts";
 import type { Monitor } from "#node/cluster/member.ts";
 import type { ClusterView } from "#node/cluster/status/monitor.ts";
 import { DORMANT_AFTER_MS, type Sessions } from "#node/coherence/sessions/sessions.ts";
+import type { DiskSpace } from "#node/datadir/disk/disk-space.ts";
 import type { Protection } from "#node/recovery/protection.ts";
 import { serverProblems, type ViewedServers } from "#node/serving/child-servers/server-view.ts";
 import type { TenantLimits } from "#node/space/limits.ts";
@@ -41,6 +42,7 @@ export interface ViewedNode {
   readonly servers: ViewedServers;
   readonly connections: () => number;
   readonly inFlight: () => number;
+  readonly metadataDisk: () => DiskSpace;
   readonly limits: (tenant: string) => TenantLimits;
   /** The limits, policy and revocation files that are not in force, with the reasons. */
   readonly fileProblems: () => string[];
@@ -135,13 +137,22 @@ function together(others: readonly TenantNumbers[]): TenantNumbers {
   };
 }
 
+function fullest(spaces: DiskSpace[]): DiskSpace | null {
+  return spaces.sort((a, b) => a.freeBytes / a.totalBytes - b.freeBytes / b.totalBytes)[0] ?? null;
+}
+
+/** The chunk storage or the metadata disk, whichever is fuller. */
+export function diskOf(node: ViewedNode): DiskSpace {
+  const metadata = node.metadataDisk();
+  return fullest([chunkSpaceOf(node) ?? metadata, metadata]) ?? metadata;
+}
+
 /** The fullest disk or store with tenants' chunks; null if there is no tenant yet, or the store is unreachable. */
-export function diskOf({ tenants, probe }: ViewedNode): { totalBytes: number; freeBytes: number } | null {
+function chunkSpaceOf({ tenants, probe }: ViewedNode): DiskSpace | null {
   // A hung network filesystem would block the event loop.
   if (probe !== null && probe.failure !== null) return null;
   try {
-    const spaces = [...tenants.values()].map(({ chunks }) => chunks.space());
-    return spaces.sort((a, b) => a.freeBytes / a.totalBytes - b.freeBytes / b.totalBytes)[0] ?? null;
+    return fullest([...tenants.values()].map(({ chunks }) => chunks.space()));
   } catch (error) {
     // A shared directory that has just gone: the next probe says so.
     if (probe === null) throw error;
@@ -153,9 +164,9 @@ export function diskOf({ tenants, probe }: ViewedNode): { totalBytes: number; fr
  * The node's problems; empty means healthy. `cluster` is null for a single node, and for tenants, who must not learn each other's names.
  */
 export function problemsOf(node: ViewedNode, cluster: ClusterView | null, isForTenant = false): string[] {
-  const disk = diskOf(node);
+  const disk = chunkSpaceOf(node);
   const problems: string[] = [];
-  if (disk !== null && disk.freeBytes < (1 - FULL_PART) * disk.totalBytes) problems.push("the disk is nearly full");
+  if (disk !== null && disk.freeBytes < (1 - FULL_PART) * disk.totalBytes) problems.push("the disk is nearly full (chunk storage)");
   if (nodeCounts.syncFailures > 0) problems.push("a sync to disk has failed: see the node's log and dmesg");
   const storeFailure = node.probe?.failure ?? null;
   const isReported = cluster?.hasLease === true && cluster.report.chunks.reachable === false;
@@ -177,7 +188,7 @@ export function problemsOf(node: ViewedNode, cluster: ClusterView | null, isForT
 
 /** For kiseki status. `tenant`: null for all. */
 export async function statusOf(node: ViewedNode, tenant: string | null): Promise<ResponseOf<"nodeStatus">> {
-  const { totalBytes, freeBytes } = diskOf(node) ?? { totalBytes: 0, freeBytes: 0 };
+  const { totalBytes, freeBytes } = diskOf(node);
   const own = tenant === null ? undefined : node.tenants.get(tenant);
   // Wait only for the caller's tenant: opening all shards could take too long. Report the rest even if one of them fails.
   await Promise.resolve(own?.knownUsage()).catch(() => undefined);

@@ -1,6 +1,7 @@
 /** Connects a running node's safeguards, garbage collection and metadata backups, and reports their state. */
 import { readCluster } from "#common/pki/cluster.ts";
 import type { Member } from "#node/cluster/member.ts";
+import type { DiskReserve } from "#node/datadir/disk/disk-reserve.ts";
 import { type GarbageCollector, GC_GRACE_SHORT_MS } from "#node/maintenance/gc.ts";
 import { type OperatorGc, sweepForOperator, type TenantSwept } from "#node/maintenance/operator-gc.ts";
 import type { Findings } from "#node/monitoring/health/findings.ts";
@@ -11,6 +12,7 @@ import type { Safeguards } from "./safeguards.ts";
 
 export interface ProtectionOptions extends Pick<MetadataBackupsOptions, "directory" | "tenants" | "database" | "grants" | "logger"> {
   readonly safeguards: Safeguards;
+  readonly reserve: Pick<DiskReserve, "problem">;
   readonly findings: Findings;
   readonly collector: GarbageCollector;
   readonly backupIntervalMs: number | undefined;
@@ -39,8 +41,16 @@ export class Protection {
   }
 
   get problems(): string[] {
-    const { safeguards, findings, collector, member } = this.#options;
-    return [...safeguards.problems, ...findings.problems, ...collector.objections, ...(this.#backups?.problems ?? []), ...member.problems];
+    const { safeguards, findings, collector, member, reserve } = this.#options;
+    const ofDisk = [reserve.problem].filter((problem) => problem !== null);
+    return [
+      ...ofDisk,
+      ...safeguards.problems,
+      ...findings.problems,
+      ...collector.objections,
+      ...(this.#backups?.problems ?? []),
+      ...member.problems,
+    ];
   }
 
   get stoppedSweeps(): number {

@@ -25,7 +25,7 @@
  * shrink, so the quota fills up to its last bytes, at the price of round trips. Two further bounds protect others:
  *
  * Grant space   the credit and uncommitted uploads of one grant (grant-space.ts), which no namespace's quota covers.
- * Disk reserve  an allocated file (disk-reserve.ts), released on a full disk for the requests that free space.
+ * Disk reserve  allocated files (datadir/disk/disk-reserve.ts), released on a full disk for the requests that free space.
  *
  * Each has a ledger of its own, because each ends differently: a reservation with its request, credit with its session, headroom with a
  * lease, and an allowance with a timer. Only the stored bytes and the limits (limits.ts) outlive the owner.
@@ -37,6 +37,7 @@ import { COMMIT_ITEMS_MAX, MIB } from "#common/protocol/limits.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import type { ChunkStore } from "#node/chunks/chunk-store.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
+import { CHUNK_DISK_FULL, type DiskSpace } from "#node/datadir/disk/disk-space.ts";
 import type { Growth } from "#node/metadata/engine.ts";
 import { Allowances } from "./allowances.ts";
 import type { NamespaceLimits } from "./limits.ts";
@@ -51,6 +52,13 @@ const HEADROOM: Usage = { inodes: COMMIT_ITEMS_MAX / 2, bytes: 4 * MIB };
 const COPIED_MAX_BYTES = 4 * MIB;
 /** With less free space on the disk, clients get no write-behind. */
 const WRITE_BEHIND_FREE_MIN_BYTES = 256 * MIB;
+/**
+ * Nobody knows which writes will become records, and most bytes do not. So the metadata disk bounds the free space of a larger chunk store
+ * only once it has less than this part free, or less than these bytes.
+ */
+const METADATA_SHORT_PART = 0.1;
+const METADATA_SHORT_BYTES = 1_024 * MIB;
+const UNBOUNDED: DiskSpace = { totalBytes: Number.POSITIVE_INFINITY, freeBytes: Number.POSITIVE_INFINITY };
 
 /** The sessions with exclusive leases, counted once for each namespace. */
 export interface BufferingSessions {
@@ -74,6 +82,8 @@ export interface Usage {
 
 type Disk = Pick<ChunkStore, "space" | "promised" | "isOwnDisk">;
 
+type CreditBound = (neededBytes: number) => number | Promise<void>;
+
 interface Wanted extends Partial<Growth> {
   /** Of an upload. */
   readonly chunkBytes?: number;
@@ -92,6 +102,7 @@ export class SpaceAccount {
   /** For errors, such as "tenant acme". */
   readonly #label: () => string;
   readonly #chunks: Disk;
+  readonly #metadataDisk: () => DiskSpace;
   readonly #limits: () => NamespaceLimits;
   readonly #usage: () => MaybePromise<Usage>;
   readonly #bufferingSessions: BufferingSessions;
@@ -105,7 +116,9 @@ export class SpaceAccount {
     limits: () => NamespaceLimits,
     usage: () => MaybePromise<Usage>,
     bufferingSessions: BufferingSessions,
+    metadataDisk: () => DiskSpace = () => UNBOUNDED,
   ) {
+    this.#metadataDisk = metadataDisk;
     this.#bufferingSessions = bufferingSessions;
     this.#label = label;
     this.#chunks = chunks;
@@ -114,9 +127,15 @@ export class SpaceAccount {
     this.credits = new SpaceCredits(chunks.promised);
   }
 
+  #metadataBound(): DiskSpace {
+    const disk = this.#metadataDisk();
+    return disk.freeBytes < Math.max(METADATA_SHORT_BYTES, disk.totalBytes * METADATA_SHORT_PART) ? disk : UNBOUNDED;
+  }
+
   /** Whether there is headroom for one more write-behind session. */
   get mayBuffer(): boolean {
     if (this.#chunks.space().freeBytes - this.#chunks.promised.bytes < WRITE_BEHIND_FREE_MIN_BYTES) return false;
+    if (this.#metadataDisk().freeBytes < WRITE_BEHIND_FREE_MIN_BYTES) return false;
     if (!this.#isLimited(HEADROOM.inodes, HEADROOM.bytes)) return true;
     const used = this.#usage();
     if (!(used instanceof Promise)) return this.#leavesHeadroom(used, { ...HEADROOM, bytes: HEADROOM.bytes + this.allowances.bytes });
@@ -163,11 +182,13 @@ export class SpaceAccount {
     const { bytes: limit } = this.#limits();
     const used = limit === undefined ? null : await this.#usage();
     const own = this.credits.of(session);
-    const disk = this.#chunks.space();
-    const freeOfDisk = Math.max(0, disk.freeBytes - (this.#chunks.promised.bytes - own));
-    if (limit === undefined || used === null) return { totalBytes: disk.totalBytes, freeBytes: freeOfDisk };
+    const { totalBytes, freeBytes } = this.#chunks.space();
+    const ofChunks = { totalBytes, freeBytes: Math.max(0, freeBytes - (this.#chunks.promised.bytes - own)) };
+    const ofMetadata = this.#metadataBound();
+    const disk = ofMetadata.freeBytes < ofChunks.freeBytes ? ofMetadata : ofChunks;
+    if (limit === undefined || used === null) return disk;
     const freeOfLimit = limit - used.bytes - (this.credits.bytes - own);
-    return { totalBytes: Math.min(disk.totalBytes, limit), freeBytes: Math.max(0, Math.min(freeOfDisk, freeOfLimit)) };
+    return { totalBytes: Math.min(disk.totalBytes, limit), freeBytes: Math.max(0, Math.min(disk.freeBytes, freeOfLimit)) };
   }
 
   /**
@@ -175,12 +196,17 @@ export class SpaceAccount {
    * `bound` returns the most that the credit may grow by, given the growth that is needed; or a promise, after which it is asked again.
    * @throws NodeError "session_lost"
    */
-  async credit(
-    session: Session,
-    bytes: number,
-    needed: number,
-    bound?: (neededBytes: number) => number | Promise<void>,
-  ): Promise<ResponseOf<"credit">> {
+  async credit(session: Session, bytes: number, needed: number, bound?: CreditBound): Promise<ResponseOf<"credit">> {
+    const response = await this.#credit(session, bytes, needed, bound);
+    // Without a quota, records use up no credit here, so the credit that a session holds proves no space for more of them.
+    const { freeBytes } = this.#metadataBound();
+    const maxBytes = Math.min(freeBytes, Math.max(needed, Math.floor(freeBytes * CREDIT_AHEAD_PART)));
+    if (response.granted <= maxBytes || bytes === needed) return response;
+    if (maxBytes < needed) this.refusedAtMs = performance.now();
+    return { ...response, granted: maxBytes, overQuota: false };
+  }
+
+  async #credit(session: Session, bytes: number, needed: number, bound?: CreditBound): Promise<ResponseOf<"credit">> {
     const { credits } = this;
     const { isOwnDisk } = this.#chunks;
     for (;;) {
@@ -199,7 +225,8 @@ export class SpaceAccount {
       }
       const quota =
         limit === undefined || used === null ? Number.POSITIVE_INFINITY : limit - used.bytes - this.#coming.bytes - credits.bytes;
-      const disk = this.#chunks.space().freeBytes - this.#chunks.promised.bytes;
+      // Other sessions' credits are mostly for chunks, so they do not count against the metadata disk.
+      const disk = Math.min(this.#chunks.space().freeBytes - this.#chunks.promised.bytes, this.#metadataBound().freeBytes - held);
       const free = Math.max(0, Math.min(quota, disk));
       // Credit beyond the session's need must not end any session's write-behind, or any allowance.
       const bufferingSessions = used === null ? 0 : this.#bufferingSessions.count();
@@ -260,7 +287,7 @@ export class SpaceAccount {
       }
       // Records may use the store's reserve.
       if (chunkBytes > 0 && rest > 0 && this.#chunks.space().freeBytes - promised.bytes < rest)
-        throw new NodeError("no_space", "the node's disk is full");
+        throw new NodeError("no_space", CHUNK_DISK_FULL);
     } catch (error) {
       if (error instanceof NodeError && (error.code === "over_quota" || error.code === "no_space")) this.refusedAtMs = performance.now();
       this.credits.giveBack(session, credited);

@@ -6,6 +6,7 @@
 import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { Member } from "#node/cluster/member.ts";
+import type { DiskReserve } from "#node/datadir/disk/disk-reserve.ts";
 import { DEFAULT_NAMESPACE } from "#node/metadata/engine.ts";
 import type { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import type { LimitsStore } from "#node/space/limits.ts";
@@ -15,6 +16,7 @@ import type { Tenant } from "./tenant.ts";
 interface RegistryParts extends FencedStores {
   readonly engine: SqliteEngine;
   readonly limits: LimitsStore;
+  readonly reserve: Pick<DiskReserve, "space">;
   readonly member: Pick<Member, "tenants">;
   readonly logger: Logger;
 }
@@ -44,8 +46,8 @@ export class TenantRegistry {
 
   /** Returns a Tenant that is neither loaded nor registered. */
   instantiate(name: string): Promise<Tenant> {
-    const { engine, limits, member, logger } = this.#parts;
-    const settings = { limits: () => limits.of(name), logger };
+    const { engine, limits, reserve, member, logger } = this.#parts;
+    const settings = { limits: () => limits.of(name), metadataDisk: () => reserve.space(), logger };
     return openTenant(name, this.#parts, (store) => member.tenants.instantiate(name, engine, store, settings));
   }
 

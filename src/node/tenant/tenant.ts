@@ -14,6 +14,7 @@ import { NODE_SESSION_ID } from "#common/protocol/model/record-keys.ts";
 import type { ChunkStore, StoredElsewhere, UploadRestriction } from "#node/chunks/chunk-store.ts";
 import { TenantLocks } from "#node/coherence/locks/tenant-locks.ts";
 import { Mounts } from "#node/coherence/open-files/mounts.ts";
+import type { DiskSpace } from "#node/datadir/disk/disk-space.ts";
 import type { MetadataEngine } from "#node/metadata/engine.ts";
 import { ChunkUsage } from "#node/space/chunk-usage.ts";
 import type { TenantLimits } from "#node/space/limits.ts";
@@ -26,9 +27,10 @@ import { type Namespace, NamespaceSet } from "./namespace-set.ts";
 import { ChunkHolds } from "./references/chunk-holds.ts";
 import { ChunkReferences, type UploadBound } from "./references/chunk-references.ts";
 
-/** A command that opens a stopped node's directory has neither. */
+/** A command that opens a stopped node's directory has none of them. */
 export interface TenantSettings {
   readonly limits?: () => TenantLimits;
+  readonly metadataDisk?: () => DiskSpace;
   readonly logger?: Logger;
 }
 
@@ -53,7 +55,12 @@ export class Tenant {
   readonly #usage: TenantUsage;
   readonly #commits: CommitPath;
 
-  constructor(name: string, engine: MetadataEngine, chunks: ChunkStore, { limits = () => ({}), logger }: TenantSettings = {}) {
+  constructor(
+    name: string,
+    engine: MetadataEngine,
+    chunks: ChunkStore,
+    { limits = () => ({}), metadataDisk, logger }: TenantSettings = {},
+  ) {
     this.name = name;
     this.chunks = chunks;
     this.space = new SpaceAccount(
@@ -65,6 +72,7 @@ export class Tenant {
         count: () => this.namespaces().reduce((sum, { leases }) => sum + leases.exclusive.holderCount, 0),
         recall: () => this.recallBuffered(),
       },
+      metadataDisk,
     );
     this.#namespaces = new NamespaceSet(name, engine, {
       mounts: this.mounts,

@@ -9,7 +9,7 @@ import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { DiskShare } from "#node/datadir/disk/disk-share.ts";
 import { type ByteLimits, DiskSlots } from "#node/datadir/disk/disk-slots.ts";
 import type { ChunkNames } from "../chunk-names.ts";
-import type { ChunkStore, ChunkStores } from "../chunk-store.ts";
+import type { ChunkStore, ChunkStores, PromisedBytes } from "../chunk-store.ts";
 import type { SharedDirectory } from "../shared-directory.ts";
 import { directoryRecords, type StoreRecords } from "../store-records.ts";
 import { listFiles } from "./list-files.ts";
@@ -41,7 +41,8 @@ export class LocalChunkStores implements ChunkStores {
   readonly #disk: DiskShare;
   readonly #lends: boolean;
   readonly #isReadOnly: boolean;
-  readonly #promised = { bytes: 0 };
+  /** By device: a tenant's chunks may have a disk of their own. */
+  readonly #promised = new Map<number, PromisedBytes>();
 
   /** `user`: the node itself, or a chunk server in a child process, which may be a mere reader. */
   constructor(
@@ -68,7 +69,11 @@ export class LocalChunkStores implements ChunkStores {
       slots: this.#slots.tenant(mayBorrow),
       largeSlots: this.#largeSlots.tenant(mayBorrow),
       disk,
-      promised: this.#promised,
+      promisedOn: (device) => {
+        const promised = this.#promised.get(device) ?? { bytes: 0 };
+        this.#promised.set(device, promised);
+        return promised;
+      },
       names,
       shared: this.#shared,
       isReadOnly: this.#isReadOnly,

@@ -4,9 +4,9 @@
  */
 
 import { ptr } from "bun:ffi";
-import { existsSync, mkdirSync, readdirSync, rmSync, type Stats, statfsSync, statSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, renameSync, rmSync, type Stats, statSync } from "node:fs";
 import { rm, unlink, utimes } from "node:fs/promises";
-import { join } from "node:path";
+import { basename, dirname, join } from "node:path";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { messageOf } from "#common/message-of.ts";
 import { syncPath } from "#common/process/replace-file.ts";
@@ -15,6 +15,7 @@ import { CHUNK_ID_BYTES, CHUNK_PARTS, MIB, SEALED_CHUNK_MAX_BYTES } from "#commo
 import { giveBuffer, takeBuffer } from "#common/transport/buffer-pool.ts";
 import { DiskShare, PIECE_BYTES, type TenantDisk } from "#node/datadir/disk/disk-share.ts";
 import type { TenantSlots } from "#node/datadir/disk/disk-slots.ts";
+import { CHUNK_DISK_FULL, diskSpace } from "#node/datadir/disk/disk-space.ts";
 import { chunkName } from "#node/metadata/tables/chunk-list.ts";
 import { toNodeError } from "#node/metadata/tables/errors.ts";
 import { ChunkLocks, type Deletions, noDeletions } from "../chunk-locks.ts";
@@ -78,6 +79,16 @@ function isRefusal(error: unknown): boolean {
   return error instanceof Error && "code" in error && ["ENOENT", "EACCES", "EPERM", "EROFS"].includes(String(error.code));
 }
 
+/** Whether a file can move between two directories. Two mounts of one device refuse that too, even for a file that does not exist. */
+function canRename(from: string, to: string): boolean {
+  try {
+    renameSync(join(from, RUN), join(to, RUN));
+  } catch (error) {
+    if (error instanceof Error && "code" in error && error.code === "EXDEV") return false;
+  }
+  return statSync(from).dev === statSync(to).dev;
+}
+
 /** Resources that the tenants' stores share. */
 export interface SharedDisk {
   readonly open?: OpenFiles | undefined;
@@ -85,7 +96,8 @@ export interface SharedDisk {
   /** For writes of more than PIECE_BYTES. */
   readonly largeSlots?: TenantSlots;
   readonly disk?: TenantDisk;
-  readonly promised?: PromisedBytes;
+  /** The space that is promised on a device. */
+  readonly promisedOn?: (device: number) => PromisedBytes;
   readonly names?: ChunkNames | undefined;
   /** Checked around each put, and before a chunk counts as missing. */
   readonly shared?: SharedDirectory | null;
@@ -114,19 +126,18 @@ export class LocalChunkStore implements ChunkStore {
   readonly #locks: ChunkLocks;
   readonly extraBytes = TRAILER_BYTES;
   readonly deletionsAtOnce: number;
-  readonly promised: PromisedBytes;
+  readonly promised: PromisedBytes = { bytes: 0 };
 
   /** Creates both directories (mode 0700), and deletes an earlier process's files from the temporary one, which is not shared. @throws NodeError */
   constructor(
     root: string,
     temporaryDirectory: string,
-    { open, slots, largeSlots, disk, promised, names, shared, isReadOnly }: SharedDisk = {},
+    { open, slots, largeSlots, disk, promisedOn, names, shared, isReadOnly }: SharedDisk = {},
   ) {
     this.#shared = shared ?? null;
     this.#names = names ?? PLAIN_NAMES;
     this.#locks = new ChunkLocks(this.#names);
     this.deletionsAtOnce = names === undefined ? OWN_DELETIONS_AT_ONCE : SHARED_DELETIONS_AT_ONCE;
-    this.promised = promised ?? { bytes: 0 };
     this.#open = open ?? new OpenFiles();
     this.#slots = slots ?? null;
     this.#largeSlots = largeSlots ?? null;
@@ -138,9 +149,15 @@ export class LocalChunkStore implements ChunkStore {
     this.#shared?.require();
     try {
       mkdirSync(root, { recursive: true, mode: 0o700 });
+      if (promisedOn !== undefined) this.promised = promisedOn(statSync(root).dev);
       mkdirSync(temporaryDirectory, { recursive: true, mode: 0o700 });
-      for (const name of readdirSync(temporaryDirectory))
-        if (!name.startsWith(RUN)) rmSync(join(temporaryDirectory, name), { force: true });
+      if (!canRename(temporaryDirectory, root)) {
+        // In a cluster, the parent has the name of this node or chunk server.
+        this.#temporaryDirectory = join(root, "tmp", this.#shared === null ? "" : basename(dirname(temporaryDirectory)));
+        mkdirSync(this.#temporaryDirectory, { recursive: true, mode: 0o700 });
+      }
+      for (const name of readdirSync(this.#temporaryDirectory))
+        if (!name.startsWith(RUN)) rmSync(join(this.#temporaryDirectory, name), { force: true });
       // All 256 at once: a put then never has to fsync more than its own directory.
       for (let i = 0; i < CHUNK_PARTS; i++) {
         const directory = join(root, partName(i));
@@ -277,7 +294,7 @@ export class LocalChunkStore implements ChunkStore {
   }
 
   #checkSpace(bytes: number): void {
-    if (this.space().freeBytes < bytes) throw new NodeError("no_space", "the node's disk is full");
+    if (this.space().freeBytes < bytes) throw new NodeError("no_space", CHUNK_DISK_FULL);
   }
 
   /** Reads synchronously from the page cache, except for large parts, which would block the event loop for a millisecond. */
@@ -479,11 +496,10 @@ export class LocalChunkStore implements ChunkStore {
   /** While a shared directory is away, its last figures: status and metadata must keep working. */
   space(): { totalBytes: number; freeBytes: number } {
     if (this.#shared?.isMarked === false) return this.#lastSpace;
-    const { bsize, blocks, bavail } = statfsSync(this.#root);
-    const totalBytes = bsize * blocks;
+    const { totalBytes, freeBytes } = diskSpace(this.#root);
     // Exclude the reserve, or df would show free space while writes get ENOSPC.
     const reserveBytes = Math.min(RESERVE_BYTES, RESERVE_PART * totalBytes);
-    this.#lastSpace = { totalBytes, freeBytes: Math.max(0, Math.floor(bsize * bavail - reserveBytes)) };
+    this.#lastSpace = { totalBytes, freeBytes: Math.max(0, Math.floor(freeBytes - reserveBytes)) };
     return this.#lastSpace;
   }
 }

@@ -2,6 +2,7 @@
 import { byteText } from "#common/protocol/codec/byte-text.ts";
 import { APPENDED_RECORD_MAX_BYTES } from "#common/protocol/limits.ts";
 import { toNodeError } from "../tables/errors.ts";
+import { ROW_WAL_BYTES } from "./wal.ts";
 
 /**
  * A transaction is committed at this many deltas, rows or bytes: about 20 ms of work for the commit, and again for a replay. The byte limit
@@ -10,6 +11,8 @@ import { toNodeError } from "../tables/errors.ts";
 const COMMIT_DELTAS = 4_096;
 const COMMIT_ROWS = 16_384;
 const COMMIT_JOURNAL_BYTES = 2 * 1024 * 1024;
+/** The disk's free space does not show an open transaction, so it must stay small compared with that. */
+const COMMIT_WAL_PART = 1 / 8;
 /** It is also committed after this idle time, or at this age. */
 const COMMIT_IDLE_MS = 50;
 const COMMIT_AGE_MS = 1_000;
@@ -61,8 +64,10 @@ export class CommitPace {
     return performance.now() - this.#writtenMs;
   }
 
-  isFull(journalBytes: number): boolean {
+  /** `walBytes`: the bound of the WAL, which is lower on a nearly full disk. */
+  isFull(journalBytes: number, walBytes: number): boolean {
     const bytes = journalBytes + this.#appended.size * APPENDED_RECORD_MAX_BYTES;
+    if (this.#rows * ROW_WAL_BYTES >= walBytes || bytes >= walBytes * COMMIT_WAL_PART) return true;
     return this.#deltas >= COMMIT_DELTAS || this.#rows >= COMMIT_ROWS || bytes >= COMMIT_JOURNAL_BYTES;
   }
 

@@ -1,31 +1,55 @@
 /** A shard's write-ahead log: size accounting, syncs, and checkpoints into the database file. */
 import type { Database } from "bun:sqlite";
-import { constants, fdatasyncSync, openSync, statSync } from "node:fs";
+import { closeSync, constants, fdatasyncSync, openSync, statSync, truncateSync } from "node:fs";
 import { copyFile } from "node:fs/promises";
+import { NodeError } from "#common/protocol/errors.ts";
 import { FileSync, whileWriting } from "#node/datadir/disk/file-sync.ts";
 import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
+import { touchHeader } from "../tables/database.ts";
 import { CheckpointState, stateAfter } from "./checkpoint-job.ts";
 import { BackgroundCheckpoint } from "./checkpointer.ts";
+import type { DatabaseFile } from "./database-file.ts";
 import { rewriteWal } from "./wal-rewrite.ts";
 
 /** An idle shard is checkpointed after this many bytes. */
 const CHECKPOINT_IDLE_BYTES = 1024 * 1024;
 /** At this size a checkpoint is forced, to bound the WAL. The shard's deltas wait about 100 ms for it. */
 const CHECKPOINT_FORCED_BYTES = 64 * 1024 * 1024;
+/** On a nearly full disk the bound is this part of the free space, but at least CHECKPOINT_IDLE_BYTES. */
+const FREE_SPACE_PART = 1 / 8;
+/** A trimmed WAL keeps this much, so that small commits need no free space. It is never emptied: see hasWal. */
+const TRIMMED_BYTES = 256 * 1024;
 /** Header sizes of the file and of a frame (sqlite.org/fileformat2.html, section 4). */
 const WAL_HEADER_BYTES = 32;
 const FRAME_HEADER_BYTES = 24;
 /** Rough upper bound on the WAL growth for one changed row: a page. */
-const ROW_WAL_BYTES = 4_096;
+export const ROW_WAL_BYTES = 4_096;
 
 /** True if the database has a non-empty WAL, and so was not closed cleanly. SQLite deletes the WAL on close. */
 export function hasWal(file: string): boolean {
   return (statSync(`${file}-wal`, { throwIfNoEntry: false })?.size ?? 0) > 0;
 }
 
+/** Makes hasWal true for a closed database that lacks deltas of its journal. SQLite ignores a WAL of one byte, and a hole needs no space. */
+export function markUnfinished(file: string): void {
+  try {
+    if (hasWal(file)) return;
+    closeSync(openSync(`${file}-wal`, "a", 0o600));
+    truncateSync(`${file}-wal`, 1);
+  } catch {
+    // The disk is failing. The next open replays the journal anyway.
+  }
+}
+
 export class ShardWal {
   readonly #db: Database;
   readonly #path: string;
+  readonly #database: DatabaseFile;
+  #maxBytes = CHECKPOINT_FORCED_BYTES;
+  /** SQLite cuts the file to this size whenever it starts over. */
+  #keptBytes = Number.POSITIVE_INFINITY;
+  /** The last checkpoint was complete, so the database file is consistent by itself. */
+  #isCheckpointed = false;
   #file: FileSync | null = null;
   /** Estimated size since the last checkpoint. */
   #bytes = 0;
@@ -46,10 +70,52 @@ export class ShardWal {
   /** A forced background checkpoint did not reset the WAL. */
   #isOverdue = false;
 
-  /** `path` is the database's path. */
-  constructor(db: Database, path: string) {
+  constructor(db: Database, database: DatabaseFile) {
     this.#db = db;
-    this.#path = path;
+    this.#database = database;
+    this.#path = database.path;
+  }
+
+  /** The size at which a checkpoint is forced. */
+  get maxBytes(): number {
+    return this.#maxBytes;
+  }
+
+  /** Adapts the WAL's bound to the disk's free space. Call when a transaction begins. @throws SQLite and system errors */
+  fitToDisk(): void {
+    const shareBytes = Math.floor(this.#database.diskFreeBytes * FREE_SPACE_PART);
+    this.#maxBytes = Math.min(CHECKPOINT_FORCED_BYTES, Math.max(CHECKPOINT_IDLE_BYTES, shareBytes));
+    // The last transaction before a checkpoint exceeds the bound.
+    this.#keep(2 * this.#maxBytes);
+  }
+
+  /** Makes the open transaction cut the file, if it is the first one after a checkpoint. */
+  trimAtCommit(): void {
+    this.#keep(TRIMMED_BYTES);
+    touchHeader(this.#db);
+  }
+
+  #keep(bytes: number): void {
+    if (bytes !== this.#keptBytes) this.#db.run(`PRAGMA journal_size_limit=${bytes}`);
+    this.#keptBytes = bytes;
+  }
+
+  /** A checkpoint follows the next commit. */
+  requestCheckpoint(): void {
+    this.#bytes = Math.max(this.#bytes, CHECKPOINT_FORCED_BYTES);
+  }
+
+  /** Checkpoints are suspended. */
+  get isHeld(): boolean {
+    return this.#copies > 0 || this.#isFrozen;
+  }
+
+  /** Suspends checkpoints, but for those that a failure or a copy forces. null unless the database file is consistent by itself. */
+  holdCheckpointed(): (Disposable & { readonly isUnchanged: () => boolean }) | null {
+    if (!this.#isCheckpointed || this.isHeld) return null;
+    const before = this.#changes;
+    this.#copies++;
+    return { isUnchanged: () => this.#changes === before, [Symbol.dispose]: () => void this.#copies-- };
   }
 
   /**
@@ -74,10 +140,10 @@ export class ShardWal {
   }
 
   get wantsCheckpoint(): boolean {
-    return this.#copies === 0 && !this.#isFrozen && this.#bytes >= CHECKPOINT_IDLE_BYTES;
+    return !this.isHeld && this.#bytes >= CHECKPOINT_IDLE_BYTES;
   }
   get needsCheckpoint(): boolean {
-    return this.#copies === 0 && !this.#isFrozen && this.#bytes >= CHECKPOINT_FORCED_BYTES;
+    return !this.isHeld && this.#bytes >= this.#maxBytes;
   }
 
   get isFrozen(): boolean {
@@ -112,7 +178,12 @@ export class ShardWal {
     const before = this.#changes;
     this.#copies++;
     try {
-      await copyFile(this.#path, path, constants.COPYFILE_FICLONE);
+      // A copy that cannot fit would fill the disk, and fail the tenants' writes. A clone needs no space.
+      const { size } = statSync(this.#path);
+      const fits = size < this.#database.diskFreeBytes;
+      await copyFile(this.#path, path, fits ? constants.COPYFILE_FICLONE : constants.COPYFILE_FICLONE_FORCE).catch((error: unknown) => {
+        throw fits ? error : new NodeError("no_space", `the metadata disk needs ${size} free bytes for a copy of a namespace's database`);
+      });
     } finally {
       this.#copies--;
     }
@@ -153,6 +224,7 @@ export class ShardWal {
     this.#isFrozen = false;
     this.#isOverdue = false;
     this.#changes++;
+    this.#isCheckpointed = false;
     const renew = this.#failed;
     try {
       if (renew) this.#rewrite();
@@ -173,7 +245,8 @@ export class ShardWal {
 
   /** Like tryCheckpoint, on the Worker. A transaction may be open meanwhile; call endBackground before committing it. */
   async checkpointInBackground(): Promise<void> {
-    if (this.#failed) return this.tryCheckpoint();
+    if (this.#failed || !this.#database.fitsCheckpoint) return this.tryCheckpoint();
+    this.#isCheckpointed = false;
     this.#changes++;
     this.#background = new BackgroundCheckpoint(this.#path);
     const { finished } = this.#background;
@@ -186,6 +259,7 @@ export class ShardWal {
     if (this.#background === null) return;
     const state = this.#background.end();
     this.#background = null;
+    this.#isCheckpointed = state === CheckpointState.DONE;
     if (state === CheckpointState.FAILED) this.#checkpointFailed();
     // The WAL is reset only by a transaction that begins after a complete checkpoint (sqlite.org/wal.html, section 2.2).
     const keepsGrowing = this.#db.inTransaction || (state === CheckpointState.SKIPPED && this.needsCheckpoint);
@@ -208,11 +282,11 @@ export class ShardWal {
   tryCheckpoint(): void {
     if (this.#copies > 0) return;
     try {
-      this.checkpoint();
+      if (this.#database.fitsCheckpoint) this.checkpoint();
     } catch {
       // The disk is full. The WAL stays, and a later checkpoint retries.
-      this.#bytes = 0;
     }
+    this.#bytes = 0;
   }
 
   /** Call before closing the database, which also checkpoints. */

@@ -37,6 +37,8 @@ export interface DeltaLog {
   clear(seq: number): void;
   /** In order. A shared log may stop after `limit`. @throws NodeError "damaged" if entries are missing */
   entriesAfter(seq: number, limit?: number): JournalEntry[];
+  /** Returns the disk space of entries that are no longer needed. @throws system errors */
+  trim?(): void;
   /** Syncs the entries that an earlier process left. */
   syncInherited(): void;
   /** Announces that this node will grant inode numbers below `ino`. */

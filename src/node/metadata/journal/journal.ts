@@ -59,6 +59,12 @@ class JournalFile {
     this.size = fstatSync(this.file.fd).size;
   }
 
+  cutTo(bytes: number): void {
+    if (this.size <= bytes) return;
+    ftruncateSync(this.file.fd, bytes);
+    this.size = bytes;
+  }
+
   read(): Buffer {
     const buffer = Buffer.allocUnsafeSlow(fstatSync(this.file.fd).size);
     let done = 0;
@@ -190,10 +196,17 @@ export class Journal implements DeltaLog {
     file.syncedSeq = 0;
     file.held = false;
     this.#current = file;
-    if (file.size > KEEP_BYTES) {
-      ftruncateSync(file.file.fd, KEEP_BYTES);
-      file.size = KEEP_BYTES;
-    }
+    file.cutTo(KEEP_BYTES);
+  }
+
+  /** Empties each inherited file that has no entry after `seq`. @throws system errors */
+  emptySpent(seq: number): void {
+    for (const file of this.#files) if ([...this.#parse(file.read()).entries].every((entry) => entry.seq <= seq)) file.cutTo(0);
+  }
+
+  trim(): void {
+    if (this.#inherited) return;
+    for (const file of this.#files) file.cutTo(Math.max(GROW_BYTES, file === this.#current || file.held ? file.length : 0));
   }
 
   /** After a failed sync, ext4 can lose later synced writes to the same blocks. Truncating allocates new ones. */

@@ -7,16 +7,18 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import type { RenamedNamespaces } from "#common/protocol/messages.ts";
 import type { TenantQueue } from "#common/transport/rpc-server/fair-scheduler.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { TenantDisk } from "#node/datadir/disk/disk-share.ts";
 import { hasWal } from "../checkpoint/wal.ts";
 import type { MetadataEngine, RetiredShard, Shard } from "../engine.ts";
 import { LazyShard, OpenShards } from "../lazy-shard.ts";
 import { formatRenamed, parseRenamed } from "../renamed-text.ts";
+import { rewrittenPath } from "../shrink/rewrite.ts";
 import { isCorruptFile, isCorruption, toNodeError } from "../tables/errors.ts";
 import { newMark } from "../tables/journal-mark.ts";
 import { makeDirectory, makeShard } from "./create-shard.ts";
 import { SqliteShard } from "./shard.ts";
-import type { SharedLog } from "./writer.ts";
+import type { SharedLog, SpaceHooks } from "./writer.ts";
 
 const SHARD_FILE = "shard.db";
 const NAMESPACES_DIRECTORY = "namespaces";
@@ -33,6 +35,15 @@ export function retiredShard(id: string): RetiredShard | null {
   const match = RETIRED_PATTERN.exec(id);
   if (match === null || !NAMESPACE_NAME_PATTERN.test(match[2] ?? "")) return null;
   return { id, namespace: match[2] as string, untilSec: Number(match[1]) };
+}
+
+/** All databases in a data directory, with those of retired namespaces. */
+export function shardFiles(data: DataDirectory): string[] {
+  return data.tenantNames().flatMap((tenant) => {
+    const directory = join(data.tenants, tenant, NAMESPACES_DIRECTORY);
+    const names = existsSync(directory) ? readdirSync(directory).filter((name) => !name.startsWith(DELETED_PREFIX)) : [];
+    return names.map((name) => join(directory, name, SHARD_FILE)).filter((file) => existsSync(file));
+  });
 }
 
 const OPEN_SHARDS_DEFAULT = 128;
@@ -54,6 +65,7 @@ export interface SharedLogs {
 
 export interface SqliteEngineOptions {
   readonly shared?: SharedLogs | undefined;
+  readonly space?: SpaceHooks;
   readonly openShardsMax?: number | undefined;
   /** Schedules a tenant's deltas. Without it they are applied immediately. */
   readonly tenantQueue?: (tenant: string) => TenantQueue;
@@ -167,13 +179,21 @@ export class SqliteEngine implements MetadataEngine {
         throw toNodeError(error);
       }
     }
+    if (existsSync(rewrittenPath(file))) rmSync(rewrittenPath(file));
     const onCorrupt = (found: string | NodeError): void => this.#options.onCorrupt?.(tenant, namespace, found);
     let corruption: NodeError | null = null;
     const open = (): SqliteShard => {
       // It stays closed until a restart: clients that have connected meanwhile could not check a replaced file for lost changes.
       if (corruption !== null) throw corruption;
       try {
-        return new SqliteShard(file, this.#options.tenantQueue?.(tenant), onCorrupt, log, this.#options.disk?.(tenant));
+        return new SqliteShard(
+          file,
+          this.#options.tenantQueue?.(tenant),
+          onCorrupt,
+          log,
+          this.#options.disk?.(tenant),
+          this.#options.space,
+        );
       } catch (error) {
         if (!isCorruption(error)) throw error;
         // A cluster fetches a new copy.

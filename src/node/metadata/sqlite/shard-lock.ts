@@ -13,13 +13,14 @@ import { tryLockByte } from "#ffi/libc/flock.ts";
 const PENDING_BYTE = 0x4000_0000;
 
 export class ShardLock {
-  readonly #fd: number;
+  /** Of the database file. */
+  readonly fd: number;
 
   /** Creates an empty file if there is none. @throws NodeError "io" if the shard is in use; system errors */
   constructor(path: string) {
-    this.#fd = openSync(path, constants.O_RDWR | constants.O_CREAT, 0o600);
+    this.fd = openSync(path, constants.O_RDWR | constants.O_CREAT, 0o600);
     try {
-      if (!tryLockByte(this.#fd, PENDING_BYTE))
+      if (!tryLockByte(this.fd, PENDING_BYTE))
         throw new NodeError("io", `${path}: the database is locked; end the process that has it open`);
     } catch (error) {
       this.release();
@@ -29,6 +30,6 @@ export class ShardLock {
 
   /** Call it after the database is closed. */
   release(): void {
-    closeSync(this.#fd);
+    closeSync(this.fd);
   }
 }

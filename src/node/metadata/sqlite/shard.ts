@@ -47,7 +47,7 @@ import { newChunksOf } from "./apply.ts";
 import { PLAIN_ROW_BYTES, scrubStep } from "./scrub.ts";
 import { FIRST_SUMS, repairSums, sumsStep } from "./scrub-sums.ts";
 import { verifyShard } from "./verify.ts";
-import { ShardWriter, type SharedLog } from "./writer.ts";
+import { ShardWriter, type SharedLog, type SpaceHooks } from "./writer.ts";
 
 /** Limits of a batch, which a single delta may exceed: a few milliseconds of work. */
 const BATCH_MAX = 256;
@@ -131,11 +131,12 @@ export class SqliteShard implements Shard {
     onCorrupt?: (found: string | NodeError) => void,
     log: SharedLog | null = null,
     disk: TenantDisk | null = null,
+    space?: SpaceHooks,
   ) {
     this.#tenantQueue = tenantQueue;
     this.#disk = disk;
     this.#onCorrupt = onCorrupt;
-    this.#writer = new ShardWriter(path, tenantQueue ?? undefined, log);
+    this.#writer = new ShardWriter(path, tenantQueue ?? undefined, log, space);
     this.#recoveredSeq = this.#writer.lastSeq;
     const { sql, drops, history } = this.#writer;
     this.#reads = new ShardReads(liveRows(sql, drops), onCorrupt);
@@ -149,6 +150,14 @@ export class SqliteShard implements Shard {
   /** A deferred delete, background work on the history, or a backup is in progress. */
   get isBusy(): boolean {
     return this.#isDropping || this.#writer.copies.isFrozen;
+  }
+
+  get isShrinking(): boolean {
+    return this.#writer.isShrinking;
+  }
+
+  fileBytes(): number {
+    return this.#read(() => this.#writer.file.bytes);
   }
 
   get #isDropping(): boolean {

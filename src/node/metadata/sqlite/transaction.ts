@@ -7,6 +7,7 @@
 import type { Database } from "bun:sqlite";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { CommitPace } from "../checkpoint/commit-pace.ts";
+import type { DatabaseFile } from "../checkpoint/database-file.ts";
 import type { ShardWal } from "../checkpoint/wal.ts";
 import type { History } from "../history/history.ts";
 import { addHistorySizes, lacksHistorySizes } from "../history/tables.ts";
@@ -32,6 +33,9 @@ interface TransactionParts {
   readonly journalKey: number | null;
   readonly wal: ShardWal;
   readonly pace: CommitPace;
+  readonly file: DatabaseFile;
+  /** A commit has failed for lack of space. `isGrowing`: it adds more bytes of records than it deletes. */
+  readonly onFull: (isGrowing: boolean) => void;
 }
 
 export class ShardTransaction {
@@ -47,6 +51,8 @@ export class ShardTransaction {
   readonly #journalKey: number | null;
   readonly #wal: ShardWal;
   readonly #pace: CommitPace;
+  readonly #file: DatabaseFile;
+  readonly #onFull: TransactionParts["onFull"];
 
   #lastSeq = 0;
   /** The committed values, restored if the open transaction is lost. */
@@ -60,7 +66,7 @@ export class ShardTransaction {
   #isCommitSynced = true;
 
   /** Replays the deltas that an earlier process left in the journal. @throws NodeError, SQLite and system errors */
-  constructor({ db, sql, history, sizes, total, journal, journalKey, wal, pace }: TransactionParts) {
+  constructor({ db, sql, history, sizes, total, journal, journalKey, wal, pace, file, onFull }: TransactionParts) {
     this.#db = db;
     this.sql = sql;
     this.#history = history;
@@ -69,6 +75,8 @@ export class ShardTransaction {
     this.#journalKey = journalKey;
     this.#wal = wal;
     this.#pace = pace;
+    this.#file = file;
+    this.#onFull = onFull;
     this.applied = new AppliedDeltas(sql);
     this.drops = new Drops(sql, history, total);
     this.applier = new DeltaApplier(sql, this.applied, this.drops, history, sizes, total);
@@ -112,6 +120,7 @@ export class ShardTransaction {
     this.#history.invalidate();
     if (this.#isOpen) return;
     this.#wasBegun = true;
+    this.#wal.fitToDisk();
     this.sql.begin.run();
     this.#isOpen = true;
     this.#pace.opened();
@@ -202,11 +211,14 @@ export class ShardTransaction {
       this.sql.setMeta.run("lastSeq", this.#lastSeq);
       this.sql.setMeta.run("inodes", this.applier.inodes);
       this.sql.setMeta.run("bytes", this.applier.total.bytes);
+      const fileBytes = this.#file.allocate();
       this.sql.commit.run();
+      this.#file.committed(fileBytes);
       this.numbers.committed();
       this.#wal.committed();
     } catch (error) {
       this.#pace.failed(error);
+      if (toNodeError(error).code === "no_space") this.#makeSpace();
       this.tryRebuild();
       throw error;
     }
@@ -215,6 +227,13 @@ export class ShardTransaction {
     this.#committedSeq = this.#lastSeq;
     this.#committedInodes = this.applier.inodes;
     this.#committedBytes = this.applier.total.bytes;
+  }
+
+  /** After a checkpoint, the next transaction overwrites the WAL instead of extending it. It must begin after that checkpoint. */
+  #makeSpace(): void {
+    if (this.#db.inTransaction) this.sql.rollback.run();
+    if (!this.#wal.isHeld) this.#wal.tryCheckpoint();
+    this.#onFull(this.applier.total.bytes > this.#committedBytes);
   }
 
   /** A commit that only the journal makes durable, until the next one. @throws like commit() */

@@ -8,6 +8,7 @@
  *   checkpoint   on another thread. Commits wait for it, and so do deltas if the WAL is at its limit
  *
  * transaction.ts rebuilds the transaction after a failure, follow.ts applies other nodes' deltas, and copies.ts copies the database.
+ * ../shrink returns the space of deleted records.
  *
  * With cache_spill off, an open transaction is only in memory. A full disk therefore fails either the growth of a journal file, before
  * anything is applied, or a commit, after which the journal still has everything.
@@ -19,12 +20,14 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import { CommitPace } from "../checkpoint/commit-pace.ts";
 import { CommitTimer } from "../checkpoint/commit-timer.ts";
-import { hasWal, ShardWal } from "../checkpoint/wal.ts";
+import { DatabaseFile } from "../checkpoint/database-file.ts";
+import { hasWal, markUnfinished, ShardWal } from "../checkpoint/wal.ts";
 import type { CommitOutcome, CommitRequest, ShardUsage } from "../engine.ts";
 import { History } from "../history/history.ts";
 import type { DeltaLog } from "../journal/delta-log.ts";
 import { Journal } from "../journal/journal.ts";
 import { EntryWriter } from "../journal/journal-entry.ts";
+import { Shrinker } from "../shrink/shrinker.ts";
 import { ChunkSizes } from "../tables/chunk-sizes.ts";
 import { closeDatabase, openShardDatabase, prepareStatements, type Statements } from "../tables/database.ts";
 import type { Drops } from "../tables/drops.ts";
@@ -60,6 +63,13 @@ export interface SharedLog extends DeltaLog {
   readonly mark: Uint8Array;
 }
 
+/** Only a running node has these. Without them a shard does not shrink, so a command that inspects or copies it leaves it as it is. */
+export interface SpaceHooks {
+  /** Releases some of the disk's reserve. */
+  readonly onFull: () => void;
+  readonly onShrinkFailure: (path: string, error: unknown) => void;
+}
+
 export class ShardWriter {
   readonly db: Database;
   readonly sql: Statements;
@@ -70,6 +80,8 @@ export class ShardWriter {
   /** Random bytes chosen when the shard was created. */
   readonly mark: Uint8Array;
   readonly copies: ShardCopies;
+  readonly file: DatabaseFile;
+  readonly #shrinker: Shrinker | null = null;
   readonly #lock: ShardLock;
   readonly #transaction: ShardTransaction;
   readonly #journal: DeltaLog;
@@ -91,6 +103,8 @@ export class ShardWriter {
   #releasing: Promise<void> | null = null;
   #isSyncing = false;
   #closed = false;
+  /** The last deltas came from another node. */
+  #isFollowing: boolean;
   /** A commit is due as soon as the log has settled. */
   #commitWaits = false;
   /** Callers that wait for the log to settle. No new delta is applied meanwhile. */
@@ -100,7 +114,8 @@ export class ShardWriter {
    * `scheduler` is the tenant's, and is also charged for deferred work. A null `log` selects a local journal.
    * @throws NodeError
    */
-  constructor(path: string, scheduler: Scheduler = IMMEDIATE, log: SharedLog | null = null) {
+  constructor(path: string, scheduler: Scheduler = IMMEDIATE, log: SharedLog | null = null, space?: SpaceHooks) {
+    this.#isFollowing = log !== null;
     this.#scheduler = scheduler;
     this.#timer = new CommitTimer({
       settle: () => {
@@ -124,7 +139,8 @@ export class ShardWriter {
     }
     this.sizes = new ChunkSizes(this.db);
     try {
-      this.#wal = new ShardWal(this.db, path);
+      this.file = new DatabaseFile(this.db, path, lock.fd);
+      this.#wal = new ShardWal(this.db, this.file);
       statements = prepareStatements(this.db);
       this.sql = statements;
       const total = { bytes: 0 };
@@ -145,10 +161,17 @@ export class ShardWriter {
         journalKey: log === null ? framing.key : null,
         wal: this.#wal,
         pace: this.#pace,
+        file: this.file,
+        onFull: (isGrowing) => {
+          // Nothing bounds what an owner with a larger disk adds.
+          if (!(isGrowing && this.#isFollowing)) space?.onFull();
+        },
       });
       this.drops = this.#transaction.drops;
       this.meter = new GrowthMeter(this.sql, this.drops, history);
       this.copies = new ShardCopies(this.#transaction, this.#wal, () => this.#commitBlocker());
+      if (space !== undefined) this.#shrinker = this.#createShrinker(space);
+      this.#shrinker?.wake();
       this.#wasClean = wasClosed && !this.#transaction.isOpen;
       if (this.#wasClean) {
         this.#isAtRest = true;
@@ -162,9 +185,12 @@ export class ShardWriter {
         this.#pace.failed(error);
         // New deltas are refused until #finishStart succeeds, so nothing else would sync the inherited ones.
         this.#journal.syncInherited();
+        this.#timer.startTicks();
       }
       syncPath(dirname(path));
     } catch (error) {
+      void this.#shrinker?.stop();
+      this.#timer.stop();
       journal?.close();
       history?.close();
       this.sizes.close();
@@ -172,6 +198,39 @@ export class ShardWriter {
       lock.release();
       throw toNodeError(error);
     }
+  }
+
+  #createShrinker({ onShrinkFailure }: SpaceHooks): Shrinker {
+    return new Shrinker({
+      db: this.db,
+      file: this.file,
+      wal: this.#wal,
+      commit: (work) =>
+        this.#inBackground(() => {
+          this.run(work);
+          this.#commit();
+        }),
+      afterCommit: (work) =>
+        this.#inBackground(() => {
+          this.#commit();
+          work();
+        }),
+      trimJournal: () => this.#journal.trim?.(),
+      onFailure: (error) => onShrinkFailure(this.file.path, error),
+    });
+  }
+
+  /** Runs `step`, which commits, in one of the tenant's time slices. Resolves after the sync, and any checkpoint that follows it. */
+  async #inBackground(step: () => void): Promise<void> {
+    const blocker = (): Promise<void> | null => this.#commitBlocker() ?? (this.#scheduler.mayRun ? null : this.#scheduler.ready());
+    for (let wait = blocker(); wait !== null; wait = blocker()) await wait;
+    this.checkReadable();
+    this.#scheduler.run(step);
+    await this.#releasing;
+  }
+
+  get isShrinking(): boolean {
+    return this.#shrinker?.isRunning === true;
   }
 
   get usage(): ShardUsage {
@@ -232,6 +291,7 @@ export class ShardWriter {
    * @throws NodeError "no_space"
    */
   reserveJournal(bytes: number): Promise<void> | null {
+    this.#isFollowing = false;
     if (this.#holds > 0) return Bun.sleep(HELD_POLL_MS);
     try {
       this.checkReadable();
@@ -277,6 +337,7 @@ export class ShardWriter {
   apply(batch: readonly CommitRequest[]): (CommitOutcome | NodeError)[] {
     try {
       this.#transaction.begin();
+      this.#keepPace();
       this.#entries.clear();
       const timeMs = Date.now();
       const results = batch.map((request) => this.#applyOne(request, timeMs));
@@ -319,7 +380,9 @@ export class ShardWriter {
   /** Applies one batch of other nodes' log entries. @returns whether more may remain @throws NodeError */
   follow(): boolean {
     try {
+      this.#keepPace();
       const count = followLog(this.#transaction, this.#journal);
+      this.#isFollowing ||= count > 0;
       if (count > 0) this.#afterWrite();
       return count >= FOLLOW_MAX;
     } catch (error) {
@@ -333,6 +396,7 @@ export class ShardWriter {
     try {
       this.checkReadable();
       this.#transaction.begin();
+      this.#keepPace();
       const result = work();
       this.#afterWrite();
       return result;
@@ -441,12 +505,18 @@ export class ShardWriter {
   #commitAfter(work: Promise<void>): void {
     this.#releasing = work.then(() => {
       this.#releasing = null;
+      this.#shrinker?.wake();
       if (this.#isFull) this.#timer.scheduleCommit();
     });
   }
 
   get #isFull(): boolean {
-    return this.#transaction.isOpen && this.#pace.isFull(this.#journal.length);
+    return this.#transaction.isOpen && this.#pace.isFull(this.#journal.length, this.#wal.maxBytes);
+  }
+
+  /** Before a write, because a failure after it would refuse a delta that is in the journal. @throws SQLite errors */
+  #keepPace(): void {
+    if (this.#transaction.isOpen && this.#shrinker?.keepPace() === true) this.#timer.scheduleCommit();
   }
 
   #afterWrite(): void {
@@ -498,6 +568,8 @@ export class ShardWriter {
   /** Commits and closes. On a full disk the deltas stay in the journal. */
   async close(): Promise<void> {
     if (this.#closed) return;
+    const shrinking = this.#shrinker?.stop();
+    if (this.isShrinking) await shrinking;
     while (this.#releasing !== null) await this.#releasing;
     this.#closed = true;
     this.#timer.stop();
@@ -513,6 +585,7 @@ export class ShardWriter {
     } catch {
       // Acknowledged deltas are in the journal, and the next start finds them there.
     }
+    const isUnfinished = this.#journal instanceof Journal && this.#transaction.lastSeq > this.#transaction.committedSeq;
     if (this.db.inTransaction) this.sql.rollback.run();
     await this.#journal.sync().catch(() => {});
     this.#wal.close();
@@ -520,6 +593,7 @@ export class ShardWriter {
     this.history.close();
     this.sizes.close();
     closeDatabase(this.db, Object.values(this.sql));
+    if (isUnfinished) markUnfinished(this.file.path);
     this.#lock.release();
   }
 }

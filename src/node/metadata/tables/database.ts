@@ -22,6 +22,11 @@ export const HISTORY_SCHEMA_VERSION = 3;
 /** Also with that file's table of holds. */
 export const HOLDS_SCHEMA_VERSION = 4;
 
+/** SQLite's default, which every release has used. */
+export const PAGE_BYTES = 4_096;
+/** It takes effect in an empty database, or with a VACUUM. Earlier releases read and write such a file like any other. */
+export const ENABLE_SHRINKING = "PRAGMA auto_vacuum=INCREMENTAL";
+
 const SCHEMA = `
 CREATE TABLE records(key BLOB PRIMARY KEY, version INTEGER NOT NULL, link INTEGER NOT NULL, crc INTEGER NOT NULL, chunks BLOB, value BLOB NOT NULL);
 CREATE TABLE counters(ino INTEGER PRIMARY KEY, links INTEGER NOT NULL, entries INTEGER NOT NULL, mtimeSec INTEGER NOT NULL,
@@ -128,6 +133,20 @@ export interface Statements {
   getMeta: Statement<{ value: number }, [string]>;
 }
 
+export function pragmaOf(db: Database, name: "page_count" | "freelist_count" | "auto_vacuum"): number {
+  using statement = db.prepare<Record<string, number>, []>(`PRAGMA ${name}`);
+  return statement.get()?.[name] ?? 0;
+}
+
+export function canShrink(db: Database): boolean {
+  return pragmaOf(db, "auto_vacuum") !== 0;
+}
+
+/** Writes the file's first page without changing it. */
+export function touchHeader(db: Database): void {
+  db.run(`PRAGMA application_id=${APPLICATION_ID}`);
+}
+
 function makeTables(db: Database): void {
   db.transaction(() => {
     db.run(SCHEMA);
@@ -147,6 +166,7 @@ const FORMAT_WAL = 2;
 export function emptyShardFile(meta: Readonly<Record<string, number>>): Uint8Array {
   if (template === null) {
     template = new Database(":memory:");
+    template.run(ENABLE_SHRINKING);
     makeTables(template);
   }
   for (const [name, value] of Object.entries(meta)) template.run("INSERT OR REPLACE INTO meta(name, value) VALUES(?, ?)", [name, value]);

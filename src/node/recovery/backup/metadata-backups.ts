@@ -22,6 +22,8 @@ export const METADATA_BACKUP_INTERVAL_DEFAULT_MS = 3_600_000;
 const ROUND_MAX_MS = 60_000;
 /** A short outage of the store is reported by its probe, and must not fail `status` for a further round. */
 const FAILED_ROUNDS_REPORTED = 3;
+/** A database shrinks after its last change. Below this part of its copy's size, it is copied again. */
+const SHRUNK_PART = 0.75;
 
 const NOTHING: BackedUpTenant = { isShredded: false, madeAtMs: 0, keys: [], renamed: null, namespaces: [], garbage: [] };
 
@@ -195,7 +197,9 @@ export class MetadataBackups {
         continue;
       }
       const version = `${state.id.toHex()} ${state.seq}`;
-      const { copy = crypto.randomUUID(), bytes = null } = copies.get(version) ?? {};
+      const earlier = copies.get(version);
+      const hasShrunk = earlier !== undefined && (await shard.fileBytes()) < earlier.bytes * SHRUNK_PART;
+      const { copy = crypto.randomUUID(), bytes = null } = (hasShrunk ? undefined : earlier) ?? {};
       planned.push({ name, untilSec, version, copy, bytes, shard });
     }
     const ids = new Set([...namespaces, ...planned].map(({ version }) => version.split(" ")[0]));

@@ -3,9 +3,10 @@
 import { NodeError } from "#common/protocol/errors.ts";
 import type { CommitResult, Delta } from "#common/protocol/messages.ts";
 import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
+import { isNoSpace } from "#node/datadir/disk/disk-reserve.ts";
+import { METADATA_DISK_FULL } from "#node/datadir/disk/disk-space.ts";
 import type { Shard } from "#node/metadata/engine.ts";
 import { DONE } from "#node/replies.ts";
-import { isNoSpace } from "#node/space/disk-reserve.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { withReceipts } from "./receipts.ts";
 
@@ -39,11 +40,13 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
         return await withReceipts(connection, receipts, () => tenant.commit(namespace, by, delta));
       };
       try {
-        if (!services.reserve.isInUse) return { response: await commit() };
+        if (!services.reserve.isFull) return { response: await commit() };
       } catch (error) {
         if (!isNoSpace(error)) throw error;
       }
-      if (!(await mayUseReserve(namespace.shard, delta))) throw new NodeError("no_space", "the node's disk is full");
+      // Batches are not refused, so they must come to an end.
+      if (delta.isBuffered) void tenant.recallBuffered();
+      if (!(await mayUseReserve(namespace.shard, delta))) throw new NodeError("no_space", METADATA_DISK_FULL);
       return { response: await services.reserve.use(commit) };
     },
     sync: async ({ ns }) => ({ response: { seq: await connection.tenant.namespace(ns).shard.sync() } }),
