@@ -56,6 +56,7 @@ const NO_POLICY = "rm -f /srv/kiseki/policy.json; sleep 1";
 /** In execution order. The text matches the document's, up to a comment. */
 const EXAMPLES: readonly (readonly [string, How])[] = [
   ["kiseki serve --data-dir /srv/kiseki --listen 0.0.0.0:9100", { until: LISTENS }],
+  ["kiseki serve --data-dir /srv/kiseki --listen 0.0.0.0:9100 --rewrite-metadata", { until: LISTENS }],
   ["kiseki serve --data-dir /srv/kiseki --listen 0.0.0.0:9100 --restored", { until: LISTENS, after: "start_node" }],
   ["kiseki tenant create acme --ca /srv/kiseki/pki --out acme.json", { after: "cp acme.json /etc/kiseki/" }],
   [
