@@ -193,7 +193,7 @@ export async function serve(options: ServeOptions): Promise<void> {
     rewriteMetadata: options.rewriteMetadata === true,
     cluster,
     fabrics,
-    chunks: { ...chunks, cacheDisks },
+    chunks: { ...chunks, cacheDisks, hasMoved: cluster?.file.moves !== undefined },
     chunkServers,
     version: VERSION,
     transport: tcpTls,
