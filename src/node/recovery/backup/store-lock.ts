@@ -76,7 +76,7 @@ export class StoreLock {
     if (nowMs === undefined) throw new Error("the object store does not list the backup's new lock; use a store with consistent listings");
     const rivals: Rival[] = [];
     for (const [name, takenMs] of timesMs) {
-      if (name === this.#name || name.endsWith(HEARTBEAT_SUFFIX)) continue;
+      if (name === this.#name || !z.uuid().safeParse(name).success) continue;
       const content = await this.#store.get(`${LOCKS}/${name}`);
       if (!content?.length) continue;
       const holder = parseJson(content, holderSchema);
