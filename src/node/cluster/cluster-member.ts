@@ -23,6 +23,7 @@ import { NodeError } from "#common/protocol/errors.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import type { FenceLedgers } from "#node/chunks/fence/deletion-fence.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { DiskReserve } from "#node/datadir/disk/disk-reserve.ts";
 import type { NodeDatabase } from "#node/datadir/node-database.ts";
 import { Findings } from "#node/monitoring/health/findings.ts";
 import { etcdLedgers } from "./chunks/etcd-ledger.ts";
@@ -49,7 +50,7 @@ import { ClusterTenants } from "./namespaces/cluster-tenants.ts";
 import { ClusterKeys } from "./replication/cluster-keys.ts";
 import { ClusterPeers } from "./replication/cluster-peers.ts";
 import { Copies, type CopiesHost } from "./replication/copies.ts";
-import { freeBytesIn, removeLeftCopies } from "./replication/copy-files.ts";
+import { removeLeftCopies } from "./replication/copy-files.ts";
 import { CorruptCopies } from "./replication/corrupt-copies.ts";
 import { LogReader } from "./replication/log-reader.ts";
 import { LogRetention } from "./replication/log-retention.ts";
@@ -66,8 +67,6 @@ import type { EtcdWitness } from "./witness/etcd-witness.ts";
 
 /** The kinds of keys whose changes chunk servers must learn of. */
 const TENANT_FACT_KINDS: ReadonlySet<string | undefined> = new Set([Key.ns, Key.kept, Key.renamed, Key.shredded].map(({ kind }) => kind));
-/** With less free space, a node could not take writes for long. */
-const OWNER_FREE_MIN_BYTES = 8 * 1024 * 1024;
 
 export interface ClusterHost extends TenantHost, CopiesHost {
   /** Forgets the applied delta ids of a session that has ended. */
@@ -167,7 +166,8 @@ export class ClusterMember implements Member {
     this.logs = new ShardLogs({
       ...base,
       reader: this.#reader,
-      follow: (tenant, namespace) => host.follow(tenant, namespace),
+      // The last commit of a closing shard would reopen it for its backlog.
+      follow: async (tenant, namespace) => (this.#stopped ? undefined : await host.follow(tenant, namespace)),
       forgetSession: (tenant, namespace, session) => host.forgetSession(tenant, namespace, session),
       forget: (tenant, namespace) => host.forget(tenant, namespace),
     });
@@ -319,7 +319,7 @@ export class ClusterMember implements Member {
 
   #isPoorChoice(tenant: string): boolean {
     const { node, directory } = this.#options;
-    const isFit = this.#placement.replicasOf(tenant).includes(node) && freeBytesIn(directory) >= OWNER_FREE_MIN_BYTES;
+    const isFit = this.#placement.replicasOf(tenant).includes(node) && !new DiskReserve(directory).isFull;
     return isFit ? this.#corrupt.shouldYield(tenant) : this.#corrupt.hasIntactReplica(tenant);
   }
 

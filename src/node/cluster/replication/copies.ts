@@ -7,6 +7,7 @@ import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
+import { diskSpace } from "#node/datadir/disk/disk-space.ts";
 import { corruptionOfCopy } from "#node/metadata/sqlite/scrub.ts";
 import type { Findings } from "#node/monitoring/health/findings.ts";
 import type { Change } from "../etcd/messages.ts";
@@ -14,7 +15,7 @@ import { formatHas, Key } from "../layout/key-layout.ts";
 import type { NodeLease } from "../membership/node-lease.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
 import { baseOf, hasNamespace, isCorruptAt, storedSeq } from "../state/holdings.ts";
-import { freeBytesIn, newCopyPath } from "./copy-files.ts";
+import { newCopyPath } from "./copy-files.ts";
 import type { CorruptCopies } from "./corrupt-copies.ts";
 import { fetchCopy } from "./peers.ts";
 import type { ShardLogs } from "./shard-logs.ts";
@@ -138,7 +139,9 @@ export class Copies {
 
   #isDue(tenant: string, namespace: string): boolean {
     const postponed = this.#postponed.get(`${tenant}/${namespace}`);
-    return postponed === undefined || performance.now() >= postponed.retryAtMs || freeBytesIn(this.#options.directory) >= postponed.bytes;
+    return (
+      postponed === undefined || performance.now() >= postponed.retryAtMs || diskSpace(this.#options.directory).freeBytes >= postponed.bytes
+    );
   }
 
   /** The owner, or without one any running node that has the namespace. That node may be drained, or lack another namespace. */
@@ -157,7 +160,7 @@ export class Copies {
   async #requireSpace(tenant: string, namespace: string, copyBytes: number, begunMs: number): Promise<void> {
     const { logs, surplus, host, directory } = this.#options;
     const bytes = copyBytes + SPARE_BYTES;
-    const lacking = bytes - freeBytesIn(directory);
+    const lacking = bytes - diskSpace(directory).freeBytes;
     // The outdated database may be what fills the disk, and nothing else would ever free it.
     const fitsInstead = logs.isOutdated(tenant, namespace) && host.bytesOf(tenant, namespace) >= lacking;
     if (lacking <= 0 || (fitsInstead && (await surplus.delete(tenant, namespace)))) {

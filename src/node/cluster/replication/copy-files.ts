@@ -1,5 +1,5 @@
 /** The temporary files of copies in transit, in the data directory. */
-import { readdirSync, rmSync, statfsSync } from "node:fs";
+import { readdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 
 const NAME_PATTERN = /^(copy|fetched)-[0-9a-f-]{36}(-wal|-shm)?$/;
@@ -12,10 +12,4 @@ export function newCopyPath(directory: string, kind: "copy" | "fetched"): string
 /** Deletes those of a killed process. Call before the node listens. @throws system errors */
 export function removeLeftCopies(directory: string): void {
   for (const name of readdirSync(directory)) if (NAME_PATTERN.test(name)) rmSync(join(directory, name));
-}
-
-/** @throws system errors */
-export function freeBytesIn(directory: string): number {
-  const { bavail, bsize } = statfsSync(directory);
-  return bavail * bsize;
 }

@@ -311,8 +311,7 @@ export class ShardLogs implements SharedLogs {
         await new Promise((resolve) => setImmediate(resolve));
         known.more = false;
         const { tenant, namespace } = known;
-        if (this.knows(tenant, namespace) && !this.#owners.has(tenant) && this.#isWhole(known))
-          await this.#options.follow(tenant, namespace);
+        if (this.knows(tenant, namespace) && !this.isOwned(tenant) && this.#isWhole(known)) await this.#options.follow(tenant, namespace);
       }
     } catch (error) {
       if (isCorruption(error)) known.fault ??= isCorruptFile(error) ? "corrupt" : "mismatch";

@@ -18,9 +18,14 @@ export class ShardCopies {
   /** A copy's checkpoint would change the file under the one that is running. */
   readonly #copies = new Serial();
   readonly #commitBlocker: () => Promise<void> | null;
+  readonly #startCheckpoint: () => void;
 
-  /** `commitBlocker` returns null if the transaction may be committed now, or else a promise after which to call it again. */
-  constructor(transaction: ShardTransaction, wal: ShardWal, commitBlocker: () => Promise<void> | null) {
+  /**
+   * `commitBlocker` returns null if the transaction may be committed now, or else a promise after which to call it again.
+   * `startCheckpoint` begins one in the background, which blocks commits.
+   */
+  constructor(transaction: ShardTransaction, wal: ShardWal, commitBlocker: () => Promise<void> | null, startCheckpoint: () => void) {
+    this.#startCheckpoint = startCheckpoint;
     this.#transaction = transaction;
     this.#wal = wal;
     this.#commitBlocker = commitBlocker;
@@ -32,6 +37,9 @@ export class ShardCopies {
   }
 
   async #copyTo(path: string): Promise<number> {
+    for (let wait = this.#commitBlocker(); wait !== null; wait = this.#commitBlocker()) await wait;
+    // The WAL has no bound during a copy. The next one's checkpoint could block the event loop for longer than the node's lease.
+    if (this.#wal.needsCheckpoint) this.#startCheckpoint();
     for (let wait = this.#commitBlocker(); wait !== null; wait = this.#commitBlocker()) await wait;
     try {
       this.#transaction.checkReadable();

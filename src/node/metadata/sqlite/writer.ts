@@ -169,7 +169,10 @@ export class ShardWriter {
       });
       this.drops = this.#transaction.drops;
       this.meter = new GrowthMeter(this.sql, this.drops, history);
-      this.copies = new ShardCopies(this.#transaction, this.#wal, () => this.#commitBlocker());
+      const startCheckpoint = (): void => {
+        if (!this.#closed) this.#commitAfter(this.#wal.checkpointInBackground());
+      };
+      this.copies = new ShardCopies(this.#transaction, this.#wal, () => this.#commitBlocker(), startCheckpoint);
       if (space !== undefined) this.#shrinker = this.#createShrinker(space);
       this.#shrinker?.wake();
       this.#wasClean = wasClosed && !this.#transaction.isOpen;
