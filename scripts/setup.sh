@@ -67,3 +67,12 @@ install_modules() {
   cp -- "$REPO/package-lock.json" "$stamp"
   "$BUN" --version >/dev/null || die "bun does not start: npm must be allowed to run install scripts"
 }
+
+# exec_with_own_mounts COMMAND...: becomes the command, in a mount namespace of its own where that is permitted. A namespace that another
+# process creates, as a starting container does, would otherwise copy the command's mounts and keep them alive. The machine's own mounts
+# and unmounts still propagate into it.
+exec_with_own_mounts() {
+  local unshare=(unshare --mount --propagation slave)
+  if "${unshare[@]}" true 2>/dev/null; then exec "${unshare[@]}" "$@"; fi
+  exec "$@"
+}
