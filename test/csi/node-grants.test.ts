@@ -8,7 +8,7 @@ import { Code } from "#csi/grpc/status.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestNode } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
-import { revokeAt } from "../support/node/grants.ts";
+import { issueGrantFile, revokeAt } from "../support/node/grants.ts";
 import { Locker } from "../support/posix/locker.ts";
 import { ApiServer, type Json } from "./support/api-server.ts";
 import { adminJson, TestController } from "./support/controller.ts";
@@ -32,9 +32,9 @@ afterAll(cleanUp);
 
 /** A volume, its claim and a pod on the machine, all called `name`. */
 function usedVolume(name: string, options: VolumeOptions = {}): TestVolume {
-  api.createStaticVolume(`ml/${name}`, `default#${name}`);
+  const volumeName = api.createStaticVolume(`ml/${name}`, `default#${name}`);
   api.createPod(`ml/${name}`, "m1", name);
-  return machine.volume(`default#${name}`, options);
+  return machine.volume(`default#${name}`, { name: volumeName, ...options });
 }
 
 const validGrants = async (): Promise<Json[]> => (await adminJson(node, "tenant", "grants", "t")).filter(({ revoked }) => !revoked);
@@ -74,6 +74,30 @@ test("[POD-9] a volume's grant is renewed in place when it is due or revoked, an
   expect(await validGrants()).toEqual([]);
   expect(machine.stateFiles()).toEqual([]);
   expect(machine.log()).not.toContain("PRIVATE KEY");
+});
+
+test("[POD-10] a PersistentVolume with a Secret for staging only gets no other's mount, and gives its own to none", async () => {
+  const twin = (name: string, secret?: string): TestVolume => {
+    const change = secret === undefined ? {} : { csi: { nodeStageSecretRef: { namespace: "ml", name: secret } } };
+    api.createPod(`ml/${name}`, "m1", name);
+    return machine.volume("default#twins", { name: api.createStaticVolume(`ml/${name}`, "default#twins", change) });
+  };
+  const expectRefusal = (volume: TestVolume) => expect(volume.publish("x")).rejects.toMatchObject(status(Code.alreadyExists, "#TEXT"));
+  const [plain, second, limited, rival] = [twin("plain"), twin("second"), twin("limited", "a"), twin("rival", "b")];
+  await plain.stage();
+  await expectRefusal(limited);
+  expect(mountAt(await plain.publish("plain"))?.device).toBe(mountAt(await second.publish("second"))?.device);
+  await expectRefusal(limited);
+  await second.unpublish("second");
+  await plain.end("plain");
+
+  const grant = await issueGrantFile(node, await node.credentials("t"));
+  await limited.stage({ grantFile: grant.file });
+  for (const volume of [plain, rival]) await expectRefusal(volume);
+  api.delete("pods", "ml/rival");
+  expect(mountAt(await limited.publish("limited"))).not.toBeNull();
+  await limited.end("limited");
+  await revokeAt(node, "--serial", grant.serial);
 });
 
 test("[POD-5] the controller's refusal reaches the kubelet", async () => {

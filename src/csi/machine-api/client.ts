@@ -2,11 +2,11 @@
 import { readFileSync } from "node:fs";
 import { reasonOf } from "#common/config/syntax/text-file.ts";
 import { messageOf } from "#common/message-of.ts";
-import { CALL_PREFIX, type MachineCall, type MachineEvent, type MachineGrant, type MachineRequest } from "./messages.ts";
+import { CALL_PREFIX, type MachineCall, type MachineEvent, type MachineGrant, type MachineRequest, UNKNOWN_CALL } from "./messages.ts";
 
 /** Longer than the controller waits for a storage node, so that its error arrives; shorter than the kubelet's 2 minutes. */
 const GRANT_TIMEOUT_MS = 60_000;
-/** Nothing depends on the other calls. */
+/** Nothing depends on a release or an event. */
 const NOTICE_TIMEOUT_MS = 10_000;
 /** More than an event shows, and within the controller's limit for a request. */
 const MESSAGE_MAX_LENGTH = 2_048;
@@ -48,6 +48,16 @@ export class ControllerClient {
   /** Revokes this grant and the machine's earlier ones for the volume. */
   async release(volume: string, serial: string): Promise<void> {
     await this.#call("release", { volume, serial }, NOTICE_TIMEOUT_MS);
+  }
+
+  /** null: the controller is of a release before 0.6.0. */
+  async mayShare(request: MachineRequest<"share">): Promise<boolean | null> {
+    try {
+      return ((await this.#call("share", request, GRANT_TIMEOUT_MS)) as { readonly mayShare: boolean }).mayShare;
+    } catch (error) {
+      if (messageOf(error) === UNKNOWN_CALL) return null;
+      throw error;
+    }
   }
 
   async event(event: MachineEvent): Promise<void> {

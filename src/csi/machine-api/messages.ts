@@ -12,6 +12,8 @@ const objectName = z.string().min(1).max(253);
 export const REQUESTS = {
   grant: z.object({ volume, isWritable: z.boolean() }),
   release: z.object({ volume, serial: z.string().toLowerCase().regex(SERIAL_PATTERN) }),
+  /** Whether a PersistentVolume may use the machine's mount of its handle. `hasSecret`: that mount has the grant of a Secret. */
+  share: z.object({ volume, persistentVolume: objectName.regex(/^[a-z0-9][a-z0-9.-]*$/), hasSecret: z.boolean() }),
   event: z.object({
     about: z.union([z.object({ volume }), z.object({ pod: z.object({ namespace: objectName, name: objectName }) })]),
     type: z.enum(["Normal", "Warning"]),
@@ -26,6 +28,8 @@ export type MachineRequest<Call extends MachineCall> = z.output<(typeof REQUESTS
 export type MachineEvent = MachineRequest<"event">;
 
 export const CALL_PREFIX = "/v1/";
+/** Plugins recognize an earlier controller by this text. */
+export const UNKNOWN_CALL = "the controller does not know this request; upgrade it";
 
 export interface MachineGrant {
   /** The text of a credentials file. */

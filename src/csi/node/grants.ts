@@ -69,6 +69,15 @@ export class Grants {
     if (hasOwnGrant && credentials !== null && credentials !== records.credentials(id)) records.saveGrant(id, credentials, null);
   }
 
+  /** Whether this PersistentVolume would get the mount's grant too. null: no controller can tell. @throws StatusError */
+  async isFor({ id, hasOwnGrant }: VolumeRecord, persistentVolume: string): Promise<boolean | null> {
+    const { controller } = this.#options;
+    if (controller === null || persistentVolume === "") return null;
+    return await controller.mayShare({ volume: id, persistentVolume, hasSecret: hasOwnGrant }).catch((error: unknown) => {
+      throw error instanceof ControllerError ? new StatusError(CODES[error.kind], error.message) : error;
+    });
+  }
+
   /** Provides the credentials file for a new mount. @throws StatusError */
   async obtain(volume: VolumeRecord): Promise<void> {
     if (volume.hasOwnGrant) return;

@@ -9,6 +9,7 @@ import { describeCertificate } from "#common/pki/certificates.ts";
 import { Code, StatusError } from "../grpc/status.ts";
 import { isSameEffect } from "../volumes/mount-options.ts";
 import { InvalidVolume } from "../volumes/volume-error.ts";
+import type { Grants } from "./grants.ts";
 import { type ServedMount, unresponsive } from "./mounts.ts";
 import type { PersistentVolume, VolumeRecord } from "./records.ts";
 
@@ -86,4 +87,12 @@ export function requireShareable(staged: VolumeRecord, { volume, persistentVolum
   if (staged.isReadOnly && !isReadOnly) throw conflict(volume, "read-only", isSame ? "end its other pods here" : OWN_HANDLE);
   // The mountOptions of one PersistentVolume can be edited. They apply to its next mount.
   if (!isSame && !isSameEffect(staged.options, volume.options)) throw conflict(volume, "with other mount options");
+}
+
+/** No call to publish shows a nodeStageSecretRef, so the controller looks at each further PersistentVolume. @throws StatusError */
+export async function requireOwnGrant(staged: VolumeRecord, { volume, persistentVolume }: Newcomer, grants: Grants): Promise<void> {
+  if (staged.persistentVolume?.name === persistentVolume.name) return;
+  // Without its response, only the first is taken for the one that the kubelet has staged.
+  if (!((await grants.isFor(staged, persistentVolume.name)) ?? isStagedFor(staged, persistentVolume)))
+    throw conflict(volume, "with a grant that may be another PersistentVolume's");
 }

@@ -20,7 +20,16 @@ import type { Locks } from "./locks.ts";
 import { type Mounts, type ServedMount, unresponsive, volumeAt } from "./mounts.ts";
 import { keyOf, type PersistentVolume, type Pod, type Records, removeEmptyDirectory, type VolumeRecord } from "./records.ts";
 import { setFsGroup, statfsOf } from "./root-calls.ts";
-import { changesGrant, isStagedFor, mayShareWithSecret, requireSameTree, requireShareable, separateId, usesGrant } from "./sharing.ts";
+import {
+  changesGrant,
+  isStagedFor,
+  mayShareWithSecret,
+  requireOwnGrant,
+  requireSameTree,
+  requireShareable,
+  separateId,
+  usesGrant,
+} from "./sharing.ts";
 
 /** After any other error the kubelet assumes that nothing is mounted, and never asks to unmount. */
 const PASSING_CODES: readonly Code[] = [Code.canceled, Code.deadlineExceeded, Code.unavailable];
@@ -291,8 +300,10 @@ export class Volumes {
     if (!isNew) {
       requireSameTree(staged, wanted);
       if (isOwner) grants.useOwn(staged, ownGrant);
-    } else if (ownGrant === null) requireShareable(staged, newcomer);
-    else {
+    } else if (ownGrant === null) {
+      requireShareable(staged, newcomer);
+      await requireOwnGrant(staged, newcomer, grants);
+    } else {
       if (staged.hasOwnGrant && ownGrant !== records.credentials(staged.id)) return false;
       if (!mayShareWithSecret(staged, newcomer)) return false;
       const served = await mounts.find(staged.mountpoint);

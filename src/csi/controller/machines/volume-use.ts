@@ -3,6 +3,7 @@ import { GenerationCache } from "#client/crypto/generation-cache.ts";
 import { DRIVER_NAME } from "../../grpc/identity.ts";
 import type { KubernetesApi } from "../../kubernetes/api.ts";
 import { type Claim, type PersistentVolume, type Pod, pathOf } from "../../kubernetes/objects.ts";
+import type { MachineRequest } from "../../machine-api/messages.ts";
 import { parseHandle } from "../../volumes/handle.ts";
 
 /** A kubelet creates such pods itself, so they prove nothing. */
@@ -34,6 +35,10 @@ function handleOf({ spec: { csi } }: PersistentVolume): string | null {
   return csi?.driver === DRIVER_NAME && csi.nodeStageSecretRef === undefined ? csi.volumeHandle : null;
 }
 
+function secretOf({ spec: { csi } }: PersistentVolume): string | null {
+  return csi?.nodeStageSecretRef === undefined ? null : `${csi.nodeStageSecretRef.namespace}/${csi.nodeStageSecretRef.name}`;
+}
+
 function allowsWrites({ spec }: PersistentVolume): boolean {
   const isReadOnly = spec.csi?.readOnly === true || spec.accessModes.every((mode) => mode === "ReadOnlyMany");
   return !isReadOnly && parseHandle(spec.csi?.volumeHandle ?? "")?.snapshot === null;
@@ -52,7 +57,7 @@ export class VolumeUse {
   async onMachine(machine: string, handle: string, isEnough: (uses: readonly Use[]) => boolean): Promise<Use[]> {
     const api = this.#api;
     const usesOf = async (volumes: readonly (PersistentVolume | null)[]): Promise<Use[]> => {
-      const matching = volumes.filter((volume): volume is PersistentVolume => volume?.spec.csi?.volumeHandle === handle);
+      const matching = volumes.filter((volume): volume is PersistentVolume => volume !== null && handleOf(volume) === handle);
       return (await Promise.all(matching.map((volume) => this.#usesOf(volume, machine)))).flat();
     };
     // A dynamic volume's handle ends with the name of its PersistentVolume.
@@ -67,9 +72,21 @@ export class VolumeUse {
     return await usesOf(items);
   }
 
+  /** See the request `share`. @throws ApiError */
+  async mayShare(machine: string, { volume: handle, persistentVolume: name, hasSecret }: MachineRequest<"share">): Promise<boolean> {
+    const hasHandle = ({ spec: { csi } }: PersistentVolume): boolean => csi?.driver === DRIVER_NAME && csi.volumeHandle === handle;
+    const own = await this.#api.get<PersistentVolume>(pathOf("persistentvolumes", { name }));
+    if (own === null || !hasHandle(own) || hasSecret !== (secretOf(own) !== null)) return false;
+    if (!hasSecret) return true;
+    // Neither side knows whose Secret the kubelet has staged with, so no other may be possible.
+    const isRival = (other: PersistentVolume): boolean => hasHandle(other) && ![null, secretOf(own)].includes(secretOf(other));
+    const { items } = await this.#api.list<PersistentVolume>(pathOf("persistentvolumes"), {}, isRival);
+    return (await Promise.all(items.map((other) => this.#usesOf(other, machine)))).flat().every(({ pod }) => hasFinished(pod));
+  }
+
   async #usesOf(volume: PersistentVolume, machine: string): Promise<Use[]> {
     const { namespace, name, uid } = volume.spec.claimRef ?? {};
-    if (handleOf(volume) === null || namespace === undefined || name === undefined) return [];
+    if (namespace === undefined || name === undefined) return [];
     const [claim, { items }] = await Promise.all([
       this.#api.get<Claim>(pathOf("persistentvolumeclaims", { namespace, name })),
       this.#api.list<Pod>(pathOf("pods", { namespace }), { fieldSelector: `spec.nodeName=${machine}` }),
