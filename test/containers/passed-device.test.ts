@@ -42,6 +42,18 @@ test("[CONTAINER-4] a mount on a passed device outlasts a crash, and flushes at 
   });
 });
 
+test("[CONTAINER-4] after signals to all processes of a job, the mount stays until the job has ended", async () => {
+  const script = `
+    for signal in TERM INT USR2; do
+      fusemount $signal -f; supervisor=$!; ls $signal > /dev/null
+      until pid=$(pgrep -P $supervisor -f mount-process) && grep -q mount-keeper /proc/$supervisor/cmdline &&
+        (( 0x$(awk '/^SigCgt/ { print $2 }' /proc/$supervisor/status) >> ($(kill -l XCPU) - 1) & 1 )); do sleep 0.1; done
+      (for each in $signal QUIT $signal; do kill -$each $supervisor $pid; sleep 2; done; echo $signal > $signal/checkpoint-$signal) &
+    done
+    wait; fusemount later -f; cat later/checkpoint-*; umount later; wait`;
+  expect(await inContainer(script)).toEqual({ status: 0, stderr: "", stdout: "INT\nTERM\nUSR2\n" });
+});
+
 test("[CONTAINER-4] permissions and ro hold, although the device was mounted without them", async () => {
   const script = `
     fusemount rw -f; install -m 0 /dev/null rw/closed

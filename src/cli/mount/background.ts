@@ -16,6 +16,7 @@ import { isMountHeld } from "#common/process/lifecycle/runtime-file.ts";
 import { ignoreStopSignalsWhile, whileServing } from "#common/process/lifecycle/stop-signal.ts";
 import { startSession } from "#ffi/libc/session.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
+import { untilStoppedAfterJob } from "./job-signals.ts";
 
 /** The mount is already serving, so a stat takes milliseconds unless the machine is overloaded. */
 const READY_STAT_TIMEOUT_MS = 60_000;
@@ -77,16 +78,24 @@ function createLoggerAgain({ logLevel, logFile }: MountConfig): ReturnType<typeo
   }
 }
 
+/** Keeps the signals of a job from ending its mount. `afterJob` is aborted in their place. */
+function outlastJob({ mountpoint }: MountConfig, afterJob: AbortController): void {
+  if (passedDeviceOf(mountpoint) === null) ignoreStopSignalsWhile(() => isMountHeld(mountpoint));
+  else void untilStoppedAfterJob().then(() => afterJob.abort());
+}
+
 /** `kiseki mount-process --again`: resumes a mount whose process has died, from the state that the supervisor passes in. */
 export async function resumeMount(): Promise<void> {
   const { mountMain } = await import("#client/daemon/mount-process.ts");
   const dead = receiveDeadProcess();
   const { config, identity } = dead.kept.settings;
   const log = createLoggerAgain(config);
-  ignoreStopSignalsWhile(() => isMountHeld(config.mountpoint));
+  const afterJob = new AbortController();
+  outlastJob(config, afterJob);
   try {
     const credentials = { ...identity, kek: new Uint8Array(KEK_BYTES) };
-    await mountMain({ config, credentials, log, stop: whileServing(() => reopenLog(log)), onReady: () => {}, dead });
+    const stop = AbortSignal.any([whileServing(() => reopenLog(log)), afterJob.signal]);
+    await mountMain({ config, credentials, log, stop, onReady: () => {}, dead });
   } catch (error) {
     const { message, exitStatus } = failureOf(error);
     log.fatal({ err: error }, message);
@@ -100,9 +109,11 @@ export async function runMountProcess(): Promise<void> {
   await runBackground<MountProcessConfig, number>(async ({ onReady, secrets, ...job }) => {
     const { mountMain } = await import("#client/daemon/mount-process.ts");
     const { replaces, staysInCgroup, supervisorSocket } = job.config;
+    const afterJob = new AbortController();
+    const stop = AbortSignal.any([job.stop, afterJob.signal]);
     const tell = (): void => {
       if (supervisorSocket === null) startSession();
-      ignoreStopSignalsWhile(() => isMountHeld(job.config.mountpoint));
+      outlastJob(job.config, afterJob);
       try {
         onReady(process.pid);
       } catch (error) {
@@ -111,6 +122,6 @@ export async function runMountProcess(): Promise<void> {
         job.log.warn({ err: error }, "the command that started the live upgrade has exited");
       }
     };
-    await mountMain({ ...job, supervisorSocket, replaces, staysInCgroup, credentials: decodeCredentials(secrets), onReady: tell });
+    await mountMain({ ...job, stop, supervisorSocket, replaces, staysInCgroup, credentials: decodeCredentials(secrets), onReady: tell });
   }, failureOf);
 }

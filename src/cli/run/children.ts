@@ -54,7 +54,7 @@ export function processInfo(pid: number): ProcessInfo | null {
   }
 }
 
-function isMountProcess(pid: number): boolean {
+export function isMountProcess(pid: number): boolean {
   try {
     return MOUNT_COMMANDS.includes(readFileSync(`/proc/${pid}/cmdline`, "latin1").split("\0")[1] ?? "");
   } catch {

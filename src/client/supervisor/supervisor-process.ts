@@ -61,7 +61,16 @@ export class SupervisorProcess {
     for (const signal of ["SIGTERM", "SIGINT"] as const) process.on(signal, () => this.#stop());
     process.on("SIGHUP", () => (started?.isOnTerminal === true ? this.#stop() : this.#reopenLog()));
     process.on("SIGUSR1", () => this.#reopenLog());
+    if (this.#isPassed) {
+      process.on("SIGUSR2", () => void this.#signalMount("SIGTERM"));
+      for (const signal of ["SIGQUIT", "SIGALRM", "SIGXCPU"]) process.on(signal, () => undefined);
+    }
     this.#lock();
+  }
+
+  /** A mount on a passed device gets the signals of its job, and must outlast them; see cli/mount/job-signals.ts. */
+  get #isPassed(): boolean {
+    return this.#mountpoint.startsWith("/dev/fd/");
   }
 
   /** False: another supervisor has the mount, after `kiseki mount --resume`. */
@@ -92,7 +101,7 @@ export class SupervisorProcess {
   #stop(): void {
     if (this.#isOver && !this.#isWaitedFor) process.exit(this.#status);
     // A second signal ends the mount's process at once.
-    void this.#signalMount(this.stopped.aborted ? "SIGTERM" : "SIGUSR2");
+    void this.#signalMount(this.stopped.aborted && !this.#isPassed ? "SIGTERM" : "SIGUSR2");
     this.#stopping.abort();
   }
 

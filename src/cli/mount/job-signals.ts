@@ -1,0 +1,54 @@
+/**
+ * When a mount on a passed device stops. It is a process of its job, so a scheduler's or terminal's signal reaches it too, while the
+ * application still has to write its last checkpoint. Such a signal arrives twice: directly, and from the supervisor. The mount then stays
+ * until the job has ended. A signal to only one of the two processes is meant for the mount, as Apptainer's after the container's end.
+ */
+import { readdirSync, readFileSync } from "node:fs";
+import { pollUntil } from "#common/async/poll.ts";
+import { ignoreStopSignalsWhile, JOB_SIGNALS } from "#common/process/lifecycle/stop-signal.ts";
+import { parseMountinfo } from "#common/process/system/mountinfo.ts";
+import { isMountProcess, processInfo } from "../run/children.ts";
+
+/** For the second arrival, on a machine whose CPUs the job keeps busy. */
+const BOTH_ARRIVE = { everyMs: 100, timeoutMs: 3_000 };
+const JOB_POLL_MS = 500;
+
+/** Replaces this process's reaction to stop signals. Resolves when the mount is to stop. */
+export async function untilStoppedAfterJob(): Promise<void> {
+  ignoreStopSignalsWhile(() => true);
+  const received = new Set<NodeJS.Signals>();
+  const asked = Promise.withResolvers<void>();
+  for (const signal of JOB_SIGNALS) {
+    process.on(signal, () => {
+      received.add(signal);
+      if (["SIGINT", "SIGTERM", "SIGUSR2"].includes(signal)) asked.resolve();
+    });
+  }
+  await asked.promise;
+  // The supervisor passes SIGUSR2 on as SIGTERM, and the other stop signals as SIGUSR2.
+  const isForJob = (): boolean => received.has("SIGUSR2") && (received.has("SIGINT") || received.has("SIGTERM") || received.has("SIGHUP"));
+  if (await pollUntil(isForJob, BOTH_ARRIVE)) await pollUntil(isLastInContainer, { everyMs: JOB_POLL_MS });
+}
+
+/**
+ * The kernel unmounts when a container's last process exits, which ends the mount by itself. That never happens if the mount's own
+ * processes are in the container, whose init waits for them.
+ */
+function isLastInContainer(): boolean {
+  const own = passedMountsOf(process.pid);
+  if (own.size === 0) return false;
+  const init = processInfo(process.ppid)?.parent;
+  const pids = readdirSync("/proc").map(Number).filter(Number.isInteger);
+  return pids.every((pid) => pid === init || isMountProcess(pid) || own.isDisjointFrom(passedMountsOf(pid)));
+}
+
+/** The devices of the mounts that name no driver, as Apptainer's. */
+function passedMountsOf(pid: number): Set<string> {
+  try {
+    const mounts = parseMountinfo(readFileSync(`/proc/${pid}/mountinfo`, "latin1"));
+    return new Set(mounts.filter(({ type, source }) => type === "fuse" && source === "fuse").map(({ device }) => device));
+  } catch {
+    // It has exited.
+    return new Set();
+  }
+}
