@@ -73,7 +73,10 @@ test("[TRASH-8] a writable bind mount gives no access to a read-only part of it,
   const tree = await treeWithTrash();
   const planting = await bound(tree, "rw", `${COVER_SUB}; ${proving(RESTORE)}`);
   expect(JSON.parse(planting.stdout).result).toMatchObject({ files: 0, failures: [{ path: "/sub/planted", code: "EROFS" }] });
-  expect((await bound(tree, "rw", `${COVER_SUB}; ${sending(EMPTY)}`)).stdout).toContain("the mount is read-only");
+  for (const request of [RESTORE, { ...EMPTY, path: "/sub" }, { ...RESTORE, path: "/sub/deep", to: "/taken" }])
+    expect(JSON.parse((await bound(tree, "rw", `${COVER_SUB}; ${sending(request)}`)).stdout).result.failures).toMatchObject([
+      { code: "EROFS" },
+    ]);
   expect((await bound(tree, "ro", `exec 7< "$0/sub"; ${sending(EMPTY)}`)).stdout).toContain("the mount is read-only");
   expect(await bound(tree, "rw", `${COVER_SUB}; "$KISEKI" trash empty /mnt`)).toMatchObject({
     status: 1,
@@ -101,6 +104,17 @@ test("[TRASH-8] the command of 0.4.0 works through a writable bind mount, and th
   const oldTree = await treeWithTrash(old);
   expect((await bound(oldTree, "ro", '"$KISEKI" trash empty /mnt')).status).toBe(1);
   expect((await bound(oldTree, "rw", '"$KISEKI" trash restore /mnt > /dev/null; cat /mnt/top /mnt/sub/deep')).stdout).toBe("1\n2\n");
+});
+
+test.each([
+  ["restore /mnt/top", 0, ""],
+  ["restore /mnt", 1, ""],
+  ["empty /mnt", 1, ""],
+  ["empty /mnt", 1, "mount --rbind / /srv; chroot /srv"],
+])("[TRASH-8] trash %s of 0.4.0 changes all but a read-only part, with status %i %s", async (args, status, prefix) => {
+  const tree = await treeWithTrash();
+  expect(await bound(tree, "rw", `${COVER_SUB}; ${prefix} ${await releaseBinary("01afa83")} trash ${args}`)).toMatchObject({ status });
+  expect(await inTrash(tree)).toEqual(["sub/deep"]);
 });
 
 test("chattr works on a writable mount with the checks for kernels before 5.13", async () => {

@@ -13,6 +13,7 @@ import type { Caller } from "#client/fs/posix/vfs.ts";
 import { UNKNOWN_ID } from "#client/fs/posix/vfs.ts";
 import type { CommandHandler, SenderAccess } from "#client/fuse/ops/operation-context.ts";
 import type { MountConfig } from "#common/config/mount-config.ts";
+import { pathBytes } from "#common/protocol/codec/path-text.ts";
 import { NodeError, TransportError } from "#common/protocol/errors.ts";
 import { CommandJobs, type Pause } from "./command-jobs.ts";
 import { compactFile, physicalSizes } from "./space-commands.ts";
@@ -39,10 +40,8 @@ export function userCommands(filesystem: Filesystem, mount: MountView, config: M
       if (command.command === "compact")
         return await compactFile(view, volume, command.path, onProgress, byProofs(command.job, access, pause));
       const job = command.command !== "trash-list" && command.proves === true ? command.job : undefined;
-      if (job !== undefined) return await executeTrash(view, volume, command, onProgress, byProofs(job, access, pause));
-      if (command.command !== "trash-list" && !(await access.isOpenWritably(caller.pid, ino, { isTree: true })))
-        throw new ControlError("conflict", UNPROVEN);
-      return await executeTrash(view, volume, command, onProgress, async (directories) => directories);
+      const findWritable = job === undefined ? byDescriptors(caller, ino, access) : byProofs(job, access, pause);
+      return await executeTrash(view, volume, command, onProgress, findWritable);
     });
   };
   return async (caller, ino, request, access) => {
@@ -59,6 +58,16 @@ function byProofs(job: string, access: SenderAccess, pause: Pause): FindWritable
   return async (directories) => {
     await pause({ prove: directories.map(({ path }) => path) });
     return directories.filter(({ ino }) => access.takeProof(ino, job));
+  };
+}
+
+/** For the commands of 0.4.0 and earlier, which send no proofs. `ino`: the top of the view. */
+function byDescriptors({ pid }: Caller, ino: number, access: SenderAccess): FindWritable {
+  return async (directories) => {
+    const parts = (await access.descriptorsOf(pid, ino)).find(({ readOnlyParts }) => readOnlyParts !== null)?.readOnlyParts;
+    if (parts == null) throw new ControlError("conflict", UNPROVEN);
+    const covered = parts.map((part) => pathBytes(part).toString("latin1"));
+    return directories.filter(({ path }) => !covered.some((part) => isAtOrBelow(path, part)));
   };
 }
 

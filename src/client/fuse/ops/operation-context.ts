@@ -11,7 +11,7 @@ import type { RequestCaller, RequestReader } from "../wire/requests.ts";
 import type { DirectoryBufferPool } from "./directory-buffer.ts";
 import type { WriteAccess } from "./write-access.ts";
 
-export type SenderAccess = Pick<WriteAccess, "takeProof" | "isOpenWritably">;
+export type SenderAccess = Pick<WriteAccess, "takeProof" | "descriptorsOf">;
 
 /**
  * Executes a user's command (client/control/user-commands.ts) that was sent to the directory `ino`. The kernel resends it after a crash of the mount

@@ -3,7 +3,7 @@
  * from read-only mounts too. It refuses setxattr(2) there, so a command proves its access with that call (client/control/user-commands.ts).
  * Senders that know nothing of this are judged by their descriptors in /proc.
  */
-import { hasWritableDescriptor } from "#common/process/system/writable-descriptor.ts";
+import { type WritableDescriptor, writableDescriptors } from "#common/process/system/writable-descriptor.ts";
 
 /** Proofs that no job has taken yet: a full batch for each of 16 jobs. Only a writer can add one. */
 const PROOFS_MAX = 16_384;
@@ -33,9 +33,9 @@ export class WriteAccess {
     return this.#proofs.delete(`${ino} ${job}`);
   }
 
-  /** Whether the thread has the inode open on a writable mount. A pid of 0 is a thread in another pid namespace. */
-  async isOpenWritably(pid: number, ino: number, { isTree }: { readonly isTree: boolean }): Promise<boolean> {
+  /** The thread's descriptors of the inode on writable mounts. A pid of 0 is a thread in another pid namespace. */
+  async descriptorsOf(pid: number, ino: number): Promise<WritableDescriptor[]> {
     const device = this.#device;
-    return device !== null && pid !== 0 && (await hasWritableDescriptor(pid, { device, ino: this.#shownIno(ino), isTree }));
+    return device === null || pid === 0 ? [] : await writableDescriptors(pid, { device, ino: this.#shownIno(ino) });
   }
 }
