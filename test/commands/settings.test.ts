@@ -7,7 +7,7 @@ import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { askNode } from "#node/maintenance/control-client.ts";
 import { newDirectory, Site } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, runOk, TestNode } from "../support/harness.ts";
+import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { type IssuedGrant, issueGrantFile } from "../support/node/grants.ts";
 import { connect, identityIn } from "../support/node/modified-client.ts";
 import { releaseBinary } from "../support/releases.ts";
@@ -53,6 +53,24 @@ test("a change is in force when its command returns, also right after a hand edi
   writeFileSync(join(pkiOf(node), "revoked"), "");
   const response = await askNode(new DataDirectory(node.dataDir), "/settings/revoke-operator", { body: '{"serial":"7a41"}' });
   expect([response?.status, [...readRevoked(pkiOf(node)).keys()]]).toEqual([200, ["7a41"]]);
+});
+
+test.each(["644", "600"])("[CRED-2] root changes the settings of another user's node, in its own files of mode %s", async (mode) => {
+  const cwd = tempDirectory("unprivileged-");
+  const binary = join(cwd, "as-nobody");
+  const asNobody = 'if [ "$1" = serve ]; then as="setpriv --reuid 65534 --regid 65534 --clear-groups"; fi';
+  writeFileSync(binary, `#!/bin/sh\n${asNobody}\nexec $as ${cwd}/kiseki "$@"\n`, { mode: 0o755 });
+  await runOk("sh", ["-ec", `chmod 755 .; cp ${KISEKI} kiseki; install -d -m 700 -o 65534 -g 65534 data`], { cwd });
+  await using node = await TestNode.start({ binary, dataDir: join(cwd, "data") });
+  const [credentials, grant] = await withGrant(node);
+  const byHand = `${KISEKI} tenant limit t --bytes 1G --data-dir .; ${KISEKI} policy set metadata_ttl_ms=99 --data-dir .
+    echo 0123 >> pki/revoked; set -- pki/revoked limits.json* policy.json*; chown 0:0 "$@"; chmod ${mode} "$@"`;
+  await runOk("sh", ["-ec", byHand], { cwd: node.dataDir });
+  await changeAll(node, grant);
+  expect(await isInForce(node, credentials, grant)).toBe(true);
+  await node.restart();
+  expect(await isInForce(node, credentials, grant)).toBe(true);
+  expect(JSON.parse(readFileSync(join(node.dataDir, "limits.json"), "utf8"))).toEqual({ t: { bytes: 2 ** 30, inodes: 77 } });
 });
 
 test("a node leaves a change or a field that it does not know to the command", async () => {

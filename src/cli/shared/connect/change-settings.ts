@@ -1,8 +1,10 @@
 /**
  * Applies a change of the settings (node/maintenance/settings.ts) on a node's host. The running node applies it. This process does if
  * no node runs, the node hangs, or its release lacks the change. Such a node finds the changed file when it next reads it.
+ * Root also applies a change at which another user's node has failed, because a hand edit may have left a file that only root can use.
  */
 
+import { statSync } from "node:fs";
 import { GrantRecords } from "#common/pki/grant-records.ts";
 import type { Revocations } from "#common/pki/revocation-lines.ts";
 import { appendRevoked } from "#common/pki/revoked.ts";
@@ -31,16 +33,39 @@ async function changeAtNode<Host, Request, Result>(
   return (await response.json()) as { result: Result };
 }
 
+function outranksNode({ control }: DataDirectory): boolean {
+  return process.geteuid?.() === 0 && statSync(control, { throwIfNoEntry: false })?.uid !== 0;
+}
+
+async function changeAtNodeOrHere<Host, Request, Result>(
+  directory: DataDirectory,
+  change: Change<Host, Request, Result>,
+  request: Request,
+  changeHere: () => Promise<Result>,
+): Promise<Result> {
+  try {
+    const atNode = await changeAtNode(directory, change, request);
+    if (atNode !== null) return atNode.result;
+  } catch (error) {
+    if (!outranksNode(directory)) throw error;
+    // A failure that has another cause recurs here.
+    const result = await changeHere();
+    // The file now belongs to the node's user, so this puts the change in force at once. Otherwise the node's next poll does.
+    await changeAtNode(directory, change, request).catch(() => undefined);
+    return result;
+  }
+  return await changeHere();
+}
+
 /** @throws Error, one line; the system's error */
 export async function changeSettings<Request, Result>(
   directory: DataDirectory,
   change: Change<FileHost, Request, Result>,
   request: NoInfer<Request>,
 ): Promise<Result> {
-  const atNode = await changeAtNode(directory, change, request);
-  if (atNode !== null) return atNode.result;
   const share = (): Promise<void> => shareSettings(directory);
-  return await change.apply({ directory, tenants: new Map(), reloadLimits: () => undefined, share }, request);
+  const host = { directory, tenants: new Map(), reloadLimits: () => undefined, share };
+  return await changeAtNodeOrHere(directory, change, request, () => change.apply(host, request));
 }
 
 /** `pki` may be a copy outside a data directory. `remedy` completes "revoke it ...". @throws as shareRevocations; PkiError */
@@ -51,9 +76,6 @@ export async function changeRevocations<Request, Result>(
   remedy: string,
 ): Promise<Result> {
   const directory = dataDirectoryOf(pki);
-  const atNode = directory && (await changeAtNode(directory, change, request));
-  if (atNode !== null) return atNode.result;
-  using records = new GrantRecords(pki);
   const catchUp = async (): Promise<void> => {
     if (directory !== null) await shareChanges(directory, "grants");
   };
@@ -62,5 +84,9 @@ export async function changeRevocations<Request, Result>(
     await shareRevocations(pki, directory, remedy);
     return added;
   };
-  return await change.apply({ records, catchUp, enforce }, request);
+  const changeHere = async (): Promise<Result> => {
+    using records = new GrantRecords(pki);
+    return await change.apply({ records, catchUp, enforce }, request);
+  };
+  return await (directory === null ? changeHere() : changeAtNodeOrHere(directory, change, request, changeHere));
 }
