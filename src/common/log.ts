@@ -2,6 +2,7 @@
 import { pino } from "pino";
 import type { LogLevel } from "#common/config/mount-config.ts";
 import { logViolationsTo } from "#common/metrics/invariants.ts";
+import { STANDARD_ERROR } from "./process/standard-error.ts";
 
 /** What all code logs to. `fields.err` is serialized as an error. */
 export interface Logger {
@@ -14,9 +15,6 @@ export interface Logger {
 /** Fields that never reach the log, wherever an object with them is logged, up to two levels deep. */
 const SECRET_FIELDS = ["kek", "key", "dataKey", "passphrase", "password", "secret", "privateKey", "plaintext"];
 const REDACTED_PATHS = SECRET_FIELDS.flatMap((field) => [field, `*.${field}`, `*.*.${field}`]);
-
-/** As a log file, it is not opened by name, which fails for a socket such as journald's. */
-export const STANDARD_ERROR = "/dev/stderr";
 
 /**
  * Creates the process's logger. `file` is created with mode 0600 and appended to, so that logrotate's copytruncate works; null is standard

@@ -3,7 +3,10 @@ import type { Command } from "commander";
 import type { CertificateOptions } from "./options.ts";
 
 const CA = ["--ca <dir>", "pki directory in a node's data directory"] as const;
-const OUT = ["--out <file>", "PEM file to create (mode 0600), with the key, the certificate and the CA certificate"] as const;
+const OUT = [
+  "--out <file>",
+  "PEM file to create (mode 0600), with the key, the certificate and the CA certificate; - is standard output",
+] as const;
 
 export function registerCertificate(program: Command): void {
   const certificate = program

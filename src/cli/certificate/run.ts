@@ -1,5 +1,4 @@
 /** Implements `kiseki certificate`, which needs no running node. */
-import { writeFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { resolve } from "node:path";
 import { describeCertificate } from "#common/pki/certificates.ts";
@@ -12,6 +11,7 @@ import { changeRevocations } from "../shared/connect/change-settings.ts";
 import { UnconfirmedRevocation } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { parseDays } from "../shared/options/days.ts";
+import { nameOfOut, reportOut, writeOut } from "../shared/output/out-file.ts";
 import type { CertificateOptions } from "./options.ts";
 
 /** RFC 1123, section 2.1. */
@@ -33,24 +33,25 @@ export async function operatorCertificateCommand(name: string, options: Certific
   await make(
     { person: name },
     options,
-    `operator certificate for ${name}; for a browser: openssl pkcs12 -export -in ${options.out} -out ${name}.p12`,
+    `operator certificate for ${name}; for a browser: openssl pkcs12 -export -in ${nameOfOut(options.out, "FILE")} -out ${name}.p12`,
   );
 }
 
 async function make(who: Parameters<typeof issueForPages>[1], { ca, out, days }: CertificateOptions, what: string): Promise<void> {
   const made = await issueForPages(resolve(ca), who, parseDays(days)).catch(withPki<never>);
-  writePem(resolve(out), made);
+  await writePem(out, made);
   const { serial, notAfter } = describeCertificate(made.cert);
-  process.stdout.write(`kiseki: ${out}: ${what}\nkiseki: serial ${serial}, expires ${notAfter.toISOString().slice(0, 10)}\n`);
+  reportOut(out, `kiseki: ${nameOfOut(out)}: ${what}\nkiseki: serial ${serial}, expires ${notAfter.toISOString().slice(0, 10)}\n`);
 }
 
-function writePem(path: string, { key, cert, ca }: TlsIdentity): void {
+async function writePem(path: string, { key, cert, ca }: TlsIdentity): Promise<void> {
   try {
-    writeFileSync(path, key + cert + ca, { mode: 0o600, flag: "wx" });
+    await writeOut(path, key + cert + ca);
   } catch (error) {
+    if (error instanceof CommandError) throw error;
     const { code } = error as NodeJS.ErrnoException;
     const why = code === "EEXIST" ? "already exists; give another --out" : `can't be written (${code})`;
-    throw new CommandError(ExitStatus.failure, `${path}: ${why}`, { cause: error });
+    throw new CommandError(ExitStatus.failure, `${resolve(path)}: ${why}`, { cause: error });
   }
 }
 

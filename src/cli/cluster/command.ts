@@ -28,7 +28,7 @@ export function registerCluster(program: Command): void {
     .option("--replicas <n>", "number of replicas of each tenant's metadata", "3")
     .option("--lease <time>", "start failover when a node has been unresponsive for this long, in whole seconds", "2s")
     .option("--ca <dir>", "pki directory of a single node to be imported, whose certificates then stay valid (default: create a new CA)")
-    .requiredOption("--out <file>", "cluster file to create (mode 0600); it contains the cluster's private keys")
+    .requiredOption("--out <file>", "cluster file to create (mode 0600), or - for standard output; it contains the cluster's private keys")
     .action(async (options: ClusterInitOptions) => {
       const { clusterInit } = await import("./init.ts");
       await clusterInit(options);
@@ -75,7 +75,7 @@ Example:
     .option("--from-store", "use the metadata backup in the chunk store, if no node disk is left")
     .requiredOption("--data-dir <dir>", "new or empty data directory for the first node")
     .requiredOption("--node-id <name>", "name of the first node")
-    .requiredOption("--out <file>", "new cluster file to create; all nodes must use it from now on")
+    .requiredOption("--out <file>", "new cluster file to create, or - for standard output; all nodes must use it from now on")
     .option("--force", "continue even if namespaces are missing, the disks are outdated, or etcd has lost nothing");
   withStoreOptions(recovering)
     .option("--json", "print JSON")

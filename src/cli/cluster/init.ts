@@ -1,5 +1,4 @@
 /** Implements `kiseki cluster init`: writes the cluster's name, its CA, and the locations of etcd and the chunks to one file. */
-import { writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { CHUNKS_EXPECTED } from "#common/config/chunks-place.ts";
 import { isRemoteHttp } from "#common/config/loopback.ts";
@@ -13,6 +12,7 @@ import { isAccessDenied } from "#node/cluster/etcd/grpc.ts";
 import { Key } from "#node/cluster/layout/key-layout.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
+import { nameOfOut, reportOut, writeOut } from "../shared/output/out-file.ts";
 import type { ClusterInitOptions } from "./options.ts";
 
 /** The error message for each invalid field of the cluster file. */
@@ -104,14 +104,15 @@ export async function clusterInit(options: ClusterInitOptions): Promise<void> {
     throw new CommandError(ExitStatus.usage, "--etcd: http:// to another host is not encrypted; use https://, or give --insecure-etcd");
   await requireEtcd(parsed.data);
   try {
-    writeFileSync(options.out, `${JSON.stringify({ ...parsed.data, access }, null, 2)}\n`, { mode: 0o600, flag: "wx" });
+    await writeOut(options.out, `${JSON.stringify({ ...parsed.data, access }, null, 2)}\n`);
   } catch (error) {
     const exists = error instanceof Error && "code" in error && error.code === "EEXIST";
     throw exists
       ? new CommandError(ExitStatus.failure, `${options.out}: already exists, and a cluster file is never overwritten; give another --out`)
       : error;
   }
-  process.stdout.write(
-    `kiseki: ${options.out} created; copy it to each node and run there: kiseki serve --cluster ${options.out} --node-id NAME ...\n`,
+  reportOut(
+    options.out,
+    `kiseki: ${nameOfOut(options.out, "cluster file")} created; copy it to each node and run there: kiseki serve --cluster ${nameOfOut(options.out, "FILE")} --node-id NAME ...\n`,
   );
 }

@@ -1,5 +1,5 @@
 /** Implements `kiseki cluster recover`: rebuilds the cluster's metadata in etcd. */
-import { accessSync, constants, existsSync, writeFileSync } from "node:fs";
+import { accessSync, constants, existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
@@ -8,6 +8,7 @@ import { describeBackups } from "../backup/restore-in-place.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { chunksOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
+import { nameOfOut, reportOut, STANDARD_OUTPUT, writeOut } from "../shared/output/out-file.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanCount } from "../shared/output/quantities.ts";
 import { checkNodeId } from "./import.ts";
@@ -19,9 +20,9 @@ export async function clusterRecover(options: ClusterRecoverOptions): Promise<vo
   checkNodeId(nodeId);
   if (from.length > 0 === fromStore)
     throw new CommandError(ExitStatus.usage, "give --from DIR for each node disk that is left, or --from-store if none is");
-  if (existsSync(out))
+  if (out !== STANDARD_OUTPUT && existsSync(out))
     throw new CommandError(ExitStatus.failure, `${out}: already exists, and a cluster file is never overwritten; give another --out`);
-  accessSync(dirname(resolve(out)), constants.W_OK);
+  if (out !== STANDARD_OUTPUT) accessSync(dirname(resolve(out)), constants.W_OK);
   const before = fileOf(options);
   process.umask(0o077);
   const stop = untilStopped();
@@ -42,15 +43,16 @@ export async function clusterRecover(options: ClusterRecoverOptions): Promise<vo
     stop,
   );
   line[Symbol.dispose]();
-  writeFileSync(out, `${JSON.stringify(file, null, 2)}\n`, { mode: 0o600, flag: "wx", flush: true });
+  await writeOut(out, `${JSON.stringify(file, null, 2)}\n`);
   const { tenants, namespaces, chunks, missingChunks, missingNamespaces, backups } = report;
+  const name = nameOfOut(out, "FILE");
   const lines = [
     `recovered ${counted(tenants, "tenant")}, ${counted(namespaces, "namespace")}, ${counted(chunks, "chunk")}`,
     ...describeBackups(backups),
     ...missingNamespaces.map((path) => `warning: namespace ${path} was on no disk, and is empty`),
     ...(missingChunks === 0 ? [] : [`warning: the store lacks ${counted(missingChunks, "chunk")}; kiseki fsck --data names the files`]),
-    `next: kiseki serve --cluster ${out} --node-id ${nodeId} --data-dir ${options.dataDir} --advertise HOST:PORT`,
-    `then start the other nodes with ${out} and empty directories, check the data, and run: kiseki gc --data-dir ${options.dataDir} --take-store`,
+    `next: kiseki serve --cluster ${name} --node-id ${nodeId} --data-dir ${options.dataDir} --advertise HOST:PORT`,
+    `then start the other nodes with ${name} and empty directories, check the data, and run: kiseki gc --data-dir ${options.dataDir} --take-store`,
   ];
-  process.stdout.write(options.json === true ? `${JSON.stringify(report)}\n` : lines.map((text) => `kiseki: ${text}\n`).join(""));
+  reportOut(out, options.json === true ? `${JSON.stringify(report)}\n` : lines.map((text) => `kiseki: ${text}\n`).join(""));
 }

@@ -11,6 +11,7 @@ import { VERSION } from "#common/version.ts";
 import { findMountIfResponsive } from "../shared/mounts/find-mount.ts";
 import { mountpointOf } from "../shared/mounts/mounted-path.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
+import { nameOfOut, reportOut, STANDARD_OUTPUT, writeOut } from "../shared/output/out-file.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
 import type { DebugOptions } from "./options.ts";
 import { linesWithoutNames } from "./without-names.ts";
@@ -28,8 +29,9 @@ export async function debugCommand(text: string, options: DebugOptions): Promise
   if (!isKisekiMount(mountpoint))
     throw new CommandError(ExitStatus.failure, `${mountpoint}: not a kiseki mount; see: findmnt -t fuse.kiseki`);
   const time = new Date().toISOString().replace(/\.\d+|[:-]/g, "");
-  const path = resolve(options.out ?? `kiseki-debug-${time}.tar.gz`);
-  if (existsSync(path)) throw new CommandError(ExitStatus.failure, `${path} already exists; give another --out`);
+  const path = options.out === STANDARD_OUTPUT ? options.out : resolve(options.out ?? `kiseki-debug-${time}.tar.gz`);
+  if (path !== STANDARD_OUTPUT && existsSync(path))
+    throw new CommandError(ExitStatus.failure, `${path} already exists; give another --out`);
   const entry = findMountIfResponsive(mountpoint)?.entry ?? null;
   const parts = new Map<string, string>([
     ["versions.txt", `kiseki ${VERSION}\nBun ${Bun.version}\nLinux ${release()}\n${version()}\n${readText("/etc/os-release") ?? ""}`],
@@ -43,10 +45,10 @@ export async function debugCommand(text: string, options: DebugOptions): Promise
   const directory = `kiseki-debug-${time}`;
   const files: Record<string, string> = {};
   for (const [name, content] of parts) files[`${directory}/${name}`] = options.names === true ? content : linesWithoutNames(content);
-  process.umask(0o077);
-  await Bun.Archive.write(path, files, { compress: "gzip" });
-  if (options.json === true) process.stdout.write(`${JSON.stringify({ path, files: Object.keys(files) })}\n`);
-  else process.stdout.write(`kiseki: ${path}: ${parts.size} files, ${humanBytes(Bun.file(path).size)}; review it before you share it\n`);
+  const archive = await new Bun.Archive(files, { compress: "gzip" }).bytes();
+  await writeOut(path, archive);
+  if (options.json === true) reportOut(path, `${JSON.stringify({ path, files: Object.keys(files) })}\n`);
+  else reportOut(path, `kiseki: ${nameOfOut(path)}: ${parts.size} files, ${humanBytes(archive.length)}; review it before you share it\n`);
 }
 
 /** null: unreadable. */

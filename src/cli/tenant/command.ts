@@ -20,7 +20,10 @@ export function registerTenant(program: Command): void {
     .description("Create a tenant. Writes its key-encryption key and client certificate to a credentials file.")
     .argument("<name>")
     .requiredOption("--ca <dir>", "pki directory in a node's data directory")
-    .requiredOption("--out <file>", "credentials file to create (mode 0600); an existing file is never overwritten")
+    .requiredOption(
+      "--out <file>",
+      "credentials file to create (mode 0600), or - for standard output; an existing file is never overwritten",
+    )
     .option("--passphrase", "prompt for a passphrase to encrypt the key-encryption key")
     .option("--passphrase-file <file>", "read that passphrase from the first line of this file")
     .option("--passphrase-command <command>", "read that passphrase from the output of this shell command")

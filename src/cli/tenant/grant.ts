@@ -11,6 +11,7 @@ import { ownNodeAddress } from "../shared/connect/own-node.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses, withNodeAndKek } from "../shared/connect/with-node.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
+import { STANDARD_OUTPUT } from "../shared/output/out-file.ts";
 import { checkedOut, deliver } from "./credentials-output.ts";
 import { checkLabel, lifetimeMsOf, wantedNamespaces } from "./grant-scope-options.ts";
 import { describeGrant } from "./grants.ts";
@@ -29,7 +30,7 @@ export async function grantCommand(name: string, options: TenantGrantOptions): P
     ? asIssuer(name, options, wanted)
     : withCa(resolve(options.ca), name, options, wanted));
   await deliver(file, out, describeGrant(name, { ...grant, issuer, isRevoked: false })[options.json === true ? "json" : "text"]);
-  if (out !== null && options.json !== true) process.stderr.write(`kiseki: the grant is in ${out}\n`);
+  if (out !== STANDARD_OUTPUT && options.json !== true) process.stderr.write(`kiseki: the grant is in ${out}\n`);
 }
 
 function asIssuer(tenant: string, options: TenantGrantOptions, wanted: WantedGrant): Promise<Issued> {

@@ -8,6 +8,7 @@ import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
+import { STANDARD_OUTPUT } from "../shared/output/out-file.ts";
 import { checkedOut, deliver } from "./credentials-output.ts";
 import { checkLabel, lifetimeMsOf } from "./grant-scope-options.ts";
 import type { TenantIssuerOptions } from "./options.ts";
@@ -40,7 +41,7 @@ export async function createIssuerCommand(name: string, options: TenantIssuerOpt
   const { serial, notAfter } = describeCertificate(issued.cert);
   const expires = notAfter.toISOString();
   const json = JSON.stringify({ tenant: name, serial, label, expires });
-  const text = `kiseki: issuer of tenant ${name}${out === null ? "" : ` in ${out}`}, serial ${serial}, expires ${expires.slice(0, 10)}`;
+  const text = `kiseki: issuer of tenant ${name}${out === STANDARD_OUTPUT ? "" : ` in ${out}`}, serial ${serial}, expires ${expires.slice(0, 10)}`;
   const note = master.sealedKek === undefined ? "" : `; it has the passphrase of ${path}`;
   await deliver(issuerFile(master, issued), out, `${options.json === true ? json : text + note}\n`);
 }

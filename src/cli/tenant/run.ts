@@ -1,16 +1,16 @@
 /** Implements `kiseki tenant create` and `list`. They work on the pki directory, and need no running node. */
-import { existsSync } from "node:fs";
-import { dirname, resolve } from "node:path";
-import { makeCredentials, writeCredentialsFile } from "#client/crypto/credentials.ts";
+import { resolve } from "node:path";
+import { makeCredentials } from "#client/crypto/credentials.ts";
 import { createTenant, listTenants } from "#common/pki/cluster.ts";
 import { readRevoked } from "#common/pki/revoked.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { askNewPassphrase, passphraseSource, readNewPassphrase } from "#common/process/passphrase.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { parseDays } from "../shared/options/days.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
+import { nameOfOut, reportOut } from "../shared/output/out-file.ts";
+import { checkedOut, writeCredentials } from "./credentials-output.ts";
 import type { TenantCreateOptions } from "./options.ts";
 
 function choosePassphrase(options: TenantCreateOptions): Buffer | undefined {
@@ -23,22 +23,19 @@ function choosePassphrase(options: TenantCreateOptions): Buffer | undefined {
 export async function createTenantCommand(name: string, options: TenantCreateOptions): Promise<void> {
   checkTenantName(name);
   const days = parseDays(options.days);
-  const out = resolve(options.out);
-  if (!existsSync(dirname(out))) {
-    throw new CommandError(ExitStatus.failure, `${dirname(out)}: no such directory; create it with: mkdir -p ${dirname(out)}`);
-  }
-  if (existsSync(out)) {
-    throw new CommandError(ExitStatus.failure, `${out}: already exists, and may hold the only key to a tenant's data; give another --out`);
-  }
+  const out = checkedOut(options.out);
   const issued = await createTenant(resolve(options.ca), name, days).catch(withPki<never>);
   const { cluster, tenant, ca, cert, key } = issued;
-  await writeCredentialsFile(out, await makeCredentials({ cluster, tenant, ca, cert, key }, choosePassphrase(options)));
+  await writeCredentials(await makeCredentials({ cluster, tenant, ca, cert, key }, choosePassphrase(options)), out);
   try {
     issued.record();
   } catch (error) {
     withPki(error);
   }
-  process.stdout.write(`kiseki: tenant ${tenant} of cluster ${cluster}, credentials in ${out}; keep a copy: without it the data is lost\n`);
+  reportOut(
+    out,
+    `kiseki: tenant ${tenant} of cluster ${cluster}, credentials in ${nameOfOut(out)}; keep a copy: without it the data is lost\n`,
+  );
   const directory = dataDirectoryOf(resolve(options.ca));
   if (directory === null) return;
   // The tenant exists, and its credentials work on every node. A failure would invite the operator to delete them and start again.

@@ -22,6 +22,8 @@ export type Endpoint = string | GivenLocation;
 export function parseEndpoint(text: string): Endpoint {
   if (isLocation(text)) return parseGivenLocation(text);
   if (text === "") throw new CommandError(ExitStatus.usage, "a path is empty; is a variable unset?");
+  if (text === "-")
+    throw new CommandError(ExitStatus.usage, "-: a tree cannot be standard input or output; use kiseki cat, or write ./- for that name");
   if (/^[a-z][\w+.-]*:\/\//i.test(text))
     throw new CommandError(ExitStatus.usage, `${text}: expected a local path or kiseki://; for S3 and other clouds, use rclone on a mount`);
   // The remote paths of rsync and rclone must not become local directories.

@@ -70,7 +70,7 @@ function optionOf(path: string, key: string, value: unknown): GivenOption {
   const written = textOf(name, value);
   if (written === null) throw new ConfigError(`${source}: expected ${isList(name) ? "a string or a list of strings" : "a single value"}`);
   const text = isPath(name) || name === "cache_dir" ? expandUser(source, written) : written;
-  const option = { name, text: isPath(name) && text !== "" ? resolve(dirname(path), expandHome(text)) : text, source };
+  const option = { name, text: isPath(name) && text !== "" && text !== "-" ? resolve(dirname(path), expandHome(text)) : text, source };
   // Validate even an overridden value, so that the file's editor sees the mistake.
   new GivenOptions([[option]]).read(name);
   return option;

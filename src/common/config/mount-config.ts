@@ -9,6 +9,7 @@
 import { isAbsolute, resolve } from "node:path";
 import { z } from "zod";
 import { type PassphraseSource, passphraseSource } from "#common/process/passphrase.ts";
+import { STANDARD_ERROR } from "#common/process/standard-error.ts";
 import type { Address } from "#common/protocol/address.ts";
 import { FABRIC_VALUES, type FabricOptions, readFabricOptions } from "#common/protocol/fabric/options.ts";
 import {
@@ -197,7 +198,8 @@ const seconds = text(`a time from 0 to ${TTL_MAX_MS / 1000} seconds, such as 5, 
   inRange(parseSeconds(value), 0, TTL_MAX_MS),
 );
 const shellCommand = text("a shell command", (value) => (value.trim() === "" || value.includes("\0") ? null : value));
-const path = text("a path", (value) => (value === "" || value.includes("\0") ? null : expandHome(value)));
+const parsePath = (value: string): string | null => (value === "" || value === "-" || value.includes("\0") ? null : expandHome(value));
+const path = text("a path", parsePath);
 
 /** A bare port listens on loopback. */
 export function parseHttpAddress(value: string): Address | null {
@@ -294,7 +296,7 @@ const SCHEMAS = {
   pid_file: path,
   holder: path,
   log_level: oneOf(LOG_LEVELS),
-  log_file: path,
+  log_file: text("a path", (value) => (value === "-" ? STANDARD_ERROR : parsePath(value))),
 } satisfies Record<MountOptionName, z.ZodType<unknown, string>>;
 
 /** The parsed type of an option. */
@@ -397,7 +399,9 @@ export class GivenOptions {
   /** All but the defaults. Relative paths are taken from the current directory. */
   get texts(): GivenOption[] {
     const given = [...this.#given.values()].filter(({ source }) => source !== DEFAULT_SOURCE);
-    return given.map((option) => (isPath(option.name) ? { ...option, text: resolve(expandHome(option.text)) } : option));
+    return given.map((option) =>
+      isPath(option.name) && option.text !== "-" ? { ...option, text: resolve(expandHome(option.text)) } : option,
+    );
   }
 
   /** The option's source, as error messages name it. */

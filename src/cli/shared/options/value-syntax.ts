@@ -2,9 +2,24 @@
 import type { Argument, Command, Option } from "commander";
 import { expandHome } from "#common/config/syntax/accounts.ts";
 import { parseWord } from "#common/config/syntax/words.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { STANDARD_ERROR } from "#common/process/standard-error.ts";
 
 /** Placeholders that stand for a path on this machine. */
 const PATH_PLACEHOLDER = /^(?:file|dir|path|place|mountpoint)$/i;
+
+/** A <path> may lie in a mount, where any name is data. */
+const OWN_FILE_PLACEHOLDER = /^(?:file|dir|place)$/i;
+/** The files for which "-" is a standard stream. */
+const STREAM_OPTIONS = ["--out", "--log-file", "--exclude-from", "--files-from", "--from-file"];
+
+/** "-" never names a file. @throws CommandError */
+function pathOf(text: string, target: Option | Argument, placeholder: string): string {
+  if (text !== "-" || !OWN_FILE_PLACEHOLDER.test(placeholder)) return expandHome(text);
+  const label = "flags" in target ? `--${target.name()}` : placeholder;
+  if (placeholder.toLowerCase() === "file" && STREAM_OPTIONS.includes(label)) return label === "--log-file" ? STANDARD_ERROR : text;
+  throw new CommandError(ExitStatus.usage, `${label} -: this cannot be standard input or output; give a path, or ./- for that name`);
+}
 
 function normalize(target: Option | Argument, placeholder: string): void {
   const { argChoices } = target;
@@ -12,7 +27,7 @@ function normalize(target: Option | Argument, placeholder: string): void {
   const append = (value: string, before: unknown): unknown => (target.variadic ? [...(Array.isArray(before) ? before : []), value] : value);
   const parse = target.parseArg ?? append;
   target.argParser((text: string, before: unknown) =>
-    parse(argChoices === undefined ? expandHome(text) : (parseWord(argChoices, text) ?? text), before),
+    parse(argChoices === undefined ? pathOf(text, target, placeholder) : (parseWord(argChoices, text) ?? text), before),
   );
 }
 

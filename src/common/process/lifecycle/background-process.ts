@@ -10,9 +10,10 @@
 
 import { closeSync, mkdirSync, openSync, readSync, writeSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { createLogger, type Logger, reopenLog, STANDARD_ERROR } from "#common/log.ts";
+import { createLogger, type Logger, reopenLog } from "#common/log.ts";
 import { CommandError, ExitStatus, type Failure } from "../failure.ts";
 import { homeDirectory } from "../home-directory.ts";
+import { STANDARD_ERROR } from "../standard-error.ts";
 import { uidForDefaultsIn } from "../system/user-namespace.ts";
 import { ownCommand, servingEnvironment } from "./own-command.ts";
 import { takeStartupWarnings } from "./startup-warnings.ts";
