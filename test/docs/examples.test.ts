@@ -300,7 +300,7 @@ const OTHERS: readonly (readonly [RegExp, string])[] = [
   [/^kiseki restore --in-place /, "needs an object store: test/recovery/single-node.test.ts"],
   [/ --chunks (s3|rados):/, "needs an object store: test/stores/object-stores.test.ts"],
   [/^(systemctl restart kiseki-node|kiseki mount --replace --all)$/, "an update: test/packaging/package.test.ts has the package do both"],
-  [/^(unshare -Urm|apptainer) /, "needs an ordinary user: test/containers reads it from the document"],
+  [/^unshare -Urm |apptainer exec /, "needs an ordinary user: test/containers reads it from the document"],
   [/x-systemd\.automount|\/etc\/auto\.kiseki|-fstype=kiseki/, "needs autofs in the kernel: test/vm/hosts.long.test.ts reads these lines"],
   [/^# \/etc\/fstab$/, "a heading"],
 ];
