@@ -127,7 +127,7 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
   const disk = new DiskShare();
   const engine = new SqliteEngine(directory.tenants, {
     space: {
-      onFull: () => reserve.releaseIfFull(),
+      onFull: () => reserve.releaseForCommit(),
       onShrinkFailure: (path, err) => logger.warn({ path, err }, "a database cannot return its unused space"),
     },
     disk: (tenant) => disk.tenant(tenant),

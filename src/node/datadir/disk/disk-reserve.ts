@@ -82,6 +82,11 @@ export class DiskReserve {
     this.#release(PORTION_FILES, (totalBytes) => portionOf(totalBytes) / 2);
   }
 
+  /** Releases a portion for a commit that has failed. The disk need not look full, because a failed allocation may take nothing. */
+  releaseForCommit(): void {
+    this.#release(PORTION_FILES, () => Number.POSITIVE_INFINITY);
+  }
+
   /** Call before a process first writes to the directory. False if the disk is full, and there was nothing to release. */
   releaseForStart(): boolean {
     return this.#release(ALL_FILES, () => START_BYTES / 2);
