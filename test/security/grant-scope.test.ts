@@ -127,7 +127,9 @@ describe.each([
       fabric: [...FABRIC_SETUP, "rdmaPut"],
       others: {},
     });
-    expect(not_found).toEqual(expect.arrayContaining([...READS, "chunkGet", "rdmaGet", "commit", "lock", "rangeFlush", "snapshotList"]));
+    expect(not_found).toEqual(
+      expect.arrayContaining([...READS, "chunkGet", "rdmaGet", "commit", "lock", "rangeFlush", "rangeGlimpse", "snapshotList"]),
+    );
     expect(await recordsOf(owner, "secret")).toEqual(before);
     expect((await fetchChunk(owner, CHUNKS.secret)).body).toEqual(CHUNKS.secret.body);
 
@@ -142,7 +144,17 @@ describe.each([
   test("[GRANT-1] a read-only grant changes nothing in its own namespace, and uploads nothing", async () => {
     const before = await recordsOf(owner, "data");
     const { ok, fabric, not_authorized, ...others } = await tryEverything(await holder("data:ro"), target("data", CHUNKS.data));
-    const allowed = [...HARMLESS, ...READS, "chunkGet", "chunkVerify", "leaseRelease", "lock", "rangeFlush", "snapshotList"].sort();
+    const allowed = [
+      ...HARMLESS,
+      ...READS,
+      "chunkGet",
+      "chunkVerify",
+      "leaseRelease",
+      "lock",
+      "rangeFlush",
+      "rangeGlimpse",
+      "snapshotList",
+    ].sort();
     // The snapshot that it names does not exist.
     const missing = { not_found: ["snapshotUse"] };
     expect({ ok, fabric, others }).toEqual({ ok: allowed, fabric: ["rdmaGet", ...FABRIC_SETUP], others: missing });

@@ -16,7 +16,7 @@ const BUGS: Record<string, () => void> = {
     };
   },
   "no-range-recall": () => {
-    Session.prototype.recallRange = async ({ range }) => range;
+    Session.prototype.recallRange = async ({ range }) => ({ yielded: range });
   },
   "late-flush-wins": () => {
     NamespaceRanges.prototype.isOvertaken = async () => false;

@@ -34,6 +34,7 @@ export type * from "./messages/grants.ts";
 export type * from "./messages/locks.ts";
 export type * from "./messages/namespaces.ts";
 export type * from "./messages/peers.ts";
+export type * from "./messages/ranges.ts";
 export type * from "./messages/records.ts";
 export type * from "./messages/session.ts";
 export type * from "./messages/space.ts";

@@ -54,6 +54,8 @@ const CHECKS: Checks = {
     if (records.length > regions.length) return `asked for ${regions.length} records at most, got ${records.length}`;
     return inode === null ? null : bundleProblem(inode, ino);
   },
+  rangeLease: ({ ino }, { file }) => (file === undefined ? null : bundleProblem(file.inode, ino)),
+  rangeGlimpse: ({ ino }, { file }) => bundleProblem(file.inode, ino),
   lookup: ({ want, leaseParent }, { dentry, inode, parentLeased }) => {
     if (parentLeased && !leaseParent) return "a lease that was not requested";
     if (dentry === null) return inode === null ? null : "an inode without its entry";

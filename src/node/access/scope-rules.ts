@@ -168,6 +168,7 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
 
   rangeLease: (request, context) => (request.isWrite ? writes(request, context) : reads(request, context)),
   rangeFlush: reads,
+  rangeGlimpse: reads,
   // The handler reports the files of other namespaces as lost.
   rangeClaim: always,
   rangeRelease: always,

@@ -67,6 +67,7 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
     rangeLease: { ns, ino: 5, id: 1, isWrite: true, range: { start: 0, end: 1 }, ahead: [], wantsWhole: false },
     rangeFlush: { ns, ino: 5, range: { start: 0, end: 1 } },
     rangeClaim: { kind: "add", files: [{ ns, ino: 5, ranges: [{ start: 0, end: 1 }] }] },
+    rangeGlimpse: { ns, ino: 5 },
     rangeRelease: { ns, ino: 5 },
     queueJoin: { ns, ino: 5, locksDirectory: false },
     queueLeave: { ns, inos: [5] },

@@ -312,6 +312,13 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     response: fc.record({ granted: few(byteRange), isWhole: fc.boolean() }),
   },
   rangeFlush: { request: fc.record({ ns, ino, range: byteRange }), response: fc.record({}) },
+  rangeGlimpse: {
+    request: fc.record({ ns, ino }),
+    response: fc.record({
+      reports: few(fc.uint8Array({ minLength: 1, maxLength: 256 })),
+      file: fc.record({ inode, region: fc.option(fc.record({ record: maybeRecord, omittedBytes: fc.nat() })) }),
+    }),
+  },
   rangeClaim: {
     request: fc.record({ kind: fc.constantFrom("declare", "add", "settle"), files: few(fc.record({ ns, ino, ranges: few(byteRange) })) }),
     response: fc.record({ lost: few(fc.nat(100)) }),
@@ -323,7 +330,7 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
       ino,
       id: fc.nat(),
       after: fc.nat(),
-      purpose: fc.constantFrom("flush", "read", "write"),
+      purpose: fc.constantFrom("flush", "read", "write", "glimpse"),
       range: byteRange,
       wanted: byteRange,
     }),

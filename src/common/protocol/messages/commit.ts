@@ -183,7 +183,7 @@ const result: Tuple<CommitResult> = {
 };
 
 /** A file has at most 2^63 bytes, in regions of 2^26. */
-const region = integer(0, 2 ** 37 - 1);
+export const region = integer(0, 2 ** 37 - 1);
 
 export const COMMIT_OPS = {
   /**

@@ -55,6 +55,14 @@ export class RangeSet {
     };
   }
 
+  /** The parts of the range that are not in the set. */
+  outside(range: ByteRange): readonly ByteRange[] {
+    const rest = new RangeSet();
+    rest.add(range);
+    for (const own of this.#ranges) rest.remove(own);
+    return rest.ranges;
+  }
+
   add(range: ByteRange): void {
     const first = this.#indexAfter(range.start - 1);
     const joined = this.#startingBelow(range.end + 1, first);

@@ -6,6 +6,7 @@
  *     0x01 ino:8 0x01            reserved: the directory's counters (cleartext on the node, see ../messages.ts Counters)
  *     0x01 ino:8 0x02 region:8   extents of one 64 MiB region of the file, with small data inline
  *     0x01 ino:8 0x03 hash:16    one extended attribute
+ *     0x01 ino:8 0x04            no record: a mount's report of its buffered changes is encrypted for this key
  *     0x02 parent:8 hash:16      dentry; its cleartext `link` is the inode that it names
  *     0x03 session:16 ino:8      a session's deleted open inode, which is also its `link`; removed when the session ends
  *                                (with NODE_SESSION_ID: when no mount has it open, see node/open-files)
@@ -28,6 +29,7 @@ export const NODE_SESSION_ID = new Uint8Array(SESSION_ID_BYTES);
 export const INODE_SUB_ATTR = 0x00;
 const INODE_SUB_REGION = 0x02;
 const INODE_SUB_XATTR = 0x03;
+const INODE_SUB_REPORT = 0x04;
 
 /** Bytes of a name hash in a key: HMAC-SHA256 cut to 128 bits. */
 export const NAME_HASH_BYTES = 16;
@@ -48,6 +50,10 @@ export function inodeKey(ino: number): Uint8Array {
   writeU64(key, 1, ino);
   key[9] = INODE_SUB_ATTR;
   return key;
+}
+
+export function reportKey(ino: number): Uint8Array {
+  return inodeKey(ino).fill(INODE_SUB_REPORT, INODE_KEY_BYTES - 1);
 }
 
 /** Key of the extents of 64 MiB region number `region` of file `ino`. */

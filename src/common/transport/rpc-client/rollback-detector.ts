@@ -159,6 +159,9 @@ function newestDelta<O extends OpName>(op: O, response: ResponseOf<O>): number {
     case "inode":
     case "queueFetch":
       return newestOf((response as ResponseOf<"inode" | "queueFetch">).inode);
+    case "rangeLease":
+    case "rangeGlimpse":
+      return newestOf((response as ResponseOf<"rangeLease" | "rangeGlimpse">).file?.inode ?? null);
     case "lookup": {
       const { dentry, inode } = response as ResponseOf<"lookup">;
       return Math.max(dentry?.version ?? 0, newestOf(inode));

@@ -188,6 +188,7 @@ export class NamespaceLeases<Holder extends LeaseHolder & ExclusiveHolder & Rang
    */
   touch(except: Holder | null, inos: readonly number[], isWithinRanges = false): Promise<unknown> | null {
     if (this.#pending.size === 0 && this.ranges.isEmpty && this.#noneHeld(except, inos)) return null;
+    if (!isWithinRanges) this.ranges.changed(inos);
     return this.#end(
       except,
       inos,

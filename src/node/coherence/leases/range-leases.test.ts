@@ -9,11 +9,17 @@ class Holder implements RangeHolder {
   ended = false;
   generation = 1;
   isSilent = false;
+  hasGlimpses = true;
+  report: Uint8Array | undefined;
+  /** Its responses wait for this. */
+  flushed: Promise<void> | undefined;
   readonly recalls: [RangeRecall["purpose"], ByteRange][] = [];
 
-  async recallRange({ purpose, range }: RangeRecall): Promise<ByteRange | null> {
+  async recallRange({ purpose, range, wanted }: RangeRecall) {
     this.recalls.push([purpose, range]);
-    return this.isSilent ? null : range;
+    await this.flushed;
+    const report = purpose === "glimpse" ? this.report : undefined;
+    return this.isSilent ? null : { yielded: purpose === "flush" || report ? null : wanted, report };
   }
 }
 
@@ -49,6 +55,49 @@ test("a flush leaves a holder its ranges, unless it is silent", async () => {
   a.isSilent = true;
   await leases.flush(b, INO, WHOLE_FILE);
   expect([leases.isEmpty, a.rangeCount]).toEqual([true, 0]);
+});
+
+test("requests wait only for earlier ones that they overlap, and take nothing ahead that those need", async () => {
+  const { leases, lease, a, b } = setUp();
+  const [c, flush] = [new Holder(), Promise.withResolvers<void>()];
+  await lease(a, "write", rangeAt(100, 10));
+  a.flushed = flush.promise;
+  const queued = [lease(b, "write", rangeAt(50, 60)), lease(c, "write", rangeAt(50, 10))];
+  expect(await lease(new Holder(), "write", rangeAt(0, 10), [rangeAt(0, 500)])).toEqual([rangeAt(0, 50)]);
+  flush.resolve();
+  await Promise.all(queued);
+  expect([b.recalls, leases.holdsWritable(c, INO, [rangeAt(50, 10)])]).toEqual([[["write", rangeAt(50, 10)]], true]);
+});
+
+test("a response to a recall does not give up a range that was granted after that recall", async () => {
+  const { leases, lease, a, b } = setUp();
+  const flush = Promise.withResolvers<void>();
+  await lease(a, "write", rangeAt(0, 10));
+  a.flushed = flush.promise;
+  const waiting = lease(b, "write", rangeAt(0, 10), [rangeAt(0, 500)]);
+  await lease(a, "write", rangeAt(200, 10));
+  flush.resolve();
+  expect([await waiting, leases.holdsWritable(a, INO, [rangeAt(200, 10)])]).toEqual([[rangeAt(0, 200)], true]);
+});
+
+test("concurrent glimpses share their recalls, and a holder without a report is not asked again", async () => {
+  const { leases, lease, a, b } = setUp();
+  for (const [i, writer] of [a, b].entries()) await lease(writer, "write", rangeAt(i, 1));
+  a.report = Uint8Array.of(1);
+  const seen = await Promise.all(Array.from({ length: 20 }, () => leases.glimpse(new Holder(), INO, () => "inode")));
+  expect(seen).toEqual(Array(20).fill({ reports: [a.report], file: "inode" }));
+  expect([a.recalls.length, b.recalls.length, leases.holdsWritable(b, INO, [rangeAt(1, 1)])]).toEqual([2, 1, false]);
+});
+
+test("a glimpse that a truncate has overtaken is repeated", async () => {
+  const { leases, lease, a, b } = setUp();
+  await lease(a, "write", rangeAt(0, 10));
+  a.report = Uint8Array.of(1);
+  const truncate = (): void => {
+    a.report = undefined;
+    leases.changed([INO]);
+  };
+  expect((await leases.glimpse(b, INO, truncate)).reports).toEqual([]);
 });
 
 test("a request of an earlier connection gets nothing", async () => {

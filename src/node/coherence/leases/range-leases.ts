@@ -6,12 +6,13 @@
  *   otherwise        a mount buffers writes only in its writable ranges, and caches only its readable ones. It gets no lease on the inode
  *                    while another has writable ranges, so a flush recalls nothing.
  *
- * The requests for one file are served in order of arrival. A holder needs no range to flush, so it can always return one.
+ * Requests that conflict are served in order of arrival, and others concurrently. A holder needs no range to flush, so it can always return one.
  */
 
-import { Serial } from "#common/async/serial.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { SharedRuns } from "#common/async/shared-runs.ts";
 import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
-import { type ByteRange, HeldRanges, hull, overlap, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
+import { type ByteRange, HeldRanges, hull, overlap, RangeSet, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 
 /** Of one holder in one file; a writable range counts twice. Beyond it, all are recalled from that holder. */
 const FILE_RANGES_MAX = 8_192;
@@ -20,18 +21,27 @@ const SESSION_RANGES_MAX = 262_144;
 const TENANT_RANGES_MAX = 4_194_304;
 /** The memory of a holder's entry and its file, in ranges. */
 const ENTRY_RANGES = 12;
+/** A glimpse that other changes keep overtaking takes the last reports. */
+const GLIMPSE_TRIES_MAX = 3;
 
 const REFUSED: ResponseOf<"rangeLease"> = { granted: [], isWhole: false };
 
 export type RangeRecall = Omit<RequestOf<"rangeRecall">, "id">;
+
+export interface RecallOutcome {
+  /** The range that the holder has given up; null: none, as for a flush or with a report. */
+  readonly yielded: ByteRange | null;
+  readonly report?: Uint8Array | undefined;
+}
 
 export interface RangeHolder {
   /** In all namespaces. */
   rangeCount: number;
   readonly ended: boolean;
   readonly generation: number;
-  /** Resolves to the range that the holder has given up; null: its leases have expired. Never rejects. */
-  recallRange(recall: RangeRecall): Promise<ByteRange | null>;
+  readonly hasGlimpses: boolean;
+  /** null: its leases have expired. Never rejects. */
+  recallRange(recall: RangeRecall): Promise<RecallOutcome | null>;
 }
 
 /** The leases on inodes, as leases.ts offers them. */
@@ -48,12 +58,25 @@ class Entry extends HeldRanges {
   lastId = 0;
 }
 
+/** A request that waits or is being served. */
+interface Request<Holder> {
+  readonly who: Holder;
+  readonly isWrite: boolean;
+  readonly range: ByteRange;
+  readonly done: Promise<void>;
+}
+
 class SharedFile<Holder> {
   readonly entries = new Map<Holder, Entry>();
-  readonly turns = new Serial();
-  /** Requests that wait or are being served. */
-  requests = 0;
-  serving: { readonly who: Holder; readonly isWrite: boolean } | null = null;
+  /** In order of arrival. */
+  readonly requests = new Set<Request<Holder>>();
+  /** For each recall in flight, the ranges that its holder has got since. It may respond before it knows of them, so it keeps them. */
+  readonly recalls = new Set<{ readonly holder: Holder; readonly gained: HeldRanges }>();
+  readonly reports = new SharedRuns<Holder, Uint8Array | undefined>();
+  /** Running leases, flushes and glimpses. */
+  users = 0;
+  /** Commits other than flushes within ranges. */
+  changes = 0;
 }
 
 export class RangeLeases<Holder extends RangeHolder> {
@@ -86,8 +109,7 @@ export class RangeLeases<Holder extends RangeHolder> {
   isContested(who: Holder, ino: number, isWrite: boolean): boolean {
     const file = this.#files.get(ino);
     if (file === undefined) return false;
-    const { serving } = file;
-    if (serving !== null && serving.who !== who && (isWrite || serving.isWrite)) return true;
+    if (rivalsOf(file, who, isWrite).length > 0) return true;
     return file.entries.entries().some(([holder, entry]) => holder !== who && entry.conflicting(isWrite).size > 0);
   }
 
@@ -98,29 +120,40 @@ export class RangeLeases<Holder extends RangeHolder> {
 
   /** `mayHold` false: the range is only recalled. */
   async lease(who: Holder, request: RequestOf<"rangeLease">, mayHold: boolean): Promise<ResponseOf<"rangeLease">> {
-    const { ino, isWrite } = request;
+    const { ino, isWrite, range } = request;
     const { generation } = who;
     const isAwaited = (): boolean => !who.ended && who.generation === generation;
-    const file = this.#files.getOrInsertComputed(ino, () => new SharedFile());
-    file.requests++;
-    return await file.turns.run(async () => {
-      file.serving = { who, isWrite };
-      try {
-        // No other mount gets such leases from here on.
-        await this.#inodes.recallExclusive(who, ino);
-        if (isWrite) await this.#inodes.recallReaders(who, ino);
-        while (isAwaited()) {
-          const recalled = this.#recallFor(who, request);
-          if (recalled === null) return mayHold ? this.#grant(who, file, request) : REFUSED;
-          await recalled;
-        }
-        return REFUSED;
-      } finally {
-        file.serving = null;
-        file.requests--;
-        this.#dropIfUnused(ino, file);
+    using use = this.#use(ino);
+    const { file } = use;
+    const earlier = rivalsOf(file, who, isWrite).filter((rival) => overlap(rival.range, range));
+    const { promise: done, resolve } = Promise.withResolvers<void>();
+    const own = { who, isWrite, range, done };
+    // No other mount gets a conflicting lease on the inode from here on.
+    file.requests.add(own);
+    try {
+      for (const rival of earlier.reverse()) await rival.done;
+      await this.#inodes.recallExclusive(who, ino);
+      if (isWrite) await this.#inodes.recallReaders(who, ino);
+      while (isAwaited()) {
+        const recalled = this.#recallFor(who, request);
+        if (recalled === null) return mayHold ? this.#grant(who, file, request) : REFUSED;
+        await recalled;
       }
-    });
+      return REFUSED;
+    } finally {
+      file.requests.delete(own);
+      resolve();
+    }
+  }
+
+  #use(ino: number): { readonly file: SharedFile<Holder> } & Disposable {
+    const file = this.#files.getOrInsertComputed(ino, () => new SharedFile());
+    file.users++;
+    const end = (): void => {
+      file.users--;
+      this.#dropIfUnused(ino, file);
+    };
+    return { file, [Symbol.dispose]: end };
   }
 
   /** Starts the next recalls that the request must wait for. null: there are none. */
@@ -134,43 +167,74 @@ export class RangeLeases<Holder extends RangeHolder> {
 
   #grant(who: Holder, file: SharedFile<Holder>, request: RequestOf<"rangeLease">): ResponseOf<"rangeLease"> {
     const { ino, id, isWrite, range, ahead, wantsWhole } = request;
-    if (isWrite && wantsWhole && file.requests === 1 && this.#inodes.grantWhole(who, ino)) {
+    if (isWrite && wantsWhole && file.users === 1 && this.#inodes.grantWhole(who, ino)) {
       this.release(who, ino);
       return { granted: [], isWhole: true };
     }
     if (!this.#hasSpace(who)) return REFUSED;
     const taken = [...file.entries].flatMap(([holder, entry]) => (holder === who ? [] : [entry.conflicting(isWrite)]));
+    // Those that overlap this request come after it. They will recall it anyway, so they do not limit it.
+    const awaited = new RangeSet();
+    for (const rival of rivalsOf(file, who, isWrite)) if (!overlap(rival.range, range)) awaited.add(rival.range);
+    taken.push(awaited);
     const around = ahead.filter((one) => overlap(one, range)).reduce(hull, range);
     const granted = [
       taken.reduce((free, set) => set.gapAround(range, free), around),
       ...ahead.filter((one) => !overlap(one, range) && !taken.some((set) => set.overlaps(one))),
     ];
-    this.#change(who, ino, (entry) => {
-      entry.lastId = id;
-      for (const one of granted) entry.add(one, isWrite);
-    });
+    this.#add(who, ino, granted, isWrite, id);
     return { granted, isWhole: false };
   }
 
   /** Resolves when other holders have flushed their writes in the range. */
   async flush(who: Holder, ino: number, range: ByteRange): Promise<void> {
+    using _ = this.#use(ino);
     await this.#inodes.recallExclusive(who, ino);
-    // One flush buys an exact mtime. With many writers, each stat would cost as many.
-    const flushed = this.#conflicting(who, ino, WHOLE_FILE, false).length === 1 ? WHOLE_FILE : range;
+    // This is also the stat of an older mount, to which one flush gives an exact mtime. With many writers, each would cost as many.
+    const flushed = !who.hasGlimpses && this.#conflicting(who, ino, WHOLE_FILE, false).length === 1 ? WHOLE_FILE : range;
     await Promise.all(this.#conflicting(who, ino, flushed, false).map((holder) => this.#recall(holder, ino, "flush", flushed)));
+  }
+
+  /** The reports of the other holders that have buffered writes, and the result of a later `read` of the file. */
+  async glimpse<T>(who: Holder, ino: number, read: () => MaybePromise<T>): Promise<{ reports: Uint8Array[]; file: T }> {
+    using use = this.#use(ino);
+    const { file } = use;
+    const reportOf = (holder: Holder) => file.reports.join(holder, () => this.#recall(holder, ino, "glimpse", WHOLE_FILE));
+    for (let tries = 1; ; tries++) {
+      await this.#inodes.recallExclusive(who, ino);
+      const { changes } = file;
+      const responses = await Promise.all(this.#conflicting(who, ino, WHOLE_FILE, false).map(reportOf));
+      const result = { reports: responses.filter((report) => report !== undefined), file: await read() };
+      // Reports from before a truncate and the inode from after it could give a size that the file never had.
+      if (file.changes === changes || result.reports.length === 0 || tries === GLIMPSE_TRIES_MAX) return result;
+    }
+  }
+
+  /** A commit has changed these inodes, and is no flush within ranges. */
+  changed(inos: readonly number[]): void {
+    for (const ino of inos) {
+      const file = this.#files.get(ino);
+      if (file !== undefined) file.changes++;
+    }
   }
 
   /** Records buffered writes, so that other holders' accesses recall them. It takes nothing from those. False: over a limit. */
   claim(who: Holder, ino: number, ranges: readonly ByteRange[]): boolean {
     if (!this.#hasSpace(who) || (this.#files.get(ino)?.entries.get(who)?.size ?? 0) > 2 * FILE_RANGES_MAX) return false;
-    this.#change(who, ino, (entry) => {
-      for (const range of ranges) entry.add(range, true);
-    });
+    this.#add(who, ino, ranges, true);
     return true;
   }
 
-  release(who: Holder, ino: number): void {
-    this.#change(who, ino, (entry) => entry.yieldTo(WHOLE_FILE, true));
+  #add(who: Holder, ino: number, ranges: readonly ByteRange[], isWrite: boolean, id?: number): void {
+    const gains = [...(this.#files.get(ino)?.recalls ?? [])].flatMap(({ holder, gained }) => (holder === who ? [gained] : []));
+    this.#change(who, ino, (entry) => {
+      entry.lastId = id ?? entry.lastId;
+      for (const held of [entry, ...gains]) for (const range of ranges) held.add(range, isWrite);
+    });
+  }
+
+  release(who: Holder, ino: number, keepsReadable = false): void {
+    this.#change(who, ino, (entry) => entry.yieldTo(WHOLE_FILE, !keepsReadable));
   }
 
   releaseAll(who: Holder): void {
@@ -186,14 +250,33 @@ export class RangeLeases<Holder extends RangeHolder> {
     return entries.flatMap(([holder, entry]) => (holder !== who && entry.conflicting(isWrite).overlaps(range) ? [holder] : []));
   }
 
-  async #recall(holder: Holder, ino: number, purpose: RangeRecall["purpose"], range: ByteRange, wanted = range): Promise<void> {
-    const entry = this.#files.get(ino)?.entries.get(holder);
+  /** Resolves to the holder's report, if it sends one. */
+  async #recall(
+    holder: Holder,
+    ino: number,
+    purpose: RangeRecall["purpose"],
+    range: ByteRange,
+    wanted = range,
+  ): Promise<Uint8Array | undefined> {
+    const file = this.#files.get(ino);
+    const entry = file?.entries.get(holder);
+    if (file === undefined || entry === undefined || entry.conflicting(purpose === "write").size === 0) return;
     // Each recall can split a range in two.
-    if (purpose !== "flush" && (entry?.size ?? 0) > FILE_RANGES_MAX && range !== WHOLE_FILE)
+    if (purpose !== "flush" && entry.size > FILE_RANGES_MAX && range !== WHOLE_FILE)
       return await this.#recall(holder, ino, "write", WHOLE_FILE);
-    const yielded = await holder.recallRange({ ns: this.#namespace, ino, after: entry?.lastId ?? 0, purpose, range, wanted });
-    if (yielded === null) this.release(holder, ino);
-    else if (purpose !== "flush") this.#change(holder, ino, (held) => held.yieldTo(hull(range, yielded), purpose === "write"));
+    const recall = { holder, gained: new HeldRanges() };
+    file.recalls.add(recall);
+    const outcome = await holder.recallRange({ ns: this.#namespace, ino, after: entry.lastId, purpose, range, wanted });
+    file.recalls.delete(recall);
+    if (outcome === null) return void this.release(holder, ino);
+    const { yielded, report } = outcome;
+    if (yielded === null) return report;
+    this.#change(holder, ino, (held) => {
+      const given = hull(range, yielded);
+      for (const part of recall.gained.writable.outside(given)) held.yieldTo(part, false);
+      if (purpose === "write") for (const part of recall.gained.readable.outside(given)) held.yieldTo(part, true);
+    });
+    return undefined;
   }
 
   /** Keeps the counts and the indexes right. An entry exists only while it has a range. */
@@ -213,7 +296,12 @@ export class RangeLeases<Holder extends RangeHolder> {
     this.#dropIfUnused(ino, file);
   }
 
-  #dropIfUnused(ino: number, { entries, requests }: SharedFile<Holder>): void {
-    if (entries.size === 0 && requests === 0) this.#files.delete(ino);
+  #dropIfUnused(ino: number, { entries, users }: SharedFile<Holder>): void {
+    if (entries.size === 0 && users === 0) this.#files.delete(ino);
   }
+}
+
+/** The requests of other holders that such an access conflicts with, wherever they overlap. */
+function rivalsOf<Holder>({ requests }: SharedFile<Holder>, who: Holder, isWrite: boolean): Request<Holder>[] {
+  return [...requests].filter((request) => request.who !== who && (isWrite || request.isWrite));
 }

@@ -11,14 +11,13 @@ import { messageOf } from "#common/message-of.ts";
 import { TransportError } from "#common/protocol/errors.ts";
 import { LEASE_INOS_MAX, LEASE_MS } from "#common/protocol/limits.ts";
 import type { ClientInfo, ClientKind } from "#common/protocol/messages.ts";
-import type { ByteRange } from "#common/protocol/model/byte-ranges.ts";
 import type { FrameSession } from "#common/transport/rpc-server/frame-server.ts";
 import type { Grant } from "#node/access/grant.ts";
 import { NEW_SESSION, type SessionState } from "#node/datadir/session-state.ts";
 import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import type { ExclusiveHolder } from "../leases/exclusive-leases.ts";
 import type { LeaseHolder } from "../leases/leases.ts";
-import type { RangeHolder, RangeRecall } from "../leases/range-leases.ts";
+import type { RangeHolder, RangeRecall, RecallOutcome } from "../leases/range-leases.ts";
 import { ServiceTime } from "./service-time.ts";
 
 /** Far more than the clock drift between two machines. */
@@ -52,6 +51,7 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
   exclusiveCount = 0;
   rangeCount = 0;
   usesRanges = false;
+  hasGlimpses = false;
   #hasDeclaredRanges = false;
   #mayHaveLostRanges = false;
   #rangeRecalls = 0;
@@ -173,8 +173,9 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
   }
 
   /** Call it after hello. The node knows nothing about the earlier ranges of a session that it has not resumed. */
-  greeted(usesRanges: boolean, isResumed: boolean): void {
-    this.usesRanges = usesRanges;
+  greeted(features: readonly string[], isResumed: boolean): void {
+    this.usesRanges = features.includes("ranges");
+    this.hasGlimpses = features.includes("glimpses");
     this.#mayHaveLostRanges ||= !isResumed;
   }
 
@@ -220,17 +221,21 @@ export class Session implements LeaseHolder, ExclusiveHolder, RangeHolder {
     });
   }
 
-  async recallRange(recall: RangeRecall): Promise<ByteRange | null> {
+  async recallRange(recall: RangeRecall): Promise<RecallOutcome | null> {
     nodeCounts.recalls.range++;
     const request = { ...recall, id: ++this.#rangeRecalls };
     const isReader = this.grant?.writes(recall.ns) === false;
-    let yielded: ByteRange | null = null;
+    let outcome: RecallOutcome | null = null;
     await this.#recall({ namespace: recall.ns, ino: recall.ino, hasWrites: true }, async (meta) => {
-      do ({ yielded } = await meta.call("rangeRecall", request, RECALL_TIMEOUT_MS));
-      while (yielded === null && !isReader);
+      const purpose = recall.purpose === "glimpse" && !this.hasGlimpses ? "flush" : recall.purpose;
+      do {
+        const { yielded, report } = await meta.call("rangeRecall", { ...request, purpose }, RECALL_TIMEOUT_MS);
+        const isKept = purpose === "flush" || (purpose === "glimpse" && report !== undefined);
+        if (yielded !== null) outcome = { yielded: isKept ? null : yielded, report };
+      } while (outcome === null && !isReader);
     });
     // A read-only grant that has spent its budget still gets the recall, and keeps its other ranges.
-    return yielded ?? (isReader ? recall.range : null);
+    return outcome ?? (isReader ? { yielded: recall.range } : null);
   }
 
   /** Resolves when `send` has succeeded on some connection, or the session's leases have expired. */

@@ -35,7 +35,7 @@ export async function hello(connection: ConnectionState, request: RequestOf<"hel
   connection.greeted = { tenant, session, sessionId: sessionId.slice(), access };
   if (session !== null && grant !== null) session.grant = grant;
   if (session !== null) session.about.version = request.clientVersion;
-  if (role === "meta") session?.greeted(request.offer?.features.includes("ranges") === true, resumed);
+  if (role === "meta") session?.greeted(request.offer?.features ?? [], resumed);
   frames.greeted(tenantQueue);
   const inScope = (): Promise<StoreState> =>
     storeState(services, tenant, { ...request, namespaces: request.namespaces.filter((ns) => access?.mayRead(ns) ?? true) });
