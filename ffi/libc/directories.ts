@@ -1,4 +1,4 @@
-/** Directories that are opened by file handle, in a detached copy of a mount. Needs Linux 5.2 and root. */
+/** Directories and files that are opened by file handle, in a detached copy of a mount. Needs Linux 5.2 and root. */
 import { dlopen, FFIType } from "bun:ffi";
 import { constants } from "node:fs";
 import { O_CLOEXEC } from "./constants.ts";
@@ -10,8 +10,13 @@ const SYS_OPEN_TREE = 428;
 const OPEN_TREE_CLONE = 1;
 const AT_FDCWD = -100;
 const AT_SYMLINK_NOFOLLOW = 0x100;
+const AT_EMPTY_PATH = 0x1000;
+const AT_STATX_FORCE_SYNC = 0x2000;
 const AT_STATX_DONT_SYNC = 0x4000;
+const STATX_SIZE = 0x200;
+const STATX_SIZE_AT = 40;
 const STATX_BYTES = 256;
+const O_PATH = 0o10000000;
 /** asm/unistd_64.h, asm-generic/unistd.h */
 const SYS_GETDENTS64 = process.arch === "x64" ? 217 : 61;
 /** struct linux_dirent64; see getdents(2). */
@@ -60,4 +65,14 @@ export function readEntries(fd: number, buffer: Buffer): Uint8Array | null {
 /** Resolves a name in a directory, and ignores the result. */
 export function resolveName(fd: number, name: Uint8Array): void {
   libc.statx(fd, name, AT_SYMLINK_NOFOLLOW | AT_STATX_DONT_SYNC, 0, status);
+}
+
+/** Makes the kernel request a file's attributes. Returns the size that it has cached afterwards; null after an error. */
+export function refreshSize(root: number, handle: Uint8Array): bigint | null {
+  const fd = libc.open_by_handle_at(root, handle, O_PATH | O_CLOEXEC);
+  if (fd < 0) return null;
+  const stat = (sync: number): boolean => libc.statx(fd, Buffer.alloc(1), AT_EMPTY_PATH | sync, STATX_SIZE, status) === 0;
+  const isKnown = stat(AT_STATX_FORCE_SYNC) && stat(AT_STATX_DONT_SYNC);
+  close(fd);
+  return isKnown ? Buffer.from(status).readBigUInt64LE(STATX_SIZE_AT) : null;
 }

@@ -66,6 +66,38 @@ describe.each([
       "shortened: b'short'",
     ]);
   });
+
+  test("[SHARE-2] attributes that are buffered with them are seen, and undo no later change", async () => {
+    const snippet = py`
+      changes = dict(st_mode=os.fchmod, st_uid=lambda f, id: os.fchown(f, id, -1), st_atime=lambda f, time: os.utime(f, (time, time)))
+      for field, change in changes.items():
+          a, b = rw(A + field), rw(B + field)
+          value = lambda: int(getattr(os.stat(C + field), field)) & 0o777
+          os.write(a, b"x"); change(a, 438); first = value()
+          change(b, 384); os.close(a); show(field, (first, value()))
+      a, b = rw(A), rw(B)
+      os.write(a, b"x"); os.utime(a, (1, 1)); os.pwrite(b, b"y", 9); os.close(b); os.close(a); show("written", os.stat(C).st_mtime > 1)
+    `;
+    expect(await onMounts(snippet, these())).toEqual([
+      "st_mode: (438, 384)",
+      "st_uid: (438, 384)",
+      "st_atime: (438, 384)",
+      "written: True",
+    ]);
+  });
+
+  test("[SHARE-4] another mount gets those that follow the file's deletion", async () => {
+    const snippet = py`
+      import mmap
+      a, b = rw(A), rw(B)
+      os.unlink(A); os.write(a, b"written"); os.close(a); time.sleep(0.2); show("read", os.read(b, 9))
+      a, b = rw(A), rw(B)
+      os.ftruncate(a, 6); os.unlink(A)
+      with mmap.mmap(a, 6) as pages: os.close(a); pages[:] = b"mapped"
+      while os.pread(b, 9, 0) != b"mapped": time.sleep(0.05)
+    `;
+    expect(await onMounts(snippet, these())).toEqual(["read: b'written'"]);
+  });
 });
 
 test("[SHARE-3] truncate, fallocate, copy_file_range, lseek and utime follow another mount's buffered writes", async () => {
@@ -79,6 +111,33 @@ test("[SHARE-3] truncate, fallocate, copy_file_range, lseek and utime follow ano
     os.pwrite(a, b"time", 0); os.utime(b, (1, 1)); os.close(a); show("mtime", os.stat(C).st_mtime)
   `);
   expect(lines).toEqual(["truncated: b'ab'", "punched: b'w\\x00\\x00z'", "copied: b'copy'", "data: 1048576", "mtime: 1.0"]);
+});
+
+test("[SHARE-3] tar -S finds the buffered writes of a presized file", async () => {
+  const lines = await onMounts(py`
+    import io, subprocess, tarfile
+    # Started first, because a child's close of the writers' descriptors would flush them.
+    tar = subprocess.Popen(["sh", "-c", 'read _; tar -SPc "$0"', C], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    a, b = rw(A), rw(B)
+    os.ftruncate(a, 1 << 20); os.pwrite(a, b"one", 0); os.pwrite(b, b"two", 1 << 19)
+    archive = tarfile.open(fileobj=io.BytesIO(tar.communicate(b"")[0]))
+    show("archived", archive.extractfile(C).read().replace(bytes(1), b""))
+  `);
+  expect(lines).toEqual(["archived: b'onetwo'"]);
+});
+
+test("[SHARE-3] lseek finds the end after a truncate, while invalidations race with its replies", async () => {
+  const lines = await onMounts(py`
+    import threading
+    a, b, c = rw(A), rw(B), rw(C)
+    ends = []
+    def repeat(call):
+        while len(ends) < 40: call()
+    for call in lambda: os.pwrite(c, b"c", 0), lambda: os.pread(b, 1, 0): threading.Thread(target=repeat, args=(call,)).start()
+    for size in [90_000, 10_000] * 20: os.ftruncate(a, size); ends.append(os.lseek(b, 0, os.SEEK_END) - size)
+    show("errors", set(ends))
+  `);
+  expect(lines).toEqual(["errors: {0}"]);
 });
 
 test("[SHARE-3] the flush of an earlier write does not set mtime back", async () => {
@@ -160,13 +219,16 @@ test("[SHARE-10] a frozen mount's late flush is applied where it replaces nothin
     import glob
     a, b, apart_a, apart_b = rw(A), rw(B), rw(A + ".apart"), rw(B + ".apart")
     cut_a, cut_b = rw(A + ".cut"), rw(B + ".cut")
+    far_a, far_b, FAR = rw(A + ".far"), rw(B + ".far"), 20 << 30
+    os.pwrite(far_a, b"old", FAR); os.fsync(far_a); os.pwrite(far_a, b"new", FAR)
     os.pwrite(cut_a, b"cut", 0); os.pwrite(a, b"older", 0); os.pwrite(apart_a, b"left", 0)
     os.kill(PID, signal.SIGSTOP)
     try:
         os.pwrite(b, b"NEW", 0); os.fsync(b); os.pwrite(apart_b, b"right", 4); os.fsync(apart_b); os.ftruncate(cut_b, 0)
+        os.pwrite(far_b, b"two", 2 * FAR); os.fsync(far_b)
     finally:
         os.kill(PID, signal.SIGCONT)
-    os.fsync(apart_a)
+    os.fsync(apart_a); os.fsync(far_a); show("far", os.pread(far_b, 3, FAR))
     for late in a, cut_a:
         try: os.fsync(late)
         except OSError as error: show("fsync", error.strerror)
@@ -174,6 +236,7 @@ test("[SHARE-10] a frozen mount's late flush is applied where it replaces nothin
     show("recovered", sorted(get(path) for path in glob.glob(os.path.dirname(C) + "/.kiseki/recovered/0/*/*")))
   `;
   expect(await onMounts(snippet, [mounts[1], mounts[2], lab.mount])).toEqual([
+    "far: b'new'",
     "fsync: Input/output error",
     "fsync: Input/output error",
     "stored: (b'NEW', b'leftright', b'')",

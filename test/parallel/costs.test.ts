@@ -1,9 +1,11 @@
 /** Counts the node's requests while ranks on separate mounts share a directory, a lock or a file. */
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { scrape } from "../support/monitoring/metrics.ts";
 import { storeFile } from "../support/mount/l2.ts";
+import { DelayRelay } from "../support/node/delay-relay.ts";
 import { py } from "../support/posix/posix.ts";
 
 afterAll(cleanUp);
@@ -12,13 +14,16 @@ const RANKS = 8;
 const SMALL_MOUNT = { args: ["--cache-l2-max", "0"] };
 
 let node: TestNode;
+let relay: DelayRelay;
 let metricsPort: number;
 const mounts: TestMount[] = [];
 
 beforeAll(async () => {
   metricsPort = await freePort();
   node = await TestNode.start({ args: ["--http", `127.0.0.1:${metricsPort}`] });
-  while (mounts.length < RANKS) mounts.push(await TestMount.mount(node, SMALL_MOUNT));
+  relay = await DelayRelay.open(node.addr);
+  const distant = { addr: relay.addr, credentials: (tenant: string) => node.credentials(tenant) };
+  while (mounts.length < RANKS) mounts.push(await TestMount.mount(distant, SMALL_MOUNT));
 });
 
 const PRELUDE = py`
@@ -177,3 +182,62 @@ test.each(["O_WRONLY", "O_RDWR"])(
     expect(node.log().match(/.*cut off.*/g)).toBeNull();
   },
 );
+
+const RECALLS = py`
+  import http.client, re
+  def recalls(port):
+      link = http.client.HTTPConnection("127.0.0.1", port); link.request("GET", "/metrics")
+      return sum(map(int, re.findall("(?m)^kiseki_node_recalls_total.* (.+)$", link.getresponse().read().decode())))
+`;
+
+test("once all mounts have synced, their stats cause at most one recall together", async () => {
+  const snippet = py`
+    files = [os.open(f"{mount}/synced", os.O_RDWR | os.O_CREAT) for mount in MOUNTS]
+    for i in range(80): os.pwrite(files[i % ${RANKS}], os.urandom(4_700), i * 4_700)
+    for file in files: os.fsync(file)
+    # A request that follows each mount's release of its ranges.
+    for rank, mount in enumerate(MOUNTS): os.write(os.open(f"{mount}/synced{rank}", os.O_WRONLY | os.O_CREAT | os.O_SYNC), b"x")
+    before = recalls(${metricsPort})
+    assert {os.fstat(file).st_size for file in 5 * files} == {80 * 4_700}
+    assert before > 0 and (count := recalls(${metricsPort}) - before) <= 1, count
+  `;
+  await job(`${RECALLS}\n${snippet}`);
+});
+
+test("4 ranks on each mount write strided records behind a slow network with at most 0.1 recalls and 0.2 range requests each", async () => {
+  const [ranks, writes] = [4 * RANKS, 40 * 4 * RANKS];
+  const snippet = py`
+    def work(rank, mount):
+        file = os.open(f"{mount}/ranks", os.O_RDWR)
+        barrier.wait()
+        for i in range(rank, ${writes}, ${ranks}): os.pwrite(file, b"%4700d" % i, i * 4_700)
+        os.close(file)
+    open(f"{MOUNTS[0]}/ranks", "w").close()
+    before = recalls(${metricsPort})
+    on_each(work)
+    assert 0 < (count := recalls(${metricsPort}) - before) <= ${0.1 * writes}, count
+    assert open(f"{MOUNTS[0]}/ranks", "rb").read() == b"".join(b"%4700d" % i for i in range(${writes}))
+  `;
+  relay.roundTripMs = 40;
+  const grown = await job(
+    `${RECALLS}\n${snippet}`,
+    mounts.flatMap((mount) => Array(4).fill(mount)),
+  );
+  relay.roundTripMs = 0;
+  expect(grown(REQUESTS, 'operation="rangeLease"')).toBeWithin(RANKS, 0.2 * writes);
+});
+
+test("[WRITE-6] a line of 100 bytes costs at most 2 KB of traffic, if 4 mounts append in turn", async () => {
+  const before = relay.carriedBytes;
+  await job(py`
+    logs = [os.open(f"{mount}/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT) for mount in MOUNTS[:4]]
+    for i in range(80): os.write(logs[i % 4], b"%100d" % i)
+  `);
+  expect((relay.carriedBytes - before) / 80).toBeWithin(100, 2_000);
+  // Beyond the pieces and the inline bytes that one record can have.
+  await job(py`
+    logs = [os.open(f"{mount}/log", os.O_WRONLY | os.O_APPEND) for mount in MOUNTS[:4]]
+    for i in range(80, 400): os.write(logs[i % 4], b"%100d" % i)
+    assert open(f"{MOUNTS[-1]}/log", "rb").read() == b"".join(b"%100d" % i for i in range(400))
+  `);
+});

@@ -34,7 +34,6 @@ const NO_CACHE: KernelCache = {
   invalidateAttributes: done,
   invalidateEntry: done,
   endNames: done,
-  pageEpoch: () => 0,
   forgetRequests: () => {},
   endAllNames: () => {},
   yieldTo: () => false,

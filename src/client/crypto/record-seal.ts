@@ -174,6 +174,14 @@ export function sealPiece(
   return { value, end: { epoch, tag: value.slice(-TAG_BYTES) } };
 }
 
+/** For a record that openRecord has accepted. null: it is no chain. */
+export function chainOf(sealed: Uint8Array): { end: ChainEnd; pieces: number } | null {
+  if (sealed[0] !== CHAIN_VERSION) return null;
+  let pieces = 0;
+  for (let at = CHAIN_HEADER_BYTES; at < sealed.length; at += PIECE_OVERHEAD_BYTES + readU32(sealed, at)) pieces++;
+  return { end: { epoch: readU32(sealed, 1), tag: new Uint8Array(sealed.subarray(-TAG_BYTES)) }, pieces };
+}
+
 function openChain(keys: NamespaceKeys, recordKey: Uint8Array, link: number, fileId: FileId, sealed: Uint8Array): Uint8Array {
   const epochKeys = keys.opening(readU32(sealed, 1));
   const key = epochKeys.key(inodeOfKey(recordKey));

@@ -44,7 +44,8 @@ export class FileOpener {
     if (!inode.isRegular) throw new FsError(inode.isDirectory ? "EISDIR" : "ESTALE");
     if (!isOwn) new AccessChecks(caller, this.#retries.of(caller.pid)).requireMayOpen(dir, name, inode, flags);
     try {
-      return { attr: inode, opened: await this.open(caller, inode.ino, flags & ~OpenFlag.O_CREAT) };
+      const opened = await this.open(caller, inode.ino, flags & ~OpenFlag.O_CREAT);
+      return { attr: inode.inKernel.imposed(), opened };
     } catch (error) {
       if (!isStale(error)) throw error;
       return null;
@@ -89,9 +90,9 @@ export class FileOpener {
     const handle = this.#handles.register(volume.openHandle(inode, flags));
     // Mapped pages are merged with other mounts' changes only if this mount knows what the kernel has cached.
     const lacksBases = inode.content.isMappable && !inode.content.isRegionKnown(0);
-    const keepCache = inode.arePagesCurrent && !lacksBases && !inode.isShared;
-    inode.pagesMatch();
-    if (!keepCache) inode.laggingSize?.invalidated();
+    const keepCache = inode.inKernel.arePagesCurrent && !lacksBases && !inode.isShared;
+    inode.inKernel.pagesMatch();
+    if (!keepCache) inode.inKernel.pagesDropped();
     const access = flags & OpenFlag.O_ACCMODE;
     const backing = access === OpenFlag.O_RDONLY ? volume.imageOf(inode) : null;
     // Closing any descriptor releases the process's POSIX locks on the file, and only FLUSH names the lock owner.
@@ -102,7 +103,7 @@ export class FileOpener {
     return securing.then(
       () => opened,
       (error) => {
-        inode.pagesUnknown();
+        inode.inKernel.pagesUnknown();
         this.release(handle);
         throw error;
       },

@@ -248,7 +248,7 @@ export class Filesystem implements Vfs {
     if (name === ".") return this.#byNumber(parent);
     if (name === "..") return this.#parentOf(parent);
     if (this.#volumes.isSynthetic(parent)) return this.#volumes.synthetic(parent).lookup(name).then(this.#volumes.shown);
-    const found = after(this.#lookupStored(parent, name, pid), this.#volumes.shown);
+    const found = after(this.#lookupStored(parent, name, pid), this.#volumes.found);
     const { snapshots } = this.#volumes;
     if (snapshots?.mayProvide(name) !== true) return found;
     return after(found, (attr) => attr ?? snapshots.lookupAbsent(this.#volumes.of(parent), numberOf(parent), name));
@@ -313,9 +313,7 @@ export class Filesystem implements Vfs {
 
   getattr(ino: number, handle: HandleId | null = null): MaybePromise<Attr> {
     if (this.#volumes.isSynthetic(ino)) return this.#volumes.synthetic(ino).attr();
-    const { namespace } = this.#volumes.of(ino);
-    const inode = namespace.getWithSize(numberOf(ino));
-    return after(handle === null ? inode : after(inode, (open) => namespace.raiseKernelSize(open)), this.#volumes.shown);
+    return after(this.#volumes.of(ino).namespace.stat(numberOf(ino), handle !== null), this.#volumes.shown);
   }
 
   async setattr(caller: Caller, ino: number, change: SetAttr, handle: HandleId | null = null): Promise<Attr> {
@@ -328,7 +326,8 @@ export class Filesystem implements Vfs {
     const changesAccess = change.size === undefined && (change.mode ?? change.uid ?? change.gid) !== undefined;
     if (changesAccess && volume.reserved.mayBeFixed(inode) && (await volume.reserved.isFixed(inode, caller)))
       return this.#volumes.shown(inode);
-    return this.#volumes.shown(await volume.writes.setattr(inode, effectiveCaller, change));
+    await volume.writes.setattr(inode, effectiveCaller, change);
+    return this.#volumes.shown(inode.knownInKernel?.imposed() ?? inode);
   }
 
   readlink(ino: number): MaybePromise<Name> {

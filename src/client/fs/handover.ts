@@ -127,7 +127,8 @@ function describeOpenFiles(volumes: readonly Volume[], handles: OpenHandles): Ha
     for (const inode of volume.namespace.inodes) {
       const isRemoved = isRemovedButKnown(inode);
       if (inode.openCount === 0 && !(isRemoved && removed++ < REMOVED_MAX)) continue;
-      const { ino, kernelGeneration, isWriteLost, isOrphan } = inode;
+      const { ino, isWriteLost, isOrphan } = inode;
+      const kernelGeneration = inode.inKernel.generation;
       const record = isRemoved ? recordOf(inode) : null;
       inodes.push({ ino, kernelGeneration, isWriteLost, isOrphan, reserved: inode.reservedRanges, record });
     }
@@ -183,7 +184,7 @@ async function find({ namespace }: Volume, { ino, kernelGeneration, isOrphan, re
   try {
     const inode = await namespace.fetch(number);
     inode.restoreLifeCycle(isOrphan ?? inode.stored.nlink === 0);
-    inode.pagesMatch(kernelGeneration);
+    inode.inKernel.pagesMatch(kernelGeneration);
     return inode;
   } catch (error) {
     if (error instanceof CorruptionError || (error instanceof FsError && error.code === "ESTALE")) return error;

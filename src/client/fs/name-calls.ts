@@ -42,7 +42,7 @@ export class NameCalls {
     const dir = await this.#volumes.directory(newParent);
     volume.reserved.requireMayName(caller, dir, newName);
     await volume.tree.link(inode, dir, newName, caller.request);
-    return inode;
+    return inode.knownInKernel?.imposed() ?? inode;
   }
 
   async unlink(caller: Caller, parent: number, name: Name): Promise<void> {
@@ -112,10 +112,10 @@ export class NameCalls {
   }
 
   async #openNew(volume: Volume, flags: number, create: () => Promise<Inode>): Promise<CreatedFile> {
-    const { ranges } = volume.namespace;
-    const askedAt = ranges?.now ?? 0;
+    const { order } = volume.namespace;
+    const askedAt = order.now;
     const inode = await create();
-    ranges?.created(inode, askedAt);
+    order.created(inode, askedAt);
     return { attr: inode, opened: await this.#opener.register(volume, inode, flags) };
   }
 

@@ -95,8 +95,17 @@ export class VolumeTable {
   }
 
   /** The attributes that applications see. */
-  readonly shown = <T extends Attr | null>(attr: T): MaybePromise<T | Attr> =>
-    attr instanceof Inode && attr.isDirectory ? this.of(attr.ino).reserved.shown(attr) : attr;
+  readonly shown = <T extends Attr | null>(attr: T): MaybePromise<T | Attr> => {
+    if (!(attr instanceof Inode)) return attr;
+    return attr.isDirectory ? this.of(attr.ino).reserved.shown(attr) : (attr.knownInKernel?.shown ?? attr);
+  };
+
+  /** The same for the result of a lookup, whose size can race with a write like that of a GETATTR. */
+  readonly found = (attr: Attr | null): MaybePromise<Attr | null> => {
+    if (!(attr instanceof Inode) || attr.knownInKernel?.mayLag !== true || !attr.inKernel.hasWriters) return this.shown(attr);
+    const { kernel, order } = this.of(attr.ino).namespace;
+    return order.isPosix ? attr.inKernel.beforeAttributes(kernel, attr, true) : attr;
+  };
 
   /** @throws FsError as stored() */
   inode(ino: number): MaybePromise<Inode> {

@@ -245,7 +245,7 @@ export class Volume {
     if (!isWritable) return;
     requireKept(inode, isWriteLost);
     if (!inode.needsWriteOut) return;
-    if (inode.isOrphan && inode.openCount === 1) return;
+    if (inode.isOrphan && inode.openCount === 1 && this.namespace.order.isPrivate(inode)) return;
     return this.#writer.writeOut(this.namespace, inode, false);
   }
 
@@ -294,9 +294,25 @@ export class Volume {
   }
 
   unpin(inode: Inode): void {
+    const isLast = inode.openCount === 1 && inode.isOrphan;
+    if (!isLast || !inode.needsWriteOut || this.namespace.order.isPrivate(inode)) this.#unpin(inode);
+    else void this.#unpinFlushed(inode);
+  }
+
+  /** Another mount may have the deleted file open, and must get the writes that came after the last flush. */
+  async #unpinFlushed(inode: Inode): Promise<void> {
+    await this.#writer
+      .writeOut(this.namespace, inode, false)
+      .catch((error) =>
+        this.#log.warn({ ino: inode.ino, err: error }, "could not flush a deleted file for other mounts that have it open"),
+      );
+    this.#unpin(inode);
+  }
+
+  #unpin(inode: Inode): void {
     inode.closed();
     if (inode.openCount === 0) this.namespace.holds?.closed(this.namespace, inode);
-    if (inode.openCount === 0) this.namespace.ranges?.closed(inode);
+    if (inode.openCount === 0) this.namespace.order.closed(inode);
     if (inode.openCount > 0 || !inode.isOrphan || inode.isDirectory) return;
     if (inode.isGone) {
       this.space.unreserve(inode, 0, Number.MAX_SAFE_INTEGER);

@@ -5,6 +5,7 @@ import { loadAcl, mayHaveAcl, modeAfterAcl, storeAcl } from "./inodes/acls.ts";
 import { getXattr, loadXattrs, removeXattr, setXattr } from "./inodes/attributes.ts";
 import { requireMayChange } from "./inodes/flags.ts";
 import { Inode } from "./inodes/inode.ts";
+import { ATTRIBUTES } from "./inodes/write-order.ts";
 import { ACCESS_ACL, decodeAcl, encodeAcl, isAclName, isMinimal } from "./posix/acl.ts";
 import { FsError } from "./posix/errno.ts";
 import type { Caller, Name } from "./posix/vfs.ts";
@@ -73,6 +74,7 @@ async function setAcl(volume: Volume, inode: Inode, name: Name, value: Uint8Arra
     if (name === ACCESS_ACL && isMinimal(acl))
       return void (await volume.writes.setattr(inode, caller, { mode: modeAfterAcl(inode, acl, caller) }));
   }
+  await volume.namespace.order.collect(inode, ATTRIBUTES);
   if (inode.pending !== null) await volume.writes.writeOut(inode);
   await storeAcl(volume.namespace, inode, name, acl, caller);
 }

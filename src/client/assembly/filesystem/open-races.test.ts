@@ -29,7 +29,6 @@ function duringInvalidation(mount, race) {
     invalidateInode: async () => await races.pop()?.(),
     invalidateEntry: async () => {},
     invalidateRange: async () => {},
-    pageEpoch: () => 0,
     forgetRequests: () => {},
     yieldTo: () => false,
   });

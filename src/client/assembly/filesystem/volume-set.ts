@@ -148,7 +148,7 @@ export class VolumeSet {
       writes: {
         buffersChanges: config.buffersChanges ?? true,
         journal: journal?.of(name) ?? null,
-        rangesOf: (namespace) => this.ranges.open(namespace),
+        orderOf: (namespace) => this.ranges.open(namespace),
         rebaserOf: (namespace) => new NamespaceRebaser(namespace, { calls, keys, writer, journal, losses, log }),
       },
       notes: kept,

@@ -51,6 +51,17 @@ export class KeyEpochs {
         const { inode, records } = response as ResponseOf<"queueFetch">;
         return this.#knowsAllOf(inode) && records.every((record) => this.#knows(record)) ? null : this.#ask();
       }
+      case "rangeGlimpse": {
+        const { file, reports } = response as ResponseOf<"rangeGlimpse">;
+        return this.#knowsAllOf(file.inode) && reports.every((value) => this.#knows({ value })) ? null : this.#ask();
+      }
+      case "rangeLease": {
+        const grant = response as ResponseOf<"rangeLease">;
+        const { inode = null, region = null } = grant.file ?? {};
+        // Grants must keep their order, so this one does not wait. The mount then fetches the file separately.
+        if (!this.#knowsAllOf(inode) || (region?.omittedBytes === 0 && !this.#knows(region.record))) delete grant.file;
+        return null;
+      }
       case "list": {
         const { entries } = response as ResponseOf<"list">;
         return entries.every(({ dentry, inode }) => this.#knows(dentry) && this.#knowsAllOf(inode)) ? null : this.#ask();
@@ -64,7 +75,7 @@ export class KeyEpochs {
     }
   }
 
-  #knows(record: StoredRecord | null): boolean {
+  #knows(record: Pick<StoredRecord, "value"> | null): boolean {
     const epoch = record === null ? null : epochOfRecord(record.value);
     return epoch === null || this.#options.keys.has(epoch);
   }

@@ -50,7 +50,6 @@ const HAS_LOCKS =
 const NO_KERNEL: KernelCache = {
   invalidateInode: () => Promise.resolve(),
   invalidateRange: () => Promise.resolve(),
-  pageEpoch: () => null,
   invalidateAttributes: () => Promise.resolve(),
   forgetRequests: () => {},
   invalidateEntry: () => Promise.resolve(),

@@ -34,7 +34,7 @@ export class FileReads {
   cachedContent({ inode, isWritable, isDirect }: OpenFile, maxBytes: number): ReadResult | null {
     // Even a write-only handle can lock pages, by fadvise(2), until this thread has replied to their READ.
     if (inode.openCount > 1) return null;
-    if (isWritable || isDirect || inode.size === 0 || inode.size > maxBytes || inode.laggingSize !== null) return null;
+    if (isWritable || isDirect || inode.size === 0 || inode.size > maxBytes || inode.inKernel.mayLag) return null;
     if (inode.isLocked || inode.needsWriteOut || !this.#namespace.isCurrent(inode) || this.#namespace.shard.isUnsent(inode.number))
       return null;
     return this.#reader.readCached(this.#namespace, inode, Number(inode.size));
@@ -47,8 +47,13 @@ export class FileReads {
   }
 
   read(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
+    if (caller.isCached !== true) return this.#readInOrder(handle, caller, offset, size);
+    return handle.inode.inKernel.read(this.#namespace.kernel, caller, offset, size, () => this.#readInOrder(handle, caller, offset, size));
+  }
+
+  #readInOrder(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
     const { inode } = handle;
-    const prepared = inode.isShared ? this.#namespace.ranges?.beforeRead(inode, caller, offset, size) : undefined;
+    const prepared = inode.isShared ? this.#namespace.order.beforeRead(inode, caller, offset, size) : undefined;
     if (!(prepared instanceof Promise)) return this.#readPlaced(handle, caller, offset, size);
     return interruptible(
       caller,
@@ -89,7 +94,9 @@ export class FileReads {
     if (read !== DISPLACED && !isDisplaced(inode) && inode.rebases === rebases) return read;
     read.release?.();
     const placed = inode.locked(async () => placeAppended(this.#namespace, inode));
-    const again = this.#namespace.whileReadWaits(inode, caller, offset, size, placed).then(() => this.read(handle, caller, offset, size));
+    const again = this.#namespace
+      .whileReadWaits(inode, caller, offset, size, placed)
+      .then(() => this.#readInOrder(handle, caller, offset, size));
     return interruptible(caller, again);
   }
 
@@ -99,20 +106,14 @@ export class FileReads {
     const isValid = hadRange || (handle.isDirect ? this.#namespace.isCurrent(inode) : this.#namespace.isUsable(inode));
     const result =
       isValid || inode.isUnchangedOrphan ? this.#readNow(handle, caller, offset, size) : this.#readRefreshed(handle, caller, offset, size);
-    if (result instanceof Promise) return interruptible(caller, result).then((read) => this.#noteRead(inode, offset, read));
-    return this.#noteRead(inode, offset, result);
-  }
-
-  #noteRead({ ino, laggingSize }: Inode, offset: Offset, result: ReadResult): ReadResult {
-    if (result !== DISPLACED) laggingSize?.read(offset, result, this.#namespace.kernel?.pageEpoch(ino) ?? null);
-    return result;
+    return result instanceof Promise ? interruptible(caller, result) : result;
   }
 
   /** Confirms the lock first, so that the read never returns a later holder's changes. */
   async #readWhenSure(handle: OpenFile, caller: Caller, offset: Offset, size: number): Promise<ReadResult> {
     await this.#locks.regain();
     requireLocksKept(handle);
-    return await this.read(handle, caller, offset, size);
+    return await this.#readInOrder(handle, caller, offset, size);
   }
 
   #readNow(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {
@@ -131,7 +132,7 @@ export class FileReads {
   async #readRefreshed({ inode, isDirect, pattern }: OpenFile, caller: Caller, offset: Offset, size: number): Promise<ReadResult> {
     if (isDirect) await this.#namespace.fetch(inode.number);
     else await this.#namespace.refetch(inode);
-    if (inode.isShared) await this.#namespace.ranges?.beforeRead(inode, caller, offset, size);
+    if (inode.isShared) await this.#namespace.order.beforeRead(inode, caller, offset, size);
     return await this.#reader.read(this.#namespace, inode, pattern, offset, size);
   }
 }

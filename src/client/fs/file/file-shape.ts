@@ -57,7 +57,7 @@ export async function truncate(
   const { content } = inode;
   // Commit appends first: they follow other mounts' appends, but must not follow the size set here.
   // Likewise writes that are in doubt, whose check would mistake this change for another mount's.
-  if (content.appendedFrom !== null || namespace.ranges?.isInDoubt(inode) === true) await writer.writeOutLocked(namespace, inode, false);
+  if (content.appendedFrom !== null || namespace.order.isInDoubt(inode)) await writer.writeOutLocked(namespace, inode, false);
   const outcome: Outcome = {
     buffered: { number: inode.number, below: namespace.journal?.position ?? 0, cutAt: size },
     request: caller.request ?? 0,
@@ -67,7 +67,7 @@ export async function truncate(
   let isUncontended = false;
   let followsKernel = false;
   const finish = (attributes: InodeAttributes): InodeAttributes => {
-    followsKernel = size === 0 || inode.arePagesCurrent;
+    followsKernel = size === 0 || inode.inKernel.arePagesCurrent;
     const time = now();
     const merged = applyPending(attributes, { ...pending, mtime: time, ctime: time });
     const done = applyPending(merged, { ...pendingOf(inode, change, caller), mtime: time });
@@ -90,14 +90,14 @@ export async function truncate(
       await cutTail(namespace, inode, size, finish, outcome);
     }
     content.frozen?.truncate(size);
-    if (isUncontended) namespace.ranges?.committed(inode);
+    if (isUncontended && !inode.isStale) namespace.order.committed(inode, inode.stored);
   } finally {
     if (cutsDirty) content.thaw();
   }
   content.noteZeroed(size, FILE_MAX_BYTES);
   writer.space.unreserve(inode, size, FILE_MAX_BYTES);
   // The kernel truncates its own pages, and the remaining ones stay as valid as they were.
-  if (followsKernel) inode.pagesMatch();
+  if (followsKernel && !inode.isStale) inode.inKernel.pagesMatch();
   inode.resetPending(content.active.isEmpty ? null : { size: content.active.end });
   if (inode.pending === null) writer.untrack(inode);
   placeAppended(namespace, inode);
@@ -109,14 +109,16 @@ async function cutAll(
   finish: (attributes: InodeAttributes) => InodeAttributes,
   outcome: Outcome,
 ): Promise<void> {
+  const applied = (): void => {
+    inode.content.wipe();
+    inode.content.allRegionsKnown = true;
+  };
   await changeInode(namespace, inode, () => {
     const attributes = finish(inode.stored);
     attributes.allocated = 0;
     attributes.regionGenerations = NO_REGIONS;
-    return { attributes, deletePrefixes: [regionPrefix(inode.number)], ...outcome };
+    return { attributes, deletePrefixes: [regionPrefix(inode.number)], applied, ...outcome };
   });
-  inode.content.wipe();
-  inode.content.allRegionsKnown = true;
 }
 
 /** The journal's fields for a call's last delta. */
@@ -151,9 +153,13 @@ async function cutTail(
   const lastRegion = regionOf(size);
   const within = withinRegion(size);
   let cut: StoredMap | null = null;
+  const applied = (): void => {
+    content.dropStoredFrom(within === 0 ? lastRegion : lastRegion + 1);
+    if (cut !== null) content.replaceStored(new Map([[lastRegion, cut]]));
+  };
   await changeInode(namespace, inode, async () => {
     cut = null;
-    if (size >= inode.stored.size) return { attributes: finish(inode.stored), ...outcome };
+    if (size >= inode.stored.size) return { attributes: finish(inode.stored), applied, ...outcome };
     let { allocated } = inode.stored;
     const deletes: Uint8Array[] = [];
     const firstGone = within === 0 ? lastRegion : lastRegion + 1;
@@ -178,10 +184,8 @@ async function cutTail(
         attributes.regionGenerations = withGenerations(attributes.regionGenerations, [lastRegion], attributes.generation);
       }
     }
-    return { attributes: { ...attributes, allocated }, puts, deletes, ...outcome };
+    return { attributes: { ...attributes, allocated }, puts, deletes, applied, ...outcome };
   });
-  content.dropStoredFrom(within === 0 ? lastRegion : lastRegion + 1);
-  if (cut !== null) content.replaceStored(new Map([[lastRegion, cut]]));
 }
 
 /** The stored regions from `from` on. */
@@ -254,11 +258,11 @@ async function extend(namespace: NamespaceCache, writer: FileWriter, inode: Inod
   let followsKernel = false;
   await changeInode(namespace, inode, () => {
     const attributes = modifiedBy(caller, inode);
-    followsKernel = inode.arePagesCurrent;
+    followsKernel = inode.inKernel.arePagesCurrent;
     if (size > attributes.size) [attributes.size, attributes.generation] = [size, nextGeneration(attributes.generation)];
     return { attributes, request: caller.request ?? 0 };
   });
-  if (followsKernel) inode.pagesMatch();
+  if (followsKernel && !inode.isStale) inode.inKernel.pagesMatch();
 }
 
 /**
@@ -298,7 +302,8 @@ async function markModified(namespace: NamespaceCache, inode: Inode, caller: Cal
   const time = now();
   const change: PendingAttributes = { mtime: time, ctime: time };
   if (caller.killPriv === true) caller.requireLock?.();
-  change.mode = modeAfterWrite(inode, caller);
+  const mode = modeAfterWrite(inode, caller);
+  if (mode !== inode.mode) change.mode = mode;
   if (inode.pending !== null) changePending(namespace, inode, change);
   else await changeInode(namespace, inode, () => ({ attributes: applyPending(inode.stored, change) }));
 }
@@ -315,7 +320,7 @@ async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller
   let next: Offset | null = null;
   let followsKernel = false;
   await changeInode(namespace, inode, async () => {
-    followsKernel = inode.arePagesCurrent;
+    followsKernel = inode.inKernel.arePagesCurrent;
     changed.clear();
     next = null;
     let { allocated } = inode.stored;
@@ -339,11 +344,11 @@ async function clearSome(namespace: NamespaceCache, inode: Inode, caller: Caller
       regionGenerations = withGenerations(regionGenerations, [region], after.isEmpty ? 0 : generation);
     }
     const attributes = modifiedBy(caller, inode);
-    return { attributes: { ...attributes, generation, regionGenerations, allocated }, puts, deletes };
+    const applied = (): void => inode.content.replaceStored(changed);
+    return { attributes: { ...attributes, generation, regionGenerations, allocated }, puts, deletes, applied };
   });
-  inode.content.replaceStored(changed);
   // The kernel drops the pages of the range itself.
-  if (followsKernel) inode.pagesMatch();
+  if (followsKernel && !inode.isStale) inode.inKernel.pagesMatch();
   return next;
 }
 
@@ -434,9 +439,8 @@ export async function shareRange(
       attributes.generation = generation;
       attributes.regionGenerations = withGenerations(attributes.regionGenerations, changed.keys(), generation);
       attributes.size = maxOffset(attributes.size, addOffset(last.position, last.length));
-      return { attributes: { ...attributes, allocated }, puts };
+      return { attributes: { ...attributes, allocated }, puts, applied: () => target.content.replaceStored(changed) };
     });
-  target.content.replaceStored(changed);
   const inline = pieces.flatMap(({ position, length: bytes, source: from, offset }) =>
     from?.kind === "inline" ? [{ offset: position, data: from.data.subarray(offset, offset + bytes) }] : [],
   );

@@ -22,9 +22,10 @@ import { requireMayWrite } from "../inodes/flags.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { setsSetId } from "../inodes/owner-change.ts";
+import { ATTRIBUTES } from "../inodes/write-order.ts";
 import { FsError } from "../posix/errno.ts";
 import { addOffset } from "../posix/offsets.ts";
-import { after, type Caller, FallocateMode, type Offset, type SetAttr } from "../posix/vfs.ts";
+import { type Caller, FallocateMode, type Offset, type SetAttr } from "../posix/vfs.ts";
 import { commitAppend, isWatched } from "../write/appends.ts";
 import type { FileWriter } from "../write/file-writer.ts";
 import { COPY_MAX_BYTES, type CopiedRange, fallocate, seek, shareRange, truncate } from "./file-shape.ts";
@@ -46,8 +47,7 @@ export class FileWrites {
     const { inode } = handle;
     if (append && isWatched(this.#namespace, inode, caller, data.length))
       written = commitAppend(this.#namespace, this.#writer, inode, written);
-    if (inode.laggingSize === null) return written;
-    return after(written, (bytes) => this.#namespace.invalidateZeroed(inode, offset, addOffset(offset, bytes))?.then(() => bytes) ?? bytes);
+    return caller.isWriteback === true ? written : inode.inKernel.write(this.#namespace.kernel, caller, offset, written);
   }
 
   #write(handle: OpenFile, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
@@ -102,16 +102,16 @@ export class FileWrites {
   async fsync(inode: Inode): Promise<void> {
     await this.#writer.writeOut(this.#namespace, inode, true);
     requireKept(inode);
+    this.#namespace.order.synced(inode);
   }
 
   async truncate(inode: Inode, caller: Caller, change: SetAttr): Promise<void> {
     const { mode } = inode;
     requireKept(inode);
     await this.#dropCapabilities(inode);
-    await this.#namespace.ranges?.collect(inode, rangeAt(change.size ?? 0));
+    await this.#namespace.order.collect(inode, rangeAt(change.size ?? 0));
     await this.#cutting(inode, () => truncate(this.#namespace, this.#writer, inode, caller, change));
-    // The former size must not reach the kernel after this one.
-    await inode.laggingSize?.raising;
+    await inode.inKernel.truncated(change.size ?? 0);
     await this.#invalidateIfModeChanged(inode, mode);
   }
 
@@ -127,10 +127,14 @@ export class FileWrites {
 
   /**
    * The kernel must stop honouring cleared set-id bits before the call returns. Only a setattr reply would tell it; otherwise it caches the
-   * old mode for attr_timeout.
+   * old mode for attr_timeout. So must other mounts that write the file.
    */
   async #invalidateIfModeChanged(inode: Inode, before: number): Promise<void> {
-    if (inode.mode !== before) await this.#namespace.kernel?.invalidateAttributes(inode.ino);
+    if (inode.mode === before) return;
+    // After a failure the write stays buffered, and fsync reports that.
+    if (inode.pending?.mode !== undefined && !this.#namespace.order.mayBufferAttributes(inode))
+      await this.writeOut(inode).catch(() => undefined);
+    await this.#namespace.kernel?.invalidateAttributes(inode.ino);
   }
 
   setattr(inode: Inode, caller: Caller, change: SetAttr): MaybePromise<Inode> {
@@ -139,7 +143,13 @@ export class FileWrites {
       return this.truncate(inode, caller, change).then(() => inode);
     }
     // A writer that sets times and modes before it closes (tar, cp, rsync) has them committed with its data.
-    if (inode.isRegular && inode.pending !== null && !inode.isLocked && !setsSetId(change) && !inode.isShared) {
+    if (
+      inode.isRegular &&
+      inode.pending !== null &&
+      !inode.isLocked &&
+      !setsSetId(change) &&
+      this.#namespace.order.mayBufferAttributes(inode)
+    ) {
       changePending(this.#namespace, inode, pendingOf(inode, change, caller));
       return change.uid === undefined && change.gid === undefined ? inode : this.#dropCapabilities(inode).then(() => inode);
     }
@@ -148,8 +158,8 @@ export class FileWrites {
 
   async #setattrNow(inode: Inode, caller: Caller, change: SetAttr): Promise<Inode> {
     if (change.uid !== undefined || change.gid !== undefined) await this.#dropCapabilities(inode);
-    // Their flush would replace the time.
-    if (change.mtime !== undefined) await this.#namespace.ranges?.collect(inode, WHOLE_FILE);
+    // Their flush would replace these attributes, and that of any write the time.
+    await this.#namespace.order.collect(inode, change.mtime === undefined ? ATTRIBUTES : WHOLE_FILE);
     await inode.locked(async () => {
       if (inode.pending === null) return await changeAttributes(this.#namespace, inode, change, caller);
       await this.#writer.writeOutWith(this.#namespace, inode, pendingOf(inode, change, caller));
@@ -159,7 +169,7 @@ export class FileWrites {
 
   /** Commits earlier writes first, because they precede the flags. */
   async setFlags(inode: Inode, flags: number): Promise<void> {
-    await this.#namespace.ranges?.collect(inode, WHOLE_FILE);
+    await this.#namespace.order.collect(inode, WHOLE_FILE);
     await inode.locked(async () => {
       if (inode.needsWriteOut) await this.#writer.writeOutLocked(this.#namespace, inode, false);
       await replaceFlags(this.#namespace, inode, flags);
@@ -191,16 +201,16 @@ export class FileWrites {
     requireKept(inode);
     requireMayWrite(inode, (mode & ~FallocateMode.KEEP_SIZE) === 0);
     await this.#dropCapabilities(inode);
-    await this.#namespace.ranges?.collect(inode, rangeAt(offset, length));
+    await this.#namespace.order.collect(inode, rangeAt(offset, length));
     await this.#cutting(inode, () => fallocate(this.#namespace, this.#writer, inode, caller, mode, offset, length));
     const end = addOffset(offset, length);
-    if ((mode & FallocateMode.KEEP_SIZE) === 0) await this.#namespace.invalidateZeroed(inode, end, end);
+    if ((mode & FallocateMode.KEEP_SIZE) === 0) await inode.inKernel.extended(this.#namespace.kernel, end, end);
     await this.#invalidateIfModeChanged(inode, before);
   }
 
   async seek({ inode }: OpenFile, offset: Offset, whence: number): Promise<Offset> {
     if (inode.isGone) throw new FsError("ESTALE");
-    await this.#namespace.unlessOutage(async () => await this.#namespace.ranges?.collect(inode, rangeAt(offset)));
+    await this.#namespace.unlessOutage(async () => await this.#namespace.order.collect(inode, rangeAt(offset)));
     await this.#writer.writeOut(this.#namespace, inode, false);
     return await seek(this.#namespace, inode, offset, whence);
   }
@@ -209,8 +219,8 @@ export class FileWrites {
     const { namespace, inode: source } = from;
     requireKept(target);
     requireMayWrite(target, false);
-    await namespace.ranges?.collect(source, rangeAt(from.offset));
-    await this.#namespace.ranges?.collect(target, rangeAt(targetOffset, COPY_MAX_BYTES));
+    await namespace.order.collect(source, rangeAt(from.offset));
+    await this.#namespace.order.collect(target, rangeAt(targetOffset, COPY_MAX_BYTES));
     await this.#writer.writeOut(namespace, source, false);
     // The cached extents may refer to deleted chunks if another mount has written the file.
     if (!source.isUnchangedOrphan && !namespace.isUsable(source)) await namespace.refetch(source);

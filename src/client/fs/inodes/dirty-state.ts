@@ -63,6 +63,11 @@ export class DirtyState {
   /** A delta has committed `committed`, an earlier value of `pending`. */
   pendingCommitted(committed: PendingAttributes | null): void {
     if (this.#pending === committed) this.#pending = null;
+    if (this.#pending === null || committed === null) return;
+    // Committing these again with the writes that have arrived since could undo another mount's change.
+    const rest = { ...this.#pending };
+    for (const key of ["mode", "uid", "gid", "atime"] as const) if (rest[key] === committed[key]) delete rest[key];
+    this.#pending = rest;
   }
 
   /** After a truncate, a discard or a replay, which supersede all earlier changes. */

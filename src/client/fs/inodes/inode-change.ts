@@ -14,6 +14,8 @@ export interface InodeChange {
   /** See Change. */
   buffered?: BufferedEffect;
   request?: number;
+  /** Updates the cached extents after the commit, unless they already belong to another mount's later one. */
+  applied?(): void;
 }
 
 /** The put of an inode's record. */
@@ -38,7 +40,7 @@ export async function changeInode(namespace: NamespaceCache, inode: Inode, build
     // Take the version first: another mount's change can arrive while build() waits.
     const basis = unchanged(inode);
     if (inode.isCorrupt) throw new CorruptionError(`inode ${inode.ino}`);
-    const { attributes, puts = [], ...rest } = await build();
+    const { attributes, puts = [], applied, ...rest } = await build();
     const isKnown = namespace.isCurrent(inode);
     const result = await namespace.shard.commit({
       ...rest,
@@ -48,8 +50,9 @@ export async function changeInode(namespace: NamespaceCache, inode: Inode, build
       isKnown,
     });
     if (result.ok) {
-      if (inode.committed(result.seq, attributes) && result.leased.length > 0) inode.leaseGranted();
-      return;
+      if (!inode.committed(result.seq, attributes)) return inode.forgetMemory();
+      if (result.leased.length > 0) inode.leaseGranted();
+      return applied?.();
     }
     await retry.afterConflict([inode]);
     await namespace.fetch(inode.number);

@@ -36,11 +36,11 @@ export class InodeTable {
   constructor(
     namespace: string,
     max: number,
-    notes: InodeMemory["notes"],
+    shared: Pick<InodeMemory, "notes" | "isPosix">,
     releaseLeases: (numbers: number[]) => void,
     evictedMax = EVICTED_REMEMBERED_MAX,
   ) {
-    this.memory = { directories: { entries: 0 }, contents: { namespace, bytes: 0 }, notes };
+    this.memory = { directories: { entries: 0 }, contents: { namespace, bytes: 0 }, ...shared };
     this.#max = max;
     this.#evictedMax = evictedMax;
     this.#releaseLeases = releaseLeases;

@@ -8,7 +8,7 @@ import type { Counters } from "#common/protocol/messages.ts";
 import { isLater } from "../posix/clock.ts";
 import type { CrashNotes } from "../posix/crash-notes.ts";
 import { maxOffset, regionOf } from "../posix/offsets.ts";
-import type { Attr, Name, Offset } from "../posix/vfs.ts";
+import { type Attr, type Name, type Offset, STAT_BLOCK_BYTES } from "../posix/vfs.ts";
 import { FileType, type InodeAttributes } from "../records/inode-record.ts";
 import { applyPending } from "../records/pending-attributes.ts";
 import { aclSummaryOf, birthUsOf, isDevice } from "../records/spare-fields.ts";
@@ -17,8 +17,8 @@ import { PROVISIONAL_MIN } from "../shard/write-behind.ts";
 import { Directory, type DirectoryMemory } from "./directory.ts";
 import { DirtyState } from "./dirty-state.ts";
 import { type ContentMemory, FileContent } from "./file-content.ts";
-import { LaggingSize } from "./lagging-size.ts";
-import { noteOwnerChange, type OwnerChange, pendingAfterOwnerChange, unknownOwnerChange } from "./owner-change.ts";
+import { KernelFile } from "./kernel-file.ts";
+import { noteOwnerChange, type OwnerChange, pendingAfterModeChange, pendingAfterOwnerChange, unknownOwnerChange } from "./owner-change.ts";
 import type { RegionPlace } from "./region-place.ts";
 
 /** Shared by a namespace's inodes: memory counters, and the crash notes for the mount's next process. */
@@ -26,7 +26,7 @@ export interface InodeMemory {
   directories: DirectoryMemory;
   contents: ContentMemory;
   /** See WriteOrder. */
-  ranges?: { readonly isOn: boolean } | null;
+  readonly isPosix: () => boolean;
   readonly notes: Pick<CrashNotes, "writeLost" | "committed"> | null;
 }
 
@@ -54,8 +54,6 @@ export class Inode extends DirtyState implements Attr {
   readonly number: number;
   readonly fileId: FileId;
   readonly handleTag: number;
-  /** The kernel may cache pages of it that no recall would invalidate. */
-  hasUnleasedPages = false;
   #version: number;
   #stored: InodeAttributes;
   #counters: Counters | null;
@@ -70,8 +68,7 @@ export class Inode extends DirtyState implements Attr {
   #isVanishing = false;
   #isWriteLost = false;
   #writeLosses = 0;
-  #kernelGeneration = -1;
-  #laggingSize: LaggingSize | null = null;
+  #inKernel: KernelFile | null = null;
   /** Used since the eviction hand last passed. */
   #isReferenced = true;
   #content: FileContent | null = null;
@@ -145,7 +142,7 @@ export class Inode extends DirtyState implements Attr {
 
   /** A file that other mounts may be writing under leases on ranges. */
   get isShared(): boolean {
-    return !this.isLeased && this.#memory.ranges?.isOn === true && this.isRegular && !this.isGone;
+    return !this.isLeased && this.#memory.isPosix() && this.isRegular && !this.isGone;
   }
 
   /** Its last fetch brought no lease. */
@@ -175,13 +172,11 @@ export class Inode extends DirtyState implements Attr {
     if (loaded.version !== this.#version || wasCorrupt) {
       if (wasCorrupt || loaded.attributes.generation !== this.#stored.generation) this.#content?.forgetStored();
       if (wasCorrupt) this.#regionPlace = null;
-      if (loaded.attributes.size > this.#stored.size) this.#laggingSize ??= new LaggingSize(this.#stored.size);
-      this.#laggingSize?.mayBe(this.#stored.size);
-      this.#laggingSize?.mayBe(loaded.attributes.size);
+      if (this.isRegular) this.inKernel.changedElsewhere(loaded.attributes);
       if (loaded.attributes.uid !== this.#stored.uid || loaded.attributes.gid !== this.#stored.gid) {
         this.#ownerChange = noteOwnerChange(this.#ownerChange, this.uid);
         if (this.pending !== null) this.resetPending(pendingAfterOwnerChange(this.pending, this.#stored, loaded.attributes));
-      }
+      } else if (this.pending !== null) this.resetPending(pendingAfterModeChange(this.pending, this.#stored, loaded.attributes));
       this.#version = loaded.version;
       this.#stored = loaded.attributes;
       this.#xattrs = null;
@@ -190,6 +185,7 @@ export class Inode extends DirtyState implements Attr {
     if (loaded.region0 !== null) this.content.adoptStored(0, loaded.region0);
     this.#validity = loaded.leased ? "leased" : "unleased";
     this.#fetchedAtMs = nowMs;
+    if (loaded.leased) this.#inKernel?.leased();
   }
 
   /** A corrupt inode is never valid in the cache. Every use refetches it, so a repair shows at once. */
@@ -211,13 +207,15 @@ export class Inode extends DirtyState implements Attr {
   }
 
   /**
-   * Applies this client's own commit. Returns false if a response with another mount's later change arrived first: the inode is then stale,
-   * and must be refetched before use.
+   * Applies this client's own commit. Returns false if a response with another mount's later change arrived first: that change stays,
+   * because a running read may rely on it.
    */
   committed(seq: number, attributes: InodeAttributes): boolean {
     const isNewest = seq >= this.#version;
-    this.#version = seq;
-    this.#stored = attributes;
+    if (isNewest || this.#version >= PROVISIONAL_MIN) {
+      this.#version = seq;
+      this.#stored = attributes;
+    }
     this.setCommittedSeq(seq);
     if (!isNewest) this.markStale();
     return isNewest;
@@ -250,6 +248,7 @@ export class Inode extends DirtyState implements Attr {
   /** The node has granted a lease with the commit that committed() has just applied. */
   leaseGranted(): void {
     this.#validity = this.isStale ? "leased-stale" : "leased";
+    this.#inKernel?.glimpsed(0);
   }
 
   #loseLease(): void {
@@ -266,7 +265,7 @@ export class Inode extends DirtyState implements Attr {
 
   /** It may have changed elsewhere, and must be refetched unless the node is unreachable. */
   requireRevalidation(): void {
-    this.hasUnleasedPages = true;
+    if (this.#inKernel !== null) this.#inKernel.hasUnleasedPages = true;
     this.#loseLease();
     this.#directory?.expire();
   }
@@ -381,37 +380,17 @@ export class Inode extends DirtyState implements Attr {
     this.#memory.notes?.writeLost(this.ino, false);
   }
 
-  // ---- the kernel's pages ----
-
-  /** The generation of the kernel's cached pages; -1: none known. */
-  get kernelGeneration(): number {
-    return this.#kernelGeneration;
-  }
-
-  /** The kernel's cached pages belong to the stored generation. */
-  get arePagesCurrent(): boolean {
-    return this.#kernelGeneration === this.#stored.generation;
-  }
-
-  pagesMatch(generation = this.#stored.generation): void {
-    this.#kernelGeneration = generation;
-  }
-
-  pagesUnknown(): void {
-    this.#kernelGeneration = -1;
-  }
-
-  /** null: every change of the size went through the kernel. */
-  get laggingSize(): LaggingSize | null {
-    return this.#laggingSize;
-  }
-
-  /** The kernel may still have the inode from before an eviction or a handover, with any i_size. */
-  kernelSizeUnknown(): void {
-    this.#laggingSize = new LaggingSize(0);
-  }
-
   // ---- cached state ----
+
+  get inKernel(): KernelFile {
+    this.#inKernel ??= new KernelFile(this);
+    return this.#inKernel;
+  }
+
+  /** null: the file has been neither opened nor changed by another mount. */
+  get knownInKernel(): KernelFile | null {
+    return this.#inKernel;
+  }
 
   markReferenced(): void {
     this.#isReferenced = true;
@@ -472,7 +451,7 @@ export class Inode extends DirtyState implements Attr {
     this.#content?.wipe();
     this.#regionPlace = null;
     this.#xattrs = null;
-    this.#kernelGeneration = -1;
+    this.#inKernel?.pagesUnknown();
   }
 
   /** All of the file's extents are cached. Their chunks outlive the file by the node's grace period. */
@@ -584,7 +563,7 @@ export class Inode extends DirtyState implements Attr {
 
   get blocks(): number {
     const added = this.#content?.isDirty === true ? this.#content.newBytes : 0;
-    return Math.ceil((this.#stored.allocated + added + this.reservedBytes) / 512);
+    return Math.ceil((this.#stored.allocated + added + this.reservedBytes) / STAT_BLOCK_BYTES);
   }
 
   get atimeSec(): number {

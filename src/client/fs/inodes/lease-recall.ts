@@ -21,7 +21,7 @@ export const MUST_YIELD = new FsError("ESTALE");
 /** Implemented by NamespaceCache. */
 interface InodeCache extends HeldNamespace {
   readonly holds: FileHolds | null;
-  readonly ranges: WriteOrder | null;
+  readonly order: WriteOrder;
   readonly kernel: KernelCache | null;
   leasesHold(): boolean;
   mountIno(number: number): number;
@@ -59,7 +59,7 @@ export class LeaseRecall {
 
   async #invalidate(numbers: readonly number[]): Promise<void> {
     this.#cache.shard.recalled(numbers);
-    this.#cache.ranges?.changed(numbers);
+    this.#cache.order.changed(numbers);
     const isOverdue = !this.#cache.leasesHold();
     if (isOverdue) this.overdue++;
     // Let the responses that arrived before the recall be processed first, because they are older.
@@ -69,7 +69,7 @@ export class LeaseRecall {
     for (const number of numbers) {
       const inode = this.#table.get(number);
       inode?.markStale();
-      inode?.laggingSize?.invalidated();
+      inode?.knownInKernel?.pagesDropped();
       const ino = this.#cache.mountIno(number);
       if (this.#cache.kernel !== null) waits.push(this.#cache.kernel.invalidateInode(ino), this.#cache.kernel.endNames(ino));
     }
@@ -124,7 +124,7 @@ export class LeaseRecall {
 
   /** Another mount needs these exclusively leased inodes. Resolves when the node has their batches, and knows their dirty ranges. */
   async share(numbers: readonly number[]): Promise<void> {
-    await Promise.all([this.#flushBatches(numbers), this.#cache.ranges?.share(numbers)]);
+    await Promise.all([this.#flushBatches(numbers), this.#cache.order.share(numbers)]);
   }
 
   async #flushBatches(numbers: readonly number[]): Promise<void> {

@@ -13,7 +13,8 @@
  *   directory-contention.ts                 does without leases while several mounts change a directory
  *   lease-recall.ts                         invalidation when leases end: recall, eviction, reconnect and rollback
  *   write-behind-hooks.ts, lease-ahead.ts   the cache's side of write-behind
- *   write-order.ts                          its view of the leases on byte ranges
+ *   write-order.ts                          POSIX order or close-to-open consistency
+ *   kernel-file.ts                          what the kernel knows of a file, with kernel-size.ts and zeroed-pages.ts
  *   file-content.ts, segment.ts             a file's stored extents and dirty bytes
  *   inode-change.ts, attributes.ts          optimistic updates: setattr and extended attributes
  *
@@ -30,12 +31,12 @@ import type { InodeWant } from "#common/protocol/messages.ts";
 import type { NamespaceJournal } from "../journal/journal.ts";
 import type { CrashNotes } from "../posix/crash-notes.ts";
 import { FsError, isStale } from "../posix/errno.ts";
-import { after, type Caller, type KernelCache, type Offset } from "../posix/vfs.ts";
-import { FileType } from "../records/inode-record.ts";
+import { type Attr, after, type Caller, type KernelCache, type Offset } from "../posix/vfs.ts";
+import { FileType, regionFits } from "../records/inode-record.ts";
 import type { BatchRebaser } from "../shard/batch-rebaser.ts";
 import { CorruptionError, isPlaceholderNumber } from "../shard/corruption.ts";
 import { InodeNumbers } from "../shard/inode-numbers.ts";
-import type { LoadedInode } from "../shard/loaded.ts";
+import type { LoadedFile, LoadedInode } from "../shard/loaded.ts";
 import { type NodeCalls, toFsError } from "../shard/node-calls.ts";
 import { withOutageFallback } from "../shard/outage-fallback.ts";
 import { type ShardCache, ShardClient } from "../shard/shard-client.ts";
@@ -44,9 +45,10 @@ import type { FileHolds } from "./file-holds.ts";
 import { Inode } from "./inode.ts";
 import { InodeTable } from "./inode-table.ts";
 import { LeaseRecall } from "./lease-recall.ts";
+import { LongWaits } from "./long-waits.ts";
 import { RemovedInodes } from "./removed-inodes.ts";
 import { WriteBehindHooks } from "./write-behind-hooks.ts";
-import type { WriteOrder } from "./write-order.ts";
+import { CLOSE_TO_OPEN, type WriteOrder } from "./write-order.ts";
 
 /** The mount's inode number is index * NAMESPACE_SPAN + number. */
 export const NAMESPACE_SPAN = INO_MAX + 1;
@@ -54,11 +56,6 @@ export const NAMESPACE_SPAN = INO_MAX + 1;
 const REGION0_WANTED_BYTES = 36 * 1024;
 /** How long a stat of the root waits for an unresponsive node. */
 const ROOT_TIMEOUT_MS = 1_000;
-/**
- * The kernel evicts pages silently, and a write keeps an uncached page locked until the reply. An invalidation that takes this long is
- * waiting for such a page, which needs no repair.
- */
-const ZEROED_PAGE_TIMEOUT_MS = 500;
 
 /** A subscriber to the use of directories. */
 export interface DirectoryListener {
@@ -85,7 +82,7 @@ export interface NamespaceOptions {
     readonly buffersChanges: boolean;
     readonly journal: NamespaceJournal | null;
     readonly rebaserOf: (namespace: NamespaceCache) => BatchRebaser;
-    readonly rangesOf?: (namespace: NamespaceCache) => WriteOrder;
+    readonly orderOf?: (namespace: NamespaceCache) => () => WriteOrder;
   };
   /** State for the mount's next process, in case this one dies. */
   notes?: CrashNotes | null;
@@ -103,13 +100,13 @@ export class NamespaceCache {
   readonly holds: FileHolds | null;
   readonly directories: DirectoryCache;
   readonly leases: LeaseRecall;
-  /** null: no file is written through this namespace. */
-  readonly ranges: WriteOrder | null;
+  readonly waits: LongWaits;
   /** null until the volume is attached to a FUSE session. */
   kernel: KernelCache | null = null;
   /** The highest directory that the mount shows: the root, or the one that the subdir option names. */
   topNumber = ROOT_INO;
   readonly #removed = new RemovedInodes();
+  readonly #order: () => WriteOrder;
   readonly #calls: NodeCalls;
   readonly #metaTtlMs: number;
   readonly #inodes: InodeTable;
@@ -125,7 +122,8 @@ export class NamespaceCache {
     this.#calls = calls;
     this.#metaTtlMs = options.metaTtlMs;
     const release = (numbers: number[]): void => void this.leases.release(numbers);
-    this.#inodes = new InodeTable(keys.namespace, options.inodesMax, options.notes ?? null, release, options.evictedMax);
+    const shared = { notes: options.notes ?? null, isPosix: () => this.order.isPosix };
+    this.#inodes = new InodeTable(keys.namespace, options.inodesMax, shared, release, options.evictedMax);
     const cache: ShardCache | undefined = writes && {
       host: new WriteBehindHooks(this, this.#inodes),
       rebaser: writes.rebaserOf(this),
@@ -138,8 +136,8 @@ export class NamespaceCache {
     };
     const shard = new ShardClient(calls, keys, options.log, options.name, cache);
     this.shard = shard;
-    this.ranges = writes?.rangesOf?.(this) ?? null;
-    this.#inodes.memory.ranges = this.ranges;
+    this.#order = writes?.orderOf?.(this) ?? (() => CLOSE_TO_OPEN);
+    this.waits = new LongWaits(options.log, () => this.leasesHold());
     this.directories = new DirectoryCache(this, this.#inodes, calls, (dir, use, wasPrefetched) =>
       options.listener?.onDirectoryUsed(this, dir, use, wasPrefetched),
     );
@@ -148,6 +146,10 @@ export class NamespaceCache {
       (count) => shard.grantInos(count),
       (first) => shard.rejectResponse(first, "the granted inode numbers start below the end of an earlier grant"),
     );
+  }
+
+  get order(): WriteOrder {
+    return this.#order();
   }
 
   /** The inode number that the mount shows. */
@@ -195,7 +197,7 @@ export class NamespaceCache {
 
   /** Valid for lookup and stat. An inode whose lease has expired stays so until meta_ttl_ms after its fetch. */
   isUsable(inode: Inode): boolean {
-    if (this.isCurrent(inode) || this.#isUsableInOutage(inode) || this.ranges?.isUsable(inode) === true) return true;
+    if (this.isCurrent(inode) || this.#isUsableInOutage(inode) || this.order.isUsable(inode)) return true;
     return inode.isLeased && performance.now() - inode.fetchedAtMs < this.#metaTtlMs;
   }
 
@@ -219,21 +221,22 @@ export class NamespaceCache {
     return inode instanceof Inode ? inode : inode.catch((error) => this.#removed.instead(number, error));
   }
 
-  /** Like get(), with the size that other mounts' buffered writes give a file. */
-  getWithSize(number: number): MaybePromise<Inode> {
+  /** The attributes for stat(2), with other mounts' buffered changes. `isForIo`: see KernelFile.beforeAttributes. */
+  stat(number: number, isForIo: boolean): MaybePromise<Attr> {
     const known = this.peek(number);
-    if (known?.isShared === true) return this.#withSize(known);
-    const inode = this.get(number);
-    return inode instanceof Inode ? inode : inode.then((fetched) => (fetched.isShared ? this.#withSize(fetched) : fetched));
+    const inode = known?.isShared === true ? known : this.get(number);
+    return inode instanceof Inode ? this.#stat(inode, isForIo) : inode.then((fetched) => this.#stat(fetched, isForIo));
   }
 
-  async #withSize(inode: Inode): Promise<Inode> {
-    try {
-      await this.ranges?.collect(inode);
-      if (!this.isInOutage && !inode.isFreed && this.#inodes.get(inode.number) === inode) return inode;
-    } catch (error) {
-      if (!isStale(error)) throw error;
-    }
+  #stat(inode: Inode, isForIo: boolean): MaybePromise<Attr> {
+    if (inode.isShared) return this.#statShared(inode, isForIo);
+    return inode.knownInKernel !== null && this.order.isPosix ? inode.inKernel.beforeAttributes(this.kernel, inode, isForIo) : inode;
+  }
+
+  async #statShared(inode: Inode, isForIo: boolean): Promise<Attr> {
+    const seen = await this.order.glimpse(inode).catch((error) => (isStale(error) ? null : Promise.reject(error)));
+    if (seen !== null && !inode.isFreed && this.#inodes.get(inode.number) === inode)
+      return await inode.inKernel.beforeAttributes(this.kernel, seen, isForIo);
     return await this.get(inode.number);
   }
 
@@ -313,11 +316,13 @@ export class NamespaceCache {
 
   /** The same with a request of its own, whose response has every change that was complete before this call. */
   async fetchAgain(number: number): Promise<Inode> {
-    const askedAt = this.ranges?.now ?? 0;
+    const askedAt = this.order.now;
     if (isPlaceholderNumber(number)) throw new CorruptionError(`inode ${number}`);
     const known = this.#inodes.get(number);
     const isRoot = number === ROOT_INO;
     const want = { ...this.wants, lease: known?.cachedDirectory?.contention?.wantsLease() ?? true };
+    // The range of the next append brings only what the region has gained.
+    if (this.shard.isSharedLog(number)) want.region0MaxBytes = 0;
     const loaded = await this.shard.inode(number, want, {
       type: isRoot ? FileType.DIRECTORY : (known?.type ?? FileType.REGULAR),
       parent: known?.stored.parent ?? 0,
@@ -339,7 +344,7 @@ export class NamespaceCache {
     // Its placeholder has no file id. In the cache it would contradict the inode's entries, and nobody could remove those.
     if (loaded.isCorrupt && known === undefined && !isRoot) throw new CorruptionError(`inode ${number}`);
     const inode = this.#absorbByNumber(loaded, known === undefined);
-    this.ranges?.fetched(inode, askedAt);
+    this.order.fetched(inode, askedAt);
     // Only a directory is usable without its attributes.
     if (inode.isCorrupt && !inode.isDirectory) throw new CorruptionError(`inode ${number}`);
     return inode;
@@ -347,7 +352,7 @@ export class NamespaceCache {
 
   #absorbByNumber(loaded: LoadedInode, wasUnknown: boolean): Inode {
     const inode = this.absorb(loaded);
-    if (wasUnknown && inode.isRegular) inode.kernelSizeUnknown();
+    if (wasUnknown && inode.isRegular) inode.inKernel.sizeUnknown();
     return inode;
   }
 
@@ -361,9 +366,8 @@ export class NamespaceCache {
         throw this.shard.rejectResponse(loaded.number, "attributes are older than in an earlier response");
       }
       // A change comes without a recall if, for example, the node has reached its lease limit. Pages under ranges have their own recalls.
-      const isAnnounced = known.isStale || (known.isShared && !known.hasUnleasedPages);
+      const isAnnounced = known.isStale || (known.isShared && !known.inKernel.hasUnleasedPages);
       if (known.openCount > 0 && !isAnnounced && loaded.attributes.generation > known.stored.generation) this.invalidate(known);
-      if (loaded.leased) known.hasUnleasedPages = false;
       known.absorb(loaded, nowMs);
       if (loaded.counters !== null) known.cachedDirectory?.seen(loaded.counters);
       return known;
@@ -374,6 +378,21 @@ export class NamespaceCache {
     const inode = new Inode(this.mountIno(loaded.number), loaded, nowMs, this.#inodes.memory);
     this.#inodes.add(inode);
     return inode;
+  }
+
+  /** The node has the state of the inode that this mount must see: it is neither staged nor in a batch. */
+  isReadFromNode(inode: Inode): boolean {
+    return !this.isStaged(inode) && !this.shard.isUnsent(inode.number);
+  }
+
+  /** Caches a file that came with another response. False: it must be fetched, which also reports that it is gone or corrupt. */
+  absorbFile(inode: Inode, file: LoadedFile | null): boolean {
+    if (file === null || file.loaded.isCorrupt || this.#inodes.get(inode.number) !== inode || !this.isReadFromNode(inode)) return false;
+    this.absorb(file.loaded);
+    if (inode.version !== file.loaded.version) return true;
+    for (const [region, stored] of file.regions)
+      if (regionFits(inode.stored, region, stored.generation)) inode.content.adoptStored(region, stored);
+    return true;
   }
 
   /** Caches an inode that this client has just created. */
@@ -473,32 +492,13 @@ export class NamespaceCache {
 
   /** Invalidates the kernel's cache of an inode without waiting. */
   invalidate(inode: Inode): void {
-    inode.hasUnleasedPages = false;
+    if (inode.isRegular) inode.inKernel.hasUnleasedPages = false;
     this.kernel?.invalidateInode(inode.ino).catch(() => undefined);
-  }
-
-  /** Before the reply to the GETATTR of a read or seek, which the kernel may ignore: see LaggingSize. */
-  raiseKernelSize(inode: Inode): MaybePromise<Inode> {
-    if (this.ranges?.isOn !== true) return inode;
-    return inode.laggingSize?.raiseTo(inode.size, () => this.kernel?.raiseSize?.(inode))?.then(() => inode) ?? inode;
   }
 
   /** Wrap it around each wait of a read that may depend on another mount: see KernelCache. */
   whileReadWaits<T>({ ino }: Inode, { isCached }: Caller, offset: Offset, bytes: number, waiting: Promise<T>): Promise<T> {
     return (isCached === true ? this.kernel?.whileReadWaits?.(ino, offset, bytes, waiting) : undefined) ?? waiting;
-  }
-
-  /**
-   * For a write or fallocate that has been applied and not replied to: invalidates the pages that the kernel may have zeroed for it (see LaggingSize).
-   * undefined: the reply has nothing to wait for.
-   */
-  invalidateZeroed(inode: Inode, holeEnd: Offset, end: Offset): Promise<unknown> | undefined {
-    if (this.kernel === null) return undefined;
-    const zeroed = inode.laggingSize?.extend(holeEnd, end, this.kernel.pageEpoch(inode.ino)) ?? null;
-    if (zeroed === null) return undefined;
-    inode.pagesUnknown();
-    const invalidated = this.kernel.invalidateRange(inode.ino, zeroed.start, zeroed.end);
-    return zeroed.isCached ? withTimeout(invalidated, ZEROED_PAGE_TIMEOUT_MS) : undefined;
   }
 }
 

@@ -45,6 +45,16 @@ export function pendingAfterOwnerChange(pending: PendingAttributes, before: Owne
   return kept;
 }
 
+/** The same before another mount's chmod. A write's clearing of set-id bits is none. */
+export function pendingAfterModeChange(pending: PendingAttributes, before: Ownership, after: Ownership): PendingAttributes {
+  const { mode, ...rest } = pending;
+  // This mount's own commit can be fetched before its response arrives, and a late write must still clear the bits.
+  const isKept = mode === undefined || mode === after.mode || ((before.mode ^ after.mode) & ~SET_ID) === 0;
+  if (isKept) return pending;
+  const cleared = before.mode & ~mode & after.mode & SET_ID;
+  return cleared === 0 ? rest : { ...rest, mode: after.mode & ~cleared };
+}
+
 /** The part of a setattr that is still allowed after another mount's recent chown. @throws FsError EPERM */
 export function allowedAfterOwnerChange(inode: Ownership & { ownerChange: OwnerChange | null }, change: SetAttr, caller: Caller): SetAttr {
   const { ownerChange } = inode;

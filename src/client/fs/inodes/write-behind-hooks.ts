@@ -10,7 +10,7 @@ import type { WriteOrder } from "./write-order.ts";
 /** Implemented by NamespaceCache. */
 interface InodeCache extends HeldNamespace, KnownInodes {
   readonly holds: FileHolds | null;
-  readonly ranges: WriteOrder | null;
+  readonly order: WriteOrder;
   leasesHold(): boolean;
 }
 
@@ -51,7 +51,7 @@ export class WriteBehindHooks implements WriteBehindHost {
       const inode = this.#table.get(number);
       if (inode?.isOrphan !== false) continue;
       inode.requireRevalidation();
-      if (inode.needsWriteOut) this.#cache.ranges?.share([number]).catch(() => undefined);
+      if (inode.needsWriteOut) Promise.resolve(this.#cache.order.share([number])).catch(() => undefined);
       this.#cache.holds?.secure(this.#cache, inode)?.catch(() => undefined);
     }
   }

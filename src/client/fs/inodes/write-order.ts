@@ -1,13 +1,25 @@
-/** The leases on byte ranges (../ranges), as the inode cache and the paths of reads and writes use them. */
+/**
+ * How a mount orders its reads and writes with those of other mounts, as the inode cache and the paths of reads and writes use it.
+ * ../ranges implements POSIX order, and CLOSE_TO_OPEN is the alternative.
+ */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
-import type { ByteRange } from "#common/protocol/model/byte-ranges.ts";
-import type { Caller, Offset } from "../posix/vfs.ts";
+import { type ByteRange, RANGE_END, rangeAt } from "#common/protocol/model/byte-ranges.ts";
+import type { Attr, Caller, Offset } from "../posix/vfs.ts";
 import type { WriteBase } from "../records/write-base.ts";
 import type { Inode } from "./inode.ts";
 
+/** A buffered change of the mode, owner or times counts as a write of the whole file. So collecting the last byte flushes it, but few writes. */
+export const ATTRIBUTES: ByteRange = rangeAt(RANGE_END - 1);
+
+/** A range that was granted for one write. No recall takes it before the permit is disposed. */
+export interface WritePermit extends Disposable {
+  /** The node is at a limit, so the write must be flushed before its reply. */
+  readonly isWriteThrough: boolean;
+}
+
 export interface WriteOrder {
-  /** The mount uses ranges, and the node that was connected last has them. */
-  readonly isOn: boolean;
+  /** Other mounts see a write before it is flushed. */
+  readonly isPosix: boolean;
   /** A logical time, for `created` and `fetched`. */
   readonly now: number;
 
@@ -17,22 +29,29 @@ export interface WriteOrder {
   /** The node has recalled these inodes after another mount's change. */
   changed(numbers: readonly number[]): void;
   /** Their exclusive leases end. Resolves when the node knows where they have buffered writes. */
-  share(numbers: readonly number[]): Promise<void>;
+  share(numbers: readonly number[]): MaybePromise<void>;
+  /** An fsync of the file has succeeded. */
+  synced(inode: Inode): void;
   /** The file's last handle is gone. */
   closed(inode: Inode): void;
   /** The cached inode lacks no change other than flushes outside this mount's ranges. */
   isUsable(inode: Inode): boolean;
+  /** For a deleted file: no other mount has a right to see its buffered writes. */
+  isPrivate(inode: Inode): boolean;
 
   /** For a file that is Inode.isShared. Resolves when the cached inode has all earlier writes that this read must see. */
   beforeRead(inode: Inode, caller: Caller, offset: Offset, size: number): MaybePromise<void>;
-  /** Resolves when the cached inode has other mounts' earlier writes in the range, or without one, the size that they gave the file. */
-  collect(inode: Inode, range?: ByteRange): MaybePromise<void>;
+  /** For such a file: its attributes with other mounts' buffered changes. null: the cached inode must do. */
+  glimpse(inode: Inode): Promise<Attr | null>;
+  /** Resolves when the cached inode has other mounts' earlier writes in the range. */
+  collect(inode: Inode, range: ByteRange): MaybePromise<void>;
 
   mayBuffer(inode: Inode, range: ByteRange): boolean;
-  /** Requests the range. It may be lost again by the time that this resolves. False: the write must be flushed before its reply. */
-  beforeWrite(inode: Inode, range: ByteRange): Promise<boolean>;
+  mayBufferAttributes(inode: Inode): boolean;
+  /** Requests the range. The result replaces the write's `earlier` permit, which no longer suffices. */
+  beforeWrite(inode: Inode, caller: Caller, range: ByteRange, earlier: WritePermit | null): Promise<WritePermit | null>;
   /** A write was buffered and journaled. null: it is a mapping's writeback, which takes no range. */
-  wrote(inode: Inode, range: ByteRange | null): void;
+  wrote(inode: Inode, caller: Caller, range: ByteRange | null): void;
   /** The file's buffered writes come from a process that has died. */
   restored(inode: Inode, bases: readonly WriteBase[]): void;
 
@@ -42,6 +61,35 @@ export interface WriteOrder {
   isOvertaken(inode: Inode): Promise<boolean>;
   /** A flush changes nothing that other holders of ranges cache. */
   isWithinRanges(inode: Inode): boolean;
-  /** This mount has committed the cached content, without replacing newer data. */
-  committed(inode: Inode): void;
+  /** This mount has committed this state, without replacing newer data. */
+  committed(inode: Inode, state: WriteBase): void;
 }
+
+const ignore = (): void => undefined;
+
+/** Any write may be buffered, and takes its place in the order when it is flushed. Also for a namespace that nobody writes, such as a snapshot. */
+export const CLOSE_TO_OPEN: WriteOrder = {
+  isPosix: false,
+  // Before all times of a POSIX order that may begin with the next connection.
+  now: -1,
+  created: ignore,
+  fetched: ignore,
+  changed: ignore,
+  share: ignore,
+  synced: ignore,
+  closed: ignore,
+  isUsable: () => false,
+  isPrivate: () => true,
+  beforeRead: ignore,
+  glimpse: async () => null,
+  collect: ignore,
+  mayBuffer: () => true,
+  mayBufferAttributes: () => true,
+  beforeWrite: async () => null,
+  wrote: ignore,
+  restored: ignore,
+  isInDoubt: () => false,
+  isOvertaken: async () => false,
+  isWithinRanges: () => false,
+  committed: ignore,
+};

@@ -7,6 +7,7 @@ import { ROOT_INO } from "#common/protocol/limits.ts";
 import { DIRECTORY_ENTRIES_MAX } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
+import type { Attr } from "../posix/vfs.ts";
 import { type FillEntry, RESERVED_NAME } from "../posix/vfs.ts";
 import { FileType } from "../records/inode-record.ts";
 import { COOKIE_MIN, hashAfterCookie } from "../shard/loaded.ts";
@@ -118,11 +119,13 @@ export class DirectoryReader {
     return page.more ? last : null;
   }
 
-  #attrOf(number: number, staged: StagedTree | null): Inode | null {
+  #attrOf(number: number, staged: StagedTree | null): Attr | null {
     const loaded = staged?.inode(number) ?? null;
     if (loaded !== null) return this.#namespace.uncached(loaded);
     const inode = this.#namespace.peek(number);
-    return inode !== undefined && this.#namespace.isUsable(inode) ? inode : null;
+    // The size of an open file that other mounts change needs KernelFile.beforeAttributes.
+    if (inode === undefined || (inode.openCount > 0 && inode.knownInKernel?.mayLag === true)) return null;
+    return this.#namespace.isUsable(inode) ? inode : null;
   }
 }
 

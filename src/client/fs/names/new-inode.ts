@@ -110,7 +110,7 @@ export class NewInode {
       if (!leased) directory.forget();
     } else {
       inode.contentIsNew();
-      inode.pagesMatch(0);
+      inode.inKernel.pagesMatch(0);
     }
     return inode;
   }

@@ -31,6 +31,10 @@ export function maxOffset(a: Offset, b: Offset): Offset {
   return a > b ? a : b;
 }
 
+export function minOffset(a: Offset, b: Offset): Offset {
+  return a < b ? a : b;
+}
+
 /** b - a, clamped to [0, cap]. */
 export function distance(a: Offset, b: Offset, cap: number): number {
   if (a >= b) return 0;
@@ -79,3 +83,6 @@ export function regionSpans(offset: Offset, length: number): RegionSpan[] {
   }
   return spans;
 }
+
+/** Every page size is a multiple of it. */
+export const SMALLEST_PAGE_BYTES = 4096;

@@ -52,6 +52,8 @@ export interface Caller {
   readonly killPriv?: boolean;
   /** The request is a part of a write(2) whose next part may follow: the kernel splits cached writes at page boundaries. */
   readonly mayContinue?: boolean;
+  /** Of a read or write. */
+  readonly handle?: HandleId;
   /** The read or write comes through the page cache. */
   readonly isCached?: boolean;
   /** The kernel writes back whole dirty pages, of which the application may have changed only some bytes. */
@@ -98,6 +100,17 @@ export interface Attr {
   readonly isLeased?: boolean;
   /** The mount does without a lease because other mounts keep changing them, so the kernel must not cache them. */
   readonly isVolatile?: boolean;
+}
+
+/** The unit of Attr.blocks. */
+export const STAT_BLOCK_BYTES = 512;
+
+/** The present values. A spread would miss an Inode's getters. */
+export function copyAttr(attr: Attr): Attr {
+  const { ino, mode, nlink, uid, gid, rdev, size, blocks, atimeSec, atimeNsec, mtimeSec, mtimeNsec, ctimeSec, ctimeNsec } = attr;
+  const { birthUs = 0, aclSummary = 0, handleTag = 0, isCorrupt = false, isLeased = true, isVolatile = false } = attr;
+  const times = { atimeSec, atimeNsec, mtimeSec, mtimeNsec, ctimeSec, ctimeNsec };
+  return { ino, mode, nlink, uid, gid, rdev, size, blocks, ...times, birthUs, aclSummary, handleTag, isCorrupt, isLeased, isVolatile };
 }
 
 /** The changes of a setattr. Absent fields are unchanged, and "now" uses the client's clock. */
@@ -308,6 +321,9 @@ export interface Vfs {
   setFlags(caller: Caller, ino: number, flags: number): MaybePromise<void>;
 }
 
+/** "raced": the kernel has kept its size this time. "unable": this mount cannot lower it, as without root. */
+export type Lowering = "done" | "raced" | "unable";
+
 /** Lets the filesystem invalidate the kernel's caches after another mount's change. */
 export interface KernelCache {
   /** Invalidates an inode's attributes and cached pages. Resolves when the kernel has dropped them. */
@@ -318,8 +334,12 @@ export interface KernelCache {
   whileReadWaits?<T>(ino: number, offset: Offset, bytes: number, waiting: Promise<T>): Promise<T>;
   /** Raises the kernel's size of the file. Unlike a reply, this also works while a write or an invalidation races with it. */
   raiseSize?(attr: Attr): Promise<void>;
-  /** Changes when pages of the file are invalidated other than by invalidateRange; null while any invalidation of it is in progress. */
-  pageEpoch(ino: number): number | null;
+  /** Resolves when the kernel has no stale page that this size would expose; null: it has none now. */
+  beforeSize?(attr: Attr): Promise<void> | null;
+  /** After beforeSize: drops the pages from `start` on, and raises the size right afterwards. False: a waiting request has locked one. */
+  raiseSizeFrom?(attr: Attr, start: Offset): Promise<boolean>;
+  /** Lowers the size to that of `current`. */
+  lowerSize?(current: () => Attr): Promise<Lowering>;
   /** Drops the attributes alone; needs no lock that a request in progress may hold. */
   invalidateAttributes(ino: number): Promise<void>;
   /** The inode's lease has ended without a recall. Drops its attributes if they have a timeout that needs a lease. */

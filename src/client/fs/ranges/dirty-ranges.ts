@@ -1,4 +1,5 @@
 /** Where a file has buffered writes, and whether they would replace another mount's newer ones. */
+
 import { RangeSet, rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import type { DirtyLayer } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -7,16 +8,17 @@ import { distance, offsetInRegion, REGION_BYTES } from "../posix/offsets.ts";
 import { loadRegionList } from "../read/regions.ts";
 import { ExtentMap } from "../records/extent-map.ts";
 import { REGIONS_TRACKED_MAX } from "../records/inode-record.ts";
+import { setsAttributes } from "../records/pending-attributes.ts";
 import type { WriteBase } from "../records/write-base.ts";
 
 function layersOf({ content: { frozen, active } }: Inode): Readonly<DirtyLayer>[] {
   return frozen === null ? [active] : [frozen, active];
 }
 
-/** An append can land anywhere, because another mount may truncate the file. */
+/** An append can land anywhere, because another mount may truncate the file. For attributes, see ATTRIBUTES. */
 export function dirtyRanges(inode: Inode): RangeSet {
   const dirty = new RangeSet();
-  if (inode.content.appendedFrom !== null) dirty.add(WHOLE_FILE);
+  if (inode.content.appendedFrom !== null || setsAttributes(inode.pending)) dirty.add(WHOLE_FILE);
   for (const layer of layersOf(inode)) {
     for (const [region, { extents }] of layer.regions)
       for (const { start, end } of extents) dirty.add(rangeAt(offsetInRegion(region, start), end - start));
@@ -53,9 +55,13 @@ export async function meetsNewerData(namespace: NamespaceCache, inode: Inode, ba
   // A write leaves its generation in a region. A truncate or a hole may leave no other trace.
   const wasWrittenLast = regionGenerations.includes(generation) || size > REGIONS_TRACKED_MAX * REGION_BYTES;
   const wasCut = size < base.size || allocated < base.allocated || (generation > base.generation && !wasWrittenLast);
+  const generations = new Map(regionGenerations.entries());
   for (const { region, start, end } of overwrites(inode)) {
     if (wasCut) return true;
-    if ((regionGenerations[region] ?? generation) <= base.generation) continue;
+    // Beyond the regions that the attributes track, only the record has its generation.
+    if (region >= REGIONS_TRACKED_MAX && !generations.has(region))
+      for (const record of await namespace.shard.regions(inode, [region])) generations.set(region, record.generation);
+    if ((generations.get(region) ?? generation) <= base.generation) continue;
     while (!inode.content.isRegionKnown(region)) await loadRegionList(namespace, inode, [region]);
     const stored = inode.content.storedRegion(region);
     if ((stored.extents[stored.indexAfter(start)]?.start ?? end) < end) return true;

@@ -3,9 +3,10 @@
 import { Ticker } from "#common/async/ticker.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
-import { type ByteRange, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
+import { WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
+import { CLOSE_TO_OPEN, type WriteOrder } from "../inodes/write-order.ts";
 import { NamespaceRanges } from "./namespace-ranges.ts";
 import { type Flusher, RangeSession } from "./range-session.ts";
 
@@ -19,7 +20,7 @@ export class MountRanges {
   readonly #writer: Flusher;
   readonly #namespaces = new Map<string, NamespaceRanges>();
   /** Recalls without a final response, by id. */
-  #recalls = new Map<number, Promise<ByteRange>>();
+  #recalls = new Map<number, Promise<ResponseOf<"rangeRecall">>>();
   readonly #ticker: Ticker;
 
   constructor(node: NodeClient, writer: Flusher) {
@@ -31,10 +32,11 @@ export class MountRanges {
     });
   }
 
-  open(namespace: NamespaceCache): NamespaceRanges {
+  /** The result gives the order that the mount and the node which was connected last both have. */
+  open(namespace: NamespaceCache): () => WriteOrder {
     const ranges = new NamespaceRanges(namespace, this.#session, this.#writer);
     this.#namespaces.set(namespace.shard.name, ranges);
-    return ranges;
+    return () => (this.#session.isOn ? ranges : CLOSE_TO_OPEN);
   }
 
   /** See RangeSession. */
@@ -57,11 +59,11 @@ export class MountRanges {
     const recalls = this.#recalls;
     const yielding = recalls.getOrInsertComputed(recall.id, async () => {
       await this.#session.declared();
-      return (await this.#namespaces.get(recall.ns)?.recall(recall)) ?? WHOLE_FILE;
+      return (await this.#namespaces.get(recall.ns)?.recall(recall)) ?? { yielded: WHOLE_FILE };
     });
-    const yielded = await withTimeout(yielding, INTERIM_RESPONSE_MS, () => null);
-    if (yielded !== null) recalls.delete(recall.id);
-    return { yielded };
+    const response = await withTimeout(yielding, INTERIM_RESPONSE_MS, () => ({ yielded: null }));
+    if (response.yielded !== null) recalls.delete(recall.id);
+    return response;
   }
 
   close(): void {

@@ -1,9 +1,12 @@
 /** Gives up a range for another mount: stops using it, flushes its writes, and invalidates its pages. No step needs a range. */
-import type { RequestOf } from "#common/protocol/messages.ts";
-import { type ByteRange, hull, RANGE_END } from "#common/protocol/model/byte-ranges.ts";
+
+import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
+import { type ByteRange, hull, RANGE_END, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FILE_MAX_BYTES } from "../posix/offsets.ts";
+import { isDisplaced } from "../read/reader.ts";
 import { dirtyRanges } from "./dirty-ranges.ts";
+import { reportOf } from "./glimpse.ts";
 import type { Flusher, RangeSession } from "./range-session.ts";
 import type { SharedFile } from "./shared-file.ts";
 
@@ -20,32 +23,57 @@ interface RecallTools {
   readonly writer: Flusher;
 }
 
-/** Resolves to the range that was given up. */
-export async function yieldRange(tools: RecallTools, file: SharedFile, recall: RequestOf<"rangeRecall">): Promise<ByteRange> {
-  const { namespace, session, writer } = tools;
-  const { after, purpose, range } = recall;
-  if (file.request?.id === after) await file.request.done;
-  // The call that waited for the range uses it first.
+type Recall = RequestOf<"rangeRecall">;
+
+export async function serveRecall(tools: RecallTools, file: SharedFile, recall: Recall): Promise<ResponseOf<"rangeRecall">> {
+  await file.requests.get(recall.after);
+  // The read that waited for the range uses it first.
   await new Promise((resolve) => setImmediate(resolve));
+  return recall.purpose === "glimpse" ? await report(tools, file) : { yielded: await yieldRange(tools, file, recall) };
+}
+
+/** A mount with nothing to report stops writing instead, so that it is not asked again. */
+async function report(tools: RecallTools, file: SharedFile): Promise<ResponseOf<"rangeRecall">> {
+  const { namespace } = tools;
+  const { inode } = file;
+  // A concurrent truncate may have moved the end under the appends. After a failure the next recall flushes them.
+  if (inode.content.appendedFrom !== null && inode.isStale) await namespace.fetchAgain(inode.number).catch(() => undefined);
+  if (isDisplaced(inode) || namespace.shard.isUnsent(inode.number)) await flush(tools, file, isDisplaced(inode));
+  if (inode.needsWriteOut || file.hasPermits) return { yielded: WHOLE_FILE, report: reportOf(namespace, inode) };
+  file.held.yieldTo(WHOLE_FILE, false);
+  return { yielded: WHOLE_FILE };
+}
+
+async function flush({ namespace, session, writer }: RecallTools, { inode }: SharedFile, withWrites: boolean): Promise<void> {
+  try {
+    if (withWrites) await writer.writeOut(namespace, inode, false);
+    if (namespace.shard.isUnsent(inode.number)) await namespace.shard.flush();
+  } catch {
+    // The failure is reported to this mount's applications. Other mounts must not wait for ever, as for a full disk.
+    session.stateOf(inode).on("rangesLost", inode.stored);
+  }
+}
+
+/** Resolves to the range that was given up. */
+async function yieldRange(tools: RecallTools, file: SharedFile, recall: Recall): Promise<ByteRange> {
+  const { namespace } = tools;
+  const { purpose, range } = recall;
+  const wanted = hull(range, recall.wanted);
+  // Each grant serves the write that asked for it.
+  if (purpose !== "flush")
+    for (let permit = file.permitIn(wanted); permit !== undefined; permit = file.permitIn(wanted)) await permit.ended;
   for (const endMs = performance.now() + SPLIT_APPEND_MS; isAppending(file) && performance.now() < endMs; )
     await Bun.sleep(APPEND_PAUSE_MS);
   const { inode } = file;
   const dirty = dirtyRanges(inode);
   const mustFlush = dirty.overlaps(range);
-  const wanted = hull(range, recall.wanted);
   const yielded = mustFlush ? wanted : dirty.gapAround(range, wanted);
   if (purpose !== "flush") {
     file.held.yieldTo(yielded, purpose === "write");
     file.writes.recalled();
     if (purpose === "write") file.reads.recalled();
   }
-  try {
-    if (mustFlush) await writer.writeOut(namespace, inode, false);
-    if (namespace.shard.isUnsent(inode.number)) await namespace.shard.flush();
-  } catch {
-    // The failure is reported to this mount's applications. Other mounts must not wait for ever, as for a full disk.
-    session.doubt(inode, true);
-  }
+  await flush(tools, file, mustFlush);
   if (purpose === "write")
     await namespace.kernel?.invalidateRange(inode.ino, yielded.start, yielded.end === RANGE_END ? FILE_MAX_BYTES : yielded.end);
   return yielded;

@@ -13,11 +13,14 @@ import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { WriteBase } from "../records/write-base.ts";
 import { toFsError } from "../shard/node-calls.ts";
 import { dirtyRanges } from "./dirty-ranges.ts";
+import { FileState } from "./file-state.ts";
 
 /** In one claim, which keeps it near 1 MiB. */
 const CLAIMED_TOTAL_MAX = 65_536;
 /** Requests that wait for other mounts must leave the connection free for the flushes that those wait for. */
 const WAITING_MAX = IN_FLIGHT_MAX / 4;
+/** More requests than a process can send. */
+const IDS_PER_MS = 1_000;
 
 /** Implemented by FileWriter. */
 export interface Flusher {
@@ -25,19 +28,14 @@ export interface Flusher {
   writeOut(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void>;
 }
 
-/** About a file's buffered writes. */
-interface Doubt {
-  base: WriteBase;
-  /** They have lost their ranges, or never had any. Only their flush ends the doubt. */
-  isLate: boolean;
-}
-
-type RangeOp = "rangeLease" | "rangeFlush" | "rangeClaim" | "rangeRelease";
+type RangeOp = "rangeLease" | "rangeFlush" | "rangeGlimpse" | "rangeClaim" | "rangeRelease";
 
 export class RangeSession {
   readonly #node: Pick<NodeClient, "call" | "connected" | "terms">;
   readonly #writer: Flusher;
-  readonly #doubts = new Map<Inode, Doubt>();
+  #states = new WeakMap<Inode, FileState>();
+  /** A recall may name a request of the mount's previous process, and must not wait for one of this process. */
+  #lastId = Date.now() * IDS_PER_MS;
   readonly #waiting = new Slots(WAITING_MAX);
   readonly #started = Promise.withResolvers<void>();
   /** Ends the requests of a connection with it. */
@@ -62,6 +60,15 @@ export class RangeSession {
     return this.#isOn;
   }
 
+  /** Of the present connection. */
+  get hasGlimpses(): boolean {
+    return this.#isOn && this.#node.terms?.features.includes("glimpses") === true;
+  }
+
+  nextId(): number {
+    return ++this.#lastId;
+  }
+
   get isDeclared(): boolean {
     return this.#isDeclared;
   }
@@ -76,14 +83,14 @@ export class RangeSession {
     this.#isOn = this.#hasFeature;
     // The next call that needs the declaration repeats it.
     if (this.#isOn) this.declared().catch(() => undefined);
-    else this.#doubts.clear();
+    else this.#states = new WeakMap();
   }
 
   disconnected(): void {
     this.#isDeclared = false;
     this.#connection.abort();
     this.#connection = new AbortController();
-    if (this.#isOn) for (const inode of this.#writer.space.dirtyFiles.keys()) this.doubt(inode, false);
+    if (this.#isOn) for (const inode of this.#writer.space.dirtyFiles.keys()) this.stateOf(inode).on("rangesDoubted", inode.stored);
   }
 
   /** Resolves when the present connection has its declaration, or needs none. @throws FsError */
@@ -106,7 +113,7 @@ export class RangeSession {
   async claim(kind: "declare" | "add", inodes: readonly Inode[]): Promise<void> {
     const dirty = inodes.flatMap((inode) => {
       const namespace = this.#writer.space.dirtyFiles.get(inode)?.namespace;
-      return namespace !== undefined && inode.content.isDirty ? [{ inode, namespace, base: inode.stored }] : [];
+      return namespace !== undefined && inode.needsWriteOut ? [{ inode, namespace, base: inode.stored }] : [];
     });
     const rangesMax = Math.min(CLAIMED_RANGES_MAX, CLAIMED_TOTAL_MAX / Math.min(dirty.length, CLAIMED_FILES_MAX));
     const files = dirty.slice(0, CLAIMED_FILES_MAX).map(({ inode, namespace }) => {
@@ -117,10 +124,10 @@ export class RangeSession {
     if (response === null) return;
     const lost = new Set(response.lost);
     for (const [index, { inode, namespace, base }] of dirty.entries()) {
-      if (lost.has(index) || index >= CLAIMED_FILES_MAX) this.doubt(inode, true, base);
+      if (lost.has(index) || index >= CLAIMED_FILES_MAX) this.stateOf(inode).on("rangesLost", base);
+      else this.stateOf(inode).on("rangesConfirmed");
       // A failed flush is repeated in the background, and reported to fsync.
-      if (this.doubtOf(inode)?.isLate === true) this.#writer.writeOut(namespace, inode, false).catch(() => undefined);
-      else this.#doubts.delete(inode);
+      if (this.isLate(inode)) this.#writer.writeOut(namespace, inode, false).catch(() => undefined);
     }
     if (kind === "add") return;
     this.#isDeclared = true;
@@ -131,7 +138,7 @@ export class RangeSession {
   async call<O extends RangeOp>(op: O, request: RequestOf<O>): Promise<ResponseOf<O> | null> {
     if (!this.#node.connected || !this.#isOn) return null;
     const { signal } = this.#connection;
-    const mayWait = op === "rangeLease" || op === "rangeFlush";
+    const mayWait = op !== "rangeClaim" && op !== "rangeRelease";
     if (mayWait && !this.#waiting.tryTake()) await this.#waiting.take();
     try {
       const { response } = await this.#node.call(op, request, { signal });
@@ -144,25 +151,33 @@ export class RangeSession {
     }
   }
 
-  /** An earlier doubt keeps its base. */
-  doubt(inode: Inode, isLate: boolean, base: WriteBase = inode.stored): void {
-    this.#doubts.getOrInsertComputed(inode, () => ({ base, isLate })).isLate ||= isLate;
+  stateOf(inode: Inode): FileState {
+    return this.#states.getOrInsertComputed(inode, newState);
   }
 
-  doubtOf(inode: Inode): Doubt | undefined {
-    return this.#doubts.size > 0 && inode.content.isDirty ? this.#doubts.get(inode) : undefined;
+  /** undefined: it is in the initial state, as most files always are. */
+  knownStateOf(inode: Inode): FileState | undefined {
+    return this.#states.get(inode);
   }
 
-  /** The file's earlier writes are all flushed or discarded. */
-  endDoubt(inode: Inode): void {
-    this.#doubts.delete(inode);
+  /** See FileState.base. */
+  doubtedBase(inode: Inode): WriteBase | null {
+    return inode.content.isDirty ? (this.knownStateOf(inode)?.base ?? null) : null;
+  }
+
+  isLate(inode: Inode): boolean {
+    return inode.content.isDirty && this.knownStateOf(inode)?.writes === "late";
   }
 
   /** Call it regularly. */
   settle(): void {
-    for (const inode of this.#doubts.keys()) if (!inode.content.isDirty) this.endDoubt(inode);
-    if (!this.#mustSettle || !this.#isDeclared || this.#doubts.size > 0) return;
+    if (!this.#mustSettle || !this.#isDeclared) return;
+    if (this.#writer.space.dirtyFiles.keys().some((inode) => this.doubtedBase(inode) !== null)) return;
     this.#mustSettle = false;
     this.call("rangeClaim", { kind: "settle", files: [] }).catch(() => undefined);
   }
+}
+
+function newState(): FileState {
+  return new FileState();
 }

@@ -1,30 +1,40 @@
-/** A file of which the node may know ranges for this mount. */
+/** A file of which the node may know ranges for this mount, granted or claimed: those ranges, and the calls that wait for them. */
 
-import { Serial } from "#common/async/serial.ts";
-import { HeldRanges } from "#common/protocol/model/byte-ranges.ts";
+import { KeyedSerial } from "#common/async/serial.ts";
+import { type ByteRange, HeldRanges, overlap } from "#common/protocol/model/byte-ranges.ts";
 import type { Inode } from "../inodes/inode.ts";
+import type { WritePermit } from "../inodes/write-order.ts";
 import { RangeForecast } from "./range-forecast.ts";
+
+export class RangePermit implements WritePermit {
+  isWriteThrough = false;
+  readonly #end = Promise.withResolvers<void>();
+
+  get ended(): Promise<void> {
+    return this.#end.promise;
+  }
+
+  [Symbol.dispose](): void {
+    this.#end.resolve();
+  }
+}
 
 export class SharedFile {
   inode: Inode;
   /** Without claimed ranges: those only make the node recall buffered writes. */
   held = new HeldRanges();
-  /** The node may have ranges of it, granted or claimed. */
-  isKnownToNode = false;
   readonly reads = new RangeForecast();
   readonly writes = new RangeForecast();
-  /** The last request. `done` never rejects. */
-  request: { readonly id: number; readonly done: Promise<unknown> } | null = null;
-  /** An exclusive lease was recalled before it could be used. A range is always used once. */
-  isContended = false;
-  /** Logical times: of the last change that may be missing from the inode, of the last grant, and of the start of the last fetch. */
-  changedAt = 0;
-  grantedAt = 0;
-  fetchedAt = -1;
-  /** performance.now() of the last grant, and of the last write or claim; null: the node has no writable range. */
+  /** The requests in flight, by id. Each promise resolves once the response is applied, and never rejects. */
+  readonly requests = new Map<number, Promise<unknown>>();
+  /** performance.now() of the last grant, and of the last fsync that returned the writable ranges. */
   grantedMs = Number.NEGATIVE_INFINITY;
+  syncedMs = Number.NEGATIVE_INFINITY;
+  /** The same of the last write or claim; null: the node has no writable range. */
   writtenMs: number | null = null;
-  readonly #turns = new Serial();
+  readonly #permits = new Map<RangePermit, ByteRange>();
+  readonly #streams = new KeyedSerial();
+  #releasing: Promise<void> | null = null;
   #steps = 0;
 
   constructor(inode: Inode) {
@@ -32,22 +42,51 @@ export class SharedFile {
   }
 
   get isBusy(): boolean {
-    return this.#steps > 0;
+    return this.#steps > 0 || this.hasPermits || this.#releasing !== null;
   }
 
-  /** Requests and releases run one at a time, so that the node sees them in this order. */
-  async inTurn<T>(step: () => Promise<T>): Promise<T> {
+  /** The mount has ranges of it, or has asked for some. */
+  get isInUse(): boolean {
+    return this.held.size > 0 || this.writtenMs !== null || this.requests.size > 0;
+  }
+
+  get hasPermits(): boolean {
+    return this.#permits.size > 0;
+  }
+
+  /** A stream's requests run one at a time, because each may bring the range of the next. */
+  async inTurn<T>(stream: string, step: () => Promise<T>): Promise<T> {
     this.#steps++;
     try {
-      return await this.#turns.run(step);
+      await this.#releasing;
+      return await this.#streams.run(stream, step);
     } finally {
       this.#steps--;
     }
   }
 
+  /** Only while the file is not busy. Requests wait for it, so that the node sees them afterwards. Never rejects. */
+  async release(step: () => Promise<unknown>): Promise<void> {
+    const end = (): void => {
+      this.#releasing = null;
+    };
+    // After a failure the node recalls the ranges when it needs them.
+    this.#releasing = step().then(end, end);
+    await this.#releasing;
+  }
+
+  addPermit(permit: RangePermit, range: ByteRange): void {
+    this.#permits.set(permit, range);
+    void permit.ended.then(() => this.#permits.delete(permit));
+  }
+
+  /** A permit whose write has yet to use a part of the range. */
+  permitIn(range: ByteRange): RangePermit | undefined {
+    return this.#permits.entries().find(([, permitted]) => overlap(permitted, range))?.[0];
+  }
+
   /** Its dirty ranges are about to be claimed. */
   claimed(): void {
-    this.isKnownToNode = true;
     this.writtenMs = performance.now();
   }
 

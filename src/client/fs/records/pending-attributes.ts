@@ -14,6 +14,12 @@ export interface PendingAttributes {
   ctime?: Timestamp;
 }
 
+/** Whether it has more than the size and times that writes leave. */
+export function setsAttributes(pending: PendingAttributes | null): boolean {
+  const { mode, uid, gid, atime, mtime, ctime } = pending ?? {};
+  return (mode ?? uid ?? gid ?? atime) !== undefined || mtime?.sec !== ctime?.sec || mtime?.nsec !== ctime?.nsec;
+}
+
 /** The stored attributes with a change applied, except for its size. */
 export function applyPending(stored: InodeAttributes, pending: PendingAttributes): InodeAttributes {
   const attributes = { ...stored };

@@ -34,6 +34,12 @@ export interface LoadedInode {
   deletedWithEntry?: { readonly number: number; readonly version: number } | null;
 }
 
+/** A file's inode, with some of its regions by number. These may be newer than the inode. */
+export interface LoadedFile {
+  readonly loaded: LoadedInode;
+  readonly regions: ReadonlyMap<number, StoredRegion>;
+}
+
 /** Extended attributes of an inode; values as stored. */
 export interface Xattrs {
   readonly found: ReadonlyMap<Name, Uint8Array>;

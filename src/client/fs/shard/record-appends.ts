@@ -1,15 +1,17 @@
 /**
  * An application that calls fsync after each line would resend all inline bytes of its file each time, up to 32 KiB, and a cluster would
  * write them six times. So such a file's region record is encrypted as a chain (client/crypto/record-seal.ts), and later commits append only their
- * patch.
+ * patch. So do the mounts that share a log.
  */
+
 import { GenerationCache } from "#client/crypto/generation-cache.ts";
 import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
-import { type ChainEnd, PIECE_OVERHEAD_BYTES, sealPiece } from "#client/crypto/record-seal.ts";
+import { type ChainEnd, chainOf, PIECE_OVERHEAD_BYTES, sealPiece } from "#client/crypto/record-seal.ts";
 import { APPENDED_RECORD_MAX_BYTES } from "#common/protocol/limits.ts";
-import type { Check, Put } from "#common/protocol/messages.ts";
+import type { Check, Put, StoredRecord } from "#common/protocol/messages.ts";
 import { inodeOfKey, regionOfKey } from "#common/protocol/model/record-keys.ts";
 import type { PlainPut, RegionPatch } from "./change.ts";
+import { SharedRegions } from "./shared-regions.ts";
 
 /** Cached chains, about 200 bytes each; up to twice as many are held. Any other file's next commit sends its whole record. */
 const CHAINS_KEPT = 1_024;
@@ -18,7 +20,7 @@ const PIECES_MAX = 128;
 /** A patch that saves fewer bytes is not worth the longer record. */
 const SAVING_MIN_BYTES = 256;
 
-/** A record as this mount last committed it. */
+/** A record as this mount last committed or fetched it. */
 interface Chain {
   readonly region: number;
   readonly generation: number;
@@ -37,6 +39,7 @@ export interface ChainPut {
 }
 
 export class RecordAppends {
+  readonly shared = new SharedRegions();
   readonly #keys: NamespaceKeys;
   /** By inode number; null: forgotten. */
   readonly #chains = new GenerationCache<number, Chain | null>(CHAINS_KEPT);
@@ -51,15 +54,23 @@ export class RecordAppends {
     const chain = this.#take(whole, patch);
     const plaintext = (chain && patch.plaintext) ?? whole.plaintext;
     const { value, end } = sealPiece(this.#keys, key, link, fileId, plaintext, chain?.end ?? null);
+    const put: Put = chain === null ? { key, link, chunks: whole.chunks, value } : { key, link, chunks: [], value, isAppend: true };
     return {
-      put: chain === null ? { key, link, chunks: whole.chunks, value } : { key, link, chunks: [], value, isAppend: true },
+      put,
       checks: chain === null ? [] : [{ kind: "version", key, version: chain.version }],
       applied: (version) => {
+        this.shared.stored(put, chain?.end.tag ?? null);
         const pieces = (chain?.pieces ?? 0) + 1;
         const bytes = (chain?.bytes ?? 0) + value.length;
         this.#chains.set(inodeOfKey(key), { region: regionOfKey(key), generation: patch.generation, version, end, pieces, bytes });
       },
     };
+  }
+
+  /** Lets this mount continue another's chain. The record is authenticated, and belongs to this generation of the file. */
+  fetched(number: number, region: number, generation: number, { version, value }: StoredRecord): void {
+    const chain = chainOf(value);
+    this.#chains.set(number, chain && { ...chain, region, generation, version, bytes: value.length });
   }
 
   /** Forgets the file's chain; returns it if the patch can follow it. */

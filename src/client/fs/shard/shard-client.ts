@@ -7,20 +7,33 @@
  *   guarded-calls.ts, commit-outcome.ts     fail fast in an outage, and resolve commits whose response was lost
  *   outage-fallback.ts                      falls back to expired cached state while no node is reachable
  *   response-decoder.ts, corruption.ts      decrypt and verify responses, with placeholders for corrupt records
+ *   record-appends.ts, shared-regions.ts    send and fetch only the new part of a log's record
  *   recall-log.ts                           detects recalls that overtake a lease grant
  *
  * A read first flushes any buffered change that would affect its result. commit() offers a change to the write-behind queue. If the queue
  * declines it, commit() flushes the queue and sends the change as its own delta.
  */
+
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { FileId } from "#client/crypto/file-id.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
 import { nameHash, xattrNameHash } from "#client/crypto/name-hash.ts";
 import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
 import { openRecord, sealRecord } from "#client/crypto/record-seal.ts";
 import type { Logger } from "#common/log.ts";
 import { NodeError, type NodeErrorCode, UnsupportedError } from "#common/protocol/errors.ts";
 import { CHUNK_RELEASE_MAX } from "#common/protocol/limits.ts";
-import type { Check, Counters, Delta, InodeWant, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import type {
+  Check,
+  Counters,
+  Delta,
+  FileRecords,
+  FileWant,
+  InodeWant,
+  RequestOf,
+  ResponseOf,
+  StoredRecord,
+} from "#common/protocol/messages.ts";
 import {
   dentryKey,
   inodeKey,
@@ -28,6 +41,7 @@ import {
   regionKey,
   regionOfKey,
   regionPrefix,
+  reportKey,
   xattrKey,
   xattrPrefix,
 } from "#common/protocol/model/record-keys.ts";
@@ -36,11 +50,12 @@ import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-o
 import { FsError } from "../posix/errno.ts";
 import type { Name } from "../posix/vfs.ts";
 import { decodeRegion } from "../records/composition.ts";
+import { FileType, regionFits } from "../records/inode-record.ts";
 import type { BatchRebaser } from "./batch-rebaser.ts";
 import type { Change, ChangeResult, WrittenFile } from "./change.ts";
 import { CorruptionReport, hashOfPlaceholder, type KnownOfInode } from "./corruption.ts";
 import type { DeltaJournal } from "./delta-journal.ts";
-import { cookieOf, type FileRef, type LoadedEntry, type LoadedInode, type StoredRegion, type Xattrs } from "./loaded.ts";
+import { cookieOf, type FileRef, type LoadedEntry, type LoadedFile, type LoadedInode, type StoredRegion, type Xattrs } from "./loaded.ts";
 import { type NodeCalls, toFsError } from "./node-calls.ts";
 import { RecallLog } from "./recall-log.ts";
 import { type ChainPut, RecordAppends } from "./record-appends.ts";
@@ -223,7 +238,7 @@ export class ShardClient {
    * Waits for the mount's turn to change a file. Returns its inode, and some leading ones of these regions.
    * null: the node is too old for that, or does not have the inode.
    */
-  async fetchInTurn(file: FileRef & KnownOfInode, regions: number[]): Promise<{ loaded: LoadedInode; stored: StoredRegion[] } | null> {
+  async fetchInTurn(file: FileRef & KnownOfInode, regions: number[]): Promise<LoadedFile | null> {
     await this.#flushOf(file.number);
     try {
       for (;;) {
@@ -232,14 +247,50 @@ export class ShardClient {
         if (inode === null) continue;
         const loaded = this.#open.inode(inode, askedAt, file);
         if (loaded === null) return null;
-        return {
-          loaded,
-          stored: records.map((record, i) => this.#open.region(file, regionKey(file.number, regions[i] as number), record)),
-        };
+        const open = (region: number, i: number) =>
+          [region, this.#open.region(file, regionKey(file.number, region), records[i] ?? null)] as const;
+        return { loaded, regions: new Map(regions.slice(0, records.length).map(open)) };
       }
     } catch (error) {
       if (error instanceof UnsupportedError) return null;
       throw toFsError(error, "waiting for other mounts");
+    }
+  }
+
+  /** Prepares to get a file's inode, and perhaps a region, with the response to a request for ranges. `isLog`: for an append. */
+  fetchAlong(file: FileRef, region: number | null, isLog: boolean): { want: FileWant; open(records: FileRecords): LoadedFile | null } {
+    const { number, fileId } = file;
+    const askedAt = this.#recalls.now;
+    const kept = region === null ? null : this.#appends.shared.request(number, region, isLog);
+    const open = ({ inode, region: sent }: FileRecords): LoadedFile | null => {
+      const loaded = this.#open.inode(inode, askedAt, { type: FileType.REGULAR, parent: 0, fileId });
+      if (loaded === null || region === null || kept === null || sent === null) return loaded && { loaded, regions: new Map() };
+      const value = kept.complete(sent.omittedBytes, sent.record?.value);
+      const record = sent.record && { ...sent.record, value };
+      const stored = this.#open.regionOrNull(file, regionKey(number, region), record);
+      if (record !== null && stored !== null && regionFits(loaded.attributes, region, stored.generation))
+        this.#appends.fetched(number, region, loaded.attributes.generation, record);
+      return { loaded, regions: new Map(stored === null ? [] : [[region, stored]]) };
+    };
+    return { want: { known: kept?.known ?? null }, open };
+  }
+
+  /** This mount has lately had to request the file for an append, so other mounts probably append to it too. */
+  isSharedLog(number: number): boolean {
+    return this.#appends.shared.isLog(number);
+  }
+
+  /** See ../ranges/glimpse.ts. */
+  encryptReport({ number, fileId }: FileRef, plaintext: Uint8Array): Uint8Array {
+    return sealRecord(this.#keys, reportKey(number), 0, fileId, plaintext);
+  }
+
+  /** @throws FsError EIO */
+  decryptReport({ number, fileId }: FileRef, report: Uint8Array): Uint8Array {
+    try {
+      return openRecord(this.#keys, reportKey(number), 0, fileId, report);
+    } catch (error) {
+      throw error instanceof IntegrityError ? this.rejectResponse(number, "another mount's report fails authentication") : error;
     }
   }
 

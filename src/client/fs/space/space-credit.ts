@@ -115,6 +115,8 @@ export class SpaceCredit {
       const { granted, overQuota } = await this.#call(wanted, needed);
       this.#grantedUntil = Math.max(this.#grantedUntil, granted + settled);
       this.#lastSpare = Math.max(0, this.spare);
+      // The write that asked may still wait for its other credit.
+      this.#usedAtMs = performance.now();
       this.#refusal = granted >= needed ? null : refusal(overQuota, this.#holder);
       if (this.#refusal !== null) this.refusals++;
     });

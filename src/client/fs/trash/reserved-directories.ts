@@ -15,7 +15,7 @@ import type { NamespaceCache } from "../inodes/namespace.ts";
 import { firstAfter } from "../names/directory-reader.ts";
 import type { Tree } from "../names/tree.ts";
 import { FsError } from "../posix/errno.ts";
-import { type Attr, after, type Caller, type FillEntry, type Name, RESERVED_NAME } from "../posix/vfs.ts";
+import { type Attr, after, type Caller, copyAttr, type FillEntry, type Name, RESERVED_NAME } from "../posix/vfs.ts";
 import { FileType } from "../records/inode-record.ts";
 import type { FileRef } from "../shard/loaded.ts";
 import { fillDots } from "../synthetic-directory.ts";
@@ -91,14 +91,14 @@ export class ReservedDirectories {
     const { uid, gid } = this.#owner;
     // A link count of 1 tells find(1) that the number of subdirectories is unknown.
     const nlink = this.isDay(directory) ? Math.min(1, directory.nlink) : directory.nlink;
-    return { ...attrOf(directory), uid, gid, nlink, mode: directory.number === this.#top ? TOP_MODE : PRIVATE_MODE, aclSummary: 0 };
+    return { ...copyAttr(directory), uid, gid, nlink, mode: directory.number === this.#top ? TOP_MODE : PRIVATE_MODE, aclSummary: 0 };
   }
 
   #shownRoot(root: Inode): MaybePromise<Attr> {
     const { links = 0, bumps = 0 } = root.counters ?? {};
     if (links === 0) return root;
     const namespace = this.#namespace;
-    const show = (): Attr => (this.#rootState.hasTop ? { ...attrOf(root), nlink: root.nlink - 1 } : root);
+    const show = (): Attr => (this.#rootState.hasTop ? { ...copyAttr(root), nlink: root.nlink - 1 } : root);
     if (this.#rootState.bumps === bumps) return show();
     const held = namespace.directories.heldEntry(ROOT_INO, RESERVED_NAME);
     if (held !== undefined) this.#rootState = { bumps, hasTop: held.type === FileType.DIRECTORY };
@@ -230,11 +230,4 @@ export class ReservedDirectories {
     }
     return [...byName.values()].sort((a, b) => a.cookie - b.cookie);
   }
-}
-
-function attrOf(inode: Inode): Attr {
-  const { ino, mode, nlink, uid, gid, rdev, size, blocks, birthUs, aclSummary, handleTag, isCorrupt, isLeased, isVolatile } = inode;
-  const { atimeSec, atimeNsec, mtimeSec, mtimeNsec, ctimeSec, ctimeNsec } = inode;
-  const times = { atimeSec, atimeNsec, mtimeSec, mtimeNsec, ctimeSec, ctimeNsec };
-  return { ino, mode, nlink, uid, gid, rdev, size, blocks, ...times, birthUs, aclSummary, handleTag, isCorrupt, isLeased, isVolatile };
 }

@@ -46,7 +46,7 @@ export function placeAppended(namespace: NamespaceCache, inode: Inode): void {
  * hold a page lock.
  */
 export function isWatched(namespace: NamespaceCache, inode: Inode, caller: Caller, bytes: number): boolean {
-  if (namespace.ranges?.isOn === true) return false;
+  if (namespace.order.isPosix) return false;
   return inode.content.readerCount > 0 && caller.isCached !== true && bytes <= WHOLE_WRITE_MAX_BYTES && canCommit(namespace, inode);
 }
 

@@ -21,6 +21,7 @@ import type { FileContent } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { modeAfterWrite } from "../inodes/set-id.ts";
+import type { WritePermit } from "../inodes/write-order.ts";
 import type { CrashJournal } from "../journal/journal.ts";
 import type { Losses } from "../journal/losses.ts";
 import type { BufferedFile, BufferedWrite } from "../journal/past.ts";
@@ -114,7 +115,10 @@ export class FileWriter {
     return this.#writeSlowly(namespace, inode, caller, offset, new Uint8Array(data), append, cellsWanted);
   }
 
-  /** `data` is a private copy, and is zeroed afterwards. */
+  /**
+   * Gets the range first, and keeps it while it gets buffer space, journal space and credit. These need only flushes, which need no range.
+   * `data` is a private copy, and is zeroed afterwards.
+   */
   async #writeSlowly(
     namespace: NamespaceCache,
     inode: Inode,
@@ -126,32 +130,39 @@ export class FileWriter {
   ): Promise<number> {
     const { writeLosses } = inode;
     const range = rangeOf(caller, offset, data.length, append);
-    let isWriteThrough = false;
+    const hasCredit = (): boolean => this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length);
+    const obtainCredit = (): Promise<void> =>
+      this.compactor.yieldSpace(() => this.space.obtainFor(namespace, inode, positionOf(inode, offset, append), data.length));
+    const waitFor = <T>(cause: string, waiting: Promise<T>): Promise<T> => namespace.waits.watch(cause, inode.ino, waiting);
+    let permit = null as WritePermit | null;
+    const missing = (): ByteRange | null => (permit?.isWriteThrough === true ? null : missingRange(namespace, inode, range));
     try {
       for (;;) {
-        while (this.buffer.dirtyCells + cellsWanted > this.buffer.dirtyCellsMax) await this.#relieve();
-        await this.#journal.wait(inode, offset, data.length);
-        while (!this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length))
-          await this.compactor.yieldSpace(() => this.space.obtainFor(namespace, inode, positionOf(inode, offset, append), data.length));
-        // Last, because another mount can recall the range during any wait.
-        const missing: ByteRange | null = isWriteThrough ? null : missingRange(namespace, inode, range);
-        if (missing !== null) isWriteThrough = (await namespace.ranges?.beforeWrite(inode, missing)) === false;
-        const cells = await this.buffer.arena.take(cellsWanted);
+        const wanted = missing();
+        if (wanted !== null) {
+          // This only saves a round trip. The credit is not kept during a long wait, and a refusal is repeated below.
+          if (!hasCredit()) obtainCredit().catch(() => undefined);
+          permit = await namespace.order.beforeWrite(inode, caller, wanted, permit);
+        }
+        while (this.buffer.dirtyCells + cellsWanted > this.buffer.dirtyCellsMax)
+          await waitFor("space in the write buffer", this.#relieve());
+        await waitFor("space in the journal", this.#journal.wait(inode, offset, data.length));
+        while (!hasCredit()) await waitFor("credit for space on the node", obtainCredit());
+        const cells = this.buffer.arena.tryTake(cellsWanted) ?? (await waitFor("space in L1", this.buffer.arena.take(cellsWanted)));
         if (inode.writeLosses !== writeLosses) {
           this.buffer.arena.unpinUnused(cells);
           throw new FsError("EIO", `inode ${inode.ino}: earlier writes were lost while this one waited; reopen the file`);
         }
         // Other writers may have used the space meanwhile.
-        const hasSpace =
-          this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length) && this.#journal.hasSpaceFor(data.length);
-        if (hasSpace && (isWriteThrough || missingRange(namespace, inode, range) === null)) {
+        if (hasCredit() && this.#journal.hasSpaceFor(data.length) && missing() === null) {
           const bytes = this.#apply(namespace, inode, caller, offset, data, append, cells);
-          if (isWriteThrough) await this.writeOut(namespace, inode, false);
+          if (permit?.isWriteThrough === true) await this.writeOut(namespace, inode, false);
           return bytes;
         }
         this.buffer.arena.unpinUnused(cells);
       }
     } finally {
+      permit?.[Symbol.dispose]();
       // Freed memory keeps its plaintext.
       data.fill(0);
     }
@@ -192,7 +203,7 @@ export class FileWriter {
         mode: changedMode,
       };
       namespace.journal?.wrote(inode, write);
-      namespace.ranges?.wrote(inode, rangeOf(caller, offset, data.length, append));
+      namespace.order.wrote(inode, caller, rangeOf(caller, offset, data.length, append));
       this.space.useReservation(inode, position, end);
       return data.length;
     } finally {
@@ -233,7 +244,7 @@ export class FileWriter {
     // Register the file even if only attributes are pending. Otherwise they would never be written out, and would block the journal.
     if (writes.length === 0) this.space.written(namespace, inode, 0);
     inode.resetPending(pending);
-    namespace.ranges?.restored(inode, bases);
+    namespace.order.restored(inode, bases);
     this.#journal.hold(inode, position);
     this.space.credit.used();
   }
@@ -386,8 +397,8 @@ function rangeOf({ isWriteback }: Caller, offset: Offset, bytes: number, append:
   return append ? WHOLE_FILE : rangeAt(offset, bytes);
 }
 
-function missingRange({ ranges }: NamespaceCache, inode: Inode, range: ByteRange | null): ByteRange | null {
-  return range !== null && ranges?.mayBuffer(inode, range) === false ? range : null;
+function missingRange({ order }: NamespaceCache, inode: Inode, range: ByteRange | null): ByteRange | null {
+  return range !== null && !order.mayBuffer(inode, range) ? range : null;
 }
 
 function positionOf(inode: Inode, offset: Offset, append: boolean): Offset {

@@ -6,7 +6,6 @@ import { GET_KEYS_MAX } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { REGIONS_PER_RESPONSE } from "../read/regions.ts";
-import { regionFits } from "../records/inode-record.ts";
 import type { ConflictRetry } from "../shard/write-queue.ts";
 
 /** Whether a flush of these regions skips its optimistic attempt: that is bound to conflict, or a conflict would waste many fetches. */
@@ -14,7 +13,8 @@ export function needsTurnFirst(namespace: NamespaceCache, inode: Inode, regions:
   if (!namespace.isConnected || namespace.shard.buffers(inode.number) || namespace.isStaged(inode)) return false;
   return (
     inode.isStale ||
-    (inode.isShared && inode.isLeaseRefused) ||
+    // An append has had the whole file to itself.
+    (inode.isShared && inode.isLeaseRefused && inode.content.appendedFrom === null) ||
     regions.filter((region) => !inode.content.isRegionKnown(region)).length > REGIONS_PER_RESPONSE
   );
 }
@@ -25,17 +25,8 @@ export async function takeTurn(namespace: NamespaceCache, inode: Inode, regions:
   const { number, fileId, type } = inode;
   await retry.beforeJoin([inode]);
   const file = { number, fileId, type, parent: inode.stored.parent };
-  const state = namespace.isStaged(inode) ? null : await shard.fetchInTurn(file, regions.slice(0, GET_KEYS_MAX));
-  if (state === null || state.loaded.isCorrupt) {
-    await shard.queue.join(number, false);
-    // It also reports an inode that is gone or corrupt.
-    await namespace.fetch(number);
-    return;
-  }
-  namespace.absorb(state.loaded);
-  if (inode.version !== state.loaded.version) return;
-  for (const [i, stored] of state.stored.entries()) {
-    const region = regions[i] as number;
-    if (regionFits(inode.stored, region, stored.generation)) inode.content.adoptStored(region, stored);
-  }
+  const fetchInTurn = () => namespace.waits.watch("its turn to flush", inode.ino, shard.fetchInTurn(file, regions.slice(0, GET_KEYS_MAX)));
+  if (!namespace.isStaged(inode) && namespace.absorbFile(inode, await fetchInTurn())) return;
+  await shard.queue.join(number, false);
+  await namespace.fetch(number);
 }

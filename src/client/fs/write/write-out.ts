@@ -46,6 +46,8 @@ import { begunSegments, sendChunks, type UnheldChunks, type WriteOutCredit } fro
 export const INLINE_MAX_BYTES = 32 * 1024;
 /** Regions committed by one delta: stay below COMMIT_ITEMS_MAX. */
 const REGIONS_PER_DELTA = 512;
+/** For the log of long waits. */
+const UPLOAD = "an upload";
 
 /**
  * Commits an inode's dirty bytes and pending attributes. With `durable`, resolves once they survive power loss. After a failure everything
@@ -73,7 +75,7 @@ export async function writeOutLocked(
     requireBase(inode);
     if (needsTurnFirst(namespace, inode, regionsToLoad(frozen, committed))) {
       // Other mounts must not wait for the uploads.
-      await Promise.all(neverInline(frozen).map((segment) => buffer.uploads.send(segment)));
+      await namespace.waits.watch(UPLOAD, inode.ino, Promise.all(neverInline(frozen).map((segment) => buffer.uploads.send(segment))));
       await takeTurn(namespace, inode, regionsToLoad(frozen, committed), retry);
     }
     for (let isRetry = false; ; isRetry = true) {
@@ -81,7 +83,7 @@ export async function writeOutLocked(
       const basis = inode.version;
       requireBase(inode);
       placeAppended(namespace, inode);
-      const isOvertaken = namespace.ranges?.isInDoubt(inode) === true && (await namespace.ranges.isOvertaken(inode));
+      const isOvertaken = namespace.order.isInDoubt(inode) && (await namespace.order.isOvertaken(inode));
       await loadRegionList(namespace, inode, regionsToLoad(frozen, committed));
       const { changes } = content;
       layer = await prepare(namespace, buffer, inode, frozen, basis);
@@ -89,7 +91,8 @@ export async function writeOutLocked(
         const segments = await segmentsToSend(buffer, inode, layer);
         const isBuffered = !durable && !isOvertaken && namespace.shard.buffers(inode.number);
         const circumstances = { isBuffered, isRetry: isRetry || isOvertaken, credit };
-        const unheld = segments.length === 0 ? {} : await sendChunks(buffer, layer, segments, circumstances);
+        const sending = segments.length === 0 ? null : sendChunks(buffer, layer, segments, circumstances);
+        const unheld = sending && (await namespace.waits.watch(UPLOAD, inode.ino, sending));
         // The extents can be dropped meanwhile without a new version, as by the wipe after a long outage.
         const isOnKnownExtents = content.changes === changes;
         const attempt = { below, preparedOn: basis, durable, committed, retry, isOvertaken, ...unheld };
@@ -280,7 +283,7 @@ async function commitFrozen(
     left = left.slice(some.size);
     const { pending: written, stored } = inode;
     const attributes = attributesToCommit(inode, frozen, allocated);
-    const isWithinRanges = namespace.ranges?.isWithinRanges(inode) === true;
+    const isWithinRanges = namespace.order.isWithinRanges(inode);
     if (isWithinRanges) keepLaterTime(inode, attributes);
     if (some.size > 0) {
       attributes.generation = generation;
@@ -295,7 +298,8 @@ async function commitFrozen(
     const result = await shard.commit({
       checks: [unchanged(inode)],
       puts: [...puts, inodePut(inode.number, attributes)],
-      patch: durable ? patchOf(inode, frozen, puts, generation) : undefined,
+      patch:
+        durable || (frozen.appendFrom !== null && shard.isSharedLog(inode.number)) ? patchOf(inode, frozen, puts, generation) : undefined,
       // With an exclusive lease, appends that readers wait for cost no round trip.
       leases: inode.isLeased && (!content.areAppendsRead || shard.buffers(inode.number)) ? [] : [inode.number],
       durable: durable && left.length === 0,
@@ -312,22 +316,22 @@ async function commitFrozen(
     if (endsTurn) retry.turnEnded();
     for (const segment of receipted) buffer.uploads.accepted(segment);
     releaseSurplusPuts(regions, unsent, (refs) => shard.releaseChunks(refs));
-    const followsKernel = inode.arePagesCurrent;
+    const followsKernel = inode.inKernel.arePagesCurrent;
     basis = result.seq;
-    // The cached extents belong to another mount's later commit.
-    if (!inode.committed(result.seq, attributes)) content.forgetStored();
-    else if (result.leased.length > 0) inode.leaseGranted();
+    const isNewest = inode.committed(result.seq, attributes);
+    if (isNewest) content.replaceStored(some);
+    else content.forgetStored();
+    if (isNewest && result.leased.length > 0) inode.leaseGranted();
     // The kernel's pages already contain these writes, so they match the new generation.
-    if (followsKernel) inode.pagesMatch();
+    if (followsKernel) inode.inKernel.pagesMatch(attributes.generation);
     inode.pendingCommitted(written);
-    namespace.ranges?.committed(inode);
-    content.replaceStored(some);
+    namespace.order.committed(inode, attributes);
     // Appended bytes move after a conflict, so their regions are committed again.
     if (frozen.appendFrom === null) for (const region of some.keys()) committed.add(region);
   } while (left.length > 0);
   content.commitFrozen(frozen.merged);
   if (frozen.merged.length > 0) {
-    inode.pagesUnknown();
+    inode.inKernel.pagesUnknown();
     namespace.invalidate(inode);
   }
   if (!content.active.isEmpty) inode.addPending({ size: content.active.end });

@@ -7,7 +7,7 @@
  */
 
 import { addOffset, FILE_MAX_BYTES } from "#client/fs/posix/offsets.ts";
-import type { Attr, KernelCache, Name, Offset } from "#client/fs/posix/vfs.ts";
+import type { Attr, KernelCache, Lowering, Name, Offset } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { Logger } from "#common/log.ts";
 import { type NodeIdTable, swapRoot } from "../wire/node-ids.ts";
@@ -15,13 +15,11 @@ import type { RequestReader } from "../wire/requests.ts";
 import { KernelNames } from "./dentry-tracker.ts";
 import type { ImmutableCache } from "./immutable-cache.ts";
 import { InodeNotifier } from "./inode-notifier.ts";
+import type { LoweredSizes } from "./lowered-sizes.ts";
 import { putInvalidateEntry } from "./notifications.ts";
 import { NotifierThread } from "./notifier-thread.ts";
 import { PageCache } from "./page-cache.ts";
 import { RefilledPages } from "./refilled-pages.ts";
-
-/** Inode numbers are hashed to this many page epochs, to bound memory. A spurious epoch change is harmless. */
-const EPOCH_SLOTS = 4_096;
 
 export interface NotifierParts {
   /** The FUSE device, open until close() has resolved. */
@@ -29,6 +27,7 @@ export interface NotifierParts {
   /** The kernel's node ids. */
   readonly nodeIds: NodeIdTable;
   readonly request: RequestReader;
+  readonly sizes: LoweredSizes;
   readonly immutable: ImmutableCache | null;
   /** The longest time that the kernel caches a dentry. */
   readonly namesKeptMs: number;
@@ -41,6 +40,7 @@ export class Notifier implements KernelCache {
   /** The trackers of the kernel's caches. */
   readonly names: KernelNames;
   readonly pages: PageCache;
+  readonly sizes: LoweredSizes;
   readonly refills = new RefilledPages();
   readonly #fd: number;
   readonly #forInodes: InodeNotifier;
@@ -51,15 +51,14 @@ export class Notifier implements KernelCache {
   readonly #request: RequestReader;
   readonly #immutable: ImmutableCache | null;
   readonly #leasesAttributes: boolean;
-  readonly #epochs = new Float64Array(EPOCH_SLOTS);
-  #invalidations = 0;
   #closed = false;
 
-  constructor({ fd, nodeIds, request, immutable, namesKeptMs, leasesAttributes }: NotifierParts, log: Logger) {
+  constructor({ fd, nodeIds, request, sizes, immutable, namesKeptMs, leasesAttributes }: NotifierParts, log: Logger) {
     this.#leasesAttributes = leasesAttributes;
     this.#immutable = immutable;
     this.#nodeIds = nodeIds;
     this.#request = request;
+    this.sizes = sizes;
     this.pages = new PageCache((ino, from) => this.#invalidate(ino, nodeIds.generation(ino), from));
     // Expire only. Dropping a dentry detaches mounts on it, and shows its open or running file as "(deleted)" in /proc.
     this.names = new KernelNames(namesKeptMs, (directory, name) => this.#invalidateName(directory, name, true), immutable);
@@ -81,16 +80,11 @@ export class Notifier implements KernelCache {
     return this.pages.invalidating(ino, this.#invalidate(ino, this.#nodeIds.generation(ino), start, end));
   }
 
-  pageEpoch(ino: number): number | null {
-    return this.pages.mayBeStale(ino) ? null : (this.#epochs[ino % EPOCH_SLOTS] ?? null);
-  }
-
   invalidateAttributes(ino: number): Promise<void> {
     return this.#forInodes.attributes(ino, this.#nodeIds.generation(ino));
   }
 
   #invalidate(ino: number, generation: number, start: Offset, end: Offset = FILE_MAX_BYTES): Promise<void> {
-    if (end === FILE_MAX_BYTES) this.#epochs[ino % EPOCH_SLOTS] = ++this.#invalidations;
     this.refills.mayDrop(ino);
     return this.#forInodes.pages({ ino, start: BigInt(start), end: BigInt(end) }, generation);
   }
@@ -132,6 +126,25 @@ export class Notifier implements KernelCache {
   async raiseSize(attr: Attr): Promise<void> {
     await this.pages.beforeSize(attr);
     if (attr.size > 0) await this.#forInodes.size(attr.ino, this.#nodeIds.generation(attr.ino), BigInt(attr.size));
+  }
+
+  beforeSize(attr: Attr): Promise<void> | null {
+    return this.pages.beforeSize(attr);
+  }
+
+  raiseSizeFrom({ ino, size }: Attr, start: Offset): Promise<boolean> {
+    if (start >= size) return Promise.resolve(false);
+    this.refills.mayDrop(ino);
+    const raising = this.#forInodes.sizeAfterPages({ ino, start: BigInt(start), end: BigInt(size) }, this.#nodeIds.generation(ino));
+    void this.pages.invalidating(
+      ino,
+      raising.then(() => undefined),
+    );
+    return raising;
+  }
+
+  lowerSize(current: () => Attr): Promise<Lowering> {
+    return this.sizes.lower(current);
   }
 
   endLeasedAttributes(ino: number): void {

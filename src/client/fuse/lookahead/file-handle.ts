@@ -6,7 +6,14 @@ const HEADER_BYTES = 8;
 export const FILE_HANDLE_BYTES = 20;
 const TWO_TO_32 = 2 ** 32;
 
-export function fileHandleOf(nodeId: number, generation: number): Uint8Array {
-  const words = Uint32Array.of(FILE_HANDLE_BYTES - HEADER_BYTES, FILEID_INO64_GEN, nodeId / TWO_TO_32, nodeId % TWO_TO_32, generation);
+/** `highBits`: those of the node id's upper half that a number cannot hold. */
+export function fileHandleOf(nodeId: number, generation: number, highBits = 0): Uint8Array {
+  const words = Uint32Array.of(
+    FILE_HANDLE_BYTES - HEADER_BYTES,
+    FILEID_INO64_GEN,
+    Math.floor(nodeId / TWO_TO_32) + highBits,
+    nodeId % TWO_TO_32,
+    generation,
+  );
   return new Uint8Array(words.buffer);
 }

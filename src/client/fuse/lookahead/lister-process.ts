@@ -1,5 +1,7 @@
 /** The mount's handle on its lister (lister.ts), which runs only while there is work for it. */
 
+import { createInterface } from "node:readline";
+import { Readable } from "node:stream";
 import type { Logger } from "#common/log.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
@@ -8,12 +10,20 @@ import { close, seqpacketPair, write } from "#ffi/libc/libc.ts";
 /** The lister exits after this long without work. Starting it takes 15 ms of CPU time. */
 const IDLE_MS = 60_000;
 
+interface Running {
+  readonly pid: number;
+  readonly socket: number;
+  readonly idle: Timer;
+  /** They wait for the next lines of its output. */
+  readonly waiters: ((size: bigint | null) => void)[];
+}
+
 export class ListerProcess implements Disposable {
   readonly #mountpoint: string;
   readonly #minor: string | undefined;
   readonly #log: Logger;
   /** The lister exits when its socket is closed. */
-  #running: { readonly socket: number; readonly idle: Timer } | null = null;
+  #running: Running | null = null;
   #isUsable: boolean;
 
   constructor(mountpoint: string, log: Logger) {
@@ -30,33 +40,55 @@ export class ListerProcess implements Disposable {
 
   /** Has the directory with this file handle listed soon, unless the lister is far behind. Never throws. */
   list(handle: Uint8Array): void {
-    if (!this.#isUsable) return;
+    this.#send(handle);
+  }
+
+  get pid(): number | undefined {
+    return this.#running?.pid;
+  }
+
+  /** Has the kernel request a file's attributes. Resolves to its size afterwards; null: unknown. */
+  refreshSize(handle: Uint8Array): Promise<bigint | null> {
+    const running = this.#send(Uint8Array.of(...handle, 0));
+    return new Promise((resolve) => (running === null ? resolve(null) : running.waiters.push(resolve)));
+  }
+
+  /** null: it was not sent. */
+  #send(message: Uint8Array): Running | null {
+    if (!this.#isUsable) return null;
     try {
       this.#running ??= this.#start();
       this.#running.idle.refresh();
-      write(this.#running.socket, handle);
+      return write(this.#running.socket, message) === message.length ? this.#running : null;
     } catch (error) {
       this.#failed({ err: error });
+      return null;
     }
   }
 
-  #start(): { socket: number; idle: Timer } {
+  #start(): Running {
     const [socket, input] = seqpacketPair();
     try {
       const { command, argv0 } = sameProgram();
       const words = ["mount-lister", this.#mountpoint, `${this.#minor}`];
-      const child = Bun.spawn([...command, ...words], { argv0, cwd: "/", env: {}, stdio: [input, "ignore", "pipe"] });
+      const child = Bun.spawn([...command, ...words], { argv0, cwd: "/", env: {}, stdio: [input, "pipe", "pipe"] });
       child.unref();
       void child.exited.then(async (status) => {
         if (status !== 0) this.#failed({ status, err: (await child.stderr.text().catch(String)).trim() });
       });
+      const waiters: Running["waiters"] = [];
+      createInterface(Readable.from(child.stdout))
+        .on("line", (line) => waiters.shift()?.(line === "" ? null : BigInt(line)))
+        .on("close", () => {
+          for (const resolve of waiters.splice(0)) resolve(null);
+        });
+      return { pid: child.pid, socket, waiters, idle: setTimeout(() => this.#stop(), IDLE_MS).unref() };
     } catch (error) {
       close(socket);
       throw error;
     } finally {
       close(input);
     }
-    return { socket, idle: setTimeout(() => this.#stop(), IDLE_MS).unref() };
   }
 
   #failed(fields: object): void {

@@ -3,6 +3,7 @@
 import type { HandleId, Vfs } from "#client/fs/posix/vfs.ts";
 import type { KernelNames } from "../invalidate/dentry-tracker.ts";
 import { FOREVER_SEC, ImmutableCache } from "../invalidate/immutable-cache.ts";
+import { LoweredSizes } from "../invalidate/lowered-sizes.ts";
 import { Notifier } from "../invalidate/notifier.ts";
 import { bypassesPageCache, type PageCache, writesPastPageCache } from "../invalidate/page-cache.ts";
 import { PageStore } from "../invalidate/page-store.ts";
@@ -94,7 +95,8 @@ export class SessionContext implements OperationContext {
 
     const namesKeptMs = 1000 * Math.max(settings.entryTimeoutSec, settings.negativeTimeoutSec);
     const leasesAttributes = !isImmutable && needsLease(replySettings.attrTimeout);
-    this.notifier = new Notifier({ fd, nodeIds, request: this.request, immutable, namesKeptMs, leasesAttributes }, settings.log);
+    const sizes = new LoweredSizes(lister, nodeIds);
+    this.notifier = new Notifier({ fd, nodeIds, request: this.request, sizes, immutable, namesKeptMs, leasesAttributes }, settings.log);
     this.names = this.notifier.names;
     this.pages = this.notifier.pages;
     this.pageStore = !isAdopted && !writebackCache && device.kernel.has("zeroingStore") ? new PageStore(fd) : null;

@@ -24,7 +24,7 @@ export interface OperationContext {
   readonly request: RequestReader;
   readonly replies: Replies;
   readonly directories: DirectoryBufferPool;
-  readonly notifier: Pick<Notifier, "invalidateAttributes" | "whileWriteWaits" | "unlessRefilled" | "refills">;
+  readonly notifier: Pick<Notifier, "invalidateAttributes" | "whileWriteWaits" | "unlessRefilled" | "refills" | "sizes">;
   readonly names: KernelNames;
   readonly pages: PageCache;
   /** null: the mount was adopted from another process, or the kernel is too old or owns the sizes of files (writeback_cache). */

@@ -200,10 +200,12 @@ export const OPERATIONS: readonly Operation[] = [
   }),
   operation<{ attr: Attr; isStatx: boolean }>({
     name: "getattr",
-    call: ({ vfs, request, pages }) => {
+    call: ({ vfs, request, pages, notifier }) => {
       const isStatx = request.opcode === FUSE_STATX;
       const ofHandle = request.u32(BODY + k.fuse_getattr_in.getattr_flags) & k.FUSE_GETATTR_FH;
-      const found = vfs.getattr(request.ino, ofHandle ? request.u64(BODY + k.fuse_getattr_in.fh) : null);
+      const found =
+        notifier.sizes.replyFor(request.pid, request.ino) ??
+        vfs.getattr(request.ino, ofHandle ? request.u64(BODY + k.fuse_getattr_in.fh) : null);
       return after(found, (attr) => pages.beforeSize(attr)?.then(() => ({ attr, isStatx })) ?? { attr, isStatx });
     },
     reply: ({ replies }, req, { attr, isStatx }) => (isStatx ? replies.statx(req, attr) : replies.attr(req, attr)),

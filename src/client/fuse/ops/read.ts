@@ -39,7 +39,8 @@ export function read({ vfs, request, caller, pages, notifier }: OperationContext
   if (who.isCached) pages.forget(request.ino);
   const size = request.u32(BODY + at.size);
   if (who.isCached) notifier.refills.read(request.ino, request.offset(BODY + at.offset), size);
-  const result = vfs.read(who, request.ino, request.u64(BODY + at.fh), request.offset(BODY + at.offset), size);
+  who.handle = request.u64(BODY + at.fh);
+  const result = vfs.read(who, request.ino, who.handle, request.offset(BODY + at.offset), size);
   return result instanceof Promise ? result.then((read) => checked(read, size, true)) : checked(result, size, true);
 }
 

@@ -1,7 +1,7 @@
 /** Requests that replace content: writes through the page cache or past it, the writeback of dirty pages, copies and holes. */
 
 import { FsError } from "#client/fs/posix/errno.ts";
-import { addOffset } from "#client/fs/posix/offsets.ts";
+import { addOffset, SMALLEST_PAGE_BYTES } from "#client/fs/posix/offsets.ts";
 import { after, type Caller, FallocateMode, type HandleId, type Offset, OpenFlag } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { pageBytes } from "#ffi/libc/libc.ts";
@@ -9,8 +9,6 @@ import * as k from "#ffi/libfuse3/kernel.ts";
 import { BODY, type RequestCaller } from "../wire/requests.ts";
 import type { OperationContext } from "./operation-context.ts";
 
-/** Every page size is a multiple of it. */
-const SMALLEST_PAGE_BYTES = 4096n;
 /** Limit of one copy_file_range: the kernel's result has 32 bits, and it expects whole pages. */
 const MAX_COPY_BYTES = 0xffff_f000;
 
@@ -21,6 +19,7 @@ export function write(context: OperationContext): MaybePromise<number> {
   const writeFlags = request.u32(BODY + at.write_flags);
   const who = caller(0, killsPrivileges((writeFlags & k.FUSE_WRITE_KILL_SUIDGID) !== 0));
   const handle = request.u64(BODY + at.fh);
+  who.handle = handle;
   const offset = request.offset(BODY + at.offset);
   const data = request.data(BODY + at.SIZE, request.u32(BODY + at.size));
   // The descriptor's current flags. Page writeback has none, and its offset is final.
@@ -53,7 +52,7 @@ function writeCached(
 ): MaybePromise<number> {
   if (!append) return vfs.write(who, ino, handle, offset, data, false);
   const end = BigInt(offset) + BigInt(data.length);
-  who.mayContinue = end % SMALLEST_PAGE_BYTES === 0n;
+  who.mayContinue = end % BigInt(SMALLEST_PAGE_BYTES) === 0n;
   return after(vfs.write(who, ino, handle, offset, data, true), (written) => {
     // Where another mount has moved the end, the kernel has cached the bytes at the wrong offset. It holds a page lock until the reply.
     if (BigInt(vfs.knownSize?.(handle) ?? end) !== end) void pages.invalidating(ino, pages.dropPages(ino, 0));
@@ -111,7 +110,7 @@ export function fallocate(context: OperationContext): MaybePromise<void> {
   const [offset, length] = [request.offset(BODY + at.offset), request.offset(BODY + at.length)];
   const done = vfs.fallocate(caller(), ino, handle, mode, offset, length);
   // A hole of whole pages shares none with bytes that a mapping may change meanwhile. It must not cost the file its later pages.
-  const sharesPage = (BigInt(offset) | BigInt(length)) % SMALLEST_PAGE_BYTES !== 0n;
+  const sharesPage = (BigInt(offset) | BigInt(length)) % BigInt(SMALLEST_PAGE_BYTES) !== 0n;
   if ((mode & (FallocateMode.PUNCH_HOLE | FallocateMode.ZERO_RANGE)) === 0 || !sharesPage || typeof length !== "number") return done;
   return after(done, () => after(replaced(context, ino, handle, offset, length), () => undefined));
 }

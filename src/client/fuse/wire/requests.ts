@@ -176,6 +176,7 @@ export class RequestCaller implements Caller {
   readonly request: number;
   readonly killPriv: boolean;
   readonly beforeEffect: () => void;
+  handle = 0;
   mayContinue = false;
   isCached = false;
   isWriteback = false;

@@ -23,7 +23,7 @@ export interface Relocated {
 /** No other mount is writing the file, and this one knows its state. */
 export function isUndisturbed(namespace: NamespaceCache, inode: Inode): boolean {
   if (namespace.peek(inode.number) !== inode || !namespace.isCurrent(inode) || inode.isStale || inode.isFreed) return false;
-  return !inode.isWriteLost && !namespace.isStaged(inode) && namespace.ranges?.isInDoubt(inode) !== true;
+  return !inode.isWriteLost && !namespace.isStaged(inode) && !namespace.order.isInDoubt(inode);
 }
 
 /** Commits some leading ones of the regions. null: another mount came first. The caller holds the inode's lock. @throws FsError */
@@ -50,10 +50,10 @@ export async function commitRelocation(
     throw error;
   });
   if (!result.ok) return null;
-  const followsKernel = inode.arePagesCurrent;
-  if (!inode.committed(result.seq, attributes)) content.forgetStored();
-  else if (followsKernel) inode.pagesMatch();
-  content.replaceStored(maps);
+  const followsKernel = inode.inKernel.arePagesCurrent;
+  if (inode.committed(result.seq, attributes)) content.replaceStored(maps);
+  else content.forgetStored();
+  if (followsKernel) inode.inKernel.pagesMatch(attributes.generation);
   // The merge of a mapped page would otherwise read its base from a chunk that is about to be deleted.
   for (const bases of content.pageBases) bases.overlay(relocation.changesOf(bases));
   return relocated;

@@ -1,0 +1,171 @@
+/** The ranges that a mount has in the files of one namespace: how it gets them, and when it returns them unasked. */
+import { type ByteRange, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
+import type { Inode } from "../inodes/inode.ts";
+import type { NamespaceCache } from "../inodes/namespace.ts";
+import { regionOf } from "../posix/offsets.ts";
+import { RecallLog } from "../shard/recall-log.ts";
+import type { RangeSession } from "./range-session.ts";
+import { type RangePermit, SharedFile } from "./shared-file.ts";
+
+/** Unused writable ranges are returned after this time, so that other mounts can lease the inode again. */
+const IDLE_MS = 10_000;
+
+export interface RangeWant {
+  readonly stream: string;
+  /** WHOLE_FILE itself for an append. */
+  readonly range: ByteRange;
+  /** null: a read. */
+  readonly permit: RangePermit | null;
+  /** An exclusive lease would do too. Unlike a range, it can be recalled before the write has used it. */
+  readonly wantsWhole: boolean;
+}
+
+/**
+ *   refused   the node has only recalled the range, because it is at a limit
+ *   held      the mount has it
+ *   fetched   and the cached inode has all writes that preceded the request
+ */
+export type LeaseOutcome = "refused" | "held" | "fetched";
+
+export class RangeTable {
+  /** The events that outdate a response in flight: recalls, reconnects, and grants that came without the inode. */
+  readonly events = new RecallLog();
+  readonly #namespace: NamespaceCache;
+  readonly #session: RangeSession;
+  readonly #files = new Map<number, SharedFile>();
+
+  constructor(namespace: NamespaceCache, session: RangeSession) {
+    this.#namespace = namespace;
+    this.#session = session;
+  }
+
+  get files(): ReadonlyMap<number, SharedFile> {
+    return this.#files;
+  }
+
+  fileOf(inode: Inode): SharedFile {
+    const file = this.#files.getOrInsertComputed(inode.number, () => new SharedFile(inode));
+    // It may have been evicted and fetched again.
+    file.inode = inode;
+    return file;
+  }
+
+  holds(inode: Inode, range: ByteRange, isWrite: boolean): boolean {
+    if (this.#namespace.shard.buffers(inode.number) || this.#session.stateOf(inode).isExclusive) return true;
+    return this.#files.get(inode.number)?.held.allows(range, isWrite) === true;
+  }
+
+  /** @throws FsError */
+  async lease(inode: Inode, want: RangeWant): Promise<LeaseOutcome> {
+    const file = this.fileOf(inode);
+    const outcome = await file.inTurn(want.stream, () => this.#leaseInTurn(file, want));
+    // The exclusive lease has replaced the ranges at the node.
+    if (this.#session.stateOf(inode).isExclusive) this.#forgetIfEmpty(file);
+    return outcome;
+  }
+
+  async #leaseInTurn(file: SharedFile, want: RangeWant): Promise<LeaseOutcome> {
+    const { range, permit } = want;
+    for (let { wantsWhole } = want; ; ) {
+      await this.#session.declared();
+      if (!this.#session.isOn || (this.holds(file.inode, range, permit !== null) && this.#namespace.leasesHold())) return "held";
+      const id = this.#session.nextId();
+      const requesting = this.#request(file, id, { ...want, wantsWhole });
+      const forget = (): boolean => file.requests.delete(id);
+      file.requests.set(id, requesting.then(forget, forget));
+      const outcome = await this.#namespace.waits.watch("a range that another mount holds", file.inode.ino, requesting);
+      if (outcome === "recalled") wantsWhole = false;
+      else if (outcome !== "disconnected") return outcome;
+    }
+  }
+
+  /** Applies the response without a wait, so in the order of the node's grants. */
+  async #request(file: SharedFile, id: number, want: RangeWant): Promise<LeaseOutcome | "recalled" | "disconnected"> {
+    const { stream, range, permit, wantsWhole } = want;
+    const { inode, held } = file;
+    const { shard } = this.#namespace;
+    const isWrite = permit !== null;
+    const ahead =
+      range === WHOLE_FILE
+        ? []
+        : isWrite
+          ? file.writes.ahead(stream, range, true, held.writable)
+          : file.reads.ahead(stream, range, false, held.readable);
+    const fetch = this.#needsInode(inode, want) ? shard.fetchAlong(inode, regionFor(inode, want), range === WHOLE_FILE) : null;
+    const askedAt = this.events.now;
+    const request = { ns: shard.name, ino: inode.number, id, isWrite, range, ahead, wantsWhole, ...(fetch && { fetch: fetch.want }) };
+    const response = await this.#session.call("rangeLease", request);
+    if (response === null) return "disconnected";
+    const state = this.#session.stateOf(inode);
+    const isUndisturbed = this.events.allows(inode.number, askedAt);
+    const isFetched = response.file !== undefined && this.#namespace.absorbFile(inode, fetch?.open(response.file) ?? null);
+    if (response.isWhole) {
+      file.dropRanges();
+      if (!isUndisturbed) return "recalled";
+      file.writtenMs = null;
+      state.on("wholeGranted");
+      return "held";
+    }
+    state.on(file.held.size === 0 ? "firstRangeGranted" : "rangeGranted");
+    if (isFetched && isUndisturbed) state.on("fetched");
+    else this.events.add([inode.number]);
+    for (const granted of response.granted) file.held.add(granted, isWrite);
+    file.grantedMs = performance.now();
+    if (!file.held.allows(range, isWrite)) return "refused";
+    if (permit !== null) {
+      file.writtenMs = file.grantedMs;
+      file.addPermit(permit, range);
+    }
+    return isFetched ? "fetched" : "held";
+  }
+
+  /** A read needs the extents, an append the size, and any write the mode. */
+  #needsInode(inode: Inode, { range, permit }: RangeWant): boolean {
+    if (!this.#session.hasGlimpses || !this.#namespace.isReadFromNode(inode)) return false;
+    return permit === null || range === WHOLE_FILE || !this.#namespace.isUsable(inode);
+  }
+
+  /** An fsync usually ends a phase of writing, and other mounts need not ask a mount that has no writable range. */
+  synced({ number }: Inode): void {
+    const file = this.#files.get(number);
+    if (file === undefined || file.writtenMs === null || !this.#session.hasGlimpses || !this.#mayRelease(file)) return;
+    // A writer that syncs all the time would have to request them again each time.
+    if (performance.now() - file.syncedMs < IDLE_MS) return;
+    file.syncedMs = performance.now();
+    file.held.yieldTo(WHOLE_FILE, false);
+    file.writtenMs = null;
+    void file.release(() => this.#session.call("rangeRelease", { ns: this.#namespace.shard.name, ino: number, keepsReadable: true }));
+  }
+
+  releaseIfUnused(file: SharedFile): void {
+    const { inode, writtenMs } = file;
+    const isIdle = writtenMs !== null && performance.now() - writtenMs > IDLE_MS;
+    if ((inode.openCount > 0 && !isIdle) || !this.#mayRelease(file)) return;
+    void file.release(() => this.#release(file)).then(() => this.#forgetIfEmpty(file));
+  }
+
+  #mayRelease({ isBusy, inode }: SharedFile): boolean {
+    return !isBusy && !inode.needsWriteOut && (!this.#session.isOn || this.#session.isDeclared);
+  }
+
+  async #release(file: SharedFile): Promise<void> {
+    const { inode } = file;
+    file.dropRanges();
+    // The next open of a closed file drops its pages.
+    if (inode.openCount > 0 && !this.#namespace.isCurrent(inode)) await this.#namespace.kernel?.invalidateInode(inode.ino);
+    if (inode.needsWriteOut) return;
+    file.writtenMs = null;
+    await this.#session.call("rangeRelease", { ns: this.#namespace.shard.name, ino: inode.number });
+  }
+
+  #forgetIfEmpty(file: SharedFile): void {
+    const { isBusy, isInUse, inode } = file;
+    if (!isBusy && !isInUse && this.#files.get(inode.number) === file) this.#files.delete(inode.number);
+  }
+}
+
+/** The region that the access needs; null: none before its flush. */
+function regionFor({ stored }: Inode, { range, permit }: RangeWant): number | null {
+  if (range === WHOLE_FILE) return regionOf(stored.size);
+  return permit === null ? regionOf(range.start) : null;
+}

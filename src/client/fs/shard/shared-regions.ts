@@ -1,0 +1,55 @@
+/**
+ * The encrypted region records of the files that this mount has lately leased ranges of. A log's record grows by a piece with each flush
+ * (record-appends.ts), so the node need only send the pieces that other mounts have added. The whole record is then authenticated as usual.
+ */
+import { GenerationCache } from "#client/crypto/generation-cache.ts";
+import { APPENDED_RECORD_MAX_BYTES, TAG_BYTES } from "#common/protocol/limits.ts";
+import type { KnownRegion, Put } from "#common/protocol/messages.ts";
+import { inodeOfKey, regionOfKey } from "#common/protocol/model/record-keys.ts";
+
+/** At up to 64 KiB each. Up to twice as many are held. */
+const FILES_KEPT = 32;
+const NOTHING: Uint8Array = new Uint8Array();
+
+interface KeptRegion {
+  readonly region: number;
+  readonly value: Uint8Array;
+  /** This mount appends to the file. */
+  readonly isLog: boolean;
+}
+
+export class SharedRegions {
+  readonly #kept = new GenerationCache<number, KeptRegion>(FILES_KEPT);
+
+  isLog(number: number): boolean {
+    return this.#kept.get(number)?.isLog === true;
+  }
+
+  /** `complete` makes the record's value from the response to `known`, and keeps it. */
+  request(
+    number: number,
+    region: number,
+    isLog: boolean,
+  ): { known: KnownRegion; complete(omitted: number, rest?: Uint8Array): Uint8Array } {
+    const kept = this.#kept.get(number);
+    const before = kept?.region === region ? kept.value : NOTHING;
+    return {
+      known: { region, bytes: before.length, tag: before.subarray(-TAG_BYTES) },
+      complete: (omitted, rest = NOTHING) => {
+        const value = Buffer.concat([before.subarray(0, omitted), rest]);
+        this.#kept.set(number, { region, value, isLog: isLog || this.isLog(number) });
+        return value;
+      },
+    };
+  }
+
+  /** This mount has committed a region's record, or a piece that follows the one with the tag `after`. */
+  stored({ key, value }: Put, after: Uint8Array | null): void {
+    const number = inodeOfKey(key);
+    const kept = this.#kept.get(number);
+    if (kept?.region !== regionOfKey(key) || value.length > APPENDED_RECORD_MAX_BYTES) return;
+    if (after === null) this.#kept.set(number, { ...kept, value });
+    else if (Buffer.compare(kept.value.subarray(-TAG_BYTES), after) === 0)
+      this.#kept.set(number, { ...kept, value: Buffer.concat([kept.value, value]) });
+  }
+}
