@@ -62,3 +62,23 @@ test.each([0, OpenFlag.O_TRUNC])(
     expect(await other.read(name)).toBe("new");
   },
 );
+
+test.each(["fsync", "close"])(
+  "[WRITE-5] a waiting %s fails if its writes are lost, although another process reopens the file",
+  async (call) => {
+    await other.put(call, "old");
+    const old = await other.open(call);
+    await other.write(old, "lost", 3);
+    const inode = await other.volume.namespace.get(old.ino);
+    const busy = Promise.withResolvers<void>();
+    void inode.locked(() => busy.promise);
+    const waiting = outcomeOf(call === "fsync" ? other.fs.fsync(other.caller, old.ino, old.handle) : other.close(old));
+    other.opened.writer.lose(inode);
+    const reopening = other.fs.open(other.caller, old.ino, OpenFlag.O_RDWR);
+    await new Promise((resolve) => setImmediate(resolve));
+    busy.resolve();
+    const { handle } = await reopening;
+    expect(await waiting).toBe("EIO");
+    await other.close({ ino: old.ino, handle });
+  },
+);

@@ -447,9 +447,9 @@ export class Filesystem implements Vfs {
   }
 
   async fsync(_caller: Caller, _ino: number, handle: HandleId): Promise<void> {
-    const { volume, inode } = this.#handles.unfenced(handle);
-    await volume.writes.fsync(inode);
-    this.losses.report(inode.ino);
+    const file = this.#handles.unfenced(handle);
+    await file.volume.writes.fsync(file);
+    this.losses.report(file.inode.ino);
   }
 
   async fallocate(caller: Caller, _ino: number, handle: HandleId, mode: number, offset: Offset, length: Offset): Promise<void> {

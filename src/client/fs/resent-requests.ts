@@ -93,7 +93,7 @@ const RESEND_RULES: { readonly [O in Operation]: Rule<O> } = {
     const file = handles.file(handle);
     if (!file.isWritable) throw new FsError("EBADF");
     // Replay has only buffered the data again, and O_DIRECT promises more.
-    return file.isDirect ? file.volume.writes.fsync(file.inode).then(() => length) : length;
+    return file.isDirect ? file.volume.writes.fsync(file).then(() => length) : length;
   },
 };
 

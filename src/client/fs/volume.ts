@@ -246,7 +246,7 @@ export class Volume {
     requireKept(inode, isWriteLost);
     if (!inode.needsWriteOut) return;
     if (inode.isOrphan && inode.openCount === 1 && this.namespace.order.isPrivate(inode)) return;
-    return this.#writer.writeOut(this.namespace, inode, false);
+    return this.#writer.writeOut(this.namespace, inode, false).then(() => requireKept(inode, handle.isWriteLost));
   }
 
   /** Discards the dirty bytes of a file that has no name and is not open. */

@@ -99,10 +99,11 @@ export class FileWrites {
     requireKept(inode);
   }
 
-  async fsync(inode: Inode): Promise<void> {
-    await this.#writer.writeOut(this.#namespace, inode, true);
-    requireKept(inode);
-    this.#namespace.order.synced(inode);
+  async fsync(file: OpenFile): Promise<void> {
+    await this.#writer.writeOut(this.#namespace, file.inode, true);
+    // Another process may have reopened the file meanwhile, after which only the descriptor knows of a loss.
+    requireKept(file.inode, file.isWriteLost);
+    this.#namespace.order.synced(file.inode);
   }
 
   async truncate(inode: Inode, caller: Caller, change: SetAttr): Promise<void> {
