@@ -119,7 +119,7 @@ test("[SHARE-3] tar -S finds the buffered writes of a presized file", async () =
     # Started first, because a child's close of the writers' descriptors would flush them.
     tar = subprocess.Popen(["sh", "-c", 'read _; tar -SPc "$0"', C], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     a, b = rw(A), rw(B)
-    os.ftruncate(a, 1 << 20); os.pwrite(a, b"one", 0); os.pwrite(b, b"two", 1 << 19)
+    os.ftruncate(a, 1 << 20); os.pwrite(a, b"one" + bytes(509), 0); os.pwrite(b, b"two" + bytes(509), 1 << 19)
     archive = tarfile.open(fileobj=io.BytesIO(tar.communicate(b"")[0]))
     show("archived", archive.extractfile(C).read().replace(bytes(1), b""))
   `);

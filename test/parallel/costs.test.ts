@@ -56,6 +56,22 @@ async function job(snippet: string, on = mounts): Promise<Growth> {
   return (counter, labels) => sumOf(after, counter, labels) - sumOf(before, counter, labels);
 }
 
+// First, because the relay also counts the background work that other tests leave.
+test("[WRITE-6] a line of 100 bytes costs at most 2 KB of traffic, if 4 mounts append in turn", async () => {
+  const before = relay.carriedBytes;
+  await job(py`
+    logs = [os.open(f"{mount}/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT) for mount in MOUNTS[:4]]
+    for i in range(80): os.write(logs[i % 4], b"%100d" % i)
+  `);
+  expect((relay.carriedBytes - before) / 80).toBeWithin(100, 2_000);
+  // Beyond the pieces and the inline bytes that one record can have.
+  await job(py`
+    logs = [os.open(f"{mount}/log", os.O_WRONLY | os.O_APPEND) for mount in MOUNTS[:4]]
+    for i in range(80, 400): os.write(logs[i % 4], b"%100d" % i)
+    assert open(f"{MOUNTS[-1]}/log", "rb").read() == b"".join(b"%100d" % i for i in range(400))
+  `);
+});
+
 test("[SHARE-2] mounts that create files in one directory are rarely refused, and see each other's changes of it at once", async () => {
   const each = 60;
   const grown = await job(py`
@@ -225,19 +241,4 @@ test("4 ranks on each mount write strided records behind a slow network with at 
   );
   relay.roundTripMs = 0;
   expect(grown(REQUESTS, 'operation="rangeLease"')).toBeWithin(RANKS, 0.2 * writes);
-});
-
-test("[WRITE-6] a line of 100 bytes costs at most 2 KB of traffic, if 4 mounts append in turn", async () => {
-  const before = relay.carriedBytes;
-  await job(py`
-    logs = [os.open(f"{mount}/log", os.O_WRONLY | os.O_APPEND | os.O_CREAT) for mount in MOUNTS[:4]]
-    for i in range(80): os.write(logs[i % 4], b"%100d" % i)
-  `);
-  expect((relay.carriedBytes - before) / 80).toBeWithin(100, 2_000);
-  // Beyond the pieces and the inline bytes that one record can have.
-  await job(py`
-    logs = [os.open(f"{mount}/log", os.O_WRONLY | os.O_APPEND) for mount in MOUNTS[:4]]
-    for i in range(80, 400): os.write(logs[i % 4], b"%100d" % i)
-    assert open(f"{MOUNTS[-1]}/log", "rb").read() == b"".join(b"%100d" % i for i in range(400))
-  `);
 });

@@ -11,10 +11,10 @@ import type { ConflictRetry } from "../shard/write-queue.ts";
 /** Whether a flush of these regions skips its optimistic attempt: that is bound to conflict, or a conflict would waste many fetches. */
 export function needsTurnFirst(namespace: NamespaceCache, inode: Inode, regions: readonly number[]): boolean {
   if (!namespace.isConnected || namespace.shard.buffers(inode.number) || namespace.isStaged(inode)) return false;
+  // An append has had the whole file to itself.
+  const isAlone = namespace.order.isPosix && inode.content.appendedFrom !== null && !namespace.order.isInDoubt(inode);
   return (
-    inode.isStale ||
-    // An append has had the whole file to itself.
-    (inode.isShared && inode.isLeaseRefused && inode.content.appendedFrom === null) ||
+    (!isAlone && (inode.isStale || (inode.isShared && inode.isLeaseRefused))) ||
     regions.filter((region) => !inode.content.isRegionKnown(region)).length > REGIONS_PER_RESPONSE
   );
 }

@@ -40,7 +40,7 @@ const knownRegion = struct({ region, bytes: count, tag: bytes(0, TAG_BYTES) });
 export type KnownRegion = TypeOf<typeof knownRegion>;
 
 const fileWant = struct({ known: nullable(knownRegion) });
-/** Asks for the inode, under a lease if that is possible, and for the region that `known` names. */
+/** Asks for the inode, for a read under a lease if that is possible, and for the region that `known` names. */
 export type FileWant = TypeOf<typeof fileWant>;
 
 const fileRecords = struct({ inode: bundle, region: nullable(struct({ record: recordOrNull, omittedBytes: count })) });

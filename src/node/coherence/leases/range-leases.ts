@@ -12,7 +12,7 @@
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { SharedRuns } from "#common/async/shared-runs.ts";
 import type { RequestOf, ResponseOf } from "#common/protocol/messages.ts";
-import { type ByteRange, HeldRanges, hull, overlap, RangeSet, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
+import { type ByteRange, HeldRanges, hull, overlap, RANGE_END, RangeSet, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 
 /** Of one holder in one file; a writable range counts twice. Beyond it, all are recalled from that holder. */
 const FILE_RANGES_MAX = 8_192;
@@ -134,10 +134,12 @@ export class RangeLeases<Holder extends RangeHolder> {
       for (const rival of earlier.reverse()) await rival.done;
       await this.#inodes.recallExclusive(who, ino);
       if (isWrite) await this.#inodes.recallReaders(who, ino);
-      while (isAwaited()) {
+      for (let { wantsWhole } = request; isAwaited(); ) {
         const recalled = this.#recallFor(who, request);
-        if (recalled === null) return mayHold ? this.#grant(who, file, request) : REFUSED;
+        if (recalled === null) return mayHold ? this.#grant(who, file, { ...request, wantsWhole }) : REFUSED;
         await recalled;
+        // A log will change hands again, and the range of an append gives as much with a third of the recalls.
+        wantsWhole &&= range.end !== RANGE_END;
       }
       return REFUSED;
     } finally {

@@ -26,7 +26,7 @@ export function rangeHandlers(connection: ConnectionState): Pick<HandlerTable, R
       const granted = await ranges.lease(session, request, mayLease(session, ns));
       return await responses.run(async () => {
         if (fetch === undefined || (!granted.isWhole && granted.granted.length === 0)) return { response: granted };
-        return { response: { ...granted, file: await readFile(connection, ns, ino, fetch.known) } };
+        return { response: { ...granted, file: await readFile(connection, ns, ino, fetch.known, isWrite) } };
       });
     },
     rangeGlimpse: async ({ ns, ino }) => {
@@ -50,9 +50,17 @@ function mayLease({ grant }: Session, ns: string): boolean {
 }
 
 /** Other sessions' exclusive leases must have been recalled since the request arrived. */
-async function readFile({ tenant, session }: ConnectionState, ns: string, ino: number, known: KnownRegion | null): Promise<FileRecords> {
+async function readFile(
+  { tenant, session }: ConnectionState,
+  ns: string,
+  ino: number,
+  known: KnownRegion | null,
+  isWrite = false,
+): Promise<FileRecords> {
   const { shard, leases } = tenant.namespace(ns);
-  const inode = await then(shard.inode(ino, 0), (found) => ({ ...found, leased: mayLease(session, ns) && leases.grant(session, ino) }));
+  // The next writer would have to recall a new lease as well.
+  const lease = (): boolean => (isWrite ? leases.holds(session, ino) : mayLease(session, ns)) && leases.grant(session, ino);
+  const inode = await then(shard.inode(ino, 0), (found) => ({ ...found, leased: lease() }));
   // After the attributes: a client detects any record that is newer than they are, but not every older one.
   const [record] = (known && (await shard.get([regionKey(ino, known.region)], APPENDED_RECORD_MAX_BYTES))) ?? [];
   if (known === null || record === undefined) return { inode, region: null };
