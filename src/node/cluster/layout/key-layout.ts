@@ -66,8 +66,8 @@ export const Key = {
   latest: keyKind("~history/latest"),
   guest: keyKind("~history/guest"),
   term: keyKind("~history/term"),
-  instance: keyKind("~history/instance"),
   moves: keyKind("~history/moves"),
+  instance: keyKind("~history/instance"),
   room: keyKind("~room", "NODE"),
 } as const;
 
