@@ -294,6 +294,7 @@ const EXAMPLES: readonly (readonly [string, How])[] = [
 const OTHERS: readonly (readonly [RegExp, string])[] = [
   [/^(scripts\/|with --cache)/, "quickstart is run below, scripts/test is what runs this; benchmarks take minutes and are run by hand"],
   [/^(ffi\/|src\/|scripts\/ test\/)/, "where things are"],
+  [/ new\.json/, "needs an etcd with TLS: test/cluster/upkeep.test.ts reads these lines"],
   [/^kiseki cluster | --cluster /, "needs etcd and several nodes: test/cluster/cluster.test.ts"],
   [/^kiseki (ls|cat) | -- rclone /, "needs an imported dataset: test/stores/rclone.test.ts reads these lines"],
   [/^kiseki (move-chunks|restore .* --chunks) /, "needs an object store: test/recovery/move-chunks.test.ts"],
