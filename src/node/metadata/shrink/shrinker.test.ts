@@ -115,6 +115,16 @@ test.concurrent.each(["new", "old"] as const)("[SPACE-10] %s database: space ret
   await fixture.closeIntact();
 });
 
+test("deletions that outrun the steps complete, and their space returns", async () => {
+  const fixture = await Fixture.create("new", 5_000);
+  await fixture.change([], range(0, 4_400));
+  const fullBytes = fixture.shard.fileBytes();
+  await until(() => fixture.shard.fileBytes() < fullBytes, "the first step");
+  await fixture.change([], range(4_400, 4_950));
+  await fixture.untilShrunk();
+  await fixture.closeIntact();
+});
+
 test.concurrent("a small old database is rewritten, and its history keeps its rowids", async () => {
   const fixture = await Fixture.create("old", 200);
   await fixture.shard.commit(commandRequest({ create: "first", token: 0 }));

@@ -30,7 +30,11 @@ const PAUSE_MS = 10;
 /** A step looks at the clock after this many pages. */
 const PAGES_AT_ONCE = 16;
 /** SQLite searches the list of unused pages for each one that it cuts off. Without a bound on that list, the time would be quadratic. */
-const BACKLOG_MAX_BYTES = 256 * MIB;
+const BACKLOG_MAX_BYTES = 128 * MIB;
+/** Above that bound, this part of each step shortens the list, and the rest makes way for further deletions. */
+const CATCH_UP_PART = 1 / 4;
+/** No deletion waits longer for the steps, because other changes queue behind it. */
+const HOLD_MAX_MS = 250;
 /** Rewriting this much data blocks the event loop for about 50 ms, once in a database's life. */
 const REWRITE_MAX_BYTES = 8 * MIB;
 /** Checkpoints wait while holes are punched, so the WAL grows for this long. */
@@ -58,15 +62,15 @@ export class Shrinker {
   #canShrink: boolean;
   /** An estimate of the unused bytes that are holes already. */
   #holeBytes: number;
-  /** The unused bytes that deltas may leave; see keepPace. */
-  #backlogBytes: number;
+  /** The unused bytes that deletions may leave without waiting; null unless the file is being cut. */
+  #backlogBytes: number | null = null;
+  #heldSinceMs: number | null = null;
 
   constructor(parts: ShrinkerParts) {
     this.#parts = parts;
     this.#canShrink = canShrink(parts.db);
     const stats = fstatSync(parts.file.fd);
     this.#holeBytes = Math.max(0, stats.size - allocatedBytes(stats));
-    this.#backlogBytes = Math.max(BACKLOG_MAX_BYTES, parts.file.unusedBytes);
   }
 
   get isRunning(): boolean {
@@ -98,18 +102,20 @@ export class Shrinker {
     if (code !== "shutting_down") this.#parts.onFailure(error);
   }
 
-  /**
-   * Call in the transaction, between writes. Deletions that outrun the steps return their own pages, which slows them down.
-   * @returns whether it has moved pages, which should be committed soon @throws SQLite errors
-   */
-  keepPace(): boolean {
-    if (this.#running === null || !this.#canShrink) return false;
-    const { db, file, wal } = this.#parts;
-    const excessBytes = Math.min(file.unusedBytes - this.#backlogBytes, wal.maxBytes / 4);
-    const pages = wal.isHeld ? 0 : Math.max(0, Math.floor(excessBytes / PAGE_BYTES));
-    if (pages > 0) vacuum(db, wal, pages);
-    this.#backlogBytes = Math.max(BACKLOG_MAX_BYTES, file.unusedBytes);
-    return pages > 0;
+  /** Whether deletions have outrun the steps. The next ones should then wait, and ask again. @throws SQLite errors */
+  holdsDeletions(): boolean {
+    const nowMs = performance.now();
+    if (this.#isBehind) {
+      this.#heldSinceMs ??= nowMs;
+      if (nowMs - this.#heldSinceMs < HOLD_MAX_MS) return true;
+      this.#backlogBytes = this.#parts.file.unusedBytes;
+    }
+    this.#heldSinceMs = null;
+    return false;
+  }
+
+  get #isBehind(): boolean {
+    return this.#backlogBytes !== null && !this.#parts.wal.isHeld && this.#parts.file.unusedBytes > this.#backlogBytes;
   }
 
   #isDue(): boolean {
@@ -147,19 +153,30 @@ export class Shrinker {
   }
 
   async #cut(): Promise<void> {
-    const { db, file, wal, commit } = this.#parts;
-    let isDone = false;
-    while (!isDone) {
-      await commit(() => {
-        const endMs = performance.now() + STEP_MS;
-        for (let bytes = Math.min(STEP_BYTES, wal.maxBytes / 2); bytes > 0 && !isDone; bytes -= PAGES_AT_ONCE * PAGE_BYTES) {
-          vacuum(db, wal, PAGES_AT_ONCE);
-          isDone = file.unusedBytes === 0;
-          if (performance.now() >= endMs) break;
-        }
-      });
-      await this.#pause(PAUSE_MS);
+    try {
+      for (let isDone = false; !isDone; await this.#pause(this.#isBehind ? 0 : PAUSE_MS)) {
+        await this.#parts.commit(() => {
+          isDone = this.#cutStep();
+        });
+      }
+    } finally {
+      this.#backlogBytes = null;
     }
+  }
+
+  /** True if no unused page is left. */
+  #cutStep(): boolean {
+    const { db, file, wal } = this.#parts;
+    const endMs = performance.now() + STEP_MS;
+    let bytes = 0;
+    do {
+      db.run(`PRAGMA incremental_vacuum(${PAGES_AT_ONCE})`);
+      wal.count(PAGES_AT_ONCE, 0);
+      bytes += PAGES_AT_ONCE * PAGE_BYTES;
+    } while (bytes < Math.min(STEP_BYTES, wal.maxBytes / 2) && performance.now() < endMs && file.unusedBytes > 0);
+    const { unusedBytes } = file;
+    this.#backlogBytes = Math.max(BACKLOG_MAX_BYTES, (this.#backlogBytes ?? unusedBytes) - bytes * CATCH_UP_PART);
+    return unusedBytes === 0;
   }
 
   /** VACUUM keeps the rowids of a table that has an index, on which ../history relies. */
@@ -214,9 +231,4 @@ export class Shrinker {
     this.#stopping.abort();
     await this.#running;
   }
-}
-
-function vacuum(db: Database, wal: ShardWal, pages: number): void {
-  db.run(`PRAGMA incremental_vacuum(${pages})`);
-  wal.count(pages, 0);
 }

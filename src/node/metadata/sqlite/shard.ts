@@ -55,6 +55,8 @@ const BATCH_ROWS = 1_024;
 const BATCH_BYTES = 1024 * 1024;
 /** Retry delay for a slice of a deferred delete that failed, as on a full disk. */
 const DROP_RETRY_MS = 1_000;
+/** Delay of such a slice while the database shrinks too slowly. A waiting delta asks more often, and so goes first. */
+const DROP_HELD_MS = 5;
 /** Inode numbers are reserved on disk in runs of this many; a restart skips the rest of its run. */
 const INO_RUN = 2 ** 18;
 
@@ -187,7 +189,7 @@ export class SqliteShard implements Shard {
       // Otherwise the slice would first finish a large delta's deferred work in one step of 25 ms.
       if (!this.#closed && !this.#writer.settleInSlice()) return true;
       this.#dropping = false;
-      this.#dropLater(this.#dropSlice() ? 0 : DROP_RETRY_MS);
+      this.#dropLater(this.#dropSlice());
       return false;
     };
     const begin = (): void => {
@@ -197,15 +199,16 @@ export class SqliteShard implements Shard {
     else setTimeout(begin, afterMs).unref();
   }
 
-  /** False if the slice failed and must be retried. */
-  #dropSlice(): boolean {
-    if (this.#closed) return true;
+  /** Returns the delay before the next slice, in milliseconds. */
+  #dropSlice(): number {
+    if (this.#closed) return 0;
     try {
+      if (this.#writer.paceDeletions() !== null) return DROP_HELD_MS;
       if (this.#tenantQueue === null) this.#freeSome();
       else this.#tenantQueue.run(() => this.#freeSome());
-      return true;
+      return 0;
     } catch {
-      return false;
+      return DROP_RETRY_MS;
     }
   }
 
@@ -376,7 +379,8 @@ export class SqliteShard implements Shard {
       return;
     }
     try {
-      const wait = this.#writer.reserveJournal(bytes);
+      const isDeleting = batch.some(({ request: { delta } }) => delta.deletes.length + delta.deletePrefixes.length > 0);
+      const wait = (isDeleting ? this.#writer.paceDeletions() : null) ?? this.#writer.reserveJournal(bytes);
       if (wait !== null) {
         this.#queue = [...batch, ...this.#queue];
         this.#scheduled = true;

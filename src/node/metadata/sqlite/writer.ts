@@ -232,6 +232,15 @@ export class ShardWriter {
     await this.#releasing;
   }
 
+  /** null if records may be deleted now. Otherwise call again when the promise resolves. @throws NodeError */
+  paceDeletions(): Promise<void> | null {
+    try {
+      return this.#shrinker?.holdsDeletions() === true ? Bun.sleep(HELD_POLL_MS) : null;
+    } catch (error) {
+      throw toNodeError(error);
+    }
+  }
+
   get isShrinking(): boolean {
     return this.#shrinker?.isRunning === true;
   }
@@ -340,7 +349,6 @@ export class ShardWriter {
   apply(batch: readonly CommitRequest[]): (CommitOutcome | NodeError)[] {
     try {
       this.#transaction.begin();
-      this.#keepPace();
       this.#entries.clear();
       const timeMs = Date.now();
       const results = batch.map((request) => this.#applyOne(request, timeMs));
@@ -383,7 +391,6 @@ export class ShardWriter {
   /** Applies one batch of other nodes' log entries. @returns whether more may remain @throws NodeError */
   follow(): boolean {
     try {
-      this.#keepPace();
       const count = followLog(this.#transaction, this.#journal);
       this.#isFollowing ||= count > 0;
       if (count > 0) this.#afterWrite();
@@ -399,7 +406,6 @@ export class ShardWriter {
     try {
       this.checkReadable();
       this.#transaction.begin();
-      this.#keepPace();
       const result = work();
       this.#afterWrite();
       return result;
@@ -515,11 +521,6 @@ export class ShardWriter {
 
   get #isFull(): boolean {
     return this.#transaction.isOpen && this.#pace.isFull(this.#journal.length, this.#wal.maxBytes);
-  }
-
-  /** Before a write, because a failure after it would refuse a delta that is in the journal. @throws SQLite errors */
-  #keepPace(): void {
-    if (this.#transaction.isOpen && this.#shrinker?.keepPace() === true) this.#timer.scheduleCommit();
   }
 
   #afterWrite(): void {
