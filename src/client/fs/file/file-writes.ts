@@ -26,7 +26,7 @@ import { ATTRIBUTES } from "../inodes/write-order.ts";
 import { FsError } from "../posix/errno.ts";
 import { addOffset } from "../posix/offsets.ts";
 import { type Caller, FallocateMode, type Offset, type SetAttr } from "../posix/vfs.ts";
-import { commitAppend, isWatched } from "../write/appends.ts";
+import { commitAppend, commitBeforeWrite, followsAppends, isWatched } from "../write/appends.ts";
 import type { FileWriter } from "../write/file-writer.ts";
 import { COPY_MAX_BYTES, type CopiedRange, fallocate, seek, shareRange, truncate } from "./file-shape.ts";
 import { type OpenFile, requireKept } from "./open-file.ts";
@@ -55,7 +55,8 @@ export class FileWrites {
     requireKept(inode);
     requireMayWrite(inode, append);
     if (append) inode.beginAppend(caller.mayContinue === true);
-    if (isDirect || this.#mayBeSetId(inode, caller) || inode.stored.xattrSum !== "")
+    const mayMove = !append && followsAppends(this.#namespace, inode, caller, offset, data.length);
+    if (isDirect || mayMove || this.#mayBeSetId(inode, caller) || inode.stored.xattrSum !== "")
       return this.#writeThrough(handle, caller, offset, new Uint8Array(data), append);
     const { mode } = inode;
     const written = this.#writer.write(this.#namespace, inode, caller, offset, data, append);
@@ -80,6 +81,8 @@ export class FileWrites {
     try {
       if (this.#mayBeSetId(inode, caller)) ({ mode } = await this.#namespace.get(inode.number));
       await this.#dropCapabilities(inode);
+      if (!append && followsAppends(this.#namespace, inode, caller, offset, data.length))
+        await commitBeforeWrite(this.#namespace, this.#writer, inode);
       written = await this.#writer.write(this.#namespace, inode, caller, offset, data, append);
     } finally {
       // Zero our copy of the plaintext: freed memory keeps its content.

@@ -2,7 +2,7 @@
  * O_APPEND across mounts. A buffered append has a provisional offset: it moves when another mount appends or truncates first. A reader that saw it there,
  * such as tail -f, would read it twice and miss the other mount's bytes. So appends are committed before this mount's readers see them.
  *
- * With POSIX order an append holds the whole file, so only a close-to-open mount or an expired lease can move it.
+ * With POSIX order an append holds the whole file, so only a close-to-open mount, an expired lease or a concurrent truncate can move it.
  */
 
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
@@ -65,6 +65,17 @@ export async function commitAppend(
   inode.content.hideOnlyAppend();
   await commit(namespace, writer, inode);
   return bytes;
+}
+
+/** Whether a write at a given offset would move with the buffered appends, if another mount's truncate moved those. */
+export function followsAppends({ order }: NamespaceCache, inode: Inode, caller: Caller, offset: Offset, bytes: number): boolean {
+  const from = inode.content.appendedFrom;
+  return from !== null && order.isPosix && caller.isWriteback !== true && addOffset(offset, bytes) > from && !order.isPrivate(inode);
+}
+
+/** Gives the buffered appends their final offset before such a write. */
+export function commitBeforeWrite(namespace: NamespaceCache, writer: Writer, inode: Inode): MaybePromise<void> {
+  return namespace.unlessOutage(async () => void (await commit(namespace, writer, inode)));
 }
 
 /** Whether a read may reach acknowledged appends that have no final offset. */
