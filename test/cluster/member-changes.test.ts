@@ -4,6 +4,7 @@ import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { issueNode } from "#common/pki/certificates.ts";
 import { MIB } from "#common/protocol/limits.ts";
+import { BATCH_MAX_BYTES } from "#node/cluster/replication/tenant-log.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, run, tempDirectory } from "../support/harness.ts";
 import { smallDisk } from "../support/node/disk.ts";
@@ -89,7 +90,7 @@ test.concurrent("a deleted namespace and an interrupted copy leave nothing, also
 
 test.concurrent("[CRED-5] a node presents its renewed certificate to other nodes", async () => {
   await using cluster = await ChangingCluster.create(FIRST, 2);
-  await cluster.start(SECOND, { renewalCheckMs: 50 });
+  await cluster.start(SECOND, { renewalCheckMs: 2_000 });
   const { peers } = cluster.nodes.get(SECOND).node.member;
   const before = peers.identity.cert;
   const pki = join(cluster.dataDir(SECOND), "pki");
@@ -97,8 +98,8 @@ test.concurrent("[CRED-5] a node presents its renewed certificate to other nodes
   writeFileSync(join(pki, "node.key"), expiring.key);
   writeFileSync(join(pki, "node.crt"), expiring.cert);
   await until(() => peers.identity.cert !== before && peers.identity.cert === readFileSync(join(pki, "node.crt"), "utf8"), "the renewal");
-  await cluster.withClient((client) => client.call("keyPut", { epoch: 2, wrapped: new Uint8Array(60) }));
-  expect(await cluster.text(`has/${SECOND}/t`)).toBe("2");
+  const fetched = () => peers.call(cluster.nodes.get(FIRST).address, "replicaKeys", { tenant: "t" }).catch(() => null);
+  await until(async () => (await fetched())?.keys.length === 1, "the other node to accept it");
 });
 
 test.concurrent("[CLUSTER-15] a replica with a full disk does not fill etcd, says so, and recovers when there is space", async () => {
@@ -110,10 +111,10 @@ test.concurrent("[CLUSTER-15] a replica with a full disk does not fill etcd, say
   for (let mib = 0; mib < QUOTA_MIB / 3; mib += 2) {
     // In each round, because the node gives up its reserve.
     await run("sh", ["-c", `cat /dev/zero >> ${disk}/other`]);
-    await cluster.write({ count: 70, bytes: 30_000 });
+    await cluster.write({ count: 4, bytes: MIB / 2 });
   }
   await until(async () => (await cluster.problems()).includes(`too full for its copies of the metadata: ${disk}`), "the report");
-  expect((await cluster.keys("~log/")).length * 30_000).toBeLessThan((QUOTA_MIB / 4) * MIB);
+  expect((await cluster.keys("~log/")).length * BATCH_MAX_BYTES).toBeLessThan((QUOTA_MIB / 4) * MIB);
   rmSync(join(disk, "other"));
   await cluster.untilComplete();
   await cluster.stop(FIRST);
@@ -125,7 +126,7 @@ test.concurrent("[CLUSTER-4] a replica that was down applies a long log, also if
   await cluster.start(SECOND);
   await cluster.untilComplete();
   await cluster.stop(SECOND);
-  await cluster.write({ count: 220, bytes: 60_000 });
+  await cluster.write({ count: 20, bytes: MIB / 2 });
   await cluster.start(SECOND);
   await cluster.untilTruncated();
   await cluster.stop(FIRST);

@@ -2,6 +2,7 @@
 import { describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { MIB } from "#common/protocol/limits.ts";
+import { objectRecords } from "#node/chunks/objects/object-records.ts";
 import { ObjectChunkStores } from "#node/chunks/placement/object-chunk-stores.ts";
 import { S3Client } from "#node/chunks/s3/s3-client.ts";
 import { S3Credentials } from "#node/chunks/s3/s3-credentials.ts";
@@ -53,6 +54,11 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
       expect(Buffer.from((await objects.get(NAME, 0, 7))?.bytes ?? []).toString()).toBe("content");
       await objects.put(NAME, Buffer.from("repeated"), NO_TRAILER);
       for (let i = 0; i < 2; i++) await objects.erase(NAME);
+      // Another process deletes a metadata copy than the one that wrote it.
+      const [writer, deleter] = [0, 1].map(() => objectRecords(new S3Place(client, ""), "s3://versioned"));
+      await writer.put("copy-0", Buffer.from("metadata"));
+      expect(await deleter.has("copy-0")).toBe(true);
+      await deleter.delete("copy-0");
       const left = await client.send({ method: "GET", key: "", query: { versions: "" } });
       expect(Buffer.from(left.bytes).toString()).not.toMatch(/<Version>|<DeleteMarker>/);
     });
