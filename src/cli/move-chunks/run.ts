@@ -74,6 +74,10 @@ export async function moveChunksCommand(options: MoveChunksOptions): Promise<voi
     onProgress: ({ chunks, chunksDone, newBytes }) =>
       line.show(chunksDone, chunks, () => `${humanCount(chunksDone)} of ${counted(chunks, "chunk")}, ${humanBytes(newBytes)} copied`),
     onCorruption: (corruption) => void process.stderr.write(`kiseki: ${corruption}\n`),
+  }).catch((error: unknown) => {
+    if (!(error instanceof Error && "code" in error && error.code === "SQLITE_FULL")) throw error;
+    const remedy = "free some space there and in $TMPDIR, and run the same command again to resume";
+    throw new CommandError(ExitStatus.failure, `${dataDir}: no space to record the move's progress; ${remedy}`, { cause: error });
   });
   const report = await explainingInterruption(cluster === null ? job : withEtcdErrors(cluster.file, () => job), stop);
   line[Symbol.dispose]();
