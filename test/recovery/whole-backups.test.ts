@@ -65,7 +65,7 @@ class Bucket extends ScriptedS3 {
 
 const putsChunk = ({ kind, keys }: BucketRequest): boolean => kind === "put" && chunkOfKey(keys[0]) !== undefined;
 
-test("[BACKUP-10] a second backup to a bucket, or from the same directory, is refused and leaves the first whole", async () => {
+test("[BACKUP-13] a second backup to a bucket, or from the same directory, is refused and leaves the first whole", async () => {
   using s3 = new Bucket();
   const [stalled, first] = [s3.stall(putsChunk), s3.backUp(monday)];
   const release = await stalled;
@@ -82,7 +82,7 @@ test.each([
   ["copies", putsChunk],
   ["writes its manifest", ({ kind, keys }: BucketRequest) => kind === "put" && keys[0].endsWith("backup.json")],
   ["prunes", ({ kind, keys }: BucketRequest) => kind === "put" && keys[0].includes("/notices/")],
-])("[BACKUP-10] a backup that loses its lock while it %s fails, and harms no other", async (_, matches) => {
+])("[BACKUP-13] a backup that loses its lock while it %s fails, and harms no other", async (_, matches) => {
   using s3 = new Bucket();
   expect(await s3.backUp(tuesday)).toMatchObject({ status: 0 });
   const [stalled, first] = [s3.stall(matches), s3.backUp(monday)];
