@@ -131,10 +131,14 @@ export class FileWriter {
     const { writeLosses } = inode;
     const range = rangeOf(caller, offset, data.length, append);
     const hasCredit = (): boolean => this.space.covers(namespace, inode, positionOf(inode, offset, append), data.length);
-    const obtainCredit = (): Promise<void> =>
-      this.compactor.yieldSpace(() => this.space.obtainFor(namespace, inode, positionOf(inode, offset, append), data.length));
+    const obtainCredit = (): Promise<void> => this.space.obtainFor(namespace, inode, positionOf(inode, offset, append), data.length);
     const waitFor = <T>(cause: string, waiting: Promise<T>): Promise<T> => namespace.waits.watch(cause, inode.ino, waiting);
     let permit = null as WritePermit | null;
+    // Compaction can take longer than a recall may.
+    const giveUpRange = (): void => {
+      permit?.[Symbol.dispose]();
+      permit = null;
+    };
     const missing = (): ByteRange | null => (permit?.isWriteThrough === true ? null : missingRange(namespace, inode, range));
     try {
       for (;;) {
@@ -147,7 +151,7 @@ export class FileWriter {
         while (this.buffer.dirtyCells + cellsWanted > this.buffer.dirtyCellsMax)
           await waitFor("space in the write buffer", this.#relieve());
         await waitFor("space in the journal", this.#journal.wait(inode, offset, data.length));
-        while (!hasCredit()) await waitFor("credit for space on the node", obtainCredit());
+        while (!hasCredit()) await waitFor("credit for space on the node", this.compactor.yieldSpace(obtainCredit, giveUpRange));
         const cells = this.buffer.arena.tryTake(cellsWanted) ?? (await waitFor("space in L1", this.buffer.arena.take(cellsWanted)));
         if (inode.writeLosses !== writeLosses) {
           this.buffer.arena.unpinUnused(cells);

@@ -10,6 +10,7 @@ import { TestNode } from "#node/testing/node.ts";
 import { Chance, SEED } from "#test/random/settings.ts";
 import { until } from "#test/support/deadline.ts";
 import { LocalMount, type LocalTenant, type OpenFile, outcomeOf } from "#test/support/mount/local-mount.ts";
+import { FsError } from "../../posix/errno.ts";
 import { FallocateMode } from "../../posix/vfs.ts";
 import { surveyStored } from "./survey.ts";
 
@@ -106,6 +107,22 @@ test("[COMPACT-2] buffered writes survive a crash after a compaction", async () 
   a = await a.restart();
   expect(await a.fsync("f")).toBe("ok");
   expect(await b.read("f")).toBe(`newer${content.slice(5)}`);
+});
+
+test("a write that waits for compaction to free space lets another mount have its range", async () => {
+  await b.put("f", "old");
+  const [ofA, ofB] = [await a.open("f"), await b.open("f")];
+  const { space, compactor } = a.volume;
+  const compacted = Promise.withResolvers<boolean>();
+  const refusal = spyOn(space, "obtainFor").mockImplementation(() => Promise.reject(new FsError("EDQUOT")));
+  const finish = spyOn(compactor, "finish").mockReturnValue(compacted.promise);
+  const waiting = a.write(ofA, "a", 0);
+  await until(() => finish.mock.calls.length > 0);
+  await store(b, ofB, "bb", 0);
+  refusal.mockRestore();
+  compacted.resolve(true);
+  await waiting;
+  expect(await b.read("f")).toBe("abd");
 });
 
 test("with a node that cannot count references, every chunk is treated as shared", async () => {

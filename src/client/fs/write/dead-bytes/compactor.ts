@@ -117,7 +117,7 @@ export class Compactor {
   }
 
   /** Runs a write's request for credit, and repeats it while compaction takes space, or may free some. @throws its errors */
-  async yieldSpace(obtain: () => Promise<void>): Promise<void> {
+  async yieldSpace(obtain: () => Promise<void>, beforeWait: () => void): Promise<void> {
     const { credit } = this.#tools.space;
     for (let collectedAtMs: number | null = null; ; ) {
       const { refusals } = credit;
@@ -126,6 +126,7 @@ export class Compactor {
         return await obtain();
       } catch (error) {
         if (!(error instanceof FsError && (error.code === "EDQUOT" || error.code === "ENOSPC"))) throw error;
+        beforeWait();
         const hasCompacted = collectedAtMs === null && ((await this.finish()) || wasRunning);
         collectedAtMs ??= this.#copiedAtMs + COLLECTED_MS;
         if (hasCompacted) continue;
