@@ -7,8 +7,10 @@ import { readCluster } from "#common/pki/cluster.ts";
 import { GrantRecords } from "#common/pki/grant-records.ts";
 import { RevokedList } from "#common/pki/revoked.ts";
 import { NodeError } from "#common/protocol/errors.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
 import { directoryRecords, RECORDS, type StoreRecords } from "#node/chunks/store-records.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { until } from "#test/support/deadline.ts";
 import { MetadataBackups } from "./metadata-backups.ts";
@@ -106,4 +108,18 @@ test("[TRUST-9] a corrupt namespace keeps its last copy, and the others get new 
   await until(async () => (await objects.tenant("t")).namespaces.length === 2);
   expect(await objects.tenant("t")).toMatchObject({ namespaces: [intact, { name: "other" }], garbage: [] });
   expect(names()).toContain(`copy-${intact.copy}-0`);
+});
+
+test("[SPACE-10] the backup shrinks with its database, though no record changes any more", async () => {
+  const { tenant, objects } = await setUp(async () => undefined);
+  const { shard } = tenant.namespace("default");
+  const session = new Uint8Array(16).fill(1);
+  const keys = Array.from({ length: 80 }, (_, i) => regionKey(i + 2, 0));
+  const puts = keys.map((key) => ({ key, link: 0, chunks: [], value: new Uint8Array(30_000) }));
+  const storedBytes = async () => (await objects.tenant("t")).namespaces[0].bytes;
+  await shard.commit({ session, delta: makeDelta(1, { puts }) });
+  await until(async () => (await storedBytes()) > 2_400_000, "the backup to grow");
+  await shard.commit({ session, delta: makeDelta(2, { deletes: keys }) });
+  await until(async () => (await storedBytes()) < 200_000, "the backup to shrink");
+  expect(await shard.fileBytes()).toBeLessThan(200_000);
 });
