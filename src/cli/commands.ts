@@ -9,7 +9,6 @@
  * description is the command's summary.
  */
 import type { Command } from "commander";
-import { registerMoveChunks } from "./move-chunks/command.ts";
 import { registerBackup } from "./backup/command.ts";
 import { registerBench } from "./bench/command.ts";
 import { registerCache } from "./cache/command.ts";
@@ -29,6 +28,7 @@ import { registerLs } from "./ls/command.ts";
 import { registerManual } from "./manual/command.ts";
 import { registerMigrate } from "./migrate/command.ts";
 import { registerMount } from "./mount/command.ts";
+import { registerMoveChunks } from "./move-chunks/command.ts";
 import { registerNamespace } from "./namespace/command.ts";
 import { registerPolicy } from "./policy/command.ts";
 import { registerProfile } from "./profile/command.ts";

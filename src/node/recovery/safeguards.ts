@@ -207,7 +207,8 @@ export class Safeguards implements DeletionPermit {
     const wasHolder = this.#standing.kind === "holder";
     this.#standing = standing;
     this.#checkedMs = performance.now();
-    if (standing.kind === "foreign") this.#fail(new Error(`${standing.reason}; ${standing.remedy ?? (this.witness === null ? SINGLE_REMEDY : CLUSTER_REMEDY)}`));
+    if (standing.kind === "foreign")
+      this.#fail(new Error(`${standing.reason}; ${standing.remedy ?? (this.witness === null ? SINGLE_REMEDY : CLUSTER_REMEDY)}`));
     else if (wasHolder) for (const problem of this.problems) this.#options.logger.warn({}, problem);
   }
 

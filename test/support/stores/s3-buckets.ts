@@ -55,7 +55,8 @@ export function s3BucketSuite(name: string, server: () => S3Server): void {
       await objects.put(NAME, Buffer.from("repeated"), NO_TRAILER);
       for (let i = 0; i < 2; i++) await objects.erase(NAME);
       // Another process deletes a metadata copy than the one that wrote it.
-      const [writer, deleter] = [0, 1].map(() => objectRecords(new S3Place(client, ""), "s3://versioned"));
+      const records = () => objectRecords(new S3Place(client, ""), "s3://versioned");
+      const [writer, deleter] = [records(), records()];
       await writer.put("copy-0", Buffer.from("metadata"));
       expect(await deleter.has("copy-0")).toBe(true);
       await deleter.delete("copy-0");

@@ -24,7 +24,7 @@ export function isCorruptAt(state: State, node: string, tenant: string, namespac
 }
 
 /** A shredded tenant needs none. */
-export function hasKeys(state: State, node: string, tenant: string): boolean {
+function hasKeys(state: State, node: string, tenant: string): boolean {
   if (state.text(Key.shredded(tenant)) !== null) return true;
   return Number(state.text(Key.hasKeys(node, tenant)) ?? 0) >= Number(state.text(Key.keys(tenant)) ?? 0);
 }
