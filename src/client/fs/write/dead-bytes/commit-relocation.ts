@@ -1,4 +1,5 @@
 /** Points a file's regions at the copies of their bytes. As after a key rotation, the file gets a new generation, and keeps its times. */
+
 import { COMMIT_TARGET_BYTES, COMMIT_TARGET_CHUNKS } from "#common/protocol/limits.ts";
 import type { Inode } from "../../inodes/inode.ts";
 import { inodePut, unchanged } from "../../inodes/inode-change.ts";
@@ -7,6 +8,7 @@ import { loadRegionList } from "../../read/regions.ts";
 import type { StoredMap } from "../../records/composition.ts";
 import { nextGeneration, withGenerations } from "../../records/inode-record.ts";
 import type { PlainPut } from "../../shard/change.ts";
+import { takeTurn } from "../flush-turn.ts";
 import { regionPut } from "../write-out.ts";
 import type { Relocation } from "./relocation.ts";
 
@@ -20,9 +22,9 @@ export interface Relocated {
   readonly added: ReadonlySet<string>;
 }
 
-/** No other mount is writing the file, and this one knows its state. */
-export function isUndisturbed(namespace: NamespaceCache, inode: Inode): boolean {
-  if (namespace.peek(inode.number) !== inode || !namespace.isCurrent(inode) || inode.isStale || inode.isFreed) return false;
+/** This mount knows the file's state, at least as of its last fetch. */
+export function isKnown(namespace: NamespaceCache, inode: Inode): boolean {
+  if (namespace.peek(inode.number) !== inode || inode.isStale || inode.isFreed) return false;
   return !inode.isWriteLost && !namespace.isStaged(inode) && !namespace.order.isInDoubt(inode);
 }
 
@@ -35,8 +37,11 @@ export async function commitRelocation(
 ): Promise<Relocated | null> {
   const { content } = inode;
   const some = regions.slice(0, REGIONS_PER_DELTA);
-  if (isUndisturbed(namespace, inode)) await loadRegionList(namespace, inode, some);
-  if (!isUndisturbed(namespace, inode) || !some.every((region) => content.isRegionKnown(region))) return null;
+  using retry = namespace.shard.queue.retrier();
+  // Other mounts may be flushing.
+  if (!namespace.isCurrent(inode)) await takeTurn(namespace, inode, some, retry);
+  if (isKnown(namespace, inode)) await loadRegionList(namespace, inode, some);
+  if (!isKnown(namespace, inode) || !some.every((region) => content.isRegionKnown(region))) return null;
   const { stored } = inode;
   const generation = nextGeneration(stored.generation);
   const { maps, puts, ...relocated } = relocate(inode, some, relocation, generation);

@@ -157,6 +157,25 @@ test("[COMPACT-1] a file that two mounts overwrite is left alone until they have
   await until(async () => (await survey(writers[0][1])).physicalBytes < 2 * MIB);
 });
 
+test("[COMPACT-1, COMPACT-2] a file that two mounts keep overwriting is compacted among their writes", async () => {
+  const writers = [[a, await a.open("f"), 0] as const, [b, await b.open("f"), MIB] as const];
+  const model = Buffer.alloc(2 * MIB);
+  const write = (mount: LocalMount, file: OpenFile, at: number, content: string): Promise<void> => {
+    model.write(content, at, "latin1");
+    return mount.write(file, content, at);
+  };
+  for (let i = 0; i < 48; i++) {
+    for (const [mount, file, start] of writers) await write(mount, file, start + i * KIB, text(500 * KIB));
+    for (const [mount, { ino, handle }] of writers) await mount.fs.flush(mount.caller, ino, handle, "");
+  }
+  // Of 47 MiB. The small writes keep both mounts from getting a lease.
+  await until(async () => {
+    for (const [mount, file, start] of writers) await write(mount, file, start + MIB - 1, text(1));
+    return (await survey(writers[0][1])).physicalBytes < 22 * MIB;
+  });
+  for (const [mount] of writers) expect((await mount.read("f")) === model.toString("latin1")).toBe(true);
+});
+
 test("[COMPACT-1, COMPACT-2] random changes of an open file match a model, and its space stays bounded", async () => {
   const [chance, file, model] = [new Chance(SEED), await a.open("f"), randomBytes(2 * MIB)];
   await store(a, file, model.toString("latin1"), 0);

@@ -3,7 +3,7 @@
  * new chunks, in the background and in deltas of its own, so no write depends on it. One per mount.
  *
  * This file decides when. A file is examined soon after its last close, and while it is open whenever many bytes have died. A file in which
- * none have died is never examined, and one that other mounts are writing only after they have stopped.
+ * none have died is never examined, and one that other mounts are writing as rarely as its bound allows.
  *
  *   file-compaction.ts                    the steps for one file
  *   survey.ts, selection.ts               the live bytes of each chunk, and the chunks that are worth a copy
@@ -24,6 +24,8 @@ import { surveyCached } from "./survey.ts";
 /** An open file is examined when this many bytes have died, plus this part of its live bytes, which pays for reading its records. */
 const BUSY_DEAD_BYTES = 2 * MIB;
 const BUSY_DEAD_PART = 1 / 8;
+/** The same among other writers, plus all of its live bytes: each of them may copy those at the same time. */
+const SHARED_DEAD_BYTES = 8 * MIB;
 /** A closed file is examined this long after its last change, because many applications reopen it at once. Plus 1 s for each 16 GiB. */
 const QUIET_MS = 500;
 const QUIET_BYTES_PER_MS = 16 * MIB;
@@ -164,7 +166,10 @@ export class Compactor {
     // An outdated cache will do: a mount that has changed the file since examines it too.
     const cached = inode === undefined ? null : surveyCached(inode);
     if (inode?.isFreed === true || (cached !== null && sparseChunks(cached, "bounded").length === 0)) return;
-    if (!isLeased(candidate)) {
+    const disturbsWriters = isOverdue(candidate);
+    // After a failure, as many bytes must die again.
+    if (disturbsWriters) candidate.deadBytes = 0;
+    else if (!isLeased(candidate)) {
       // Without a lease, which the next flush of another mount would have to recall.
       const loaded = await namespace.shard.inode(
         number,
@@ -175,7 +180,7 @@ export class Compactor {
       candidate.generation = loaded.attributes.generation;
       if (candidate.generation !== generation) throw new FsError("EBUSY");
     }
-    await new FileCompaction(this.#tools, namespace, number).run("bounded");
+    await new FileCompaction(this.#tools, namespace, number, disturbsWriters).run("bounded");
   }
 
   #failed(ino: number, { failures, ...failed }: Candidate, error: unknown): void {
@@ -202,9 +207,16 @@ function isLeased({ namespace, number }: Candidate): boolean {
   return inode !== undefined && namespace.isCurrent(inode);
 }
 
+/** Other mounts may never stop writing the file. */
+function isOverdue({ namespace, number, deadBytes }: Candidate): boolean {
+  const inode = namespace.peek(number);
+  return inode !== undefined && namespace.leasesHold() && deadBytes >= SHARED_DEAD_BYTES + inode.stored.allocated;
+}
+
 function isDue(candidate: Candidate): boolean {
   const { namespace, number, deadBytes, quietAtMs } = candidate;
   const nowMs = performance.now();
+  if (isOverdue(candidate)) return true;
   if (!mayStart(candidate)) return false;
   const inode = namespace.peek(number);
   const isClosed = inode === undefined || inode.openCount === 0;

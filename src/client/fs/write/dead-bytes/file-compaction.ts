@@ -9,7 +9,7 @@ import { loadRegionList, REGIONS_PER_RESPONSE } from "../../read/regions.ts";
 import type { ChunkSource } from "../../records/composition.ts";
 import type { NodeCalls } from "../../shard/node-calls.ts";
 import type { WriteSpace } from "../../space/write-space.ts";
-import { commitRelocation, isUndisturbed } from "./commit-relocation.ts";
+import { commitRelocation, isKnown } from "./commit-relocation.ts";
 import { copyPieces, lengthOf, packed } from "./copy-pieces.ts";
 import { type Piece, Relocation } from "./relocation.ts";
 import { type Goal, gainOf, keptChunks, liveBytesOf, sharedChunks, sparseChunks } from "./selection.ts";
@@ -44,8 +44,11 @@ export class FileCompaction {
   readonly #tools: CompactionTools;
   readonly #namespace: NamespaceCache;
   readonly #number: number;
+  readonly #disturbsWriters: boolean;
 
-  constructor(tools: CompactionTools, namespace: NamespaceCache, number: number) {
+  /** `disturbsWriters`: it also runs while other mounts write the file. Each of its commits recalls their caches. */
+  constructor(tools: CompactionTools, namespace: NamespaceCache, number: number, disturbsWriters = false) {
+    this.#disturbsWriters = disturbsWriters;
     this.#tools = tools;
     this.#namespace = namespace;
     this.#number = number;
@@ -75,8 +78,9 @@ export class FileCompaction {
     this.#tools.stop.throwIfAborted();
     const known = this.#namespace.peek(this.#number);
     if (known?.isFreed === true) throw new FsError("ESTALE");
-    const inode = known !== undefined && isUndisturbed(this.#namespace, known) ? known : await this.#namespace.fetch(this.#number);
-    if (!isUndisturbed(this.#namespace, inode)) throw new FsError("EBUSY");
+    const isCurrent = (inode: Inode): boolean => isKnown(this.#namespace, inode) && this.#namespace.isCurrent(inode);
+    const inode = known !== undefined && isCurrent(known) ? known : await this.#namespace.fetch(this.#number);
+    if (!(this.#disturbsWriters ? isKnown(this.#namespace, inode) : isCurrent(inode))) throw new FsError("EBUSY");
     return inode;
   }
 
