@@ -35,3 +35,15 @@ test("[HOLDER-4] a plugin is ready once the kubelet accepts it, restores a delet
   await running;
   expect([existsSync(socket), existsSync(endpoint), errors]).toEqual([false, false, [{ why: "no Node object" }]]);
 });
+
+test("a new plugin is the active one before it takes a socket, so the old one does not take it back", async () => {
+  const own = join(kubeletDirectory, "update");
+  const log = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
+  const survival = new Survival({ kubeletDirectory: own, holderSocket: null, stopTimeoutMs: 60_000, readyFile: null, log });
+  const stop = new AbortController();
+  const running = survival.run([], stop.signal);
+  const atStart = ["active.json", "csi.sock"].filter((name) => existsSync(join(own, "plugins/kiseki.csi", name)));
+  stop.abort();
+  await running;
+  expect(atStart).toEqual(["active.json"]);
+});

@@ -84,6 +84,12 @@ export class Survival {
     const { kubeletDirectory, stopTimeoutMs, readyFile } = this.#settings;
     if (readyFile !== null) rmSync(readyFile, { force: true });
     const sockets = new KubeletSockets(kubeletDirectory, [...identityRoutes(() => this.isReady), ...routes], this.#log, onCall);
+    try {
+      // First, because another plugin takes its sockets back for as long as it is the active one.
+      this.#election.claim(false);
+    } catch {
+      // Each round tries again, and logs the cause.
+    }
     await sockets.take();
     setTimeout(() => {
       const remedy = "set the chart's plugin.kubeletDir (--kubelet-dir) to its --root-dir";
