@@ -546,6 +546,8 @@ export class ShardWriter {
   /** Returns true if more ticks are needed. */
   #tick(): boolean {
     if (this.#transaction.isOpen && this.#pace.isDue) this.#tryCommit();
+    // A copy, a backup or a failed sync commits by itself.
+    if (!this.#transaction.isOpen) this.#shrinker?.wake();
     if (!this.#transaction.isOpen && this.#releasing === null && this.#wal.wantsCheckpoint && this.#pace.idleMs >= CHECKPOINT_IDLE_MS) {
       this.#commitAfter(this.#wal.checkpointInBackground());
     }
