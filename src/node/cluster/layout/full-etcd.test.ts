@@ -46,10 +46,13 @@ test(
       for (; ; keys++) await others.txn([], [{ put: `others/${keys}`, value: new Uint8Array(bytes) }]);
     };
     // Free pages count towards the quota too, so etcd is full only when a defragmentation gains nothing.
-    for (let before = -1; keys > before; ) {
-      before = keys;
-      await others.freeSpace();
-      for (const bytes of [64 * 1024, 1_024]) await fill(bytes).catch(() => undefined);
+    // A refusal raises the alarm, which refuses small values too. They need rounds of their own to fill the space of the node's probe.
+    for (const bytes of [64 * 1024, 1_024]) {
+      for (let before = -1; keys > before; ) {
+        before = keys;
+        await others.freeSpace();
+        await fill(bytes).catch(() => undefined);
+      }
     }
 
     // Its changes are under way when etcd refuses them, or come later.
