@@ -73,7 +73,9 @@ test("zsh completes on a terminal", async () => {
 test("each command has a manual page that man renders without warnings", async () => {
   const pages = join(directory, "man");
   await runOk("kiseki", ["man", "--out", pages], { env });
-  const commands = (await runOk("kiseki", ["complete-words", "--", ""], { env })).split("\n").flatMap((line) => line.match(/^\w+/) ?? []);
+  const commands = (await runOk("kiseki", ["complete-words", "--", ""], { env }))
+    .split("\n")
+    .flatMap((line) => line.match(/^[\w-]+/) ?? []);
   expect(commands.length).toBeGreaterThan(10);
   expect(readdirSync(pages).sort()).toEqual(["kiseki.1", "mount.kiseki.8", ...commands.map((name) => `kiseki-${name}.1`)].sort());
   for (const page of readdirSync(pages)) {
