@@ -35,6 +35,7 @@ const RETRY_DELAYS_MS = [0, 1_100];
 export class DiskReserve {
   readonly #directory: string;
   #timer: ReturnType<typeof setInterval> | undefined;
+  #isReleased = false;
 
   constructor(directory: string) {
     this.#directory = directory;
@@ -99,6 +100,7 @@ export class DiskReserve {
       const name = names.find((one) => this.#has(one));
       if (name === undefined) return false;
       rmSync(join(this.#directory, name));
+      this.#isReleased = true;
     } catch {
       // The disk is failing, which the request itself reports.
     }
@@ -124,13 +126,22 @@ export class DiskReserve {
     return allocatedBytes(statSync(join(this.#directory, name), { throwIfNoEntry: false }) ?? { blocks: 0 }) >= START_BYTES / 8;
   }
 
+  /** Call after a commit that needed no reserve. What has filled the disk may take the freed space before the timer does. */
+  refillIfReleased(): void {
+    if (this.#isReleased) this.#refill();
+  }
+
   /** Takes no space from the margin, or it would take back what it has just released. */
   #refill(): void {
+    this.#isReleased = false;
     this.#fill(START_FILE, ({ freeBytes }) => (freeBytes >= 2 * START_BYTES ? START_BYTES : 0));
     for (const [index, name] of PORTION_FILES.entries()) {
       this.#fill(name, ({ totalBytes, freeBytes }) => {
         const bytes = portionOf(totalBytes);
-        return index * bytes < totalBytes * RESERVE_PART && freeBytes - bytes >= marginOf(totalBytes) ? bytes : 0;
+        if (index * bytes >= totalBytes * RESERVE_PART) return 0;
+        if (freeBytes - bytes >= marginOf(totalBytes)) return bytes;
+        this.#isReleased = true;
+        return 0;
       });
     }
   }

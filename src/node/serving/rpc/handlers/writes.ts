@@ -40,7 +40,11 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
         return await withReceipts(connection, receipts, () => tenant.commit(namespace, by, delta));
       };
       try {
-        if (!services.reserve.isFull) return { response: await commit() };
+        if (!services.reserve.isFull) {
+          const response = await commit();
+          services.reserve.refillIfReleased();
+          return { response };
+        }
       } catch (error) {
         if (!isNoSpace(error)) throw error;
       }
