@@ -142,7 +142,7 @@ export class NodeDatabase {
    * @throws Error if another process has the directory, or its format is refused
    */
   constructor(path: string, renew = false, format1Tenants?: () => string[], makeSpace?: () => void) {
-    const lacksSpace = !new DiskReserve(dirname(path)).releaseForStart();
+    const lacksSpace = !new DiskReserve(dirname(path)).releaseAny();
     const db = new Database(path, { create: true, readwrite: true, strict: true });
     try {
       db.run("PRAGMA locking_mode=EXCLUSIVE");

@@ -21,7 +21,7 @@ const RESERVE_PART = 1 / 32;
 const PORTION_FILES = ["reserve-1", "reserve-2", "reserve-3", "reserve-4"];
 /** A journal grows by 256 KiB at a time. */
 const PORTION_MIN_BYTES = MIB;
-/** Only a start releases this file, so requests cannot use it up. A start writes about a tenth of it. */
+/** Only a start or a shred releases this file, so other requests cannot use it up. Either writes about a tenth of it. */
 const START_FILE = "reserve-0";
 const ALL_FILES = [...PORTION_FILES, START_FILE];
 const START_BYTES = MIB;
@@ -88,8 +88,8 @@ export class DiskReserve {
     this.#release(PORTION_FILES, () => Number.POSITIVE_INFINITY);
   }
 
-  /** Call before a process first writes to the directory. False if the disk is full, and there was nothing to release. */
-  releaseForStart(): boolean {
+  /** Call before a shred, or a process's first write to the directory. False if the disk is full, and there was nothing to release. */
+  releaseAny(): boolean {
     return this.#release(ALL_FILES, () => START_BYTES / 2);
   }
 

@@ -57,7 +57,7 @@ export function adminHandlers(connection: ConnectionState): Pick<HandlerTable, A
     },
     keyShred: async () => {
       if (connection.issuer !== null) throw beyondIssuer("shred its tenant", "the CA");
-      services.reserve.releaseIfFull();
+      services.reserve.releaseAny();
       return { response: { keys: await services.shred(connection.tenant.name) } };
     },
 
