@@ -80,8 +80,8 @@ test("[CHECK-1, CHECK-2] the scrub and fsck report what only a snapshot has lost
   const [missing, flipped] = (await runOk("find", [join(node.dataDir, "tenants/t/chunks"), "-type", "f", "-size", "+100k"])).split("\n");
   rmSync(missing);
   writeFileSync(flipped, readFileSync(flipped).fill(0, 100, 200));
-  // The second page is the root of the table of records.
-  writeFileSync(shardFile(node, "broken"), readFileSync(shardFile(node, "broken")).fill(0xff, 4_096, 8_192));
+  // The third page is the root of the table of records. The second is the page map for shrinking.
+  writeFileSync(shardFile(node, "broken"), readFileSync(shardFile(node, "broken")).fill(0xff, 8_192, 12_288));
   rmSync(join(node.dataDir, "scrub.json"), { force: true });
   const [logStart, port] = [node.log().length, await freePort()];
 
