@@ -18,6 +18,7 @@ const OPTIONS: readonly MountOptionName[] = [
   "cache_l1_max",
   "cache_l2_max",
   "cache_dir_max",
+  "cache_encryption",
   "transfer_workers",
   "workload",
   "log_level",

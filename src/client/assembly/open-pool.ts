@@ -6,6 +6,7 @@ import type { CacheSettings } from "#client/cache/policy.ts";
 import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
 import { PoolError } from "#client/cache/pool/cache-error.ts";
 import { Pool, type PoolOwner } from "#client/cache/pool/pool.ts";
+import { newPoolKey } from "#client/cache/pool/pool-key.ts";
 import { lockIfFree } from "#client/cache/pool/pool-lock.ts";
 import { replacementsDone } from "#client/cache/pool/save-latest.ts";
 import type { SpaceLimits } from "#client/cache/pool/space.ts";
@@ -33,7 +34,7 @@ export interface PoolUser {
 }
 
 export interface PoolJob {
-  readonly config: Pick<ClientConfig, "cacheDir" | "cacheDirMaxBytes" | "cachePoolId">;
+  readonly config: Pick<ClientConfig, "cacheDir" | "cacheDirMaxBytes" | "cacheEncryption" | "cachePoolId">;
   readonly credentials: Pick<Credentials, "tenant" | "cluster">;
   readonly settings: Pick<CacheSettings, "cacheMode" | "cacheL2MaxBytes">;
   readonly policy: EffectivePolicy;
@@ -88,6 +89,7 @@ async function openNewPool(
     const pool = await (id === null
       ? Pool.create(directory, owner, limits)
       : Pool.adoptProvisionally(directory, id, owner, limits, requestPool));
+    if (id === null && config.cacheEncryption !== false) pool.useKey(newPoolKey());
     // The mount is in use already.
     if (former !== null) pool.confirm();
     // Only after confirmation: the scrub would wipe a dead process's pool that is being adopted.

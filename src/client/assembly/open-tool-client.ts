@@ -40,6 +40,7 @@ export function toolConfig({ dataAddresses, credentials, memoryBytes }: ToolClie
     cacheL1MaxBytes: memoryBytes,
     cacheL2MaxBytes: 0,
     cacheDirMaxBytes: null,
+    cacheEncryption: null,
     cachePoolId: null,
     transferWorkers: null,
     transport: "tcp",

@@ -99,6 +99,8 @@ export interface ClientConfig {
   readonly cacheL2MaxBytes: number | null;
   /** Of all pools in cacheDir together. */
   readonly cacheDirMaxBytes: number | null;
+  /** null: on, but an inherited pool may stay in plaintext (client/assembly/pool-encryption.ts). */
+  readonly cacheEncryption: boolean | null;
   /** The pool to adopt. */
   readonly cachePoolId: string | null;
   /** null: by the number of cores. */
@@ -249,6 +251,7 @@ const SCHEMAS = {
   cache_l1_max: size(L1_MIN_BYTES, L1_MAX_BYTES),
   cache_l2_max: size(0, L2_MAX_BYTES),
   cache_dir_max: size(0, L2_MAX_BYTES),
+  cache_encryption: text("on or off", parseBoolean),
   cache_pool_id: text("32 hexadecimal digits", (value) => (/^[0-9a-f]{32}$/i.test(value) ? value.toLowerCase() : null)),
   transfer_workers: text(`a number of threads from 1 to ${TRANSFER_WORKERS_MAX}`, (value) =>
     /^\d+$/.test(value) ? inRange(Number(value), 1, TRANSFER_WORKERS_MAX) : null,
@@ -498,6 +501,7 @@ export function resolveClientConfig(given: GivenOptions): ClientConfig {
     cacheL1MaxBytes: given.require("cache_l1_max"),
     cacheL2MaxBytes: given.read("cache_l2_max"),
     cacheDirMaxBytes: given.read("cache_dir_max"),
+    cacheEncryption: given.read("cache_encryption"),
     cachePoolId: given.read("cache_pool_id"),
     transferWorkers: given.read("transfer_workers"),
     transport: given.require("transport"),

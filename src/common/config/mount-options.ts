@@ -90,6 +90,12 @@ export const MOUNT_OPTIONS = [
     description: "size limit of all disk caches in cache_dir together (default: the policy's, otherwise 80 % of the filesystem)",
   },
   {
+    name: "cache_encryption",
+    value: "on|off",
+    env: "KISEKI_CACHE_ENCRYPTION",
+    description: "encrypt the disk cache; off is for a disk that is encrypted already, and allows FUSE passthrough (default: on)",
+  },
+  {
     name: "cache_pool_id",
     value: "ID",
     env: "KISEKI_CACHE_POOL_ID",

@@ -20,10 +20,12 @@ import { join } from "node:path";
 import { pollUntil } from "#common/async/poll.ts";
 import { outerUid } from "#common/process/system/user-namespace.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
+import { lockMemory } from "#ffi/libc/protect.ts";
 import { isBeingAdopted, takeAdoptionLock } from "./adoption-lock.ts";
 import { type CacheDirectory, NEW_PREFIX } from "./cache-directory.ts";
 import { PoolError } from "./cache-error.ts";
 import { listInBatches } from "./list-directory.ts";
+import { newPoolKey } from "./pool-key.ts";
 import { checkReceived, lockIfFree, receiveLock, sendLock } from "./pool-lock.ts";
 import { lockPath, type PoolRecord, readPoolRecord, writePoolRecord } from "./pool-record.ts";
 import { bytesOnDisk, type Layout, Space, type SpaceLimits } from "./space.ts";
@@ -61,6 +63,7 @@ export class Pool {
   readonly #directory: CacheDirectory;
   readonly #lockFd: number;
   #record: PoolRecord;
+  #key: Uint8Array | undefined;
   /** "borrowed": another process still owns the pool; see borrow(). */
   #state: "open" | "borrowed" | "lent" | "closing" | "closed" | "handed over" = "open";
   /** From adoptProvisionally() to confirm(): the adoption lock, and the actions that wait for the confirmation. */
@@ -167,6 +170,18 @@ export class Pool {
       if (adoptionFd !== null) closeSync(adoptionFd);
       throw error;
     }
+  }
+
+  /** 32 bytes; undefined: the pool holds plaintext. wipeContents() zeroes and replaces the array, so derive subkeys again after it. */
+  get key(): Uint8Array | undefined {
+    return this.#key;
+  }
+
+  /** Call before the pool's content is read or written. The pool takes ownership of `key`. */
+  useKey(key: Uint8Array): void {
+    this.#key?.fill(0);
+    lockMemory(key);
+    this.#key = key;
   }
 
   get isProvisional(): boolean {
@@ -291,6 +306,7 @@ export class Pool {
   async wipeContents(onProgress?: (progress: WipeProgress) => void): Promise<WipeReport> {
     if (this.#state === "lent") await this.#loan;
     if (this.#state !== "open") throw new Error(`wipeContents: the pool is ${this.#state}`);
+    if (this.#key !== undefined) this.useKey(newPoolKey());
     using pool = this.#directory.openPool(this.#record.tenant, this.id);
     const report = await wipeContents(pool, { bytesTotal: this.space.usedBytes, onProgress });
     this.space.restate(report.bytesLeft);
