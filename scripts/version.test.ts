@@ -16,7 +16,6 @@ test("files that cannot read package.json repeat its version", () => {
   const read = (path: string): string => readFileSync(join(REPO, path), "utf8");
   expect(VERSION).toMatch(/^\d+\.\d+\.\d+$/);
   expect(JSON.parse(read("package-lock.json"))).toMatchObject({ version: VERSION, packages: { "": { version: VERSION } } });
-  expect(read("contrib/spack/package.py")).toContain(`version("${VERSION}")`);
   expect(Bun.YAML.parse(read("contrib/kubernetes/Chart.yaml"))).toMatchObject({ version: VERSION, appVersion: VERSION });
 });
 

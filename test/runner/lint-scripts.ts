@@ -14,7 +14,6 @@ const EXEMPT = new Set([
   "contrib/slurm/many-nodes.sbatch",
   "contrib/slurm/prolog.sh",
   "contrib/slurm/task-prolog.sh",
-  "contrib/spack/package.py",
   "scripts/build",
   "scripts/package",
   "scripts/quickstart",
