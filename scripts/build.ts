@@ -68,6 +68,10 @@ const LIBRARY_DIRECTORIES = [
   "/usr/lib64",
   "/usr/lib",
 ];
+/** The second is its name from libfuse 3.17 on. */
+const LIBFUSE_NAMES = ["libfuse3.so.3", "libfuse3.so.4"];
+/** Before 3.10, as on RHEL 8. A binary with it could not mount. */
+const TOO_OLD_LIBFUSE = /\.so\.3\.\d\.\d+$/;
 
 /** Puts libfuse3 into dist/, from where src/client/fuse/setup/libfuse-path.ts embeds it. */
 async function provideLibfuse(): Promise<void> {
@@ -76,7 +80,8 @@ async function provideLibfuse(): Promise<void> {
     await fetchPortableLibfuse(otherBun !== undefined || process.arch === "arm64" ? "arm64" : "amd64", target);
   } catch (error) {
     // Without a mirror, a binary for this machine is still better than none.
-    const own = LIBRARY_DIRECTORIES.map((directory) => join(directory, "libfuse3.so.3")).find((path) => existsSync(path));
+    const candidates = LIBRARY_DIRECTORIES.flatMap((directory) => LIBFUSE_NAMES.map((name) => join(directory, name)));
+    const own = candidates.find((path) => existsSync(path) && !TOO_OLD_LIBFUSE.test(realpathSync(path)));
     if (own === undefined || otherBun !== undefined) throw error;
     console.error(`build: warning: ${(error as Error).message}. Embedding ${own} instead, which may not load with an older glibc`);
     copyFileSync(realpathSync(own), target);

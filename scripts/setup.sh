@@ -1,12 +1,14 @@
 # Sourced by build, test and quickstart: brings what they need onto a bare Debian 12 with Node and npm, and nothing when it is all
-# there already. Sets REPO (the repository's folder) and BUN.
+# there already. Without apt it names what is missing. Sets REPO (the repository's folder) and BUN.
 set -euo pipefail
 
 REPO=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)
 BUN=$REPO/node_modules/.bin/bun
 
-# What building needs: libfuse3.so.3 (embedded in the binary) and fusermount3.
-BUILD_PACKAGES=(fuse3 libfuse3-3)
+# What building needs: libfuse3.so.3 (embedded in the binary), fusermount3 and cmp.
+BUILD_PACKAGES=(fuse3 libfuse3-3 diffutils)
+# What the quick starts need besides. A minimal RHEL lacks them.
+QUICKSTART_PACKAGES=(findutils util-linux)
 # What scripts/package needs.
 PACKAGE_PACKAGES=(rpm openssl)
 # What the tests need besides: headers and a compiler for the ABI test, and the programs that are run on a mount.
@@ -33,13 +35,55 @@ LONG_PACKAGES=(autofs samba samba-vfs-modules smbclient)
 say() { printf '%s\n' "$*" >&2; }
 die() { say "$(basename -- "$0"): $*"; exit 1; }
 
+has_program() { command -v "$1" >/dev/null; }
+has_library() { [[ $(PATH=$PATH:/usr/sbin:/sbin ldconfig -p 2>/dev/null) == *"$1"* ]]; }
+
+# has_package NAME: whether the content of this Debian package is there. For the build and the quick starts, any Linux can tell.
+has_package() {
+  case $1 in
+    fuse3) has_program fusermount3 ;;
+    libfuse3-3) has_library libfuse3.so. ;;
+    librados2) has_library librados.so.2 ;;
+    diffutils) has_program cmp ;;
+    findutils) has_program find ;;
+    util-linux) has_program setsid && has_program mountpoint ;;
+    etcd-server) has_program etcd ;;
+    ceph-common) has_program ceph ;;
+    uuid-runtime) has_program uuidgen ;;
+    rpm) has_program rpmbuild ;;
+    ceph-mon | ceph-osd | curl | openssl) has_program "$1" ;;
+    *) [ "$(dpkg-query -W -f '${db:Status-Status}' "$1" 2>/dev/null || true)" = installed ] ;;
+  esac
+}
+
+# other_name NAME: a Debian package's name, with that on RHEL and Fedora where has_package knows it and it differs.
+other_name() {
+  case $1 in
+    libfuse3-3) echo "$1 (RHEL: fuse3-libs)" ;;
+    etcd-server) echo "$1 (RHEL: etcd)" ;;
+    uuid-runtime) echo "$1 (RHEL: util-linux)" ;;
+    rpm) echo "$1 (RHEL: rpm-build)" ;;
+    *) echo "$1" ;;
+  esac
+}
+
+require_fuse() {
+  [ -c /dev/fuse ] && (: <>/dev/fuse) 2>/dev/null ||
+    die "cannot open /dev/fuse: load the kernel module with 'modprobe fuse'; a container needs --device /dev/fuse --cap-add SYS_ADMIN"
+}
+
 # install_packages NAME...: installs the Debian packages that are missing. Needs root (or sudo without a password) only for that.
 install_packages() {
   local missing=() name
   for name in "$@"; do
-    [ "$(dpkg-query -W -f '${db:Status-Status}' "$name" 2>/dev/null || true)" = installed ] || missing+=("$name")
+    has_package "$name" || missing+=("$name")
   done
   [ ${#missing[@]} -gt 0 ] || return 0
+  if ! has_program apt-get; then
+    local names=
+    for name in "${missing[@]}"; do names+=${names:+, }$(other_name "$name"); done
+    die "missing packages: $names. This machine has no apt-get: install them with its package manager, then run this again"
+  fi
   local as_root=()
   if [ "$(id -u)" -ne 0 ]; then
     if command -v sudo >/dev/null && sudo -n true 2>/dev/null; then
