@@ -1,10 +1,10 @@
 /** The test runner's entry point. scripts/test describes the arguments, checks them and installs what the tests need. */
 import { parseArgs } from "node:util";
 import { SEED } from "#test/random/settings.ts";
-import { BUILD, runCheck, STATIC_CHECKS } from "#test/runner/checks.ts";
+import { BUILD, type Check, runCheck, STATIC_CHECKS } from "#test/runner/checks.ts";
 import { RunLog } from "#test/runner/log.ts";
 import { plan, testFiles } from "#test/runner/plan.ts";
-import { runJobs } from "#test/runner/schedule.ts";
+import { interruptSignal, runJobs } from "#test/runner/schedule.ts";
 
 const { values, positionals: words } = parseArgs({
   options: {
@@ -25,18 +25,20 @@ if (jobs.length === 0) {
   process.exit(1);
 }
 
-const interrupt = new AbortController();
-for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.on(signal, () => interrupt.abort());
+const interrupt = interruptSignal();
 
 const log = new RunLog(SEED, console.log);
 let mayStart = true;
-for (const check of words.length === 0 ? [...STATIC_CHECKS, BUILD] : [BUILD]) {
-  if (interrupt.signal.aborted) break;
-  const result = await runCheck(check);
-  log.record(result);
-  if (!result.hasPassed && (check === BUILD || !keepGoing)) mayStart = false;
+async function runChecks(checks: readonly Check[]): Promise<void> {
+  for (const check of checks) {
+    if (interrupt.aborted) break;
+    const result = await runCheck(check);
+    log.record(result);
+    if (!result.hasPassed && (check === BUILD || !keepGoing)) mayStart = false;
+  }
 }
-if (mayStart)
-  await runJobs(jobs, { seed: SEED, pausesServers: values["pause-servers"] ?? false, keepGoing, interrupt: interrupt.signal }, log);
+// Each has phases that use only one core.
+await Promise.all([runChecks(words.length === 0 ? STATIC_CHECKS : []), runChecks([BUILD])]);
+if (mayStart) await runJobs(jobs, { seed: SEED, pausesServers: values["pause-servers"] ?? false, keepGoing, interrupt }, log);
 else log.notRun(jobs.length);
 process.exit(log.finish() ? 0 : 1);

@@ -34,7 +34,7 @@ export class RunLog {
   }
 
   /** Prints the summary, whose last line is "N passed, N failed". Returns whether the run passed. */
-  finish(): boolean {
+  finish(remark?: string): boolean {
     const slowest = this.#results.toSorted((a, b) => b.seconds - a.seconds).slice(0, SLOWEST_SHOWN);
     this.#print("\nslowest:");
     for (const { name, seconds } of slowest) this.#print(`${seconds.toFixed(0).padStart(6)} s  ${name}`);
@@ -50,6 +50,7 @@ export class RunLog {
     // A skipped test counts as failed, and so does a run that was interrupted.
     const failedTests = failures.reduce((sum, { counts }) => sum + counts.failed + counts.skipped, 0);
     const failed = this.#notRun > 0 ? Math.max(failedTests, 1) : failedTests;
+    if (remark !== undefined) this.#print(remark);
     this.#print(`${passed} passed, ${failed} failed`);
     return failed === 0 && passed > 0;
   }

@@ -11,11 +11,20 @@ export interface Job {
   /** The whole environment. */
   readonly env: Variables;
   readonly timeoutMs: number;
+  /** It runs at a low priority, in addition to the other files. */
+  readonly isBackground?: boolean;
 }
 
 const MINUTE_MS = 60_000;
 /** For one file. The longest are emulated virtual machines, at up to 10 minutes each in the default run. */
 const FILE_TIMEOUT_MS: Record<Size, number> = { quick: 4 * MINUTE_MS, default: 16 * MINUTE_MS, long: 180 * MINUTE_MS };
+
+/**
+ * These only compute, on a simulated clock, so a busy machine does not change their results. In the default run they get the CPU time that
+ * the other files leave while they wait.
+ */
+const BACKGROUND = ["test/vm/linux*", "test/simulator/{self-check,store/store}.test.ts"];
+export const BACKGROUND_TIMEOUT_MS = 40 * MINUTE_MS;
 
 /** Defaults of each size. The caller's environment overrides them. */
 const VARIABLES: Record<Size, Variables> = {
@@ -147,6 +156,17 @@ const NOT_QUICK = [
   "src/client/cache/pool/{pool-races,space,zeroize}.test.ts",
 ];
 
+/** Unit tests of about 10 s or more, for which a plain `bun test` has no time. */
+const SLOW_UNITS = [
+  "**/*{.long,crash}.test.ts",
+  "src/cli/{policy/policy,serve/serve}.test.ts",
+  "src/client/assembly/filesystem/{deleted-open-files,prefetch,trash}.test.ts",
+  "src/client/cache/{disk/disk-cache,pool/pool-races}.test.ts",
+  "src/client/fs/{conflicts/late-changes,write/dead-bytes/compactor}.test.ts",
+  "src/client/sync/{random,sync}.test.ts",
+  "src/node/metadata/{shrink/shrinker,sqlite/writer}.test.ts",
+];
+
 /** Started first, in this order, so that no long file runs alone at the end. The summary lists the slowest files of a run. */
 const LONGEST = [
   "**/*.long.test.ts",
@@ -162,6 +182,8 @@ const LONGEST = [
 const indexIn = (patterns: readonly string[], path: string): number => patterns.findIndex((pattern) => new Bun.Glob(pattern).match(path));
 const matches = (patterns: readonly string[], path: string): boolean => indexIn(patterns, path) >= 0;
 
+export const isSlowUnit = (path: string): boolean => matches(SLOW_UNITS, path);
+
 function belongsTo(size: Size, path: string): boolean {
   if (path.endsWith(".long.test.ts")) return size === "long";
   return size !== "quick" || (matches(QUICK, path) && !matches(NOT_QUICK, path));
@@ -173,12 +195,10 @@ export function testFiles(): string[] {
 
 /** With `words`, only the files whose path contains one of them, and no variants. */
 export function plan(files: readonly string[], size: Size, words: readonly string[], environment: Variables): Job[] {
-  const job = (name: string, path: string, env: Variables): Job => ({
-    name,
-    path,
-    env,
-    timeoutMs: FILE_TIMEOUT_MS[size],
-  });
+  const job = (name: string, path: string, env: Variables): Job => {
+    const isBackground = size === "default" && matches(BACKGROUND, path);
+    return { name, path, env, isBackground, timeoutMs: isBackground ? BACKGROUND_TIMEOUT_MS : FILE_TIMEOUT_MS[size] };
+  };
   const jobs = files
     .filter((path) => belongsTo(size, path) && (words.length === 0 || words.some((word) => path.includes(word))))
     .map((path) => job(path, path, { ...VARIABLES[size], ...environment }));

@@ -19,4 +19,11 @@ setDefaultTimeout(TEST_TIMEOUT_MS);
 const chance = new Chance(Bun.hash.crc32(`${SEED} ${relative(import.meta.dir, Bun.main)}`));
 Math.random = () => chance.below(UINT32_VALUES) / UINT32_VALUES;
 
-if (process.env.KISEKI_TEST_FILE_RUN === undefined) console.log(`KISEKI_TEST_SEED=${SEED}`);
+// Tests assert modes, and kiseki refuses directories that a group may write.
+process.umask(0o022);
+
+if (process.env.KISEKI_TEST_FILE_RUN === undefined) {
+  const { prepareDirectRun } = await import("./direct-run.ts");
+  await prepareDirectRun();
+  console.log(`KISEKI_TEST_SEED=${SEED}`);
+}

@@ -11,6 +11,8 @@ import { type Judgement, judge } from "./verdict.ts";
 
 /** From SIGTERM to SIGKILL: time to delete network namespaces and loop devices. */
 const STOP_GRACE_MS = 15_000;
+/** A third of the usual weight. With less, a guest would miss its time limit on a machine that is never idle. */
+const BACKGROUND_NICE = 5;
 
 export interface RunOptions {
   readonly seed: number;
@@ -32,7 +34,8 @@ export async function runFile(job: Job, { seed, pausesServers = false }: RunOpti
   const [reportPath, outputPath] = [join(directory, "report.xml"), join(directory, "output")];
   const outputFd = openSync(outputPath, "a");
   const reporter = ["--reporter=junit", `--reporter-outfile=${reportPath}`];
-  const child = Bun.spawn([process.execPath, "test", ...reporter, resolve(REPO, job.path)], {
+  const priority = job.isBackground ? ["nice", "-n", String(BACKGROUND_NICE)] : [];
+  const child = Bun.spawn([...priority, process.execPath, "test", ...reporter, resolve(REPO, job.path)], {
     cwd: REPO,
     env: { ...job.env, KISEKI_TEST_SEED: String(seed), TMPDIR: directory, [MARK]: directory, NO_COLOR: "1" },
     stdio: ["ignore", outputFd, outputFd],

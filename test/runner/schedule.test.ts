@@ -1,6 +1,7 @@
 /** The runner on small test files, each with one kind of fault. */
 import { afterAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { getPriority } from "node:os";
 import { join } from "node:path";
 import { cleanUp, tempDirectory } from "../support/resources.ts";
 import { run } from "../support/run.ts";
@@ -96,6 +97,14 @@ test("a third file starts while the first two wait and a core is idle", async ()
   const third = fixture("third", `note("started"); ${PASSES}`);
   const jobs = [fixture("a", waitsFor(third)), fixture("b", waitsFor(third)), third];
   expect(await runAll(jobs, { hasCapacity: () => Bun.sleep(50).then(() => true) })).toMatchObject({ ok: true, last: "3 passed, 0 failed" });
+});
+
+test("a background file runs at a lower priority, in addition to the others, and its failure counts", async () => {
+  const notesPriority = 'note(require("node:os").getPriority());';
+  const background = fixture("background", notesPriority + WRONG, { isBackground: true });
+  const jobs = [fixture("a", waitsFor(background)), fixture("b", waitsFor(background)), background];
+  expect(await runAll(jobs, { keepGoing: true })).toMatchObject({ ok: false, last: "2 passed, 1 failed" });
+  expect(background.notes()).toEqual([String(Math.min(getPriority() + 5, 19))]);
 });
 
 test("--keep-going reports every failure", async () => {

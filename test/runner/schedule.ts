@@ -34,6 +34,13 @@ export function concurrencyFor(cores: number, memoryBytes: number): Concurrency 
   return { always, whileIdle: Math.floor(always * IDLE_FACTOR) };
 }
 
+/** Aborted when this process is asked to stop. */
+export function interruptSignal(): AbortSignal {
+  const interrupt = new AbortController();
+  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.on(signal, () => interrupt.abort());
+  return interrupt.signal;
+}
+
 /** Starts `jobs` in their order. */
 export async function runJobs(jobs: readonly Job[], schedule: Schedule, log: RunLog): Promise<void> {
   const { keepGoing, interrupt, hasCapacity = hasIdleCore } = schedule;
@@ -50,8 +57,13 @@ export async function runJobs(jobs: readonly Job[], schedule: Schedule, log: Run
     if (!result.hasPassed && !keepGoing) failure.abort();
   }
 
+  async function runBackground(): Promise<void> {
+    for (const job of jobs) if (job.isBackground && !abort.aborted) await runOne(job);
+  }
+
+  const background = runBackground();
   const running = new Set<Promise<void>>();
-  for (const job of jobs) {
+  for (const job of jobs.filter(({ isBackground }) => !isBackground)) {
     while (running.size >= always) {
       // A file that ends settles with undefined: the measurement then starts again.
       if ((await Promise.race([...running, hasCapacity()])) === true && running.size < whileIdle) break;
@@ -60,6 +72,6 @@ export async function runJobs(jobs: readonly Job[], schedule: Schedule, log: Run
     const started: Promise<void> = runOne(job).finally(() => running.delete(started));
     running.add(started);
   }
-  await Promise.all(running);
+  await Promise.all([...running, background]);
   log.notRun(unfinished);
 }
