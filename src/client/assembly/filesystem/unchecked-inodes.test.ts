@@ -128,7 +128,7 @@ test("a user who creates the trash directories first does not get other users' d
     day = (await other.fs.mkdir(caller(USER), day, name, 0o777)).ino;
   await mount.put(ROOT, "file", "private", OTHER);
   await mount.fs.unlink(caller(OTHER), ROOT, "file");
-  expect(await other.fs.getattr(day)).toMatchObject({ uid: 0, mode: 0o40700 });
+  expect(await other.fs.getattr(day)).toMatchObject({ uid: process.getuid(), mode: 0o40700 });
   await Promise.all([mount.end(), other.end()]);
 });
 
