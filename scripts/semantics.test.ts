@@ -13,7 +13,7 @@ const promises = PAGES.flatMap((page) => [...read(`docs/reference/${page}`).matc
 const tested = new Set(
   [...new Bun.Glob("{src,ffi,test}/**/*.test.ts").scanSync({ cwd: REPO })]
     .filter((path) => !path.endsWith(".long.test.ts"))
-    .flatMap((path) => [...read(path).matchAll(/["'`]\[([A-Z]+-\d+(?:, [A-Z]+-\d+)*)\] /g)])
+    .flatMap((path) => [...read(path).matchAll(/(?<!longTest\(\s*)["'`]\[([A-Z]+-\d+(?:, [A-Z]+-\d+)*)\] /g)])
     .flatMap(([, ids]) => ids.split(", ")),
 );
 

@@ -10,6 +10,7 @@ import { kiseki, mountArguments } from "../support/cli.ts";
 import { TestEtcd } from "../support/cluster/test-etcd.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
 import { withholdLastChunk } from "../support/node/withheld-chunk.ts";
 import { TestCeph } from "../support/stores/ceph.ts";
 
@@ -172,44 +173,47 @@ test("[BACKUP-4] files, names and limits are imported and replicated, and a kill
   await ofSecond.unmount();
 });
 
-test("[BACKUP-4] chunks move to an object store, a backup reads them from there, and the restored backup is imported again", async () => {
-  const [ceph, etcd, single] = await Promise.all([TestCeph.start(), TestEtcd.start(), TestNode.start()]);
-  const env = ceph.s3Environment;
-  const { S3_BUCKET: bucket, S3_ENDPOINT: endpoint } = ceph.settings;
-  const before = await TestMount.mount(single);
-  await runOk("bash", ["-ec", TREE], { cwd: before.path });
-  const expected = await sums(before.path);
-  await before.unmount();
-  const credentials = await single.credentials("t");
-  await single.stop();
+longTest(
+  "[BACKUP-4] chunks move to an object store, a backup reads them from there, and the restored backup is imported again",
+  async () => {
+    const [ceph, etcd, single] = await Promise.all([TestCeph.start(), TestEtcd.start(), TestNode.start()]);
+    const env = ceph.s3Environment;
+    const { S3_BUCKET: bucket, S3_ENDPOINT: endpoint } = ceph.settings;
+    const before = await TestMount.mount(single);
+    await runOk("bash", ["-ec", TREE], { cwd: before.path });
+    const expected = await sums(before.path);
+    await before.unmount();
+    const credentials = await single.credentials("t");
+    await single.stop();
 
-  const directory = tempDirectory("cluster-");
-  const init = async (of: TestEtcd, dataDir: string, prefix: string): Promise<string> => {
-    const file = join(directory, `${prefix}.json`);
-    const args = ["cluster", "init", ...of.options, "--ca", join(dataDir, "pki"), "--chunks", `s3://${bucket}/${prefix}`, "--out", file];
-    await until(async () => (await run(KISEKI, args)).status === 0, "etcd to answer");
-    return file;
-  };
-  const begin = async (dataDir: string, file: string) => {
-    const args = ["cluster", "import", "--cluster", file, "--node-id", "a", "--data-dir", dataDir, "--s3-endpoint", endpoint];
-    expect(await kiseki(args, { env, timeoutMs: 120_000 })).toMatchObject(succeeded());
-    rmSync(join(dataDir, "tenants/t/chunks"), { recursive: true });
-    const node = await TestNode.start({ dataDir, env, args: ["--cluster", file, "--node-id", "a", "--s3-endpoint", endpoint] });
-    const mount = await TestMount.mount({ addr: node.addr, credentials: async () => credentials });
-    expect(await sums(mount.path)).toBe(expected);
-    return { node, mount };
-  };
-  const file = await init(etcd, single.dataDir, "first");
-  const { node, mount } = await begin(single.dataDir, file);
-  const backup = join(directory, "backup");
-  await runOk(KISEKI, ["backup", "--cluster", file, "--data-dir", node.dataDir, "--to", backup], { env });
-  await mount.unmount();
-  await node.stop();
+    const directory = tempDirectory("cluster-");
+    const init = async (of: TestEtcd, dataDir: string, prefix: string): Promise<string> => {
+      const file = join(directory, `${prefix}.json`);
+      const args = ["cluster", "init", ...of.options, "--ca", join(dataDir, "pki"), "--chunks", `s3://${bucket}/${prefix}`, "--out", file];
+      await until(async () => (await run(KISEKI, args)).status === 0, "etcd to answer");
+      return file;
+    };
+    const begin = async (dataDir: string, file: string) => {
+      const args = ["cluster", "import", "--cluster", file, "--node-id", "a", "--data-dir", dataDir, "--s3-endpoint", endpoint];
+      expect(await kiseki(args, { env, timeoutMs: 120_000 })).toMatchObject(succeeded());
+      rmSync(join(dataDir, "tenants/t/chunks"), { recursive: true });
+      const node = await TestNode.start({ dataDir, env, args: ["--cluster", file, "--node-id", "a", "--s3-endpoint", endpoint] });
+      const mount = await TestMount.mount({ addr: node.addr, credentials: async () => credentials });
+      expect(await sums(mount.path)).toBe(expected);
+      return { node, mount };
+    };
+    const file = await init(etcd, single.dataDir, "first");
+    const { node, mount } = await begin(single.dataDir, file);
+    const backup = join(directory, "backup");
+    await runOk(KISEKI, ["backup", "--cluster", file, "--data-dir", node.dataDir, "--to", backup], { env });
+    await mount.unmount();
+    await node.stop();
 
-  // The whole cluster is lost, etcd and store too.
-  const restored = join(directory, "restored");
-  await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored]);
-  await Promise.all(etcd.urls.map((url) => etcd.kill(url)));
-  const again = await begin(restored, await init(await TestEtcd.start(), restored, "second"));
-  await again.mount.unmount();
-});
+    // The whole cluster is lost, etcd and store too.
+    const restored = join(directory, "restored");
+    await runOk(KISEKI, ["restore", "--from", backup, "--data-dir", restored]);
+    await Promise.all(etcd.urls.map((url) => etcd.kill(url)));
+    const again = await begin(restored, await init(await TestEtcd.start(), restored, "second"));
+    await again.mount.unmount();
+  },
+);

@@ -8,7 +8,7 @@ import { FORGET_OTHER_MOUNTS } from "../support/mount/other-mounts.ts";
 const CASES = 10;
 /** The mount of each rank. Neighbouring ranks share pages, both within a mount and between two. */
 const PLACEMENT = [0, 0, 0, 1, 2, 1, 2, 2];
-const ROUNDS = process.env.KISEKI_TEST_LONG === undefined ? 2 : 25;
+const ROUNDS = process.env.KISEKI_TEST_LONG === undefined ? 1 : 25;
 const JOB_TIMEOUT_MS = ROUNDS * 60_000;
 
 setDefaultTimeout(2 * JOB_TIMEOUT_MS);

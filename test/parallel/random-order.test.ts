@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { howToRepeat, OPERATIONS, SEED } from "../random/settings.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { cleanUp, Dialog, TestMount, TestNode } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
 
 /** Calls of one run without faults. Each takes several round trips, unlike those of the model test. */
 const CALLS = Math.ceil(OPERATIONS / 10);
@@ -49,7 +50,7 @@ test("[SHARE-3] reads, writes, appends, sizes, truncate and fallocate of three m
   expect(await checker.run("at-once", Math.ceil(CALLS / 4))).toBe("ok");
 });
 
-test("[SHARE-3] the order holds across pauses and crashes of the node and of a mount process", async () => {
+longTest("[SHARE-3] the order holds across pauses and crashes of the node and of a mount process", async () => {
   const node = await TestNode.start();
   await using checker = await startChecker(node);
   for (let round = 0; round < FAULT_ROUNDS; round++) {

@@ -1,4 +1,6 @@
 /** mkdir, rmdir, readdir, link counts, and directories that change while they are read. */
+
+import { IS_LONG } from "../support/long.ts";
 import { PosixLab, py } from "../support/posix/posix.ts";
 
 const lab = new PosixLab();
@@ -159,12 +161,14 @@ lab.prints(
   ["left: []"],
 );
 
+const ENTRIES = IS_LONG ? 100_000 : 20_000;
+
 lab.prints(
-  "100,000 entries: created, listed, looked up, removed",
+  `${ENTRIES} entries: created, listed, looked up, removed`,
   py`
     os.mkdir("big")
     def part(which):
-        for i in range(which, 100_000, 4):
+        for i in range(which, ${ENTRIES}, 4):
             os.mknod(f"big/entry {i:06d}", 0o644)
     children = []
     for which in range(4):
@@ -174,24 +178,24 @@ lab.prints(
     show("made", all(os.waitpid(child, 0)[1] == 0 for child in children))
     names = os.listdir("big")
     show("listed", (len(names), len(set(names))))
-    show("right", set(names) == {f"entry {i:06d}" for i in range(100_000)})
+    show("right", set(names) == {f"entry {i:06d}" for i in range(${ENTRIES})})
     with os.scandir("big") as entries: show("with attributes", sum(e.stat().st_nlink for e in entries))
-    show("found", all(os.path.exists(f"big/entry {i:06d}") for i in range(0, 100_000, 997)))
-    show("not found", any(os.path.exists(f"big/entry {i:06d}x") for i in range(0, 100_000, 9970)))
+    show("found", all(os.path.exists(f"big/entry {i:06d}") for i in range(0, ${ENTRIES}, 997)))
+    show("not found", any(os.path.exists(f"big/entry {i:06d}x") for i in range(0, ${ENTRIES}, 9970)))
     do("not empty", os.rmdir, "big")
-    for i in range(0, 100_000, 100): os.unlink(f"big/entry {i:06d}")
+    for i in range(0, ${ENTRIES}, 100): os.unlink(f"big/entry {i:06d}")
     show("left", len(os.listdir("big")))
     show_stat("big")
   `,
   [
     "made: True",
-    "listed: (100000, 100000)",
+    `listed: (${ENTRIES}, ${ENTRIES})`,
     "right: True",
-    "with attributes: 100000",
+    `with attributes: ${ENTRIES}`,
     "found: True",
     "not found: False",
     "not empty: ENOTEMPTY",
-    "left: 99000",
+    `left: ${ENTRIES - ENTRIES / 100}`,
     "stat 'big': 'folder, 0755, nlink 2, 0:0'",
   ],
   240_000,

@@ -16,21 +16,31 @@ export interface Job {
 }
 
 const MINUTE_MS = 60_000;
-/** For one file. The longest are emulated virtual machines, at up to 10 minutes each in the default run. */
+/** For one file. The longest are emulated virtual machines. */
 const FILE_TIMEOUT_MS: Record<Size, number> = { quick: 4 * MINUTE_MS, default: 16 * MINUTE_MS, long: 180 * MINUTE_MS };
 
 /**
  * These only compute, on a simulated clock, so a busy machine does not change their results. In the default run they get the CPU time that
  * the other files leave while they wait.
  */
-const BACKGROUND = ["test/vm/linux*", "test/simulator/{self-check,store/store}.test.ts"];
-export const BACKGROUND_TIMEOUT_MS = 40 * MINUTE_MS;
+const BACKGROUND = ["test/vm/linux*", "test/simulator/{simulator,self-check,store/store}.test.ts"];
+const BACKGROUND_TIMEOUT_MS = 40 * MINUTE_MS;
 
 /** Defaults of each size. The caller's environment overrides them. */
 const VARIABLES: Record<Size, Variables> = {
   quick: { KISEKI_TEST_OPS: "2000", KISEKI_TEST_CRASHES: "3", KISEKI_TEST_SIMULATOR_S: "15" },
-  // 11 kills: each kind of process once.
-  default: { KISEKI_TEST_CLUSTER_KILLS: "11", KISEKI_TEST_OPS: "6000", KISEKI_TEST_LIES: "50" },
+  default: {
+    // Each kind of process once.
+    KISEKI_TEST_CLUSTER_KILLS: "11",
+    KISEKI_TEST_CRASHES: "3",
+    // Each pair of hosts in two of the three directions, a frozen owner, and packet loss.
+    KISEKI_TEST_PARTITIONS: "12",
+    KISEKI_TEST_OPS: "4000",
+    KISEKI_TEST_LIES: "50",
+    KISEKI_TEST_KILLS: "8",
+    KISEKI_TEST_REPLACEMENTS: "5",
+    KISEKI_TEST_SOAK_S: "5",
+  },
   long: {
     KISEKI_TEST_LONG: "1",
     KISEKI_TEST_OPS: "50000",
@@ -48,8 +58,9 @@ const VARIABLES: Record<Size, Variables> = {
 };
 
 /** The suites that run over each fabric. The default run has time for the first list, over one fabric. */
-const OVER_FABRICS = ["crash/crash", "content/data", "consistency/model", "consistency/two-mounts"];
-const MORE_OVER_FABRICS = ["storage-node/node-faults", "crash/power-failure", "posix/read-write", "crash/restart-node"];
+const OVER_FABRICS = ["crash/crash", "content/data"];
+const MODELS = ["consistency/model", "consistency/two-mounts"];
+const MORE_OVER_FABRICS = [...MODELS, "storage-node/node-faults", "crash/power-failure", "posix/read-write", "crash/restart-node"];
 const LIBFABRIC: Variables = { KISEKI_TEST_SERVE_ARGS: "--transports libfabric:net", KISEKI_TEST_MOUNT_OPTIONS: "transport=libfabric:net" };
 /** A compute node gives a mount up to eight chunk workers, and a machine with two cores only one. */
 const FOUR_WORKERS: Variables = { KISEKI_TEST_MOUNT_OPTIONS: "transfer_workers=4" };
@@ -68,7 +79,7 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
   {
     name: "with chunk servers",
     variables: { KISEKI_TEST_SERVE_ARGS: "--chunk-servers 2" },
-    suites: [...OVER_FABRICS, "crash/power-failure", "crash/restart-node"],
+    suites: [...OVER_FABRICS, ...MODELS, "crash/power-failure", "crash/restart-node"],
     isLong: true,
   },
   {
@@ -85,7 +96,7 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
     variables: { KISEKI_TEST_MOUNT_OPTIONS: "wsync" },
     suites: ["consistency/model", "consistency/two-mounts", "consistency/two-mounts-names"],
   },
-  { name: "with four workers", variables: FOUR_WORKERS, suites: ["consistency/model", "crash/crash", "content/streams"] },
+  { name: "with four workers", variables: FOUR_WORKERS, suites: ["consistency/model", "content/streams"] },
   {
     name: "with four workers",
     variables: FOUR_WORKERS,
@@ -94,6 +105,7 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
       "consistency/model-two-mounts",
       "content/data",
       "content/read-ahead",
+      "crash/crash",
       "crash/power-failure",
       "crash/restart-client",
       "crash/restart-node",
@@ -118,17 +130,17 @@ const VARIANTS: readonly { name: string; variables: Variables; suites: readonly 
   {
     name: "on a cluster",
     variables: { KISEKI_TEST_CLUSTER: "1" },
-    suites: ["crash/crash", "crash/power-failure", "consistency/model-two-mounts", "consistency/two-mounts-open-files"],
+    suites: ["consistency/model-two-mounts", "consistency/two-mounts-open-files"],
   },
   {
     name: "on a cluster",
     variables: { KISEKI_TEST_CLUSTER: "1" },
-    suites: ["consistency/two-mounts", "consistency/two-mounts-names"],
+    suites: ["crash/crash", "crash/power-failure", "consistency/two-mounts", "consistency/two-mounts-names"],
     isLong: true,
   },
 ];
 /** Variants are shorter than the first run of their suite, except in a long run. */
-const SHORTER_VARIANT: Variables = { KISEKI_TEST_OPS: "2000", KISEKI_TEST_CRASHES: "3" };
+const SHORTER_VARIANT: Variables = { KISEKI_TEST_OPS: "2000" };
 
 /** The quick run: unit tests, the basic suites on a real mount, and a short one of each other kind. */
 const QUICK = [
@@ -156,14 +168,17 @@ const NOT_QUICK = [
   "src/client/cache/pool/{pool-races,space,zeroize}.test.ts",
 ];
 
-/** Unit tests of about 10 s or more, for which a plain `bun test` has no time. */
+/** Unit tests of about 5 s or more, for which a plain `bun test` has no time. */
 const SLOW_UNITS = [
   "**/*{.long,crash}.test.ts",
   "src/cli/{policy/policy,serve/serve}.test.ts",
-  "src/client/assembly/filesystem/{deleted-open-files,prefetch,trash}.test.ts",
+  "src/client/assembly/filesystem/**",
   "src/client/cache/{disk/disk-cache,pool/pool-races}.test.ts",
-  "src/client/fs/{conflicts/late-changes,write/dead-bytes/compactor}.test.ts",
+  "src/client/crypto/credentials.test.ts",
+  "src/client/fs/{conflicts/late-changes,snapshots/diff-trees,write/flush-turn,write/dead-bytes/compactor}.test.ts",
   "src/client/sync/{random,sync}.test.ts",
+  "src/client/transfer/{server-list,transfer-pool}.test.ts",
+  "src/node/{storage-node,coherence/sessions/service-time,space/space-credits}.test.ts",
   "src/node/metadata/{shrink/shrinker,sqlite/writer}.test.ts",
 ];
 

@@ -10,6 +10,7 @@ import { tcpTls } from "#common/transport/tls/tcp-tls.ts";
 import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
 
 afterAll(cleanUp);
 
@@ -94,7 +95,7 @@ test("[NODE-5] floods of reads, deltas, chunks and namespaces do not disturb ano
   await node.stop();
 });
 
-test("[NODE-5] a delete of two million references returns at once, and another tenant is served while it runs", async () => {
+longTest("[NODE-5] a delete of two million references returns at once, and another tenant is served while it runs", async () => {
   const node = await TestNode.start();
   const mount = await TestMount.mount(node, { args: ["--cache-mode", "bypass"] });
   const [client] = (await attackers(node, 1)) as [NodeClient];

@@ -9,6 +9,7 @@ import { Chance, howToRepeat, SEED } from "../random/settings.ts";
 import { expectIntact, Writers } from "../random/writers.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, isMounted, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
 import { smallDisk } from "../support/node/disk.ts";
 
 const DISK = "128M";
@@ -71,7 +72,7 @@ test("[WRITE-5] a full disk: writers fail with ENOSPC, acknowledged data survive
   await expectIntact(node);
 });
 
-test("writers do not notice a node restart during a flush", async () => {
+longTest("writers do not notice a node restart during a flush", async () => {
   await expectUnnoticed(async (node) => {
     for (const signal of ["SIGTERM", "SIGKILL", "SIGKILL"] as const) {
       await Bun.sleep(100 + chance.below(300));
@@ -80,7 +81,7 @@ test("writers do not notice a node restart during a flush", async () => {
   });
 });
 
-test("writers wait for a frozen node, and continue when it resumes", async () => {
+longTest("writers wait for a frozen node, and continue when it resumes", async () => {
   await expectUnnoticed(async (node) => {
     for (let i = 0; i < 2; i++) {
       await Bun.sleep(100 + chance.below(200));

@@ -22,6 +22,7 @@ import { chunkStoreConformance, codeOf } from "#node/chunks/testing/conformance.
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, run, runOk, TestMount, tempDirectory } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { type CephPart, TestCeph } from "../support/stores/ceph.ts";
 import { chunkStoreFaults } from "../support/stores/chunk-faults.ts";
 import { type Fault, FaultProxy, LATE_MS } from "../support/stores/fault-proxy.ts";
@@ -235,7 +236,10 @@ for (const kind of ["s3", "rados"] as const) {
   });
 }
 
-describe.each(["s3", "rados"] as const)("a mount of three nodes with chunks in %s", (kind) => {
+/** cluster-crash.test.ts also kills both kinds of store under a mount. */
+const UNDER_MOUNTS: ("s3" | "rados")[] = IS_LONG ? ["s3", "rados"] : ["s3"];
+
+describe.each(UNDER_MOUNTS)("a mount of three nodes with chunks in %s", (kind) => {
   const parts: CephPart[] = kind === "s3" ? ["rgw"] : ["mon", "osd"];
   let cluster: TestCluster;
   let source: string;

@@ -4,6 +4,7 @@ import { rmSync } from "node:fs";
 import { VERSION } from "#common/version.ts";
 import { TestCluster } from "../support/cluster/test-cluster.ts";
 import { cleanUp, KISEKI, run, TestNode } from "../support/harness.ts";
+import { IS_LONG } from "../support/long.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { Site } from "./site.ts";
 
@@ -18,22 +19,21 @@ async function restart(node: TestNode, binary: string): Promise<void> {
   await node.restart();
 }
 
-test.each([
-  [OLD_VERSION, "49f8500"],
-  ["0.4.0", "01afa83"],
-  ["0.5.0", "570f43d"],
-] as const)("a single node of %s is upgraded, rolled back and upgraded again, then the mounts are replaced", async (version, release) => {
-  const old = await releaseBinary(release);
-  const node = await TestNode.start({ binary: old });
-  const site = await Site.start(node, old);
-  for (const [step, binary] of Object.entries({ upgrade: KISEKI, rollback: old, "second upgrade": KISEKI })) {
-    await restart(node, binary);
-    await site.expectWorking(`the node's ${step}`);
-  }
-  await site.replaceMounts(version);
-  await site.expectNothingLost(node);
-  expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
-});
+test.each([[OLD_VERSION, "49f8500"], ...(IS_LONG ? ([["0.4.0", "01afa83"]] as const) : []), ["0.5.0", "570f43d"]] as const)(
+  "a single node of %s is upgraded, rolled back and upgraded again, then the mounts are replaced",
+  async (version, release) => {
+    const old = await releaseBinary(release);
+    const node = await TestNode.start({ binary: old });
+    const site = await Site.start(node, old);
+    for (const [step, binary] of Object.entries({ upgrade: KISEKI, rollback: old, "second upgrade": KISEKI })) {
+      await restart(node, binary);
+      await site.expectWorking(`the node's ${step}`);
+    }
+    await site.replaceMounts(version);
+    await site.expectNothingLost(node);
+    expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
+  },
+);
 
 test("a cluster is upgraded node by node, then its format is raised and the mounts are replaced", async () => {
   // A lease that a loaded machine does not miss: this test is about planned restarts.

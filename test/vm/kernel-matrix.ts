@@ -10,7 +10,7 @@ import { buildGuest, KERNELS, type KernelName } from "./guest.ts";
 const REPO = join(import.meta.dir, "../..");
 const IS_LONG = process.env.KISEKI_TEST_LONG === "1";
 /** Just below the runner's limits for a file, so that the guest's output is not lost. */
-const GUEST_TIMEOUT_MS = (IS_LONG ? 150 : 14) * 60_000;
+const GUEST_TIMEOUT_MS = (IS_LONG ? 150 : 35) * 60_000;
 const BUILD_TIMEOUT_MS = 10 * 60_000;
 
 /** Short runs do without bun's optimizing JIT tiers, which cost more under emulation than they save. */
@@ -19,6 +19,8 @@ set -e
 echo "Linux $(uname -rm), pages of $(getconf PAGESIZE) bytes"
 export KISEKI_BIN=/tmp/kiseki KISEKI_TEST_SEED=${SEED} KISEKI_TEST_LONG=${IS_LONG ? 1 : 0} KISEKI_TEST_PAGE_ROUNDS=200 NO_COLOR=1
 ${IS_LONG ? "" : "export BUN_JSC_useDFGJIT=0"}
+# As under the runner, the preload is not to inspect the machine.
+export KISEKI_TEST_FILE_RUN=guest
 run_tests() { /tmp/bun test --timeout 600000 "$@"; }
 `;
 const SUITE = "run_tests ./test/vm/kernel-suite.ts";

@@ -8,6 +8,7 @@ import { dirname, join } from "node:path";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { TestNode } from "#node/testing/node.ts";
+import { longTest } from "#test/support/long.ts";
 import { openDestination, openSource, parseEndpoint } from "./endpoints.ts";
 import { Filter } from "./filter.ts";
 import { parseLocation } from "./location.ts";
@@ -375,7 +376,7 @@ test("a directory with many pages of entries is pruned too", async () => {
   expect(namesIn(to)).toEqual(["1"]);
 });
 
-test("a restore without changes asks for no single inode, also in a directory that exceeds a snapshot's cache", async () => {
+longTest("a restore without changes asks for no single inode, also in a directory that exceeds a snapshot's cache", async () => {
   const [from, to] = [local(), remote()];
   Bun.spawnSync(["bash", "-c", "seq 19000 | xargs touch"], { cwd: from });
   await sync(from, to);

@@ -9,7 +9,8 @@ const RUNS = [
   { topology: "node", seeds: Math.ceil(SIMULATOR_S / 20) },
   { topology: "cluster", seeds: Math.ceil(SIMULATOR_S / 60) },
 ];
-const TIMEOUT_MS = 300_000 + 1_000 * SIMULATOR_S;
+/** It may run at a low priority. */
+const TIMEOUT_MS = 900_000 + 1_000 * SIMULATOR_S;
 setDefaultTimeout(TIMEOUT_MS);
 
 function simulate(entry: string, ...options: (string | number)[]) {

@@ -2,6 +2,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { longTest } from "#test/support/long.ts";
 import { CacheDirectory } from "./cache-directory.ts";
 import { scrub } from "./scrub.ts";
 import { inspect, type Started, start } from "./testing/pool-processes.ts";
@@ -117,7 +118,7 @@ test("killed while a pool is handed over, either side: one scrub leaves nothing"
   expect(Object.keys(died)).toEqual(["bind", "send", "receive"]);
 });
 
-test("[OUTAGE-6] killed while wiping a dead pool: the next scrub resumes", async () => {
+longTest("[OUTAGE-6] killed while wiping a dead pool: the next scrub resumes", async () => {
   let seenMarker = 0;
   const died = await killEverywhere(["lock", "write", "sync", "unlink", "rmdir"], async (prefix) => {
     const holder = start(["hold", cacheDir]);

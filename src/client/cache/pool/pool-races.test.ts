@@ -1,10 +1,11 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { join } from "node:path";
+import { IS_LONG } from "#test/support/long.ts";
 import { FILLED_BYTES } from "./testing/pool-process.ts";
 import { inspect, scrubOnce, start } from "./testing/pool-processes.ts";
 
-const ROUNDS = 8;
+const ROUNDS = IS_LONG ? 8 : 4;
 
 let base = "";
 let cacheDir = "";
