@@ -22,11 +22,11 @@ let staged: { id: string; pool: string; pid: number; state: string };
 
 /** The owner, the remembered policy and all content. */
 const stateOf = (pool: string) =>
-  runOk("sh", ["-c", "find pool.lock policy.json keys.json chunks files -type f | sort | xargs sha256sum"], { cwd: pool });
+  runOk("sh", ["-c", "find pool.lock policy.json *key* chunks files -type f | sort | xargs sha256sum"], { cwd: pool });
 
-async function stageByDaemon(binary = KISEKI): Promise<void> {
+async function stageByDaemon(binary = KISEKI, options: string[] = []): Promise<void> {
   const datasets = binary === KISEKI ? ["--dataset", "/a", "--dataset", "/b"] : ["--dataset", "/a"];
-  const id = (await runOk(binary, ["stage", "--daemon", ...datasets, "--log-file", join(top, "stage.log")], { env })).trim();
+  const id = (await runOk(binary, ["stage", "--daemon", ...datasets, ...options, "--log-file", join(top, "stage.log")], { env })).trim();
   const pool = join(top, "cache/t", id);
   const { pid } = JSON.parse(readFileSync(join(pool, "pool.lock"), "utf8"));
   const end = () => void (existsSync(pool) && existsSync(`/proc/${pid}/exe`) && process.kill(pid, "SIGKILL"));
@@ -127,7 +127,7 @@ test("a daemon of 49f8500 ends when it is asked for its pool, but failed mounts 
   await expectAdoptable();
 }, 600_000);
 
-test("a mount of 49f8500 adopts and wipes the pool of a newer daemon, but reads its datasets from the node", async () => {
-  await stageByDaemon();
+test("a mount of 49f8500 adopts and wipes the plaintext pool of a newer daemon, but reads its datasets from the node", async () => {
+  await stageByDaemon(KISEKI, ["--cache-encryption", "off"]);
   await expectAdopts(await releaseBinary("49f8500"));
 }, 600_000);

@@ -48,12 +48,12 @@ interface Daemon {
 }
 
 /** A daemon that has staged the tenant's dataset. */
-async function daemon(tenant: string): Promise<Daemon> {
+async function daemon(tenant: string, options: string[] = []): Promise<Daemon> {
   const directory = tempDirectory("cache-");
   const cacheDir = join(directory, "cache");
   const where = ["--data-addr", node.addr, "--tenant", tenant, "--credentials", await node.credentials(tenant), "--cache-dir", cacheDir];
   const args = ["stage", "--dataset", "/data", "--daemon", "--log-file", join(directory, "stage.log"), ...where];
-  const { status, stdout, stderr } = await kiseki(args);
+  const { status, stdout, stderr } = await kiseki([...args, ...options]);
   expect({ status, stderr }).toMatchObject({ status: 0 });
   const [pool = ""] = poolsIn(cacheDir, tenant);
   const pid = pidOf(pool);
@@ -71,7 +71,7 @@ function secretsIn(directory: string): string[] {
   return readdirSync(directory, { recursive: true, encoding: "utf8" }).filter((name) => {
     try {
       const path = join(directory, name);
-      return statSync(path).isFile() && (name.endsWith("keys.json") || readFileSync(path).includes(MARKER));
+      return statSync(path).isFile() && (name.endsWith("keys.json") || name.endsWith("pool.key") || readFileSync(path).includes(MARKER));
     } catch (error) {
       if (["ENOENT", "ENXIO"].includes((error as NodeJS.ErrnoException).code ?? "")) return false;
       throw error;
@@ -101,9 +101,9 @@ test("[OUTAGE-4] the pool of a dead daemon is not adopted: exit status 4, and th
   expect(readdirSync(cacheDir)).toEqual(["node.lock"]);
 });
 
-test("[OUTAGE-4] a mount that adopts a pool during an outage learns of the shred when a node responds, and wipes everything", async () => {
+test("[OUTAGE-4] a mount that adopts a plaintext pool during an outage learns of the shred when a node responds, and wipes everything", async () => {
   await makeTenant("c");
-  const { id, pid, cacheDir } = await daemon("c");
+  const { id, pid, cacheDir } = await daemon("c", ["--cache-encryption", "off"]);
   process.kill(pid, "SIGKILL");
   await until(() => !existsSync(`/proc/${pid}`), "the end of the daemon");
   await shred("c");
@@ -154,7 +154,7 @@ test("[OUTAGE-2] staged files are served during an outage, until max_disconnect_
   await node.kill();
   expect(await runOk("sh", ["-c", `cd ${mount.path}/data; cat small-*; head -c ${MARKER.length} large`])).toContain(MARKER);
   await until(() => mount.log().includes("the caches are wiped"), "the wipe");
-  expect(secretsIn(cacheDir).filter((name) => !name.endsWith("keys.json"))).toEqual([]);
+  expect(secretsIn(cacheDir).filter((name) => !name.endsWith("pool.key"))).toEqual([]);
   expect(await run("cat", [join(mount.path, "data/small-1")])).toMatchObject({
     stdout: "",
     stderr: expect.stringContaining("Input/output error"),

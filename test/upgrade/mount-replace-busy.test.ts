@@ -31,9 +31,9 @@ function tryToReplace(mount: TestMount, args: readonly string[] = [], binary = K
 }
 
 /** Replaces the mount's process, and waits until the old one has ended with its session. */
-async function replace(mount: TestMount, binary = KISEKI): Promise<void> {
+async function replace(mount: TestMount, binary = KISEKI, args: readonly string[] = []): Promise<void> {
   const { pid } = mount;
-  expect(await tryToReplace(mount, [], binary)).toMatchObject({ status: 0, stderr: "" });
+  expect(await tryToReplace(mount, args, binary)).toMatchObject({ status: 0, stderr: "" });
   expect(mount.pid).not.toBe(pid);
   await until(async () => !/^[^Z]/.test((await run("ps", ["-o", "stat=", "-p", String(pid)])).stdout), "the old process to end");
 }
@@ -199,7 +199,7 @@ test("[UPGRADE-5] a mount of release 49f8500 keeps its locks, its datasets and i
       expect((await tryToReplace(mount, ["--cache-mode", "pinned"])).stderr).toContain("only with unchanged node and cache options");
       expect(mount.pid).toBe(pid);
       expect(await buffered.all(`open f ${mount.path}/buffered O_RDWR`, "write f unflushed")).toEqual(["ok", "9"]);
-      await replace(mount);
+      await replace(mount, KISEKI, ["--cache-encryption", "off"]);
     }),
   );
   await buffered.end();

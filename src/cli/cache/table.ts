@@ -93,7 +93,7 @@ export function statsTable(stats: ReportedStats): string {
   const { mountpoint, tenant, mode, pid, pool } = stats;
   return [
     `${printable(mountpoint ?? "staging daemon")}  tenant ${tenant}, mode ${mode}, process ${pid}, since ${stats.startedAt}`,
-    `pool      ${pool === null ? "none" : `${pool.id}  ${printable(pool.path)}`}`,
+    `pool      ${pool === null ? "none" : `${pool.id}  ${printable(pool.path)}  ${pool.encrypted === true ? "encrypted" : "not encrypted"}`}`,
     ...tiers(stats),
     ...disk(stats.l2, mode),
     `wipes     ${counts(stats.wipes)}`,

@@ -6,7 +6,9 @@ import { failureOf } from "#client/assembly/error-messages.ts";
 import { storedAddress } from "#client/assembly/find-snapshot.ts";
 import { encodeCredentials } from "#client/assembly/keys/credential-handover.ts";
 import { openCredentials } from "#client/assembly/open-credentials.ts";
+import { formWarning } from "#client/assembly/pool-encryption.ts";
 import { withinGrant } from "#client/assembly/within-grant.ts";
+import { isEncryptedPool } from "#client/cache/pool/pool-id.ts";
 import type { Credentials } from "#client/crypto/credentials.ts";
 import type { StageDaemonReady } from "#client/daemon/stage-daemon.ts";
 import { AS_GIVEN, datasetId, datasetName } from "#client/staging/datasets.ts";
@@ -35,8 +37,12 @@ export async function stageByDaemon({ given, paths, timeoutMs, pool: id }: Daemo
   const asked = resolveClientConfig(given);
   const credentials = await openCredentials(asked);
   const config = { ...withinGrant(asked, given.texts, credentials), cachePoolId: null };
-  const pool =
-    (await findDaemon({ config, tenant: credentials.tenant, paths, id })) ?? (await startDaemon(config, credentials, { paths, id }, stop));
+  const running = await findDaemon({ config, tenant: credentials.tenant, paths, id });
+  if (running !== null) {
+    const warning = formWarning(running.place.id, config.cacheEncryption);
+    if (warning !== null) process.stderr.write(`kiseki: warning: cache pool ${running.place.id} ${warning}\n`);
+  }
+  const pool = running ?? (await startDaemon(config, credentials, { paths, id }, stop));
   for (const path of paths) {
     const { files, bytes } = await stageInto(pool, path, { timeoutMs: timeLeft(), stop });
     process.stderr.write(`kiseki: staged ${printable(path)}: ${counted(files, "file")}, ${humanBytes(bytes)}\n`);
@@ -55,8 +61,9 @@ interface Wanted {
 async function findDaemon({ config, tenant, paths, id }: Wanted): Promise<LivePool | null> {
   const living = await livePools(poolPlaces(config.cacheDir, { tenant, id }));
   if (id === undefined) {
-    const has = ({ status }: LivePool): boolean =>
+    const has = ({ place, status }: LivePool): boolean =>
       status.kind === "stage" &&
+      (config.cacheEncryption !== true || isEncryptedPool(place.id)) &&
       (status.snapshot ?? null) === config.snapshot &&
       status.datasets.some((dataset) => paths.includes(dataset.path));
     return living.find(has) ?? null;
@@ -71,7 +78,10 @@ async function findDaemon({ config, tenant, paths, id }: Wanted): Promise<LivePo
 
 /** The pool of a dead daemon that has any of the datasets. */
 async function findDeadPool(config: ClientConfig, tenant: string, paths: readonly string[]): Promise<string | null> {
-  const places = poolPlaces(config.cacheDir, { tenant, id: undefined });
+  // These ids come from the disk, which must not decide that new data is staged in plaintext.
+  const places = poolPlaces(config.cacheDir, { tenant, id: undefined }).filter(
+    ({ id }) => config.cacheEncryption === false || isEncryptedPool(id),
+  );
   const having = places.filter(({ path: pool }) => {
     const address = config.snapshot === null ? undefined : storedAddress(pool, config.snapshot);
     if (address === null) return false;

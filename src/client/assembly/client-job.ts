@@ -1,5 +1,6 @@
 /** The inputs of openClient. Only the first three are required; most others serve a mount that survives its process. */
 
+import type { StoredKey } from "#client/cache/pool/stored-key.ts";
 import type { Credentials } from "#client/crypto/credentials.ts";
 import type { FullKeyMaterial } from "#client/crypto/key-ring.ts";
 import type { KeptMemory } from "#client/supervisor/kept-memory.ts";
@@ -33,6 +34,8 @@ export interface LentPool {
   readonly id: string;
   readonly path: string;
   readonly lockFd: number;
+  /** Of an encrypted pool. */
+  readonly key?: StoredKey | undefined;
 }
 
 /** What a client inherits from a process that is handing over, or has crashed. */

@@ -1,6 +1,8 @@
 /** The caches of a client, as the control socket shows them. */
+
 import { NOTHING_YIELDED } from "#client/cache/disk/space-sharing.ts";
 import { publicPath } from "#client/cache/pool/directory-handle.ts";
+import { isEncryptedPool } from "#client/cache/pool/pool-id.ts";
 import { ControlError, type ControlledCaches } from "#client/control/control.ts";
 import type { StatsSource } from "#client/control/stats.ts";
 import type { ExclusiveStats } from "#client/fs/shard/write-behind.ts";
@@ -51,7 +53,7 @@ export function controlledCaches(
   };
   return {
     mode: settings.cacheMode,
-    pool: pool === null ? null : { id: pool.id, path: publicPath(pool.path) },
+    pool: pool === null ? null : { id: pool.id, path: publicPath(pool.path), encrypted: isEncryptedPool(pool.id) },
     stats,
     wipe: async () => {
       const before = { l1Bytes: stats.l1().bytes, l2Bytes: stats.l2()?.bytes ?? 0, datasets: stats.datasets().length };

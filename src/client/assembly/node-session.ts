@@ -2,9 +2,14 @@
  * A client's session at the storage node, with its credentials. Every other part of a client is built on the session, so each subscribes
  * to the session's events once it exists.
  */
+
 import { randomBytes } from "node:crypto";
+import { existsSync } from "node:fs";
 import { readKnownStore } from "#client/cache/pool/known-store.ts";
+import { isEncryptedPool } from "#client/cache/pool/pool-id.ts";
+import { isHeld } from "#client/cache/pool/pool-lock.ts";
 import { readWrappedKeys } from "#client/cache/pool/wrapped-keys.ts";
+import { CommandError } from "#common/process/failure.ts";
 import { formatAddress } from "#common/protocol/address.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
@@ -12,6 +17,7 @@ import type { ResponseOf } from "#common/protocol/messages.ts";
 import { CAPABILITIES } from "#common/protocol/negotiation.ts";
 import { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { NodeClientOptions } from "#common/transport/rpc-client/node-client-options.ts";
+import { isAway } from "#common/transport/rpc-client/outage.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import { VERSION } from "#common/version.ts";
 import type { ClientJob } from "./client-job.ts";
@@ -20,6 +26,7 @@ import { sourceOf } from "./credentials/credentials-source.ts";
 import { CredentialsExpiry } from "./credentials/expiry.ts";
 import type { SessionLink } from "./credentials/offer-successor.ts";
 import { CredentialsRenewal } from "./credentials/renewal.ts";
+import { failureOf } from "./error-messages.ts";
 import { keepKnownNodes, readKnownNodes } from "./known-nodes.ts";
 import { requireOneStore } from "./one-store.ts";
 import { adoptedPoolPath, destroyPool } from "./open-pool.ts";
@@ -146,7 +153,16 @@ export class NodeSession {
   #connect(): Promise<ResponseOf<"hello"> | null> {
     const { sessionId, config, log, stop } = this.#job;
     if (sessionId != null) return connectAgain(this.node, log, () => this.renewal.rescue());
-    if (this.adoptedPool !== null && readWrappedKeys(this.adoptedPool) !== null) return connectIfPossible(this.node, log);
-    return connectWithin(this.node, config.connectTimeoutMs, log, stop);
+    const { adoptedPool: pool } = this;
+    const isEncrypted = pool !== null && isEncryptedPool(config.cachePoolId ?? "") && existsSync(pool);
+    // See keys/pool-keys.ts.
+    const hasKeys = pool !== null && (isEncrypted ? isHeld(pool) : readWrappedKeys(pool) !== null);
+    if (hasKeys) return connectIfPossible(this.node, log);
+    return connectWithin(this.node, config.connectTimeoutMs, log, stop).catch((error: unknown) => {
+      if (!isEncrypted || !isAway(error)) throw error;
+      const { exitStatus, message } = failureOf(error);
+      const why = `cache pool ${config.cachePoolId} is encrypted and its process has died, so adopting it needs a storage node`;
+      throw new CommandError(exitStatus, `${why}: ${message}`, { cause: error });
+    });
   }
 }

@@ -1,4 +1,5 @@
 /** Builds a client's caches on its pool and its chunk workers, and connects them to the events that wipe them. */
+
 import { DiskCache } from "#client/cache/disk/disk-cache.ts";
 import { ChunkIndex } from "#client/cache/index/chunk-index.ts";
 import { Lifecycle } from "#client/cache/lifecycle/lifecycle.ts";
@@ -15,6 +16,7 @@ import type { EffectivePolicy } from "#common/protocol/model/policy.ts";
 import { askPool } from "./ask-pool.ts";
 import type { ClientJob } from "./client-job.ts";
 import { keyedTransfer } from "./keys/keyed-transfer.ts";
+import type { PoolKeys } from "./keys/pool-keys.ts";
 import type { NamespaceNames } from "./namespace-names.ts";
 import type { NodeSession } from "./node-session.ts";
 import type { FollowedKeys } from "./open-keys.ts";
@@ -34,6 +36,7 @@ export interface CacheBasis extends OpenedTransfer, FollowedKeys {
   readonly settings: CacheSettings;
   /** null: there is no disk cache. */
   readonly pool: Pool | null;
+  readonly poolKeys: PoolKeys | null;
 }
 
 export interface Caches {
@@ -80,10 +83,12 @@ export async function openCaches(
         });
   if (staging !== null) opened.defer(() => staging.close());
   lifecycle.onWipe(async () => {
+    const keyDestroyed = pool?.destroyStoredKey();
     const forgotten = staging?.forgetAll();
     store.wipe();
-    await forgotten;
+    await Promise.all([keyDestroyed, forgotten]);
     await disk?.wipe();
+    await basis.poolKeys?.store();
   });
   return { store, disk, staging, lifecycle };
 }

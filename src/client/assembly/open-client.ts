@@ -122,7 +122,8 @@ async function openBasis(
   const { policy } = found;
   const settings = fitToMemory(applyPolicy(found, config, log), config, log, former?.alive?.pid);
 
-  const pool = await openPool({ ...job, policy, settings }, user, former);
+  const poolKeys = await openPool({ ...job, policy, settings }, user, former);
+  const pool = poolKeys?.pool ?? null;
   if (pool !== null) {
     opened.defer(() => closePool(pool, log));
     pool.whenConfirmed(() => rememberPolicy(pool.path, found, log));
@@ -137,7 +138,7 @@ async function openBasis(
     );
   }
 
-  const ring = await openKeys(job, node, pool);
+  const ring = await openKeys(job, node, poolKeys);
   const { keys } = ring;
   if (kept !== null)
     opened.defer(
@@ -152,6 +153,7 @@ async function openBasis(
   const names = new NamespaceNames(keys, pool?.path ?? null);
   if (hasNode) await names.list(node);
   const namespaces = inherited ?? (await findNamespaces(config, names, node, pool));
+  await poolKeys?.unlock(keys, namespaces);
   // For the node's list of sessions. A reconnect may have started a new session, so it is repeated.
   const introduce = (): void => void node.call("introduce", introduction(namespaces, user)).catch(() => undefined);
   session.onConnected(introduce);
@@ -159,9 +161,9 @@ async function openBasis(
   for (const ns of namespaces === "all" ? [] : namespaces) if (namespaceOf(ns) !== ns) await useSnapshot(session, ns);
 
   const workers = await openTransfer(job, session, { keys, hasNode }, opened);
-  const followed = followKeys(job, session, ring, { transfer: workers.transfer, pool });
+  const followed = followKeys(job, session, ring, { transfer: workers.transfer, poolKeys });
   opened.defer(() => followed.lateKeys.store());
-  return { session, policy, settings, pool, keys, names, namespaces, ...workers, ...followed };
+  return { session, policy, settings, pool, poolKeys, keys, names, namespaces, ...workers, ...followed };
 }
 
 /**

@@ -1,6 +1,5 @@
 /** Opens a client's key ring, and keeps it up to date. */
-import type { Pool } from "#client/cache/pool/pool.ts";
-import { readWrappedKeys, storeWrappedKeys } from "#client/cache/pool/wrapped-keys.ts";
+
 import type { Credentials } from "#client/crypto/credentials.ts";
 import { KeyRing, type WrappedKey, wipeMaterial } from "#client/crypto/key-ring.ts";
 import type { TransferPool } from "#client/transfer/transfer-pool.ts";
@@ -9,6 +8,7 @@ import type { ClientJob } from "./client-job.ts";
 import { fetchKeys } from "./keys/fetch-keys.ts";
 import { KeyEpochs } from "./keys/key-epochs.ts";
 import { LateChunkKeys } from "./keys/late-chunk-keys.ts";
+import type { PoolKeys } from "./keys/pool-keys.ts";
 import type { NodeSession } from "./node-session.ts";
 
 export interface OpenedKeys {
@@ -18,21 +18,21 @@ export interface OpenedKeys {
 }
 
 /** Overwrites the KEK, which is no longer needed once it has unwrapped the data keys. @throws TransportError, NodeError, IntegrityError */
-export async function openKeys(job: ClientJob, node: NodeClient, pool: Pool | null): Promise<OpenedKeys> {
+export async function openKeys(job: ClientJob, node: NodeClient, poolKeys: PoolKeys | null): Promise<OpenedKeys> {
   const { credentials } = job;
   const material = job.former?.takeKeys() ?? null;
   const fetchedOn = material === null ? node.connections : null;
-  const keys = material === null ? await unwrapKeys(node, credentials, pool) : KeyRing.restore(material, credentials.grant);
+  const keys = material === null ? await unwrapKeys(node, credentials, poolKeys) : KeyRing.restore(material, credentials.grant);
   keepKeys(job, keys);
   credentials.kek.fill(0);
   return { keys, fetchedOn };
 }
 
 /** Unwraps the tenant's keys from the node, or from the pool if the node is unreachable. */
-async function unwrapKeys(node: NodeClient, { kek, grant }: Credentials, pool: Pool | null): Promise<KeyRing> {
-  const stored = node.connected || pool === null ? null : readWrappedKeys(pool.path);
+async function unwrapKeys(node: NodeClient, { kek, grant }: Credentials, poolKeys: PoolKeys | null): Promise<KeyRing> {
+  const stored = node.connected || poolKeys === null ? null : poolKeys.dataKeys();
   const keys = stored ?? (await fetchKeys(node, kek));
-  if (stored === null && pool !== null) await storeWrappedKeys(pool.path, keys);
+  if (stored === null) await poolKeys?.keepDataKeys(keys);
   return KeyRing.open(kek, keys, grant);
 }
 
@@ -55,7 +55,7 @@ export function followKeys(
   job: ClientJob,
   session: NodeSession,
   { keys, fetchedOn }: OpenedKeys,
-  { transfer, pool }: { transfer: TransferPool; pool: Pool | null },
+  { transfer, poolKeys }: { transfer: TransferPool; poolKeys: PoolKeys | null },
 ): FollowedKeys {
   const { log } = job;
   const { node } = session;
@@ -64,7 +64,7 @@ export function followKeys(
     keepKeys(job, keys);
     void lateKeys.store();
   };
-  const epochs = new KeyEpochs({ node, keys, transfer, pool, onNew, log });
+  const epochs = new KeyEpochs({ node, keys, transfer, poolKeys, onNew, log });
   session.useKeyGate({ beforeCommit: () => lateKeys.beforeCommit(epochs), beforeResponse: (op, response) => epochs.before(op, response) });
   session.onConnected(() => epochs.reconnected());
   if (node.connections !== fetchedOn) epochs.reconnected();

@@ -6,8 +6,7 @@ import type { CacheSettings } from "#client/cache/policy.ts";
 import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
 import { PoolError } from "#client/cache/pool/cache-error.ts";
 import { Pool, type PoolOwner } from "#client/cache/pool/pool.ts";
-import { newPoolKey } from "#client/cache/pool/pool-key.ts";
-import { lockIfFree } from "#client/cache/pool/pool-lock.ts";
+import { isHeld } from "#client/cache/pool/pool-lock.ts";
 import { replacementsDone } from "#client/cache/pool/save-latest.ts";
 import type { SpaceLimits } from "#client/cache/pool/space.ts";
 import { logWipe } from "#client/cache/pool/wipe.ts";
@@ -20,6 +19,8 @@ import type { Logger } from "#common/log.ts";
 import { type EffectivePolicy, nodeCacheLimitBytes } from "#common/protocol/model/policy.ts";
 import { scrubInBackground } from "./background-scrub.ts";
 import type { FormerClient } from "./client-job.ts";
+import { type HandedKeys, handedKeysSchema, PoolKeys } from "./keys/pool-keys.ts";
+import { formWarning, keepsLentPool, warnOfPool } from "./pool-encryption.ts";
 
 /** A daemon needs milliseconds, unless it is stopped. */
 const RESUME_TIMEOUT_MS = 10_000;
@@ -34,9 +35,9 @@ export interface PoolUser {
 }
 
 export interface PoolJob {
-  readonly config: Pick<ClientConfig, "cacheDir" | "cacheDirMaxBytes" | "cacheEncryption" | "cachePoolId">;
-  readonly credentials: Pick<Credentials, "tenant" | "cluster">;
-  readonly settings: Pick<CacheSettings, "cacheMode" | "cacheL2MaxBytes">;
+  readonly config: Pick<ClientConfig, "cacheDir" | "cacheDirMaxBytes" | "cachePoolId">;
+  readonly credentials: Pick<Credentials, "tenant" | "cluster" | "grant">;
+  readonly settings: Pick<CacheSettings, "cacheMode" | "cacheL2MaxBytes" | "cacheEncryption">;
   readonly policy: EffectivePolicy;
   readonly log: Logger;
 }
@@ -52,10 +53,10 @@ export function adoptedPoolPath({ config, credentials }: Pick<PoolJob, "config" 
 
 /**
  * Returns null if the disk cache is disabled or unavailable. The pool of `former` is borrowed. A pool that pool_id names is
- * provisional until the caller confirms it.
+ * provisional until the caller confirms it. The caller must also unlock the result.
  * @throws CacheDirectoryError if cache_dir is not private to this user; PoolError if the requested pool is unavailable
  */
-export async function openPool(job: PoolJob, user: PoolUser, former: FormerClient | null = null): Promise<Pool | null> {
+export async function openPool(job: PoolJob, user: PoolUser, former: FormerClient | null = null): Promise<PoolKeys | null> {
   try {
     return await openNewPool(job, user, former);
   } catch (error) {
@@ -70,9 +71,9 @@ async function openNewPool(
   { config, credentials, settings, policy, log }: PoolJob,
   { kind, mountpoint }: PoolUser,
   former: FormerClient | null,
-): Promise<Pool | null> {
+): Promise<PoolKeys | null> {
   const { cachePoolId: id } = config;
-  const { cacheMode: mode, cacheL2MaxBytes: maxBytes } = settings;
+  const { cacheMode: mode, cacheL2MaxBytes: maxBytes, cacheEncryption: wanted } = settings;
   if (mode === "bypass" || maxBytes === 0) {
     if (id !== null)
       throw new PoolError("failed", `cache pool ${id} can't be used: ${mode === "bypass" ? "the mode is bypass" : "cache_l2_max is 0"}`);
@@ -84,23 +85,48 @@ async function openNewPool(
     Math.min(nodeCacheLimitBytes(policy, filesystemBytes), config.cacheDirMaxBytes ?? Number.POSITIVE_INFINITY);
   const limits: SpaceLimits = { maxBytes, nodeLimitBytes };
   const lent = former?.takePool((lentId) => directory.poolPath(credentials.tenant, lentId)) ?? null;
-  if (lent !== null) return Pool.borrow(directory, lent.id, lent.lockFd, owner, limits);
+  if (lent !== null) {
+    let isKept = false;
+    try {
+      isKept = keepsLentPool(lent, directory.poolPath(credentials.tenant, lent.id), { wanted, grant: credentials.grant, log });
+    } finally {
+      if (!isKept) closeSync(lent.lockFd);
+    }
+    if (isKept) return new PoolKeys(Pool.borrow(directory, lent.id, lent.lockFd, owner, limits), { poolKey: lent.key }, log);
+  }
   try {
-    const pool = await (id === null
-      ? Pool.create(directory, owner, limits)
-      : Pool.adoptProvisionally(directory, id, owner, limits, requestPool));
-    if (id === null && config.cacheEncryption !== false) pool.useKey(newPoolKey());
+    const opened =
+      id === null
+        ? new PoolKeys(await Pool.create(directory, owner, limits, wanted ?? true), {}, log)
+        : await adoptPool(directory, id, { owner, limits, wanted, log });
+    const { pool } = opened;
     // The mount is in use already.
     if (former !== null) pool.confirm();
     // Only after confirmation: the scrub would wipe a dead process's pool that is being adopted.
     pool.whenConfirmed(() => void scrubInBackground(directory, log));
-    return pool;
+    return opened;
   } catch (error) {
     if (id !== null || !(error instanceof Error && "errno" in error)) throw error;
     // A full or failing disk. The cache is only an optimization.
     log.warn({ err: error }, `${config.cacheDir}: cannot create a disk cache here; continuing without one`);
     return null;
   }
+}
+
+async function adoptPool(
+  directory: CacheDirectory,
+  id: string,
+  { owner, limits, wanted, log }: { owner: PoolOwner; limits: SpaceLimits; wanted: boolean | null; log: Logger },
+): Promise<PoolKeys> {
+  const warning = existsSync(directory.poolPath(owner.tenant, id)) ? formWarning(id, wanted) : null;
+  let handed: Promise<HandedKeys> = Promise.resolve({});
+  const pool = await Pool.adoptProvisionally(directory, id, owner, limits, (path, socketName) => {
+    handed = requestPool(path, socketName);
+    return handed;
+  });
+  if (warning !== null) warnOfPool(log, id, warning);
+  // The lock arrives before the response. If the daemon dies in between, the stored key remains.
+  return new PoolKeys(pool, await handed.catch(() => ({})), log);
 }
 
 /** Destroys the pool that was to be adopted, because its tenant was shredded. Failures are left to the scrub. */
@@ -141,16 +167,11 @@ export async function closePool(pool: Pool, log: Logger): Promise<void> {
 /** So that the command after a failed mount finds the daemon, whose control socket the mount may have replaced. */
 async function untilDaemonResumes(poolPath: string): Promise<void> {
   const socket = join(poolPath, CONTROL_SOCKET);
-  const hasResumedOrEnded = (): boolean => {
-    if (existsSync(socket)) return true;
-    const unowned = lockIfFree(poolPath);
-    if (unowned !== null) closeSync(unowned);
-    return unowned !== null;
-  };
+  const hasResumedOrEnded = (): boolean => existsSync(socket) || !isHeld(poolPath);
   await pollUntil(hasResumedOrEnded, { everyMs: RESUME_POLL_MS, timeoutMs: RESUME_TIMEOUT_MS });
 }
 
 /** Asks a staging daemon to hand its pool over through the socket `socketName` in the pool's directory. */
-async function requestPool(poolPath: string, socketName: string): Promise<void> {
-  await new ControlClient(join(poolPath, CONTROL_SOCKET)).handOver(socketName);
+async function requestPool(poolPath: string, socketName: string): Promise<HandedKeys> {
+  return handedKeysSchema.parse(await new ControlClient(join(poolPath, CONTROL_SOCKET)).handOver(socketName));
 }

@@ -84,6 +84,7 @@ export async function openPolicy(client: PolicyNode, subject: PolicySubject, poo
 export interface CacheChoice {
   readonly cacheMode: CacheMode | null;
   readonly cacheL2MaxBytes: number | null;
+  readonly cacheEncryption: boolean | null;
   readonly metaTtlMs: number | null;
   readonly attrTimeoutMs: number | null;
   readonly entryTimeoutMs: number | null;
@@ -93,6 +94,8 @@ export interface CacheChoice {
 export interface CacheSettings {
   readonly cacheMode: CacheMode;
   readonly cacheL2MaxBytes: number;
+  /** true: the option or the policy requires it. null: a new pool is encrypted, and an inherited one need not be. */
+  readonly cacheEncryption: boolean | null;
   readonly metaTtlMs: number;
   readonly attrTimeoutMs: number;
   readonly entryTimeoutMs: number;
@@ -130,6 +133,7 @@ export function clampChoice(
   const settings = {
     cacheMode,
     cacheL2MaxBytes,
+    cacheEncryption: choice.cacheEncryption,
     metaTtlMs,
     // The kernel's dentry and attribute timeouts default to our own.
     attrTimeoutMs: atMost("attr_timeout", choice.attrTimeoutMs, ttl, metaTtlMs),

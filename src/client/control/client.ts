@@ -134,8 +134,8 @@ export class ControlClient {
   }
 
   /** The lock's owner sends it to `socket`, a name in the pool's directory, before this resolves. */
-  async handOver(socket: string): Promise<void> {
-    await this.#post("/handover", { socket }, AbortSignal.timeout(HAND_OVER_TIMEOUT_MS));
+  async handOver(socket: string): Promise<unknown> {
+    return await (await this.#post("/handover", { socket }, AbortSignal.timeout(HAND_OVER_TIMEOUT_MS))).json();
   }
 
   /** Stages; aborting `signal`, or leaving the loop, cancels it. The last event is "done" or "failed". */

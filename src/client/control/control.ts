@@ -10,7 +10,7 @@
  *     POST /yield     {bytes}                   -> Yielded: frees unpinned disk space for another pool
  *     GET  /activity, /profile, /file, /quota   of a mount: mount-view.ts
  *     GET  /report    MountReport
- *     POST /handover  {socket}                  -> {} when the lock has been sent
+ *     POST /handover  {socket}                  -> HandedKeys (client/assembly/keys/pool-keys.ts), when the lock has been sent
  *     GET  /settings  MountSettings
  *     POST /succession                          -> see client/daemon/upgrade/handover-messages.ts
  *
@@ -169,6 +169,8 @@ export interface ControlTarget {
   readonly mount?: MountView;
   /** Sends the pool's lock to this socket in the pool's directory, and exits. Absent for a mount. */
   readonly handOver?: (socketName: string) => Promise<void>;
+  /** The response to a handover. */
+  readonly handedKeys?: () => object;
   /** Called when a staging daemon's last dataset was released, to delete the pool and exit. */
   readonly end?: () => void;
   /** The mount's options. Absent for a staging daemon. */

@@ -132,7 +132,7 @@ function routesOf(target: ControlTarget, describe: ControlServerOptions["describ
         const { socket } = await bodyOf(request, handOverRequestSchema);
         if (target.handOver === undefined) throw new ControlError("conflict", "this pool is in use by a mount");
         await target.handOver(socket);
-        return Response.json({});
+        return Response.json(target.handedKeys?.() ?? {});
       },
     },
     "/report": { GET: withoutTimeout(async () => (target.report === undefined ? noMount() : Response.json(await target.report()))) },

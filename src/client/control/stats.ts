@@ -31,8 +31,8 @@ export const cacheStatsSchema = z.object({
   mountpoint: z.string().nullable(),
   tenant: z.string(),
   startedAt: z.string(),
-  /** null: nothing is kept on disk (bypass). */
-  pool: z.object({ id: z.string(), path: z.string() }).nullable(),
+  /** null: nothing is kept on disk (bypass). `encrypted` is absent, and means false, before release 0.6.0. */
+  pool: z.object({ id: z.string(), path: z.string(), encrypted: z.boolean().optional() }).nullable(),
   mode: openEnum<"pinned" | "organic" | "bypass">(),
   /** The effective policy, by the names that `kiseki policy` uses. */
   policy: z.record(z.string(), z.unknown()),

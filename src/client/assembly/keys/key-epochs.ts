@@ -6,8 +6,6 @@
  * its ring first, and encrypts the record last.
  */
 
-import type { Pool } from "#client/cache/pool/pool.ts";
-import { storeWrappedKeys } from "#client/cache/pool/wrapped-keys.ts";
 import { type KeyRing, type WrappedKey, wipeMaterial } from "#client/crypto/key-ring.ts";
 import { epochOfRecord } from "#client/crypto/record-seal.ts";
 import type { TransferPool } from "#client/transfer/transfer-pool.ts";
@@ -15,12 +13,13 @@ import type { Logger } from "#common/log.ts";
 import type { InodeBundle, OpName, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
 import { isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import type { PoolKeys } from "./pool-keys.ts";
 
 export interface KeyEpochsOptions {
   readonly node: NodeClient;
   readonly keys: KeyRing;
   readonly transfer: TransferPool;
-  readonly pool: Pool | null;
+  readonly poolKeys: PoolKeys | null;
   /** Called after keys were added to the ring. */
   readonly onNew: () => void;
   readonly log: Logger;
@@ -112,7 +111,7 @@ export class KeyEpochs {
 
   /** Adds the new keys from the node's list. */
   restore(wrapped: readonly WrappedKey[]): void {
-    const { keys, transfer, pool, onNew, log } = this.#options;
+    const { keys, transfer, poolKeys, onNew, log } = this.#options;
     if (keys.isWiped || wrapped.every(({ epoch }) => keys.has(epoch))) return;
     let isNew = false;
     for (const key of wrapped) {
@@ -130,9 +129,8 @@ export class KeyEpochs {
     wipeMaterial(material);
     onNew();
     log.info({ epoch: keys.newestEpoch }, "a new data key is in use: it encrypts all further writes");
-    if (pool === null) return;
     const usable = wrapped.filter(({ epoch }) => keys.has(epoch));
-    storeWrappedKeys(pool.path, usable).catch((error) => {
+    poolKeys?.keepDataKeys(usable).catch((error) => {
       log.warn(
         { err: error },
         "cannot store the new data key in the pool: a mount that adopts the pool needs a storage node to read new data",

@@ -3,6 +3,8 @@ import { randomFillSync } from "node:crypto";
 import { hkdf32 } from "#client/crypto/hmac.ts";
 import { secretCopy } from "#client/crypto/key-wrap.ts";
 
+/** Holds the key, wrapped: stored-key.ts. */
+export const POOL_KEY_FILE = "pool.key";
 const POOL_KEY_BYTES = 32;
 
 export function newPoolKey(): Uint8Array {

@@ -40,6 +40,13 @@ export function lockIfFree(poolPath: string): number | null {
   throw new PoolError("not_found", `cache pool ${poolPath}: was deleted`);
 }
 
+/** Whether a live process has the pool. @throws PoolError not_found */
+export function isHeld(poolPath: string): boolean {
+  const fd = lockIfFree(poolPath);
+  if (fd !== null) closeSync(fd);
+  return fd === null;
+}
+
 /** Sends the lock to this socket in the pool's directory. @throws PoolError failed if no process listens there */
 export function sendLock(poolPath: string, socketName: string, lockFd: number): void {
   if (!SOCKET_NAME_PATTERN.test(socketName)) throw new PoolError("failed", `invalid socket name for a pool handover: ${socketName}`);
@@ -60,7 +67,7 @@ export function sendLock(poolPath: string, socketName: string, lockFd: number): 
  */
 export async function receiveLock(
   poolPath: string,
-  ask: (socketName: string) => Promise<void>,
+  ask: (socketName: string) => Promise<unknown>,
   takeFreed: () => number | null,
 ): Promise<number> {
   const socketName = `adopt-${process.pid}.sock`;

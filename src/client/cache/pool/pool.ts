@@ -4,7 +4,8 @@
  *
  *     pool.lock      flock(2), held for the owner's lifetime; content: pool-record.ts
  *     reserved       its disk space reservation: space.ts
- *     policy.json    keys.json    names.json    store.json    control.sock
+ *     pool.key       of an encrypted pool: stored-key.ts. A plaintext pool has keys.json instead: wrapped-keys.ts
+ *     policy.json    names.json    store.json    control.sock
  *     chunks/<2 hex>/<64 hex>    chunks/<2 hex>/<number>.pack    files/    staging/
  *
  * The holder of the lock owns the pool: its creator, an adopter, or a scrub after the owner's death. The creator locks it as .new-<id> and
@@ -14,7 +15,6 @@
  * The owner accesses the pool's files by path, and must stop before close(), which zeroes and unlinks them.
  */
 
-import { randomBytes } from "node:crypto";
 import { closeSync, constants, existsSync, lstatSync, mkdirSync, openSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { pollUntil } from "#common/async/poll.ts";
@@ -25,13 +25,14 @@ import { isBeingAdopted, takeAdoptionLock } from "./adoption-lock.ts";
 import { type CacheDirectory, NEW_PREFIX } from "./cache-directory.ts";
 import { PoolError } from "./cache-error.ts";
 import { listInBatches } from "./list-directory.ts";
-import { newPoolKey } from "./pool-key.ts";
+import { isEncryptedPool, newPoolId } from "./pool-id.ts";
+import { newPoolKey, POOL_KEY_FILE } from "./pool-key.ts";
 import { checkReceived, lockIfFree, receiveLock, sendLock } from "./pool-lock.ts";
 import { lockPath, type PoolRecord, readPoolRecord, writePoolRecord } from "./pool-record.ts";
 import { bytesOnDisk, type Layout, Space, type SpaceLimits } from "./space.ts";
 import { CONTENT_DIRECTORIES, type WipeProgress, type WipeReport, wipeContents, wipePool } from "./wipe.ts";
+import { zeroizeFiles } from "./zeroize.ts";
 
-const POOL_ID_BYTES = 16;
 /** Chunks are spread over this many directories, by the first byte of their ids. */
 const CHUNK_DIRECTORIES = 256;
 
@@ -46,7 +47,7 @@ const STAT_BLOCK_BYTES = 512;
 /** The owner's fields in the lock file. */
 export type PoolOwner = Pick<PoolRecord, "tenant" | "cluster" | "mode" | "kind" | "mountpoint">;
 
-type RequestHandover = (poolPath: string, socketName: string) => Promise<void>;
+type RequestHandover = (poolPath: string, socketName: string) => Promise<unknown>;
 
 export interface CloseOptions {
   /** false leaves everything in place, as a crash would. */
@@ -68,6 +69,8 @@ export class Pool {
   #state: "open" | "borrowed" | "lent" | "closing" | "closed" | "handed over" = "open";
   /** From adoptProvisionally() to confirm(): the adoption lock, and the actions that wait for the confirmation. */
   #provisional: { readonly lockFd: number; readonly deferred: (() => void)[] } | null = null;
+  /** The actions that wait for own(). */
+  readonly #onOwned: (() => void)[] = [];
   /** Of the last lendTo(). */
   #loan: Promise<boolean> = Promise.resolve(false);
 
@@ -84,11 +87,11 @@ export class Pool {
    * A new, empty pool.
    * @throws CacheDirectoryError; a system error (ENOSPC, EROFS, ...)
    */
-  static async create(directory: CacheDirectory, owner: PoolOwner, limits: SpaceLimits): Promise<Pool> {
-    const id = randomBytes(POOL_ID_BYTES).toString("hex");
+  static async create(directory: CacheDirectory, owner: PoolOwner, limits: SpaceLimits, isEncrypted = false): Promise<Pool> {
+    const id = newPoolId(isEncrypted);
     const tenantPath = directory.tenantPath(owner.tenant);
     const path = directory.poolPath(owner.tenant, id);
-    const record: PoolRecord = { ...owner, pid: process.pid, uid: process.geteuid?.() ?? 0, wipe: null };
+    const record = recordOf(id, owner);
     const lockFd = await directory.withNodeLock(() => {
       const temporaryPath = join(tenantPath, `${NEW_PREFIX}${id}`);
       mkdirSync(tenantPath, { recursive: true, mode: 0o700 });
@@ -108,7 +111,9 @@ export class Pool {
       }
     });
     try {
-      return await Pool.#owned(directory, path, id, lockFd, record, limits);
+      const pool = await Pool.#owned(directory, path, id, lockFd, record, limits);
+      if (isEncrypted) pool.useKey(newPoolKey());
+      return pool;
     } catch (error) {
       // Nothing was written into it yet.
       using tenant = directory.openTenant(owner.tenant);
@@ -174,7 +179,18 @@ export class Pool {
 
   /** 32 bytes; undefined: the pool holds plaintext. wipeContents() zeroes and replaces the array, so derive subkeys again after it. */
   get key(): Uint8Array | undefined {
+    if (this.isLocked) throw new Error(`cache pool ${this.id} is encrypted, and this process does not have its key`);
     return this.#key;
+  }
+
+  /** The pool is encrypted, and waits for useKey(). */
+  get isLocked(): boolean {
+    return this.#key === undefined && isEncryptedPool(this.id);
+  }
+
+  /** Overwrites and deletes the wrapped key, unless another process has the pool too. A later wipe repeats it, and reports a failure. */
+  async destroyStoredKey(): Promise<void> {
+    if (this.isOwn) await zeroizeFiles([join(this.path, POOL_KEY_FILE)]);
   }
 
   /** Call before the pool's content is read or written. The pool takes ownership of `key`. */
@@ -211,7 +227,7 @@ export class Pool {
    */
   static borrow(directory: CacheDirectory, id: string, lockFd: number, owner: PoolOwner, limits: SpaceLimits): Pool {
     const path = directory.poolPath(owner.tenant, id);
-    const record: PoolRecord = { ...owner, pid: process.pid, uid: process.geteuid?.() ?? 0, wipe: null };
+    const record = recordOf(id, owner);
     const pool = new Pool(directory, path, id, checkReceived(lockFd, path), record, limits);
     pool.#state = "borrowed";
     return pool;
@@ -222,6 +238,13 @@ export class Pool {
     if (this.#state !== "borrowed") throw new Error(`own: the pool is ${this.#state}`);
     this.#state = "open";
     writePoolRecord(this.#lockFd, this.#record);
+    for (const action of this.#onOwned.splice(0)) action();
+  }
+
+  /** As whenConfirmed(), but for a borrowed pool it waits for own(). */
+  whenOwned(action: () => void): void {
+    if (this.#state === "borrowed") this.#onOwned.push(action);
+    else this.whenConfirmed(action);
   }
 
   /** Whether this process is the pool's only user. */
@@ -254,7 +277,7 @@ export class Pool {
       const before = readPoolRecord(lockFd);
       if (before === null) throw new PoolError("not_found", `cache pool ${id} is corrupt: cannot parse ${lockPath(path)}`);
       checkOwner(id, before, owner);
-      const record: PoolRecord = { ...owner, pid: process.pid, uid: before.uid, wipe: null };
+      const record = { ...recordOf(id, owner), uid: before.uid };
       const pool = await Pool.#owned(directory, path, id, lockFd, record, limits);
       pool.space.restate(await bytesBelow(path));
       return pool;
@@ -354,6 +377,7 @@ export class Pool {
 
   /** Stops using the pool. With `wipe`, overwrites and deletes it, unless it is borrowed or provisional. Does nothing after a handover. */
   async close({ wipe, onProgress }: CloseOptions): Promise<WipeReport | null> {
+    this.#key?.fill(0);
     const isBorrowed = this.#state === "borrowed";
     if (this.#state !== "open" && !isBorrowed) return null;
     this.#state = "closing";
@@ -369,6 +393,12 @@ export class Pool {
       this.#state = "closed";
     }
   }
+}
+
+/** Earlier releases ignore unknown fields. They do refuse a pool of another cluster, and print that cluster's name. */
+function recordOf(id: string, owner: PoolOwner): PoolRecord {
+  const cluster = isEncryptedPool(id) ? `${owner.cluster} (encrypted: needs kiseki 0.6.0 or later)` : owner.cluster;
+  return { ...owner, cluster, pid: process.pid, uid: process.geteuid?.() ?? 0, wipe: null };
 }
 
 /** The directories below chunks/ take a block each, 1 MiB in all. Returns null when they exist. */
@@ -423,7 +453,7 @@ async function bytesBelow(poolPath: string): Promise<number> {
 /** @throws PoolError not_yours, not_found */
 function checkOwner(id: string, holder: PoolRecord, owner: PoolOwner): void {
   if (holder.wipe !== null) throw new PoolError("not_found", `cache pool ${id} is being deleted`);
-  if (holder.tenant !== owner.tenant || holder.cluster !== owner.cluster) {
+  if (holder.tenant !== owner.tenant || holder.cluster !== recordOf(id, owner).cluster) {
     throw new PoolError("not_yours", `cache pool ${id} belongs to tenant ${holder.tenant} of cluster ${holder.cluster}`);
   }
   // A job may adopt, in a user namespace, the pool that its user has staged outside.

@@ -13,6 +13,7 @@ import { isOpenNowhere } from "../images/image-file.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 import type { DirectoryHandle } from "./directory-handle.ts";
 import { listInBatches, type PoolEntry } from "./list-directory.ts";
+import { POOL_KEY_FILE } from "./pool-key.ts";
 import { LOCK_FILE, lockPath, type PoolRecord, writePoolRecord } from "./pool-record.ts";
 import { RESERVED_FILE, writeReserved } from "./space.ts";
 import { addFault, emptyReport, type ZeroizeReport, zeroizeFiles } from "./zeroize.ts";
@@ -50,6 +51,7 @@ export type WipeReport = Readonly<ZeroizeReport>;
  */
 export async function wipeContents(pool: DirectoryHandle, options: WipeOptions): Promise<WipeReport> {
   const wipe = new Wipe(options);
+  await destroyKeyFile(pool, wipe.report);
   for (const name of CONTENT_DIRECTORIES) await wipe.contentOf(pool, name, "keep directories");
   return wipe.report;
 }
@@ -70,6 +72,7 @@ export async function wipePool(
     options.onProgress?.(progress);
   };
   const wipe = new Wipe({ ...options, onProgress: reportProgress });
+  await destroyKeyFile(pool, wipe.report);
   reportProgress({ bytesDone: 0, bytesTotal: options.bytesTotal });
   for (const name of CONTENT_DIRECTORIES) await wipe.contentOf(pool, name, "all");
   await wipe.filesBelow(pool, "all but the pool's own");
@@ -85,6 +88,11 @@ export async function wipePool(
     addFault(wipe.report, pool.path, (error as Error).message);
   }
   return wipe.report;
+}
+
+/** First, so that an interrupted wipe leaves nothing that can be decrypted. */
+async function destroyKeyFile(pool: DirectoryHandle, report: ZeroizeReport): Promise<void> {
+  await zeroizeFiles([pool.at(POOL_KEY_FILE)], { nameOf: () => `${pool.path}/${POOL_KEY_FILE}` }, report);
 }
 
 /** Removes a pool of which only the pool's own files are left, and the tenant's directory with its last pool. Under node.lock. */

@@ -1,6 +1,6 @@
 /**
- * The tenant's wrapped data keys, in a pool's `keys.json`. They are useless without the KEK. A mount that adopts the pool without a node
- * needs them to decrypt staged records.
+ * The tenant's wrapped data keys, in a plaintext pool's `keys.json`. They are useless without the KEK. A mount that adopts the pool
+ * without a node needs them to decrypt staged records.
  */
 import { closeSync, fdatasyncSync, fstatSync, openSync, readFileSync, unlinkSync, writeSync } from "node:fs";
 import { join } from "node:path";
@@ -10,11 +10,16 @@ import { saveLatest } from "./save-latest.ts";
 
 const KEYS_FILE = "keys.json";
 
-const keysSchema = z.object({ keys: z.array(z.object({ epoch: z.int().positive(), wrapped: z.base64() })) });
+const bytes = z.codec(z.base64(), z.custom<Uint8Array>(), {
+  decode: (text) => Uint8Array.fromBase64(text),
+  encode: (held) => held.toBase64(),
+});
+export const wrappedKeysSchema = z.array(z.object({ epoch: z.int().positive(), wrapped: bytes }));
+const keysSchema = z.object({ keys: wrappedKeysSchema });
 
 /** Replaces the file atomically. @throws the system's error */
 export function storeWrappedKeys(poolPath: string, keys: readonly WrappedKey[]): Promise<void> {
-  const text = JSON.stringify({ keys: keys.map(({ epoch, wrapped }) => ({ epoch, wrapped: Buffer.from(wrapped).toString("base64") })) });
+  const text = JSON.stringify(keysSchema.encode({ keys: [...keys] }));
   return saveLatest(join(poolPath, KEYS_FILE), text);
 }
 
@@ -41,9 +46,7 @@ export function destroyWrappedKeys(poolPath: string): void {
 export function readWrappedKeys(poolPath: string): WrappedKey[] | null {
   try {
     const { keys } = keysSchema.parse(JSON.parse(readFileSync(join(poolPath, KEYS_FILE), "utf8")));
-    return keys.length === 0
-      ? null
-      : keys.map(({ epoch, wrapped }) => ({ epoch, wrapped: new Uint8Array(Buffer.from(wrapped, "base64")) }));
+    return keys.length === 0 ? null : keys;
   } catch {
     return null;
   }

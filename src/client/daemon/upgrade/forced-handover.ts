@@ -71,6 +71,7 @@ export async function forceHandover(
     const isSameTenant = identity.tenant === job.credentials.tenant && identity.cluster === job.credentials.cluster;
     if (!isSameTenant || UNCHANGEABLE.some((name) => !Bun.deepEquals(before[name], job.config[name])))
       throw refuse("with unchanged node and cache options");
+    if (pool !== null && job.config.cacheEncryption === true) throw refuse("without cache_encryption=on");
     if (theirs.locks === null) throw refuse("when there are fewer locks");
     if (job.stop.aborted) throw new CommandError(ExitStatus.failure, "interrupted; the old process still serves the mount");
     const moveNotes = theirs.prepareMove();

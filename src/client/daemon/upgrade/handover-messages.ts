@@ -12,16 +12,18 @@
  * Both sides ignore unknown fields, and every field added after release 0.1.0 is optional. State that an older process would drop silently
  * is only handed to one that names it in `accepts`.
  */
+
 import { z } from "zod";
 import { knownStoreSchema } from "#client/cache/pool/known-store.ts";
+import { storedKeySchema } from "#client/cache/pool/stored-key.ts";
 import type { HandedFiles } from "#client/fs/handover.ts";
 import type { HandedSession } from "#client/fuse/loop/session.ts";
 
 /**
  * "datasets": staged ones, and files that are open by passthrough. "locks": held ones, and calls that wait for one. "views": the options
- * snapshot, subdir, root_squash and acl. "requests": see HandedSession.hasNewRequests.
+ * snapshot, subdir, root_squash and acl. "requests": see HandedSession.hasNewRequests. "encryption": an encrypted pool.
  */
-export type HandedState = "datasets" | "locks" | "views" | "requests";
+export type HandedState = "datasets" | "locks" | "views" | "requests" | "encryption";
 const accepts = z.array(z.string()).optional();
 
 export const handoverRequestSchema = z.discriminatedUnion("step", [
@@ -48,7 +50,7 @@ export const beginResponseSchema = z.object({
   /** In the order of their indexes; "" where there is none. */
   namespaces: z.array(z.string()),
   /** `chunks`: index/chunk-list.ts, in base64. null: there is none. */
-  pool: z.object({ id: z.string(), path: z.string(), chunks: z.string() }).nullable(),
+  pool: z.object({ id: z.string(), path: z.string(), chunks: z.string(), key: storedKeySchema.optional() }).nullable(),
   /** The staged images need not be verified again. */
   areImagesVerified: z.boolean().optional(),
   /** Of the old process's grant. */

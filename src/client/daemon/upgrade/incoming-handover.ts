@@ -52,7 +52,7 @@ export class IncomingHandover implements FormerProcess {
     this.#socketPath = socketPath;
     this.alive = begun;
     if (begun.pool === null) return;
-    this.#pool = { id: begun.pool.id, path: begun.pool.path, lockFd: this.#receive() };
+    this.#pool = { id: begun.pool.id, path: begun.pool.path, key: begun.pool.key, lockFd: this.#receive() };
   }
 
   get knownStore(): BeginResponse["knownStore"] {
@@ -82,7 +82,7 @@ export class IncomingHandover implements FormerProcess {
     rmSync(socketPath, { force: true });
     const socket = withSocketPath(socketPath, (path) => new DescriptorSocket(path));
     try {
-      const accepts: HandedState[] = ["datasets", "views", "requests"];
+      const accepts: HandedState[] = ["datasets", "views", "requests", "encryption"];
       const begun = understood(
         beginResponseSchema,
         await ask(control, { step: "begin", pid: process.pid, socket: socketPath, accepts, grantSerial }),

@@ -17,7 +17,7 @@ function mountOf(onTaken: () => Promise<void> = async () => undefined) {
   const parts = {
     mount: {
       client: {
-        lifecycle: { onWipe: () => undefined },
+        lifecycle: { onWipe: () => undefined, wiped: async () => undefined },
         staging: null,
         renewal: { tls: identity, pause: async () => undefined, resume: () => undefined },
         pool: null,

@@ -44,6 +44,8 @@ const HAS_NEW_REQUESTS =
   "the new process is of a release before 0.4.0, and this mount was started by a later one with acl or allow_idmap: unmount, and mount with that release";
 const HAS_DATASETS =
   "datasets are staged, and the new process is older or has another cache: keep the cache options, or release them with kiseki stage --release-all";
+const HAS_ENCRYPTED_DATASETS =
+  "datasets are staged in an encrypted pool, which a release before 0.6.0 cannot read: release them with kiseki stage --release-all";
 const HAS_LOCKS =
   "applications hold or wait for file locks, and they cannot go to a narrower grant, or through a storage node or new process that is too old: upgrade that, or try again when they are done";
 
@@ -139,6 +141,8 @@ export class OutgoingHandover {
   /** Prepares everything that does not need the mount to pause. */
   async #begin({ pid, socket, accepts = [], grantSerial = null }: Extract<HandoverRequest, { step: "begin" }>): Promise<BeginResponse> {
     const { client, filesystem } = this.#parts.mount;
+    // A wipe replaces the pool's key.
+    await client.lifecycle.wiped();
     const startTicks = startTicksOf(pid);
     if (startTicks === null)
       throw new ControlError("conflict", `there is no process ${pid} here: replace the mount from where its process runs`);
@@ -148,11 +152,14 @@ export class OutgoingHandover {
     if (this.#parts.isView === true && !accepts.includes("views")) throw new ControlError("conflict", IS_VIEW);
     if (this.#parts.handable.hasNewRequests && !accepts.includes("requests")) throw new ControlError("conflict", HAS_NEW_REQUESTS);
     if (this.#hasDatasets && !accepts.includes("datasets")) throw new ControlError("conflict", HAS_DATASETS);
+    // An earlier release creates a pool of its own, and this process wipes the encrypted one.
+    const pool = client.pool?.key === undefined || accepts.includes("encryption") ? client.pool : null;
+    if (this.#hasDatasets && pool !== client.pool) throw new ControlError("conflict", HAS_ENCRYPTED_DATASETS);
     const staged = client.staging?.lend();
     const newProcess: NewProcess = { pid, startTicks, socket, state: "preparing", deadline: performance.now() + PREPARE_TIMEOUT_MS };
     this.#newProcess = newProcess;
     void this.#watch(newProcess);
-    const { pool, disk, node, sessionId } = client;
+    const { poolKeys, disk, node, sessionId } = client;
     // The new process can inherit locks only from the grant that this response names.
     const [chunks = new Uint8Array()] = await Promise.all([disk?.freeze(), client.renewal.pause()]);
     if (pool !== null) this.#send(newProcess, pool.lend());
@@ -161,7 +168,10 @@ export class OutgoingHandover {
       sessionId: sessionId.toHex(),
       knownStore: node.knownStore,
       namespaces: [...filesystem.namespaces],
-      pool: pool === null ? null : { id: pool.id, path: publicPath(pool.path), chunks: Buffer.from(chunks).toString("base64") },
+      pool:
+        pool === null
+          ? null
+          : { id: pool.id, path: publicPath(pool.path), chunks: Buffer.from(chunks).toString("base64"), key: poolKeys?.wrapped() },
       areImagesVerified: staged?.areImagesVerified ?? false,
       grantSerial: grantSerialOf(client.renewal.tls.cert),
       renewalProof: this.#proofFor(grantSerial),
