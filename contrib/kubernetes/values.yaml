@@ -35,6 +35,8 @@ plugin:
   cacheDir: /var/cache/kiseki-csi
   # One limit for the disk caches of all volumes of a machine. A volume without `stage` gets a quarter by default.
   cacheMax: 50G
+  # false is for a cacheDir on an encrypted disk: new mounts then cache plaintext, and can use FUSE passthrough.
+  cacheEncryption: true
   # The largest cache_l1_max of a volume, and of a pod's inline volumes together.
   memoryCacheMax: 1G
   # The most volumes that a machine mounts at one time. The scheduler respects it for claims.

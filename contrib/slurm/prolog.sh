@@ -176,10 +176,12 @@ if [ -n "$datasets" ]; then
     discard
   fi
 fi
+# The switch describes this disk, so the job gets it only together with the directory.
+cache=("KISEKI_CACHE_DIR=$JOB_FOLDER" ${KISEKI_CACHE_ENCRYPTION:+"KISEKI_CACHE_ENCRYPTION=$KISEKI_CACHE_ENCRYPTION"})
 if [ $mounts = yes ]; then
   mount_for_job || refuse $? "job $SLURM_JOB_ID cannot start without its mount"
-  export_to_job "KISEKI_CACHE_DIR=$JOB_FOLDER" "KISEKI_MOUNTPOINT=$JOB_FOLDER.mnt"
+  export_to_job "${cache[@]}" "KISEKI_MOUNTPOINT=$JOB_FOLDER.mnt"
 elif [ -n "$pool" ]; then
-  export_to_job "KISEKI_CACHE_DIR=$JOB_FOLDER" "KISEKI_CACHE_POOL_ID=$pool"
+  export_to_job "${cache[@]}" "KISEKI_CACHE_POOL_ID=$pool"
 fi
 exit 0

@@ -71,6 +71,8 @@ test("the limits of a machine reach its plugin", async () => {
   expect(await argsWith(`${EXTERNAL},${limits}`)).toContain(
     '"--max-volumes=7","--max-inline-volumes=2","--inline-cache-max=1G","--no-inline-volumes"',
   );
+  expect(await argsWith(EXTERNAL)).not.toContain("cache_encryption");
+  expect(await argsWith(`${EXTERNAL},plugin.cacheEncryption=false`)).toContain('"-o","cache_encryption=off"');
 });
 
 test.each([

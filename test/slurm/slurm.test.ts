@@ -89,6 +89,14 @@ test("the documented jobs store their last write and end with the command's stat
   expect(results).toEqual([completed, completed, completed, completed, { ...completed, state: "FAILED", exitCode: "3:0" }]);
 });
 
+test("the site's switch for encryption reaches the staging daemon and the job", async () => {
+  await configure("KISEKI_CACHE_ENCRYPTION=off", "KISEKI_DATASETS=/train");
+  const stats = `${CONNECTION} kiseki run --mkdir /tmp/data-off -- kiseki cache stats /tmp/data-off`;
+  const { output } = await slurm.result(await slurm.submit(`sbatch --wrap '${stats}'`));
+  expect(output).toMatch(/job-\d+\S+ {2}not encrypted/);
+  expect(output).not.toContain("warning");
+});
+
 test("after scancel, every kind of job finishes the checkpoint that SIGTERM starts", async () => {
   const manyNodes = `${CONNECTION} sbatch --nodes=1 --ntasks=2 ${SCRIPTS}/many-nodes.sbatch ./train`;
   const jobs = await Promise.all(

@@ -56,6 +56,10 @@ spec:
             - --no-inline-volumes
             {{- end }}
             - --log-level={{ .Values.logLevel }}
+            {{- if eq (toString $plugin.cacheEncryption) "false" }}
+            - -o
+            - cache_encryption=off
+            {{- end }}
             {{- with $plugin.mountOptions }}
             - -o
             - {{ join "," . | quote }}

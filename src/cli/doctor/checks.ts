@@ -162,6 +162,15 @@ export function clock(): Diagnosis {
   return { name: "clock", state: "could", found: `${now}, not synchronized with a time server`, cure };
 }
 
+/** `asked`: cache_encryption. `isRequired`: by the cache policy; null: no node was asked. */
+export function cacheEncryption(asked: boolean | null, isRequired: boolean | null): Diagnosis {
+  const name = "cache encryption";
+  if (isRequired === true) return well(name, "on, as the cache policy requires");
+  if (asked !== false) return well(name, "on");
+  const found = `off${isRequired === null ? ", unless the cache policy requires it" : ""}: the disk cache holds plaintext`;
+  return { name, state: "could", found, cure: "unless that disk is encrypted, remove the setting cache_encryption" };
+}
+
 /** `l1Bytes`: cache_l1_max. */
 export function cacheDirectory(path: string, l1Bytes: number): Diagnosis {
   const name = "cache directory";

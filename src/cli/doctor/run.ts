@@ -9,6 +9,7 @@ import { withNode } from "../shared/connect/with-node.ts";
 import {
   allowOther,
   cacheDirectory,
+  cacheEncryption,
   clock,
   type Diagnosis,
   deadMounts,
@@ -29,6 +30,7 @@ const WORDS = { well: "ok", could: "could be better", lacks: "MISSING" } as cons
 export async function doctorCommand(options: DoctorOptions): Promise<void> {
   const given = new GivenOptions(optionLayers());
   const cacheDir = options.cacheDir ?? given.require("cache_dir");
+  const node = options.dataAddr === undefined ? null : await storageNode({ ...options, dataAddr: options.dataAddr }, given);
   const found: Diagnosis[] = [
     fuseDevice(),
     fusermount(),
@@ -39,10 +41,11 @@ export async function doctorCommand(options: DoctorOptions): Promise<void> {
     lockedMemory(),
     clock(),
     cacheDirectory(resolve(cacheDir), given.require("cache_l1_max")),
+    cacheEncryption(given.read("cache_encryption"), node?.requiresEncryption ?? null),
     mountHelper(),
     ...(await deadMounts()),
   ];
-  if (options.dataAddr !== undefined) found.push(await storageNode({ ...options, dataAddr: options.dataAddr }));
+  if (node !== null) found.push(node.diagnosis);
   for (const diagnosis of found) {
     const { name, state, found: text, cure } = diagnosis;
     if (options.json === true) process.stdout.write(`${JSON.stringify(diagnosis)}\n`);
@@ -55,17 +58,28 @@ export async function doctorCommand(options: DoctorOptions): Promise<void> {
   if (missing.length > 0) throw new CommandError(ExitStatus.failure, `kiseki can't mount here: ${missing.join(", ")}; see above`);
 }
 
-async function storageNode(options: DoctorOptions & { readonly dataAddr: string }): Promise<Diagnosis> {
+async function storageNode(
+  options: DoctorOptions & { readonly dataAddr: string },
+  given: GivenOptions,
+): Promise<{ diagnosis: Diagnosis; requiresEncryption: boolean | null }> {
   const name = "storage node";
+  const namespaces = given.require("namespace");
+  const subject = { namespaces: namespaces === "all" ? [] : namespaces, workload: given.read("workload") ?? "" };
   try {
-    const tookMs = await withNode(options, async (client) => {
+    return await withNode(options, async (client) => {
       const begin = performance.now();
       await client.call("ping", {});
-      return performance.now() - begin;
+      const found = `${options.dataAddr} responds in ${(performance.now() - begin).toFixed(1)} ms`;
+      // A grant may lack the configured namespace, which is no fault of the node.
+      const requiresEncryption = await client.call("policyGet", subject).then(
+        ({ response }) => response.policy.encryption_required === true,
+        () => null,
+      );
+      return { diagnosis: { name, state: "well", found, cure: null }, requiresEncryption };
     });
-    return { name, state: "well", found: `${options.dataAddr} responds in ${tookMs.toFixed(1)} ms`, cure: null };
   } catch (error) {
     const [found, ...cure] = failureOf(error).message.split("; ");
-    return { name, state: "lacks", found: found ?? "", cure: cure.join("; ") || "see docs/operate/TROUBLESHOOTING.md" };
+    const remedy = cure.join("; ") || "see docs/operate/TROUBLESHOOTING.md";
+    return { diagnosis: { name, state: "lacks", found: found ?? "", cure: remedy }, requiresEncryption: null };
   }
 }

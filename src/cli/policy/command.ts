@@ -25,7 +25,8 @@ Keys:
   max_disconnect_seconds  how long a mount waits for a node before it wipes its caches: seconds, or a time such as 5m
   key_health_interval_ms  interval between key checks: milliseconds, or a time such as 30s
   staging_enabled         true or false: allow kiseki stage
-  trash_days              default number of days that deleted files stay in .kiseki/trash; 0 disables the trash`;
+  trash_days              default number of days that deleted files stay in .kiseki/trash; 0 disables the trash
+  encryption_required     true or false: encrypt disk caches despite cache_encryption=off`;
 
 const JSON_OPTION = ["--json", "print JSON"] as const;
 

@@ -113,6 +113,7 @@ test("show-effective prints each value and the level that sets it", async () => 
       "staging_enabled         true                           from: default",
       "mode                    organic                        from: default",
       "trash_days              0                              from: default",
+      "encryption_required     false                          from: default",
       "",
     ]
       .map((line) => line.replace(/^(\S+ +)(.*?) +from/, (_, key, value) => `${key}${value.padEnd(33)}  from`))

@@ -44,6 +44,15 @@ test("a mount never gets more than the policy allows", () => {
   );
 });
 
+test("[POLICY-5] only the option turns encryption off, and only if the policy does not require it", () => {
+  fc.assert(
+    fc.property(anyPolicy, fc.option(fc.boolean()), (policy, cacheEncryption) => {
+      const { settings } = clampChoice(policy, { ...NO_CHOICE, cacheEncryption });
+      expect(settings.cacheEncryption).toBe(policy.encryption_required ? true : cacheEncryption);
+    }),
+  );
+});
+
 test("options within the policy are granted, and each clamped option is reported", () => {
   fc.assert(
     fc.property(anyPolicy, anyChoice, (policy, choice) => {

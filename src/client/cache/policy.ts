@@ -104,7 +104,7 @@ export interface CacheSettings {
 /** An option that the policy did not grant as asked. */
 export interface Clamp {
   /** As written after -o. */
-  readonly option: "cache_mode" | "cache_l2_max" | "meta_ttl_ms" | "attr_timeout" | "entry_timeout";
+  readonly option: "cache_mode" | "cache_l2_max" | "cache_encryption" | "meta_ttl_ms" | "attr_timeout" | "entry_timeout";
   /** Sizes in bytes, times in milliseconds. */
   readonly asked: string | number;
   readonly taken: string | number;
@@ -128,12 +128,14 @@ export function clampChoice(
   const cacheMode = granted && asked !== null ? asked : policy.mode;
   if (asked !== null && asked !== cacheMode) clamps.push({ option: "cache_mode", asked, taken: cacheMode });
   const cacheL2MaxBytes = cacheMode === "bypass" ? 0 : atMost("cache_l2_max", choice.cacheL2MaxBytes, "max_cache_bytes");
+  const cacheEncryption = policy.encryption_required === true || choice.cacheEncryption;
+  if (cacheEncryption === true && choice.cacheEncryption === false) clamps.push({ option: "cache_encryption", asked: "off", taken: "on" });
   const ttl = "metadata_ttl_ms";
   const metaTtlMs = atMost("meta_ttl_ms", choice.metaTtlMs, ttl);
   const settings = {
     cacheMode,
     cacheL2MaxBytes,
-    cacheEncryption: choice.cacheEncryption,
+    cacheEncryption,
     metaTtlMs,
     // The kernel's dentry and attribute timeouts default to our own.
     attrTimeoutMs: atMost("attr_timeout", choice.attrTimeoutMs, ttl, metaTtlMs),
@@ -176,6 +178,7 @@ const storedSchema = z.strictObject({
   staging_enabled: z.boolean(),
   mode: z.enum(CACHE_MODES),
   trash_days: number("trash_days").default(0),
+  encryption_required: z.boolean().exactOptional(),
   unset: z.array(z.enum(CEILING_KEYS)).optional(),
 }) satisfies z.ZodType<EffectivePolicy>;
 

@@ -28,6 +28,7 @@ function parseNumber(key: PolicyNumber, text: string): number | null {
 function expectedOf(key: PolicyKey): string {
   switch (key) {
     case "cache_enabled":
+    case "encryption_required":
     case "staging_enabled":
       return "true or false";
     case "allowed_modes":
@@ -48,6 +49,7 @@ function expectedOf(key: PolicyKey): string {
 function parseValue(key: PolicyKey, text: string): PolicyLevel | null {
   switch (key) {
     case "cache_enabled":
+    case "encryption_required":
     case "staging_enabled": {
       const value = parseBoolean(text);
       return value === null ? null : { [key]: value };
@@ -108,5 +110,5 @@ export function describeEffective(policy: EffectivePolicy, key: PolicyKey): stri
     return [bytes === null ? null : formatSize(bytes), share].filter((part) => part !== null).join(", at most ");
   }
   if (key === "allowed_modes" && policy.allowed_modes.length === 0) return "none";
-  return formatPolicyValue(key, policy[key]);
+  return formatPolicyValue(key, policy[key] ?? false);
 }

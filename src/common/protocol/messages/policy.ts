@@ -53,9 +53,11 @@ const policy = mapped(
     staging_enabled: flag,
     mode,
     trash_days: optional(within("trash_days")),
+    /** Only with the flag "cache-encryption". */
+    encryption_required: optional(flag),
   }),
   (sent): EffectivePolicy => ({ ...sent, trash_days: sent.trash_days ?? 0 }),
-  ({ trash_days, ...rest }) => (trash_days === 0 ? rest : { ...rest, trash_days }),
+  ({ trash_days, ...rest }) => (trash_days === 0 && rest.encryption_required === undefined ? rest : { ...rest, trash_days }),
 );
 
 /** One flag for each of CEILING_KEYS. */

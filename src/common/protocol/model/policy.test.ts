@@ -23,6 +23,7 @@ function isWithin(a: EffectivePolicy, b: EffectivePolicy): boolean {
   return (
     (!a.cache_enabled || b.cache_enabled) &&
     (!a.staging_enabled || b.staging_enabled) &&
+    (a.encryption_required === true || b.encryption_required !== true) &&
     a.allowed_modes.every((mode) => b.allowed_modes.includes(mode)) &&
     nodeCacheLimitBytes(a, TIB) <= nodeCacheLimitBytes(b, TIB) &&
     nodeCacheLimitBytes(a, 1e6) <= nodeCacheLimitBytes(b, 1e6) &&

@@ -55,6 +55,8 @@ export interface PolicyLevel {
   mode?: CacheMode | undefined;
   /** Default retention of deleted files. It is not a limit: a level may raise or lower it. */
   trash_days?: number | undefined;
+  /** true overrides cache_encryption=off. No value turns encryption off. */
+  encryption_required?: boolean | undefined;
 }
 export type PolicyKey = keyof PolicyLevel;
 export const POLICY_KEYS = [
@@ -68,6 +70,7 @@ export const POLICY_KEYS = [
   "staging_enabled",
   "mode",
   "trash_days",
+  "encryption_required",
 ] as const satisfies readonly PolicyKey[];
 
 /** Keys that are a mount's default and, once a level sets them, its limit too. */
@@ -90,6 +93,8 @@ export interface EffectivePolicy {
   readonly staging_enabled: boolean;
   readonly mode: CacheMode;
   readonly trash_days: number;
+  /** Absent unless it is true, because earlier releases refuse a stored policy with an unknown key. */
+  readonly encryption_required?: boolean;
 }
 
 /** The policy when no level sets anything. */
@@ -114,10 +119,11 @@ export const FALLBACK_POLICY: EffectivePolicy = { ...DEFAULT_POLICY, max_cache_b
 export const STRICTEST_POLICY: EffectivePolicy = settled({ ...DEFAULT_POLICY, cache_enabled: false }, "bypass");
 
 /** The same policy with a mode that it allows, and without staging where there is no cache. */
-function settled(policy: EffectivePolicy, wanted: CacheMode, otherwise: CacheMode = wanted): EffectivePolicy {
+function settled({ encryption_required, ...policy }: EffectivePolicy, wanted: CacheMode, otherwise: CacheMode = wanted): EffectivePolicy {
   const { cache_enabled, allowed_modes } = policy;
   const mode = cache_enabled ? [wanted, otherwise, ...MODE_PREFERENCE].find((choice) => allowed_modes.includes(choice)) : undefined;
-  return { ...policy, staging_enabled: policy.staging_enabled && cache_enabled, mode: mode ?? "bypass" };
+  const required = encryption_required === true ? { encryption_required } : {};
+  return { ...policy, ...required, staging_enabled: policy.staging_enabled && cache_enabled, mode: mode ?? "bypass" };
 }
 
 /** The top level, which may narrow or widen the defaults. */
@@ -148,6 +154,7 @@ export function narrow(upper: EffectivePolicy, level: PolicyLevel): EffectivePol
     staging_enabled: upper.staging_enabled && level.staging_enabled !== false,
     mode: upper.mode,
     trash_days: level.trash_days ?? upper.trash_days,
+    encryption_required: upper.encryption_required === true || level.encryption_required === true,
   };
   return settled(narrowed, level.mode ?? upper.mode, upper.mode);
 }
@@ -160,6 +167,11 @@ export function intersect(a: EffectivePolicy, b: EffectivePolicy): EffectivePoli
   const both = { ...narrow(a, level), trash_days: Math.max(a.trash_days, b.trash_days) };
   const percents = [a.max_node_cache_percent, percent].filter((value) => value !== null);
   return { ...both, max_node_cache_percent: percents.length === 0 ? null : minOf(percents) };
+}
+
+/** For a client that cannot encrypt its disk cache, under a policy that requires it. */
+export function withoutDiskCache({ encryption_required: _, ...policy }: EffectivePolicy): EffectivePolicy {
+  return { ...policy, max_cache_bytes: 0, staging_enabled: false };
 }
 
 /** Bytes that all pools of a cache_dir may have together, on a filesystem of this size. */
@@ -180,6 +192,8 @@ export function widenings(upper: EffectivePolicy, level: PolicyLevel): PolicyKey
         return level.allowed_modes?.some((mode) => !upper.allowed_modes.includes(mode)) === true;
       case "mode":
         return level.mode !== undefined && !upper.allowed_modes.includes(level.mode);
+      case "encryption_required":
+        return level[key] === false && upper[key] === true;
       case "trash_days":
         return false;
       default:

@@ -26,6 +26,7 @@ export const anyLevel: fc.Arbitrary<PolicyLevel> = fc.record({
   max_disconnect_seconds: number("max_disconnect_seconds"),
   key_health_interval_ms: number("key_health_interval_ms"),
   staging_enabled: maybe(fc.boolean()),
+  encryption_required: maybe(fc.boolean()),
   mode: maybe(fc.constantFrom(...CACHE_MODES)),
   trash_days: number("trash_days"),
 });

@@ -39,6 +39,7 @@ export const levelSchema = z.strictObject({
   max_disconnect_seconds: number("max_disconnect_seconds"),
   key_health_interval_ms: number("key_health_interval_ms"),
   staging_enabled: z.boolean().optional(),
+  encryption_required: z.boolean().optional(),
   mode: z.enum(CACHE_MODES).optional(),
   trash_days: number("trash_days"),
 });

@@ -4,6 +4,7 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { CLIENTS_LISTED_MAX } from "#common/protocol/limits.ts";
 import type { RequestOf } from "#common/protocol/messages.ts";
 import { FIRST_NAMESPACE_EPOCH } from "#common/protocol/model/namespace-epochs.ts";
+import { withoutDiskCache } from "#common/protocol/model/policy.ts";
 import type { HandlerTable, Reply } from "#common/transport/rpc-server/frame-server.ts";
 import { beyondIssuer } from "#node/access/issuer.ts";
 import { GC_GRACE_SHORT_MS } from "#node/maintenance/gc.ts";
@@ -70,9 +71,12 @@ export function adminHandlers(connection: ConnectionState): Pick<HandlerTable, A
     policyGet: ({ namespaces, workload }) => {
       const names = namespaces.length === 0 ? connection.tenant.names().map((ns) => connection.tenant.currentName(ns)) : namespaces;
       const session = [connection.tenant.name, names, workload === "" ? null : workload] as const;
-      const policy = services.policy.effective(...session);
+      const effective = services.policy.effective(...session);
+      const cannotComply = effective.encryption_required === true && !connection.features.includes("cache-encryption");
+      const policy = cannotComply ? withoutDiskCache(effective) : effective;
+      const unset = services.policy.unset(...session).filter((key) => !cannotComply || key !== "max_cache_bytes");
       const reportsUnset = connection.features.includes("policy-unset");
-      return { response: reportsUnset ? { policy, unset: services.policy.unset(...session) } : { policy } };
+      return { response: reportsUnset ? { policy, unset } : { policy } };
     },
 
     gc: async ({ part, dryRun }) => ({
