@@ -1,6 +1,6 @@
 #!/bin/bash
 # Slurm's Epilog: flushes and unmounts what is still mounted for the job, releases what was staged, wipes the job's cache and revokes its grant.
-# It fails, and Slurm drains the node, only if unflushed data or plaintext is left. See docs/use/SLURM.md.
+# It fails, and Slurm drains the node, only if unflushed or cached data is left. See docs/use/SLURM.md.
 set -uo pipefail
 HERE=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
 # shellcheck source=contrib/slurm/common.sh

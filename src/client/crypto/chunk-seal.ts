@@ -15,7 +15,7 @@
  * an identical sealed chunk. That reveals no more than the equal id does, and enables deduplication.
  *
  * The block tags reuse nonces on purpose: they are values of a universal hash (GHASH, plus a constant for each block index), not
- * authenticators. Nonce reuse breaks GMAC once tags are visible, so no block tag may leave this file. docs/reference/SECURITY.md has the
+ * authenticators. Nonce reuse breaks GMAC once tags are visible, so no block tag may leave this file. docs/internals/FORMATS.md has the
  * argument. Measured: sealing 1 GiB in 4 MiB chunks costs 0.6 s of CPU, compared with 1.2 s with HMAC-SHA256 over the plaintext.
  *
  * A block opens only under its own chunk id, epoch, plaintext length and index. All of these come from the sealed extent record, so reading
