@@ -105,7 +105,8 @@ test("[POLICY-4] a mount that adopts a pool without a node obeys the pool's stor
   await runOk("bash", ["-c", "mkdir -p staged && echo here > staged/file"], { cwd: writer.path });
   await setPolicy("max_cache_bytes=3G", "metadata_ttl_ms=2s");
   const cache = tempDirectory("adopted-");
-  const first = await TestMount.mount(node, { args: ["--cache-dir", cache] });
+  // Only a plaintext pool can be adopted with neither its process nor a node.
+  const first = await TestMount.mount(node, { args: ["--cache-dir", cache, "-o", "cache_encryption=off"] });
   const [pool = ""] = poolsIn(cache);
   await stage(pool, "/staged");
   await first.kill();

@@ -25,7 +25,8 @@ const outcome = (staging: Promise<unknown>): Promise<string> =>
 
 test("a whole namespace, and a directory of another one, are staged by one mount and read by others, with the node stopped", async () => {
   const cacheDir = tempDirectory("cache-");
-  const first = await TestMount.mount(node, { namespace: "default,two", args: ["--cache-dir", cacheDir] });
+  // Only a plaintext pool can be adopted with neither its process nor a node.
+  const first = await TestMount.mount(node, { namespace: "default,two", args: ["--cache-dir", cacheDir, "-o", "cache_encryption=off"] });
   await sh(
     'cd "$1" && for n in default two; do mkdir -p $n/d/e; echo $n > $n/d/f; head -c 3000000 /dev/urandom > $n/d/e/big; done',
     first.path,

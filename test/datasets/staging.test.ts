@@ -140,12 +140,12 @@ async function leavePool(other: TestMount) {
   return { name, before, pool, adopting: { args: ["--cache-dir", cacheDir, "-o", `pool_id=${basename(pool)}`] } };
 }
 
-test("[STAGE-4] a pool left by kill -9 is adopted without a node, and with corrupt images if there is a node", async () => {
+test("[STAGE-4] a pool left by kill -9 needs no node once it is adopted, and corrupt images are refetched", async () => {
   await using other = await TestMount.mount(node);
   const { name, before, pool, adopting } = await leavePool(other);
+  const second = await TestMount.mount(node, adopting);
   await node.stop();
   try {
-    const second = await TestMount.mount(node, adopting);
     expect(await seen(join(second.path, name))).toBe(before);
     await second.kill();
   } finally {

@@ -53,7 +53,8 @@ test("[STAGE-3, OUTAGE-1, SNAP-2] listings that a mount has only in part wait fo
 
 test("[STAGE-3, OUTAGE-9] a mount that starts without a node knows the size of its filesystem, and waits to list the namespaces", async () => {
   const { node, blocks } = await site();
-  const first = await TestMount.mount(node, { namespace: "all" });
+  // Only a plaintext pool can be adopted with neither its process nor a node.
+  const first = await TestMount.mount(node, { namespace: "all", args: ["-o", "cache_encryption=off"] });
   const pool = poolOf(first);
   await stage(pool, "/default/data");
   // The top directory of this dataset leaves it, so the pool has its name but not its attributes.

@@ -40,8 +40,9 @@ test.each(["c722b16", "91c5c9e", "49f8500"] as const)("the data directory, crede
   const mounted = await kiseki(["mount", point, ...as("acme"), ...pool, "--log-file", fixture.path("mount.log")]);
   expect(mounted.status).toBe(0);
   const staged = await runOk(KISEKI, ["stage", "--status", "--cache-dir", fixture.path("cache")]);
+  const stderr = expect.stringMatching(/^kiseki: warning: cache pool \w+ is not encrypted.*\n$/);
   if (release === "c722b16") expect(mounted.stderr).toContain("warning: a dataset staged in this pool was dropped");
-  else expect({ stderr: mounted.stderr, staged }).toEqual({ stderr: "", staged: expect.stringContaining("/data") });
+  else expect({ stderr: mounted.stderr, staged }).toEqual({ stderr, staged: expect.stringContaining("/data") });
   expect(await describeMounted(point)).toEqual(fixture.expectedTree("acme"));
   expect(await runOk(KISEKI, ["fsck", point, "--data"])).toContain("all is well");
   await runOk(KISEKI, ["umount", point]);
