@@ -38,8 +38,6 @@ export class PoolFiles {
   readonly #collected = new FinalizationRegistry<string>((path) => {
     if (this.#images.get(path)?.deref() === undefined) this.#images.delete(path);
   });
-  /** By the pack's number. It saves each read the hashes of the dataset's name and of a new path. */
-  readonly #packPaths = new WeakMap<DatasetName, string[]>();
 
   constructor(path: string) {
     this.path = path;
@@ -51,14 +49,7 @@ export class PoolFiles {
 
   pathOf(dataset: DatasetName, name: DataFileName): string {
     if (isImage(name)) return `${this.#directoryOf(dataset)}/${name.file}-${name.version}`;
-    let paths = this.#packPaths.get(dataset);
-    if (paths === undefined) {
-      paths = [];
-      this.#packPaths.set(dataset, paths);
-    }
-    const pack = -name.file;
-    paths[pack] ??= join(this.#directoryOf(dataset), `${datasetId(dataset)}-${pack}.pack`);
-    return paths[pack];
+    return join(this.#directoryOf(dataset), `${datasetId(dataset)}-${-name.file}.pack`);
   }
 
   createDirectory(dataset: DatasetName): void {
