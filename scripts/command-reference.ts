@@ -4,13 +4,13 @@ import { join } from "node:path";
 import { Command, type Option } from "commander";
 import { commandTable } from "#cli/commands.ts";
 import { commandsOf } from "#cli/manual/complete.ts";
-import { commandGroups, describedArguments, EXIT_STATUS, helpFooter, withRootDefaults } from "#cli/manual/help-parts.ts";
-import { commandPath } from "#cli/program.ts";
+import { commandGroups, describedArguments, EXIT_STATUS, withRootDefaults } from "#cli/manual/help-parts.ts";
 import { addFabricFlags } from "#cli/shared/options/fabric-flags.ts";
 import { toLongOption } from "#cli/shared/options/long-options.ts";
 import { withNodeOptions } from "#cli/shared/options/node-options.ts";
 import { withStoreOptions } from "#cli/shared/options/store-options.ts";
 import { summaryOf } from "#cli/shared/summary.ts";
+import { commandPath, helpFooter, usageLine } from "#cli/shared/usage.ts";
 import { MOUNT_OPTIONS } from "#common/config/mount-options.ts";
 
 export const REFERENCE_PATH = join(import.meta.dir, "../docs/reference/COMMANDS.md");
@@ -56,12 +56,6 @@ function isAmong(option: Option, options: readonly Option[]): boolean {
   return options.some(({ flags, description }) => flags === option.flags && description === option.description);
 }
 
-/** commander's usage line, with the required options spelled out. */
-function usage(command: Command): string {
-  const required = command.options.filter(({ mandatory }) => mandatory).map(({ flags }) => flags);
-  return code([commandPath(command), ...required, command.usage()].join(" "));
-}
-
 /** Splits a command's options into links to shared sets and the rest. */
 function splitOptions(command: Command): { links: string[]; own: Option[] } {
   const links: string[] = [];
@@ -96,7 +90,7 @@ function section(command: Command, level: number): string[] {
   const operands = describedArguments(command).map((argument) => [code(argument.name()), prose(help.argumentDescription(argument))]);
   return [
     heading,
-    usage(command),
+    code(usageLine(command)),
     prose(command.description()) + (links.length === 0 ? "" : ` Takes ${links.join(" and ")}.`),
     ...table(["argument", "description"], [...operands, ...own.map(optionRow)]),
     ...notes(command),

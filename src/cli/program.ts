@@ -1,12 +1,16 @@
-/** Runs the command that the arguments name, and turns its failure into one line and an exit status. */
+/** Runs the command that the arguments name, and turns its failure into a message and an exit status. */
 import { basename } from "node:path";
 import { Command, CommanderError } from "commander";
 import { failureOf } from "#client/assembly/error-messages.ts";
+import { NO_NODE_GIVEN } from "#common/config/mount-options.ts";
 import { ExitStatus, reportFailure, withoutPasswords } from "#common/process/failure.ts";
 import { exactArguments, guardOptions, requireUtf8 } from "./shared/arguments.ts";
 import { addExamples } from "./shared/examples.ts";
+import { formatHelp } from "./shared/first-screen.ts";
 import { applyValueSyntax } from "./shared/options/value-syntax.ts";
 import { summaryOf } from "./shared/summary.ts";
+import { commandPath, usageHint } from "./shared/usage.ts";
+import { UsageError } from "./shared/usage-error.ts";
 import { VERSION_TEXT } from "./version/text.ts";
 
 /** mount(8) runs the first for `mount -t kiseki`, and the second for an existing mount (`mount -o remount`). */
@@ -18,7 +22,6 @@ export function createProgram(): Command {
     new Command("kiseki")
       .description("An encrypted distributed filesystem in one binary.")
       .version(VERSION_TEXT, "-V, --version", "print the version, the commit, and the supported protocols and formats")
-      .exitOverride()
       // Keep commander's suggestion on the error's line.
       .configureOutput({
         outputError: (text, write) =>
@@ -35,13 +38,18 @@ export function createProgram(): Command {
         return "";
       })
       .helpCommand(false)
-      .configureHelp({ subcommandTerm: (command) => command.name(), subcommandDescription: summaryOf })
+      .configureHelp({ subcommandTerm: (command) => command.name(), subcommandDescription: summaryOf, formatHelp })
   );
 }
 
-/** "kiseki tenant create", as it is typed. */
-export function commandPath(command: Command): string {
-  return command.parent === null ? command.name() : `${commandPath(command.parent)} ${command.name()}`;
+/** Adds the usage to the errors that commander prints. */
+function explainErrors(command: Command): void {
+  command.exitOverride((error) => {
+    // A group without a command has printed its whole help.
+    if (error.exitCode !== 0 && error.code !== "commander.help") process.stderr.write(usageHint(command));
+    throw error;
+  });
+  for (const child of command.commands) explainErrors(child);
 }
 
 /** "help mount" and "--help mount" are "mount --help". */
@@ -54,6 +62,7 @@ export async function run(program: Command): Promise<never> {
   addExamples(program);
   applyValueSyntax(program);
   guardOptions(program);
+  explainErrors(program);
   let running: Command | null = null;
   program.hook("preAction", (_program, command) => {
     running = command;
@@ -72,7 +81,9 @@ export async function run(program: Command): Promise<never> {
     if (error instanceof CommanderError) return await exit(error.exitCode === 0 ? ExitStatus.ok : ExitStatus.usage);
     const failure = failureOf(error);
     await audit(running, failure.message);
-    return await exit(reportFailure(failure));
+    const status = reportFailure(failure);
+    if (error instanceof UsageError || failure.message === NO_NODE_GIVEN) process.stderr.write(usageHint(running ?? program));
+    return await exit(status);
   }
   await audit(running, null);
   return await exit(process.exitCode);

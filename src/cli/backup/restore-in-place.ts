@@ -14,6 +14,7 @@ import { openRecords } from "#node/recovery/cluster-store.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { counted } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { RestoreOptions } from "./options.ts";
 
 export function describeBackups(tenants: RestoredMetadata["tenants"]): string[] {
@@ -28,7 +29,7 @@ export function describeBackups(tenants: RestoredMetadata["tenants"]): string[] 
 export async function restoreInPlace(options: RestoreOptions): Promise<void> {
   const { from, dataDir, ca, revocationsFrom = [] } = options;
   if (dataDir === undefined || ca === undefined || options.backup !== undefined)
-    throw new CommandError(ExitStatus.usage, "--in-place needs --data-dir DIR and --ca DIR, and takes no --backup");
+    throw new UsageError("--in-place needs --data-dir DIR and --ca DIR, and takes no --backup");
   if (!/^(s3|rados):\/\//.test(from))
     throw new CommandError(
       ExitStatus.usage,

@@ -17,6 +17,7 @@ import { accessOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { PlaceOptions, RestoreOptions } from "./options.ts";
 import { requireSeparateRestore } from "./overlap.ts";
 import { openPlace } from "./place.ts";
@@ -26,18 +27,17 @@ import { restoreInPlace } from "./restore-in-place.ts";
 export async function restoreCommand(options: RestoreOptions): Promise<void> {
   const { from, dataDir, backup, list, check, json, tenant, namespace, revocationsFrom = [] } = options;
   if ([dataDir !== undefined, list === true, check === true].filter(Boolean).length !== 1) {
-    throw new CommandError(ExitStatus.usage, "give one of --data-dir DIR, --list or --check");
+    throw new UsageError("give one of --data-dir DIR, --list or --check");
   }
-  if (dataDir === undefined && revocationsFrom.length > 0)
-    throw new CommandError(ExitStatus.usage, "--revocations-from needs --data-dir DIR");
+  if (dataDir === undefined && revocationsFrom.length > 0) throw new UsageError("--revocations-from needs --data-dir DIR");
   if (namespace !== undefined && (tenant === undefined || dataDir === undefined))
-    throw new CommandError(ExitStatus.usage, "--namespace needs --tenant NAME and --data-dir DIR");
+    throw new UsageError("--namespace needs --tenant NAME and --data-dir DIR");
   if (tenant !== undefined && (list === true || options.inPlace === true))
-    throw new CommandError(ExitStatus.usage, "--list and --in-place cover all tenants; give them without --tenant");
+    throw new UsageError("--list and --in-place cover all tenants; give them without --tenant");
   const chunkStore = chunkStoreOf(options);
   if (options.inPlace === true) return await restoreInPlace(options);
   if (options.ca !== undefined || (chunkStore === undefined && (options.cephConf ?? options.cephUser) !== undefined))
-    throw new CommandError(ExitStatus.usage, "--ca, --ceph-conf and --ceph-user need --in-place; the last two also go with --chunks");
+    throw new UsageError("--ca, --ceph-conf and --ceph-user need --in-place; the last two also go with --chunks");
   process.umask(0o077);
   const { store, name: source } = await openPlace("--from", from, options);
   if (list === true) {
@@ -82,10 +82,10 @@ function chunkStoreOf(options: RestoreOptions): ObjectStoreAddress | undefined {
   const { chunks, chunksS3Endpoint, chunksS3Region, chunksS3Credentials } = options;
   const isS3 = chunks?.startsWith("s3:") === true;
   if (!isS3 && (chunksS3Endpoint ?? chunksS3Region ?? chunksS3Credentials) !== undefined)
-    throw new CommandError(ExitStatus.usage, "the options --chunks-s3-* need --chunks s3://BUCKET/PREFIX");
+    throw new UsageError("the options --chunks-s3-* need --chunks s3://BUCKET/PREFIX");
   if (chunks === undefined) return undefined;
   if (options.dataDir === undefined || options.inPlace === true)
-    throw new CommandError(ExitStatus.usage, "--chunks needs --data-dir DIR, and does not go with --in-place");
+    throw new UsageError("--chunks needs --data-dir DIR, and does not go with --in-place");
   const defaults: PlaceOptions = isS3 ? options : {};
   const access = accessOf({
     ...options,

@@ -1,8 +1,8 @@
 /** Declares `kiseki certificate`. */
 import type { Command } from "commander";
+import { withRequiredCa } from "../shared/options/ca-options.ts";
 import type { CertificateOptions } from "./options.ts";
 
-const CA = ["--ca <dir>", "pki directory in a node's data directory"] as const;
 const OUT = [
   "--out <file>",
   "PEM file to create (mode 0600), with the key, the certificate and the CA certificate; - is standard output",
@@ -16,41 +16,35 @@ export function registerCertificate(program: Command): void {
       "after",
       `
 Examples:
-  kiseki certificate page node1 10.0.0.5 --ca /srv/kiseki/pki --out page.pem
-  kiseki certificate operator alice --ca /srv/kiseki/pki --out alice.pem
+  kiseki certificate page node1 10.0.0.5 --data-dir /srv/kiseki --out page.pem
+  kiseki certificate operator alice --data-dir /srv/kiseki --out alice.pem
   openssl pkcs12 -export -in alice.pem -out alice.p12       # for import into a browser`,
     );
-  certificate
-    .command("page")
+  withRequiredCa(certificate.command("page"))
     .description("Issue a server certificate for a dashboard. Pass it to --http-certificate.")
     .argument("<host...>", "host names and addresses that browsers use for the dashboard")
-    .requiredOption(...CA)
     .requiredOption(...OUT)
     .option("--days <n>", "validity in days", "825")
     .action(async (hosts: string[], options: CertificateOptions) => {
       const { pageCertificateCommand } = await import("./run.ts");
       await pageCertificateCommand(hosts, options);
     });
-  certificate
-    .command("operator")
+  withRequiredCa(certificate.command("operator"))
     .description(
       "Issue a client certificate for a person or Prometheus. It gives access to every dashboard of the cluster, but not to tenant data.",
     )
     .argument("<name>", "name of the holder, which browsers display")
-    .requiredOption(...CA)
     .requiredOption(...OUT)
     .option("--days <n>", "validity in days", "365")
     .action(async (name: string, options: CertificateOptions) => {
       const { operatorCertificateCommand } = await import("./run.ts");
       await operatorCertificateCommand(name, options);
     });
-  certificate
-    .command("revoke")
+  withRequiredCa(certificate.command("revoke"))
     .description(
       "Revoke an operator certificate. Dashboards of nodes reject it within seconds. Dashboards of mounts accept it until it expires.",
     )
     .argument("<serial>", "serial number, as printed by kiseki certificate operator")
-    .requiredOption(...CA)
     .action(async (serial: string, options: { ca: string }) => {
       const { revokeCertificateCommand } = await import("./run.ts");
       await revokeCertificateCommand(serial, options.ca);

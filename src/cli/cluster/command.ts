@@ -1,5 +1,6 @@
 /** Declares `kiseki cluster`. */
 import type { Command } from "commander";
+import { withCaOptions } from "../shared/options/ca-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
 import type {
   ClusterImportOptions,
@@ -24,10 +25,12 @@ export function registerCluster(program: Command): void {
     .option("--etcd-password-file <file>", "file whose first line is the password of --etcd-user")
     .option("--insecure-etcd", "allow http:// endpoints on other hosts")
     .requiredOption("--chunks <place>", "chunk store: rados://POOL/NAMESPACE, s3://BUCKET/PREFIX, or a directory that all nodes share");
-  withStoreOptions(init, { isForAllNodes: true })
+  withCaOptions(
+    withStoreOptions(init, { isForAllNodes: true }),
+    "pki directory of a single node to be imported, whose certificates then stay valid (default: create a new CA)",
+  )
     .option("--replicas <n>", "number of replicas of each tenant's metadata", "3")
     .option("--lease <time>", "start failover when a node has been unresponsive for this long, in whole seconds", "2s")
-    .option("--ca <dir>", "pki directory of a single node to be imported, whose certificates then stay valid (default: create a new CA)")
     .requiredOption("--out <file>", "cluster file to create (mode 0600), or - for standard output; it contains the cluster's private keys")
     .action(async (options: ClusterInitOptions) => {
       const { clusterInit } = await import("./init.ts");
@@ -55,7 +58,7 @@ export function registerCluster(program: Command): void {
       "after",
       `
 Example:
-  kiseki cluster init --ca /srv/kiseki/pki --etcd https://e1:2379 --chunks s3://BUCKET/PREFIX --out cluster.json
+  kiseki cluster init --data-dir /srv/kiseki --etcd https://e1:2379 --chunks s3://BUCKET/PREFIX --out cluster.json
   kiseki cluster import --cluster cluster.json --node-id a --data-dir /srv/kiseki
   kiseki serve --cluster cluster.json --node-id a --data-dir /srv/kiseki --advertise n1:9100`,
     )

@@ -13,6 +13,7 @@ import { Key } from "#node/cluster/layout/key-layout.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import { nameOfOut, reportOut, writeOut } from "../shared/output/out-file.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { ClusterInitOptions } from "./options.ts";
 
 /** The error message for each invalid field of the cluster file. */
@@ -37,9 +38,9 @@ function loginOf({ etcd, etcdUser: user, etcdPasswordFile: path }: ClusterInitOp
   const usage = (message: string): CommandError => new CommandError(ExitStatus.usage, message);
   if (etcd.includes("@")) throw usage("--etcd: a URL cannot carry a user or password; give --etcd-user and --etcd-password-file");
   if (user === undefined && path === undefined) return undefined;
-  if (user === undefined || user === "") throw usage("--etcd-password-file needs a user; give --etcd-user NAME");
+  if (user === undefined || user === "") throw new UsageError("--etcd-password-file needs a user; give --etcd-user NAME");
   if (user.includes(":")) throw usage("--etcd-user: expected a name without a password; put the password into --etcd-password-file");
-  if (path === undefined) throw usage("--etcd-user needs a password; give --etcd-password-file FILE");
+  if (path === undefined) throw new UsageError("--etcd-user needs a password; give --etcd-password-file FILE");
   const [password = ""] = (textOf("--etcd-password-file", path) ?? "").split("\n");
   if (password === "")
     throw new CommandError(ExitStatus.failure, `--etcd-password-file ${path}: the first line is empty; put the password there`);

@@ -11,6 +11,7 @@ import { explainingInterruption } from "../shared/output/interruption.ts";
 import { nameOfOut, reportOut, STANDARD_OUTPUT, writeOut } from "../shared/output/out-file.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanCount } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import { checkNodeId } from "./import.ts";
 import type { ClusterRecoverOptions } from "./options.ts";
 
@@ -18,8 +19,7 @@ import type { ClusterRecoverOptions } from "./options.ts";
 export async function clusterRecover(options: ClusterRecoverOptions): Promise<void> {
   const { nodeId, out, from = [], fromStore = false, force = false } = options;
   checkNodeId(nodeId);
-  if (from.length > 0 === fromStore)
-    throw new CommandError(ExitStatus.usage, "give --from DIR for each node disk that is left, or --from-store if none is");
+  if (from.length > 0 === fromStore) throw new UsageError("give --from DIR for each node disk that is left, or --from-store if none is");
   if (out !== STANDARD_OUTPUT && existsSync(out))
     throw new CommandError(ExitStatus.failure, `${out}: already exists, and a cluster file is never overwritten; give another --out`);
   if (out !== STANDARD_OUTPUT) accessSync(dirname(resolve(out)), constants.W_OK);

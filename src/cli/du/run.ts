@@ -9,6 +9,7 @@ import { withPhysicalSizes } from "../shared/mounts/physical-sizes.ts";
 import { entriesOf, HardLinks, type TreeEntry } from "../shared/mounts/tree-entries.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { humanBytes, humanCount } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import { OwnerTotals, type OwnerUsage } from "./by-owner.ts";
 import type { DuOptions } from "./options.ts";
 import { addTo, NOTHING, type Totals, totalsOf } from "./totals.ts";
@@ -23,7 +24,7 @@ export async function du(paths: readonly string[], options: DuOptions): Promise<
   const depth = parseQuantity(options.depth);
   if (depth === null) throw new CommandError(ExitStatus.usage, `--depth ${options.depth}: expected a number, 0 or more`);
   const { byOwner = false, physical = false } = options;
-  if (byOwner && depth > 0) throw new CommandError(ExitStatus.usage, "--by-owner shows the totals of whole trees; give it without --depth");
+  if (byOwner && depth > 0) throw new UsageError("--by-owner shows the totals of whole trees; give it without --depth");
   const found: (Usage | OwnerUsage)[] = [];
   for (const text of paths) {
     try {

@@ -7,12 +7,13 @@ import { gcDataDirectory } from "#node/maintenance/gc-offline.ts";
 import { NO_CHUNKS, sumReports } from "#node/maintenance/gc-report.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { GcOptions } from "./options.ts";
 
 /** @throws CommandError, TransportError, NodeError */
 export async function gcCommand(options: GcOptions): Promise<void> {
   const { dataDir, dataAddr, dryRun = false, force = false, takeStore = false } = options;
-  if (dryRun && takeStore) throw new CommandError(ExitStatus.usage, "--take-store has no dry run; leave out one of the two");
+  if (dryRun && takeStore) throw new UsageError("--take-store has no dry run; leave out one of the two");
   if (dataDir !== undefined) {
     const swept = await gcDataDirectory(resolve(dataDir), { dryRun, force, takeStore, tenant: options.tenant ?? null }).catch(failed);
     if (takeStore && options.json !== true)
@@ -28,8 +29,7 @@ export async function gcCommand(options: GcOptions): Promise<void> {
       ExitStatus.usage,
       `${force ? "--force" : "--take-store"} is the operator's decision: give --data-dir DIR on the node's host`,
     );
-  if (dataAddr === undefined)
-    throw new CommandError(ExitStatus.usage, "give --data-dir DIR of a stopped node, or --data-addr HOST:PORT of a running one");
+  if (dataAddr === undefined) throw new UsageError("give --data-dir DIR of a stopped node, or --data-addr HOST:PORT of a running one");
   await withNode({ ...options, dataAddr }, async (client, tenant) => {
     let all = NO_CHUNKS;
     for (let part = 0; part < CHUNK_PARTS; part++) all = sumReports(all, (await client.call("gc", { part, dryRun })).response);

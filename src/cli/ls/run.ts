@@ -12,6 +12,7 @@ import { withLocationsToRead } from "../shared/connect/with-locations.ts";
 import { withCredentials } from "../shared/connect/with-node.ts";
 import { reportEntryFailure } from "../shared/output/entry-failure.ts";
 import { withOutput, writeOutput } from "../shared/output/stream-output.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import { type Entry, entriesOf, entryOf } from "./entries.ts";
 import { jsonLine, shown, TextLines } from "./format.ts";
 import type { LsOptions } from "./options.ts";
@@ -36,7 +37,7 @@ function writeLines(lines: readonly string[], { zero }: LsOptions): Promise<void
 
 /** A grant of one snapshot shows NAMESPACE@SNAPSHOT, as a location needs it. */
 async function listNamespaces(options: LsOptions): Promise<void> {
-  if (options.recursive === true) throw new CommandError(ExitStatus.usage, "-R needs a namespace, as in kiseki://NAMESPACE");
+  if (options.recursive === true) throw new UsageError("-R needs a namespace, as in kiseki://NAMESPACE");
   const found = await withCredentials(options, async (client, credentials) =>
     (await namesOf(client, credentials)).map((namespace) => {
       const snapshot = credentials.grant?.namespaces.find(({ name }) => name === namespace)?.snapshot?.name ?? null;

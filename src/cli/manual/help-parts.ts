@@ -27,15 +27,3 @@ export function describedArguments(command: Command): Argument[] {
     .visibleArguments(command)
     .filter(({ description }) => description !== "");
 }
-
-/** The text after the list of options, such as policy keys and examples. Redirects the command's output permanently. */
-export function helpFooter(command: Command): string {
-  let help = "";
-  command.configureOutput({
-    writeOut: (more) => {
-      help += more;
-    },
-  });
-  command.outputHelp();
-  return help.slice(command.helpInformation().length).replace(/^\n+|\n+$/g, "");
-}

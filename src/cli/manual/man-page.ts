@@ -3,8 +3,9 @@ import type { Command, Option } from "commander";
 import { MOUNT_OPTIONS, type MountOption } from "#common/config/mount-options.ts";
 import { VERSION } from "#common/version.ts";
 import { summaryOf } from "../shared/summary.ts";
+import { helpFooter } from "../shared/usage.ts";
 import { commandsOf } from "./complete.ts";
-import { commandGroups, describedArguments, EXIT_STATUS, helpFooter, withRootDefaults } from "./help-parts.ts";
+import { commandGroups, describedArguments, EXIT_STATUS, withRootDefaults } from "./help-parts.ts";
 
 export interface ManPage {
   /** "kiseki-mount.1" */

@@ -14,14 +14,15 @@ import { accessOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { MoveChunksOptions } from "./options.ts";
 
 const usage = (message: string): CommandError => new CommandError(ExitStatus.usage, message);
 
 function clusterOf({ cluster, out, switch: isSwitch }: MoveChunksOptions): MovedCluster | null {
   const needsOut = cluster !== undefined && isSwitch === true;
-  if (needsOut && out === undefined) throw usage("--switch writes a new cluster file; give --out FILE");
-  if (!needsOut && out !== undefined) throw usage("--out needs --cluster FILE and --switch");
+  if (needsOut && out === undefined) throw new UsageError("--switch writes a new cluster file; give --out FILE");
+  if (!needsOut && out !== undefined) throw new UsageError("--out needs --cluster FILE and --switch");
   if (cluster === undefined) return null;
   if (out !== undefined) accessSync(dirname(resolve(out)), constants.W_OK);
   return { file: fileOf({ cluster }), out: out === undefined ? null : { path: resolve(out), owner: otherOwnerOf(cluster) } };

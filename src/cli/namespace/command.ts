@@ -1,13 +1,15 @@
 /** Declares `kiseki namespace`. */
 import type { Command } from "commander";
+import { withCaOptions } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import type { ChangeNamespaceOptions, CreateNamespaceOptions, DeleteNamespaceOptions, ListNamespacesOptions } from "./options.ts";
 
 export function registerNamespace(program: Command): void {
   const namespace = program.command("namespace").description("Create and manage the namespaces of a tenant.");
   withNodeOptions(
-    namespace
-      .command("create")
+    withCaOptions(namespace.command("create"), "pki directory of a node; needed to set limits, unless the credentials are an issuer's", {
+      connects: true,
+    })
       .description("Create an empty namespace. Without --owner or --mode, its root directory belongs to the user who first mounts it.")
       .argument("<name>"),
   )
@@ -15,7 +17,6 @@ export function registerNamespace(program: Command): void {
     .option("--mode <octal>", "permissions of the root directory, such as 2770; with --owner alone, 755")
     .option("--bytes <size>", "limit on deduplicated chunks and records, such as 10T")
     .option("--inodes <n>", "limit on files and directories, such as 5M")
-    .option("--ca <dir>", "pki directory of a node; needed to set limits, unless the credentials are an issuer's")
     .option("--json", "print JSON")
     .action(async (name: string, options: CreateNamespaceOptions) => {
       const { createNamespaceCommand } = await import("./create.ts");

@@ -20,6 +20,7 @@ import { nameOf, originsOf, said } from "#node/tenant/policy/policy-levels.ts";
 import { readPolicyDocument } from "#node/tenant/policy/policy-store.ts";
 import { changeSettings } from "../shared/connect/change-settings.ts";
 import { withNode } from "../shared/connect/with-node.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { LevelOptions, PolicyOptions, ShowEffectiveOptions } from "./options.ts";
 
 /** A node without policy support closes the connection instead of responding. */
@@ -36,8 +37,8 @@ function scopeOf(options: LevelOptions): PolicyScope {
   const tenant = checkName("--tenant", options.tenant, TENANT_NAME_PATTERN);
   const namespace = checkName("--namespace", options.namespace, NAMESPACE_NAME_PATTERN);
   const workload = checkName("--workload", options.workload, WORKLOAD_NAME_PATTERN);
-  if (namespace !== null && tenant === null) throw new CommandError(ExitStatus.usage, "--namespace needs --tenant");
-  if (workload !== null && namespace === null) throw new CommandError(ExitStatus.usage, "--workload needs --tenant and --namespace");
+  if (namespace !== null && tenant === null) throw new UsageError("--namespace needs --tenant");
+  if (workload !== null && namespace === null) throw new UsageError("--workload needs --tenant and --namespace");
   return { tenant, namespace, workload };
 }
 
@@ -115,7 +116,7 @@ function print(policy: EffectivePolicy, origins: Record<PolicyKey, string> | nul
 export async function showEffectiveCommand(options: ShowEffectiveOptions): Promise<void> {
   if (options.dataDir !== undefined) {
     if ((options.dataAddr ?? options.credentials) !== undefined)
-      throw new CommandError(ExitStatus.usage, "give either --data-dir DIR, or --data-addr HOST:PORT and --credentials FILE");
+      throw new UsageError("give either --data-dir DIR, or --data-addr HOST:PORT and --credentials FILE");
     const document = readPolicyDocument(policyPathOf(resolve(options.dataDir)));
     const levels = levelsDownTo(scopeOf(options));
     print(policyOfLevels(document, levels), originsOf(document, levels), options.json);
@@ -125,10 +126,7 @@ export async function showEffectiveCommand(options: ShowEffectiveOptions): Promi
   const configured = (name: "namespace" | "workload"): string | undefined => texts.find((option) => option.name === name)?.text;
   const { dataAddr, namespace = configured("namespace") ?? "default" } = options;
   if (dataAddr === undefined || dataAddr === "") {
-    throw new CommandError(
-      ExitStatus.usage,
-      "give --data-dir DIR on the storage node's host, or --data-addr HOST:PORT and --credentials FILE",
-    );
+    throw new UsageError("give --data-dir DIR on the storage node's host, or --data-addr HOST:PORT and --credentials FILE");
   }
   const namespaces = namespace === ALL_NAMESPACES ? [] : namespace.split(",");
   for (const name of namespaces) checkName("--namespace", name, NAMESPACE_NAME_PATTERN);

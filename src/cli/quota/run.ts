@@ -2,13 +2,13 @@
 
 import { fetchQuota } from "#client/admin/quota.ts";
 import { type Quota, quotaSchema } from "#client/control/mount-view.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { locate, mountedPath } from "../shared/mounts/mounted-path.ts";
 import { askMount, chosenMount, isForeign } from "../shared/mounts/running-mounts.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { humanBytes, humanCount, humanShare } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { QuotaOptions } from "./options.ts";
 
 /** @throws CommandError, TransportError, NodeError */
@@ -24,8 +24,7 @@ async function ask(mountpoint: string | undefined, { dataAddr, ...options }: Quo
     return channel.send({ command: "quota" }, quotaSchema);
   }
   if (mountpoint !== undefined) return await askMount(chosenMount(mountpoint), (client) => client.quota());
-  if (dataAddr === undefined)
-    throw new CommandError(ExitStatus.usage, "give a mountpoint, or --data-addr HOST:PORT with --credentials FILE");
+  if (dataAddr === undefined) throw new UsageError("give a mountpoint, or --data-addr HOST:PORT with --credentials FILE");
   return await withNode({ ...options, dataAddr }, fetchQuota);
 }
 

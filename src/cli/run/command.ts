@@ -28,7 +28,7 @@ export function registerRun(program: Command): void {
   command.action(async (mountpoint: string, words: string[], options: RunCommandOptions) => {
     // Without the separator, an option of the command could be taken for a mount option.
     if (process.argv.at(-words.length - 1) !== "--") {
-      command.error("error: expected -- between the mountpoint and the command: kiseki run [options] MOUNTPOINT -- COMMAND...");
+      command.error("error: expected -- between the mountpoint and the command");
     }
     const { runWithMount } = await import("./run.ts");
     process.exitCode = await runWithMount({

@@ -28,6 +28,7 @@ import { spawnServer } from "#node/serving/child-servers/child-process.ts";
 import { StorageNode } from "#node/storage-node.ts";
 import { chunksOf } from "../shared/options/chunks-options.ts";
 import { counted } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import { cacheDisksOf } from "./cache-disks.ts";
 import { serverPortsOf } from "./chunk-servers.ts";
 import { fabricsOf } from "./fabrics.ts";
@@ -111,12 +112,10 @@ async function startNode(options: Omit<StorageNodeOptions, "descriptors">): Prom
 function clusterOf(options: ServeOptions, host: string): StorageNodeOptions["cluster"] {
   if (options.cluster === undefined) {
     if (options.nodeId === undefined && options.advertise === undefined) return undefined;
-    throw new CommandError(ExitStatus.usage, "--node-id and --advertise are for a node of a cluster: give --cluster FILE");
+    throw new UsageError("--node-id and --advertise are for a node of a cluster: give --cluster FILE");
   }
-  if (options.chunks !== undefined)
-    throw new CommandError(ExitStatus.usage, "--chunks: the cluster file sets the chunk store; leave --chunks out");
-  if (options.restored === true)
-    throw new CommandError(ExitStatus.usage, "--restored is for a single node; start a cluster node with an empty data directory");
+  if (options.chunks !== undefined) throw new UsageError("--chunks: the cluster file sets the chunk store; leave --chunks out");
+  if (options.restored === true) throw new UsageError("--restored is for a single node; start a cluster node with an empty data directory");
   const node = options.nodeId ?? hostname();
   if (!TENANT_NAME_PATTERN.test(node))
     throw new CommandError(
@@ -124,7 +123,7 @@ function clusterOf(options: ServeOptions, host: string): StorageNodeOptions["clu
       `--node-id ${node}: use 1 to 64 of a-z, 0-9, ".", "_", "-", beginning and ending with a letter or digit`,
     );
   if (options.advertise === undefined && /^[0.:]+$/.test(host))
-    throw new CommandError(ExitStatus.usage, "--advertise HOST:PORT is needed: clients cannot connect to the wildcard address of --listen");
+    throw new UsageError("--advertise HOST:PORT is needed: clients cannot connect to the wildcard address of --listen");
   const addresses = options.advertise === undefined ? [] : parseAddresses(options.advertise);
   if (addresses === null || addresses.length > 1)
     throw new CommandError(ExitStatus.usage, `--advertise ${options.advertise}: expected HOST:PORT`);

@@ -19,6 +19,7 @@ import { withCredentials } from "../shared/connect/with-node.ts";
 import { credentialsOfCommand } from "../shared/mounts/mount-credentials.ts";
 import { type MountedPlace, mountedPlace } from "../shared/mounts/mounted-place.ts";
 import type { NodeOptions } from "../shared/options/node-options.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { SnapshotOptions } from "./options.ts";
 
 /** A path in a mount, or a location that needs none. */
@@ -47,12 +48,12 @@ export function parseArguments(
   const usage = (message: string): CommandError => new CommandError(ExitStatus.usage, message);
   const [first = ""] = given;
   const names = given.slice(namespace === undefined ? 1 : 0);
-  if (namespace === undefined && first === "") throw usage("give a path in a mount, kiseki://NAMESPACE, or --namespace NAME");
+  if (namespace === undefined && first === "") throw new UsageError("give a path in a mount, kiseki://NAMESPACE, or --namespace NAME");
   if (namespace !== undefined && !NAMESPACE_NAME_PATTERN.test(namespace))
     throw usage(`--namespace ${namespace}: expected the name of one namespace; see: kiseki namespace list`);
   if (namespace !== undefined && (names.length > max || first.includes("/")))
     throw usage(`${first}: --namespace takes the place of a path; for a path without a mount, write kiseki://${namespace}/PATH`);
-  if (names.length < min) throw usage("give the snapshot's name after the path, or with --namespace in place of the path");
+  if (names.length < min) throw new UsageError("give the snapshot's name after the path, or with --namespace in place of the path");
   for (const name of names) checkName(name, "snapshot name");
   if (namespace !== undefined) return { where: { namespace, snapshot: null, path: [] }, names };
   const where = isLocation(first) ? parseGivenLocation(first) : first;
@@ -82,10 +83,7 @@ export async function withTarget<T>(where: Where, options: SnapshotOptions, work
     });
   }
   if (options.dataAddr !== undefined || options.tenant !== undefined)
-    throw new CommandError(
-      ExitStatus.usage,
-      "a mount supplies --data-addr and --tenant; to use these, give --namespace in place of the path",
-    );
+    throw new UsageError("a mount supplies --data-addr and --tenant; to use these, give --namespace in place of the path");
   const place = await mountedPlace(where);
   const { mountpoint, namespaces } = place;
   const [shown] = namespaces ?? [];

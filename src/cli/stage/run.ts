@@ -21,6 +21,7 @@ import { startTicksOf } from "#common/process/system/start-ticks.ts";
 import { findMount, sourceOfMount } from "../shared/mounts/find-mount.ts";
 import { requireUnmovedSubdir } from "../shared/mounts/unmoved-subdir.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import { daemonOptions } from "./daemon-options.ts";
 import { distinct, listedDatasets, type NamedDataset, namedDataset } from "./datasets.ts";
 import type { StageOrder } from "./options.ts";
@@ -49,9 +50,9 @@ interface PoolChoice {
 export async function runStage(order: StageOrder): Promise<void> {
   const isStaging = order.datasets.length + order.fromFiles.length > 0;
   const actions = [isStaging, order.status, order.releases.length > 0, order.releaseAll];
-  if (actions.filter(Boolean).length !== 1) throw usage("give one of --dataset PATH, --status, --release PATH, --release-all");
-  if (!isStaging && (order.daemon || order.timeout !== undefined)) throw usage("--daemon and --timeout need --dataset");
-  if (order.json && !order.status) throw usage("--json needs --status");
+  if (actions.filter(Boolean).length !== 1) throw new UsageError("give one of --dataset PATH, --status, --release PATH, --release-all");
+  if (!isStaging && (order.daemon || order.timeout !== undefined)) throw new UsageError("--daemon and --timeout need --dataset");
+  if (order.json && !order.status) throw new UsageError("--json needs --status");
   if (order.pool !== undefined && !POOL_ID_PATTERN.test(order.pool)) throw usage(`--pool ${order.pool}: expected 32 hexadecimal digits`);
   const given = new GivenOptions(optionLayers(order.given));
   const cacheDir = given.require("cache_dir");

@@ -1,5 +1,6 @@
 /** Declares `kiseki tenant`. */
 import type { Command } from "commander";
+import { withCaOptions, withRequiredCa } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import { withStoreOptions } from "../shared/options/store-options.ts";
 import { registerGrants } from "./grant-commands.ts";
@@ -15,11 +16,9 @@ import type {
 
 export function registerTenant(program: Command): void {
   const tenant = program.command("tenant").description("Create and manage tenants, their keys and limits.");
-  tenant
-    .command("create")
+  withRequiredCa(tenant.command("create"))
     .description("Create a tenant. Writes its key-encryption key and client certificate to a credentials file.")
     .argument("<name>")
-    .requiredOption("--ca <dir>", "pki directory in a node's data directory")
     .requiredOption(
       "--out <file>",
       "credentials file to create (mode 0600), or - for standard output; an existing file is never overwritten",
@@ -32,22 +31,18 @@ export function registerTenant(program: Command): void {
       const { createTenantCommand } = await import("./run.ts");
       await createTenantCommand(name, options);
     });
-  tenant
-    .command("list")
+  withRequiredCa(tenant.command("list"))
     .description("List tenants, their certificates and issuers.")
-    .requiredOption("--ca <dir>", "pki directory in a node's data directory")
     .option("--json", "print one JSON object per certificate")
     .action(async (options: { ca: string; json?: boolean }) => {
       const { listTenantsCommand } = await import("./run.ts");
       listTenantsCommand(options.ca, options.json === true);
     });
-  tenant
-    .command("renew")
+  withRequiredCa(tenant.command("renew"))
     .description(
       "Issue a new certificate for a tenant. The encryption keys do not change. The old certificate stays valid until it expires or is revoked.",
     )
     .argument("<name>")
-    .requiredOption("--ca <dir>", "pki directory in a node's data directory")
     .requiredOption("--credentials <file>", "credentials file to update; its passphrase is not needed")
     .option("--days <n>", "validity of the new certificate in days", "3650")
     .option("--from-issuer", "accept a copy of an issuer's file, and turn it into the tenant's own credentials")
@@ -115,10 +110,14 @@ export function registerTenant(program: Command): void {
       const { passphraseCommand } = await import("./credentials.ts");
       await passphraseCommand(file, options);
     });
-  withNodeOptions(tenant.command("shred"), { namesTenant: true })
+  withNodeOptions(
+    withCaOptions(tenant.command("shred"), "pki directory of a node: authenticate with a one-time certificate instead of --credentials", {
+      connects: true,
+    }),
+    { namesTenant: true },
+  )
     .description("Destroy a tenant's keys permanently. Its data can never be decrypted again, and its name cannot be reused.")
     .argument("<name>")
-    .option("--ca <dir>", "pki directory of a node: authenticate with a one-time certificate instead of --credentials")
     .option("--yes", "do not ask for confirmation")
     .action(async (name: string, options: TenantShredOptions, command: Command) => {
       const { shredTenantCommand } = await import("./shred.ts");

@@ -10,6 +10,7 @@ import { shareSettings } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { parseDays } from "../shared/options/days.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { TenantPassphraseOptions, TenantRenewOptions } from "./options.ts";
 
 /** @throws CommandError, CredentialsError */
@@ -52,7 +53,7 @@ export async function passphraseCommand(file: string, options: TenantPassphraseO
   const source = passphraseSource(options.passphraseFile, options.passphraseCommand);
   const newSource = passphraseSource(options.newPassphraseFile, options.newPassphraseCommand, "--new-passphrase");
   if (options.remove === true && newSource !== null) {
-    throw new CommandError(ExitStatus.usage, `give either --remove or --new-passphrase-${"file" in newSource ? "file" : "command"}`);
+    throw new UsageError(`give either --remove or --new-passphrase-${"file" in newSource ? "file" : "command"}`);
   }
   const before = async (): Promise<Buffer> => (source === null ? askPassphrase(`Passphrase of ${path}: `) : readPassphrase(source));
   const after = (): Buffer => (newSource === null ? askNewPassphrase("New passphrase: ") : readNewPassphrase(newSource));

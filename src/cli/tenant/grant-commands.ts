@@ -1,5 +1,6 @@
 /** Declares `kiseki tenant issuer`, `grant`, `grants` and `revoke`. */
 import type { Command } from "commander";
+import { withCaOptions, withRequiredCa } from "../shared/options/ca-options.ts";
 import { withNodeOptions } from "../shared/options/node-options.ts";
 import type { TenantGrantOptions, TenantGrantsOptions, TenantIssuerOptions, TenantRevokeOptions } from "./options.ts";
 
@@ -10,15 +11,13 @@ function isAddressTyped(command: Command): boolean {
 }
 
 export function registerGrants(tenant: Command): void {
-  const declare = (name: string): Command =>
-    withNodeOptions(tenant.command(name), { optional: true, namesTenant: true }).argument("<name>");
-  tenant
-    .command("issuer")
+  const declare = (name: string, { connects = false } = {}): Command =>
+    withNodeOptions(withCaOptions(tenant.command(name), CA, { connects }), { optional: true, namesTenant: true }).argument("<name>");
+  withRequiredCa(tenant.command("issuer"))
     .description(
       "Create an issuer of a tenant's grants. Its file takes the place of --ca for grants and the limits of namespaces. It reaches all of the tenant's data, but cannot shred it.",
     )
     .argument("<name>")
-    .requiredOption("--ca <dir>", "pki directory in a node's data directory")
     .requiredOption(
       "--credentials <file>",
       "credentials file of the tenant or of an earlier issuer; the new file has its key and passphrase",
@@ -31,9 +30,8 @@ export function registerGrants(tenant: Command): void {
       const { createIssuerCommand } = await import("./issuer.ts");
       await createIssuerCommand(name, options);
     });
-  declare("grant")
+  declare("grant", { connects: true })
     .description("Issue credentials that are limited to some namespaces and expire. The node must be running.")
-    .option("--ca <dir>", CA)
     .requiredOption(
       "--namespace <name>",
       "NAME or NAME:rw for read-write, NAME:ro for read-only, or NAME@SNAPSHOT; repeat it or use commas for several",
@@ -51,7 +49,6 @@ export function registerGrants(tenant: Command): void {
     });
   declare("grants")
     .description("List a tenant's grants that have not expired.")
-    .option("--ca <dir>", CA)
     .option("--json", "print one JSON object per grant")
     .action(async (name: string, options: TenantGrantsOptions, command: Command) => {
       const { listGrantsCommand } = await import("./grants.ts");
@@ -59,7 +56,6 @@ export function registerGrants(tenant: Command): void {
     });
   declare("revoke")
     .description("Revoke certificates, issuers or grants. Running nodes close their connections within seconds.")
-    .option("--ca <dir>", CA)
     .option("--serial <serial...>", "serial numbers, as shown by kiseki tenant list or kiseki tenant grants")
     .option("--label <text>", "revoke all grants with exactly this label")
     .option("--all", "revoke all certificates, issuers and grants of the tenant; kiseki tenant renew issues a new certificate")

@@ -5,6 +5,7 @@ import { LABEL_PATTERN } from "#common/pki/grant-scope.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { GRANTED_NAMESPACES_MAX } from "#common/protocol/messages/grants.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { TenantGrantOptions } from "./options.ts";
 
 /** As long as a tenant's own certificate lasts by default. */
@@ -20,7 +21,7 @@ export function wantedNamespaces(options: Pick<TenantGrantOptions, "namespace" |
   const entries = options.namespace.flatMap((text) => text.split(",").map((entry) => entry.trim()));
   if (entries.length > GRANTED_NAMESPACES_MAX) throw usage(`--namespace: a grant has at most ${GRANTED_NAMESPACES_MAX} namespaces`);
   if (options.snapshot !== undefined && (options.snapshot === "" || entries.length > 1 || entries[0]?.includes("@")))
-    throw usage("--snapshot takes a name, and needs exactly one namespace; with several, give --namespace NAME@SNAPSHOT");
+    throw new UsageError("--snapshot takes a name, and needs exactly one namespace; with several, give --namespace NAME@SNAPSHOT");
   const seen = new Set<string>();
   return entries.map((entry) => {
     const { name = "", snapshot = options.snapshot ?? "", access } = ENTRY.exec(entry)?.groups ?? {};

@@ -7,7 +7,6 @@ import { issueForTenant, tenantRecord } from "#common/pki/cluster.ts";
 import { GrantRecords } from "#common/pki/grant-records.ts";
 import { readRevoked } from "#common/pki/revoked.ts";
 import { withCurrentNames } from "#common/pki/stored-grant.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { ListedGrant, RenamedNamespaces } from "#common/protocol/messages.ts";
 import { readCatalog } from "#node/cluster/witness/catalog.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -17,6 +16,7 @@ import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareChanges } from "../shared/connect/share-changes.ts";
 import { nodeAddresses, withNode } from "../shared/connect/with-node.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import { formatNamespaces } from "./grant-scope-options.ts";
 import type { TenantGrantsOptions } from "./options.ts";
 
@@ -66,7 +66,7 @@ async function findGrants(name: string, options: TenantGrantsOptions, isAddressT
   }
   const directory = pki === null ? null : dataDirectoryOf(pki);
   if (directory !== null) return await grantsOfDirectory(directory, name);
-  throw new CommandError(ExitStatus.usage, "give --data-addr HOST:PORT, or as --ca the pki directory in a node's data directory");
+  throw new UsageError("give --data-addr HOST:PORT, or --data-dir DIR on a node's host");
 }
 
 /** @throws CommandError, PkiError, TransportError, NodeError */

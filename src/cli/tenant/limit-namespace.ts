@@ -3,7 +3,6 @@ import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { originalName } from "#client/admin/namespace-limits.ts";
 import { formatSize } from "#common/config/syntax/units.ts";
-import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { NAMESPACE_NAME_PATTERN } from "#common/protocol/limits.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -13,10 +12,8 @@ import { humanCount } from "../shared/output/quantities.ts";
 
 type Report = ResponseOf<"namespaceLimit">;
 
-/** The original name of a namespace in a data directory. @throws CommandError, NodeError */
+/** The original name of a namespace in a single node's data directory. @throws CommandError, NodeError */
 export function namespaceIn(directory: DataDirectory, tenant: string, name: string): string {
-  if (existsSync(directory.member))
-    throw new CommandError(ExitStatus.usage, "a cluster keeps its namespaces in etcd: give --data-addr HOST:PORT with --ca DIR");
   const path = join(directory.tenants, tenant);
   const file = join(path, "renamed.json");
   const renamed = existsSync(file) ? parseRenamed(readFileSync(file, "utf8")) : null;

@@ -14,12 +14,14 @@ import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { setLimits } from "#node/maintenance/settings.ts";
 import { type LimitsChange, limitsOfNamespace, readLimits, type TenantLimits } from "#node/space/limits.ts";
 import { changeSettings } from "../shared/connect/change-settings.ts";
+import { ownNodeAddress } from "../shared/connect/own-node.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses, withNode } from "../shared/connect/with-node.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { limitsOf } from "../shared/options/limit-options.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
 import { humanCount } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import { namespaceIn, namespaceLine } from "./limit-namespace.ts";
 import type { TenantLimitOptions } from "./options.ts";
 
@@ -33,9 +35,18 @@ export async function limitTenantCommand(name: string, options: TenantLimitOptio
   const change = limitsOf(options);
   const { namespace, dataDir, ca, json = false } = options;
   if (namespace !== undefined && change.namespaces !== undefined)
-    throw new CommandError(ExitStatus.usage, "--namespaces limits the whole tenant; give it without --namespace");
+    throw new UsageError("--namespaces limits the whole tenant; give it without --namespace");
   const directory = dataDir !== undefined && ca === undefined ? directoryOf(name, resolve(dataDir)) : null;
-  if (namespace !== undefined && directory !== null) {
+  if (namespace !== undefined && directory !== null && existsSync(directory.member)) {
+    const dataAddr = ownNodeAddress(directory.pki);
+    if (dataAddr === null)
+      throw new CommandError(
+        ExitStatus.usage,
+        "a cluster keeps its namespaces in etcd: start this node, or give --data-addr HOST:PORT with --ca DIR",
+      );
+    const { dataDir: _replaced, ...others } = options;
+    await limitTenantCommand(name, { ...others, dataAddr, ca: directory.pki });
+  } else if (namespace !== undefined && directory !== null) {
     const ns = namespaceIn(directory, name, namespace);
     const { bytes = null, inodes = null } = limitsOfNamespace(await changeHere(directory, name, change, ns), ns);
     process.stdout.write(`${namespaceLine(name, namespace, { bytes, inodes }, null, json)}\n`);
@@ -82,7 +93,7 @@ async function onNode<T>(
 ): Promise<T> {
   const { dataDir, dataAddr, ca, namespace } = options;
   if (dataDir !== undefined || dataAddr === undefined || (ca === undefined && isChange(change) && namespace === undefined))
-    throw new CommandError(ExitStatus.usage, "give either --data-dir DIR, on the node's host, or --data-addr HOST:PORT with --ca DIR");
+    throw new UsageError("give either --data-dir DIR, on the node's host, or --data-addr HOST:PORT with --ca DIR");
   if (ca === undefined)
     return await (isChange(change) ? withIssuer({ ...options, tenant: name }, work) : withNode({ ...options, dataAddr }, work));
   const addrs = nodeAddresses(dataAddr);

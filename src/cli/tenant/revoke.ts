@@ -19,6 +19,7 @@ import { UnconfirmedRevocation } from "../shared/connect/share-changes.ts";
 import { withIssuer } from "../shared/connect/with-issuer.ts";
 import { nodeAddresses } from "../shared/connect/with-node.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import { checkLabel } from "./grant-scope-options.ts";
 import { remoteAddress } from "./grants.ts";
 import type { TenantRevokeOptions } from "./options.ts";
@@ -31,9 +32,9 @@ export async function revokeTenantCommand(name: string, options: TenantRevokeOpt
   const [all, force, keepsGrants] = [options.all === true, options.force === true, options.keepGrants === true];
   const serials = (options.serial ?? []).map(serialOf);
   if (serials.length === 0 && !all && options.label === undefined)
-    throw new CommandError(ExitStatus.usage, "give --serial SERIAL, as kiseki tenant list shows it, --label LABEL, or --all");
+    throw new UsageError("give --serial SERIAL, as kiseki tenant list shows it, --label LABEL, or --all");
   if (keepsGrants && (all || serials.length === 0))
-    throw new CommandError(ExitStatus.usage, "--keep-grants needs the --serial of an issuer, and contradicts --all");
+    throw new UsageError("--keep-grants needs the --serial of an issuer, and contradicts --all");
   const request = { tenant: name, serials, all, label: all ? undefined : options.label, force, keepsGrants };
   const revoking =
     options.ca === undefined
@@ -62,9 +63,8 @@ async function chooseAt(node: NodeClient, request: Selection): Promise<{ serials
 
 async function revokeAsIssuer(request: Selection, options: TenantRevokeOptions): Promise<number> {
   if (request.all || request.force || request.keepsGrants)
-    throw new CommandError(
-      ExitStatus.usage,
-      "--all, --force and --keep-grants need --ca DIR; an issuer revokes grants by --serial or --label",
+    throw new UsageError(
+      "--all, --force and --keep-grants need --ca DIR or --data-dir DIR; an issuer revokes grants by --serial or --label",
     );
   return await withIssuer({ ...options, tenant: request.tenant }, async (node) => {
     const { serials, count } = await chooseAt(node, request);

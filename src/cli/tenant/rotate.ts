@@ -8,13 +8,14 @@ import { KEY_EPOCHS_MAX } from "#common/protocol/limits.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { withNodeAndKek } from "../shared/connect/with-node.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { TenantRotateOptions } from "./options.ts";
 import { parseRate, rewrite } from "./rewrite.ts";
 
 /** @throws CommandError, CredentialsError, TransportError, NodeError, IntegrityError */
 export async function rotateTenantCommand(name: string, options: TenantRotateOptions): Promise<void> {
   checkTenantName(name);
-  if (options.rewrite !== true && options.json === true) throw new CommandError(ExitStatus.usage, "--json needs --rewrite");
+  if (options.rewrite !== true && options.json === true) throw new UsageError("--json needs --rewrite");
   parseRate(options.rate);
   await withNodeAndKek({ ...options, tenant: options.tenant ?? name }, async (client, credentials) => {
     if (credentials.tenant !== name) {

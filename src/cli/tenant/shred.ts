@@ -11,6 +11,7 @@ import { nodeAddresses } from "../shared/connect/with-node.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
 import { checkSameTenant, checkTenantName } from "../shared/options/tenant-name.ts";
 import { confirmName } from "../shared/output/confirm-name.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { TenantShredOptions } from "./options.ts";
 
 /**
@@ -26,10 +27,7 @@ export async function shredTenantCommand(
   checkTenantName(name);
   checkSameTenant(name, options.tenant);
   if (isTyped("ca") ? isTyped("credentials") : !isTyped("credentials") && !isTyped("tenant")) {
-    throw new CommandError(
-      ExitStatus.usage,
-      "give either --ca DIR, the pki directory of a storage node, or --credentials FILE of the tenant",
-    );
+    throw new UsageError("give either --ca DIR or --data-dir DIR of a storage node, or --credentials FILE of the tenant");
   }
   const addrs = nodeAddresses(options.dataAddr);
   const tls = await identityOf(name, options);

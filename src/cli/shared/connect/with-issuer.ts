@@ -4,6 +4,7 @@ import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { NodeOptions } from "../options/node-options.ts";
+import { UsageError } from "../usage-error.ts";
 import { withCredentials } from "./with-node.ts";
 
 /** @throws CommandError */
@@ -11,7 +12,7 @@ function requireIssuer(path: string, { cert }: Pick<Credentials, "cert">): void 
   if (issuerOfCertificate(cert) === null)
     throw new CommandError(
       ExitStatus.usage,
-      `${path}: not an issuer's credentials; give a file from kiseki tenant issuer, or add --ca DIR`,
+      `${path}: not an issuer's credentials; give a file from kiseki tenant issuer, or add --ca DIR or --data-dir DIR`,
     );
 }
 
@@ -22,6 +23,6 @@ export async function withIssuer<T>(
 ): Promise<T> {
   const { dataAddr } = options;
   if (dataAddr === undefined)
-    throw new CommandError(ExitStatus.usage, "give --ca DIR, or --data-addr HOST:PORT with an issuer's file as --credentials");
+    throw new UsageError("give --data-dir DIR, --ca DIR, or --data-addr HOST:PORT with an issuer's file as --credentials");
   return await withCredentials({ ...options, dataAddr }, work, requireIssuer);
 }

@@ -11,6 +11,7 @@ import { formatAddress } from "#common/protocol/address.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { NodeOptions } from "../options/node-options.ts";
 import { checkTenantName } from "../options/tenant-name.ts";
+import { UsageError } from "../usage-error.ts";
 
 /** @throws CommandError, CredentialsError, TransportError, and the errors of `work` */
 export async function withNode<T>(options: NodeOptions, work: (client: NodeClient, tenant: string) => Promise<T>): Promise<T> {
@@ -38,7 +39,7 @@ export async function withCredentials<T>(
   const addrs = nodeAddresses(options.dataAddr);
   const { credentials: credentialsPath = null, credentialsCommand = null, tenant = null } = options;
   if (credentialsPath === null && credentialsCommand === null && tenant === null) {
-    throw new CommandError(ExitStatus.usage, "give --credentials FILE, or --tenant NAME to use that tenant's default credentials file");
+    throw new UsageError("give --credentials FILE, or --tenant NAME to use that tenant's default credentials file");
   }
   const passphrase = passphraseSource(options.passphraseFile, options.passphraseCommand);
   const { path, credentials } = await findAndUnlock({ credentialsPath, credentialsCommand, tenant, passphrase });

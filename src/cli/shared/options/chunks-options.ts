@@ -6,6 +6,7 @@ import { parseSize } from "#common/config/syntax/units.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { ChunkStoreOptions } from "#node/chunks/open-stores.ts";
 import type { StoredAccess } from "#node/chunks/place-file.ts";
+import { UsageError } from "../usage-error.ts";
 
 export interface ChunksOptions {
   readonly chunks?: string | undefined;
@@ -32,11 +33,10 @@ function checkS3Endpoint(endpoint: string | undefined, insecure = false): void {
 export function accessOf(options: ChunksOptions, option = "--chunks"): StoredAccess {
   const { place, endpoint, region, credentials, cephConf, cephUser, insecure } = chunksOf(options);
   if (place?.kind !== "s3" && (endpoint ?? credentials) !== undefined)
-    throw new CommandError(ExitStatus.usage, `--s3-endpoint and --s3-credentials need ${option} s3://BUCKET/PREFIX`);
-  if (place?.kind !== "s3" && options.s3Region !== undefined)
-    throw new CommandError(ExitStatus.usage, `--s3-region needs ${option} s3://BUCKET/PREFIX`);
+    throw new UsageError(`--s3-endpoint and --s3-credentials need ${option} s3://BUCKET/PREFIX`);
+  if (place?.kind !== "s3" && options.s3Region !== undefined) throw new UsageError(`--s3-region needs ${option} s3://BUCKET/PREFIX`);
   if (place?.kind !== "rados" && (cephConf ?? cephUser) !== undefined)
-    throw new CommandError(ExitStatus.usage, `--ceph-conf and --ceph-user need ${option} rados://POOL/NAMESPACE`);
+    throw new UsageError(`--ceph-conf and --ceph-user need ${option} rados://POOL/NAMESPACE`);
   return place?.kind === "s3" ? { endpoint, region, credentials, insecure } : { cephConf, cephUser, insecure };
 }
 
