@@ -43,10 +43,10 @@ export function createProgram(): Command {
 }
 
 /** Adds the usage to the errors that commander prints. */
-function explainErrors(command: Command): void {
+export function explainErrors(command: Command): void {
   command.exitOverride((error) => {
     // A group without a command has printed its whole help.
-    if (error.exitCode !== 0 && error.code !== "commander.help") process.stderr.write(usageHint(command));
+    if (error.exitCode !== 0 && error.code !== "commander.help") command.configureOutput().writeErr?.(usageHint(command));
     throw error;
   });
   for (const child of command.commands) explainErrors(child);

@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { cleanUp, isMounted, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { mountProcesses } from "../support/mount/mount-processes.ts";
+import { failureText } from "../support/usage.ts";
 
 let node: TestNode;
 let directory: string;
@@ -82,7 +83,7 @@ test("a bad value from any source: exit status 2, and one line with the option, 
   for (const [more, env, message] of cases) {
     const result = await kiseki([...args, ...more], { env });
     expect(result.stderr, more.join(" ")).toMatch(message);
-    expect(result.stderr).toMatch(/^kiseki: .+\n$/);
+    expect(result.stderr).toMatch(failureText(".+", { hasUsage: /unknown option|too many/.test(message.source) }));
     expect(result, more.join(" ")).toMatchObject({ status: 2, stdout: "" });
   }
   expect(isMounted(path)).toBe(false);

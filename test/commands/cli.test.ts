@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { VERSION } from "#common/version.ts";
 import { until } from "../support/deadline.ts";
+import { failureText } from "../support/usage.ts";
 
 const KISEKI = join(import.meta.dir, "../../dist/kiseki");
 const directory = mkdtempSync(join(tmpdir(), "cli-"));
@@ -70,11 +71,11 @@ test("--version and --help", () => {
   expect(kiseki().status).toBe(2);
 });
 
-test("wrong usage: exit status 2, one line", () => {
+test("wrong usage: exit status 2, the cause, the usage and an example", () => {
   for (const args of [["nosuch"], ["mount"], ["mount", path("mnt"), "--nosuch"], ["serve"], ["tenant", "create", "x"]]) {
     const { status, err } = kiseki(...args);
     expect(status, args.join(" ")).toBe(2);
-    expect(err).toMatch(/^kiseki: .+\n$/);
+    expect(err).toMatch(failureText(".+", { hasUsage: true }));
   }
 });
 
@@ -112,7 +113,7 @@ for (const [args, status, message] of CASES) {
   test(`${args[0]}: exit status ${status}, ${message.source}`, () => {
     const result = kiseki(...args);
     expect(result.err).toMatch(message);
-    expect(result.err).toMatch(/^kiseki: .+\n$/);
+    expect(result.err).toMatch(failureText(".+", { hasUsage: /KISEKI_DATA_ADDR|unknown command/.test(message.source) }));
     expect(result.status).toBe(status);
   });
 }
@@ -149,7 +150,7 @@ test("help works before or after a command's name, and is an error for an unknow
     expect(kiseki(...args)).toMatchObject({
       status: 2,
       out: "",
-      err: expect.stringMatching(/^kiseki: unknown command 'nosuch'; see: .*--help\n$/),
+      err: expect.stringMatching(failureText("unknown command 'nosuch'; see: .*--help", { hasUsage: true })),
     });
   }
 });

@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { activityOf } from "../support/mount/request-counts.ts";
+import { failureText } from "../support/usage.ts";
 
 const MIB = 1024 * 1024;
 const GRACE = "1s";
@@ -200,7 +201,10 @@ test("[SPACE-5] kiseki gc reports and frees garbage, on a running node and in a 
 test("kiseki gc reports invalid arguments", async () => {
   const empty = tempDirectory("no-node-");
   mkdirSync(join(empty, "data"));
-  expect(await run(KISEKI, ["gc"])).toMatchObject({ status: 2, stderr: expect.stringMatching(/^kiseki: give --data-dir[^\n]*\n$/) });
+  expect(await run(KISEKI, ["gc"])).toMatchObject({
+    status: 2,
+    stderr: expect.stringMatching(failureText("give --data-dir.*", { hasUsage: true })),
+  });
   expect(await run(KISEKI, ["gc", "--data-dir", join(empty, "data")])).toMatchObject({
     status: 1,
     stderr: expect.stringMatching(/^kiseki: [^\n]*not a storage node's data directory\n$/),

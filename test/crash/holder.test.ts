@@ -7,6 +7,7 @@ import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
 import { killClient, untilDead } from "../support/mount/mount-processes.ts";
 import { Locker } from "../support/posix/locker.ts";
+import { failureText } from "../support/usage.ts";
 
 const NOBODY = 65_534;
 
@@ -52,5 +53,6 @@ test.each([
   [["--resume", "/mnt", "-o", "ro"], "--resume takes a mountpoint and no other option"],
   [["--no-join-cgroup", "/mnt"], "--no-join-cgroup needs --replace"],
 ])("kiseki mount %j is refused", async (args, message) => {
-  expect(await kiseki(["mount", ...args])).toEqual({ status: 2, stdout: "", stderr: `kiseki: ${message}\n` });
+  const stderr = expect.stringMatching(failureText(message, { hasUsage: message.startsWith("--") }));
+  expect(await kiseki(["mount", ...args])).toEqual({ status: 2, stdout: "", stderr });
 });

@@ -7,6 +7,7 @@ import { AccessMode, ControllerCall } from "#csi/grpc/csi_pb.ts";
 import { Code } from "#csi/grpc/status.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
+import { failureText } from "../support/usage.ts";
 import { adminJson, asAdmin, issuerFileOf, TestController } from "./support/controller.ts";
 import { StallingProxy } from "./support/stalling-proxy.ts";
 
@@ -355,6 +356,9 @@ test("wrong options and credentials end the controller with one line", async () 
   ];
   for (const [args, status, text] of cases) {
     const result = await run(KISEKI, ["csi", "controller", "--data-addr", node.addr, ...args], { env: { KUBERNETES_SERVICE_HOST: "" } });
-    expect(result).toMatchObject({ status, stderr: expect.stringMatching(new RegExp(`^kiseki: .*${text}.*\\n$`)) });
+    expect(result).toMatchObject({
+      status,
+      stderr: expect.stringMatching(failureText(`.*${text}.*`, { hasUsage: /^give|together/.test(text) })),
+    });
   }
 });

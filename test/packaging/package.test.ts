@@ -128,7 +128,7 @@ cat /mnt/data/file
 # Its credentials get a passphrase that is in no file.
 kiseki tenant create sealed --ca /var/lib/kiseki/pki --out /etc/kiseki/sealed.json > /dev/null
 mkdir /mnt/sealed
-kiseki mount /mnt/sealed --data-addr localhost:9100 --tenant sealed
+kiseki-client-fuse mount /mnt/sealed --data-addr localhost:9100 --tenant sealed
 (umask 077; echo secret > /run/passphrase)
 kiseki tenant passphrase /etc/kiseki/sealed.json --new-passphrase-file /run/passphrase > /dev/null
 pid_of() { kiseki cache stats "$1" --json | grep -o '"pid":[0-9]*'; }

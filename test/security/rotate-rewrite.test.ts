@@ -18,6 +18,7 @@ import {
   tempDirectory,
 } from "../support/harness.ts";
 import { createTree, describeTree } from "../support/posix/trees.ts";
+import { failureText } from "../support/usage.ts";
 
 afterAll(cleanUp);
 
@@ -290,7 +291,10 @@ test("conflicting options and invalid rates are refused before any work starts",
     [["--json"], "--json needs --rewrite"],
     [["--rewrite", "--rate", "fast"], "--rate fast: expected bytes per second, 64K or more, such as 20M"],
   ] as const) {
-    expect(await run(KISEKI, await rotateArgs(node, ...more))).toMatchObject({ status: 2, stderr: `kiseki: ${said}\n` });
+    expect(await run(KISEKI, await rotateArgs(node, ...more))).toMatchObject({
+      status: 2,
+      stderr: expect.stringMatching(failureText(said, { hasUsage: said.includes("needs") })),
+    });
   }
 });
 

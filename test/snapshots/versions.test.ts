@@ -9,6 +9,7 @@ import { scrape } from "../support/monitoring/metrics.ts";
 import { ALICE, mountForUsers, runAs } from "../support/posix/users.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { sh, snapshot, treeOf } from "./support.ts";
+import { failureText } from "../support/usage.ts";
 
 afterAll(cleanUp);
 
@@ -38,7 +39,7 @@ async function grant(scope: string): Promise<string> {
 async function expectRefusal(args: readonly string[], status: number, text: string): Promise<void> {
   const result = await kiseki(args);
   expect(result, args.join(" ")).toMatchObject({ status, stdout: "", stderr: expect.stringContaining(text) });
-  expect(result.stderr.trimEnd()).not.toContain("\n");
+  expect(result.stderr).toMatch(failureText(".+", { hasUsage: text === "give the snapshot's name" }));
 }
 
 test("[SNAP-9, SNAP-10] without FUSE: import, snapshot, change, diff, restore, export, equal", async () => {

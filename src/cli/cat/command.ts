@@ -1,14 +1,18 @@
 /** Declares `kiseki cat`. */
 import type { Command } from "commander";
 import { type NodeOptions, withNodeOptions } from "../shared/options/node-options.ts";
+import { areAllPaths, PLACE_HELP } from "../shared/places/syntax.ts";
 
 export function registerCat(program: Command): void {
-  withNodeOptions(program.command("cat"))
-    .description("Print files of a namespace or snapshot, without a mount. Follows symbolic links that stay inside it.")
-    .argument("<location...>", "kiseki://NAMESPACE[@SNAPSHOT]/PATH")
+  const command = program.command("cat");
+  withNodeOptions(command, { usesMount: () => areAllPaths(command.args) })
+    .description(
+      "Print files of a namespace or snapshot. A location needs no mount, and its symbolic links must stay inside the namespace.",
+    )
+    .argument("<path...>", PLACE_HELP)
     .addHelpText("after", "\nExamples:\n  kiseki cat kiseki://datasets@v1/labels.csv\n  kiseki cat kiseki://datasets/train.tar | tar -t")
-    .action(async (locations: string[], options: NodeOptions) => {
+    .action(async (paths: string[], options: NodeOptions) => {
       const { cat } = await import("./run.ts");
-      await cat(locations, options);
+      await cat(paths, options);
     });
 }

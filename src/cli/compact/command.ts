@@ -1,18 +1,19 @@
 /** Declares `kiseki compact`. */
 import type { Command } from "commander";
+import { withPlaceOptions } from "../shared/options/node-options.ts";
 import type { CompactOptions } from "./options.ts";
 
 export function registerCompact(program: Command): void {
-  program
+  const command = program
     .command("compact")
     .description(
       "Free the overwritten bytes of files. A directory stands for all files below it. Content and times do not change, and the files can be in use.",
     )
-    .argument("<path...>")
+    .argument("<path...>", "a path in a mount, or kiseki://NAMESPACE/PATH")
     .option("--json", "print one JSON object per path")
-    .addHelpText("after", "\nExample:\n  kiseki compact /mnt/data")
-    .action(async (paths: string[], options: CompactOptions) => {
-      const { compact } = await import("./run.ts");
-      compact(paths, options);
-    });
+    .addHelpText("after", "\nExamples:\n  kiseki compact /mnt/data\n  kiseki compact kiseki://results");
+  withPlaceOptions(command).action(async (paths: string[], options: CompactOptions) => {
+    const { compact } = await import("./run.ts");
+    await compact(paths, options);
+  });
 }

@@ -1,4 +1,6 @@
 /** The parsed options of `kiseki compact`. */
-export interface CompactOptions {
+import type { NodeOptions } from "../shared/options/node-options.ts";
+
+export interface CompactOptions extends Partial<NodeOptions> {
   readonly json?: boolean;
 }

@@ -1,14 +1,11 @@
-/** Implements `kiseki compact`. It keeps no state: a compacted file is skipped, so a new run resumes an interrupted one. */
-import { failureOf } from "#client/assembly/error-messages.ts";
 import { compactedSchema } from "#client/control/user-commands.ts";
-import { reportFailure } from "#common/process/failure.ts";
 import { printablePath } from "#common/process/printable.ts";
-import { CommandChannel } from "../shared/mounts/command-channel.ts";
-import { mountedPath } from "../shared/mounts/mounted-path.ts";
-import { type MeasuredEntry, withPhysicalSizes } from "../shared/mounts/physical-sizes.ts";
-import { entriesOf, HardLinks, reportEntry, type TreeEntry } from "../shared/mounts/tree-entries.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
+import { forEachPlace } from "../shared/places/each-place.ts";
+import { type MeasuredEntry, withPhysicalSizes } from "../shared/places/physical-sizes.ts";
+import type { Place, TreeEntry } from "../shared/places/place.ts";
+import { HardLinks, reportEntry } from "../shared/places/tree-entries.ts";
 import type { CompactOptions } from "./options.ts";
 
 const REASONS: Readonly<Record<string, string>> = {
@@ -29,41 +26,37 @@ interface Report {
 }
 
 /** A path that fails is reported, and the others are still compacted. */
-export function compact(paths: readonly string[], { json = false }: CompactOptions): void {
-  for (const text of paths) {
-    try {
-      const top = mountedPath(text, { follow: true });
-      const report = compactTree(top, json);
-      process.stdout.write(`${json ? JSON.stringify({ path: top.path, ...report }) : `${printablePath(top.path)}: ${textOf(report)}`}\n`);
-    } catch (error) {
-      process.exitCode = reportFailure(failureOf(error));
-    }
-  }
+export async function compact(paths: readonly string[], { json = false, ...connection }: CompactOptions): Promise<void> {
+  await forEachPlace(paths, connection, { follow: true, writes: true }, async (place) => {
+    const { path } = place.top;
+    const report = await compactTree(place, json);
+    process.stdout.write(`${json ? JSON.stringify({ path, ...report }) : `${printablePath(path)}: ${textOf(report)}`}\n`);
+  });
 }
 
-function compactTree(top: TreeEntry, isSilent: boolean): Report {
+async function compactTree(place: Place, isSilent: boolean): Promise<Report> {
   using progress = new ProgressLine("compact", isSilent);
   const report: Report = { files: 0, compacted: 0, copiedBytes: 0, freedBytes: 0, sharedBytes: 0 };
   const show = (bytes: number): void => progress.show(0, null, () => textOf({ ...report, copiedBytes: report.copiedBytes + bytes }));
-  for (const file of filesAt([top], new HardLinks())) {
+  for await (const file of filesAt(place, [place.top], new HardLinks())) {
     report.files++;
-    if (file.isSparse === true) compactFile(file, report, show);
+    if (file.isSparse === true) await compactFile(place, file, report, show);
     show(0);
   }
   return report;
 }
 
-function* filesAt(entries: Iterable<TreeEntry>, links: HardLinks): Generator<MeasuredEntry> {
-  for (const entry of withPhysicalSizes(entries)) {
-    if (entry.stat.isDirectory()) yield* filesAt(entriesOf(entry), links);
+async function* filesAt(place: Place, entries: readonly TreeEntry[], links: HardLinks): AsyncGenerator<MeasuredEntry> {
+  for (const entry of await withPhysicalSizes(place, entries)) {
+    if (entry.stat.isDirectory()) for await (const page of place.pagesOf(entry)) yield* filesAt(place, page, links);
     else if (entry.stat.isFile() && links.isFirst(entry.stat)) yield entry;
   }
 }
 
-function compactFile(file: TreeEntry, report: Report, onCopied: (bytes: number) => void): void {
-  using channel = new CommandChannel(file);
+async function compactFile(place: Place, file: TreeEntry, report: Report, onCopied: (bytes: number) => void): Promise<void> {
+  using channel = place.channelTo(file);
   const command = { command: "compact", path: channel.relative(file), job: crypto.randomUUID() } as const;
-  const result = channel.send(command, compactedSchema, ({ done }) => onCopied(done));
+  const result = await channel.send(command, compactedSchema, ({ done }) => onCopied(done));
   if ("code" in result) {
     reportEntry(file.path, result.code, REASONS[result.code]);
     return;

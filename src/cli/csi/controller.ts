@@ -11,6 +11,7 @@ import { type MachineApiSettings, runController } from "#csi/controller/controll
 import { SERVICE_ACCOUNT_DIRECTORY } from "#csi/kubernetes/api.ts";
 import { nodeAddresses } from "../shared/connect/with-node.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import type { ControllerOptions } from "./controller-options.ts";
 
 /** As for `namespace delete --keep`. */
@@ -36,7 +37,7 @@ function machineApiOf(options: ControllerOptions): MachineApiSettings | null {
   const revokeAfterMs = durationMs("--revoke-after", options.revokeAfter, 1, GRANT_TIME_MAX_DAYS);
   if ([listen, certFile, keyFile, pluginAccount].every((value) => value === undefined)) return null;
   if (listen === undefined || certFile === undefined || keyFile === undefined || pluginAccount === undefined)
-    throw new ConfigError("give --listen, --tls-cert, --tls-key and --plugin-account together");
+    throw new UsageError("give --listen, --tls-cert, --tls-key and --plugin-account together");
   const [, namespace, name] = /^([a-z0-9-]+)\/([a-z0-9.-]+)$/.exec(pluginAccount) ?? [];
   if (namespace === undefined || name === undefined)
     throw new ConfigError(`--plugin-account ${pluginAccount}: expected the service account as NAMESPACE/NAME`);
@@ -47,7 +48,7 @@ function machineApiOf(options: ControllerOptions): MachineApiSettings | null {
 export async function controllerCommand(options: ControllerOptions): Promise<never> {
   const { socket, provision: provisions = false, metrics } = options;
   const machineApi = machineApiOf(options);
-  if (socket === undefined && machineApi === null && !provisions) throw new ConfigError("give --provision, --socket or --listen");
+  if (socket === undefined && machineApi === null && !provisions) throw new UsageError("give --provision, --socket or --listen");
   const settings = {
     dataAddresses: nodeAddresses(options.dataAddr).map(requireAddress),
     credentialsPath: options.credentials,

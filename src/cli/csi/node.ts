@@ -11,6 +11,7 @@ import { ControllerClient } from "#csi/machine-api/client.ts";
 import type { ProgressFormat } from "#csi/node/datasets.ts";
 import { runPlugin } from "#csi/node/plugin.ts";
 import { parseCount } from "../shared/options/interval.ts";
+import { UsageError } from "../shared/usage-error.ts";
 import { progressText, RateMeter } from "../stage/progress.ts";
 import type { NodePluginOptions } from "./node-options.ts";
 import { survivalSettings } from "./survival-options.ts";
@@ -42,7 +43,7 @@ function checkMountOptions(words: readonly string[]): void {
 function controllerOf({ controller: url, controllerCa: caFile, tokenFile }: NodePluginOptions): ControllerClient | null {
   if (url === undefined && caFile === undefined && tokenFile === undefined) return null;
   if (url === undefined || caFile === undefined || tokenFile === undefined)
-    throw new ConfigError("give --controller, --controller-ca and --token-file together");
+    throw new UsageError("give --controller, --controller-ca and --token-file together");
   if (!url.startsWith("https://") || !URL.canParse(url)) throw new ConfigError(`--controller ${url}: expected https://HOST:PORT`);
   return new ControllerClient({ url, caFile: resolve(caFile), tokenFile: resolve(tokenFile) });
 }

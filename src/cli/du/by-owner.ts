@@ -1,4 +1,4 @@
-/** The totals of `kiseki du --by-owner`. Only a mount can compute them, because the nodes cannot see owners. */
+/** The totals of `kiseki du --by-owner`. Only a client can compute them, because the nodes cannot see owners. */
 import type { Stats } from "node:fs";
 import { accountNames } from "#common/config/syntax/accounts.ts";
 import { addTo, NOTHING, type Totals } from "./totals.ts";
@@ -15,7 +15,7 @@ export class OwnerTotals {
   readonly #users = new Map<number, Totals>();
   readonly #groups = new Map<number, Totals>();
 
-  add({ uid, gid }: Stats, totals: Totals): void {
+  add({ uid, gid }: Pick<Stats, "uid" | "gid">, totals: Totals): void {
     addTo(this.#users.getOrInsert(uid, { ...NOTHING }), totals);
     addTo(this.#groups.getOrInsert(gid, { ...NOTHING }), totals);
   }

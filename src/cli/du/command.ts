@@ -1,21 +1,23 @@
 /** Declares `kiseki du`. */
 import type { Command } from "commander";
+import { withPlaceOptions } from "../shared/options/node-options.ts";
+import { PLACE_HELP } from "../shared/places/syntax.ts";
 import type { DuOptions } from "./options.ts";
 
 export function registerDu(program: Command): void {
-  program
+  const command = program
     .command("du")
     .description("Show the size and file count of directories. A file with several hard links counts once.")
-    .argument("<path...>")
+    .argument("<path...>", PLACE_HELP)
     .option("-h, --human", "print human-readable sizes")
     .option("-d, --depth <n>", "also list subdirectories down to this depth", "0")
     .option("--by-owner", "show the totals of each user and each group instead")
     .option("--physical", "also show the space at the nodes, including overwritten bytes that are still stored")
     .option("--json", "print one JSON object per line of the table")
     .helpOption("--help", "display help for command")
-    .addHelpText("after", "\nExample:\n  kiseki du -h -d 1 /mnt/data")
-    .action(async (paths: string[], options: DuOptions) => {
-      const { du } = await import("./run.ts");
-      await du(paths, options);
-    });
+    .addHelpText("after", "\nExamples:\n  kiseki du -h -d 1 /mnt/data\n  kiseki du -h kiseki://datasets@v1/train");
+  withPlaceOptions(command).action(async (paths: string[], options: DuOptions) => {
+    const { du } = await import("./run.ts");
+    await du(paths, options);
+  });
 }

@@ -1,5 +1,7 @@
 /** The parsed options of `kiseki du`. */
-export interface DuOptions {
+import type { NodeOptions } from "../shared/options/node-options.ts";
+
+export interface DuOptions extends Partial<NodeOptions> {
   readonly human?: boolean;
   readonly depth: string;
   readonly byOwner?: boolean;

@@ -1,14 +1,14 @@
 /** Implements `kiseki du`. */
 
-import { failureOf } from "#client/assembly/error-messages.ts";
 import { parseQuantity } from "#common/config/syntax/units.ts";
-import { CommandError, ExitStatus, reportFailure } from "#common/process/failure.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { printable, printablePath } from "#common/process/printable.ts";
-import { mountedPath } from "../shared/mounts/mounted-path.ts";
-import { withPhysicalSizes } from "../shared/mounts/physical-sizes.ts";
-import { entriesOf, HardLinks, type TreeEntry } from "../shared/mounts/tree-entries.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { humanBytes, humanCount } from "../shared/output/quantities.ts";
+import { forEachPlace } from "../shared/places/each-place.ts";
+import { withPhysicalSizes } from "../shared/places/physical-sizes.ts";
+import type { Place, TreeEntry } from "../shared/places/place.ts";
+import { HardLinks } from "../shared/places/tree-entries.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import { OwnerTotals, type OwnerUsage } from "./by-owner.ts";
 import type { DuOptions } from "./options.ts";
@@ -26,16 +26,11 @@ export async function du(paths: readonly string[], options: DuOptions): Promise<
   const { byOwner = false, physical = false } = options;
   if (byOwner && depth > 0) throw new UsageError("--by-owner shows the totals of whole trees; give it without --depth");
   const found: (Usage | OwnerUsage)[] = [];
-  for (const text of paths) {
-    try {
-      const { path, stat } = mountedPath(text);
-      const owners = byOwner ? new OwnerTotals() : null;
-      new Walk(physical, depth, owners === null ? found : [], owners).add([{ path, stat }], 0);
-      for (const usage of owners?.list(path) ?? []) found.push(usage);
-    } catch (error) {
-      process.exitCode = reportFailure(failureOf(error));
-    }
-  }
+  await forEachPlace(paths, options, {}, async (place) => {
+    const owners = byOwner ? new OwnerTotals() : null;
+    await new Walk(place, physical, depth, owners === null ? found : [], owners).add([place.top], 0);
+    for (const usage of owners?.list(place.top.path) ?? []) found.push(usage);
+  });
   const shown = (usage: Usage): object => (physical ? usage : { ...usage, physicalBytes: undefined });
   if (options.json === true) process.stdout.write(found.map((usage) => `${JSON.stringify(shown(usage))}\n`).join(""));
   else if (found.length > 0) process.stdout.write(`${tableOf(found, options).join("\n")}\n`);
@@ -60,6 +55,7 @@ function tableOf(found: readonly (Usage | OwnerUsage)[], { human = false, byOwne
 }
 
 class Walk {
+  readonly #place: Place;
   readonly #isPhysical: boolean;
   readonly #depth: number;
   readonly #found: Usage[];
@@ -67,7 +63,8 @@ class Walk {
   readonly #links = new HardLinks();
 
   /** `found` receives the directories to show, in post-order. */
-  constructor(isPhysical: boolean, depth: number, found: Usage[], owners: OwnerTotals | null) {
+  constructor(place: Place, isPhysical: boolean, depth: number, found: Usage[], owners: OwnerTotals | null) {
+    this.#place = place;
     this.#owners = owners;
     this.#isPhysical = isPhysical;
     this.#depth = depth;
@@ -75,14 +72,14 @@ class Walk {
   }
 
   /** Returns the totals of these entries of one directory, with all below them. */
-  add(entries: Iterable<TreeEntry>, level: number): Totals {
+  async add(entries: readonly TreeEntry[], level: number): Promise<Totals> {
     const sum = { ...NOTHING };
-    for (const entry of this.#isPhysical ? withPhysicalSizes(entries) : entries) {
+    for (const entry of this.#isPhysical ? await withPhysicalSizes(this.#place, entries) : entries) {
       const { path, stat } = entry;
       if (!stat.isDirectory() && !this.#links.isFirst(stat)) continue;
       const totals = totalsOf(entry);
       this.#owners?.add(stat, totals);
-      if (stat.isDirectory()) addTo(totals, this.add(entriesOf(entry), level + 1));
+      if (stat.isDirectory()) for await (const page of this.#place.pagesOf(entry)) addTo(totals, await this.add(page, level + 1));
       if (level === 0 || (stat.isDirectory() && level <= this.#depth)) this.#found.push({ path, ...totals });
       addTo(sum, totals);
     }

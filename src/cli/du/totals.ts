@@ -1,5 +1,5 @@
 /** What `kiseki du` counts. The field names are those of its JSON. */
-import type { MeasuredEntry } from "../shared/mounts/physical-sizes.ts";
+import type { MeasuredEntry } from "../shared/places/physical-sizes.ts";
 
 /** The unit of st_blocks, regardless of st_blksize (stat(2)). */
 const BLOCK_BYTES = 512;

@@ -1,6 +1,6 @@
 /** Implements `kiseki fsck`. It runs as a separate client, concurrently with the mount and with the mount's credentials. */
 
-import { type CheckResult, checkTenant, type Problem } from "#client/admin/fsck.ts";
+import { type CheckJob, type CheckResult, checkTenant, LOST_DIRECTORY, type Problem } from "#client/admin/fsck.ts";
 import { findAndUnlock } from "#client/assembly/open-credentials.ts";
 import { requireMaster } from "#client/crypto/credentials.ts";
 import { optionLayers } from "#common/config/config-file.ts";
@@ -45,18 +45,33 @@ export async function fsckCommand(mountpoint: string, path: string | undefined, 
     process.stderr.write(
       `kiseki: warning: only subdir ${printable(place.subdir)} is checked; to find files that have lost their name, check a mount without it\n`,
     );
+  const { dataAddresses, namespaces, top } = place;
+  const makeLostDirectory = (namespace: string): Promise<void> => createDirectoryAt(place, namespace, LOST_DIRECTORY);
+  await check(
+    { dataAddresses, credentials, namespaces, top, makeLostDirectory },
+    { root: place.mountpoint, pathOf: (problem) => pathOf(place, problem) },
+    options,
+  );
+}
+
+/** How the report names the checked tree and its files. */
+export interface Naming {
+  readonly root: string;
+  pathOf(problem: Problem): string | null;
+}
+
+type Subject = Pick<CheckJob, "dataAddresses" | "credentials" | "namespaces" | "top" | "makeLostDirectory">;
+
+/** Prints the result. @throws as fsckCommand, also if it finds a problem */
+export async function check(subject: Subject, naming: Naming, options: FsckOptions): Promise<void> {
   const stop = untilStopped();
   using line = new ProgressLine("fsck", options.json === true);
   const result = await checkTenant({
-    dataAddresses: place.dataAddresses,
-    credentials,
+    ...subject,
     log: createLogger("fatal"),
-    namespaces: place.namespaces,
-    top: place.top,
     withData: options.data === true,
     withSnapshots: options.snapshots,
     repairs: options.repair === true,
-    makeLostDirectory: (namespace) => createDirectoryAt(place, namespace, "lost+found"),
     stop,
     onProgress: ({ namespace, inodes, records, bytesRead }) =>
       line.show(records, RECORDS_PER_INODE * inodes, () => {
@@ -65,8 +80,8 @@ export async function fsckCommand(mountpoint: string, path: string | undefined, 
       }),
   });
   line[Symbol.dispose]();
-  if (options.json === true) printJson(place, result);
-  else print(place, result, options);
+  if (options.json === true) printJson(naming, result);
+  else print(naming, result, options);
   if (stop.aborted) throw new CommandError(ExitStatus.failure, "interrupted; the check is incomplete");
   // The problems are already printed.
   if (result.problems.length > 0) throw new CommandError(ExitStatus.failure, "");
@@ -77,18 +92,17 @@ function pathOf(place: MountedPlace, { namespace, snapshot, path }: Problem): st
   return path === null ? null : pathInMount(place, namespace, root + pathText(Buffer.from(path, "latin1")));
 }
 
-function printJson(place: MountedPlace, { inodes, bytesRead, problems }: CheckResult): void {
-  for (const problem of problems) process.stdout.write(`${JSON.stringify({ ...problem, path: pathOf(place, problem) })}\n`);
+function printJson(naming: Naming, { inodes, bytesRead, problems }: CheckResult): void {
+  for (const problem of problems) process.stdout.write(`${JSON.stringify({ ...problem, path: naming.pathOf(problem) })}\n`);
   const repaired = problems.filter(({ isRepaired }) => isRepaired).length;
-  process.stdout.write(`${JSON.stringify({ mountpoint: place.mountpoint, inodes, bytesRead, problems: problems.length, repaired })}\n`);
+  process.stdout.write(`${JSON.stringify({ mountpoint: naming.root, inodes, bytesRead, problems: problems.length, repaired })}\n`);
 }
 
-function print(place: MountedPlace, { inodes, bytesRead, problems }: CheckResult, { data, repair }: FsckOptions): void {
+function print(naming: Naming, { inodes, bytesRead, problems }: CheckResult, { data, repair }: FsckOptions): void {
   for (const problem of problems) {
-    const where = pathOf(place, problem);
+    const where = naming.pathOf(problem);
     const tree = problem.snapshot === undefined ? "" : `snapshot ${printable(problem.snapshot)} of `;
-    const name =
-      where === null ? `${place.mountpoint}: inode ${problem.inode} of ${tree}namespace ${problem.namespace}` : printablePath(where);
+    const name = where === null ? `${naming.root}: inode ${problem.inode} of ${tree}namespace ${problem.namespace}` : printablePath(where);
     const linked = problem.kind === "lost" ? `, as /lost+found/inode-${problem.inode} of the namespace` : "";
     process.stdout.write(`${name}: ${problem.what}${problem.isRepaired ? `: repaired${linked}` : ""}\n`);
   }
@@ -98,5 +112,5 @@ function print(place: MountedPlace, { inodes, bytesRead, problems }: CheckResult
     problems.length === 0
       ? "all is well"
       : `${humanCount(problems.length)} problems${repair === true ? `, ${humanCount(repaired)} of them repaired` : ""}`;
-  process.stdout.write(`kiseki: ${printable(place.mountpoint)}: ${looked}: ${found}\n`);
+  process.stdout.write(`kiseki: ${printable(naming.root)}: ${looked}: ${found}\n`);
 }

@@ -1,4 +1,6 @@
 /** The parsed options of `kiseki info`. */
-export interface InfoOptions {
+import type { NodeOptions } from "../shared/options/node-options.ts";
+
+export interface InfoOptions extends Partial<NodeOptions> {
   readonly json?: boolean;
 }

@@ -1,13 +1,14 @@
 /** Declares `kiseki ls`. */
 import { type Command, Option } from "commander";
 import { withNodeOptions } from "../shared/options/node-options.ts";
+import { areAllPaths, PLACE_HELP } from "../shared/places/syntax.ts";
 import type { LsOptions } from "./options.ts";
 
 export function registerLs(program: Command): void {
   const command = program
     .command("ls")
-    .description("List directories of a namespace or snapshot, without a mount. Names that begin with a dot are listed too.")
-    .argument("[location...]", "kiseki://NAMESPACE[@SNAPSHOT]/PATH; none, or kiseki:// alone, lists the namespaces")
+    .description("List directories of a namespace or snapshot. A location needs no mount. Names that begin with a dot are listed too.")
+    .argument("[path...]", `${PLACE_HELP}; none, or kiseki:// alone, lists the namespaces`)
     .option("-l, --long", "also show mode, links, owner, group, size and modification time")
     .addOption(new Option("-n, --numeric", "like -l, with the IDs of owner and group").implies({ long: true }))
     .option("-h, --human", "with -l: print human-readable sizes")
@@ -20,11 +21,14 @@ export function registerLs(program: Command): void {
     .option("-0, --zero", "end each line with NUL, for xargs -0")
     .option("--json", "print one JSON object per entry")
     .helpOption("--help", "display help for command")
-    .addHelpText("after", "\nExamples:\n  kiseki ls -lh kiseki://datasets/imagenet\n  kiseki ls -R --json kiseki://datasets@v1");
+    .addHelpText(
+      "after",
+      "\nExamples:\n  kiseki ls -lh kiseki://datasets/imagenet\n  kiseki ls -R --json kiseki://datasets@v1\n  kiseki ls /mnt/data",
+    );
   // Habits from ls(1), for what this command always does.
   for (const flags of ["-a, --all", "-A", "-1"]) command.addOption(new Option(flags).hideHelp());
-  withNodeOptions(command).action(async (locations: string[], options: LsOptions) => {
+  withNodeOptions(command, { usesMount: () => areAllPaths(command.args) }).action(async (paths: string[], options: LsOptions) => {
     const { ls } = await import("./run.ts");
-    await ls(locations, options);
+    await ls(paths, options);
   });
 }

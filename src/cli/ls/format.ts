@@ -58,8 +58,8 @@ function exactTime({ sec, nsec }: Stat["mtime"]): string | null {
   return text?.replace(".000Z", `.${String(nsec).padStart(9, "0")}Z`) ?? null;
 }
 
-/** `directory` is the location that the entry's path starts from. */
-export function jsonLine(directory: Location, { path, type, stat, target }: Entry): string {
+/** `directory` is where the entry's path starts. In a mount, it has only a local path. */
+export function jsonLine(directory: Partial<Location> & Pick<Location, "path">, { path, type, stat, target }: Entry): string {
   const whole = `/${[...directory.path, path].filter((name) => name !== "").join("/")}`;
   const attributes = stat && {
     mode: (stat.mode & PERMISSION_BITS).toString(8).padStart(4, "0"),

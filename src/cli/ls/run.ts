@@ -1,17 +1,21 @@
 /** Implements `kiseki ls`. entries.ts reads the entries, and format.ts turns them into lines. */
+
+import { stat } from "node:fs/promises";
 import { namesOf } from "#client/admin/namespace-table.ts";
 import type { Name } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import { followLinks } from "#client/sync/follow-links.ts";
-import { formatLocation, type GivenLocation, type Location, parentOf, parseGivenLocation } from "#client/sync/location.ts";
+import { openLocalDirectory } from "#client/sync/local-tree.ts";
+import { endsInSlash, formatLocation, type GivenLocation, type Location, parentOf } from "#client/sync/location.ts";
 import type { OpenNamespaces } from "#client/sync/open-locations.ts";
-import { nameOf } from "#client/sync/tree.ts";
+import { type Directory, nameOf, textOf } from "#client/sync/tree.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
-import { pathBytes } from "#common/protocol/codec/path-text.ts";
-import { withLocationsToRead } from "../shared/connect/with-locations.ts";
+import { basename, dirname, join, pathBytes } from "#common/protocol/codec/path-text.ts";
 import { withCredentials } from "../shared/connect/with-node.ts";
+import { mountedPath } from "../shared/mounts/mounted-path.ts";
 import { reportEntryFailure } from "../shared/output/entry-failure.ts";
 import { withOutput, writeOutput } from "../shared/output/stream-output.ts";
+import { type Printer, printEach } from "../shared/places/read-arguments.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import { type Entry, entriesOf, entryOf } from "./entries.ts";
 import { jsonLine, shown, TextLines } from "./format.ts";
@@ -22,13 +26,7 @@ const NO_NAMESPACE = /^kiseki:\/*$/;
 /** An entry that fails is reported, and the others are still listed. */
 export async function ls(texts: readonly string[], options: LsOptions): Promise<void> {
   if (texts.every((text) => NO_NAMESPACE.test(text))) return await withOutput(() => listNamespaces(options));
-  const locations = texts.map(parseGivenLocation);
-  await withOutput(() =>
-    withLocationsToRead(options, locations, async (namespaces) => {
-      const listing = new Listing(namespaces, options, locations.length > 1);
-      for (const location of locations) await listing.print(location).catch((error) => reportEntryFailure(location, error));
-    }),
-  );
+  await printEach(texts, options, new Listing(options, texts.length > 1));
 }
 
 function writeLines(lines: readonly string[], { zero }: LsOptions): Promise<void> {
@@ -48,56 +46,76 @@ async function listNamespaces(options: LsOptions): Promise<void> {
   await writeLines(options.reverse === true ? lines.reverse() : lines, options);
 }
 
-class Listing {
-  readonly #namespaces: OpenNamespaces;
+/** An argument: a path in a mount, or a location. */
+type Given = string | Location;
+
+function labelOf(given: Given): string {
+  return typeof given === "string" ? given : formatLocation(given);
+}
+
+function below(given: Given, path: Name): Given {
+  return typeof given === "string" ? join(given, textOf(path)) : { ...given, path: [...given.path, ...path.split("/")] };
+}
+
+class Listing implements Printer {
   readonly #options: LsOptions;
   readonly #hasHeadings: boolean;
+  /** As with ls(1), a link to a directory stands for that directory, unless it is listed with -l or -d and has no final slash. */
+  readonly #followsLinks: boolean;
   readonly #lines: TextLines;
   #isFirst = true;
 
-  constructor(namespaces: OpenNamespaces, options: LsOptions, hasSeveral: boolean) {
-    this.#namespaces = namespaces;
+  constructor(options: LsOptions, hasSeveral: boolean) {
     this.#options = options;
     this.#hasHeadings = hasSeveral && options.json !== true;
+    this.#followsLinks = ![options.long, options.json, options.directory].includes(true);
     this.#lines = new TextLines(options);
   }
 
-  /** As with ls(1), a link to a directory stands for that directory, unless it is listed with -l or -d and has no final slash. */
-  async print(given: GivenLocation): Promise<void> {
-    const { long, json, directory: isItself } = this.#options;
+  async printLocation(namespaces: OpenNamespaces, given: GivenLocation): Promise<void> {
     const isRoot = given.path.length === 0 && given.snapshot === null;
-    if (isRoot && !(await this.#namespaces.hasRoot(given))) return;
-    const own = await followLinks(this.#namespaces, given, false);
-    const follows = own.type === FileType.SYMLINK && ![long, json, isItself].includes(true);
+    if (isRoot && !(await namespaces.hasRoot(given))) return;
+    const own = await followLinks(namespaces, given, false);
+    const follows = own.type === FileType.SYMLINK && this.#followsLinks;
     // A dangling link is listed itself.
-    const { location, type } = follows ? await followLinks(this.#namespaces, given, true).catch(() => own) : own;
-    if (type === FileType.DIRECTORY && isItself !== true) await this.#printEntries(given, location);
-    else await this.#printOne(given, own.location);
-    this.#isFirst = false;
+    const { location, type } = follows ? await followLinks(namespaces, given, true).catch(() => own) : own;
+    const listsEntries = type === FileType.DIRECTORY && this.#options.directory !== true;
+    using directory = await namespaces.directory(listsEntries ? location : parentOf(own.location));
+    await (listsEntries ? this.#printEntries(given, directory) : this.#printOne(given, directory, own.location.path.at(-1)));
   }
 
-  async #printEntries(given: Location, location: Location): Promise<void> {
-    using directory = await this.#namespaces.directory(location);
-    if (this.#hasHeadings) await writeLines([...(this.#isFirst ? [] : [""]), `${shown(formatLocation(given))}:`], this.#options);
-    const onFailure = (path: Name, error: unknown): void =>
-      reportEntryFailure({ ...given, path: [...given.path, ...path.split("/")] }, error);
+  async printPath(text: string): Promise<void> {
+    const { path, stat: own } = mountedPath(text);
+    if (endsInSlash(text) && !own.isDirectory()) throw new CommandError(ExitStatus.failure, `${text}: not a directory`);
+    const target = this.#followsLinks ? await stat(pathBytes(path)).catch(() => own) : own;
+    const listsEntries = target.isDirectory() && this.#options.directory !== true;
+    using directory = await openLocalDirectory(pathBytes(listsEntries ? path : dirname(path)), false);
+    const given = this.#options.json === true ? path : text;
+    await (listsEntries ? this.#printEntries(given, directory) : this.#printOne(given, directory, nameOf(basename(path))));
+  }
+
+  async #printEntries(given: Given, directory: Directory): Promise<void> {
+    if (this.#hasHeadings) await writeLines([...(this.#isFirst ? [] : [""]), `${shown(labelOf(given))}:`], this.#options);
+    this.#isFirst = false;
+    const onFailure = (path: Name, error: unknown): void => reportEntryFailure(below(given, path), error);
     for await (const entries of entriesOf(directory, { options: this.#options, onFailure })) await this.#write(given, entries);
   }
 
-  async #printOne(given: Location, location: Location): Promise<void> {
-    const path = this.#options.json === true ? "" : nameOf(formatLocation(given));
-    const name = location.path.at(-1);
-    using directory = await this.#namespaces.directory(parentOf(location));
+  /** Without `name`, it prints the directory itself. */
+  async #printOne(given: Given, directory: Directory, name: Name | undefined): Promise<void> {
+    const path = this.#options.json === true ? "" : nameOf(labelOf(given));
     const entry =
       name === undefined
         ? { path, type: FileType.DIRECTORY, stat: await directory.stat(), target: null }
         : await entryOf(directory, name, path);
-    if (entry === null) throw new CommandError(ExitStatus.failure, `${formatLocation(given)}: no such file or directory`);
+    if (entry === null) throw new CommandError(ExitStatus.failure, `${labelOf(given)}: no such file or directory`);
+    this.#isFirst = false;
     await this.#write(given, [entry]);
   }
 
-  #write(directory: Location, entries: readonly Entry[]): Promise<void> {
+  #write(given: Given, entries: readonly Entry[]): Promise<void> {
     const options = this.#options;
-    return writeLines(options.json === true ? entries.map((entry) => jsonLine(directory, entry)) : this.#lines.of(entries), options);
+    const start = typeof given === "string" ? { path: nameOf(given).split("/") } : given;
+    return writeLines(options.json === true ? entries.map((entry) => jsonLine(start, entry)) : this.#lines.of(entries), options);
   }
 }

@@ -8,7 +8,7 @@ export function registerQuota(program: Command): void {
     .description(
       "Show a tenant's usage and limits. Give a mountpoint, or a node and credentials. An administrator sets the limits with kiseki tenant limit.",
     )
-    .argument("[mountpoint]")
+    .argument("[mountpoint]", "a path in a mount, or kiseki://NAMESPACE")
     .option("--json", "print JSON")
     .addHelpText("after", "\nExample:\n  kiseki quota /mnt/data")
     .action(async (mountpoint: string | undefined, options: QuotaOptions) => {

@@ -2,13 +2,17 @@
 
 import { fetchQuota } from "#client/admin/quota.ts";
 import { type Quota, quotaSchema } from "#client/control/mount-view.ts";
+import { parseLocation } from "#client/sync/location.ts";
+import { NO_NODE_GIVEN } from "#common/config/mount-options.ts";
 import { withNode } from "../shared/connect/with-node.ts";
 import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { locate, mountedPath } from "../shared/mounts/mounted-path.ts";
 import { askMount, chosenMount, isForeign } from "../shared/mounts/running-mounts.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { humanBytes, humanCount, humanShare } from "../shared/output/quantities.ts";
+import { namesLocation } from "../shared/places/syntax.ts";
 import { UsageError } from "../shared/usage-error.ts";
+import { withTarget } from "../snapshot/target.ts";
 import type { QuotaOptions } from "./options.ts";
 
 /** @throws CommandError, TransportError, NodeError */
@@ -18,6 +22,12 @@ export async function quota(mountpoint: string | undefined, options: QuotaOption
 }
 
 async function ask(mountpoint: string | undefined, { dataAddr, ...options }: QuotaOptions): Promise<Quota> {
+  if (mountpoint !== undefined && namesLocation(mountpoint)) {
+    if (dataAddr === undefined) throw new UsageError(NO_NODE_GIVEN);
+    return await withTarget(parseLocation(mountpoint), { ...options, dataAddr }, ({ node, credentials }) =>
+      fetchQuota(node, credentials.tenant),
+    );
+  }
   const located = mountpoint === undefined ? null : locate(mountpoint, { follow: true });
   if (located !== null && isForeign(located)) {
     using channel = new CommandChannel(mountedPath(located.path));

@@ -25,19 +25,21 @@ import { countdown, stageInto } from "./stage-into.ts";
 export interface DaemonOrder {
   readonly given: GivenOptions;
   readonly paths: readonly string[];
+  /** That of the locations among the arguments. null: there is none. */
+  readonly namespace: string | null;
   readonly timeoutMs: number | null;
   /** undefined: the pool that has the dataset, or a new one. */
   readonly pool: string | undefined;
 }
 
 /** Prints the pool's id on standard output when everything is staged. @throws CommandError */
-export async function stageByDaemon({ given, paths, timeoutMs, pool: id }: DaemonOrder): Promise<void> {
+export async function stageByDaemon({ given, paths, namespace, timeoutMs, pool: id }: DaemonOrder): Promise<void> {
   const stop = untilStopped();
   const timeLeft = countdown(timeoutMs, performance.now());
   const asked = resolveClientConfig(given);
   const credentials = await openCredentials(asked);
   const config = { ...withinGrant(asked, given.texts, credentials), cachePoolId: null };
-  const running = await findDaemon({ config, tenant: credentials.tenant, paths, id });
+  const running = await findDaemon({ config, tenant: credentials.tenant, paths, namespace, id });
   if (running !== null) {
     const warning = formWarning(running.place.id, config.cacheEncryption);
     if (warning !== null) process.stderr.write(`kiseki: warning: cache pool ${running.place.id} ${warning}\n`);
@@ -50,7 +52,7 @@ export async function stageByDaemon({ given, paths, timeoutMs, pool: id }: Daemo
   process.stdout.write(`${pool.place.id}\n`);
 }
 
-interface Wanted {
+interface Wanted extends Pick<DaemonOrder, "namespace"> {
   readonly config: ClientConfig;
   readonly tenant: string;
   readonly paths: readonly string[];
@@ -58,7 +60,8 @@ interface Wanted {
 }
 
 /** The running daemon of pool `id`, or one that has any of the datasets; null: none. @throws CommandError if a mount uses the pool */
-async function findDaemon({ config, tenant, paths, id }: Wanted): Promise<LivePool | null> {
+async function findDaemon({ config, tenant, paths, namespace, id }: Wanted): Promise<LivePool | null> {
+  const hasNamespace = ({ status }: LivePool): boolean => namespace === null || status.namespaces?.toString() === namespace;
   const living = await livePools(poolPlaces(config.cacheDir, { tenant, id }));
   if (id === undefined) {
     const has = ({ place, status }: LivePool): boolean =>
@@ -66,12 +69,14 @@ async function findDaemon({ config, tenant, paths, id }: Wanted): Promise<LivePo
       (config.cacheEncryption !== true || isEncryptedPool(place.id)) &&
       (status.snapshot ?? null) === config.snapshot &&
       status.datasets.some((dataset) => paths.includes(dataset.path));
-    return living.find(has) ?? null;
+    return living.filter(hasNamespace).find(has) ?? null;
   }
   const [pool] = living;
   if (pool !== undefined && pool.status.kind !== "stage") {
     throw new CommandError(ExitStatus.failure, `pool ${id} is in use (${userOf(pool.place)}): to stage into it, leave --daemon out`);
   }
+  if (pool !== undefined && !hasNamespace(pool))
+    throw new CommandError(ExitStatus.usage, `pool ${id} is not known to stage from namespace ${namespace} alone; leave --pool out`);
   if (pool !== undefined) requireTree(pool, config.snapshot);
   return pool ?? null;
 }

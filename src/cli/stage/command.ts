@@ -2,6 +2,7 @@
 import { type Command, Option } from "commander";
 import { MOUNT_OPTIONS, type MountOptionName } from "#common/config/mount-options.ts";
 import { collect, givenLongOptions, type LongOptions, toLongOption } from "../shared/options/long-options.ts";
+import { PLACE_HELP } from "../shared/places/syntax.ts";
 import type { StageOrder } from "./options.ts";
 
 /** The mount options that also apply to a staging daemon. */
@@ -43,8 +44,12 @@ export function registerStage(program: Command): void {
   const command = program
     .command("stage")
     .description("Fetch datasets into a cache pool and pin them. They stay in the pool until they are released.")
+    .argument("[path...]", `directory or file to stage: ${PLACE_HELP}`)
     .addOption(
-      new Option("--dataset <path>", "directory or file to stage: a path in a mount, or an absolute path from the mount's root; repeatable")
+      new Option(
+        "--dataset <path>",
+        "the same as a path; an absolute one outside any mount starts at the root of the pool's tree; repeatable",
+      )
         .argParser(collect)
         .conflicts(OTHER_ACTIONS),
     )
@@ -63,10 +68,11 @@ export function registerStage(program: Command): void {
     .option("--pool <id>", "pool to use (default: the tenant's only active pool)")
     .option("--json", "with --status: print one JSON object per pool");
   for (const option of MOUNT_OPTIONS) if (OPTIONS.includes(option.name)) command.addOption(toLongOption(option));
-  command.action(async (options: StageOptions) => {
+  command.action(async (paths: string[], options: StageOptions) => {
     const { runStage } = await import("./run.ts");
     const order: StageOrder = {
       given: givenLongOptions(options),
+      paths,
       datasets: options.dataset ?? [],
       fromFiles: options.fromFile ?? [],
       timeout: options.timeout,

@@ -1,5 +1,6 @@
-/** A daemon that is given a path inside a mount must stage from that mount's tenant, namespace and snapshot. */
+/** A daemon that is given a location, or a path inside a mount, must stage from its tenant, namespace and snapshot. */
 
+import { formatLocation, type Location } from "#client/sync/location.ts";
 import { optionLayers } from "#common/config/config-file.ts";
 import { GivenOptions } from "#common/config/mount-config.ts";
 import type { GivenOption } from "#common/config/mount-options.ts";
@@ -14,7 +15,15 @@ import { treeOf } from "./pools.ts";
 export function daemonOptions(typed: readonly GivenOption[], datasets: readonly NamedDataset[]): GivenOptions {
   const mounts = datasets.flatMap(({ mount }) => mount ?? []);
   const [first] = mounts;
-  const given = new GivenOptions(optionLayers(typed, first === undefined ? [] : optionsOf(first)));
+  const locations = datasets.flatMap(({ location }) => location ?? []);
+  const given = new GivenOptions(
+    optionLayers(typed, first === undefined ? locations.slice(0, 1).flatMap(optionsOfLocation) : optionsOf(first)),
+  );
+  const other = locations.find(({ namespace, snapshot }) => namespace !== rootOf(given) || snapshot !== given.read("snapshot"));
+  if (other !== undefined) {
+    const cause = `the daemon would stage from ${treeOf(given.read("snapshot"))} of ${given.require("namespace")}`;
+    throw new CommandError(ExitStatus.usage, `${formatLocation(other)}: ${cause}; name only one namespace and snapshot`);
+  }
   for (const { source, mountpoint } of mounts) {
     const own = new GivenOptions([parseMountSpec(source)]);
     const snapshot = findMount(mountpoint)?.snapshot ?? null;
@@ -29,6 +38,13 @@ export function daemonOptions(typed: readonly GivenOption[], datasets: readonly 
     );
   }
   return given;
+}
+
+function optionsOfLocation(location: Location): GivenOption[] {
+  return (["namespace", "snapshot"] as const).flatMap((name) => {
+    const text = location[name];
+    return text === null ? [] : [{ name, text, source: formatLocation(location) }];
+  });
 }
 
 function optionsOf({ source, mountpoint }: MountEntry): GivenOption[] {

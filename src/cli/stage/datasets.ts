@@ -1,11 +1,14 @@
-/** The datasets that --dataset, --from-file and --release name. */
+/** The datasets that arguments, --dataset, --from-file and --release name. */
 import { closeSync, openSync, readSync } from "node:fs";
+import { formatLocation, type Location, parseLocation } from "#client/sync/location.ts";
+import { textOf } from "#client/sync/tree.ts";
 import { decodeUtf16 } from "#common/process/byte-order-mark.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { MountEntry } from "#common/process/system/mountinfo.ts";
 import { normalize, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { datasetPath, locate } from "../shared/mounts/mounted-path.ts";
+import { namesLocation } from "../shared/places/syntax.ts";
 
 /** Some 10,000 paths. Each dataset keeps a database open, so a longer list is a mistake. */
 const LIST_MAX_BYTES = MIB;
@@ -17,6 +20,10 @@ export interface NamedDataset {
   readonly path: string;
   /** The mount that the argument is in; null: the argument was a path from the root already. */
   readonly mount: MountEntry | null;
+  /** The argument was this location. `path` then starts at the root of its namespace, until locations.ts has found its pool. */
+  readonly location?: Location;
+  /** The id of the pool that caches the location. */
+  readonly pool?: string;
 }
 
 function usage(message: string): CommandError {
@@ -26,6 +33,10 @@ function usage(message: string): CommandError {
 /** @param source the option or line that gave it, for messages @throws CommandError */
 export function namedDataset(source: string, text: string): NamedDataset {
   if (pathBytes(text).length > PATH_MAX_BYTES) throw usage(`${source} names a path of more than ${PATH_MAX_BYTES} bytes`);
+  if (namesLocation(text)) {
+    const location = parseLocation(text);
+    return { path: `/${textOf(location.path.join("/"))}`, mount: null, location };
+  }
   const located = text === "" ? null : locate(text);
   if (located !== null) return { path: datasetPath(located), mount: located.mount };
   if (!text.startsWith("/")) throw usage(`${source} ${text}: expected an absolute path from the mount's root: /data for MOUNTPOINT/data`);
@@ -61,5 +72,7 @@ export function listedDatasets(file: string): NamedDataset[] {
 
 /** In their order, each once. */
 export function distinct(datasets: readonly NamedDataset[]): NamedDataset[] {
-  return [...new Map(datasets.map((dataset) => [`${dataset.mount?.device}\0${dataset.path}`, dataset])).values()];
+  const keyOf = ({ path, mount, location }: NamedDataset): string =>
+    location === undefined ? `${mount?.device}\0${path}` : formatLocation(location);
+  return [...new Map(datasets.map((dataset) => [keyOf(dataset), dataset])).values()];
 }

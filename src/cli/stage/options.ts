@@ -2,6 +2,8 @@
 import type { GivenOption } from "#common/config/mount-options.ts";
 
 export interface StageOrder {
+  /** The arguments. */
+  readonly paths: readonly string[];
   readonly given: readonly GivenOption[];
   readonly datasets: readonly string[];
   readonly fromFiles: readonly string[];

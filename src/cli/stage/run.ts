@@ -24,6 +24,7 @@ import { counted, humanBytes } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import { daemonOptions } from "./daemon-options.ts";
 import { distinct, listedDatasets, type NamedDataset, namedDataset } from "./datasets.ts";
+import { withPools } from "./locations.ts";
 import type { StageOrder } from "./options.ts";
 import { chosenPool, livePools, type PoolFilter, poolOfMount, poolPlaces, type ReachedPool, requireTree, treeOf, userOf } from "./pools.ts";
 import { countdown, stageInto } from "./stage-into.ts";
@@ -48,10 +49,11 @@ interface PoolChoice {
 
 /** @throws CommandError */
 export async function runStage(order: StageOrder): Promise<void> {
-  const isStaging = order.datasets.length + order.fromFiles.length > 0;
+  const isStaging = order.paths.length + order.datasets.length + order.fromFiles.length > 0;
   const actions = [isStaging, order.status, order.releases.length > 0, order.releaseAll];
-  if (actions.filter(Boolean).length !== 1) throw new UsageError("give one of --dataset PATH, --status, --release PATH, --release-all");
-  if (!isStaging && (order.daemon || order.timeout !== undefined)) throw new UsageError("--daemon and --timeout need --dataset");
+  if (actions.filter(Boolean).length !== 1)
+    throw new UsageError("give either a path to stage, or one of --status, --release PATH, --release-all");
+  if (!isStaging && (order.daemon || order.timeout !== undefined)) throw new UsageError("--daemon and --timeout need a path to stage");
   if (order.json && !order.status) throw new UsageError("--json needs --status");
   if (order.pool !== undefined && !POOL_ID_PATTERN.test(order.pool)) throw usage(`--pool ${order.pool}: expected 32 hexadecimal digits`);
   const given = new GivenOptions(optionLayers(order.given));
@@ -68,23 +70,31 @@ export async function runStage(order: StageOrder): Promise<void> {
 
 /** `snapshot`: null accepts whichever tree the pool's process shows. */
 async function stage(order: StageOrder, choice: PoolChoice, snapshot: string | null): Promise<void> {
-  const datasets = distinct([...order.datasets.map((text) => namedDataset("--dataset", text)), ...order.fromFiles.flatMap(listedDatasets)]);
+  const named = distinct([
+    ...order.paths.map((text) => namedDataset("path", text)),
+    ...order.datasets.map((text) => namedDataset("--dataset", text)),
+    ...order.fromFiles.flatMap(listedDatasets),
+  ]);
   const timeoutMs = order.timeout === undefined ? null : parseTimeout(order.timeout);
+  const datasets = order.daemon ? named : await withPools(named, choice.cacheDir, choice.filter);
   for (const mount of new Map(datasets.map(({ mount }) => [mount?.device, mount])).values())
     if (mount !== null) requireUnmovedSubdir(mount);
   if (order.daemon) {
     const { stageByDaemon } = await import("./background.ts");
     const paths = [...new Set(datasets.map(({ path }) => path))];
-    await stageByDaemon({ given: daemonOptions(order.given, datasets), paths, timeoutMs, pool: choice.filter.id });
+    const namespace = datasets.find(({ location }) => location !== undefined)?.location?.namespace ?? null;
+    await stageByDaemon({ namespace, given: daemonOptions(order.given, datasets), paths, timeoutMs, pool: choice.filter.id });
     return;
   }
   // Find all pools first, so that a mistake is reported before an hour of fetching.
   const pools = new Map<string | undefined, ReachedPool>();
   const work: { pool: ReachedPool; path: string }[] = [];
-  for (const { path, mount } of datasets) {
-    const pool = pools.get(mount?.device) ?? (await (mount === null ? chosenPool(choice.cacheDir, choice.filter) : poolFor(mount, choice)));
+  for (const { path, mount, pool: id = choice.filter.id } of datasets) {
+    const pool =
+      pools.get(mount?.device ?? id) ??
+      (await (mount === null ? chosenPool(choice.cacheDir, { ...choice.filter, id }) : poolFor(mount, choice)));
     if (snapshot !== null) requireTree(pool, snapshot);
-    pools.set(mount?.device, pool);
+    pools.set(mount?.device ?? id, pool);
     work.push({ pool, path });
   }
   const [stop, timeLeft] = [untilStopped(), countdown(timeoutMs)];
@@ -148,7 +158,7 @@ async function showStatus(places: readonly PoolPlace[], json: boolean): Promise<
 /** Releases nothing unless all are staged. */
 async function release(datasets: readonly NamedDataset[], choice: PoolChoice): Promise<void> {
   const work = new Map<string, { pool: ReachedPool; path: string }>();
-  for (const dataset of datasets) {
+  for (const dataset of await withPools(datasets, choice.cacheDir, choice.filter)) {
     const pool = await poolHolding(dataset, choice);
     work.set(`${pool.place.id}${dataset.path}`, { pool, path: dataset.path });
   }
@@ -158,8 +168,9 @@ async function release(datasets: readonly NamedDataset[], choice: PoolChoice): P
   }
 }
 
-async function poolHolding({ path, mount }: NamedDataset, choice: PoolChoice): Promise<ReachedPool> {
-  const living = mount === null ? await livePools(poolPlaces(choice.cacheDir, choice.filter)) : [await poolFor(mount, choice)];
+async function poolHolding({ path, mount, pool: id }: NamedDataset, choice: PoolChoice): Promise<ReachedPool> {
+  const filter = { ...choice.filter, id: id ?? choice.filter.id };
+  const living = mount === null ? await livePools(poolPlaces(choice.cacheDir, filter)) : [await poolFor(mount, choice)];
   const holding = living.filter(({ status }) => status.datasets.some((dataset) => dataset.path === path));
   const [pool] = holding;
   if (pool === undefined) {

@@ -1,5 +1,8 @@
-/** The parsed options of `kiseki trash`. */
-export interface TrashListOptions {
+/** The parsed options of `kiseki trash`, and its resolved arguments. */
+import type { NodeOptions } from "../shared/options/node-options.ts";
+import { type Channel, type Subject } from "../shared/places/place.ts";
+
+export interface TrashListOptions extends Partial<NodeOptions> {
   readonly since?: string;
   readonly json?: boolean;
 }
@@ -8,7 +11,19 @@ export interface TrashRestoreOptions extends TrashListOptions {
   readonly to?: string;
 }
 
-export interface TrashEmptyOptions {
+export interface TrashEmptyOptions extends Partial<NodeOptions> {
   readonly allUsers?: boolean;
   readonly json?: boolean;
+}
+
+export interface TrashTarget {
+  readonly channel: Channel;
+  readonly top: Subject;
+  /** Without --to, the same as `top`. */
+  readonly to: Subject;
+}
+
+export interface TrashAccess extends Partial<NodeOptions> {
+  readonly to?: string;
+  readonly writes: boolean;
 }

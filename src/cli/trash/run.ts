@@ -11,13 +11,12 @@ import {
 import { parseDuration } from "#common/config/syntax/units.ts";
 import { CommandError, ExitStatus, reportFailure } from "#common/process/failure.ts";
 import { printable, printablePath } from "#common/process/printable.ts";
-import { mountOf, readMounts } from "#common/process/system/mountinfo.ts";
-import { CommandChannel } from "../shared/mounts/command-channel.ts";
-import { type LocatedPath, locate } from "../shared/mounts/mounted-path.ts";
 import { columns, type Row } from "../shared/output/columns.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
-import type { TrashEmptyOptions, TrashListOptions, TrashRestoreOptions } from "./options.ts";
+import type { Channel } from "../shared/places/place.ts";
+import type { TrashEmptyOptions, TrashListOptions, TrashRestoreOptions, TrashTarget } from "./options.ts";
+import { withTrash } from "./target.ts";
 
 const READ_ONLY = "its directory is read-only here, or covered by another mount; use a writable mount of it";
 
@@ -32,20 +31,21 @@ const REASONS: Readonly<Record<string, string>> = {
 };
 
 /** @throws CommandError */
-export function listTrash(text: string, options: TrashListOptions): void {
+export async function listTrash(text: string, options: TrashListOptions): Promise<void> {
   const sinceMs = parseSince(options.since);
-  const top = formerPath(text);
-  using channel = new CommandChannel(top);
-  const entries = runJob(channel, { command: "trash-list", path: channel.relative(top), sinceMs }, trashListSchema, options).map(
-    ({ path, type, bytes, uid, deletedMs, expiresMs }) => ({
-      path: channel.absolute(path),
-      type,
-      bytes,
-      uid,
-      deletedAt: new Date(deletedMs).toISOString(),
-      expiresAt: expiresMs == null ? null : new Date(expiresMs).toISOString(),
-    }),
-  );
+  await withTrash(text, { ...options, writes: false }, (target) => list(target, sinceMs, options));
+}
+
+async function list({ channel, top }: TrashTarget, sinceMs: number, options: TrashListOptions): Promise<void> {
+  const listed = await runJob(channel, { command: "trash-list", path: channel.relative(top), sinceMs }, trashListSchema, options);
+  const entries = listed.map(({ path, type, bytes, uid, deletedMs, expiresMs }) => ({
+    path: channel.absolute(path),
+    type,
+    bytes,
+    uid,
+    deletedAt: new Date(deletedMs).toISOString(),
+    expiresAt: expiresMs == null ? null : new Date(expiresMs).toISOString(),
+  }));
   if (options.json === true) {
     process.stdout.write(entries.map((entry) => `${JSON.stringify(entry)}\n`).join(""));
     return;
@@ -63,14 +63,14 @@ export function listTrash(text: string, options: TrashListOptions): void {
 }
 
 /** Paths that cannot be restored are reported, and the others are still restored. @throws CommandError */
-export function restoreTrash(text: string, options: TrashRestoreOptions): void {
+export async function restoreTrash(text: string, options: TrashRestoreOptions): Promise<void> {
   const sinceMs = parseSince(options.since);
-  const from = formerPath(text);
-  const to = options.to === undefined ? from : formerPath(options.to);
-  requireWritable(to);
-  using channel = new CommandChannel(from, to);
+  await withTrash(text, { ...options, writes: true }, (target) => restore(target, sinceMs, options));
+}
+
+async function restore({ channel, top: from, to }: TrashTarget, sinceMs: number, options: TrashRestoreOptions): Promise<void> {
   const command = { command: "trash-restore", path: channel.relative(from), to: channel.relative(to), sinceMs, proves: true } as const;
-  const { files, directories, failures } = runJob(channel, command, trashRestoredSchema, options);
+  const { files, directories, failures } = await runJob(channel, command, trashRestoredSchema, options);
   if (files + directories + failures.length === 0)
     throw new CommandError(ExitStatus.failure, `${from.path}: nothing of yours is in the trash at this path; see: kiseki trash list`);
   for (const { path, code } of failures) {
@@ -83,12 +83,13 @@ export function restoreTrash(text: string, options: TrashRestoreOptions): void {
 }
 
 /** Entries that cannot be deleted are reported, and the others are still deleted. @throws CommandError */
-export function emptyTrash(text: string, options: TrashEmptyOptions): void {
-  const top = formerPath(text);
-  requireWritable(top);
-  using channel = new CommandChannel(top);
+export async function emptyTrash(text: string, options: TrashEmptyOptions): Promise<void> {
+  await withTrash(text, { ...options, writes: true }, (target) => empty(target, options));
+}
+
+async function empty({ channel, top }: TrashTarget, options: TrashEmptyOptions): Promise<void> {
   const command = { command: "trash-empty", path: channel.relative(top), allUsers: options.allUsers === true, proves: true } as const;
-  const { entries, bytes, others, failures } = runJob(channel, command, trashEmptiedSchema, options);
+  const { entries, bytes, others, failures } = await runJob(channel, command, trashEmptiedSchema, options);
   for (const { path, code } of failures) {
     const reason = code === "EROFS" ? READ_ONLY : `cannot be deleted from the trash (${code}); see the mount's log`;
     const message = `${channel.absolute(path)}: ${reason}`;
@@ -105,28 +106,16 @@ function countedEntries(count: number): string {
 }
 
 /** Sends a command that may take long, and shows its progress. */
-function runJob<S extends z.ZodType>(
-  channel: CommandChannel,
+async function runJob<S extends z.ZodType>(
+  channel: Channel,
   command: Extract<UserCommand, { command: `trash-${string}` }>,
   schema: S,
   { json }: { readonly json?: boolean },
-): z.output<S> {
+): Promise<z.output<S>> {
   using line = new ProgressLine(command.command.replace("-", " "), json === true);
   const show = ({ done, total }: CommandProgress): void =>
     line.show(done, total, () => (total === null ? `${countedEntries(done)} read` : `${humanCount(done)} of ${countedEntries(total)}`));
-  return channel.send({ ...command, job: crypto.randomUUID() }, schema, show);
-}
-
-/** Gives one error instead of one for each entry. A mount before release 0.5.0 also relies on it. */
-function requireWritable({ path }: LocatedPath): void {
-  if (mountOf(path, readMounts())?.options.split(",").includes("ro") === true)
-    throw new CommandError(ExitStatus.failure, `${path}: the mount is read-only; use one that is writable`);
-}
-
-function formerPath(text: string): LocatedPath {
-  const located = locate(text);
-  if (located === null) throw new CommandError(ExitStatus.failure, `${text}: not in a kiseki mount; see: findmnt -t fuse.kiseki`);
-  return located;
+  return await channel.send({ ...command, job: crypto.randomUUID() }, schema, show);
 }
 
 /** The earliest time of deletion, in milliseconds since the epoch. */

@@ -7,7 +7,7 @@ export function registerWarmup(program: Command): void {
     .description(
       "Stage files or directories of a running mount. They stay in its cache until kiseki stage --release. On another user's mount, they are read into the cache and not pinned.",
     )
-    .argument("<path...>", "files or directories in a kiseki mount")
+    .argument("<path...>", "files or directories in a mount, or kiseki:// locations that one of your mounts shows")
     .option("--json", "print one JSON object per path")
     .addHelpText("after", "\nExample:\n  kiseki warmup /mnt/data/train")
     .action(async (paths: string[], options: { json?: boolean }) => {

@@ -6,6 +6,7 @@ import { datasetPath, type MountedPath, mountedPath } from "../shared/mounts/mou
 import { isForeign } from "../shared/mounts/running-mounts.ts";
 import { requireUnmovedSubdir } from "../shared/mounts/unmoved-subdir.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
+import { asLocalPaths } from "../stage/locations.ts";
 import { poolOfMount } from "../stage/pools.ts";
 import { stageInto } from "../stage/stage-into.ts";
 import { TreeReader } from "./read-tree.ts";
@@ -25,7 +26,7 @@ function readThrough({ path, stat }: MountedPath): Totals {
 /** @throws CommandError; fetched data stays in the pool */
 export async function warmUpPaths(texts: readonly string[], isJson: boolean): Promise<void> {
   // Resolve all paths first, so that a typo is reported before an hour of fetching.
-  const places = texts.map((text) => mountedPath(text));
+  const places = (await asLocalPaths(texts)).map((text) => mountedPath(text));
   // Only staging handles signals: they must end a read at once.
   let stop: AbortSignal | undefined;
   const stage = async (place: MountedPath): Promise<Totals> => {

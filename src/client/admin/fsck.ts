@@ -28,7 +28,7 @@ import { namespaceOf, snapshotAddress } from "#common/protocol/model/snapshots.t
 
 /** Buffers for about 30 chunks. */
 const MEMORY_BYTES = 128 * MIB;
-const LOST_DIRECTORY = "lost+found";
+export const LOST_DIRECTORY = "lost+found";
 /** A wrong count or a leftover in a snapshot costs no data, and no repair could remove it. */
 const KINDS_IN_SNAPSHOTS: readonly FindingKind[] = ["damaged", "chunk"];
 

@@ -81,6 +81,8 @@ export const poolStatusSchema = z.object({
   mountpoint: z.string().nullable(),
   /** The name of the snapshot that the process stages from. Absent: the live tree. */
   snapshot: z.string().optional(),
+  /** The namespace option of a staging daemon, from release 0.6.0 on. */
+  namespaces: z.array(z.string()).readonly().or(z.literal("all")).optional(),
   datasets: z.array(stagedDatasetSchema),
 });
 export type PoolStatus = z.infer<typeof poolStatusSchema>;
@@ -157,6 +159,7 @@ export interface ControlTarget {
   readonly kind: "mount" | "stage";
   /** The snapshot option. */
   readonly snapshot?: string | null;
+  readonly namespaces?: PoolStatus["namespaces"];
   /** Takes microseconds. */
   stats(): CacheStats;
   /** Empties and zeroizes both tiers, including staged data. */

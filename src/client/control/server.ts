@@ -173,7 +173,15 @@ function noMount(): Response {
 
 function statusOf(target: ControlTarget): PoolStatus {
   const { kind, tenant, mountpoint, pool, datasets } = target.stats();
-  return { pool: pool?.id ?? null, kind, tenant, mountpoint, snapshot: target.snapshot ?? undefined, datasets };
+  return {
+    pool: pool?.id ?? null,
+    kind,
+    tenant,
+    mountpoint,
+    snapshot: target.snapshot ?? undefined,
+    namespaces: target.namespaces,
+    datasets,
+  };
 }
 
 async function metrics(target: Pick<ControlTarget, "stats" | "mount">): Promise<Response> {

@@ -179,6 +179,7 @@ export async function stageDaemonMain({
     const target: ControlTarget = {
       kind: "stage",
       snapshot: config.snapshot,
+      namespaces: config.namespaces,
       stats: () => collectStats({ ...identity, mode: caches.mode, pool: caches.pool }, caches.stats),
       wipe: () => caches.wipe(),
       yieldSpace: (bytes) => caches.yieldSpace(bytes),

@@ -18,7 +18,7 @@ import { mountOf, readMounts } from "#common/process/system/mountinfo.ts";
 import { dirname, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 import { ioctl } from "#ffi/libc/libc.ts";
 import { lsetxattr } from "#ffi/libc/xattr.ts";
-import type { LocatedPath } from "./mounted-path.ts";
+import type { Channel, Subject } from "../places/place.ts";
 
 const REASONS: Readonly<Record<string, string>> = {
   EACCES: "permission denied",
@@ -34,9 +34,7 @@ const REASONS: Readonly<Record<string, string>> = {
 /** Errors of open(2) after which the directory above is tried. */
 const PASSED_OVER: ReadonlySet<string> = new Set(["ENOENT", "ENOTDIR", "EACCES", "ELOOP", "ENAMETOOLONG"]);
 
-type Subject = Pick<LocatedPath, "path">;
-
-export class CommandChannel implements Disposable {
+export class CommandChannel implements Channel {
   readonly #subject: string;
   /** Without a final slash. */
   readonly #directory: string;

@@ -8,7 +8,7 @@ import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { type MountEntry, mountOf, readMounts } from "#common/process/system/mountinfo.ts";
 import { basename, dirname, join, normalize, pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 import { findMount } from "./find-mount.ts";
-import { MOUNT_TYPE, resolveMountpoint } from "./mountpoint.ts";
+import { MOUNT_TYPE, refuseLocation, resolveMountpoint } from "./mountpoint.ts";
 
 const REASONS: Readonly<Record<string, string>> = {
   ENOENT: "no such file or directory",
@@ -74,6 +74,7 @@ export function datasetPath({ mount, treePath }: LocatedPath): string {
 
 /** @throws CommandError: there is no such file, or it is on another filesystem */
 export function mountedPath(text: string, lookup: Lookup = {}): MountedPath {
+  refuseLocation(text);
   const located = locate(text, lookup);
   const path = located?.path ?? normalize(absolute(text));
   try {
@@ -89,6 +90,7 @@ export function mountedPath(text: string, lookup: Lookup = {}): MountedPath {
 
 /** For commands that show a whole mount: the mountpoint above any path in it. Outside kiseki mounts, the directory itself. @throws CommandError */
 export function mountpointOf(text: string): string {
+  refuseLocation(text);
   const located = locate(text, { follow: true });
   if (located === null) return resolveMountpoint(text);
   return (located.treePath === "/" ? located : mountedPath(located.path)).mount.mountpoint;

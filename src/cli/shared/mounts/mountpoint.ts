@@ -6,6 +6,7 @@ import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
 import { requireUtf8 } from "../arguments.ts";
+import { namesLocation } from "../places/syntax.ts";
 
 /** The filesystem type of kiseki mounts in /proc/self/mountinfo. */
 export const MOUNT_TYPE = "fuse.kiseki";
@@ -17,6 +18,7 @@ export const MOUNT_TYPE = "fuse.kiseki";
  */
 export function resolveMountpoint(text: string, isToMount = false): string {
   requireUtf8(text);
+  refuseLocation(text);
   if (passedDeviceOf(text) !== null) return text;
   const path = resolve(text);
   try {
@@ -31,6 +33,12 @@ export function resolveMountpoint(text: string, isToMount = false): string {
     if (code === "ENOTCONN" && path !== "/") return join(realpathSync(dirname(path)), basename(path));
     throw error;
   }
+}
+
+/** For commands about a mount itself. The status is that of any other missing directory. @throws CommandError */
+export function refuseLocation(text: string): void {
+  if (namesLocation(text))
+    throw new CommandError(ExitStatus.failure, `${text}: this command needs a mountpoint, not a location; see: findmnt -t fuse.kiseki`);
 }
 
 /** Whether the topmost mount on `mountpoint` is a kiseki mount. */

@@ -2,6 +2,7 @@
 import { type Command, Option } from "commander";
 import { ConfigError } from "#common/config/config-error.ts";
 import { type GivenOption, longOption, NO_NODE_GIVEN } from "#common/config/mount-options.ts";
+import { namesLocation } from "../places/syntax.ts";
 
 /** As given on the command line, in the environment or in a configuration file. */
 export interface NodeOptions {
@@ -39,6 +40,17 @@ export function withNodeOptions(command: Command, { optional = false, namesTenan
     await fillIn(command, CONNECTION_OPTIONS, isLocal, namesTenant ? command.args[0] : undefined);
     if (!optional && !isLocal && command.getOptionValue("dataAddr") === undefined) throw new ConfigError(NO_NODE_GIVEN);
   });
+}
+
+/** For a command whose arguments are paths in mounts, which need no connection, or locations. */
+export function withPlaceOptions(command: Command): Command {
+  return withNodeOptions(command, { usesMount: () => !command.args.some(namesLocation) });
+}
+
+/** For a command that declares the connection options itself. @throws ConfigError */
+export async function completeNodeOptions(command: Command): Promise<void> {
+  await fillIn(command, CONNECTION_OPTIONS, false);
+  if (command.getOptionValue("dataAddr") === undefined) throw new ConfigError(NO_NODE_GIVEN);
 }
 
 /** For a command that declares --data-addr itself, and connects only where that is given. */

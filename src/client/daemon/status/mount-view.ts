@@ -141,7 +141,7 @@ function locate(filesystem: Filesystem, ino: number): { readonly volume: Volume;
   }
 }
 
-async function fileInfo({ client, filesystem }: ViewedMount, ino: number): Promise<FileInfo> {
+export async function fileInfo({ client, filesystem }: Pick<ViewedMount, "client" | "filesystem">, ino: number): Promise<FileInfo> {
   const at = locate(filesystem, filesystem.inoOfShown(ino));
   if (at === null) throw new ControlError("not_found", "this directory only lists namespaces or snapshots, and has no stored inode");
   const { namespace } = at.volume;
