@@ -1,4 +1,11 @@
-/** Debian's Open MPI, parallel HDF5 and PnetCDF. As on separate machines, each group of ranks has its own mount at the same path. */
+/**
+ * Debian's Open MPI, parallel HDF5 and PnetCDF. As on separate machines, each group of ranks has its own mount at the same path.
+ *
+ * - MPI-IO: independent and collective writes through a strided view; over another rank's data; in atomic mode; through the shared file
+ *   pointer.
+ * - HDF5: independent writes to a chunked dataset, and over a fill value; collective ones with compression.
+ * - PnetCDF: independent writes after NC_FILL; collective ones to a record variable.
+ */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";

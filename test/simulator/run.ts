@@ -1,4 +1,11 @@
-/** One run: the seed chooses mounts, workloads and faults. Then the faults stop, and the filesystem must recover and hold the right data. */
+/**
+ * One run: the seed chooses mounts, workloads and faults. Then the faults stop, and the filesystem must recover and hold the right data.
+ *
+ * Half of the runs have a second namespace, and half of the nodes have chunk servers as child processes. In a quarter, most mounts use a
+ * grant; in a quarter, the tenant and its namespaces have quotas that are never reached.
+ *
+ * Idle mounts must have no pinned or dirty cell, and ended mounts no reserved space.
+ */
 import { mkdirSync, rmSync } from "node:fs";
 import type { Credentials } from "#client/crypto/credentials.ts";
 import { newFileId } from "#client/crypto/file-id.ts";

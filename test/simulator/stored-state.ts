@@ -1,5 +1,11 @@
 /**
  * Checks of the stored state. They read a node's tables and list the chunk store with code of their own, and believe none of the node's counts.
+ *
+ * - When a chunk is deleted, no record or snapshot refers to it, and no session has uploaded it in the last 10 minutes without committing
+ *   or releasing it.
+ * - When the mounts are flushed, reference counts equal a recount, each referenced chunk exists, and no history outlasts its snapshots.
+ *   Each chunk's size is its file's, and the shards' sums are those of their rows.
+ * - The tenant's usage is at most its records and all chunks, and without faults at least its records and their chunks.
  */
 import { constants, Database } from "bun:sqlite";
 import { existsSync, readdirSync, statSync } from "node:fs";

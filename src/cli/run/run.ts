@@ -1,6 +1,9 @@
 /**
  * Implements `kiseki run`. A `kiseki mount` child creates an ordinary background mount. So this process never sees a key, and the mount
  * keeps its supervisor and can be replaced while the command runs.
+ *
+ * SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM and SIGXCPU reach the command once. The mount ignores SIGTERM, SIGINT and
+ * SIGUSR2 while this process lives. SIGKILL to this process alone leaves an ordinary background mount.
  */
 import { mkdirSync, rmdirSync } from "node:fs";
 import { constants } from "node:os";

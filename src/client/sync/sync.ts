@@ -19,6 +19,8 @@
  *   restore.ts, restore-space.ts       the restore of a snapshot
  *
  * It keeps no state outside the destination. A run copies, makes the copy durable, verifies it, and only then deletes, if nothing has failed.
+ *
+ * One process works on 256 files at once, with up to 32 calls in flight on a network filesystem such as Lustre.
  */
 import { deleteRemovals } from "./deletion.ts";
 import { Entries } from "./entries.ts";

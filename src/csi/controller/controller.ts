@@ -6,6 +6,15 @@
  *   service.ts     CSI calls from sidecars, on storage/
  *   provisioning/  claims from the Kubernetes API, on storage/
  *   machines/      grants and events for the node plugins
+ *
+ * Built-in provisioning treats the rarer fields as follows. A refusal is the event ProvisioningFailed.
+ * - Refused: a claim's volumeAttributesClassName (on a bound claim with VolumeModifyFailed), selector and volumeMode: Block; a claim as
+ *   dataSource; a source in another namespace; a VolumeSnapshot that is being deleted, unless the copy has started; any parameter
+ *   csi.storage.k8s.io/... but fstype.
+ * - Without effect: a claim's resources.limits, and a class's csi.storage.k8s.io/fstype.
+ * - Another custom resource as dataSourceRef is left to its populator.
+ * - A class's allowedTopologies becomes the PersistentVolume's nodeAffinity.
+ * - The policy Delete on a static PersistentVolume deletes nothing, and gives the event VolumeFailedDelete.
  */
 import { once } from "node:events";
 import { certificateEnd, watchExpiry } from "#client/assembly/keys/certificate-expiry.ts";

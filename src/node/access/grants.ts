@@ -8,6 +8,9 @@
  *
  * session-renewal.ts moves a session to a new grant. space/grant-space.ts bounds a grant's credit and uncommitted uploads, and
  * coherence/sessions/recall-budget.ts the time that writers wait for a read-only holder.
+ *
+ * A node counts only its own running time before it deletes the revocation of an expired grant, so a clock that jumps ahead deletes
+ * nothing. It then refuses all grants that expire by that time, even if its clock is set back.
  */
 
 import type { Logger } from "#common/log.ts";

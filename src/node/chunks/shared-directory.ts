@@ -1,6 +1,8 @@
 /**
  * Tells a cluster's shared directory from whatever is at its path after an unmount. A chunk that went into the mountpoint would be lost to
  * the other nodes, and one that is not found there is not lost.
+ *
+ * The mark _kiseki/cluster-NAME is checked before and after each upload.
  */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";

@@ -1,6 +1,10 @@
 /**
  * A node's place among its nodes. A node of a cluster (cluster-member.ts) shares the tenants with others through etcd. A single node
  * (single-node.ts) owns every tenant. ../node-storage.ts chooses one, and the rest of the node uses this interface.
+ *
+ * Only a few tenants move when the nodes change. A new replica copies from the owner, and a former replica deletes its copy once all
+ * replicas are complete. A node that starts under the id of an unresponsive one waits for its lease to expire, and the old one exits if it
+ * returns.
  */
 
 import type { MaybePromise } from "#common/async/maybe-promise.ts";

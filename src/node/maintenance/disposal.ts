@@ -1,4 +1,10 @@
-/** Judges candidates for deletion, and deletes the unneeded ones in batches. gc.ts has the rules. */
+/**
+ * Judges candidates for deletion, and deletes the unneeded ones in batches. gc.ts has the rules.
+ *
+ * - An upload of a chunk that is being deleted waits for its batch.
+ * - For about 10 minutes after a restart or failover, the owner first looks up each older chunk's upload time, 24 at a time.
+ * - Each batch also writes and deletes one small object in the main store, its notice.
+ */
 import type { NodeError } from "#common/protocol/errors.ts";
 import { FailedDeletions } from "#node/chunks/chunk-locks.ts";
 import { BATCH_CHUNKS_MAX, type ChunkStore, type DeletionCandidate, type KeepChunk } from "#node/chunks/chunk-store.ts";

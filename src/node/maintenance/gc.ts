@@ -8,6 +8,11 @@
  *
  * Deleting also needs proof that the store is ours (chunks/store-claim.ts), and a sweep needs proof that the metadata is complete
  * (sweep-guard.ts). scrubber.ts and verify.ts, in this directory, check the stored data for corruption.
+ *
+ * A sweep lists the store page by page, with some 25,000 chunks in memory. A node sweeps four tenants at a time, concurrently with the
+ * regular collection. A sweep that fails starts again after 10 minutes.
+ *
+ * A tenant's own store that is nearly full also makes the node collect sooner, and finally abort a running backup to do so.
  */
 
 import type { Logger } from "#common/log.ts";

@@ -3,6 +3,9 @@
  * or for a local command (control-socket.ts). If no node runs, the command applies it in its own process.
  *
  * A node still polls the files, for hand edits and for the commands of earlier releases.
+ *
+ * A revocation that has not reached etcd fails, but stays stored: a running node honours it and keeps trying, and a stopped one passes it
+ * on when it starts.
  */
 import { z } from "zod";
 import { revocationLine } from "#common/pki/revocation-lines.ts";

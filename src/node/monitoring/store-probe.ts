@@ -1,4 +1,8 @@
-/** Probes a remote chunk store, because an idle node would not otherwise notice an outage. */
+/**
+ * Probes a remote chunk store, because an idle node would not otherwise notice an outage.
+ *
+ * It requests a nonexistent chunk, or checks a shared directory's permissions. It writes nothing.
+ */
 
 import { access, constants } from "node:fs/promises";
 import type { Logger } from "#common/log.ts";

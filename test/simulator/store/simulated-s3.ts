@@ -1,4 +1,10 @@
-/** An S3 store behind a gateway on a bad day. It takes the place of fetch, so the nodes run their real S3 client. */
+/**
+ * An S3 store behind a gateway on a bad day. It takes the place of fetch, so the nodes run their real S3 client.
+ *
+ * - s3-silence, s3-reset, s3-5xx, s3-200-error: the store executes the request never, once or twice, up to 10 minutes later.
+ * - s3-404 (without a body), s3-409, s3-slow-down: the same, up to a minute later.
+ * - s3-403: AccessDenied, for a request or for the objects of a batch. It is never executed.
+ */
 import { AwsV4Signer } from "aws4fetch";
 // A node imports these on demand, which would take real time.
 import "#node/chunks/disk-cache/cache-directories.ts";

@@ -1,4 +1,9 @@
-/** WRITE-6, ATOMIC-4, SHARE-1: applications append lines to one file, others read it, and one may truncate it as logrotate's copytruncate does. */
+/**
+ * WRITE-6, ATOMIC-4, SHARE-1: applications append lines to one file, others read it, and one may truncate it as logrotate's copytruncate
+ * does.
+ *
+ * Each line must be whole, stored once and in order, and stay at its offset. No reader may see zeros.
+ */
 import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { type Application, brief, READ_BYTES } from "../application.ts";
 import { attempt, Write } from "../checks.ts";

@@ -1,6 +1,8 @@
 /**
  * SHARE-3, SHARE-10: applications keep one file open, and overwrite, read, truncate and stat its records without locks.
  * A result is out of order if each change that explains it had returned before another began, which itself returned before the read began.
+ *
+ * A late flush must replace no newer write. A restart, stall or drain of a node excuses no lost write.
  */
 import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { type Application, brief, type File } from "../application.ts";

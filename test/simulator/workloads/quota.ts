@@ -1,4 +1,8 @@
-/** NODE-7, NODE-8: applications fill a namespace with a small quota, by writes and by copies, and delete some of their files. */
+/**
+ * NODE-7, NODE-8: applications fill a namespace with a small quota, by writes and by copies, and delete some of their files.
+ *
+ * The quota is never exceeded, accepted writes are stored, and deleting frees all of it.
+ */
 import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import { KIB, MIB } from "#common/protocol/limits.ts";
 import type { Application } from "../application.ts";

@@ -1,6 +1,9 @@
 /**
  * SHARE-10, SHARE-12, WRITE-6: several ranks on each mount keep one file open, and write records that nobody overwrites.
  * So each lost write shows at the end, and a fault usually meets recalls in flight and a queue for ranges.
+ *
+ * It runs alone, on four or six mounts with round trips of up to 450 ms. A restart, stall or drain of a node excuses no loss and no
+ * conflict.
  */
 import { OpenFlag } from "#client/fs/posix/vfs.ts";
 import type { Application } from "../application.ts";

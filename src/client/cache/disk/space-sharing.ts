@@ -5,6 +5,9 @@
  *     insertion    may take unpinned data of a larger pool, until both are of equal size
  *
  * Pinned and staged data never yields. Neither does a pool whose process hangs, or is of a release before 0.5.0.
+ *
+ * They ask through its control socket (POST /yield). Staging asks each pool in proportion to its unpinned data, and a hung one delays each
+ * request by 5 s. Sizes include staged data, and count as equal within an eighth. A pool that has yielded does not grow for 10 s.
  */
 import { pollUntil } from "#common/async/poll.ts";
 import { MIB } from "#common/protocol/limits.ts";

@@ -1,4 +1,11 @@
-/** Opens endpoints by the protocol's provider names, through libfabric, ibverbs or plain sockets. Each library is loaded on first use. */
+/**
+ * Opens endpoints by the protocol's provider names, through libfabric, ibverbs or plain sockets. Each library is loaded on first use.
+ *
+ * libfabric's `shm` is not offered, because in 1.17 a process crashes when its peer exits.
+ *
+ * A node opens all ports that equal its best. Each client port tries the node's port of the same number first. InfiniBand packets carry a
+ * GRH if either port requires one, as SR-IOV virtual functions do.
+ */
 import { isIP } from "node:net";
 import { minOf } from "#common/arrays.ts";
 import { type FabricOptions, NO_FABRIC_OPTIONS } from "#common/protocol/fabric/options.ts";

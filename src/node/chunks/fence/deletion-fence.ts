@@ -20,6 +20,9 @@
  *
  * A late upload needs no fence: it has the same bytes, and a sweep removes it if they are no longer used. One fault has no defence: a store
  * that confirms or refuses a deletion, and executes that same request afterwards.
+ *
+ * After SlowDown, 409, 429 or a gateway's 404, a mark stays for two minutes. Before a drain or a clean shutdown hands a tenant over, the
+ * owner waits up to 10 s for its deletions in flight.
  */
 import { Serial } from "#common/async/serial.ts";
 import { ANY_TIME_MS, type ChunkNames, type EndDeletion, numberedName } from "../chunk-names.ts";

@@ -1,4 +1,8 @@
-/** Rule 6 of deletion-fence.ts: finds the names of a tenant's chunks after the ledger was lost or rolled back. It deletes nothing. */
+/**
+ * Rule 6 of deletion-fence.ts: finds the names of a tenant's chunks after the ledger was lost or rolled back. It deletes nothing.
+ *
+ * `cluster recover` runs it, and a restored single node at its first start. It copies the few chunks that a late deletion may still hit.
+ */
 
 import { NodeError } from "#common/protocol/errors.ts";
 import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";

@@ -1,6 +1,9 @@
 /**
  * Whether the object store at an address is still the one that has the chunks. A bucket can be recreated, and a gateway can fail over to an
  * empty zone. Such a store accepts uploads and reports every chunk as missing, so only its mark tells it from the right one.
+ *
+ * The mark is kiseki.json, or a placed tenant's random token, so a node never uses another cluster's Ceph pool of the same name. It is
+ * checked every second or two while the store is used.
  */
 
 /** A check for each upload would double the requests of small files. */

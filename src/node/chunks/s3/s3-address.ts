@@ -1,4 +1,8 @@
-/** The URL of a bucket, and the redirects that a request follows. */
+/**
+ * The URL of a bucket, and the redirects that a request follows.
+ *
+ * URLs have path style, except for Amazon buckets without a dot in their name. A redirect never leads from HTTPS to HTTP.
+ */
 import { isRemoteHttp } from "#common/config/loopback.ts";
 
 export interface S3Bucket {

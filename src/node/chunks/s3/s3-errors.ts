@@ -1,4 +1,13 @@
-/** Classifies an S3 store's error responses, by Amazon's list of error codes and what Ceph, MinIO and gateways add to it. */
+/**
+ * Classifies an S3 store's error responses, by Amazon's list of error codes and what Ceph, MinIO and gateways add to it.
+ *
+ * - Retried: no response, 408, 409, 429, 499, and 5xx except 501 and 507; 200 with an error or a proxy's page; an upload's 200 without the
+ *   store's usual ETag.
+ * - 404 NoSuchKey: the object is missing. A 404 without an S3 error, as from a gateway, is retried for 12 s, unless the node has never
+ *   reached the store.
+ * - 401, 403, or 400 for an expired token: retried only with new credentials or a corrected clock.
+ * - 507, or a quota's error: ENOSPC. Any other error, such as NoSuchBucket, fails at once.
+ */
 
 import { z } from "zod";
 import { REGION_PATTERN } from "#common/config/chunks-place.ts";

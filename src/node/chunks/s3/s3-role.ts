@@ -1,6 +1,8 @@
 /**
  * Temporary credentials from AWS's default provider chain: a profile that assumes a role or runs a credential_process, a web identity token (EKS),
  * a container's role (ECS, EKS Pod Identity), or an EC2 instance's (IMDSv2).
+ *
+ * They are renewed five minutes before their expiry, or when the store rejects them.
  */
 import { NodeError } from "#common/protocol/errors.ts";
 

@@ -7,6 +7,9 @@
  *   not understood     a signature over its SHA-256, and its MD5 once the store has asked for that
  *
  * Amazon requires a CRC32 or an MD5 in a bucket with Object Lock.
+ *
+ * With If-None-Match, a new chunk of up to 1 MiB is one request. Larger chunks, and all on other stores, take a lookup first. That probe is
+ * repeated every ten minutes while a node uploads.
  */
 
 import { createHash } from "node:crypto";

@@ -6,6 +6,8 @@
  * Sixteen uploads that the store ignores look the same, because fetch reports no progress. So once transfers are overdue in real time, the
  * newest is aborted as a trial, which wastes the least. If its retry, or any other later transfer, shows that the link is fast, the older
  * ones are stalled, and are aborted together.
+ *
+ * An attempt has 12 s on that clock, which is 4 MiB at 3 Mbit/s.
  */
 
 const CHECK_INTERVAL_MS = 250;

@@ -5,6 +5,8 @@
  *   copying     it fetches this namespace, and will need every entry since its copy was made
  *   following   it stores entries, although perhaps more slowly than they arrive
  *   idle        it is down, has stopped storing entries, as on a full disk, or has not begun the copy that it needs
+ *
+ * Copies share half of etcd's quota. Followers get a quarter for each owner, and idle replicas 32 MiB a namespace and a quarter in all.
  */
 import type { Logger } from "#common/log.ts";
 import { MIB } from "#common/protocol/limits.ts";

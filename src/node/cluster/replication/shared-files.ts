@@ -4,6 +4,9 @@
  *
  * A node remembers the version of each file that it last shared with etcd, in DIR/shared-files.json. Changes on several nodes are merged
  * against it, field by field. Revocations and grants are not files in etcd: see ../grants/.
+ *
+ * Concurrent changes are merged, and of two changes to one value the later wins. Changes on a stopped node follow when it starts, unless
+ * another node has changed the same value.
  */
 import { existsSync, mkdirSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";

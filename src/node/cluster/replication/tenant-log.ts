@@ -5,6 +5,9 @@
  *
  * Each transaction compares and replaces ~head/<tenant>, so a retry after a lost response is applied once. A transaction that etcd refuses
  * permanently is split, because etcd may have lower limits than the defaults. A refused single change ends the log.
+ *
+ * If etcd refuses a transaction, the owner splits it. If a single change is still refused, the owner discards its unacknowledged changes
+ * and serves again. For 30 s, that change and any as large in its namespace then fail; write-behind retries them.
  */
 
 import { pushAll } from "#common/arrays.ts";

@@ -3,6 +3,8 @@
  * journal entry, a commit. On a disk that something else has filled, they would fail for ever.
  *
  * The reserve is a few files, which stay while the node is stopped. Their blocks lie beyond their length of 0, so no copy has them.
+ *
+ * Writes stop 24 MiB before the rest of the disk is used up. That margin and the reserve are smaller on a disk below 1 GiB.
  */
 import { closeSync, openSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";

@@ -3,6 +3,11 @@
  * while they are stopped, gives the claim to the new store, and closes the old one's. No chunk is deleted.
  *
  * Unreferenced chunks move too: a mount outlasts the stop, and then commits the chunks that it has uploaded before it.
+ *
+ * A single node's references are checked by the switch, and a cluster's by the last run before it. Newer chunks move because the switch
+ * copies everything in the old store.
+ *
+ * A new store is refused if it has another installation's data, or is the old one under another address.
  */
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";

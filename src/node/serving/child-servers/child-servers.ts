@@ -8,6 +8,8 @@
  *   child-process.ts      starts a server as a process of this binary. The simulator starts them in its own process instead
  *
  * A server is no member of the cluster. It gets the node's TLS identity and the store's settings, and neither the CA's key nor etcd's.
+ *
+ * If the node listens on port 0, its servers take any free ports too.
  */
 
 import { readdirSync, rmSync } from "node:fs";

@@ -1,4 +1,9 @@
-/** The node's side of one chunk server: starts it, responds to its questions, and replaces it when it dies or stops responding. */
+/**
+ * The node's side of one chunk server: starts it, responds to its questions, and replaces it when it dies or stops responding.
+ *
+ * A node restarts a dead server after a pause that doubles from 0.1 s to 30 s, and replaces one that has not responded for 10 s. Its
+ * servers drain when it stops, die with it, and wait while it is frozen.
+ */
 
 import { backoffMs } from "#common/async/backoff.ts";
 import { withTimeout } from "#common/async/timeout.ts";

@@ -1,4 +1,11 @@
-/** Connects the allowances that this node holds (held-allowance.ts) with those that it gives as an owner (renew-allowance.ts). */
+/**
+ * Connects the allowances that this node holds (held-allowance.ts) with those that it gives as an owner (renew-allowance.ts).
+ *
+ * Allowances take at most half of a quota's free space, and `df` does not show them. When less than about 16 MiB for each node is free, the
+ * owner takes the uploads itself.
+ * A write that needs the space of an allowance waits until it is recalled. If its node is dead, that takes as long as its lease; if the
+ * owner cannot reach it, up to 25 s.
+ */
 import { urisOfScope } from "#common/pki/grant-scope.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { AllowanceRenewal, RequestOf, ResponseOf } from "#common/protocol/messages.ts";

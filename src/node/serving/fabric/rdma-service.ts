@@ -2,6 +2,10 @@
  * The node's side of RDMA chunk transfers. Only the node starts transfers: it reads an upload from the client's memory into its own buffer,
  * and writes a download into the client's memory (rdma-peer.ts). This file keeps a thread with open endpoints running (rdma-thread.ts).
  * While there is none, the node offers no fabric, and clients use TLS.
+ *
+ * A node waits up to 10 s for its fabrics when it starts, and offers a slower one as soon as it is ready.
+ *
+ * Without a working fabric, it keeps trying at least once a minute.
  */
 
 import { backoffMs } from "#common/async/backoff.ts";

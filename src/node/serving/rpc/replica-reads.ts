@@ -2,6 +2,11 @@
  * Serves the metadata of snapshots from this node's copy of a namespace. A copy that has a snapshot has all of it, however far it is behind
  * the log, so no read needs the owner or etcd. For anything else, and from a corrupt copy, the response is "not_found", and the client asks
  * the owner.
+ *
+ * Creating, holding and deleting a snapshot go through the log, so every replica has it. Each client, also one with a grant, reads a
+ * snapshot's metadata from a replica that it chooses at random.
+ * It falls back to the owner if that replica is behind or corrupt. It skips the replica for 10 s if it is dead or takes more than 2 s.
+ * `kiseki_node_replica_reads_total` counts a node's reads as a replica.
  */
 import type { GrantScope } from "#common/pki/grant-scope.ts";
 import { NodeError } from "#common/protocol/errors.ts";
