@@ -8,7 +8,9 @@ export const USER = 4242;
 
 /** The example of docs/use/CONTAINERS.md that starts with these words, for the test's node. */
 export function recipe(start: string, node: TestNode): string {
-  const lines = readFileSync(join(import.meta.dir, "../../docs/use/CONTAINERS.md"), "utf8").split("\n");
+  const lines = readFileSync(join(import.meta.dir, "../../docs/use/CONTAINERS.md"), "utf8")
+    .replaceAll(/^\$ /gm, "    ")
+    .split("\n");
   const line = lines.find((text) => text.startsWith(`    ${start}`));
   if (line === undefined) throw new Error(`docs/use/CONTAINERS.md has no example that starts with: ${start}`);
   return line.trim().replaceAll("node1:9100", node.addr);

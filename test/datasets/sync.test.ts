@@ -204,19 +204,19 @@ test("--json has an object for each change and failure, with names that are not 
   expect(objects.at(-1)).toMatchObject({ action: "summary", copied: 1, failures: 1 });
 });
 
-test("[SYNC-3] the commands of docs/use/DATASETS.md work, and the tasks of its array import the whole tree", async () => {
+test("[SYNC-3] the tasks of the Slurm array in docs/use/DATASETS.md import the whole tree", async () => {
   const cwd = await directoryWith(`mkdir bin lustre; cp -a ${tree} lustre/imagenet; ln -s ${KISEKI} bin/kiseki`);
   const blocks = Array.from(
     readFileSync(join(import.meta.dir, "../../docs/use/DATASETS.md"), "utf8").matchAll(/^```sh\n(.*?)^```/gms),
-    ([, text]) => text.replaceAll(/ \/(lustre|nvme)\//g, " $1/"),
+    ([, text]) => text.replaceAll(" /mnt/lustre/", " lustre/"),
   );
   const array = blocks.find((text) => text.includes("#SBATCH"));
   const script = (text: string) => shell(cwd, `PATH=$PWD/bin:$PATH\n${text}`);
-  await script("kiseki namespace create datasets; kiseki namespace create experiment");
+  await script("kiseki namespace create datasets");
   const length = Number(/--array=1-(\d+)/.exec(array)[1]);
   await Promise.all(Array.from({ length }, (_, i) => script(`SLURM_ARRAY_TASK_ID=${i + 1}\n${array}`)));
   await script("kiseki snapshot create v1 --namespace datasets");
-  for (const text of blocks) if (/^kiseki sync/.test(text)) await script(text);
+  await script("kiseki sync kiseki://datasets@v1/imagenet nvme/imagenet");
   expect(await describeTree(join(cwd, "nvme/imagenet"))).toBe(await describeTree(tree));
 });
 

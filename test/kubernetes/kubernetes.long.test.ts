@@ -35,6 +35,6 @@ describe("survival", survivalCases);
 describe("reinstall", reinstallCases);
 
 describe("at the end", () => {
-  test("every command of the manual's page has run", () => expect(sectionsNotRun()).toEqual([]));
+  test("every command of the manual's page has run, in its order", () => expect(sectionsNotRun()).toEqual([]));
   test("this machine's sysctls are unchanged", () => expect(sysctls()).toEqual(sysctlsBefore));
 });

@@ -18,6 +18,8 @@ function blocksOf(text: string): { script: string; shown: string } {
 }
 
 const examples = new Map(sections.map((text) => [text.split("\n", 1)[0], blocksOf(text)]));
+/** The page offers it in place of the section before it. */
+const ALTERNATIVE = "With your own storage nodes";
 const notRun = new Set(examples.keys().filter((heading) => examples.get(heading)?.script !== ""));
 
 /** `prelude` has the commands of an earlier section that this one depends on. */
@@ -26,7 +28,8 @@ export async function runSection(machine: Machine, heading: string, { version = 
   if (script === "") throw new Error(`docs/use/KUBERNETES.md has no commands under the heading ${heading}`);
   const output = await machine.shell(`VERSION=${version} TRAINING_IMAGE=${WORKLOAD_IMAGE}\n${prelude}\n${script}`);
   expect(linesNotPrinted(shown, output), output).toEqual([]);
-  notRun.delete(heading);
+  // A section counts only after all above it, so the cases must follow the page from top to bottom.
+  if (heading === ALTERNATIVE || heading === notRun.keys().find((each) => each !== ALTERNATIVE)) notRun.delete(heading);
 }
 
 export const sectionsNotRun = (): unknown[] => [...notRun];

@@ -11,10 +11,13 @@ const POLL_MS = 100;
 const TIMEOUT_MS = 150_000;
 const FINAL_STATES = ["COMPLETED", "FAILED", "CANCELLED", "TIMEOUT"];
 
-/** The fenced code blocks of docs/use/SLURM.md, in order. */
-export const DOCUMENTED = [...readFileSync(join(REPO, "docs/use/SLURM.md"), "utf8").matchAll(/^```\w+\n(.*?)^```$/gms)].map(
-  ([, code = ""]) => code,
+/** The fenced blocks of docs/use/SLURM.md, in order. A script's `name` ends the sentence before it. */
+export const BLOCKS = Array.from(
+  readFileSync(join(REPO, "docs/use/SLURM.md"), "utf8").matchAll(/(?:`([\w.-]+)`:\n\n)?^(```(\w+)\n(.*?)^```)$/gms),
+  ([, name = "", text = "", language = "", code = ""]) => ({ name, text, language, code }),
 );
+/** The scripts and settings among them. */
+export const DOCUMENTED = BLOCKS.filter(({ language }) => language !== "console").map(({ code }) => code);
 
 export const SCRIPTS = "/usr/share/kiseki/slurm";
 export const CONF = "/etc/kiseki/slurm.conf";
@@ -99,11 +102,16 @@ export class SlurmCluster {
     await this.#until(script, async () => (await this.root(script)).status === 0);
   }
 
-  /** Waits until the job and its Epilog have ended. */
-  async result(job: string): Promise<JobResult> {
+  /** Waits until the job and its Epilog have ended, and returns its state. */
+  async ended(job: string): Promise<string> {
     await this.#until(`the end of job ${job}`, async () => FINAL_STATES.includes(await this.state(job)));
+    return await this.state(job);
+  }
+
+  async result(job: string): Promise<JobResult> {
+    const state = await this.ended(job);
     const exitCode = /\bExitCode=(\S+)/.exec(await this.ok(`scontrol show job ${job}`))?.[1] ?? "";
-    return { state: await this.state(job), exitCode, output: withoutProgress(await this.ok(`cat ~jobuser/slurm-${job}.out`)).trimEnd() };
+    return { state, exitCode, output: withoutProgress(await this.ok(`cat ~jobuser/slurm-${job}.out`)).trimEnd() };
   }
 
   async #until(what: string, condition: () => Promise<boolean>): Promise<void> {

@@ -2,12 +2,14 @@
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
+import { linesNotPrinted, stepsOf } from "../docs/console-blocks.ts";
 import { cleanUp, run } from "../support/harness.ts";
-import { CONF, CONNECTION, DOCUMENTED, SCRIPTS, SlurmCluster } from "./cluster.ts";
+import { BLOCKS, CONF, CONNECTION, DOCUMENTED, SCRIPTS, SlurmCluster } from "./cluster.ts";
 
-const [JOB = "", SRUN_JOB = "", INSTALL = "", SITE_CONF = "", SUBMIT_STAGED = "", MOUNTED_JOB = "", SUBMIT_MOUNTED = "", ...LATER] =
-  DOCUMENTED;
+const [, JOB = "", SRUN_JOB = "", INSTALL = "", SITE_CONF = "", MOUNTED_JOB = "", ...LATER] = DOCUMENTED;
 const [INSTALL_ISSUER = "", AUTHORIZED_KEY = "", ...UNTESTED] = LATER;
+const SUBMIT_STAGED = "sbatch --comment kiseki:/train,/models/base job.sh";
+const SUBMIT_MOUNTED = "sbatch --comment 'kiseki-mount kiseki:/train' mounted.sh";
 
 /**
  * The jobs' application. It reads the datasets and writes a checkpoint without fsync. With MODE=wait it does that only after SIGTERM, slowly; with
@@ -76,6 +78,22 @@ afterEach(async () => {
   expect(await slurm.ok(leftovers)).toBe("/mnt/observer");
   await slurm.until("! pgrep -u jobuser && ! pgrep -f 'renew-grant[.]sh'");
   expect(await nodeState()).toBe("idle");
+});
+
+// The first test, because the page names its jobs' ids. Slurm has had the page's slurm.conf since its start, and GRANT-4 uses the SSH key.
+test("the guide runs from top to bottom, and prints what it shows", async () => {
+  await slurm.ok(`rm ${CONF}; install -d -o jobuser ~jobuser/guide`);
+  for (const { name, text, language, code } of BLOCKS) {
+    if (code.startsWith("#!")) await slurm.ok(`install -m 755 /dev/stdin ~jobuser/guide/${name}`, code);
+    else if (code === INSTALL) await configure();
+    else if (language === "sh") await slurm.ok(code);
+    for (const { command, output } of stepsOf(text)) {
+      const printed = await slurm.asUser(`cd guide; ${command}`);
+      expect(linesNotPrinted(output, printed), printed).toEqual([]);
+      if (command.startsWith("sbatch")) expect(await slurm.ended(printed.split(" ").at(-1))).toBe("COMPLETED");
+    }
+  }
+  expect(await slurm.ok("cat /mnt/observer/result-{1..4} | uniq")).toBe("3000000");
 });
 
 test("the documented jobs store their last write and end with the command's status; concurrent Prologs leave each other alone", async () => {

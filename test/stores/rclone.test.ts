@@ -36,11 +36,11 @@ test("rclone imports a bucket through a mount, skips it the next time, and expor
   const document = readFileSync(join(import.meta.dir, "../../docs/use/DATASETS.md"), "utf8");
   const lines = document.match(/^ {4}.* -- rclone .*$/gm) ?? [];
   const [copy = "", check = "", exportSnapshot = ""] = lines.map((line) =>
-    line.replaceAll("/mnt/data", point).replaceAll("s3:bucket", `s3:${s3.bucket}`),
+    line.replaceAll("/mnt/data", point).replaceAll("s3:BUCKET", `s3:${s3.bucket}`),
   );
   expect(lines).toHaveLength(3);
   await bash(`
-    mkdir -p "source/a b/é"; for i in {1..40}; do seq $i > "source/a b/é/$i"; done; : > source/empty
+    mkdir -p "source/a b/é"; for i in {1..40}; do seq $i > "source/a b/é/$i"; done; : > source/empty; echo label > source/labels.csv
     head -c ${LARGE} /dev/urandom > source/large; touch -d 2001-02-03 source/large
     rclone copy source s3:${s3.bucket}/imagenet
     kiseki namespace create datasets`);
@@ -50,7 +50,7 @@ test("rclone imports a bucket through a mount, skips it the next time, and expor
   expect(await bash(`RCLONE_VERBOSE=1 ${copy.trim()} 2>&1`)).toContain("There was nothing to transfer");
 
   await bash(
-    `kiseki run ${point} --namespace datasets -- sh -ec 'echo label > ${point}/labels.csv; kiseki snapshot create ${point} v1; rm ${point}/imagenet/large'`,
+    `kiseki run ${point} --namespace datasets -- sh -ec 'kiseki snapshot create ${point} v1; rm ${point}/imagenet/large ${point}/imagenet/labels.csv'`,
   );
   await bash(`${exportSnapshot}\nrclone copy s3:${s3.bucket}/imagenet-v1 exported; diff -r source exported`);
   const reads = document.match(/^ {4}kiseki (ls|cat) .*$/gm) ?? [];

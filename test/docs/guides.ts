@@ -1,0 +1,173 @@
+/** What the tests must know of a page beyond its commands. A page without an entry runs as it is. machine.sh has the shell functions. */
+import type { Guide } from "./run-guide.ts";
+
+/** The pages whose commands another test runs. */
+export const OWN_TESTS: Readonly<Record<string, string>> = {
+  "docs/start/TUTORIAL.md": "test/docs/tutorial.test.ts",
+  "docs/use/KUBERNETES.md": "test/kubernetes/kubernetes.long.test.ts",
+  "docs/use/SLURM.md": "test/slurm/slurm.test.ts",
+  "docs/reference/CONFIGURATION.md": "test/commands/configuration.test.ts",
+};
+
+const hasLabels = (directory: string) => ({ check: `diff <(seq 1000) ${directory}/labels.csv` });
+const hasMetrics = (address: string) => ({ check: `curl -sf ${address}/metrics | grep -q kiseki` });
+const hasResults = { check: "diff <(seq 100000) /mnt/data/results.csv" };
+const AS_ALICE = "--cert alice.pem --cacert alice.pem";
+const NEW_PASSPHRASE = ["secret", "secret"];
+const REPEATED = { isRepeated: true };
+const ON_DEMAND = { runBy: "test/vm/hosts.long.test.ts" };
+
+export const GUIDES: Readonly<Record<string, Guide>> = {
+  "README.md": {
+    instructions: { "Import a dataset": "create_dataset /nvme/imagenet" },
+    commands: {
+      "scripts/": { runBy: "test/docs/examples.test.ts" },
+      "kiseki sync": {
+        check: "kiseki cat kiseki://default/imagenet/labels.csv --data-addr node1:9100 --credentials acme.json | diff <(seq 1000) -",
+      },
+    },
+  },
+  "docs/start/INSTALL.md": {
+    commands: { "npm ": { runBy: "test/packaging/npm-install.long.test.ts" }, "completion bash": { check: "complete -p kiseki" } },
+  },
+  "docs/use/CACHE.md": {
+    commands: {
+      "stage --dataset /train --cache-dir": hasLabels("/mnt/data/train"),
+      "pool_id=$pool": hasLabels("/mnt/data/train"),
+      "--watch": { until: "grep -q memory /run/screen" },
+    },
+  },
+  "docs/use/CONFLICTS.md": {
+    instructions: { "was suspended with a buffered write": "write_while_suspended" },
+    commands: { "sync /mnt/data": { status: 1 }, "find ": { check: "grep -rqx A /mnt/data/.kiseki/recovered" } },
+  },
+  "docs/use/CONTAINERS.md": { commands: { "apptainer exec": { runBy: "test/containers/apptainer.long.test.ts" } } },
+  "docs/use/DATASETS.md": {
+    instructions: {
+      "a dataset in `/mnt/lustre/imagenet`": "create_dataset /mnt/lustre/imagenet",
+      "a remote from `rclone config` that has the dataset": "start_ceph && rclone copy /mnt/lustre/imagenet s3:BUCKET/imagenet",
+    },
+    commands: {
+      " /nvme/imagenet": { check: "diff -r /mnt/lustre/imagenet /nvme/imagenet" },
+      "#SBATCH": { runBy: "test/datasets/sync.test.ts" },
+    },
+    longFrom: "a remote from `rclone config` that has the dataset",
+  },
+  "docs/use/MOUNT.md": {
+    commands: {
+      "--foreground": { until: "kiseki status /mnt/data" },
+      "-o remount,ro": { check: "! touch /mnt/data/x" },
+      "_netdev,nofail": { file: "/etc/fstab", check: "mount /mnt/data && mountpoint /mnt/data && umount /mnt/data" },
+      "x-systemd.automount": ON_DEMAND,
+      "/etc/auto.kiseki": ON_DEMAND,
+      "-fstype=kiseki": ON_DEMAND,
+    },
+  },
+  "docs/use/SNAPSHOTS.md": {
+    instructions: { "With a restic repository": "export RESTIC_REPOSITORY=/srv/restic RESTIC_PASSWORD=test && restic init" },
+    commands: {
+      "snapshot=v1": hasLabels("/mnt/v1"),
+      "cp -a": hasLabels("/mnt/data/train"),
+      "snapshot restore": hasLabels("/mnt/data/train"),
+      "snapshot hold": { check: "! kiseki snapshot delete /mnt/data v1" },
+      "restic backup": { check: "restic dump latest /mnt/data/.kiseki/snapshots/nightly/train/labels.csv | diff <(seq 1000) -" },
+    },
+  },
+  "docs/use/TRASH.md": {
+    commands: {
+      "--to": { check: "cmp /mnt/data/results/loss.csv /mnt/data/notes.old" },
+      "trash empty": { check: 'test -z "$(kiseki trash list /mnt/data --json)"' },
+    },
+  },
+  "docs/operate/CLUSTER.md": {
+    instructions: {
+      "Three members of etcd": "start_etcd",
+      "a shared directory, here `/srv/chunks`": "mkdir /srv/chunks",
+      "Start `b` on `n2` and `c` on `n3`": "start_other_nodes cluster.json",
+      "Stop the drained node": "stop_node",
+      "etcd and a chunk store as above": "start_etcd && mkdir /srv/chunks",
+      "Stop the node, or": "stop_node",
+      "start the other nodes and remount all clients":
+        "start_other_nodes cluster.json && kiseki umount /mnt/data && kiseki mount /mnt/data --data-addr n1:9100 && cat /mnt/data/train/* | wc",
+    },
+    commands: { "cluster status": REPEATED, "serve --verify": REPEATED, "kiseki mount": { check: "touch /mnt/data" } },
+    longFrom: "etcd and a chunk store as above",
+  },
+  "docs/operate/FABRICS.md": {
+    instructions: { "Stop its node": "stop_node" },
+    commands: { "kiseki mount": { check: "kiseki cache stats /mnt/data | grep 'fabric net'" } },
+  },
+  "docs/operate/MONITORING.md": {
+    instructions: { "Stop the node, and start it with `--http`": "stop_node", "Stop the node again": "stop_node" },
+    commands: {
+      "kiseki stats": { until: "test $(wc -l < /run/screen) -gt 2" },
+      "http=9401": hasMetrics("http://localhost:9401"),
+      "--http 9402": hasMetrics("http://localhost:9402"),
+      "http_certificate=": hasMetrics(`${AS_ALICE} https://node1:9401`),
+      "--http-certificate": hasMetrics(`${AS_ALICE} https://node1:9402`),
+      "openssl pkcs12": { types: NEW_PASSPHRASE },
+    },
+  },
+  "docs/operate/MOVING.md": {
+    instructions: {
+      "a bucket that the `AWS_` variables reach": "start_ceph",
+      "Stop the node, and switch": "stop_node",
+      "and start it": "start_node && kiseki fsck /mnt/data --data",
+      "a bucket that all nodes reach": "start_ceph",
+      "Stop all nodes": "stop_nodes",
+      "Replace `cluster.json` by `moved.json`": "mv moved.json cluster.json",
+      "Start the nodes": "start_node && start_other_nodes cluster.json",
+    },
+    commands: { "kiseki fsck": hasResults },
+    longFrom: "a bucket that the `AWS_` variables reach",
+  },
+  "docs/operate/OBJECT-STORES.md": {
+    instructions: { "a Ceph pool and a bucket": "start_ceph" },
+    longFrom: "a Ceph pool and a bucket",
+  },
+  "docs/operate/OPERATIONS.md": { instructions: { "For all tenants of a single node, stop it": "stop_node" } },
+  "docs/operate/PROJECTS.md": {
+    instructions: { "a user `alice` in the group `climate`": "groupadd climate && useradd --gid climate alice" },
+    commands: {
+      "kiseki mount /mnt/all": { check: "touch /mnt/all/climate && ! touch /mnt/all/datasets/x" },
+      "--serial": { placeholder: ["7ca8...", "$(kiseki tenant grants acme --ca /srv/kiseki/pki | awk '/alice/ { print $2 }')"] },
+    },
+  },
+  "docs/operate/RECOVERY.md": {
+    instructions: {
+      "Stop the node, and move what is left of its data directory to `/srv/kiseki.old`": "stop_node && mv /srv/kiseki{,.old}",
+      "Then stop it and delete its directory": "stop_node /srv/restored && rm -r /srv/restored",
+      "an unused bucket prefix": "start_ceph",
+      "A minute after its start": "repeat eval 'rclone ls s3:BUCKET/PREFIX/_kiseki | grep tenant-acme'",
+      "If you lose its disk, and have a copy of its `pki` directory":
+        "cp -a /srv/new/pki kiseki-pki && stop_node /srv/new && rm -r /srv/new",
+      "Stop all nodes, and start an empty etcd": "stop_nodes && start_empty_etcd",
+      "move the data directory to `/srv/kiseki.old`": "mv /srv/kiseki{,.old}",
+      "start them with empty data directories": "rm -r /srv/b /srv/c && start_other_nodes recovered.json",
+      "that has written a [metadata backup]": "repeat eval 'find /srv/chunks/_kiseki | grep tenant-acme'",
+      "Start the other nodes with `recovered.json`": "start_other_nodes recovered.json",
+      "Remount all clients. Mounts from": "kiseki umount /mnt/data && kiseki mount /mnt/data",
+      "Stop any nodes that still run, and empty their data directories": "stop_nodes && rm -r /srv/kiseki /srv/b /srv/c",
+    },
+    commands: { "kiseki mount": hasLabels("/mnt/data/train"), "kiseki fsck": hasResults },
+    longFrom: "an unused bucket prefix",
+  },
+  "docs/operate/TENANTS.md": {
+    commands: {
+      "tenant passphrase": { types: NEW_PASSPHRASE, check: "grep -q sealedKek acme.json" },
+      "namespace delete": { types: ["photos"] },
+      "--serial": { placeholder: ["6a2a...", "$(kiseki tenant list --ca /srv/kiseki/pki | grep -oE '[0-9a-f]{32}' | head -n 1)"] },
+      "tenant shred": { types: ["acme"] },
+    },
+  },
+  "docs/operate/UPGRADES.md": {
+    instructions: {
+      "Restart the node, for example": "stop_node && start_node",
+      "Restart it, which ends the drain": "stop_node && start_node",
+    },
+    commands: { "--replace --all": hasLabels("/mnt/data/train"), "cluster status": REPEATED, "cluster upgrade": hasResults },
+  },
+  "docs/reference/COMPATIBILITY.md": {
+    instructions: { "stop the node, and start it once": "stop_node", "stop the old node": "stop_node" },
+  },
+};
