@@ -1,10 +1,14 @@
-/** The pages that need Ceph or a second cluster, to their end. */
-import { afterAll, setDefaultTimeout, test } from "bun:test";
+/** The pages that need an object store or a second cluster, to their end. */
+import { afterAll, beforeAll, setDefaultTimeout, test } from "bun:test";
 import { cleanUp } from "../support/resources.ts";
+import { minioProgram } from "../support/stores/conda-s3.ts";
 import { GUIDES } from "./guides.ts";
 import { runGuide } from "./run-guide.ts";
 
 setDefaultTimeout(900_000);
+beforeAll(async () => {
+  process.env.MINIO = await minioProgram();
+});
 afterAll(cleanUp);
 
 for (const [path, { longFrom, ...guide }] of Object.entries(GUIDES)) {

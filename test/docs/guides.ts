@@ -32,7 +32,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
   },
   "docs/use/CACHE.md": {
     commands: {
-      "stage --dataset /train --cache-dir": hasLabels("/mnt/data/train"),
+      "stage /mnt/data/train": hasLabels("/mnt/data/train"),
       "pool_id=$pool": hasLabels("/mnt/data/train"),
       "--watch": { until: "grep -q memory /run/screen" },
     },
@@ -45,7 +45,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
   "docs/use/DATASETS.md": {
     instructions: {
       "a dataset in `/mnt/lustre/imagenet`": "create_dataset /mnt/lustre/imagenet",
-      "a remote from `rclone config` that has the dataset": "start_ceph && rclone copy /mnt/lustre/imagenet s3:BUCKET/imagenet",
+      "a remote from `rclone config` that has the dataset": "start_s3 && rclone copy /mnt/lustre/imagenet s3:BUCKET/imagenet",
     },
     commands: {
       " /nvme/imagenet": { check: "diff -r /mnt/lustre/imagenet /nvme/imagenet" },
@@ -110,10 +110,10 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
   },
   "docs/operate/MOVING.md": {
     instructions: {
-      "a bucket that the `AWS_` variables reach": "start_ceph",
+      "a bucket that the `AWS_` variables reach": "start_s3",
       "Stop the node, and switch": "stop_node",
       "and start it": "start_node && kiseki fsck /mnt/data --data",
-      "a bucket that all nodes reach": "start_ceph",
+      "a bucket that all nodes reach": "start_s3",
       "Stop all nodes": "stop_nodes",
       "Replace `cluster.json` by `moved.json`": "mv moved.json cluster.json",
       "Start the nodes": "start_node && start_other_nodes cluster.json",
@@ -122,7 +122,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     longFrom: "a bucket that the `AWS_` variables reach",
   },
   "docs/operate/OBJECT-STORES.md": {
-    instructions: { "a Ceph pool and a bucket": "start_ceph" },
+    instructions: { "a Ceph pool and a bucket": "start_ceph && start_s3" },
     longFrom: "a Ceph pool and a bucket",
   },
   "docs/operate/OPERATIONS.md": { instructions: { "For all tenants of a single node, stop it": "stop_node" } },
@@ -137,7 +137,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
     instructions: {
       "Stop the node, and move what is left of its data directory to `/srv/kiseki.old`": "stop_node && mv /srv/kiseki{,.old}",
       "Then stop it and delete its directory": "stop_node /srv/restored && rm -r /srv/restored",
-      "an unused bucket prefix": "start_ceph",
+      "an unused bucket prefix": "start_s3",
       "A minute after its start": "repeat eval 'rclone ls s3:BUCKET/PREFIX/_kiseki | grep tenant-acme'",
       "If you lose its disk, and have a copy of its `pki` directory":
         "cp -a /srv/new/pki kiseki-pki && stop_node /srv/new && rm -r /srv/new",

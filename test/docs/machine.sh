@@ -110,13 +110,15 @@ start_empty_etcd() {
   repeat etcdctl endpoint health
 }
 
-# A Ceph pool and an S3 bucket, both called kiseki, in the default settings of kiseki and rclone.
-start_ceph() {
-  local settings
-  settings=$("$REPO/scripts/test-ceph" start "$HOME/ceph") || return
-  eval "export $settings"
-  export AWS_ENDPOINT_URL=$S3_ENDPOINT RCLONE_CONFIG_S3_{TYPE=s3,PROVIDER=Other,ENV_AUTH=true,ENDPOINT="$S3_ENDPOINT"}
-  install -D "$CEPH_CONF" /etc/ceph/ceph.conf
+# With a Ceph pool and a user, both called kiseki.
+start_ceph() { "$REPO/scripts/test-ceph" start "$HOME/ceph" mon osd && install -D "$HOME/ceph/ceph.conf" /etc/ceph/ceph.conf; }
+
+# With a bucket called kiseki, which the variables give to kiseki and rclone. examples.long.test.ts sets MINIO.
+start_s3() {
+  export {AWS_ACCESS_KEY_ID,MINIO_ROOT_USER}=kiseki-test {AWS_SECRET_ACCESS_KEY,MINIO_ROOT_PASSWORD}=kiseki-test-secret
+  export {AWS_ENDPOINT_URL,RCLONE_CONFIG_S3_ENDPOINT}=http://127.0.0.1:9000 RCLONE_CONFIG_S3_{TYPE=s3,PROVIDER=Other,ENV_AUTH=true}
+  MINIO_UPDATE=off MINIO_BROWSER=off "$MINIO" server "$HOME/minio" --address 127.0.0.1:9000 &>/run/minio.log &
+  repeat rclone mkdir s3:kiseki
 }
 
 create_dataset() {

@@ -20,7 +20,13 @@ export class Machine {
     this.#shell = Bun.spawn(["unshare", "-m", "-n", "-p", "--kill-child", "--mount-proc", "bash", "--norc", "--noprofile"], {
       cwd: home,
       stdio: ["pipe", "ignore", "inherit"],
-      env: { PATH: `/usr/local/bin:${dirname(KISEKI)}:/usr/sbin:/usr/bin:/sbin:/bin`, HOME: home, REPO, AWS_EC2_METADATA_DISABLED: "true" },
+      env: {
+        PATH: `/usr/local/bin:${dirname(KISEKI)}:/usr/sbin:/usr/bin:/sbin:/bin`,
+        HOME: home,
+        REPO,
+        MINIO: process.env.MINIO,
+        AWS_EC2_METADATA_DISABLED: "true",
+      },
     });
     onCleanUp({ end: () => this.end(), endNow: () => this.#shell.kill("SIGKILL") });
   }

@@ -22,6 +22,8 @@ async function program(packageName: string, name: string): Promise<string> {
   return join(directory, "env/bin", name);
 }
 
+export const minioProgram = (): Promise<string> => program("minio-server", "minio");
+
 async function serving(child: Bun.Subprocess, port: number): Promise<S3Server> {
   const endNow = (): void => child.kill("SIGKILL");
   onCleanUp({
@@ -40,7 +42,7 @@ async function serving(child: Bun.Subprocess, port: number): Promise<S3Server> {
 
 /** cleanUp() ends it. */
 export async function startMinio(): Promise<S3Server> {
-  const [minio, port] = [await program("minio-server", "minio"), await freePort()];
+  const [minio, port] = [await minioProgram(), await freePort()];
   const env = {
     MINIO_ROOT_USER: environment.AWS_ACCESS_KEY_ID,
     MINIO_ROOT_PASSWORD: environment.AWS_SECRET_ACCESS_KEY,
