@@ -9,7 +9,6 @@ import { addFabricFlags } from "#cli/shared/options/fabric-flags.ts";
 import { toLongOption } from "#cli/shared/options/long-options.ts";
 import { withNodeOptions } from "#cli/shared/options/node-options.ts";
 import { withStoreOptions } from "#cli/shared/options/store-options.ts";
-import { summaryOf } from "#cli/shared/summary.ts";
 import { commandPath, helpFooter, usageLine } from "#cli/shared/usage.ts";
 import { MOUNT_OPTIONS } from "#common/config/mount-options.ts";
 
@@ -56,10 +55,18 @@ function isAmong(option: Option, options: readonly Option[]): boolean {
   return options.some(({ flags, description }) => flags === option.flags && description === option.description);
 }
 
+/** Such an option needs no row, and stands in the usage line. */
+const isPlainJson = ({ description }: Option): boolean => description === "print JSON";
+
+function usage(command: Command): string {
+  const line = usageLine(command);
+  return code(command.options.some(isPlainJson) ? line.replace("[options]", "[--json] [options]") : line);
+}
+
 /** Splits a command's options into links to shared sets and the rest. */
 function splitOptions(command: Command): { links: string[]; own: Option[] } {
   const links: string[] = [];
-  let own = command.options.filter(({ hidden }) => !hidden);
+  let own = command.options.filter((option) => !option.hidden && !isPlainJson(option));
   for (const [heading, shared] of Object.entries(SHARED_OPTIONS)) {
     const taken = own.filter((option) => isAmong(option, shared));
     // A single match, such as fsck's --passphrase-file, is easier to read in the command's own table.
@@ -82,35 +89,44 @@ function notes(command: Command): string[] {
     });
 }
 
-function section(command: Command, level: number): string[] {
+function rowsOf(command: Command): Row[] {
+  const operands = describedArguments(command).map((argument) => [code(argument.name()), prose(help.argumentDescription(argument))]);
+  return [...operands, ...splitOptions(command).own.map(optionRow)];
+}
+
+const hasRow = (rows: readonly Row[], row: Row): boolean => rows.some((each) => each.join() === row.join());
+
+/** The arguments that all subcommands share are listed once, at their parent, and passed on as `listed`. */
+function section(command: Command, level: number, listed: readonly Row[] = []): string[] {
   const heading = `${"#".repeat(level)} ${commandPath(command)}`;
   const subcommands = commandsOf(command);
-  if (subcommands.length > 0) return [heading, prose(command.description()), ...subcommands.flatMap((one) => section(one, level + 1))];
-  const { links, own } = splitOptions(command);
-  const operands = describedArguments(command).map((argument) => [code(argument.name()), prose(help.argumentDescription(argument))]);
+  if (subcommands.length > 0) {
+    const common = subcommands.map(rowsOf).reduce((rows, others) => rows.filter((row) => hasRow(others, row)));
+    const own = subcommands.flatMap((one) => section(one, level + 1, common));
+    return [heading, prose(command.description()), ...table(["argument of each subcommand", "description"], common), ...own];
+  }
+  const { links } = splitOptions(command);
+  const rows = rowsOf(command).filter((row) => !hasRow(listed, row));
   return [
     heading,
-    code(usageLine(command)),
+    usage(command),
     prose(command.description()) + (links.length === 0 ? "" : ` Takes ${links.join(" and ")}.`),
-    ...table(["argument", "description"], [...operands, ...own.map(optionRow)]),
+    ...table(["argument", "description"], rows),
     ...notes(command),
   ];
 }
 
 export function commandReference(): string {
   const groups = [...commandGroups(commandTable())];
-  const index = groups.flatMap(([heading, commands]) =>
-    commands.map((command, i) => [
-      i === 0 ? heading.replace(" commands", "") : "",
-      link(command.name(), commandPath(command)),
-      summaryOf(command),
-    ]),
-  );
+  const index = groups.map(([heading, commands]) => [
+    heading.replace(" commands", ""),
+    commands.map((command) => link(command.name(), commandPath(command))).join(", "),
+  ]);
   const blocks = [
     "# Command reference",
     `<!-- Generated from the command table. Do not edit; run: ${REGENERATE} -->`,
     "`kiseki COMMAND --help` and `kiseki man COMMAND` show the same text, with examples.",
-    ...table(["task", "command", "summary"], index),
+    ...table(["task", "commands"], index),
     "## Exit status",
     ...table(["status", "meaning"], EXIT_STATUS),
     ...groups.flatMap(([heading, commands]) => [`## ${heading}`, ...commands.flatMap((command) => section(command, 3))]),
