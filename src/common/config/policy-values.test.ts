@@ -26,7 +26,7 @@ test.each<[string, PolicyLevel]>([
 });
 
 test.each([
-  ["cache_size=1G", /^cache_size: unknown policy key; the keys are cache_enabled, allowed_modes, .*, trash_days$/],
+  ["cache_size=1G", /^cache_size: unknown policy key; the keys are cache_enabled, allowed_modes, .*, encryption_required$/],
   ["constructor=1", /unknown policy key/],
   ["mode", /^mode: expected mode=VALUE, where VALUE is pinned, organic or bypass$/],
   ["mode=fast", /^mode: expected pinned, organic or bypass, got "fast"$/],
