@@ -3,6 +3,8 @@
  * starves another. So has each store, because one may hang.
  *
  * Bun sends 256 HTTP requests at a time, and queues the rest while their timeouts run. The slots of one store add up to less.
+ *
+ * The slots that one tenant cannot take are reserved for tenants with fewer than 16 requests of that kind.
  */
 import { SEALED_CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { DiskSlots, type TenantSlots } from "#node/datadir/disk/disk-slots.ts";
