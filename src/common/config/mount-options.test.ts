@@ -65,6 +65,9 @@ test("docs/reference/COMMANDS.md lists every option, its variable and its defaul
     const row = section.split("\n").find((line) => flag.test(line));
     expect(row, option.name).toBeDefined();
     if ("env" in option) expect(row).toContain(option.env);
-    if ("fallback" in option) expect(row?.replaceAll("`", "")).toContain(`default: ${option.fallback}`);
+    if (!("fallback" in option)) continue;
+    // The page has root's defaults.
+    const fallback = String(option.fallback).replace(`kiseki-cache-${process.geteuid()}`, "kiseki-cache");
+    expect(row?.replaceAll("`", "")).toContain(`default: ${fallback}`);
   }
 });
