@@ -8,6 +8,7 @@ import { dirname, join } from "node:path";
 import { VERSION } from "#common/version.ts";
 import { mountpoint } from "../support/cli.ts";
 import { cleanEnvironment, cleanUp, FORGET_MOUNTS, KISEKI, onCleanUp, run, runOk, tempDirectory } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
 
 afterAll(cleanUp);
 
@@ -209,7 +210,7 @@ test("under systemd: node, mounts by unit and by fstab, scrubs, restarts after a
   expect(result).toMatchObject({ status: 0, stderr: "" });
 });
 
-test("the .rpm under systemd installs and upgrades without interrupting a mount; its removal keeps keys and data", async () => {
+longTest("the .rpm under systemd installs and upgrades without interrupting a mount; its removal keeps keys and data", async () => {
   const result = await underSystemd("rpm.sh");
   expect(result.stdout.split("\n")).toEqual([
     `installed: ${VERSION}, user kiseki, 0 files are not as they should be`,
