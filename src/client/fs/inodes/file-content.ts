@@ -125,9 +125,15 @@ export interface ContentMemory {
   bytes: number;
 }
 
-/** About 80 bytes per extent, plus the inline data. */
+/** The memory of a stored map's parts. A region of 16 whole chunks takes 6.4 KiB. */
+const MAP_BYTES = 160;
+const EXTENT_BYTES = 80;
+const SOURCE_BYTES = 320;
+
 function weightOf(map: StoredMap): number {
-  return map.extents.length * 80 + inlineBytes(map);
+  const { extents } = map;
+  const sourceCount = extents.length <= 1 ? extents.length : new Set(extents.map(({ source }) => source)).size;
+  return MAP_BYTES + extents.length * EXTENT_BYTES + sourceCount * SOURCE_BYTES + inlineBytes(map);
 }
 
 export class FileContent {
@@ -248,6 +254,16 @@ export class FileContent {
     for (const region of [...this.#stored.keys()]) this.#drop(region);
     this.#stored = NO_REGIONS;
     this.allRegionsKnown = false;
+  }
+
+  /** Evicts this fraction of the stored regions, the oldest first, and at least one. */
+  evictStored(part: number): void {
+    // The bases of mapped pages are remembered for a whole file at a time.
+    if (this.#mappableCount > 0) this.forgetStored();
+    if (this.#stored.size === 0) return;
+    this.changes++;
+    this.allRegionsKnown = false;
+    for (const region of this.#stored.keys().take(Math.ceil(this.#stored.size * part))) this.#drop(region);
   }
 
   /** Drops all clean content. The kernel's pages are invalidated too. */

@@ -6,6 +6,8 @@ import type { Inode, InodeMemory } from "./inode.ts";
 const DIRECTORY_ENTRIES_TOTAL_MAX = 262_144;
 /** Cached extents and inline data of all inodes of a namespace. */
 const CONTENTS_MAX_BYTES = 32 * 1024 * 1024;
+/** Beyond that, unused files lose theirs down to half. If that is not enough, each file in use loses this fraction of its regions. */
+const EVICTED_REGIONS_PART = 1 / 8;
 /** Eviction starts this far above the limit, because each pass first scans the Map slots that the previous pass emptied. */
 const EVICTED_AT_ONCE = 1_024;
 /**
@@ -120,13 +122,15 @@ export class InodeTable {
   /** Evicts cached extents and inline data above the limit: the oldest first, and files in use last. */
   trimContents(): void {
     if (this.memory.contents.bytes <= CONTENTS_MAX_BYTES) return;
-    // A deleted file may have no other copy.
-    const isIdle = (inode: Inode): boolean => !inode.isLocked && !inode.isOrphan && !inode.isGone;
-    for (const mayGo of [(inode: Inode) => !inode.isPinned, isIdle]) {
-      for (const inode of this.#inodes.values()) {
-        if (this.memory.contents.bytes <= CONTENTS_MAX_BYTES / 2) return;
-        if (inode.hasContent && mayGo(inode)) inode.content.forgetStored();
-      }
+    const { contents } = this.memory;
+    for (const inode of this.#inodes.values()) {
+      if (contents.bytes <= CONTENTS_MAX_BYTES / 2) return;
+      if (inode.hasContent && !inode.isPinned) inode.content.forgetStored();
+    }
+    for (const inode of this.#inodes.values()) {
+      if (contents.bytes <= CONTENTS_MAX_BYTES * (1 - EVICTED_REGIONS_PART)) return;
+      // A deleted file may have no other copy.
+      if (inode.hasContent && !inode.isLocked && !inode.isOrphan && !inode.isGone) inode.content.evictStored(EVICTED_REGIONS_PART);
     }
   }
 
