@@ -29,6 +29,7 @@ const FIXED = {
   allowIdmap: "allow_idmap",
   acls: "acl",
   writebackCache: "writeback_cache",
+  readAheadBytes: "max_readahead",
   passthrough: "nopassthrough",
   localLock: "local_lock",
   sharedMmap: "shared_mmap",

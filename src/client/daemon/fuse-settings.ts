@@ -29,6 +29,7 @@ export function fuseSettings(config: MountConfig, source: string, opened: Opened
     allowIdmap: config.allowIdmap,
     acls: config.acls,
     nonEmpty: config.nonEmpty,
+    readAheadBytes: config.readAheadBytes,
     writebackCache: config.writebackCache,
     locks: { flock: !["flock", "all"].includes(config.localLock), posix: !["posix", "all"].includes(config.localLock) },
     // Only the reply to an OPEN can name a backing file.

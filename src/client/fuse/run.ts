@@ -101,7 +101,7 @@ export async function runMount(vfs: Vfs, options: MountOptions): Promise<void> {
 
   using lister = new ListerProcess(mountpoint, log);
   const onStarted = (): void => {
-    if (handed === null) raiseReadAhead(mountpoint, log);
+    if (handed === null) raiseReadAhead(mountpoint, log, options.readAheadBytes);
     options.onReady?.({ mountpoint, kernelCache: session.context.notifier, handable: new Handable(session) });
   };
   const passed = isPassed ? { readOnly: options.readOnly === true, isNew: handed === null } : null;

@@ -36,6 +36,8 @@ const L1_MAX_BYTES = 1024 * KIB * MIB;
 const L2_MAX_BYTES = 1024 * 1024 * KIB * MIB;
 /** With more, a fabric's pinned memory would not hold a chunk for each. */
 const TRANSFER_WORKERS_MAX = 32;
+/** The largest FUSE request. The mount's own read-ahead goes further, and would take larger page faults for streams. */
+const READ_AHEAD_MAX_BYTES = 1024 * 1024;
 /** An hour: longer would look like a mount that never sees changes. */
 const TTL_MAX_MS = 3_600_000;
 /** The word that stands for every namespace of the tenant. */
@@ -149,6 +151,8 @@ export interface MountConfig extends ClientConfig {
   readonly subtype: string | null;
   readonly nonEmpty: boolean;
   readonly writebackCache: boolean;
+  /** The kernel's. */
+  readonly readAheadBytes: number;
   /** The kernel may read staged files directly. */
   readonly passthrough: boolean;
   /** The kernel has the fix that a snapshot mount needs to decline OPEN, whatever its version says. */
@@ -253,6 +257,7 @@ const SCHEMAS = {
   cache_dir_max: size(0, L2_MAX_BYTES),
   cache_encryption: text("on or off", parseBoolean),
   cache_pool_id: text("32 hexadecimal digits", (value) => (/^[0-9a-f]{32}$/i.test(value) ? value.toLowerCase() : null)),
+  max_readahead: size(0, READ_AHEAD_MAX_BYTES),
   transfer_workers: text(`a number of threads from 1 to ${TRANSFER_WORKERS_MAX}`, (value) =>
     /^\d+$/.test(value) ? inRange(Number(value), 1, TRANSFER_WORKERS_MAX) : null,
   ),
@@ -449,6 +454,7 @@ export function resolveMountConfig(
     fsName: given.read("fsname"),
     subtype: given.read("subtype"),
     nonEmpty: given.read("nonempty") ?? false,
+    readAheadBytes: given.require("max_readahead"),
     writebackCache: given.read("writeback_cache") ?? false,
     passthrough: given.read("nopassthrough") !== true,
     skipsOpen: given.read("skip_open") === true,

@@ -102,6 +102,13 @@ export const MOUNT_OPTIONS = [
     description: "adopt this cache pool (32 hexadecimal digits); also -o pool_id",
   },
   {
+    name: "max_readahead",
+    value: "SIZE",
+    env: "KISEKI_MAX_READAHEAD",
+    fallback: "1M",
+    description: "the kernel's read-ahead, which each page fault reads: 0 to 1M; above 128K only for root",
+  },
+  {
     name: "transfer_workers",
     value: "N",
     env: "KISEKI_TRANSFER_WORKERS",

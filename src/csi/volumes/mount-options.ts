@@ -13,7 +13,7 @@ const FLAGS = [
 ];
 const SETTINGS = [
   ...["cache_mode", "cache_l1_max", "cache_l2_max", "meta_ttl_ms", "attr_timeout", "entry_timeout"],
-  ...["timeo", "local_lock", "consistency", "shared_mmap", "trash_days", "uid", "gid"],
+  ...["timeo", "local_lock", "consistency", "shared_mmap", "trash_days", "uid", "gid", "max_readahead"],
 ];
 /** Without a comma or backslash, so that a value cannot begin another option. */
 const VALUE_PATTERN = /^[\w.: ]{1,64}$/;

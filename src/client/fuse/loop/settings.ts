@@ -27,6 +27,8 @@ export interface SessionSettings {
   readonly allowIdmap?: boolean;
   /** The kernel enforces POSIX ACLs, and applications can read and set them. */
   readonly acls?: boolean;
+  /** The kernel's read-ahead. Default: the largest request. */
+  readonly readAheadBytes?: number;
   readonly writebackCache?: boolean;
   /** The lock types forwarded to the Vfs. The kernel handles the others locally. Default: none. */
   readonly locks?: LockOptions;

@@ -34,11 +34,9 @@ import {
 import { MAX_IO_BYTES } from "./requests.ts";
 
 /** Read-ahead and writeback requests in flight before the kernel blocks callers. The kernel's default is 12. */
-const MAX_BACKGROUND = 64;
-/** Three quarters of MAX_BACKGROUND, the kernel's own ratio. */
-const CONGESTION_THRESHOLD = 48;
-/** Read-ahead the kernel may do, bytes. The kernel takes the smaller of this and the device's read_ahead_kb (see tuning.ts). */
-export const MAX_READAHEAD_BYTES = 1024 * 1024;
+const MAX_BACKGROUND = 192;
+/** Three quarters of MAX_BACKGROUND, the kernel's own ratio. Beyond it, streams read page by page; 64 of them have two requests each. */
+const CONGESTION_THRESHOLD = 144;
 /** FUSE_MAX_PAGES and BIG_WRITES are set by libfuse on its own when the kernel knows them. */
 const WANTED =
   FUSE_CAP_ASYNC_READ |
@@ -61,7 +59,14 @@ export interface LockOptions {
 /** Fills in struct fuse_conn_info, in libfuse's init callback. */
 export function wishFor(
   connection: Pointer,
-  options: { writebackCache?: boolean; locks?: LockOptions; isImmutable?: boolean; acls?: boolean; maxRead?: number },
+  options: {
+    writebackCache?: boolean;
+    locks?: LockOptions;
+    isImmutable?: boolean;
+    acls?: boolean;
+    maxRead?: number;
+    readAheadBytes?: number;
+  },
   kernel: Kernel,
 ): void {
   const view = new DataView(toArrayBuffer(connection, 0, fuse_conn_info.SIZE));
@@ -80,7 +85,8 @@ export function wishFor(
   view.setUint32(fuse_conn_info.max_write, MAX_IO_BYTES, true);
   // libfuse requires the mount option's value here too.
   view.setUint32(fuse_conn_info.max_read, options.maxRead ?? 0, true);
-  view.setUint32(fuse_conn_info.max_readahead, MAX_READAHEAD_BYTES, true);
+  // The kernel takes the smaller of this and the device's read_ahead_kb (see tuning.ts).
+  view.setUint32(fuse_conn_info.max_readahead, options.readAheadBytes ?? MAX_IO_BYTES, true);
   view.setUint32(fuse_conn_info.max_background, MAX_BACKGROUND, true);
   view.setUint32(fuse_conn_info.congestion_threshold, CONGESTION_THRESHOLD, true);
   view.setUint32(fuse_conn_info.time_gran, 1, true);
