@@ -24,8 +24,8 @@ import type { DiskCache } from "./disk/disk-cache.ts";
 import { crcAt, padded, type StagedFile } from "./disk/staging-disk.ts";
 import { ReadStats } from "./read-stats.ts";
 
-/** Fills cells with the blocks of a chunk from `firstBlock` on. */
-export type ReadBlocks = (ref: ChunkRef, firstBlock: number, cells: readonly number[]) => Promise<void>;
+/** Fills cells with the blocks of a chunk from `firstBlock` on. `isStream`: the rest of the chunk will be read too. */
+export type ReadBlocks = (ref: ChunkRef, firstBlock: number, cells: readonly number[], isStream: boolean) => Promise<void>;
 
 export class TieredReads {
   readonly #disk: DiskCache | null;
@@ -40,9 +40,9 @@ export class TieredReads {
   }
 
   /** @throws the node's error; DiskStallError, after which the read succeeds with other cells; never for another fault of the cache */
-  read(ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
+  read(ref: ChunkRef, first: number, cells: readonly number[], isStream = false): Promise<void> {
     const disk = this.#disk;
-    if (disk === null || !disk.mayHave(ref)) return this.#fromNode(disk, ref, first, cells);
+    if (disk === null || !disk.mayHave(ref)) return this.#fromNode(disk, ref, first, cells, isStream);
     if (disk.has(ref, first, cells.length)) return this.#fromDisk(disk, ref, first, cells);
     const parts: Promise<void>[] = [];
     for (let at = 0; at < cells.length; ) {
@@ -50,18 +50,18 @@ export class TieredReads {
       let end = at + 1;
       while (end < cells.length && disk.has(ref, first + end, 1) === there) end++;
       const part = at === 0 && end === cells.length ? cells : cells.slice(at, end);
-      parts.push(there ? this.#fromDisk(disk, ref, first + at, part) : this.#fromNode(disk, ref, first + at, part));
+      parts.push(there ? this.#fromDisk(disk, ref, first + at, part) : this.#fromNode(disk, ref, first + at, part, isStream));
       at = end;
     }
     return parts.length === 1 ? (parts[0] as Promise<void>) : allParts(parts);
   }
 
   /** Bypasses both tiers (O_DIRECT). Falls back to L2 for a staged chunk that the node has since deleted. */
-  async readDirect(ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
+  async readDirect(ref: ChunkRef, first: number, cells: readonly number[], isStream = false): Promise<void> {
     this.#stats.bypasses += cells.length;
     try {
       const begin = performance.now();
-      await this.#canonical(ref, first, cells);
+      await this.#canonical(ref, first, cells, isStream);
       this.#stats.latency.canonical.observe(performance.now() - begin);
     } catch (error) {
       const gone = error instanceof NodeError && error.code === "not_found";
@@ -101,11 +101,11 @@ export class TieredReads {
     this.#stats.latency.l2.observe(performance.now() - begin);
   }
 
-  async #fromNode(disk: DiskCache | null, ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {
+  async #fromNode(disk: DiskCache | null, ref: ChunkRef, first: number, cells: readonly number[], isStream = false): Promise<void> {
     this.#stats.misses += cells.length;
     disk?.onMiss(ref, cells.length);
     const begin = performance.now();
-    await this.#canonical(ref, first, cells);
+    await this.#canonical(ref, first, cells, isStream);
     this.#stats.latency.canonical.observe(performance.now() - begin);
     disk?.insert(ref, first, cells);
   }

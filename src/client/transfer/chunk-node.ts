@@ -22,7 +22,8 @@ export interface ChunkNode {
   put(id: Uint8Array, sealed: Uint8Array, timeoutMs: number, mac: BodyMac | null, server: ServerAddress): Promise<Uint8Array | null>;
   /**
    * Reads `into.length` bytes of an encrypted chunk from `offset`. `into` is not written after this has settled.
+   * @param isStream the rest of the chunk will be read too
    * @returns the length of the whole encrypted chunk
    */
-  get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number, server: ServerAddress): Promise<number>;
+  get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number, server: ServerAddress, isStream: boolean): Promise<number>;
 }

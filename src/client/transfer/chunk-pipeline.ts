@@ -111,12 +111,19 @@ export class ChunkPipeline {
    * arrives. If it rejects, some cells may have been written.
    * @throws NodeError, TransportError, IntegrityError, RangeError
    */
-  async get(ref: ChunkRef, firstBlock: number, cells: ArrayLike<number>, timeoutMs: number, server: ServerAddress = null): Promise<void> {
+  async get(
+    ref: ChunkRef,
+    firstBlock: number,
+    cells: ArrayLike<number>,
+    timeoutMs: number,
+    server: ServerAddress = null,
+    isStream = true,
+  ): Promise<void> {
     const { offset } = sealedBlockRange(ref.bytes, firstBlock, cells.length);
     const targets: Uint8Array[] = [];
     for (let i = 0; i < cells.length; i++) targets.push(this.#cell(cells[i] as number));
     const opener = new ChunkOpener(this.#keys, ref, firstBlock, targets, this.#betweenBlocks);
-    const totalBytes = await this.#node.get(ref.id, offset, opener, timeoutMs, server);
+    const totalBytes = await this.#node.get(ref.id, offset, opener, timeoutMs, server, isStream);
     if (totalBytes !== sealedChunkBytes(ref.bytes)) {
       throw new IntegrityError(`a stored chunk has ${totalBytes} bytes instead of ${sealedChunkBytes(ref.bytes)}`);
     }

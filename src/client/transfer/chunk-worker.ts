@@ -55,7 +55,7 @@ async function outcomeOf({ id, job, server, timeoutMs }: NumberedJob): Promise<J
   try {
     if (running === null) throw new Error("the chunk worker got a job before its start message");
     if (job.kind === "put") return { id, upload: await running.pipeline.put(job.cells, job.bytes, timeoutMs, job.under, server) };
-    await running.pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs, server);
+    await running.pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs, server, job.isStream);
     return { id, upload: null };
   } catch (error) {
     return { id, error: encodeError(error) };

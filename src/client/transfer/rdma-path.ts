@@ -92,13 +92,14 @@ export class RdmaPath {
   }
 
   /** Reads into the sink. Returns null if the caller must use TLS instead. @throws NodeError, TransportError */
-  async get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number): Promise<number | null> {
+  async get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number, isStream: boolean): Promise<number | null> {
     const transfer = await this.#begin(into.length, timeoutMs);
     if (transfer === null) return null;
     const { path, slot, options } = transfer;
     try {
-      const { totalBytes, placed } = (await this.#client.call("rdmaGet", { id, offset, length: into.length, at: slot.at }, options))
-        .response;
+      const { totalBytes, placed } = (
+        await this.#client.call("rdmaGet", { id, offset, length: into.length, at: slot.at, isStream }, options)
+      ).response;
       into.begin();
       // A dropped path's memory may be unmapped, or another transfer's.
       options.signal.throwIfAborted();

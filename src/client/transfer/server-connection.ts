@@ -97,12 +97,12 @@ export class ServerConnection {
   }
 
   /** See ChunkNode. */
-  get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number): Promise<number> {
+  get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number, isStream: boolean): Promise<number> {
     const deadlineMs = performance.now() + timeoutMs;
     return this.#use(async ({ client, rdma }) => {
-      const totalBytes = rdma === null ? null : await rdma.get(id, offset, into, fabricMs(timeoutMs));
+      const totalBytes = rdma === null ? null : await rdma.get(id, offset, into, fabricMs(timeoutMs), isStream);
       if (totalBytes !== null) return totalBytes;
-      const request = { id, offset, length: into.length };
+      const request = { id, offset, length: into.length, isStream };
       const { response } = await client.call("chunkGet", request, { bodyInto: into, timeoutMs: deadlineMs - performance.now() });
       this.#countTls(into.length);
       return response.totalBytes;

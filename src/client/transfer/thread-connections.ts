@@ -34,8 +34,8 @@ export class ThreadConnections implements ChunkNode, ThreadContext {
     return this.#to(server).put(id, sealed, timeoutMs, mac);
   }
 
-  get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number, server: ServerAddress): Promise<number> {
-    return this.#to(server).get(id, offset, into, timeoutMs);
+  get(id: Uint8Array, offset: number, into: CheckedSink, timeoutMs: number, server: ServerAddress, isStream: boolean): Promise<number> {
+    return this.#to(server).get(id, offset, into, timeoutMs, isStream);
   }
 
   #to(server: ServerAddress): ServerConnection {

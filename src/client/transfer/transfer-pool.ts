@@ -186,8 +186,14 @@ export class TransferPool implements ReplyWorkers {
    * transfer owns the cells until it settles, and may have written to them if it rejects.
    * @throws NodeError, TransportError, IntegrityError, RangeError
    */
-  async get(ref: ChunkRef, firstBlock: number, cells: ArrayLike<number>, timeoutMs = this.#options.node.requestTimeoutMs): Promise<void> {
-    await this.#route({ kind: "get", ref, firstBlock, cells: Array.from(cells) }, ref.id, timeoutMs);
+  async get(
+    ref: ChunkRef,
+    firstBlock: number,
+    cells: ArrayLike<number>,
+    timeoutMs = this.#options.node.requestTimeoutMs,
+    isStream = true,
+  ): Promise<void> {
+    await this.#route({ kind: "get", ref, firstBlock, isStream, cells: Array.from(cells) }, ref.id, timeoutMs);
   }
 
   /** The ref that put() would return for this plaintext under the newest epoch. @throws TransportError "closed", RangeError */
@@ -349,7 +355,7 @@ export class TransferPool implements ReplyWorkers {
     this.#inlineInFlight++;
     try {
       if (job.kind === "put") return await pipeline.put(job.cells, job.bytes, timeoutMs, job.under, server);
-      await pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs, server);
+      await pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs, server, job.isStream);
       return null;
     } finally {
       this.#inlineInFlight--;

@@ -40,6 +40,7 @@ export interface GetJob {
   readonly kind: "get";
   readonly ref: ChunkRef;
   readonly firstBlock: number;
+  readonly isStream: boolean;
   readonly cells: readonly number[];
 }
 
@@ -58,8 +59,8 @@ export type PackedGets = (number | string | null)[];
 /** Returns false for any other job. A chunk's own key must not become a string, which cannot be zeroed. */
 export function packGet(into: PackedGets, { id, job, server, timeoutMs }: NumberedJob): boolean {
   if (job.kind !== "get" || job.ref.key !== undefined) return false;
-  const { ref, firstBlock, cells } = job;
-  into.push(id, server, timeoutMs, ref.id.toHex(), ref.epoch, ref.bytes, ref.namespace ?? null, firstBlock, cells.length);
+  const { ref, firstBlock, isStream, cells } = job;
+  into.push(id, server, timeoutMs, ref.id.toHex(), ref.epoch, ref.bytes, ref.namespace ?? null, firstBlock, Number(isStream), cells.length);
   for (const cell of cells) into.push(cell);
   return true;
 }
@@ -72,7 +73,8 @@ export function unpackGets(packed: PackedGets): NumberedJob[] {
   while (at < packed.length) {
     const [id, server, timeoutMs] = [number(), text(), number()];
     const ref = { id: Uint8Array.fromHex(text() ?? ""), epoch: number(), bytes: number(), namespace: text() ?? undefined };
-    jobs.push({ id, server, timeoutMs, job: { kind: "get", ref, firstBlock: number(), cells: Array.from({ length: number() }, number) } });
+    const [firstBlock, isStream] = [number(), number() === 1];
+    jobs.push({ id, server, timeoutMs, job: { kind: "get", ref, firstBlock, isStream, cells: Array.from({ length: number() }, number) } });
   }
   return jobs;
 }

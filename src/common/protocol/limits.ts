@@ -12,8 +12,8 @@ export const OLDEST_PROTOCOL_VERSION = 12;
 export const CHUNK_MAX_BYTES = 4 * MIB;
 /** Chunks are encrypted in blocks of this size, so that a 4 KiB read need not decrypt 4 MiB. */
 export const BLOCK_BYTES = 64 * KIB;
-/** The largest get of a waiting read: 1 MiB keeps several in flight without holding many cells. Larger ones are read-ahead or staging. */
-export const DEMAND_BLOCKS_MAX = 16;
+/** The largest get of a waiting read: 1 MiB at any offset. Larger ones are read-ahead or staging. */
+export const DEMAND_BLOCKS_MAX = 17;
 /** AES-256-GCM tag, one after each encrypted block or record (NIST SP 800-38D). */
 export const TAG_BYTES = 16;
 /** A chunk id is an HMAC-SHA256: client/crypto/chunk-seal.ts. */

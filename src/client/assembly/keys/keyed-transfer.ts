@@ -25,9 +25,9 @@ export function keyedTransfer(
     present: (receipt, timeoutMs) => receipts.present(receipt, timeoutMs),
     commitsReceipts: () => receipts.areTakenInCommits,
     refOf: (blocks, namespace) => transfer.refOf(blocks, namespace),
-    get: (ref, first, cells, timeoutMs) => {
-      if (stored === null || isNamespaceEpoch(ref.epoch)) return transfer.get(ref, first, cells, timeoutMs);
-      return stored.keyOf(ref).then((key) => transfer.get({ ...ref, key }, first, cells, timeoutMs).finally(() => key.fill(0)));
+    get: (ref, first, cells, timeoutMs, isStream) => {
+      if (stored === null || isNamespaceEpoch(ref.epoch)) return transfer.get(ref, first, cells, timeoutMs, isStream);
+      return stored.keyOf(ref).then((key) => transfer.get({ ...ref, key }, first, cells, timeoutMs, isStream).finally(() => key.fill(0)));
     },
   };
 }

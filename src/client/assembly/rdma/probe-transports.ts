@@ -147,7 +147,7 @@ async function probePair(
       return await withRoute(client, { provider, source, domain }, options, async (path) => {
         const roundTripMs = await shortest(() => path.probe());
         const bytesPerSecond = await bandwidth(async () => {
-          if ((await path.get(chunk, 0, new Counting(), TIMEOUT_MS)) === null) throw new Error("a transfer failed");
+          if ((await path.get(chunk, 0, new Counting(), TIMEOUT_MS, true)) === null) throw new Error("a transfer failed");
         });
         return { nodeDevice: domain, roundTripMs, bytesPerSecond, reason: "" };
       });

@@ -13,6 +13,9 @@ import type { RegionCache } from "../read/region-cache.ts";
 import type { ChunkSource } from "../records/composition.ts";
 import { LIMITS } from "./limits.ts";
 
+/** A run, or a handle with a stride. */
+type Stream = object & { readonly isGone?: boolean };
+
 export class PrefetchBudget {
   readonly #arena: BlockArena;
   readonly #l1Bytes: number;
@@ -20,7 +23,7 @@ export class PrefetchBudget {
   /** Total bytes of read-ahead so far. Serves as the clock that expires idle and closed streams. */
   #askedBytes = 0;
   /** Each stream with the clock value of its last request, the oldest first. */
-  readonly #streams = new Map<object, number>();
+  readonly #streams = new Map<Stream, number>();
   /** The prefetched chunks by their unread files, the oldest first. */
   readonly #chunks = new Map<object, ChunkSource>();
   /** They are renewed in turn. */
@@ -45,17 +48,15 @@ export class PrefetchBudget {
   }
 
   /** Records read-ahead by a stream that has not reached the end of its file. */
-  streamAsked(stream: object, bytes: number): void {
+  streamAsked(stream: Stream, bytes: number): void {
     this.#askedBytes += bytes;
     this.#streams.delete(stream);
     this.#streams.set(stream, this.#askedBytes);
-    for (const [oldest, askedAt] of this.#streams) {
-      if (this.#askedBytes - askedAt <= this.#l1Bytes * LIMITS.streams.l1Part) break;
-      this.#streams.delete(oldest);
-    }
+    for (const [other, askedAt] of this.#streams)
+      if (other.isGone === true || this.#askedBytes - askedAt > this.#l1Bytes * LIMITS.streams.l1Part) this.#streams.delete(other);
   }
 
-  streamEnded(stream: object): void {
+  streamEnded(stream: Stream): void {
     this.#streams.delete(stream);
   }
 

@@ -1,16 +1,14 @@
 /** All limits of prefetching. */
-import { CHUNK_MAX_BYTES, KIB, MIB } from "#common/protocol/limits.ts";
+import { KIB, MIB } from "#common/protocol/limits.ts";
 
 export const LIMITS = {
   streams: {
     /** The fraction of L1 for all windows. It stays below half, because a block remains cached as long again after it is read. */
     l1Part: 1 / 3,
-    /** The first window of a stream. With O_DIRECT it is a chunk. */
+    /** A stream gets this much however many others there are. */
     windowMinBytes: 256 * KIB,
     /** Up to 32 chunks in flight: 6 GiB/s from a store with 20 ms of latency. */
     windowMaxBytes: 128 * MIB,
-    /** From this window on, it ends at a multiple of the chunk size, so that each chunk takes one request. */
-    wholeChunksFromBytes: 4 * CHUNK_MAX_BYTES,
   },
   strides: {
     /** The window, as a fraction of the records read so far. At most that is fetched in vain when a stride ends. */
@@ -37,6 +35,8 @@ export const LIMITS = {
     missesBeforeNextPass: 8,
     /** Chunks in flight. They are few, so that they fill the time in which the readers wait for the node. */
     chunksAtOnce: 4,
+    /** Files above 512 KiB are prefetched only as others are read to their end: this many for each. */
+    earnedFiles: 8,
     /** Files that wait for the prefetch of their chunk. They may have left the inode cache, so this bounds their memory. */
     waitingFilesMax: 16_384,
   },

@@ -3,7 +3,7 @@
  * use of directories. Neither knows it, so without it a mount is slower and just as correct. Its failures are left to the later reads.
  *
  *   an application                     the mount fetches                              in
- *   reads a file sequentially          the next blocks, in a window that doubles      streams.ts
+ *   reads adjacent parts of a file     the next blocks, in a window that grows        streams.ts
  *   reads records at equal distances   the blocks of the next records                 strides.ts
  *   reads a directory's small files    the records of the others, then their chunks   siblings.ts, sibling-chunks.ts
  *   walks a tree                       the next listings, and their small files       directories.ts, directory-walk.ts
@@ -13,9 +13,7 @@
 import type { DirectoryUse } from "../inodes/directory-cache.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { DirectoryListener, NamespaceCache } from "../inodes/namespace.ts";
-import { addOffset } from "../posix/offsets.ts";
-import type { Offset } from "../posix/vfs.ts";
-import type { Access, AccessPattern } from "../read/access-pattern.ts";
+import type { AccessPattern, ClassifiedRead } from "../read/access-pattern.ts";
 import type { BlockFetcher } from "../read/fetch.ts";
 import { FileReader, type ReadListener } from "../read/reader.ts";
 import { SmallFiles } from "../read/small-files.ts";
@@ -51,13 +49,13 @@ export class Prefetcher implements ReadListener, DirectoryListener {
     this.#directories.onOpen(inode);
   }
 
-  onRead(namespace: NamespaceCache, inode: Inode, pattern: AccessPattern, access: Access, offset: Offset, size: number): void {
+  onRead(namespace: NamespaceCache, inode: Inode, pattern: AccessPattern, { access, forecast }: ClassifiedRead): void {
     if (access === "directoryPass") this.#siblings.onRead(inode);
-    const end = addOffset(offset, size);
     if (access === "stride") this.#strides.advance(inode, pattern);
     else this.#strides.end(pattern);
-    if (access === "random" || access === "stride") this.#streams.end(pattern);
-    else if (end < inode.size) this.#streams.advance(namespace, inode, pattern, end);
+    if (forecast === null) return;
+    if (forecast.run.end - forecast.run.start === inode.size) this.#siblings.onReadWhole(inode);
+    this.#streams.advance(namespace, inode, forecast, pattern.isDirect);
   }
 
   onRecordMiss(namespace: NamespaceCache, inode: Inode): void {

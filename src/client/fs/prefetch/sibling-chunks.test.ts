@@ -48,7 +48,7 @@ function dataset(count, { caches = true, fails = false } = {}) {
     }
     return hits;
   };
-  return { files: offered, fetches, store, read, settle };
+  return { prefetch, files: offered, fetches, store, read, settle };
 }
 
 /** A fixed permutation: the step is a prime that divides no length used here. */
@@ -88,4 +88,14 @@ test("failed prefetches release their cells, and are not repeated", async () => 
   await settle();
   expect([...fetches.values()]).toEqual(new Array(10).fill(1));
   expect([store.arena.availableCount, store.arena.cachedCount]).toEqual([store.arena.cellCount, 0]);
+});
+
+test("large files are prefetched only as others are read whole, eight for each", async () => {
+  const { prefetch, fetches, settle } = dataset(0);
+  const files = filesFrom(0, 20);
+  prefetch.offerLarge(files, (file) => file);
+  await settle();
+  expect(fetches.size).toBe(0);
+  for (const file of [{}, files[0]]) prefetch.onReadLarge(file, FILE_BYTES);
+  expect([...fetches.keys()]).toEqual(files.slice(0, 16).map(({ ref }) => ref));
 });

@@ -2,7 +2,9 @@
  * Prefetches for a directory pass, which reads most small files of a directory in any order. From the second miss in a directory on, each
  * miss also fetches region 0 of some siblings, and of more each time. sibling-chunks.ts then fetches the data that is not in these records.
  */
+
 import { maxOf } from "#common/arrays.ts";
+import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { type DirectoryEntry, LOOKUPS_BEFORE_LISTING } from "../inodes/directory.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
@@ -47,6 +49,10 @@ export class SiblingPrefetch {
     if (hasSmallChunk(file)) this.#chunks.onRead(file, Number(file.size));
   }
 
+  onReadWhole(file: Inode): void {
+    if (hasLargeChunk(file)) this.#chunks.onReadLarge(file, Number(file.size));
+  }
+
   /** A read has had to request the file's record. */
   onRecordMiss(namespace: NamespaceCache, file: Inode): void {
     void this.#fetch(namespace, this.#siblingsOf(namespace, file));
@@ -62,12 +68,14 @@ export class SiblingPrefetch {
     if (files.length === 0) return;
     const bytes = files.reduce((sum, file) => sum + recordBytes(file), 0);
     await this.#budget.whileRequested(bytes, this.#smallFiles.prefetch(namespace, files));
-    this.#chunks.offer(files.filter(hasSmallChunk), (file) => this.#unreadChunk(namespace, file));
+    const chunkOf = (file: Inode): ChunkSource | null => this.#unreadChunk(namespace, file);
+    this.#chunks.offer(files.filter(hasSmallChunk), chunkOf);
+    this.#chunks.offerLarge(files.filter(hasLargeChunk), chunkOf);
   }
 
   /** The chunk that holds all of a file whose record no read has used yet. */
   #unreadChunk(namespace: NamespaceCache, file: Inode): ChunkSource | null {
-    if (file.regionPlace?.isUnread !== true || !hasSmallChunk(file) || !namespace.isCurrent(file)) return null;
+    if (file.regionPlace?.isUnread !== true || file.size > CHUNK_MAX_BYTES || !namespace.isCurrent(file)) return null;
     this.#smallFiles.adoptCached(namespace, file);
     if (!file.content.isRegionKnown(0)) return null;
     let chunk: ChunkSource | null = null;
@@ -147,6 +155,10 @@ function* inStoredOrder(entries: Iterable<DirectoryEntry>): Generator<number, un
 
 function hasSmallChunk({ size }: Inode): boolean {
   return size > INLINE_FILE_MAX_BYTES && size <= SMALL_FILE_MAX_BYTES;
+}
+
+function hasLargeChunk({ size }: Inode): boolean {
+  return size > SMALL_FILE_MAX_BYTES && size <= CHUNK_MAX_BYTES;
 }
 
 /** An estimate of the size of a file's region 0. */

@@ -1,89 +1,69 @@
-/** Reads ahead of streams. Whenever a stream has used half of its window, the window doubles and is filled again. */
-import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
+/** Reads ahead of a file's runs, as far as ../read/runs.ts forecasts and the budget allows. It skips the bytes that have been read. */
+import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
-import { addOffset, distance, regionOf, regionSpans } from "../posix/offsets.ts";
-import type { Offset } from "../posix/vfs.ts";
-import type { AccessPattern } from "../read/access-pattern.ts";
-import type { BlockFetcher } from "../read/fetch.ts";
+import { type RegionSpan, regionSpans } from "../posix/offsets.ts";
+import type { BlockFetcher, FetchMode } from "../read/fetch.ts";
 import { loadRegionList } from "../read/regions.ts";
+import type { Forecast, Run } from "../read/runs.ts";
 import type { PrefetchBudget } from "./budget.ts";
-import { LIMITS } from "./limits.ts";
-
-interface Window {
-  bytes: number;
-  /** The end of the range that has been requested. */
-  end: Offset;
-  /** The last region whose record was prefetched; -1: none. */
-  region: number;
-}
 
 export class StreamPrefetch {
   readonly #fetcher: BlockFetcher;
   readonly #budget: PrefetchBudget;
-  readonly #windows = new WeakMap<AccessPattern, Window>();
+  /** The runs that wait for a region's record. */
+  readonly #waiting = new Set<Run>();
 
   constructor(fetcher: BlockFetcher, budget: PrefetchBudget) {
     this.#fetcher = fetcher;
     this.#budget = budget;
   }
 
-  /** The handle reads randomly. */
-  end(pattern: AccessPattern): void {
-    if (this.#windows.delete(pattern)) this.#budget.streamEnded(pattern);
+  advance(namespace: NamespaceCache, inode: Inode, forecast: Forecast, isDirect: boolean): void {
+    const { run } = forecast;
+    const region = this.#fill(inode, forecast, isDirect);
+    // A file of one chunk has no use for a second request, because its read is fetching that record.
+    if (region === null || inode.size <= CHUNK_MAX_BYTES || this.#waiting.has(run)) return;
+    this.#waiting.add(run);
+    namespace.trimContents();
+    loadRegionList(namespace, inode, [region])
+      .then(() => this.#fill(inode, forecast, isDirect))
+      .catch(() => undefined)
+      .finally(() => this.#waiting.delete(run));
   }
 
-  /** The handle's stream has read up to `position`. */
-  advance(namespace: NamespaceCache, inode: Inode, pattern: AccessPattern, position: Offset): void {
-    let window = this.#windows.get(pattern);
-    if (window === undefined) {
-      window = { bytes: 0, end: position, region: -1 };
-      this.#windows.set(pattern, window);
-    }
-    if (window.end < position) window.end = position;
-    const { windowMaxBytes } = this.#budget;
-    const ahead = distance(position, window.end, windowMaxBytes);
-    if (ahead > Math.min(window.bytes, windowMaxBytes) / 2) return;
-    window.bytes = Math.min(Math.max(2 * window.bytes, pattern.isDirect ? CHUNK_MAX_BYTES : LIMITS.streams.windowMinBytes), windowMaxBytes);
-    let lacking = window.bytes - ahead;
-    if (window.bytes >= LIMITS.streams.wholeChunksFromBytes) lacking -= beyondChunk(window.end, lacking);
-    const wanted = distance(window.end, inode.size, lacking);
-    if (wanted < lacking) this.#budget.streamEnded(pattern);
-    else this.#budget.streamAsked(pattern, wanted);
-    if (wanted === 0) return;
-    for (const { region, start, end } of regionSpans(window.end, wanted)) {
-      if (!inode.content.isRegionKnown(region)) {
-        // The read fetches its own region.
-        if (region > regionOf(position) && region !== window.region) {
-          window.region = region;
-          loadRegionList(namespace, inode, [region]).catch(() => undefined);
-        }
-        return;
+  /** Requests the rest of the run's window. Returns the region whose missing record has stopped it, or null. */
+  #fill(inode: Inode, { pass, run, aheadBytes, isStream }: Forecast, isDirect: boolean): number | null {
+    if (aheadBytes < BLOCK_BYTES || run.isGone) return null;
+    const fileBytes = Math.min(Number(inode.size), Number.MAX_SAFE_INTEGER);
+    const end = Math.min(windowEnd(run.end, Math.min(aheadBytes, this.#budget.windowMaxBytes)), fileBytes);
+    const { runs } = pass;
+    for (let index = pass.indexAt(run.end), before = runs[index]; before !== undefined && before.end < end; before = runs[++index]) {
+      const gapEnd = Math.min(runs[index + 1]?.start ?? end, end);
+      for (const span of regionSpans(before.aheadEnd, gapEnd - before.aheadEnd)) {
+        if (!inode.content.isRegionKnown(span.region)) return span.region;
+        prefetchSpan(this.#fetcher, inode, span, { isDirect, isStream });
+        before.aheadEnd += span.end - span.start;
+        this.#budget.streamAsked(run, span.end - span.start);
       }
-      prefetchSpan(this.#fetcher, inode, region, start, end, pattern.isDirect);
-      window.end = addOffset(window.end, end - start);
     }
+    if (end === fileBytes) this.#budget.streamEnded(run);
+    return null;
   }
 }
 
-/** Prefetches bytes [start, end) of a known region. */
-export function prefetchSpan(
-  fetcher: BlockFetcher,
-  { content }: Inode,
-  region: number,
-  start: number,
-  end: number,
-  isDirect: boolean,
-): void {
+/** A window advances in steps of up to half its size, so that requests are few, and those of a large window are whole chunks. */
+function windowEnd(start: number, windowBytes: number): number {
+  const stepBytes = Math.min(CHUNK_MAX_BYTES, Math.max(BLOCK_BYTES, 2 ** Math.floor(Math.log2(windowBytes / 2))));
+  return Math.round((start + windowBytes) / stepBytes) * stepBytes;
+}
+
+/** Prefetches bytes of a known region. */
+export function prefetchSpan(fetcher: BlockFetcher, { content }: Inode, { region, start, end }: RegionSpan, mode: FetchMode): void {
   content.visit(region, start, end, (from, to, extent) => {
     if (extent === null) return;
     const source = extent.source.kind === "segment" ? extent.source.stored : extent.source;
     const at = extent.offset + (from - extent.start);
-    if (source?.kind === "chunk") void fetcher.prefetch(source, at, at + (to - from), isDirect);
+    if (source?.kind === "chunk") void fetcher.prefetch(source, at, at + (to - from), mode);
   });
-}
-
-/** How far `offset + bytes` lies beyond a multiple of the chunk size. */
-function beyondChunk(offset: Offset, bytes: number): number {
-  return ((typeof offset === "number" ? offset % CHUNK_MAX_BYTES : Number(offset % BigInt(CHUNK_MAX_BYTES))) + bytes) % CHUNK_MAX_BYTES;
 }

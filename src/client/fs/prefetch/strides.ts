@@ -35,7 +35,7 @@ export class StridePrefetch {
       const spans = regionSpans(offset, distance(offset, inode.size, recordBytes));
       // The first read of a region fetches its record.
       if (!spans.every(({ region }) => inode.content.isRegionKnown(region))) return;
-      for (const { region, start, end } of spans) prefetchSpan(this.#fetcher, inode, region, start, end, false);
+      for (const span of spans) prefetchSpan(this.#fetcher, inode, span, { isDirect: false, isStream: false });
       this.#requested.set(pattern, index);
       this.#budget.streamAsked(pattern, cachedBytes);
     }

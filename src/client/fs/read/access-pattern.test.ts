@@ -1,16 +1,19 @@
 import { expect, test } from "bun:test";
 import { KIB, MIB } from "#common/protocol/limits.ts";
 import { AccessPattern } from "./access-pattern.ts";
+import { ReadHistory } from "./read-history.ts";
+
+const history = new ReadHistory();
 
 /** The classes of one handle's reads of `size` bytes, at offsets in that unit. */
-function classes(offsets: number[], { size = MIB, fileSize = 1024 * MIB, isDirect = false } = {}): string {
+function classes(offsets: number[], { size = MIB, fileSize = 4096 * MIB, isDirect = false } = {}): string {
   const pattern = new AccessPattern(isDirect);
   const file = { size: fileSize };
-  return offsets.map((offset) => pattern.classify(offset * size, size, file)).join(" ");
+  return offsets.map((offset) => pattern.classify(offset * size, size, file, history).access).join(" ");
 }
 
 test("sequential reads are a stream, also when they overtake each other", () => {
-  expect(classes([0, 1, 3, 2, 4], { size: 512 * KIB })).toBe("stream stream stream stream stream");
+  expect(classes([0, 1, 2, 4, 3, 5])).toBe("stream stream stream stream stream stream");
 });
 
 const RECORD = { size: 47_008 };
@@ -28,11 +31,15 @@ test("a stride is predicted to within a page or two, although the kernel widens 
   const file = { size: 1024 * MIB };
   const pageOf = (record: number): number => Math.floor((record * RECORD.size) / (4 * KIB)) * 4 * KIB;
   for (const record of every(32, 100)) {
-    pattern.classify(pageOf(record), 16 * KIB, file);
-    pattern.classify(pageOf(record) + 16 * KIB, 32 * KIB, file);
+    pattern.classify(pageOf(record), 16 * KIB, file, history);
+    pattern.classify(pageOf(record) + 16 * KIB, 32 * KIB, file, history);
   }
   expect(pattern.stride.recordBytes).toBe(48 * KIB);
   expect(Math.abs(pattern.stride.startOf(120) - pageOf(32 * 120))).toBeLessThan(8 * KIB);
+});
+
+test("a lone rank's large slices are a stride too", () => {
+  expect(settled(classes(every(32, 100).flatMap((at) => [at, at + 1, at + 2, at + 3])))).toEqual(["stride"]);
 });
 
 test("uneven steps and O_DIRECT reads are no stride", () => {
@@ -56,16 +63,23 @@ test("a handle can change between a stream and a stride", () => {
   expect(settled(classes([...every(32), ...every(1, 500).map((at) => at + 32 * 400)], RECORD))).toEqual(["stream"]);
 });
 
-test.each([1, 8])("8 threads that take turns in any order are a stream, with %d handles", (handles) => {
+test.each([1, 8])("8 threads that take turns in any order are read ahead of together, with %d handles", (handles) => {
   const file = { size: 1024 * MIB };
   const patterns = Array.from({ length: handles }, () => new AccessPattern(false));
   const pieces = every(8, 50).flatMap((first) => [7, 2, 5, 0, 6, 1, 4, 3].map((thread) => first + thread));
-  const all = pieces.map((piece) => patterns[piece % handles].classify(piece * 128 * KIB, 128 * KIB, file));
-  expect(settled(all.join(" "))).toEqual(["stream"]);
+  const all = pieces.map((piece) => patterns[piece % handles].classify(piece * 128 * KIB, 128 * KIB, file, history));
+  const endsOfTurns = all.filter((_, i) => i % 8 === 7);
+  expect(endsOfTurns.map(({ access }) => access)).toEqual(new Array(50).fill("stream"));
+  expect(all.at(-1).forecast.pass.runs).toMatchObject([{ start: 0, end: 50 * MIB }]);
 });
 
-test("a seek ends a stream, and the next adjacent read starts another", () => {
-  expect(classes([0, 500, 100, 101])).toBe("stream random random stream");
+test("two adjacent page faults are no stream, but three are", () => {
+  expect(classes([0, 500, 100, 101, 102])).toBe("stream random random random stream");
+});
+
+test("a second pass is a stream again, and samples after it are none", () => {
+  const all = classes([...every(1, 40), ...every(1, 40), 30, 7, 19]);
+  expect(all).toBe(`${"stream ".repeat(80)}random random random`);
 });
 
 test("the start of a small file belongs to a directory pass, except with O_DIRECT", () => {
@@ -74,8 +88,10 @@ test("the start of a small file belongs to a directory pass, except with O_DIREC
   expect(classes([0, 1], { ...small, isDirect: true })).toBe("random random");
 });
 
-test("[WRITE-7] O_DIRECT reads become a stream after 4 MiB, and only if they are large", () => {
-  expect(classes([0, 1, 2, 3, 4, 5], { isDirect: true })).toBe("random random random random stream stream");
+test("[WRITE-7] O_DIRECT reads are read ahead of after 4 MiB, and only if they are large", () => {
+  const pattern = new AccessPattern(true);
+  const reads = every(MIB, 6).map((offset) => pattern.classify(offset, MIB, { size: 1024 * MIB }, history));
+  expect(reads.map(({ forecast }) => forecast?.aheadBytes > 0)).toEqual([false, false, false, false, true, true]);
   const offsets = Array.from({ length: 100 }, (_, i) => i);
   expect(classes(offsets, { size: 128 * KIB, isDirect: true })).not.toContain("stream");
 });

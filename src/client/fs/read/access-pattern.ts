@@ -1,86 +1,83 @@
-/** Classifies each read once. Prefetching and L1's eviction act on the result, and make no guess of their own. */
-import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB, MIB } from "#common/protocol/limits.ts";
-import { addOffset, distance } from "../posix/offsets.ts";
+/** Classifies each read once. Prefetching, L1's eviction and the node's cache act on the result, and make no guess of their own. */
+import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB } from "#common/protocol/limits.ts";
 import type { Offset } from "../posix/vfs.ts";
-import { ReadDensity } from "./read-density.ts";
+import type { ReadHistory } from "./read-history.ts";
+import type { Forecast } from "./runs.ts";
 import { Stride } from "./stride.ts";
 
 export type Access =
-  /** Nothing is prefetched. */
+  /** The node fetches only these bytes from its store. */
   | "random"
-  /** It continues the handle's earlier reads. The next bytes are prefetched, and L1 does not keep a file that exceeds it. */
+  /** It continues a long run of the file's reads. The node fetches whole chunks, and L1 does not keep a file that exceeds it. */
   | "stream"
-  /** It skips as many bytes as the earlier reads did. The next records are prefetched, without the gaps. */
+  /** It skips as many bytes as the handle's earlier reads did. The next records are prefetched, without the gaps. */
   | "stride"
   /** It starts a small file. Applications that read one (data loaders, tar, compilers) read most others in its directory. */
   | "directoryPass";
 
-/** A larger file's transfer takes longer than its round trip, so its siblings gain little from prefetching. */
+export interface ClassifiedRead {
+  readonly access: Access;
+  /** null: nothing is known about the bytes that follow. */
+  readonly forecast: Forecast | null;
+}
+
+/** Prefetching a larger sibling in vain costs more than the round trip that it could save. */
 export const SMALL_FILE_MAX_BYTES = 512 * KIB;
-/** The kernel sends a sequential reader's requests in parallel, so they arrive somewhat out of order. */
-const REORDER_BYTES = 2 * MIB;
 /** Smaller O_DIRECT reads are those of databases, and start no stream. */
 const DIRECT_STREAM_READ_BYTES = 256 * KIB;
-
-/** A handle's density is taken over this many bytes, so that reads which are out of order barely lower it. */
-const HANDLE_REACH_BYTES = 4 * REORDER_BYTES;
-/** Threads or ranks with handles of their own drift apart. Up to the default read-ahead window, they still use each other's blocks. */
-const FILE_REACH_BYTES = 64 * MIB;
-
 /** Equal steps that make a stride. Fewer also occur by chance. */
 const STRIDE_STEPS_MIN = 4;
+
+const RANDOM: ClassifiedRead = { access: "random", forecast: null };
+const STRIDE: ClassifiedRead = { access: "stride", forecast: null };
+const WHOLE_SMALL_FILE: ClassifiedRead = { access: "directoryPass", forecast: null };
 
 /** Its identity tells files apart. */
 interface ReadFile {
   readonly size: Offset;
 }
 
-/** The strides of all handles of a file. Together they can be a stream. */
-const strides = new WeakMap<ReadFile, ReadDensity>();
-
 /** The reads of one file handle. */
 export class AccessPattern {
   /** O_DIRECT: the reads bypass the caches. */
   readonly isDirect: boolean;
   readonly stride = new Stride();
-  /** Where the next sequential read would begin. */
-  #expected: Offset = 0;
-  /** Each read is near the one before: a stream, or a stride. */
-  #isRun = false;
-  readonly #density = new ReadDensity(HANDLE_REACH_BYTES);
-  /** With O_DIRECT: the bytes of the latest large, adjacent reads. They form a stream once they exceed a chunk. */
-  #directRunBytes = 0;
+  #lastEnd = 0;
 
   constructor(isDirect: boolean) {
     this.isDirect = isDirect;
   }
 
   /** Records a read of `size` bytes at `offset`. */
-  classify(offset: Offset, size: number, file: ReadFile): Access {
-    const expected = this.#expected;
-    const end = addOffset(offset, size);
-    if (this.isDirect) this.#directRunBytes = size < DIRECT_STREAM_READ_BYTES ? 0 : size + (offset === expected ? this.#directRunBytes : 0);
-    const isNear = distance(expected, offset, REORDER_BYTES) + distance(offset, expected, REORDER_BYTES) < REORDER_BYTES;
-    this.#isRun = isNear && (this.#isRun || !this.isDirect || this.#directRunBytes > CHUNK_MAX_BYTES);
-    if (!this.#isRun || end > expected) this.#expected = end;
-    // The bytes that a seek skips must not delay the stream that follows it.
-    if (!isNear && offset > expected) this.#density.reset();
+  classify(offset: Offset, size: number, file: ReadFile, history: ReadHistory): ClassifiedRead {
+    const fileBytes = Math.min(Number(file.size), Number.MAX_SAFE_INTEGER);
+    const start = Number(offset);
+    const end = Math.min(start + size, fileBytes);
+    if (start >= end) return RANDOM;
+    if (this.isDirect) return size < DIRECT_STREAM_READ_BYTES ? RANDOM : classifyDirect(history.add(this, start, end, fileBytes));
+    const startsSmallFile = start === 0 && fileBytes <= SMALL_FILE_MAX_BYTES;
+    if (startsSmallFile && end === fileBytes) return WHOLE_SMALL_FILE;
     // A gap of less than a block is fetched anyway, so it counts as read.
-    const gap = distance(expected, offset, BLOCK_BYTES);
-    const isDense = this.#addRead(file, Number(offset) - (gap < BLOCK_BYTES ? gap : 0), Number(end));
-    this.stride.add(Number(offset), Number(end));
-    if (offset === 0 && file.size <= SMALL_FILE_MAX_BYTES && !this.isDirect) return "directoryPass";
-    // A first read is always dense, so it must begin the file.
-    if (this.#isRun && isDense && (expected > 0 || gap < BLOCK_BYTES)) return "stream";
-    return this.stride.steps >= STRIDE_STEPS_MIN && !this.isDirect ? "stride" : "random";
+    const gap = start - this.#lastEnd;
+    const forecast = history.add(file, gap > 0 && gap < BLOCK_BYTES ? this.#lastEnd : start, end, fileBytes);
+    this.#lastEnd = end;
+    this.stride.add(start, end);
+    if (startsSmallFile) return { access: "directoryPass", forecast };
+    if (this.stride.steps >= STRIDE_STEPS_MIN && !(forecast.isStream && this.#isPartOfStream(forecast))) return STRIDE;
+    return { access: forecast.isStream ? "stream" : "random", forecast };
   }
 
-  /** Returns whether the reads around it are dense. */
-  #addRead(file: ReadFile, start: number, end: number): boolean {
-    if (this.#density.add(start, end)) return true;
-    const together = strides.get(file) ?? new ReadDensity(FILE_REACH_BYTES);
-    strides.set(file, together);
-    // A single read is always dense.
-    return together.add(start, end) && together.readBytes > end - start;
+  /** Whether the run has outgrown the stride's records, or other ranks fill its gaps. They may lag, so this looks at an earlier gap. */
+  #isPartOfStream({ pass, run }: Forecast): boolean {
+    if (run.end - run.start > 2 * this.stride.recordBytes) return true;
+    const index = this.stride.steps - STRIDE_STEPS_MIN;
+    const [a, b] = [this.stride.startOf(index), this.stride.startOf(index + 1)];
+    return pass.hasRead(Math.min(a, b), Math.max(a, b));
   }
+}
+
+/** O_DIRECT shares no pages, so each handle has its own runs. No cache keeps its unused read-ahead, which therefore starts later. */
+function classifyDirect(forecast: Forecast): ClassifiedRead {
+  const { run, isStream } = forecast;
+  return { access: isStream ? "stream" : "random", forecast: run.end - run.start > CHUNK_MAX_BYTES ? forecast : null };
 }

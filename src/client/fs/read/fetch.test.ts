@@ -53,7 +53,7 @@ function heldStore() {
 
 test("readers of the same blocks share one fetch, and each gets all of them", async () => {
   const { arena, store, responses } = heldStore();
-  const prefetched = store.prefetch(chunk(1), 0, CHUNK_MAX_BYTES, false);
+  const prefetched = store.prefetch(chunk(1), 0, CHUNK_MAX_BYTES, { isDirect: false, isStream: true });
   const readers = [store.pin(blocks(1, 2, 2), false), store.pin([...blocks(1, 3, 2), ...blocks(1, 3, 1)], false)];
   responses[0].resolve();
   const [first, second] = await Promise.all(readers);
@@ -67,7 +67,7 @@ test("readers of the same blocks share one fetch, and each gets all of them", as
 
 test("a reader whose blocks a prefetch fails to get fetches them itself", async () => {
   const { arena, store, responses } = heldStore();
-  const prefetched = store.prefetch(chunk(1), 0, CHUNK_MAX_BYTES, false);
+  const prefetched = store.prefetch(chunk(1), 0, CHUNK_MAX_BYTES, { isDirect: false, isStream: true });
   const reader = store.pin(blocks(1, 2, 2), false);
   responses[0].reject(new Error("timeout"));
   await prefetched;

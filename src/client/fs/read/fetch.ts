@@ -23,6 +23,13 @@ export interface BlockWant {
   block: number;
 }
 
+export interface FetchMode {
+  /** O_DIRECT: it bypasses the mount's caches. */
+  readonly isDirect: boolean;
+  /** See ChunkTransfer.get. */
+  readonly isStream: boolean;
+}
+
 /** A chunk that only this mount's memory has. */
 export interface UnsentContent {
   readonly source: ChunkSource;
@@ -105,12 +112,16 @@ export class BlockFetcher {
     this.arena = arena;
     this.transfer = transfer;
     this.caches = options.caches;
-    this.tiers = new TieredReads(options.disk ?? null, (ref, first, cells) => transfer.get(ref, first, cells), this.reads);
+    this.tiers = new TieredReads(
+      options.disk ?? null,
+      (ref, first, cells, isStream) => transfer.get(ref, first, cells, isStream),
+      this.reads,
+    );
     this.#isPrefetched = new Uint8Array(arena.cellCount);
   }
 
-  /** Pins all these blocks, and fetches those that L1 lacks. `isDirect` bypasses the caches. @throws FsError */
-  async pin(wants: readonly BlockWant[], isDirect: boolean): Promise<PinnedBlocks> {
+  /** Pins all these blocks, and fetches those that L1 lacks. See FetchMode. @throws FsError */
+  async pin(wants: readonly BlockWant[], isDirect: boolean, isStream = false): Promise<PinnedBlocks> {
     const { arena } = this;
     if (isDirect && this.unsent.size > 0) await this.#sendUnsent(wants);
     const pinned = new PinnedBlocks(arena);
@@ -140,14 +151,14 @@ export class BlockFetcher {
       pinned.add(want, cell);
     }
     arena.unpinAll(spare);
-    const own = runs.map((run) => this.#fetch(run, isDirect, this.caches && !isDirect));
+    const own = runs.map((run) => this.#fetch(run, { isDirect, isStream }, this.caches && !isDirect));
     // All fetches must end before the cells are released.
     const results = await Promise.allSettled(own.concat(joined));
     const failed = results.find((result) => result.status === "rejected");
     if (failed === undefined) return pinned;
     pinned.release();
     // The failure of a prefetch, or of another reader's fetch, is not this reader's.
-    if (results.indexOf(failed) >= own.length || failed.reason instanceof DiskStallError) return await this.pin(wants, isDirect);
+    if (results.indexOf(failed) >= own.length || failed.reason instanceof DiskStallError) return await this.pin(wants, isDirect, isStream);
     throw toFsError(failed.reason, "fetching a chunk");
   }
 
@@ -155,7 +166,8 @@ export class BlockFetcher {
    * Fetches bytes [start, end) of a chunk if memory is free. In bypass mode and for O_DIRECT, the blocks stay until they are read or expire.
    * Never rejects: failures are left to the later read.
    */
-  async prefetch(source: ChunkSource, start: number, end: number, isDirect: boolean): Promise<void> {
+  async prefetch(source: ChunkSource, start: number, end: number, mode: FetchMode): Promise<void> {
+    const { isDirect } = mode;
     const key = cacheKey(source, isDirect);
     const runs: Run[] = [];
     for (let block = Math.floor(start / BLOCK_BYTES); block < blockCount(end); block++) {
@@ -166,7 +178,7 @@ export class BlockFetcher {
       addToRuns(runs, { source, block }, cell, CHUNK_MAX_BYTES / BLOCK_BYTES);
     }
     const fetches = runs.map(async (run) => {
-      const done = this.#fetch(run, isDirect, true);
+      const done = this.#fetch(run, mode, true);
       for (const cell of run.cells) this.#isPrefetched[cell] = 1;
       await done.catch(() => undefined);
       this.arena.unpinAll(run.cells);
@@ -211,10 +223,10 @@ export class BlockFetcher {
   }
 
   /** Fills pinned cells. If `isKept`, other readers can join the fetch, and L1 then caches the blocks. The caller keeps its pins. */
-  #fetch(run: Run, isDirect: boolean, isKept: boolean): Promise<void> {
+  #fetch(run: Run, { isDirect, isStream }: FetchMode, isKept: boolean): Promise<void> {
     const { source, first, cells } = run;
     for (const cell of cells) this.#isPrefetched[cell] = 0;
-    const read = this.#read(run, this.caches && !isDirect);
+    const read = this.#read(run, this.caches && !isDirect, isStream);
     if (!isKept) return read;
     const key = cacheKey(source, isDirect);
     const fetches = this.#fetches.get(key) ?? [];
@@ -236,14 +248,14 @@ export class BlockFetcher {
     return fetch.done;
   }
 
-  #read({ source: { ref, key }, first, cells }: Run, isCached: boolean): Promise<void> {
+  #read({ source: { ref, key }, first, cells }: Run, isCached: boolean, isStream: boolean): Promise<void> {
     for (const [segment, unsent] of this.unsent) {
       if (unsent.source.key !== key) continue;
       const { blocks } = segment;
       for (const [i, cell] of cells.entries()) this.arena.bytes(cell).set(blocks[first + i] as Uint8Array);
       return Promise.resolve();
     }
-    return isCached ? this.tiers.read(ref, first, cells) : this.tiers.readDirect(ref, first, cells);
+    return isCached ? this.tiers.read(ref, first, cells, isStream) : this.tiers.readDirect(ref, first, cells, isStream);
   }
 
   /** Expires unused read-ahead that must not be cached, and zeroes the cells that streams have left. */

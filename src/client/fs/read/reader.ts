@@ -2,7 +2,8 @@
  * A read, and the entry to src/client/fs/read. It classifies the access, and collects the range's pieces from memory. A hit ends here, without a
  * promise. After a miss it fetches what is missing, and collects again.
  *
- *   access-pattern.ts                  random, stream or directory pass
+ *   access-pattern.ts                  random, stream, stride or directory pass
+ *   runs.ts, read-history.ts           the parts of a file that have been read, and the forecast from them
  *   small-files.ts, region-cache.ts    region 0, which holds all of a small file
  *   regions.ts                         any region record: the map from a file's bytes to chunks
  *   fetch.ts                           the blocks of chunks
@@ -18,8 +19,9 @@ import { FsError } from "../posix/errno.ts";
 import { addOffset, distance, maxOffset, REGION_BYTES, regionSpans } from "../posix/offsets.ts";
 import type { Offset, ReadResult } from "../posix/vfs.ts";
 import { isGoneFromNode } from "../shard/node-calls.ts";
-import type { Access, AccessPattern } from "./access-pattern.ts";
+import type { Access, AccessPattern, ClassifiedRead } from "./access-pattern.ts";
 import { type BlockFetcher, type BlockWant, cacheKey, type PinnedBlocks } from "./fetch.ts";
+import { ReadHistory } from "./read-history.ts";
 import { hasChanged, loadRegions } from "./regions.ts";
 import type { SmallFiles } from "./small-files.ts";
 
@@ -32,7 +34,7 @@ export const DISPLACED: ReadResult = { pieces: [] };
 
 /** A subscriber to a mount's reads. Its calls follow the read's own requests, which so reach the node first. */
 export interface ReadListener {
-  onRead(namespace: NamespaceCache, inode: Inode, pattern: AccessPattern, access: Access, offset: Offset, size: number): void;
+  onRead(namespace: NamespaceCache, inode: Inode, pattern: AccessPattern, read: ClassifiedRead): void;
   /** A read has had to request a file's only region. */
   onRecordMiss(namespace: NamespaceCache, inode: Inode): void;
 }
@@ -41,6 +43,7 @@ export class FileReader {
   readonly smallFiles: SmallFiles;
   readonly #fetcher: BlockFetcher;
   readonly #listener: ReadListener;
+  readonly #history = new ReadHistory();
 
   constructor(fetcher: BlockFetcher, smallFiles: SmallFiles, listener: ReadListener) {
     this.#fetcher = fetcher;
@@ -50,9 +53,9 @@ export class FileReader {
 
   /** Reads [offset, offset + size), up to the end of the file. `pattern`: that of the handle. */
   read(namespace: NamespaceCache, inode: Inode, pattern: AccessPattern, offset: Offset, size: number): MaybePromise<ReadResult> {
-    const access = pattern.classify(offset, size, inode);
-    const result = this.#read(namespace, inode, offset, size, pattern.isDirect, access);
-    this.#listener.onRead(namespace, inode, pattern, access, offset, size);
+    const read = pattern.classify(offset, size, inode, this.#history);
+    const result = this.#read(namespace, inode, offset, size, pattern.isDirect, read.access);
+    this.#listener.onRead(namespace, inode, pattern, read);
     return result;
   }
 
@@ -187,13 +190,15 @@ export class FileReader {
       let fetched: PinnedBlocks | null = null;
       if (missing.length > 0) {
         try {
-          fetched = await this.#fetcher.pin(missing, isDirect);
+          fetched = await this.#fetcher.pin(missing, isDirect, access === "stream" || access === "directoryPass");
         } catch (error) {
           await requireChanged(namespace, inode, version, error);
         }
       } else if (inode.isGone) throw new FsError("ESTALE");
-      else if (tries > 0 || inode.size > REGION_BYTES) await loadRegions(namespace, inode, offset, length);
-      else if (await this.smallFiles.load(namespace, inode)) this.#listener.onRecordMiss(namespace, inode);
+      else if (tries > 0 || inode.size > REGION_BYTES) {
+        namespace.trimContents();
+        await loadRegions(namespace, inode, offset, length);
+      } else if (await this.smallFiles.load(namespace, inode)) this.#listener.onRecordMiss(namespace, inode);
       // The appends may have moved beyond `length`, behind those of another mount.
       if (isProvisional && distance(offset, inode.stored.size, size) > length) {
         fetched?.release();

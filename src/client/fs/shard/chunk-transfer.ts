@@ -14,8 +14,11 @@ export interface UploadedChunk {
 export interface ChunkTransfer {
   /** Hashes, encrypts and uploads the cells' first `byteLength` bytes as one chunk. Resolves when the owner holds it. */
   put(cells: readonly number[], byteLength: number, under: ChunkKeyName): Promise<ChunkRef>;
-  /** Fetches, decrypts and verifies blocks from `firstBlock` on, one for each cell. */
-  get(ref: ChunkRef, firstBlock: number, cells: readonly number[]): Promise<void>;
+  /**
+   * Fetches, decrypts and verifies blocks from `firstBlock` on, one for each cell.
+   * @param isStream the rest of the chunk will be read too, so the node should fetch all of it from its store. Default: true
+   */
+  get(ref: ChunkRef, firstBlock: number, cells: readonly number[], isStream?: boolean): Promise<void>;
 }
 
 /** For a mount's content, which presents its receipts itself. */

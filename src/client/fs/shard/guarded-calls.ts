@@ -99,7 +99,7 @@ export class GuardedCalls implements NodeCalls {
 /** Moves chunks with a timeout for each transfer. */
 export interface TimedTransfer {
   put(cells: ArrayLike<number>, bytes: number, under: ChunkKeyName, timeoutMs: number): ReturnType<ChunkTransfer["put"]>;
-  get(ref: ChunkRef, first: number, cells: ArrayLike<number>, timeoutMs: number): ReturnType<ChunkTransfer["get"]>;
+  get(ref: ChunkRef, first: number, cells: ArrayLike<number>, timeoutMs: number, isStream?: boolean): ReturnType<ChunkTransfer["get"]>;
 }
 
 /** Guards chunk transfers likewise. */
@@ -127,7 +127,8 @@ export function guardedContent(state: ClientState, transfer: TimedContentTransfe
 }
 
 export function guardedGet(state: ClientState, get: TimedTransfer["get"], attemptsMax?: number): ChunkTransfer["get"] {
-  return (ref, first, cells) => guarded(state, "chunkGet", (timeoutMs) => get(ref, first, cells, timeoutMs), attemptsMax);
+  return (ref, first, cells, isStream) =>
+    guarded(state, "chunkGet", (timeoutMs) => get(ref, first, cells, timeoutMs, isStream), attemptsMax);
 }
 
 /** A request that times out is retried while the mount waits, for at most `attemptsMax` attempts. */

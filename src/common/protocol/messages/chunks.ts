@@ -89,8 +89,11 @@ export const CHUNK_OPS = {
    * and a message that names the id, if the id is taken: see node/chunks/write-once.ts.
    */
   chunkPut: operation(50, { id: chunkId }, { existed: flag, receipt: receiptOrEmpty }),
-  /** The response's body is `length` bytes of the encrypted chunk from `offset`, or fewer at its end. */
-  chunkGet: operation(51, { id: chunkId, offset, length }, { totalBytes: offset }),
+  /**
+   * The response's body is `length` bytes of the encrypted chunk from `offset`, or fewer at its end. `isStream` needs the feature
+   * "stream-hints", and tells whether the client expects to read the rest of the chunk.
+   */
+  chunkGet: operation(51, { id: chunkId, offset, length, isStream: optional(flag) }, { totalBytes: offset }),
   /** Releases uploads that the session will not commit. Each occurrence of an id releases one put. */
   chunkRelease: operation(52, { ids: list(chunkId, CHUNK_RELEASE_MAX) }, {}),
   /** Holds the chunk for the session, as chunkPut does. If `isStored` is false, the receipt is invalid: upload the chunk here. */
@@ -146,5 +149,5 @@ export const CHUNK_OPS = {
   /** chunkPut, with the body at `at` in the client's memory. Only a chunk-only connection ("chunk-fabrics") returns a `receipt`. */
   rdmaPut: operation(63, { id: chunkId, body: rdmaBody }, { existed: flag, receipt: optional(receiptOrEmpty) }),
   /** chunkGet, with the response's body written at `at` in the client's memory. `placed` is its length. */
-  rdmaGet: operation(64, { id: chunkId, offset, length, at }, { totalBytes: offset, placed: offset }),
+  rdmaGet: operation(64, { id: chunkId, offset, length, at, isStream: optional(flag) }, { totalBytes: offset, placed: offset }),
 };

@@ -20,7 +20,7 @@ const firstByte = async (cache: ChunkCache, name: string) => (await cache.get(`a
 
 /** As in a chunk server, which has no index. */
 function serverOf({ index }: NodeCache): ChunkCache {
-  return new ChunkCache(index.layout, { ...index.open(), mayHave: () => true }, new CacheReader(index.layout));
+  return new ChunkCache(index.layout, { ...index.open(), mayHave: () => true }, new CacheReader(index.layout), index.maxBytes);
 }
 
 test("[SERVER-5] the node and its servers share the files, one limit and one LRU order", async () => {

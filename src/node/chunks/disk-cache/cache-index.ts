@@ -32,6 +32,7 @@ const tenantOf = (key: string): string => key.slice(0, key.indexOf("/"));
 
 export class CacheIndex {
   readonly layout: CacheLayout;
+  readonly maxBytes: number;
   readonly #disks: CacheDisk[];
   readonly #writes = new Map<string, Write>();
   readonly #forgotten = new Set<string>();
@@ -40,6 +41,7 @@ export class CacheIndex {
   /** Each directory gets an equal share of `maxBytes`. `onDrop` is called before an object's file is deleted. */
   constructor(layout: CacheLayout, maxBytes: number, onDrop: (key: string) => void = () => undefined) {
     this.layout = layout;
+    this.maxBytes = maxBytes;
     const { directories, guards } = layout;
     this.#disks = guards.map((guard, disk) => new CacheDisk(directories[disk] as string, guard, maxBytes / directories.length, onDrop));
     this.#timer = setInterval(() => {

@@ -68,24 +68,35 @@ test("a chunk is fetched once for repeated and concurrent reads, also across a r
   again.close();
 });
 
-const BLOCK = [CHUNK_HEADER_BYTES, BLOCK_BYTES];
-const LATER_BLOCK = [70_000, 30_000];
-const eightOf = (read: number[]) => new Array<number[]>(8).fill(read);
+const BLOCK = [CHUNK_HEADER_BYTES, BLOCK_BYTES, false];
+const LATER_BLOCK = [70_000, 30_000, false];
+const STREAM = [500_000, BLOCK_BYTES, true];
+const eightOf = (read) => new Array(8).fill(read);
+/** Every second block, one after the other. */
+const samples = (count: number) => Array.from({ length: count }, (_, i) => [[(2 * i + 1) * 60_000, BLOCK_BYTES, false]]);
+const quarters = [0, 1, 2, 3].map((i) => [[CHUNK_HEADER_BYTES + i * MIB, MIB, false]]);
 
 test.each([
-  ["a small chunk is cached at its first read", 110_000, [[BLOCK]], [110_008], true],
-  ["a small chunk is cached at its first read, also from its middle", 110_000, [[LATER_BLOCK]], [30_000, 110_008], true],
-  ["readers of a small chunk share one fetch", 110_000, [[BLOCK, LATER_BLOCK, [0, MIB]]], [110_008], true],
-  ["readers of one range of a large chunk share one fetch", MIB, [eightOf(LATER_BLOCK)], [30_000], false],
-  ["sequential readers fetch each byte once", MIB, [eightOf(BLOCK), eightOf([500_000, BLOCK_BYTES])], [262_248, 786_336], true],
+  ["a small chunk is cached at its first read", 110_000, [[BLOCK]], [65_576, 44_432], true],
+  ["the readers of a stream share one fetch", MIB, [[STREAM, BLOCK, LATER_BLOCK]], [MIB + 8], true],
+  ["readers of one range of a large chunk share one fetch", MIB, [eightOf(LATER_BLOCK)], [30_008], false],
+  ["sequential readers fetch each byte once", MIB, [eightOf(BLOCK), eightOf(STREAM)], [65_576, 983_008], true],
+  ["samples stay ranges below half of a chunk", MIB, samples(7), new Array(7).fill(65_544), false],
+  ["samples of half of a chunk cache it", MIB, samples(8), [...eightOf(65_544), MIB + 8], true],
+  ["three page faults stay ranges", 4 * MIB, quarters.slice(0, 3), [MIB + 40, MIB + 8, MIB + 8], false],
+  ["ranges that add up to a chunk cache it without another request", 4 * MIB, quarters, [MIB + 40, MIB + 8, MIB + 8, MIB - 24], true],
+  ["a large read of an earlier release is a stream", 4 * MIB, [[[MIB, MIB]]], [4 * MIB + 8], true],
+  ["a small read of an earlier release is none", 4 * MIB, [[[MIB, BLOCK_BYTES]]], [65_544], false],
 ])("%s", async (_, bytes, rounds, fetchedBytes, isCached) => {
   const [path, objects, body] = [newDirectory(), new MemoryObjects(), content(1, bytes)];
   const cache = await NodeCache.open([path], 100 * MIB);
   const store = storeOn(objects, cache);
   await store.put(chunkId(1), body);
   const gets = spyOn(objects, "get");
-  const read = async ([offset, length]: number[]) =>
-    expect(Buffer.compare((await store.get(chunkId(1), offset, length)).bytes, body.subarray(offset, offset + length))).toBe(0);
+  const read = async ([offset, length, isStream]) =>
+    expect(
+      Buffer.compare((await store.get(chunkId(1), offset, length, undefined, isStream)).bytes, body.subarray(offset, offset + length)),
+    ).toBe(0);
   for (const reads of rounds) await Promise.all(reads.map(read));
   await kept(path, isCached ? [1] : []);
   if (isCached) await read([0, bytes]);
@@ -98,8 +109,18 @@ test("a start of a chunk that was corrupted in transit is not cached, and the ne
   const store = storeOn(objects, cache);
   await store.put(chunkId(1), content(1));
   spyOn(objects, "get").mockResolvedValueOnce({ bytes: new Uint8Array(262_248), totalBytes: MIB + 8 });
-  await store.get(chunkId(1), 0, BLOCK_BYTES);
+  await store.get(chunkId(1), 0, BLOCK_BYTES, undefined, false);
   await expectWhole(store, 1);
+  cache.close();
+});
+
+test("samples of a dataset that exceeds the cache stay ranges, however many they are", async () => {
+  const [objects, cache] = [new MemoryObjects(), await NodeCache.open([newDirectory()], 2.5 * MIB)];
+  const store = storeOn(objects, cache);
+  for (const n of [1, 2, 3, 4]) await store.put(chunkId(n), content(n));
+  const gets = spyOn(objects, "get");
+  for (let i = 0; i < 100; i++) await store.get(chunkId(1 + (i % 4)), 70_000, BLOCK_BYTES, undefined, false);
+  expect(gets.mock.calls.map(([, , length]) => length)).toEqual(new Array(100).fill(65_544));
   cache.close();
 });
 

@@ -1,7 +1,7 @@
 /**
  * An LRU cache of an object store's chunks on the node's disks. Any failure is only a cache miss.
  *
- *   cached-objects.ts     decides what to fetch and to cache
+ *   cached-objects.ts     decides what to fetch and to cache, with range-reads.ts
  *   chunk-cache.ts        writes the files (cache-file.ts) and reads them (cache-reader.ts), in the node and in each of its chunk servers
  *   cache-index.ts        accounts for them, in the node alone; cache-disk.ts evicts
  *   cache-layout.ts       spreads them over the directories, which cache-directories.ts chooses
@@ -25,8 +25,8 @@ import { CacheReader } from "./cache-reader.ts";
 
 /** Concurrent writes to one disk. */
 const WRITES_MAX = 8;
-/** Memory of the objects that wait for the disk, twice a reader's read-ahead. Further ones are not cached. */
-const PENDING_MAX_BYTES = 128 * MIB;
+/** Memory of the objects that wait for the disk: as many as can arrive from the store at once. Further ones are not cached. */
+const PENDING_MAX_BYTES = 300 * MIB;
 /** An object counts as at least this, which bounds the number that wait. */
 const PENDING_MIN_BYTES = 32 * KIB;
 /** With more writes in flight the disk is behind, and the page cache absorbs the burst. */
@@ -36,6 +36,8 @@ const DIRECT_MIN_BYTES = MIB;
 const PAGE_BYTES = 4_096;
 
 export class ChunkCache {
+  /** The part of the cache's size for the chunks that this process serves. */
+  readonly shareBytes: number;
   readonly #layout: CacheLayout;
   readonly #ledger: CacheLedger;
   readonly #reader: CacheReader;
@@ -43,7 +45,8 @@ export class ChunkCache {
   readonly #writes: TenantSlots[];
   #pendingBytes = 0;
 
-  constructor(layout: CacheLayout, ledger: CacheLedger, reader: CacheReader) {
+  constructor(layout: CacheLayout, ledger: CacheLedger, reader: CacheReader, shareBytes: number) {
+    this.shareBytes = shareBytes;
     this.#layout = layout;
     this.#ledger = ledger;
     this.#reader = reader;
@@ -125,7 +128,7 @@ export class NodeCache extends ChunkCache {
   readonly index: CacheIndex;
 
   private constructor(index: CacheIndex, reader: CacheReader) {
-    super(index.layout, index.open(), reader);
+    super(index.layout, index.open(), reader, index.maxBytes);
     this.index = index;
   }
 

@@ -117,19 +117,26 @@ export class ObjectChunkStore implements ChunkStore {
     });
   }
 
-  async get(chunk: Uint8Array, offset: number, length: number, take?: TakeMemory): Promise<ChunkPart> {
+  async get(chunk: Uint8Array, offset: number, length: number, take?: TakeMemory, isStream?: boolean): Promise<ChunkPart> {
     const id = hexOf(chunk);
-    const part = await this.#read(this.#objects, id, offset, length, take);
+    const part = await this.#read(this.#objects, id, offset, length, take, isStream);
     if (part === null) throw new NodeError("not_found", `no chunk ${id}`);
     return part;
   }
 
   /** null if the chunk is missing. */
-  async #read(objects: ObjectDirectory, id: string, offset: number, length: number, take?: TakeMemory): Promise<ChunkPart | null> {
+  async #read(
+    objects: ObjectDirectory,
+    id: string,
+    offset: number,
+    length: number,
+    take?: TakeMemory,
+    isStream?: boolean,
+  ): Promise<ChunkPart | null> {
     for (let isSecond = false; ; isSecond = true) {
       // Include the trailer, to verify a whole chunk.
       const wanted = length + (offset === 0 ? TRAILER_BYTES : 0);
-      const part = await objects.get(this.#names.of(id), offset, wanted, take).catch((error: unknown) => {
+      const part = await objects.get(this.#names.of(id), offset, wanted, take, isStream).catch((error: unknown) => {
         if (error instanceof NodeError && error.code === "damaged") this.#known.delete(id);
         throw error;
       });

@@ -67,8 +67,8 @@ export interface ObjectDirectory {
   replace?(name: string, body: Uint8Array): Promise<void>;
   /** As delete, and leaves no version of an object that this directory has written or looked up. Absent like `replace`. */
   erase?(name: string): Promise<void>;
-  /** `length` bytes from `offset`, fewer at the end; null where there is no such object. */
-  get(name: string, offset: number, length: number, take?: TakeMemory): Promise<ObjectPart | null>;
+  /** `length` bytes from `offset`, fewer at the end; null where there is no such object. Only a cache heeds `isStream`. */
+  get(name: string, offset: number, length: number, take?: TakeMemory, isStream?: boolean): Promise<ObjectPart | null>;
   stat(name: string): Promise<ObjectInfo | null>;
   /** Also succeeds for a missing object. */
   delete(name: string, attempts?: DeletionAttempts): Promise<void>;

@@ -84,7 +84,7 @@ export class ChildServers implements ViewedServers {
     this.#parts = parts;
     this.#tls = tls;
     const { authority, cache, revoked, audit } = parts;
-    const stores = options.ports.map((_, index) => storeOf(parts, index));
+    const stores = options.ports.map((_, index) => storeOf(parts, index, options.ports.length));
     this.#takesUploads = stores.every(({ kind }) => kind !== "own disk");
     this.#announcedChanges = revoked.changes;
     revoked.subscribe(() => queueMicrotask(() => this.#announceRevocations()));
@@ -195,9 +195,10 @@ export class ChildServers implements ViewedServers {
   }
 }
 
-function storeOf({ directory, membership, cache }: NodeParts, index: number): ServedStore {
+function storeOf({ directory, membership, cache }: NodeParts, index: number, count: number): ServedStore {
+  const cacheShareBytes = (cache?.maxBytes ?? 0) / count;
   const place = readPlace(directory.chunksPlace);
-  if (place !== null) return { kind: "objects", place, cacheDirectories: cache?.layout.directories ?? [] };
+  if (place !== null) return { kind: "objects", place, cacheDirectories: cache?.layout.directories ?? [], cacheShareBytes };
   if (membership === undefined) return { kind: "own disk" };
   return { kind: "shared", path: membership.file.chunks, writer: writerPrefix(membership.node) + index };
 }

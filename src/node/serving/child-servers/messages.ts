@@ -14,7 +14,12 @@ import type { Traffic } from "./server-traffic.ts";
 
 /** The location of the node's chunks. */
 export type ServedStore =
-  | { readonly kind: "objects"; readonly place: StoredPlace; readonly cacheDirectories: readonly string[] }
+  | {
+      readonly kind: "objects";
+      readonly place: StoredPlace;
+      readonly cacheDirectories: readonly string[];
+      readonly cacheShareBytes: number;
+    }
   /** `writer` names the server's own directory for partly written chunks. */
   | { readonly kind: "shared"; readonly path: string; readonly writer: string }
   | { readonly kind: "own disk" };

@@ -28,6 +28,7 @@ export async function openServedStore(
   const { ObjectChunkStores } = await import("#node/chunks/placement/object-chunk-stores.ts");
   const place = await openPlace(store.place.chunks, store.place);
   const layout = new CacheLayout(store.cacheDirectories, logger);
-  const cache = store.cacheDirectories.length === 0 ? null : new ChunkCache(layout, ledger, new CacheReader(layout, filesMax));
+  const cache =
+    store.cacheDirectories.length === 0 ? null : new ChunkCache(layout, ledger, new CacheReader(layout, filesMax), store.cacheShareBytes);
   return new ObjectChunkStores(place, cache, new TenantPlaces(place, new DataDirectory(dataDir).stores, store.place.cluster));
 }

@@ -124,9 +124,9 @@ export class ChunkConnection implements FrameHandler {
     return { response };
   }
 
-  async #get(client: ChunkClient, { id, offset, length }: RequestOf<"chunkGet">): Promise<Reply<"chunkGet">> {
+  async #get(client: ChunkClient, { id, offset, length, isStream }: RequestOf<"chunkGet">): Promise<Reply<"chunkGet">> {
     const store = await this.#services.server.storeToRead(client, id);
-    return chunkReply(await store.get(id, offset, length));
+    return chunkReply(await store.get(id, offset, length, undefined, isStream));
   }
 
   /** Only this process's fabrics. Clients learn of the cluster from the tenant's owner. */

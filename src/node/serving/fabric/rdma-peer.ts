@@ -48,7 +48,7 @@ export class RdmaPeer {
 
   /** Writes part of a chunk at `at` in the client's memory. @throws NodeError "fabric", and the store's errors */
   async place(chunks: Pick<ChunkStore, "get" | "openPart">, request: RequestOf<"rdmaGet">): Promise<ResponseOf<"rdmaGet">> {
-    const { id, offset, length, at } = request;
+    const { id, offset, length, at, isStream } = request;
     return await this.#withBuffer(length, async (buffer) => {
       const part = this.#takesFiles ? await chunks.openPart?.(id, offset, length) : null;
       if (part != null) {
@@ -57,7 +57,7 @@ export class RdmaPeer {
       }
       const memory = buffer.bytes;
       const take = (wanted: number): Uint8Array => (wanted <= memory.length ? memory.subarray(0, wanted) : takeBuffer(wanted));
-      const { bytes, totalBytes } = await chunks.get(id, offset, length, take);
+      const { bytes, totalBytes } = await chunks.get(id, offset, length, take, isStream);
       if (bytes.length > 0) {
         this.#check(at, bytes.length);
         const isInPlace = bytes.buffer === memory.buffer;

@@ -34,7 +34,7 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
       connection.tenant.holds.settle(connection.sessionId, ids);
       return DONE;
     },
-    chunkGet: ({ id, offset, length }) => then(connection.tenant.chunks.get(id, offset, length), chunkReply),
+    chunkGet: ({ id, offset, length, isStream }) => then(connection.tenant.chunks.get(id, offset, length, undefined, isStream), chunkReply),
     chunkVerify: async ({ id }) => {
       const corruption = await connection.tenant.chunks.verify(id);
       if (corruption !== null) throw new NodeError("damaged", corruption);

@@ -1,0 +1,149 @@
+/**
+ * The parts of a file that have been read, as runs of adjacent bytes. Processes share the page cache, so the kernel requests each page once,
+ * through the handle of whichever came first. Only the runs of the whole file show what they read together.
+ */
+import { BLOCK_BYTES, CHUNK_MAX_BYTES, KIB, MIB } from "#common/protocol/limits.ts";
+
+/** Of one pass. It is also the most streams that one file can have. Beyond it, the least recently read run is forgotten. */
+const RUNS_MAX = 256;
+/** A longer run is a stream. Two adjacent page faults read this much, with the kernel's largest read-ahead. */
+const STREAM_AFTER_BYTES = 2 * MIB;
+/** A run up to this size is one sample, in however many requests it came. */
+const SAMPLE_MAX_BYTES = 256 * KIB;
+/** A stream is expected to continue for this multiple of its length. It then has the default window after three round trips. */
+const STREAM_GROWTH = 8;
+/** The same for a selective reader, who wastes that much at the end of each run. */
+const SELECTIVE_GROWTH = 1 / 3;
+/** Its first reads do not count, because the kernel's own read-ahead wastes up to two. */
+const SELECTIVE_AFTER_READS = 8;
+/** A run of this size, or of this fraction of its file, is a stream even for a selective reader: torch.load begins at the end too. */
+const PROVEN_BYTES = 32 * MIB;
+const PROVEN_PART = 1 / 4;
+/** The share of recent reads that continue a run, below which runs grow by chance; and the weight of the latest read in it. */
+const CONTINUING_MIN = 0.4;
+const LATEST_WEIGHT = 1 / 8;
+/** With more unread read-ahead, the reader is not coming back for it. A model's loader, which jumps between layers, stays below. */
+const UNREAD_MAX_BYTES = 256 * MIB;
+/** A seek takes at most this length over from the last stream, and each further seek half of the one before. */
+const INHERITED_MAX_BYTES = 8 * MIB;
+
+export interface Run {
+  start: number;
+  end: number;
+  /** Read-ahead has requested [end, aheadEnd). It never passes the start of the next run. */
+  aheadEnd: number;
+  /** It has become part of another, or was forgotten. */
+  isGone: boolean;
+  largestReadBytes: number;
+  /** The length that the reader's last stream had when this run began. */
+  readonly inheritedBytes: number;
+  readAt: number;
+}
+
+/** What a read says about the next ones. */
+export interface Forecast {
+  readonly pass: Pass;
+  readonly run: Run;
+  /** The bytes after the run that will probably be read. */
+  readonly aheadBytes: number;
+  /** So will all of the chunks that it touches. */
+  readonly isStream: boolean;
+}
+
+/** One pass over a file, which reads no byte twice. */
+export class Pass {
+  /** In the file's order. They do not touch. */
+  readonly runs: Run[] = [];
+  #readCount = 0;
+  #continuingShare = 1;
+  /** The reader began with an index at the file's end, as in Parquet, and will pick its parts. */
+  #isIndexed = false;
+  #lastStreamBytes = 0;
+
+  /** The index of the first run that ends at or after `offset`. */
+  indexAt(offset: number): number {
+    let [low, high] = [0, this.runs.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if ((this.runs[middle] as Run).end < offset) low = middle + 1;
+      else high = middle;
+    }
+    return low;
+  }
+
+  hasRead(start: number, end: number): boolean {
+    const run = this.runs[this.indexAt(end)];
+    return run !== undefined && run.start <= start;
+  }
+
+  /** Records a read of [start, end). */
+  add(start: number, end: number, fileBytes: number): Forecast {
+    const index = this.indexAt(start);
+    const touched = this.runs[index];
+    const isSeek = touched === undefined || touched.start > end;
+    if (isSeek && end >= fileBytes && this.runs.length <= 1) this.#isIndexed = true;
+    this.#continuingShare += ((isSeek || touched.start > start ? 0 : 1) - this.#continuingShare) * LATEST_WEIGHT;
+    const run = isSeek ? this.#begin(index, start) : touched;
+    this.#extend(index, run, start, end);
+    if (this.runs.length > RUNS_MAX) this.#forgetOldest();
+    return this.#forecast(run, fileBytes);
+  }
+
+  #begin(index: number, start: number): Run {
+    const inheritedBytes = this.#lastStreamBytes;
+    this.#lastStreamBytes /= 2;
+    const run = { start, end: start, aheadEnd: start, isGone: false, largestReadBytes: 0, inheritedBytes, readAt: 0 };
+    this.runs.splice(index, 0, run);
+    return run;
+  }
+
+  #extend(index: number, run: Run, start: number, end: number): void {
+    const { runs } = this;
+    run.start = Math.min(run.start, start);
+    run.end = Math.max(run.end, end);
+    run.largestReadBytes = Math.max(run.largestReadBytes, end - start);
+    run.readAt = ++this.#readCount;
+    const previous = index > 0 ? runs[index - 1] : undefined;
+    run.aheadEnd = Math.max(run.aheadEnd, run.end, previous?.aheadEnd ?? 0);
+    if (previous !== undefined) previous.aheadEnd = Math.min(previous.aheadEnd, run.start);
+    for (let next = runs[index + 1]; next !== undefined && next.start <= run.end; next = runs[index + 1]) {
+      run.end = Math.max(run.end, next.end);
+      run.aheadEnd = Math.max(run.aheadEnd, next.aheadEnd);
+      run.largestReadBytes = Math.max(run.largestReadBytes, next.largestReadBytes);
+      next.isGone = true;
+      runs.splice(index + 1, 1);
+    }
+  }
+
+  #forgetOldest(): void {
+    const oldest = this.runs.reduce((a, b) => (a.readAt < b.readAt ? a : b));
+    oldest.isGone = true;
+    this.runs.splice(this.indexAt(oldest.end), 1);
+  }
+
+  #forecast(run: Run, fileBytes: number): Forecast {
+    const bytes = run.end - run.start;
+    // A look at the first block of a large file, as by file(1), is no stream yet.
+    const isFromStart = run.start === 0 && (bytes > BLOCK_BYTES || fileBytes <= CHUNK_MAX_BYTES);
+    const expectedBytes = bytes > SAMPLE_MAX_BYTES ? Math.max(bytes, run.inheritedBytes) : bytes;
+    const isLong = isFromStart || expectedBytes > STREAM_AFTER_BYTES;
+    const isSample = bytes <= Math.max(SAMPLE_MAX_BYTES, 2 * run.largestReadBytes);
+    if (isSample && !isLong) return { pass: this, run, aheadBytes: 0, isStream: false };
+    if (bytes < Math.min(PROVEN_BYTES, fileBytes * PROVEN_PART) && this.#isSelective())
+      return {
+        pass: this,
+        run,
+        aheadBytes: Math.max(0, bytes - SELECTIVE_AFTER_READS * run.largestReadBytes) * SELECTIVE_GROWTH,
+        isStream: false,
+      };
+    if (!isLong) return { pass: this, run, aheadBytes: bytes, isStream: false };
+    if (bytes > STREAM_AFTER_BYTES) this.#lastStreamBytes = Math.min(bytes, INHERITED_MAX_BYTES);
+    return { pass: this, run, aheadBytes: expectedBytes * STREAM_GROWTH, isStream: true };
+  }
+
+  /** Whether the reader seems to want only some parts of the file. */
+  #isSelective(): boolean {
+    if (this.#isIndexed || this.#continuingShare < CONTINUING_MIN) return true;
+    return this.runs.reduce((sum, { end, aheadEnd }) => sum + (aheadEnd - end), 0) > UNREAD_MAX_BYTES;
+  }
+}
