@@ -215,10 +215,9 @@ export class CrashJournal {
     return oldest;
   }
 
-  /** The holders of entries near the head. Freeing them together saves a search for each. */
-  get nearHead(): object[] {
-    const end = this.#ring.head + this.#ring.capacity * LOOK_PART;
-    return [...this.#holders].flatMap(([owner, position]) => (position < end ? [owner] : []));
+  /** The files, batches and deltas that need entries. */
+  get holders(): object[] {
+    return [...this.#holders.keys()];
   }
 
   /** Whether a write of this size fits. */

@@ -8,6 +8,7 @@
  *   segment-uploads.ts                 the states of an upload, until the tenant's owner holds its chunk
  *   compaction.ts, page-merge.ts       before a commit: defragment regions, and merge mapped pages
  *   dead-bytes/                        after a commit: frees overwritten bytes
+ *   direct-commits.ts                  commits O_DIRECT writes before their replies
  *   appends.ts                         O_APPEND across mounts
  */
 
@@ -82,7 +83,7 @@ export class FileWriter {
     this.compactor = new Compactor({ calls, cache: fetcher, space: this.space }, log);
     this.#log = log;
     this.#losses = losses;
-    this.#journal = new JournalSpace(journal, (inode) => {
+    this.#journal = new JournalSpace(journal, this.buffer.uploads, (inode) => {
       const dirty = this.space.dirtyFiles.get(inode);
       return dirty === undefined ? null : this.#writeOutOrGiveUp(dirty.namespace, inode);
     });

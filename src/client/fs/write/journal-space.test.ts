@@ -13,7 +13,7 @@ function fill(journalMib: number, writeBytes: number, isSequential = true): { wr
   let written = 0;
   let writtenOutAt = -1;
   const file = Object.create(Inode.prototype, { size: { get: () => LARGE_FILE_BYTES + (isSequential ? written : LARGE_FILE_BYTES) } });
-  const space = new JournalSpace(journal, () => {
+  const space = new JournalSpace(journal, { sendAhead() {} }, () => {
     writtenOutAt = written;
     return new Promise(() => {});
   });
@@ -34,4 +34,28 @@ test("overwrites are written out at half of the journal, and use all of it", () 
 
 test("the smallest journal, which holds no whole chunk, admits a stream", () => {
   expect(fill(4, MIB).blockedAt).toBe(3 * MIB);
+});
+
+test("all files are written out together; a full journal starts their newer uploads, whose commits then precede the next write", async () => {
+  const journal = new CrashJournal(new Uint8Array(journalBytes(64 * MIB)));
+  const entries = journal.of("default");
+  const ranks = [0, 1, 2, 3];
+  const files = ranks.map((rank) =>
+    Object.create(Inode.prototype, { isLocked: { value: false }, content: { value: { active: { segments: rank } } } }),
+  );
+  const [writtenOut, sentAhead, response] = [[], [], Promise.withResolvers()];
+  const space = new JournalSpace(journal, { sendAhead: (rank) => sentAhead.push(rank) }, async (file) => {
+    const below = entries.position;
+    writtenOut.push(files.indexOf(file));
+    await response.promise;
+    entries.stored(file, below, false);
+  });
+  const write = { number: 2, offset: 0, data: new Uint8Array(MIB), isAppended: false, request: 0, time: { sec: 0, nsec: 0 }, mode: null };
+  for (let i = 0; space.admits(files[i % 4], 0, MIB); i++) entries.wrote(files[i % 4], write);
+  expect([writtenOut, sentAhead]).toEqual([ranks, []]);
+  const waiting = Promise.all(files.map((file) => space.wait(file, 0, MIB)));
+  expect(sentAhead).toEqual(ranks);
+  response.resolve();
+  await waiting;
+  expect(writtenOut.slice(ranks.length).sort()).toEqual(ranks);
 });

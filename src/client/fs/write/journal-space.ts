@@ -1,15 +1,19 @@
-/** Frees journal space for writers by writing out the files and batches that hold the oldest entries. */
+/**
+ * Frees journal space for writers. Concurrent writers interleave their entries, so all files are written out together, when about half of
+ * the journal is full. If the writers fill the other half meanwhile, its uploads start too, and all of the journal is in flight.
+ */
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { STREAM_AFTER_BYTES } from "../inodes/file-content.ts";
 import { Inode } from "../inodes/inode.ts";
 import type { CrashJournal } from "../journal/journal.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { Batch } from "../shard/batch.ts";
+import type { SegmentUploads } from "./segment-uploads.ts";
 import { writeOutEach } from "./write-out-queue.ts";
 
 /** The poll interval while a delta in flight, rather than a file or batch, holds the journal's head. */
 const REST_MS = 1;
-/** Above this fill level, the holder of the head is written out, so that later writers need not wait. */
+/** Above this fill level, the files are written out, so that later writers need not wait. */
 const FULL_PART = 1 / 2;
 /**
  * The same for a stream, which commits once in this many bytes. Two such parts fit, so the writer fills the second while the write-out of
@@ -24,12 +28,16 @@ const STREAM_WAITS_MAX = 4;
 
 export class JournalSpace {
   readonly #journal: CrashJournal | null;
+  readonly #uploads: Pick<SegmentUploads, "sendAhead">;
   readonly #writeOut: (inode: Inode) => Promise<void> | null;
   #relief: Promise<void> | null = null;
+  /** Bytes that were written during the running relief are being uploaded already. */
+  #hasSentAhead = false;
 
   /** A null `journal` always has space. `writeOut` returns null for a clean inode. */
-  constructor(journal: CrashJournal | null, writeOut: (inode: Inode) => Promise<void> | null) {
+  constructor(journal: CrashJournal | null, uploads: Pick<SegmentUploads, "sendAhead">, writeOut: (inode: Inode) => Promise<void> | null) {
     this.#journal = journal;
+    this.#uploads = uploads;
     this.#writeOut = writeOut;
   }
 
@@ -54,29 +62,45 @@ export class JournalSpace {
 
   /** Resolves once a write fits. Throws if the oldest holder cannot be written out. */
   async wait(inode: Inode, offset: Offset, bytes: number): Promise<void> {
-    for (let waits = 0; waits < STREAM_WAITS_MAX && !this.admits(inode, offset, bytes); waits++) await this.#relieve();
-    while (!this.hasSpaceFor(bytes)) await this.#relieve();
+    for (let waits = 0; waits < STREAM_WAITS_MAX && !this.admits(inode, offset, bytes); waits++) await this.#stall();
+    while (!this.hasSpaceFor(bytes)) await this.#stall();
+  }
+
+  /** A writer waits for one relief. */
+  #stall(): Promise<void> {
+    if (this.#relief !== null && !this.#hasSentAhead) {
+      this.#hasSentAhead = true;
+      for (const { content } of this.#files) this.#uploads.sendAhead(content.active.segments);
+    }
+    return this.#relieve();
+  }
+
+  get #files(): Inode[] {
+    return this.#journal?.holders.filter((holder) => holder instanceof Inode) ?? [];
   }
 
   /** Concurrent callers share the work. */
   #relieve(): Promise<void> {
-    this.#relief ??= this.#writeOutOldest().finally(() => {
+    this.#relief ??= this.#freeHead().finally(() => {
       this.#relief = null;
+      if (!this.#hasSentAhead) return;
+      this.#hasSentAhead = false;
+      // Commit those bytes before the writers add others, whose upload would take another round trip.
+      this.#relieve().catch(() => undefined);
     });
     return this.#relief;
   }
 
-  async #writeOutOldest(): Promise<void> {
+  async #freeHead(): Promise<void> {
     const oldest = this.#journal?.oldest;
     if (oldest instanceof Batch) return await oldest.flush();
     if (!(oldest instanceof Inode)) return await Bun.sleep(REST_MS);
-    const files = this.#journal?.nearHead.filter((holder) => holder instanceof Inode) ?? [];
-    // Only the oldest file blocks the waiting writers. The other files' failures are reported to their own writers.
+    // Only the oldest file's failure concerns the waiting writers. Those of the other files are reported to their own writers.
     const writeOut = async (inode: Inode): Promise<void> => {
       if (inode === oldest) await (this.#writeOut(inode) ?? Bun.sleep(REST_MS));
       else if (!inode.isLocked) await this.#writeOut(inode)?.catch(() => undefined);
     };
-    await writeOutEach([oldest, ...files.filter((inode) => inode !== oldest)], writeOut);
+    await writeOutEach([oldest, ...this.#files.filter((inode) => inode !== oldest)], writeOut);
   }
 
   /** See CrashJournal. */

@@ -8,6 +8,7 @@
  * An upload to the owner skips the second state. A receipt reaches the owner in a commit (write-out-chunks.ts), or through hold().
  */
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { Segment, SegmentReceipt } from "../inodes/segment.ts";
 import { type ChunkSource, chunkSource } from "../records/composition.ts";
 import type { ContentTransfer, UploadTarget } from "../shard/chunk-transfer.ts";
@@ -50,6 +51,11 @@ export class SegmentUploads {
   send(segment: Segment, epoch?: number): Promise<unknown> {
     if (segment.upload !== null) return segment.upload;
     return segment.isMutable ? this.#run(segment, this.#put(segment, epoch, "any")) : Promise.resolve();
+  }
+
+  /** Starts the uploads of a write-out that waits for the one before it. That write-out may inline small segments, and reports failures. */
+  sendAhead(segments: Iterable<Segment>): void {
+    for (const segment of segments) if (segment.length > BLOCK_BYTES) this.send(segment).catch(() => undefined);
   }
 
   /** Resolves when the segment is stored. The receipts of calls in one tick share a request. `epoch` defaults to the newest. @throws FsError */

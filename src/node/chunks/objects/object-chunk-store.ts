@@ -32,7 +32,7 @@ import { type ObjectDirectory, type ObjectInfo, objectPages } from "./object-dir
 /** Cache of existing chunks with their sizes and put times, which spares a commit the store: about 8 MiB. */
 const KNOWN_MAX = 65_536;
 /** Up to this size, uploading a duplicate in vain takes no longer than a lookup before each upload would. */
-const CREATE_FIRST_MAX_BYTES = MIB + BLOCK_BYTES;
+const SMALL_MAX_BYTES = MIB + BLOCK_BYTES;
 /** Lookups before deletions. They share their slots with those of uploads (store-slots.ts). */
 const LOOKUPS_AT_ONCE = 24;
 
@@ -53,6 +53,8 @@ export class ObjectChunkStore implements ChunkStore {
   readonly #locks: ChunkLocks;
   readonly #pace = new DeletionPace();
   readonly #lookups = new Serial();
+  /** The last large upload of an unknown chunk was a duplicate. Those come in runs, as when a file is copied again, so the next one is looked up first. */
+  #expectsDuplicate = false;
   readonly extraBytes = TRAILER_BYTES;
   readonly promised: PromisedBytes;
 
@@ -88,14 +90,16 @@ export class ObjectChunkStore implements ChunkStore {
     const id = hexOf(chunk);
     return await this.#locks.storing(id, async () => {
       const name = this.#names.of(id);
+      const [isKnown, isSmall] = [this.#known.has(id), body.length <= SMALL_MAX_BYTES];
       const slot: ChunkSlot = {
         read: async () =>
           (await this.#objects.stat(name)) === null ? null : await this.#read(this.#stored, id, 0, SEALED_CHUNK_MAX_BYTES),
         create: () => this.#objects.create(name, body, trailerOf(body, crc)),
         repair: () => this.#objects.put(name, body, trailerOf(body, crc)),
-        mayCreateFirst: async () => body.length <= CREATE_FIRST_MAX_BYTES && !this.#known.has(id) && (await this.hasExclusiveCreate()),
+        mayCreateFirst: async () => !isKnown && (isSmall || !this.#expectsDuplicate) && (await this.hasExclusiveCreate()),
       };
       const result = await storeOnce(slot, chunk, body, restriction);
+      if (!isKnown && !isSmall) this.#expectsDuplicate = result.existed;
       this.#remember(id, { bytes: body.length + TRAILER_BYTES, modifiedMs: Date.now() });
       return result;
     });
