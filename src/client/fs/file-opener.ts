@@ -97,7 +97,8 @@ export class FileOpener {
     const backing = access === OpenFlag.O_RDONLY ? volume.imageOf(inode) : null;
     // Closing any descriptor releases the process's POSIX locks on the file, and only FLUSH names the lock owner.
     const noFlush = access === OpenFlag.O_RDONLY && !volume.usesLocks(inode);
-    const opened = { handle, keepCache, noFlush, backing, hasReaders: access === OpenFlag.O_WRONLY && inode.content.hasReaders };
+    const hasReaders = access === OpenFlag.O_WRONLY && inode.content.hasReaders;
+    const opened = { handle, keepCache, noFlush, backing, hasReaders, isEmpty: inode.size === 0 };
     const securing = volume.namespace.holds?.secure(volume.namespace, inode) ?? null;
     if (securing === null) return opened;
     return securing.then(

@@ -67,6 +67,8 @@ export async function truncate(
   let isUncontended = false;
   let followsKernel = false;
   const finish = (attributes: InodeAttributes): InodeAttributes => {
+    if (change.mayBeRollback === true && inode.inKernel.mayLag && size < inode.stored.size)
+      throw new FsError("EIO", `inode ${inode.ino}: not truncated after a failed O_DIRECT write, because another mount has written it`);
     followsKernel = size === 0 || inode.inKernel.arePagesCurrent;
     const time = now();
     const merged = applyPending(attributes, { ...pending, mtime: time, ctime: time });

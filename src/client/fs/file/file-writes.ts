@@ -27,6 +27,7 @@ import { FsError } from "../posix/errno.ts";
 import { addOffset } from "../posix/offsets.ts";
 import { type Caller, FallocateMode, type Offset, type SetAttr } from "../posix/vfs.ts";
 import { commitAppend, commitBeforeWrite, followsAppends, isWatched } from "../write/appends.ts";
+import { DirectCommits } from "../write/direct-commits.ts";
 import type { FileWriter } from "../write/file-writer.ts";
 import { COPY_MAX_BYTES, type CopiedRange, fallocate, seek, shareRange, truncate } from "./file-shape.ts";
 import { type OpenFile, requireKept } from "./open-file.ts";
@@ -35,29 +36,30 @@ export class FileWrites {
   readonly #namespace: NamespaceCache;
   readonly #writer: FileWriter;
   readonly #log: Logger;
+  readonly #direct: DirectCommits;
 
   constructor(namespace: NamespaceCache, writer: FileWriter, log: Logger) {
     this.#namespace = namespace;
     this.#writer = writer;
     this.#log = log;
+    this.#direct = new DirectCommits(namespace, writer);
   }
 
-  write(handle: OpenFile, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
-    let written = this.#write(handle, caller, offset, data, append);
-    const { inode } = handle;
+  write({ inode, isDirect }: OpenFile, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
+    let written = this.#write(inode, caller, offset, data, append);
+    if (isDirect) written = this.#direct.after(inode, written);
     if (append && isWatched(this.#namespace, inode, caller, data.length))
       written = commitAppend(this.#namespace, this.#writer, inode, written);
     return caller.isWriteback === true ? written : inode.inKernel.write(this.#namespace.kernel, caller, offset, written);
   }
 
-  #write(handle: OpenFile, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
-    const { inode, isDirect } = handle;
+  #write(inode: Inode, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): MaybePromise<number> {
     requireKept(inode);
     requireMayWrite(inode, append);
     if (append) inode.beginAppend(caller.mayContinue === true);
     const mayMove = !append && followsAppends(this.#namespace, inode, caller, offset, data.length);
-    if (isDirect || mayMove || this.#mayBeSetId(inode, caller) || inode.stored.xattrSum !== "")
-      return this.#writeThrough(handle, caller, offset, new Uint8Array(data), append);
+    if (mayMove || this.#mayBeSetId(inode, caller) || inode.stored.xattrSum !== "")
+      return this.#prepareAndWrite(inode, caller, offset, new Uint8Array(data), append);
     const { mode } = inode;
     const written = this.#writer.write(this.#namespace, inode, caller, offset, data, append);
     if (caller.killPriv !== true || (typeof written === "number" && inode.mode === mode)) return written;
@@ -75,7 +77,7 @@ export class FileWrites {
     return written;
   }
 
-  async #writeThrough({ inode, isDirect }: OpenFile, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): Promise<number> {
+  async #prepareAndWrite(inode: Inode, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): Promise<number> {
     let { mode } = inode;
     let written: number;
     try {
@@ -87,10 +89,6 @@ export class FileWrites {
     } finally {
       // Zero our copy of the plaintext: freed memory keeps its content.
       data.fill(0);
-    }
-    if (isDirect) {
-      await this.#writer.writeOut(this.#namespace, inode, false);
-      await this.#namespace.shard.flush();
     }
     await this.#invalidateIfModeChanged(inode, mode);
     return written;

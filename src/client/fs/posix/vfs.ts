@@ -121,6 +121,8 @@ export interface SetAttr {
   size?: Offset;
   atime?: { sec: number; nsec: number } | "now";
   mtime?: { sec: number; nsec: number } | "now";
+  /** The kernel may be undoing a failed O_DIRECT write, with a size that predates other mounts' writes. ftruncate(2) looks the same. */
+  mayBeRollback?: boolean;
 }
 
 /** Identifies an open file or directory. A mount never reuses an id. */
@@ -142,6 +144,7 @@ export interface OpenedFile {
   backing: BackingFile | null;
   /** The handle is write-only, and other handles of this mount can read the file. */
   hasReaders?: boolean;
+  isEmpty?: boolean;
 }
 
 export interface CreatedFile {

@@ -13,6 +13,7 @@ import { addOffset, distance } from "#client/fs/posix/offsets.ts";
 import { type Attr, type HandleId, type Offset, OpenFlag } from "#client/fs/posix/vfs.ts";
 import { FileType } from "#client/fs/records/inode-record.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { prefersGenericDirectIo } from "../ops/direct-io.ts";
 
 export interface PageCacheSettings {
   readonly writebackCache: boolean;
@@ -24,7 +25,7 @@ export interface PageCacheSettings {
  * Whether a descriptor gets FOPEN_DIRECT_IO. `hasDirectIoMappings`: the kernel can map such a descriptor, and writes dirty pages back before it
  * reads or writes through one. Without the flag, O_DIRECT still reaches the filesystem, by the kernel's generic direct I/O.
  */
-export function bypassesPageCache(flags: number, settings: PageCacheSettings, hasDirectIoMappings: boolean): boolean {
+export function bypassesPageCache(flags: number, settings: PageCacheSettings, hasDirectIoMappings: boolean, isEmpty: boolean): boolean {
   // Any write can then be a dirty page, which such a descriptor would not see.
   if (settings.writebackCache && !hasDirectIoMappings) return false;
   const access = flags & OpenFlag.O_ACCMODE;
@@ -33,7 +34,7 @@ export function bypassesPageCache(flags: number, settings: PageCacheSettings, ha
   // Only the filesystem knows where the end is, and the page cache would split the append at a page boundary.
   const appends = access !== OpenFlag.O_RDONLY && (flags & OpenFlag.O_APPEND) !== 0;
   if (appends && access === OpenFlag.O_WRONLY) return true;
-  return hasDirectIoMappings && (appends || (flags & OpenFlag.O_DIRECT) !== 0);
+  return hasDirectIoMappings && (appends || ((flags & OpenFlag.O_DIRECT) !== 0 && !prefersGenericDirectIo(flags, isEmpty)));
 }
 
 /**

@@ -6,6 +6,7 @@ import type { Logger } from "#common/log.ts";
 import { holdClock, releaseClock } from "#common/process/request-clock.ts";
 import { isReadable } from "#ffi/libc/libc.ts";
 import { FUSE_SETLKW } from "#ffi/libfuse3/kernel.ts";
+import { directHandleOf } from "../ops/direct-io.ts";
 import { IMMUTABLE_OPERATIONS } from "../ops/immutable-operations.ts";
 import { OpcodeTable } from "../ops/opcodes.ts";
 import { OPERATIONS, type Operation } from "../ops/operations.ts";
@@ -110,6 +111,7 @@ export class Dispatcher implements Requests {
       pid,
       atMs: performance.now(),
       isFlush: operation.name === "flush",
+      directHandle: directHandleOf(this.#request),
       isInDoubt: false,
       isWoken: false,
       isAbandoned: false,

@@ -94,6 +94,7 @@ export class Responder {
       this.#log.warn({ op: operation.name, ino, errno: error.code, err: error }, "operation failed");
     }
     if (this.#writer.hasReplied) return;
+    if (call.directHandle !== null && operation.name === "write") this.#context.failedDirectWriters.add(call.directHandle);
     const errno = error instanceof FsError ? error.errno : Errno.EIO;
     if (errno === Errno.ESTALE) {
       this.#context.names.repeats(call.pid);

@@ -48,6 +48,7 @@ export class SessionContext implements OperationContext {
   readonly notifier: Notifier;
   readonly names: KernelNames;
   readonly pages: PageCache;
+  readonly failedDirectWriters = new Set<HandleId>();
   readonly pageStore: PageStore | null;
   readonly immutable: ImmutableCache | null;
   readonly lookahead: Lookahead | null;
@@ -105,7 +106,8 @@ export class SessionContext implements OperationContext {
     this.lookahead = cachesLookups ? new Lookahead({ vfs, names: this.names, nodeIds, lister }) : null;
   }
 
-  readonly isDirectIo = (flags: number): boolean => bypassesPageCache(flags, this.#pageSettings, this.#hasDirectIoMappings);
+  readonly isDirectIo = (flags: number, isEmpty: boolean): boolean =>
+    bypassesPageCache(flags, this.#pageSettings, this.#hasDirectIoMappings, isEmpty);
 
   readonly isDirectWriter = (flags: number, hasReaders: boolean): boolean => writesPastPageCache(flags, this.#pageSettings, hasReaders);
 

@@ -6,6 +6,7 @@
  *   in doubt           the node may have the change. EINTR would invite a retry, so only a terminating signal gets a reply: EIO.
  */
 import { FsError } from "#client/fs/posix/errno.ts";
+import type { HandleId } from "#client/fs/posix/vfs.ts";
 import { isBeingKilled, pendingSignal } from "#common/process/system/pending-signals.ts";
 
 /** Interval between checks of waiting calls. */
@@ -39,6 +40,8 @@ export interface WaitingCall {
   readonly pid: number;
   readonly atMs: number;
   readonly isFlush: boolean;
+  /** Set for an O_DIRECT read or write, which may get no INTERRUPT: see ../ops/direct-io.ts. */
+  readonly directHandle: HandleId | null;
   /** It may have changed something. */
   isInDoubt: boolean;
   /** The kernel has sent an INTERRUPT. */
@@ -115,13 +118,15 @@ export function beforeEffect(call: WaitingCall): void {
 }
 
 /** The error that ends the call, or null if it keeps waiting. */
-function errorFor({ pid, isFlush, isWoken, isInDoubt }: WaitingCall, ageMs: number, node: NodeState): FsError | null {
+function errorFor({ pid, isFlush, directHandle, isWoken, isInDoubt }: WaitingCall, ageMs: number, node: NodeState): FsError | null {
   if (node.hasTimedOut(ageMs)) return new FsError("EIO", "the storage node has not responded in time", { cause: "timeout" });
   if (isFlush && node.isSilent && isBeingKilled(pid)) return INTERRUPTED;
-  if (!isWoken || ageMs < INTERRUPTIBLE_AFTER_MS) return null;
+  if ((!isWoken && directHandle === null) || ageMs < INTERRUPTIBLE_AFTER_MS) return null;
   const signal = pendingSignal(pid);
   if (signal === "fatal") return INTERRUPTED;
   if (!node.isSilent) return null;
+  // Another part of the same call may be in doubt.
+  if (!isWoken) return signal === "terminating" ? IN_DOUBT : null;
   if (signal === "terminating" || (signal === "unknown" && ageMs >= UNKNOWN_SIGNAL_AFTER_MS)) return isInDoubt ? IN_DOUBT : INTERRUPTED;
   return signal === "other" && !isInDoubt ? INTERRUPTED : null;
 }

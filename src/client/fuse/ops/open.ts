@@ -106,8 +106,9 @@ function tmpfile(vfs: Vfs, caller: Caller, directory: number, mode: number, flag
 }
 
 function withIoMode({ isDirectIo, isDirectWriter, pages }: OperationContext, ino: number, flags: number, file: OpenedFile): Opened {
-  const { handle, keepCache, noFlush, backing, hasReaders = false } = file;
-  if (!isDirectWriter(flags, hasReaders)) return { handle, keepCache, noFlush, backing, directIo: isDirectIo(flags), isSerial: false };
+  const { handle, keepCache, noFlush, backing, hasReaders = false, isEmpty = false } = file;
+  if (!isDirectWriter(flags, hasReaders))
+    return { handle, keepCache, noFlush, backing, directIo: isDirectIo(flags, isEmpty), isSerial: false };
   pages.openedEmpty(ino, handle);
   return { handle, keepCache: false, noFlush, backing, directIo: true, isSerial: true };
 }
@@ -144,10 +145,11 @@ export function openDirectory({ vfs, request }: OperationContext): MaybePromise<
   return after(vfs.opendir(request.ino), (handle) => after(vfs.listingCache?.(handle) ?? "none", (cache) => ({ handle, cache })));
 }
 
-export function releaseFile({ vfs, request, modes, pages }: OperationContext): MaybePromise<void> {
+export function releaseFile({ vfs, request, modes, pages, failedDirectWriters }: OperationContext): MaybePromise<void> {
   const { ino } = request;
   const handle = request.u64(BODY + k.fuse_release_in.fh);
   modes?.leave(ino, handle);
+  failedDirectWriters.delete(handle);
   pages.forget(ino);
   return vfs.release(ino, handle);
 }

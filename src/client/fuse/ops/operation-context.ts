@@ -27,6 +27,8 @@ export interface OperationContext {
   readonly notifier: Pick<Notifier, "invalidateAttributes" | "whileWriteWaits" | "unlessRefilled" | "refills" | "sizes">;
   readonly names: KernelNames;
   readonly pages: PageCache;
+  /** Handles through which an O_DIRECT write has failed since their last truncation (direct-io.ts). */
+  readonly failedDirectWriters: Set<HandleId>;
   /** null: the mount was adopted from another process, or the kernel is too old or owns the sizes of files (writeback_cache). */
   readonly pageStore: PageStore | null;
   /** null: the kernel caches no names or no attributes. */
@@ -44,7 +46,7 @@ export interface OperationContext {
   /** The kernel enforces POSIX ACLs. */
   readonly hasAcls: boolean;
   /** Whether a descriptor that is opened with these flags gets FOPEN_DIRECT_IO. */
-  readonly isDirectIo: (flags: number) => boolean;
+  readonly isDirectIo: (flags: number, isEmpty: boolean) => boolean;
   /** Whether a write-only descriptor gets it for speed. */
   readonly isDirectWriter: (flags: number, hasReaders: boolean) => boolean;
   /** Whether a write or truncation clears set-id bits. `flagged`: the request has the KILL_SUIDGID flag. */

@@ -111,12 +111,14 @@ function setattrChange(request: RequestReader): SetAttr {
   return change;
 }
 
-function setattr({ vfs, request, caller, modes }: OperationContext): MaybePromise<Attr> {
+function setattr({ vfs, request, caller, modes, failedDirectWriters }: OperationContext): MaybePromise<Attr> {
   const { ino, generation } = request;
   const valid = request.u32(BODY + k.fuse_setattr_in.valid);
   const who = caller(0, (valid & k.FATTR_KILL_SUIDGID) !== 0);
   const handle = valid & k.FATTR_FH ? request.u64(BODY + k.fuse_setattr_in.fh) : null;
-  const changed = vfs.setattr(who, ino, setattrChange(request), handle);
+  const change = setattrChange(request);
+  if (handle !== null && change.size !== undefined && failedDirectWriters.delete(handle)) change.mayBeRollback = true;
+  const changed = vfs.setattr(who, ino, change, handle);
   if (modes === null) return changed;
   const settle = (attr: Attr): MaybePromise<Attr> => {
     modes.changed(ino, generation);
