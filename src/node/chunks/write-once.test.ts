@@ -11,8 +11,10 @@ import { MemoryObjects } from "./testing/memory-objects.ts";
 const ID = new Uint8Array(32).fill(1);
 const SMALL = new Uint8Array(110_000);
 
-/** Uploads as a node that has not seen the chunk. @returns its requests, and the outcome */
-async function upload(objects: MemoryObjects, body: Uint8Array, restriction?: UploadRestriction): Promise<string> {
+type Upload = (id: Uint8Array, body: Uint8Array, restriction?: UploadRestriction) => Promise<string>;
+
+/** A node that has seen no chunk. Each of its uploads returns its requests, and the outcome. */
+function newNode(objects: MemoryObjects): Upload {
   const requests: string[] = [];
   const recording = new Proxy(objects, {
     get(target, name) {
@@ -21,10 +23,14 @@ async function upload(objects: MemoryObjects, body: Uint8Array, restriction?: Up
     },
   });
   const store = new ObjectChunkStore(recording, { promised: { bytes: 0 }, space: () => UNKNOWN_SPACE });
-  const put = store.put(ID, body, false, undefined, restriction);
-  const code = await codeOf(put);
-  return `${requests.join(" ")}: ${code !== "done" ? code : (await put).existed ? "existed" : "created"}`;
+  return async (id, body, restriction) => {
+    const put = store.put(id, body, false, undefined, restriction);
+    const code = await codeOf(put);
+    return `${requests.splice(0).join(" ")}: ${code !== "done" ? code : (await put).existed ? "existed" : "created"}`;
+  };
 }
+
+const upload = (objects: MemoryObjects, body: Uint8Array, restriction?: UploadRestriction) => newNode(objects)(ID, body, restriction);
 
 test.each([undefined, { isReferenced: () => false }])(
   "[GRANT-6] a new small chunk is one request, and a second upload is compared",
@@ -36,9 +42,19 @@ test.each([undefined, { isReferenced: () => false }])(
   },
 );
 
-test("a large chunk is not uploaded if the store has it", async () => {
+test("a large chunk is looked up first only if the node knows it, or after a duplicate", async () => {
   const [objects, body] = [new MemoryObjects(), new Uint8Array(CHUNK_MAX_BYTES)];
-  expect([await upload(objects, body), await upload(objects, body)]).toEqual(["stat create: created", "stat get: existed"]);
+  const [first, second] = [newNode(objects), newNode(objects)];
+  for (const [node, id, requests] of [
+    [first, 1, "create: created"],
+    [first, 1, "stat get: existed"],
+    [first, 2, "create: created"],
+    [second, 1, "create stat get: existed"],
+    [second, 2, "stat get: existed"],
+    [second, 3, "stat create: created"],
+    [second, 4, "create: created"],
+  ] as const)
+    expect(await node(ID.with(0, id), body)).toBe(requests);
 });
 
 test("[GRANT-6] nothing is written first if the store might replace the chunk, or a namespace might refer to it", async () => {
