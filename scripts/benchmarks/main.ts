@@ -16,6 +16,7 @@ import { benchDeletion } from "./scaling/deletion.ts";
 import { benchReaders } from "./scaling/readers.ts";
 import { benchServerCost } from "./scaling/server-cost.ts";
 import { KISEKI_DEFAULT } from "./subjects/kiseki.ts";
+import { CACHE_ENCRYPTION } from "./tables/cache-encryption.ts";
 import { IDLE } from "./tables/idle.ts";
 import { IMPORTS, S3_IMPORTS } from "./tables/imports.ts";
 import { MOUNT_CPU } from "./tables/mount-cpu.ts";
@@ -27,7 +28,7 @@ import { WORKLOADS } from "./tables/workloads.ts";
 
 const REPO = join(import.meta.dir, "../..");
 /** Those of docs/reference/PERFORMANCE.md, which a run without words measures. */
-const PUBLISHED = [WORKLOADS, TRAINING, STREAMS, PARALLEL];
+const PUBLISHED = [WORKLOADS, TRAINING, CACHE_ENCRYPTION, STREAMS, PARALLEL];
 const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, MOUNT_CPU, SHARING, IDLE];
 /** The figures of docs/reference/SCALING.md, whose text calculates with them. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {

@@ -8,7 +8,7 @@ import { inspect } from "#client/cache/pool/testing/pool-processes.ts";
 import { kiseki, mountArguments, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-import { chunkFiles, l2Stats, untilIdle } from "../support/mount/l2.ts";
+import { chunkFiles, l2Stats, PLAINTEXT_POOL, untilIdle } from "../support/mount/l2.ts";
 import { killClient, mountProcessEnded, mountProcesses, untilDead } from "../support/mount/mount-processes.ts";
 import { poolsIn } from "../support/mount/staging.ts";
 
@@ -38,12 +38,12 @@ function hasMarkerNow(directory: string): boolean {
   }
 }
 
-/** Starts a background mount that has the marker in its own pool. */
+/** Starts a background mount that has the marker in its own pool. l2-lifecycle.test.ts also covers encrypted pools. */
 async function cachingMount(cacheDir: string): Promise<string> {
   const others = poolsIn(cacheDir);
   const path = mountpoint();
   const log = join(tempDirectory("log-"), "mount.log");
-  const args = [...(await mountArguments(node)), "--cache-dir", cacheDir, "--log-file", log];
+  const args = [...(await mountArguments(node)), "--cache-dir", cacheDir, "--log-file", log, ...PLAINTEXT_POOL];
   expect(await kiseki(["mount", path, ...args])).toEqual({ status: 0, stdout: "", stderr: "" });
   await runOk("cat", [join(path, "data")]);
   await until(() => poolsIn(cacheDir).some((pool) => !others.includes(pool) && hasMarkerNow(pool)));

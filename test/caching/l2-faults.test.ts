@@ -15,6 +15,8 @@ import {
   l2Stats,
   logLines,
   MIB,
+  PLAINTEXT_POOL,
+  POOL_FORMS,
   poolDirectory,
   storeFile,
   untilIdle,
@@ -40,8 +42,8 @@ beforeAll(async () => {
 });
 
 /** Returns a mount that has read the file and has all of it in L2. */
-async function filledMount(cacheDir?: string): Promise<{ mount: TestMount; file: string }> {
-  const mount = await TestMount.mount(node, { args: L1, ...(cacheDir === undefined ? {} : { cacheDir }) });
+async function filledMount(cacheDir?: string, args: string[] = []): Promise<{ mount: TestMount; file: string }> {
+  const mount = await TestMount.mount(node, { args: [...L1, ...args], ...(cacheDir === undefined ? {} : { cacheDir }) });
   const file = join(mount.path, "file");
   await fill(mount, file);
   expect(chunkFiles(mount).length).toBe(CHUNKS);
@@ -66,8 +68,8 @@ async function cacheStart(mount: TestMount, file: string): Promise<number | unde
   return settled.l2?.insertions;
 }
 
-test("a chunk file holds the plaintext, followed by the CRC32 of id and data, and any padding ends with its length", async () => {
-  const { mount, file } = await filledMount();
+test("a plaintext chunk file holds the data, followed by the CRC32 of id and data, and any padding ends with its length", async () => {
+  const { mount, file } = await filledMount(undefined, PLAINTEXT_POOL);
   const padding = Buffer.alloc(PAGE - 4);
   padding.writeUInt32LE(4 * MIB, padding.length - 4);
   for (const path of chunkFiles(mount)) {
@@ -85,8 +87,8 @@ test("a chunk file holds the plaintext, followed by the CRC32 of id and data, an
   expect(filesBelow(mount.cacheDir).map((path) => path.split("/").at(-1))).toEqual(["node.lock"]);
 });
 
-test("[CACHE-5] flipped bytes are detected, counted, and logged at a limited rate", async () => {
-  const { mount, file } = await filledMount();
+test.each(POOL_FORMS)("[CACHE-5] flipped bytes of %s chunks are detected, counted, and logged at a limited rate", async (_, args) => {
+  const { mount, file } = await filledMount(undefined, args);
   for (const path of chunkFiles(mount)) {
     const bytes = readFileSync(path);
     bytes[MIB + 7] = (bytes[MIB + 7] ?? 0) ^ 1;

@@ -1,10 +1,11 @@
-/** L2 holds plaintext. None of it stays in cache_dir, however the mount ends. */
+/** No content stays in cache_dir, encrypted or not, however the mount ends. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { PLAINTEXT_POOL, POOL_FORMS } from "../support/mount/l2.ts";
 import { DISCONNECT_SECONDS } from "../support/mount/outage.ts";
 
 afterAll(cleanUp);
@@ -27,13 +28,14 @@ async function fill(tenant: string): Promise<void> {
   await mount.unmount();
 }
 
-/** The files below a directory that contain the marker. The directory may change during the search. */
-function plaintextIn(directory: string): string[] {
+/** The chunk files with data below a directory, and any file with the marker. The directory may change during the search. */
+function contentIn(directory: string): string[] {
   if (!existsSync(directory)) return [];
   return readdirSync(directory, { recursive: true, encoding: "utf8" }).filter((name) => {
     try {
       const path = join(directory, name);
-      return statSync(path).isFile() && readFileSync(path).includes(MARKER);
+      const stat = statSync(path);
+      return stat.isFile() && ((name.includes("/chunks/") && stat.size > 0) || readFileSync(path).includes(MARKER));
     } catch (error) {
       if (["ENOENT", "ENXIO"].includes((error as NodeJS.ErrnoException).code ?? "")) return false;
       throw error;
@@ -50,7 +52,7 @@ function leftIn(directory: string): string[] {
 async function fillCache(mount: TestMount): Promise<void> {
   for (let i = 0; i < 100; i++) {
     await runOk("sh", ["-c", `cat ${mount.path}/large-* ${mount.path}/small/* > /dev/null`]);
-    if (plaintextIn(mount.cacheDir).length >= 4) return;
+    if (contentIn(mount.cacheDir).length >= 4) return;
     await Bun.sleep(50);
   }
   throw new Error(`the disk cache stays empty: ${mount.log()}`);
@@ -68,26 +70,27 @@ const WAYS: Record<string, (mount: TestMount) => Promise<unknown>> = {
 };
 
 for (const [way, end] of Object.entries(WAYS)) {
-  test(`[OUTAGE-5] ${way}: nothing is left in cache_dir`, async () => {
-    const mount = await TestMount.mount(node);
+  test.each(POOL_FORMS)(`[OUTAGE-5] ${way}: nothing of the %s pool is left in cache_dir`, async (form, args) => {
+    const mount = await TestMount.mount(node, { args });
     await fillCache(mount);
+    expect(contentIn(mount.cacheDir).some((name) => readFileSync(join(mount.cacheDir, name)).includes(MARKER))).toBe(form === "plaintext");
     await end(mount);
     await ended(mount);
     expect(leftIn(mount.cacheDir)).toEqual([]);
   });
 }
 
-test("[OUTAGE-6] kill -9 of a mount that reads, then one scrub: no byte of plaintext is left in any file", async () => {
+test("[OUTAGE-6] kill -9 of a mount that reads, then one scrub: no byte of content is left in any file", async () => {
   const cacheDir = join(tempDirectory("cache-"), "cache");
   let found = 0;
   for (let i = 0; i < KILLS; i++) {
-    const mount = await TestMount.mount(node, { cacheDir });
+    const mount = await TestMount.mount(node, { cacheDir, args: i % 2 === 0 ? PLAINTEXT_POOL : [] });
     const reader = run("sh", ["-c", `cd ${mount.path} && while cat large-* small/* > /dev/null; do :; done`]);
-    await until(() => plaintextIn(cacheDir).length > 1, "plaintext in the pool");
+    await until(() => contentIn(cacheDir).length > 1, "content in the pool");
     await Bun.sleep(i * 20);
     await mount.kill();
     await reader;
-    found += plaintextIn(cacheDir).length;
+    found += contentIn(cacheDir).length;
     const scrub = await kiseki(["scrub", "--cache-dir", cacheDir, "--json"]);
     expect(scrub).toMatchObject({ status: 0, stderr: "" });
     expect(leftIn(cacheDir)).toEqual([]);
@@ -98,13 +101,13 @@ test("[OUTAGE-6] kill -9 of a mount that reads, then one scrub: no byte of plain
 test("[OUTAGE-6] kill -9 while the pool is wiped at unmount, then one scrub: nothing is left", async () => {
   const cacheDir = join(tempDirectory("cache-"), "cache");
   for (let i = 0; i < KILLS; i++) {
-    const mount = await TestMount.mount(node, { cacheDir });
+    const mount = await TestMount.mount(node, { cacheDir, args: i % 2 === 0 ? PLAINTEXT_POOL : [] });
     await fillCache(mount);
     await runOk("umount", [mount.path]);
     await Bun.sleep(i * 3);
     await mount.kill();
     expect(await kiseki(["scrub", "--cache-dir", cacheDir])).toMatchObject({ status: 0 });
-    expect(plaintextIn(cacheDir)).toEqual([]);
+    expect(contentIn(cacheDir)).toEqual([]);
     expect(leftIn(cacheDir)).toEqual([]);
   }
 });
@@ -113,7 +116,7 @@ test("[OUTAGE-6] the next client of a cache_dir deletes a killed mount's pool, a
   const cacheDir = join(tempDirectory("cache-"), "cache");
   const alive = await TestMount.mount(node, { cacheDir });
   await fillCache(alive);
-  const before = plaintextIn(cacheDir);
+  const before = contentIn(cacheDir);
   const killed = await TestMount.mount(node, { cacheDir });
   await runOk("sh", ["-c", `cat ${killed.path}/large-* > /dev/null`]);
   await killed.kill();
@@ -134,7 +137,7 @@ test("[OUTAGE-2] after max_disconnect_seconds without a node the disk cache is w
   await fillCache(mount);
   await node.kill();
   await until(() => mount.log().includes("the caches are wiped"), "the wipe");
-  expect(plaintextIn(mount.cacheDir)).toEqual([]);
+  expect(contentIn(mount.cacheDir)).toEqual([]);
   await node.restart();
   await until(async () => (await run("ls", [mount.path])).status === 0, "the mount to reconnect");
   await fillCache(mount);
@@ -142,18 +145,18 @@ test("[OUTAGE-2] after max_disconnect_seconds without a node the disk cache is w
   expect(leftIn(mount.cacheDir)).toEqual([]);
 });
 
-test("[OUTAGE-3] shredding the tenant wipes the disk cache while applications read", async () => {
-  await fill("doomed");
-  const mount = await TestMount.mount(node, { tenant: "doomed" });
+test.each(POOL_FORMS)("[OUTAGE-3] shredding the tenant wipes the %s pool while applications read", async (tenant, poolArgs) => {
+  await fill(tenant);
+  const mount = await TestMount.mount(node, { tenant, args: poolArgs });
   await fillCache(mount);
   const right = await runOk("md5sum", [join(mount.path, "large-1")]);
   // Every successful read returns correct data, never the zeros of a wipe.
   const read = `while sum=$(md5sum ${mount.path}/large-1); do [ "$sum" = "${right.trim()}" ] || exit 9; done; exit 0`;
   const readers = [1, 2, 3].map(() => run("sh", ["-c", read]));
-  const args = ["tenant", "shred", "doomed", "--ca", join(node.dataDir, "pki"), "--data-addr", node.addr, "--yes"];
+  const args = ["tenant", "shred", tenant, "--ca", join(node.dataDir, "pki"), "--data-addr", node.addr, "--yes"];
   expect(await kiseki(args)).toMatchObject({ status: 0 });
   await until(() => mount.log().includes("the caches are wiped"), "the wipe");
-  expect(plaintextIn(mount.cacheDir)).toEqual([]);
+  expect(contentIn(mount.cacheDir)).toEqual([]);
   expect((await Promise.all(readers)).map(({ status }) => status)).toEqual([0, 0, 0]);
   expect(await run("umount", [mount.path])).toMatchObject({ status: 0 });
   await ended(mount);

@@ -5,7 +5,7 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { cleanUp, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
-import { cacheStats, chunkFiles, filesBelow, l2Stats, untilIdle } from "../support/mount/l2.ts";
+import { cacheStats, chunkFiles, filesBelow, l2Stats, POOL_FORMS, untilIdle } from "../support/mount/l2.ts";
 
 afterAll(cleanUp);
 
@@ -59,8 +59,8 @@ async function expectEpochFromL2(mount) {
   expect(reads.l2Hits).toBeGreaterThan(before.l2Hits);
 }
 
-test("packs serve the next epoch, also after a live upgrade, and go with the mount", async () => {
-  const mount = await TestMount.mount(node, { args: L1 });
+test.each(POOL_FORMS)("%s packs serve the next epoch, also after a live upgrade, and go with the mount", async (_, args) => {
+  const mount = await TestMount.mount(node, { args: [...L1, ...args] });
   await fill(mount);
   expect(chunkFiles(mount).some((file) => file.endsWith(".pack"))).toBe(true);
   await expectEpochFromL2(mount);

@@ -8,6 +8,7 @@ import { SEED } from "../random/settings.ts";
 import { kiseki, mountArguments, mountpoint, ownCacheArguments } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanEnvironment, cleanUp, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { PLAINTEXT_POOL } from "../support/mount/l2.ts";
 
 setDefaultTimeout(600_000);
 
@@ -181,7 +182,7 @@ print("all was right", flush=True)
 
 test("[CRASH-2] a staged file that is open by passthrough stays readable, and can be opened and written, after the mount process is killed", async () => {
   const cacheDir = join(tempDirectory("cache-"), "cache");
-  const path = await mountKept("--namespace", "staged", "--cache-dir", cacheDir);
+  const path = await mountKept("--namespace", "staged", "--cache-dir", cacheDir, ...PLAINTEXT_POOL);
   await runOk("bash", ["-c", "mkdir set; head -c 300000 /dev/zero | tr '\\0' x > set/file; sync set/file"], { cwd: path });
   await runOk(KISEKI, ["stage", "--dataset", "/set", "--cache-dir", cacheDir]);
   const reader = Bun.spawn(["python3", "-c", SNAPSHOT_READER], { cwd: path, env: cleanEnvironment(), stdio: ["pipe", "pipe", "inherit"] });

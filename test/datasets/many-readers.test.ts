@@ -4,6 +4,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { POOL_FORMS } from "../support/mount/l2.ts";
 import { activityOf } from "../support/mount/request-counts.ts";
 import { controlOf, poolOf, stage } from "../support/mount/staging.ts";
 
@@ -36,7 +37,8 @@ let node: TestNode;
 let original: string;
 
 const sh = (cwd: string, script: string): Promise<string> => runOk("bash", ["-ec", script], { cwd });
-const mountSnapshot = (): Promise<TestMount> => TestMount.mount(node, { args: ["-o", "snapshot=v1,transfer_workers=4"] });
+const mountSnapshot = (args: string[] = []): Promise<TestMount> =>
+  TestMount.mount(node, { args: ["-o", "snapshot=v1,transfer_workers=4", ...args] });
 const epochs = (mount: TestMount, readers: number, directory = "whole", stop = "/"): Promise<string> =>
   runOk("python3", ["-c", EPOCHS, join(original, directory), join(mount.path, directory), String(readers), stop], { timeoutMs: 110_000 });
 
@@ -67,22 +69,25 @@ beforeAll(async () => {
 });
 afterAll(cleanUp);
 
-test("staged files of one chunk bypass L1, also after restaging, and workers reply only if there are several readers", async () => {
-  await using mount = await mountSnapshot();
-  const pool = poolOf(mount);
-  await stage(pool, "/");
-  await epochs(mount, READERS);
-  expect(await writtenByWorkers(mount, () => epochs(mount, 1))).toBeLessThan(PICTURE_BYTES);
-  await stage(pool, "/");
-  await until(
-    async () => (await writtenByWorkers(mount, () => epochs(mount, READERS))) > (PICTURES * PICTURE_BYTES) / 2,
-    "workers' replies",
-  );
-  const { reads, l1 } = await controlOf(pool).stats();
-  expect([reads.l1Hits, reads.l2Hits > 6 * PICTURES, l1.bytes]).toEqual([0, true, 0]);
-  await epochs(mount, READERS, "parts");
-  expect((await controlOf(pool).stats()).reads.misses).toBe(0);
-});
+test.each(POOL_FORMS)(
+  "staged %s files of one chunk bypass L1, also after restaging, and workers reply only if there are several readers",
+  async (_, args) => {
+    await using mount = await mountSnapshot(args);
+    const pool = poolOf(mount);
+    await stage(pool, "/");
+    await epochs(mount, READERS);
+    expect(await writtenByWorkers(mount, () => epochs(mount, 1))).toBeLessThan(PICTURE_BYTES);
+    await stage(pool, "/");
+    await until(
+      async () => (await writtenByWorkers(mount, () => epochs(mount, READERS))) > (PICTURES * PICTURE_BYTES) / 2,
+      "workers' replies",
+    );
+    const { reads, l1 } = await controlOf(pool).stats();
+    expect([reads.l1Hits, reads.l2Hits > 6 * PICTURES, l1.bytes]).toEqual([0, true, 0]);
+    await epochs(mount, READERS, "parts");
+    expect((await controlOf(pool).stats()).reads.misses).toBe(0);
+  },
+);
 
 test("[CACHE-5, STAGE-4] corrupt, truncated and deleted staged data comes from the node, and is counted", async () => {
   await using mount = await mountSnapshot();

@@ -5,6 +5,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { cleanUp, run, runOk, TestMount, TestNode } from "../support/harness.ts";
+import { POOL_FORMS } from "../support/mount/l2.ts";
 import { controlOf, poolOf, stage } from "../support/mount/staging.ts";
 
 const SECONDS = 6;
@@ -59,26 +60,29 @@ while time.time() < until or done < ${OPERATIONS_MIN}:
     if len(held) > 30: os.close(held.pop(0))
 `;
 
-test("[PASS-2] all kinds of readers and writers run concurrently with staging and releasing", async () => {
-  await using mount = await TestMount.mount(node);
-  const directory = join(mount.path, "set");
-  const fill = `mkdir "$1"; for i in $(seq 0 ${FILES - 1}); do head -c ${BYTES} /dev/zero | tr '\\0' a > "$1/f$i"; done`;
-  await runOk("sh", ["-ec", fill, "sh", directory]);
-  await stage(poolOf(mount), "/set");
-  let isOver = false;
-  const staging = (async () => {
-    for (let round = 1; !isOver; round++) {
-      if (round % 5 === 0) await controlOf(poolOf(mount)).release({ path: "/set" });
-      await stage(poolOf(mount), "/set");
-      await Bun.sleep(200);
+test.each(POOL_FORMS)(
+  "[PASS-2] all kinds of readers and writers run concurrently with staging and releasing of %s files",
+  async (_, args) => {
+    await using mount = await TestMount.mount(node, { args });
+    const directory = join(mount.path, "set");
+    const fill = `mkdir "$1"; for i in $(seq 0 ${FILES - 1}); do head -c ${BYTES} /dev/zero | tr '\\0' a > "$1/f$i"; done`;
+    await runOk("sh", ["-ec", fill, "sh", directory]);
+    await stage(poolOf(mount), "/set");
+    let isOver = false;
+    const staging = (async () => {
+      for (let round = 1; !isOver; round++) {
+        if (round % 5 === 0) await controlOf(poolOf(mount)).release({ path: "/set" });
+        await stage(poolOf(mount), "/set");
+        await Bun.sleep(200);
+      }
+    })();
+    const programs = [0, 1, 2, 3].map((number) => run("python3", ["-c", PROGRAM, directory, String(number), String(SECONDS)]));
+    try {
+      for (const outcome of await Promise.all(programs)) expect(outcome).toEqual({ status: 0, stdout: "", stderr: "" });
+    } finally {
+      isOver = true;
+      await staging;
     }
-  })();
-  const programs = [0, 1, 2, 3].map((number) => run("python3", ["-c", PROGRAM, directory, String(number), String(SECONDS)]));
-  try {
-    for (const outcome of await Promise.all(programs)) expect(outcome).toEqual({ status: 0, stdout: "", stderr: "" });
-  } finally {
-    isOver = true;
-    await staging;
-  }
-  await mount.unmount();
-});
+    await mount.unmount();
+  },
+);

@@ -7,6 +7,7 @@ import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, isMounted, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { PLAINTEXT_POOL } from "../support/mount/l2.ts";
 import { killClient, untilDead } from "../support/mount/mount-processes.ts";
 import { requestsDuring } from "../support/mount/request-counts.ts";
 import { cacheDirOf, controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
@@ -80,7 +81,7 @@ interface Staged extends AsyncDisposable {
   readonly sum: string;
 }
 
-async function staged(args: string[] = []): Promise<Staged> {
+async function staged(args = PLAINTEXT_POOL): Promise<Staged> {
   const dataset = `/set${++directories}`;
   await sh(`mkdir "$1" && head -c ${BYTES} /dev/urandom > "$1/file"`, other.path + dataset);
   const mount = await TestMount.mount(node, { args });
@@ -246,7 +247,7 @@ test("[PASS-4, OUTAGE-6] a scrub in a sandbox's mount namespace detaches a dead 
 });
 
 test("[PASS-1] the kernel's writeback cache disables passthrough, and reads return the same bytes", async () => {
-  await using set = await staged(["-o", "writeback_cache"]);
+  await using set = await staged([...PLAINTEXT_POOL, "-o", "writeback_cache"]);
   expect(await sumOf(set.file)).toBe(set.sum);
   const program = new Program();
   await program.do(`open reader ${set.file} O_RDONLY`);
@@ -300,7 +301,7 @@ test("[PASS-6] an intact image stays passed through after restaging, and returns
 });
 
 test("[PASS-7] with nopassthrough the mount process serves staged files, and two overlays stack on the mount", async () => {
-  await using set = await staged(["-o", "nopassthrough"]);
+  await using set = await staged([...PLAINTEXT_POOL, "-o", "nopassthrough"]);
   expect(await isPassedThrough(set)).toBe(false);
   const stack = `cd "$1"; mount -t tmpfs layers .; cd "$1"; mkdir empty first second
     mount -t overlay first -o "lowerdir=$2:empty" first; mount -t overlay second -o lowerdir=first:empty second; sha256sum < second/file`;
@@ -308,6 +309,13 @@ test("[PASS-7] with nopassthrough the mount process serves staged files, and two
   expect(await runOk("unshare", args)).toStartWith(set.sum);
   const replaced = await run(KISEKI, ["mount", "--replace", set.mount.path, "-o", "passthrough"]);
   expect(replaced).toMatchObject({ status: 2, stderr: expect.stringContaining("nopassthrough: can't be changed while") });
+});
+
+test("[PASS-1] an encrypted image is never passed through, and is served from the pool", async () => {
+  await using set = await staged([]);
+  expect(await isPassedThrough(set)).toBe(false);
+  expect(await sumOf(imageOf(set))).not.toBe(set.sum);
+  expect((await controlOf(poolOf(set.mount)).stats()).reads.misses).toBe(0);
 });
 
 test("thousands of concurrent and sequential opens of staged files", async () => {

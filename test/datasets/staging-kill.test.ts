@@ -101,3 +101,17 @@ test("[STAGE-6] a cancelled or timed-out run keeps its data, and the next run fe
   for (const [name, writtenMs] of there) expect(after.get(name)).toBe(writtenMs);
   await mount.unmount();
 });
+
+test("[STAGE-6] a run resumes after another dataset has encrypted its images again, and both stay intact", async () => {
+  await using node = await TestNode.start();
+  const mount = await TestMount.mount(node);
+  await runOk("sh", ["-ec", 'mkdir "$1/set"; head -c 160M /dev/urandom | split -b 4M - "$1/set/f"', "sh", mount.path]);
+  const [pool = ""] = poolsIn(mount.cacheDir);
+  for await (const event of controlOf(pool).stage({ path: "/set" }, new AbortController().signal))
+    if (event.type === "progress" && event.progress.filesDone > 0) break;
+  await until(async () => (await controlOf(pool).status()).datasets[0]?.state !== "staging", "the end of the cancelled run");
+  for (const path of ["/", "/set"]) await stage(pool, path);
+  const { datasets, l2 } = await controlOf(pool).stats();
+  expect([datasets.map(({ state }) => state), l2?.faults]).toEqual([["complete", "complete"], {}]);
+  await mount.unmount();
+});

@@ -3,6 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { basename, join } from "node:path";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { PLAINTEXT_POOL } from "../support/mount/l2.ts";
 import { controlOf, poolOf, poolsIn, stage } from "../support/mount/staging.ts";
 import { releaseBinary } from "../support/releases.ts";
 
@@ -37,7 +38,7 @@ async function createDataset(name: string): Promise<string> {
 
 test("[STAGE-8] small files share a pack, and restaging keeps it but zeroizes the files that are gone", async () => {
   const expected = await createDataset("packed");
-  await using mount = await TestMount.mount(node);
+  await using mount = await TestMount.mount(node, { args: PLAINTEXT_POOL });
   const pool = poolOf(mount);
   await stage(pool, "/packed");
   const [pack = "", ...otherPacks] = dataFiles(pool).filter((path) => path.endsWith(".pack"));
@@ -55,6 +56,21 @@ test("[STAGE-8] small files share a pack, and restaging keeps it but zeroizes th
   expect(await missesOf(pool)).toBe(0);
   await controlOf(pool).release({ all: true });
   expect([dataFiles(pool), readdirSync(join(pool, "staging"))]).toEqual([[], []]);
+  await mount.unmount();
+});
+
+test("[STAGE-8] encrypted packs and images show no content, and restaging frees the files that are gone", async () => {
+  await createDataset("hidden");
+  const original = join(writer.path, "hidden");
+  await using mount = await TestMount.mount(node);
+  const pool = poolOf(mount);
+  await stage(pool, "/hidden");
+  const stored = Buffer.concat(dataFiles(pool).map((path) => readFileSync(path)));
+  expect(["f01", "large", "skewed"].filter((name) => stored.includes(readFileSync(join(original, name)).subarray(-64)))).toEqual([]);
+  await sh('rm "$1"/f0[1-9]', original);
+  await stage(pool, "/hidden");
+  expect(dataFiles(pool).reduce((sum, path) => sum + statSync(path).blocks * 512, 0)).toBeLessThan(stored.length - 8 * FILE_BYTES);
+  expect([await sums(join(mount.path, "hidden")), await missesOf(pool)]).toEqual([await sums(original), 0]);
   await mount.unmount();
 });
 

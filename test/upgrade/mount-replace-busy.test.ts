@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { PLAINTEXT_POOL } from "../support/mount/l2.ts";
 import { controlOf, poolOf, stage } from "../support/mount/staging.ts";
 import { Locker } from "../support/posix/locker.ts";
 import { releaseBinary } from "../support/releases.ts";
@@ -160,7 +161,7 @@ async function expectStagingToSurvive(mount: TestMount, name: string, replacemen
 }
 
 test("[UPGRADE-3] datasets stay staged, and files that are open by passthrough stay readable", async () => {
-  const mount = await TestMount.mount(node, { path: mountpoint() });
+  const mount = await TestMount.mount(node, { path: mountpoint(), args: PLAINTEXT_POOL });
   await expectStagingToSurvive(mount, "staged", async () => {
     // A process with another cache would drop the datasets, so the current process keeps serving them.
     const refused = await tryToReplace(mount, ["--cache-dir", join(tempDirectory("cache-"), "other")]);

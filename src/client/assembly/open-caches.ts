@@ -1,7 +1,6 @@
 /** Builds a client's caches on its pool and its chunk workers, and connects them to the events that wipe them. */
 
 import { DiskCache } from "#client/cache/disk/disk-cache.ts";
-import { ChunkIndex } from "#client/cache/index/chunk-index.ts";
 import { Lifecycle } from "#client/cache/lifecycle/lifecycle.ts";
 import type { CacheSettings } from "#client/cache/policy.ts";
 import type { Pool } from "#client/cache/pool/pool.ts";
@@ -95,11 +94,11 @@ export async function openCaches(
 
 async function openDisk(
   { log, former }: ClientJob,
-  { session, arena, pool, settings: { cacheMode: mode } }: CacheBasis,
+  { session, arena, pool, transfer, settings: { cacheMode: mode } }: CacheBasis,
   opened: AsyncDisposableStack,
 ): Promise<DiskCache | null> {
   if (pool === null || mode === "bypass") return null;
-  const disk = new DiskCache({ pool, index: new ChunkIndex(), mode, arena, askPool, log });
+  const disk = new DiskCache({ pool, mode, arena, workers: transfer, askPool, log });
   opened.defer(() => disk.close());
   if (session.adoptedPool !== null) await disk.adopt();
   if (former != null && !pool.isOwn) disk.restore(former.chunks);

@@ -1,8 +1,8 @@
 /**
- * The read path below L1, and the entry to src/client/cache. Both tiers hold plaintext blocks of 64 KiB.
+ * The read path below L1, and the entry to src/client/cache. Both tiers hold blocks of 64 KiB, which L2 encrypts by default.
  *   memory/     L1: one shared arena of cells, which also holds dirty data and transfers
  *   disk/       L2: chunk files and staged images on a local disk, and the Worker that writes them
- *   index/      L2's in-memory index, with the CRC32 of each block
+ *   index/      L2's in-memory index, with the checksum or tag of each block
  *   eviction/   L2's admission and eviction policy
  *   pool/       L2's directory: locking, space reservation, adoption, wiping and scrubbing
  *   images/     staged files as backing files for FUSE passthrough
@@ -14,6 +14,7 @@
  * insertion into L2, which never delays the reader.
  */
 
+import { type BlockProtection, decodeSums } from "#client/crypto/block-protection.ts";
 import { blockCount, type ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { DiskRange } from "#common/process/disk-range.ts";
@@ -21,7 +22,7 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { HeldFile } from "./disk/chunk-files.ts";
 import type { DiskCache } from "./disk/disk-cache.ts";
-import { crcAt, padded, type StagedFile } from "./disk/staging-disk.ts";
+import { padded, type StagedFile } from "./disk/staging-disk.ts";
 import { ReadStats } from "./read-stats.ts";
 
 /** Fills cells with the blocks of a chunk from `firstBlock` on. `isStream`: the rest of the chunk will be read too. */
@@ -73,25 +74,39 @@ export class TieredReads {
   locate(file: StagedFile, offset: number, size: number): MaybePromise<DiskRange | null> {
     const length = Math.min(size, file.bytes - offset);
     if (this.#disk === null || length <= 0) return null;
+    const { protection } = this.#disk;
     const held = this.#disk.holdStaged(file.path);
-    if (held instanceof Promise) return held.then((opened) => opened && this.#rangeIn(opened, file, offset, length));
-    return held && this.#rangeIn(held, file, offset, length);
+    if (held instanceof Promise) return held.then((opened) => opened && this.#rangeIn(opened, protection, file, offset, length));
+    return held && this.#rangeIn(held, protection, file, offset, length);
   }
 
-  #rangeIn(held: HeldFile, file: StagedFile, offset: number, length: number): DiskRange {
+  #rangeIn(held: HeldFile, protection: BlockProtection, file: StagedFile, offset: number, length: number): DiskRange {
     const begin = performance.now();
     const start = offset % BLOCK_BYTES;
     const from = offset - start;
-    const crcs: number[] = [];
-    for (let block = from / BLOCK_BYTES; block < blockCount(offset + length); block++) crcs.push(crcAt(file.crcs, block));
-    const bytes = Math.min(crcs.length * BLOCK_BYTES, file.bytes - from);
+    const firstBlock = from / BLOCK_BYTES;
+    const count = blockCount(offset + length) - firstBlock;
+    const sums = decodeSums(protection, file.crcs, firstBlock, count);
+    const bytes = Math.min(count * BLOCK_BYTES, file.bytes - from);
     const release = (isServed: boolean): void => {
       held.release();
       if (!isServed) return;
-      this.#stats.l2Hits += crcs.length;
+      this.#stats.l2Hits += count;
       this.#stats.latency.l2.observe(performance.now() - begin);
     };
-    return { fd: held.fd, position: file.offset + from, bytes, paddedBytes: padded(bytes), crcs, start, length, release };
+    return {
+      fd: held.fd,
+      position: file.offset + from,
+      bytes,
+      paddedBytes: padded(bytes),
+      key: protection.key,
+      id: file.id,
+      firstBlock,
+      sums,
+      start,
+      length,
+      release,
+    };
   }
 
   async #fromDisk(disk: DiskCache, ref: ChunkRef, first: number, cells: readonly number[]): Promise<void> {

@@ -39,12 +39,13 @@ export function fuseSettings(config: MountConfig, source: string, opened: Opened
   };
 }
 
-/** Only the host's root may register backing files. */
+/** Only the host's root may register backing files, and the kernel cannot decrypt them. */
 function canPassThrough({ client: { pool }, settings }: OpenedFilesystem): boolean {
   return (
     process.geteuid?.() === 0 &&
     !isInUserNamespace() &&
     settings.cacheMode !== "bypass" &&
+    pool?.key === undefined &&
     (pool === null || showsReaders(lockPath(pool.path)))
   );
 }

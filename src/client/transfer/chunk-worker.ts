@@ -1,10 +1,13 @@
 /** A Worker that moves chunks: its own connections, its own keys, the shared arena. TransferPool starts it. */
+import { blockProtection, blocksOf } from "#client/crypto/block-protection.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
 import { KeyRing, wipeMaterial } from "#client/crypto/key-ring.ts";
 import { ReplySlots } from "#common/process/reply-slots.ts";
 import { ChunkPipeline, SMALL_BLOCKS_MAX } from "./chunk-pipeline.ts";
 import { ThreadConnections } from "./thread-connections.ts";
 import { TransferCounts } from "./transfer-counts.ts";
 import {
+  type DecryptJob,
   encodeError,
   type FromWorker,
   type JobOutcome,
@@ -17,6 +20,7 @@ import {
 declare const self: Worker;
 
 interface Running {
+  readonly arena: SharedArrayBuffer;
   readonly keys: KeyRing;
   readonly connections: ThreadConnections;
   readonly pipeline: ChunkPipeline;
@@ -36,7 +40,7 @@ function start({ arena, keys: material, node, limits, counts, replies, isWoken }
   wipeMaterial(material);
   const connections = new ThreadConnections(node, new TransferCounts(counts), (message) => post({ kind: "log", message }));
   const buffers = { large: limits.put, small: limits.small };
-  const replySlots = new ReplySlots(replies);
+  const replySlots = new ReplySlots(blockProtection, replies);
   const writeReplies = (): void => {
     // First, so that a reply which is queued from now on sends another message.
     Atomics.store(isWoken, 0, 0);
@@ -48,14 +52,22 @@ function start({ arena, keys: material, node, limits, counts, replies, isWoken }
     replySlots.writeQueued();
   };
   const pipeline = new ChunkPipeline({ arena, keys, node: connections, buffers, betweenBlocks });
-  return { keys, connections, pipeline, writeReplies };
+  return { arena, keys, connections, pipeline, writeReplies };
+}
+
+function decrypt({ arena, writeReplies }: Running, job: DecryptJob): void {
+  // An application waits for those, and this job may be a prefetch.
+  writeReplies();
+  if (!blockProtection(job.key).verify(job.id, job.firstBlock, blocksOf(arena, job), job.sums))
+    throw new IntegrityError("a cached block fails authentication");
 }
 
 async function outcomeOf({ id, job, server, timeoutMs }: NumberedJob): Promise<JobOutcome> {
   try {
     if (running === null) throw new Error("the chunk worker got a job before its start message");
     if (job.kind === "put") return { id, upload: await running.pipeline.put(job.cells, job.bytes, timeoutMs, job.under, server) };
-    await running.pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs, server, job.isStream);
+    if (job.kind === "decrypt") decrypt(running, job);
+    else await running.pipeline.get(job.ref, job.firstBlock, job.cells, timeoutMs, server, job.isStream);
     return { id, upload: null };
   } catch (error) {
     return { id, error: encodeError(error) };

@@ -9,10 +9,13 @@
  * A round trip to a Worker delays a small transfer by two wake-ups. So the calling thread runs it over its own connections, unless other
  * work waits for that thread.
  *
- * The Workers also write the replies to reads to the kernel (src/common/process/reply-slots.ts).
+ * The Workers also write the replies to reads to the kernel (src/common/process/reply-slots.ts), and decrypt blocks from L2.
  */
+
 import { availableParallelism } from "node:os";
+import { blockProtection, type CellRun } from "#client/crypto/block-protection.ts";
 import { type ChunkKeyName, type ChunkRef, chunkRefOf } from "#client/crypto/chunk-seal.ts";
+import { IntegrityError } from "#client/crypto/integrity-error.ts";
 import { type KeyMaterial, KeyRing } from "#client/crypto/key-ring.ts";
 import { ReplySlots, type ReplyWorkers } from "#common/process/reply-slots.ts";
 import { TransportError } from "#common/protocol/errors.ts";
@@ -97,7 +100,7 @@ interface Waiting {
 }
 
 export class TransferPool implements ReplyWorkers {
-  readonly replySlots = new ReplySlots();
+  readonly replySlots = new ReplySlots(blockProtection);
   #options: TransferPoolOptions;
   readonly #limits: JobLimits;
   readonly #putBuffers: PutBuffers;
@@ -258,7 +261,7 @@ export class TransferPool implements ReplyWorkers {
    * Picks the Worker with the fewest large gets. Among equals it prefers one that is awake, and otherwise takes turns. One that encrypts a
    * chunk would not look for milliseconds.
    */
-  wakeForReply(): boolean {
+  #promptThread(): WorkerThread | null {
     const threads = this.#numbered;
     let best: WorkerThread | null = null;
     this.#replyTurn++;
@@ -268,8 +271,30 @@ export class TransferPool implements ReplyWorkers {
       const lead: number = best === null ? 1 : thread.free("get") - best.free("get");
       if (lead > 0 || (lead === 0 && thread.isWoken)) best = thread;
     }
-    best?.wakeForReply();
-    return best !== null;
+    return best;
+  }
+
+  wakeForReply(): boolean {
+    const thread = this.#promptThread();
+    thread?.wakeForReply();
+    return thread !== null;
+  }
+
+  /**
+   * Runs a DecryptJob, and resolves to whether the blocks are intact. It skips the queues, whose jobs may wait for a node that is down.
+   * null: the caller is faster itself.
+   */
+  decrypt(key: Uint8Array, run: CellRun, sums: readonly number[]): Promise<boolean> | null {
+    const kind = run.cells.length > SMALL_BLOCKS_MAX ? "get" : "small";
+    const thread = kind === "get" || this.#needsRelief() ? this.#promptThread() : null;
+    if (thread === null) return null;
+    return new Promise<boolean>((resolve, reject) => {
+      thread.run({ kind: "decrypt", key, sums, ...run }, kind, null, 0, {
+        done: () => resolve(true),
+        failed: (error) => (error instanceof IntegrityError ? resolve(false) : reject(error)),
+        lost: () => reject(new TransportError("closed", "the chunk worker failed")),
+      });
+    }).finally(() => this.#dispatch());
   }
 
   /** Transfer totals of all threads. */

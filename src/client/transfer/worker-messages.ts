@@ -1,4 +1,5 @@
 /** Messages between TransferPool and its Workers. They are small, since file content stays in the shared arena. */
+import type { CellRun } from "#client/crypto/block-protection.ts";
 import type { ChunkKeyName, ChunkRef } from "#client/crypto/chunk-seal.ts";
 import { IntegrityError } from "#client/crypto/integrity-error.ts";
 import type { KeyMaterial } from "#client/crypto/key-ring.ts";
@@ -46,9 +47,17 @@ export interface GetJob {
 
 export type Job = PutJob | GetJob;
 
+/** Decrypts blocks from L2 in their cells. It fails with an IntegrityError if one is corrupt. */
+export interface DecryptJob extends CellRun {
+  readonly kind: "decrypt";
+  /** In shared memory, so that a message holds no copy of it. */
+  readonly key: Uint8Array;
+  readonly sums: readonly number[];
+}
+
 export interface NumberedJob {
   readonly id: number;
-  readonly job: Job;
+  readonly job: Job | DecryptJob;
   readonly server: ServerAddress;
   readonly timeoutMs: number;
 }

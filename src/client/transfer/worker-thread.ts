@@ -8,6 +8,7 @@ import type { ServerAddress } from "./chunk-node.ts";
 import type { Upload } from "./chunk-pipeline.ts";
 import type { SettingsChange } from "./thread-connections.ts";
 import {
+  type DecryptJob,
   decodeError,
   type FromWorker,
   type Job,
@@ -97,7 +98,7 @@ export class WorkerThread {
     return this.#unsent.length;
   }
 
-  run(job: Job, kind: JobKind, server: ServerAddress, timeoutMs: number, result: JobResult): void {
+  run(job: Job | DecryptJob, kind: JobKind, server: ServerAddress, timeoutMs: number, result: JobResult): void {
     const id = ++this.#lastId;
     this.#jobs.set(id, { result, kind });
     this.#running[kind]++;

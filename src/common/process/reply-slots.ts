@@ -3,13 +3,14 @@
  * the first thread that claims the slot writes it to the descriptor. A Worker looks between the blocks that it decrypts, so a reply does
  * not wait for a whole chunk. It sends no message back: the main thread looks at the slot when it is awake anyway.
  *
- * A reply's body is in memory, or on the cache disk. The claiming thread reads the latter into the slot's own buffer, and zeroes that again.
+ * A reply's body is in memory, or on the cache disk. The claiming thread reads the latter into the slot's own buffer, verifies and
+ * decrypts it there, and zeroes the buffer again.
  */
 import { ptr } from "bun:ffi";
-import { BLOCK_BYTES } from "#common/protocol/limits.ts";
+import { BLOCK_BYTES, CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import { asPointer } from "#ffi/libc/libc.ts";
 import { writev } from "#ffi/libc/writev.ts";
-import { DISK_RANGE_MAX_BYTES, type DiskRange, readVerified } from "./disk-range.ts";
+import { BLOCK_KEY_BYTES, DISK_RANGE_MAX_BYTES, type DiskRange, readVerified, SUM_WORDS_MAX, type VerifierOf } from "./disk-range.ts";
 
 /** As many as the buffered reads that the kernel sends at a time (max_background). The main thread writes any other reply. */
 export const REPLY_SLOTS = 64;
@@ -30,9 +31,14 @@ const AT_DISK_FD = AT_POSITION + 2;
 /** 0: the body is in memory. */
 const AT_DISK_BYTES = AT_DISK_FD + 1;
 const AT_PADDED_BYTES = AT_DISK_BYTES + 1;
-/** One word is skipped, to align the vectors. */
-const AT_CRCS = AT_PADDED_BYTES + 2;
-const AT_VECTORS = AT_CRCS + DISK_RANGE_MAX_BYTES / BLOCK_BYTES;
+const AT_FIRST_BLOCK = AT_PADDED_BYTES + 1;
+const AT_HAS_KEY = AT_FIRST_BLOCK + 1;
+const AT_KEY = AT_HAS_KEY + 1;
+const AT_ID = AT_KEY + BLOCK_KEY_BYTES / 4;
+const AT_SUM_COUNT = AT_ID + CHUNK_ID_BYTES / 4;
+const AT_SUMS = AT_SUM_COUNT + 1;
+/** It must be even, to align the vectors. */
+const AT_VECTORS = AT_SUMS + (DISK_RANGE_MAX_BYTES / BLOCK_BYTES) * SUM_WORDS_MAX;
 /** struct iovec: address and length, of 64 bits each. */
 const VECTOR_WORDS = 4;
 const SLOT_WORDS = AT_VECTORS + (1 + REPLY_PIECES_MAX) * VECTOR_WORDS;
@@ -60,14 +66,18 @@ export class ReplySlots {
   readonly memory: SharedArrayBuffer;
   readonly #words: Int32Array;
   readonly #unsigned: Uint32Array;
+  readonly #bytes: Uint8Array;
+  readonly #verifierOf: VerifierOf;
   readonly #address: number;
   /** Where this thread's next search starts, so that slots are served in the order of their use. */
   #next = 0;
 
-  constructor(memory = new SharedArrayBuffer(BUFFERS_BYTES + (AT_QUEUED + 1) * 4)) {
+  constructor(verifierOf: VerifierOf, memory = new SharedArrayBuffer(BUFFERS_BYTES + (AT_QUEUED + 1) * 4)) {
     this.memory = memory;
     this.#words = new Int32Array(memory, BUFFERS_BYTES);
     this.#unsigned = new Uint32Array(memory, BUFFERS_BYTES);
+    this.#bytes = new Uint8Array(memory, BUFFERS_BYTES);
+    this.#verifierOf = verifierOf;
     this.#address = ptr(this.#words);
   }
 
@@ -95,7 +105,12 @@ export class ReplySlots {
     words[at + AT_DISK_FD] = range.fd;
     words[at + AT_DISK_BYTES] = range.bytes;
     words[at + AT_PADDED_BYTES] = range.paddedBytes;
-    words.set(range.crcs, at + AT_CRCS);
+    words[at + AT_FIRST_BLOCK] = range.firstBlock;
+    words[at + AT_HAS_KEY] = Number(range.key !== undefined);
+    if (range.key !== undefined) this.#bytes.set(range.key, 4 * (at + AT_KEY));
+    this.#bytes.set(range.id, 4 * (at + AT_ID));
+    words[at + AT_SUM_COUNT] = range.sums.length;
+    words.set(range.sums, at + AT_SUMS);
     const buffer = this.#address - BUFFERS_BYTES + slot * DISK_RANGE_MAX_BYTES;
     this.#putVector(at + AT_VECTORS + VECTOR_WORDS, buffer + range.start, range.length);
     this.#publish(at, fd, head, 1);
@@ -144,12 +159,16 @@ export class ReplySlots {
       position: word(AT_POSITION) + word(AT_POSITION + 1) * TWO_TO_32,
       bytes: word(AT_DISK_BYTES),
       paddedBytes: word(AT_PADDED_BYTES),
-      crcs: this.#unsigned.subarray(at + AT_CRCS, at + AT_VECTORS),
+      key: word(AT_HAS_KEY) === 0 ? undefined : this.#bytes.subarray(4 * (at + AT_KEY), 4 * (at + AT_ID)),
+      id: this.#bytes.subarray(4 * (at + AT_ID), 4 * (at + AT_SUM_COUNT)),
+      firstBlock: word(AT_FIRST_BLOCK),
+      sums: this.#unsigned.subarray(at + AT_SUMS, at + AT_SUMS + word(AT_SUM_COUNT)),
     };
     const buffer = new Uint8Array(this.memory, slot * DISK_RANGE_MAX_BYTES, blocks.paddedBytes);
-    readVerified(blocks, buffer, (isIntact) => {
+    readVerified(blocks, this.#verifierOf, buffer, (isIntact) => {
       const result = isIntact ? this.#writeClaimed(slot) : NOT_WRITTEN;
-      // Plaintext that no later wipe would reach.
+      // No later wipe would reach these copies.
+      blocks.key?.fill(0);
       buffer.fill(0);
       this.#end(at, result);
     });

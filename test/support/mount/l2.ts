@@ -13,6 +13,13 @@ import { TestMount } from "./test-mount.ts";
 const SETTLE_POLL_MS = 50;
 
 export const MIB = 1024 * 1024;
+/** A mount's arguments for a pool that is not encrypted. */
+export const PLAINTEXT_POOL = ["-o", "cache_encryption=off"];
+/** For test.each: the two forms of a pool, with a mount's arguments. */
+export const POOL_FORMS: [string, string[]][] = [
+  ["encrypted", []],
+  ["plaintext", PLAINTEXT_POOL],
+];
 
 /** Writes a file of random bytes to the root of the node's namespace. Returns the path of a copy outside any mount. */
 export async function storeFile(node: TestNode, name: string, sizeMib: number): Promise<string> {

@@ -4,7 +4,7 @@ source /repo/test/vm/hosts/common.sh
 echo 0 > /proc/sys/fs/leases-enable
 install_kiseki
 start_node
-kiseki mount /mnt --data-addr node1:9100 --tenant acme --cache-dir /tmp/cache
+kiseki mount /mnt --data-addr node1:9100 --tenant acme --cache-dir /tmp/cache -o cache_encryption=off
 mkdir /mnt/train
 head -c 1M /dev/urandom | tee /tmp/original > /mnt/train/file
 kiseki stage --dataset /mnt/train

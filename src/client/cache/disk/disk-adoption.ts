@@ -40,14 +40,14 @@ export async function adoptChunks(pool: Pool, index: ChunkIndex, writer: DiskWri
 async function adoptChunk(path: string, name: string, index: ChunkIndex, writer: DiskWriter): Promise<boolean> {
   const stat = lstatSync(path);
   if (!NAME.test(name) || !stat.isFile()) return false;
-  const bytes = await chunkBytesOf(path, stat.size).catch(() => 0);
+  const bytes = await chunkBytesOf(writer.protection, path, stat.size).catch(() => 0);
   if (bytes < 1 || bytes > CHUNK_MAX_BYTES) return false;
   const id = Uint8Array.fromHex(name);
   if (id.length !== CHUNK_ID_BYTES || index.find(id) >= 0) return false;
-  const crcs = await writer.verify({ path, offset: 0, id, chunkBytes: bytes }).catch(() => null);
-  if (crcs === null) return false;
+  const sums = await writer.verify({ path, offset: 0, id, chunkBytes: bytes }).catch(() => null);
+  if (sums === null) return false;
   const slot = index.add(id, bytes);
-  index.setBlocks(slot, 0, crcs);
+  index.setBlocks(slot, 0, sums);
   return true;
 }
 
@@ -57,12 +57,12 @@ async function adoptPack(path: string, pack: number, index: ChunkIndex, writer: 
   try {
     await using file = await open(path, constants.O_RDONLY | constants.O_NOFOLLOW);
     const { buffer: header } = await file.read(Buffer.alloc(PACK_HEADER_BYTES), 0, PACK_HEADER_BYTES, 0);
-    for (const { id, bytes, offset } of decodePackHeader(header)) {
-      const crcs = await writer.verify({ path, offset, id, chunkBytes: bytes });
-      if (crcs.length === 0) continue;
+    for (const { id, bytes, offset } of decodePackHeader(writer.protection, header)) {
+      const sums = await writer.verify({ path, offset, id, chunkBytes: bytes });
+      if (sums.length === 0) continue;
       const slot = index.add(id, bytes);
       index.setPack(slot, pack, offset);
-      index.setBlocks(slot, 0, crcs);
+      index.setBlocks(slot, 0, sums);
     }
   } catch {
     for (const slot of index.packMembers(pack)) index.remove(slot);

@@ -1,11 +1,12 @@
 /**
- * L2: chunks on the local disk, in a pool private to this process. Each block read is checked against its CRC32 in the index. Any fault
+ * L2: chunks on the local disk, in a pool private to this process. Each block read is checked against its sum in the index. Any fault
  * counts as a miss, and is recorded in disk-faults.ts.
  *
  * Reads go through chunk-files.ts into the arena's cells, under the deadline of stall-watch.ts. Fetched blocks wait in insert-queue.ts for
  * space, and disk-chunks.ts then writes them through the disk Worker. Staged chunks are found through staging-disk.ts.
  */
 
+import { type BlockProtection, blocksOf, type CellRun, decodeSums } from "#client/crypto/block-protection.ts";
 import { blockBytes, type ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { pollUntil } from "#common/async/poll.ts";
@@ -15,12 +16,13 @@ import { DiskStallError, StallWatch } from "#common/process/system/stall-watch.t
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
 import type { CacheMode } from "#common/protocol/model/policy.ts";
 import { Eviction } from "../eviction/eviction.ts";
-import type { ChunkIndex } from "../index/chunk-index.ts";
+import { ChunkIndex } from "../index/chunk-index.ts";
 import { decodeChunks, encodeChunks } from "../index/chunk-list.ts";
 import { NO_PACK } from "../index/pack-members.ts";
 import type { BlockArena } from "../memory/block-arena.ts";
 import type { Pool } from "../pool/pool.ts";
 import type { WipeProgress, WipeReport } from "../pool/wipe.ts";
+import { deriveBlockKey, destroyBlockKey, protectionOf } from "./block-key.ts";
 import { ChunkFiles, type FileKey, type HeldFile } from "./chunk-files.ts";
 import { adoptChunks } from "./disk-adoption.ts";
 import { DiskChunks } from "./disk-chunks.ts";
@@ -28,13 +30,19 @@ import { DiskFaults, type FaultKind, faultKind } from "./disk-faults.ts";
 import { DiskWriter } from "./disk-writer.ts";
 import { InsertQueue } from "./insert-queue.ts";
 import { type AskPool, SpaceSharing } from "./space-sharing.ts";
-import { crcAt, padded, type StagedChunk, type StagedChunkSource, type StagingDisk } from "./staging-disk.ts";
+import { padded, type StagedChunk, type StagedChunkSource, type StagingDisk } from "./staging-disk.ts";
+
+/** The chunk Workers, as L2 sees them. */
+interface DecryptWorkers {
+  /** Like StagingDisk.verify. null: the calling thread should do it. */
+  decrypt(key: Uint8Array, run: CellRun, sums: readonly number[]): Promise<boolean> | null;
+}
 
 export interface DiskCacheOptions {
   readonly pool: Pool;
-  readonly index: ChunkIndex;
   readonly mode: Exclude<CacheMode, "bypass">;
   readonly arena: BlockArena;
+  readonly workers?: DecryptWorkers;
   readonly askPool: AskPool;
   readonly log: Logger;
 }
@@ -52,7 +60,8 @@ interface Location {
   readonly offset: number;
   /** The file can be read in whole sectors. */
   readonly isAligned: boolean;
-  crcOf(block: number): number;
+  /** Of the blocks to read. */
+  readonly sums: readonly number[];
 }
 
 /** A hung disk must not block an unmount for ever. */
@@ -80,6 +89,8 @@ export interface DiskTierStats {
 
 export class DiskCache implements StagingDisk {
   readonly sharing: SpaceSharing;
+  readonly protection: BlockProtection;
+  readonly #workers: DecryptWorkers | undefined;
   readonly #pool: Pool;
   readonly #index: ChunkIndex;
   readonly #arena: BlockArena;
@@ -101,7 +112,10 @@ export class DiskCache implements StagingDisk {
   #isFrozen = false;
   #wiping: Promise<WipeReport> | null = null;
 
-  constructor({ pool, index, mode, arena, askPool, log }: DiskCacheOptions) {
+  constructor({ pool, mode, arena, workers, askPool, log }: DiskCacheOptions) {
+    this.protection = protectionOf(pool);
+    const index = new ChunkIndex(this.protection.sumWords);
+    this.#workers = workers;
     this.#pool = pool;
     this.#index = index;
     this.#arena = arena;
@@ -116,7 +130,7 @@ export class DiskCache implements StagingDisk {
       },
       onResponsive: () => this.#faults.onResponsive(),
     });
-    this.#writer = new DiskWriter(arena.memory);
+    this.#writer = new DiskWriter(arena.memory, this.protection);
     this.#chunks = new DiskChunks({
       pool,
       index,
@@ -220,7 +234,7 @@ export class DiskCache implements StagingDisk {
     if (slot < 0 || !this.#index.hasBlocks(slot, first, cells.length)) return false;
     this.#index.hold(slot);
     try {
-      const fault = await this.#readBlocks(this.#locationOf(slot, ref), ref, first, cells);
+      const fault = await this.#readBlocks(this.#locationOf(slot, ref, this.#index.sums(slot, first, cells.length)), ref, first, cells);
       if (fault === null) {
         this.#eviction.onRead(slot, cells.length);
         return true;
@@ -238,18 +252,17 @@ export class DiskCache implements StagingDisk {
     }
   }
 
-  #locationOf(slot: number, ref: ChunkRef): Location {
-    const crcOf = (block: number): number => this.#index.blockCrc(slot, block);
+  #locationOf(slot: number, ref: ChunkRef, sums: readonly number[]): Location {
     const pack = this.#index.pack(slot);
-    if (pack === NO_PACK) return { key: slot, path: this.#chunks.path(ref.id), offset: 0, isAligned: ref.bytes >= BLOCK_BYTES, crcOf };
+    if (pack === NO_PACK) return { key: slot, path: this.#chunks.path(ref.id), offset: 0, isAligned: ref.bytes >= BLOCK_BYTES, sums };
     const path = this.#pool.packPath(pack);
-    return { key: path, path, offset: this.#index.offset(slot), isAligned: true, crcOf };
+    return { key: path, path, offset: this.#index.offset(slot), isAligned: true, sums };
   }
 
   async #readStaged(chunk: StagedChunk, ref: ChunkRef, first: number, cells: readonly number[]): Promise<boolean> {
     const { path, offset, crcs } = chunk;
-    const crcOf = (block: number): number => crcAt(crcs, block);
-    const fault = await this.#readBlocks({ key: path, path, offset, isAligned: true, crcOf }, ref, first, cells);
+    const sums = decodeSums(this.protection, crcs, first, cells.length);
+    const fault = await this.#readBlocks({ key: path, path, offset, isAligned: true, sums }, ref, first, cells);
     if (fault === null) return true;
     // A restaged dataset may still have the chunk.
     if (chunk.released.aborted) return await this.#read(ref, first, cells);
@@ -260,7 +273,7 @@ export class DiskCache implements StagingDisk {
   }
 
   async #readBlocks(location: Location, ref: ChunkRef, first: number, cells: readonly number[]): Promise<Fault | null> {
-    const { key, path, offset, isAligned } = location;
+    const { key, path, offset, isAligned, sums } = location;
     const targets = cells.map((cell, i) => {
       const bytes = blockBytes(ref.bytes, first + i);
       return this.#view(cell, isAligned ? padded(bytes) : bytes);
@@ -272,19 +285,29 @@ export class DiskCache implements StagingDisk {
     try {
       const got = await this.#files.read(key, path, targets, offset + first * BLOCK_BYTES, isAligned);
       if (got < wanted) return { kind: "short", detail: `${path} is truncated` };
-      let block = first;
-      for (const cell of cells) {
-        if (Bun.hash.crc32(this.#view(cell, blockBytes(ref.bytes, block))) !== location.crcOf(block))
-          return { kind: "crc", detail: `${path}: block ${block} fails its checksum` };
-        block++;
-      }
-      return null;
+      const isIntact = await this.verify({ id: ref.id, chunkBytes: ref.bytes, firstBlock: first, cells }, sums);
+      return isIntact ? null : { kind: "crc", detail: `${path}: a block fails its checksum` };
     } catch (error) {
       return { kind: faultKind(error), detail: `${path}: ${messageOf(error)}` };
     } finally {
       this.#users--;
       this.#arena.unpinAll(cells);
     }
+  }
+
+  verify(run: CellRun, sums: readonly number[]): MaybePromise<boolean> {
+    const { protection } = this;
+    // A checksum takes less time than a message to a Worker.
+    const passed = protection.key && this.#workers?.decrypt(protection.key, run, sums);
+    return passed ?? protection.verify(run.id, run.firstBlock, blocksOf(this.#arena.memory, run), sums);
+  }
+
+  async protect(runs: readonly CellRun[]): Promise<number[][]> {
+    const { protection } = this;
+    if (protection.key === undefined)
+      return runs.map((run) => protection.protect(run.id, run.firstBlock, blocksOf(this.#arena.memory, run)).sums);
+    const sums = [...(await this.#writer.protect(runs))];
+    return runs.map(({ cells }) => sums.splice(0, cells.length * protection.sumWords));
   }
 
   #view(cell: number, bytes: number): Uint8Array {
@@ -294,7 +317,7 @@ export class DiskCache implements StagingDisk {
 
   /**
    * An image or a pack, for a reader that verifies the blocks itself, and calls read() after any failure. A wipe need not wait for that
-   * reader, since zeroed blocks fail their checksums. null: the file cannot be read now.
+   * reader, since zeroed blocks fail verification. null: the file cannot be read now.
    */
   holdStaged(path: string): MaybePromise<HeldFile | null> {
     if (this.#state !== "open" || !this.#faults.canRead) return null;
@@ -402,7 +425,8 @@ export class DiskCache implements StagingDisk {
       for (const slot of this.#index.entries()) this.#index.remove(slot);
       this.#staged.clear();
       this.#files.close();
-      return await this.#pool.wipeContents(onProgress);
+      destroyBlockKey(this.protection);
+      return await this.#pool.wipeContents(onProgress).finally(() => deriveBlockKey(this.protection, this.#pool));
     } finally {
       if (this.#state === "wiping") this.#state = "open";
     }
@@ -415,6 +439,7 @@ export class DiskCache implements StagingDisk {
     await this.#wiping?.catch(() => undefined);
     await this.#quiet();
     await this.#writer.close();
+    destroyBlockKey(this.protection);
     this.#files.close();
   }
 

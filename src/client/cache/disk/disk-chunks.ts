@@ -13,7 +13,7 @@ import { NO_PACK } from "../index/pack-members.ts";
 import type { Pool } from "../pool/pool.ts";
 import { bytesOnDisk } from "../pool/space.ts";
 import type { ChunkFiles } from "./chunk-files.ts";
-import { chunkCrc32, TRAILER_BYTES } from "./chunk-trailer.ts";
+import { trailerBytes, trailerOf } from "./chunk-trailer.ts";
 import { type DiskFaults, faultKind } from "./disk-faults.ts";
 import { DiskError, type DiskWriter } from "./disk-writer.ts";
 import { encodePackHeader, PACK_HEADER_BYTES, packedBytes } from "./pack-format.ts";
@@ -28,13 +28,6 @@ interface Write {
 export interface ChunkCells {
   readonly ref: ChunkRef;
   readonly cells: readonly number[];
-}
-
-/** The disk space of these blocks. The last block includes the trailer. */
-export function blockSpace(chunkBytes: number, first: number, count: number): number {
-  const end = first + count;
-  if (end < blockCount(chunkBytes)) return count * BLOCK_BYTES;
-  return bytesOnDisk(chunkBytes + TRAILER_BYTES) - first * BLOCK_BYTES;
 }
 
 export interface DiskChunksParts {
@@ -65,6 +58,12 @@ export class DiskChunks {
 
   path(id: Uint8Array): string {
     return this.#parts.pool.chunkPath(id.toHex());
+  }
+
+  /** The disk space of these blocks. The last block includes the trailer. */
+  blockSpace(chunkBytes: number, first: number, count: number): number {
+    if (first + count < blockCount(chunkBytes)) return count * BLOCK_BYTES;
+    return bytesOnDisk(chunkBytes + trailerBytes(this.#parts.writer.protection, chunkBytes)) - first * BLOCK_BYTES;
   }
 
   /** Whether the block is stored or being written. @param slot -1 if the chunk is not in the index */
@@ -103,7 +102,7 @@ export class DiskChunks {
       throw error;
     } finally {
       // A failed write may be partly on the disk. Its space is released with the chunk's.
-      pool.space.settle(blockSpace(ref.bytes, first, cells.length));
+      pool.space.settle(this.blockSpace(ref.bytes, first, cells.length));
       writes.splice(writes.indexOf(write), 1);
       if (writes.length === 0) this.#writing.delete(slot);
       index.release(slot);
@@ -114,13 +113,13 @@ export class DiskChunks {
     const { index, writer } = this.#parts;
     const { id, bytes } = ref;
     const path = this.path(id);
-    const crcs = await writer.write({ path, id, create, chunkBytes: bytes, firstBlock: first, cells });
+    const sums = await writer.write({ path, id, create, chunkBytes: bytes, firstBlock: first, cells });
     if (index.isRemoved(slot)) return;
-    index.setBlocks(slot, first, crcs);
+    index.setBlocks(slot, first, sums);
     this.insertedBlocks += cells.length;
     if (cells.length < blockCount(bytes) && index.isComplete(slot)) {
-      const sums = Array.from({ length: blockCount(bytes) }, (_, block) => index.blockCrc(slot, block));
-      await writer.writeTrailer({ path, chunkBytes: bytes, crc: chunkCrc32(id, bytes, sums) });
+      const trailer = trailerOf(writer.protection, id, bytes, index.sums(slot, 0, blockCount(bytes)));
+      await writer.writeTrailer({ path, chunkBytes: bytes, trailer });
     }
   }
 
@@ -138,28 +137,28 @@ export class DiskChunks {
     for (const { ref, cells } of chunks) {
       // Two files with the same content.
       if (index.find(ref.id) >= 0) {
-        pool.space.cancelInBackground(packedBytes(ref.bytes));
+        pool.space.cancelInBackground(packedBytes(writer.protection, ref.bytes));
         continue;
       }
       const slot = index.add(ref.id, ref.bytes);
       index.setPack(slot, pack, packBytes);
       if (pinned) index.setPinned(slot, true);
       index.hold(slot);
-      packBytes += packedBytes(ref.bytes);
+      packBytes += packedBytes(writer.protection, ref.bytes);
       slots.push(slot);
       refs.push(ref);
       pushAll(allCells, cells);
     }
     const path = pool.packPath(pack);
     try {
-      const crcs = await writer.writePack({ path, header: encodePackHeader(refs), cells: allCells });
+      const allSums = await writer.writePack({ path, header: encodePackHeader(refs), cells: allCells });
       let at = 0;
       for (const slot of slots) {
-        const sums = crcs.slice(at, at + index.blockCount(slot));
+        const sums = allSums.slice(at, at + index.blockCount(slot) * index.sumWords);
         at += sums.length;
         if (index.isRemoved(slot)) continue;
         index.setBlocks(slot, 0, sums);
-        this.insertedBlocks += sums.length;
+        this.insertedBlocks += index.blockCount(slot);
       }
       return true;
     } catch (error) {
@@ -179,14 +178,14 @@ export class DiskChunks {
     const pack = index.pack(slot);
     if (pack !== NO_PACK) {
       if (index.packMembers(pack).length === 1) return await this.removePack(pack);
-      const part = { path: pool.packPath(pack), offset: index.offset(slot), bytes: packedBytes(index.bytes(slot)) };
+      const part = { path: pool.packPath(pack), offset: index.offset(slot), bytes: packedBytes(writer.protection, index.bytes(slot)) };
       index.remove(slot);
       return await this.#free(part.path, part.bytes, writer.erase(part));
     }
     const path = this.path(index.id(slot));
     let bytes = 0;
     for (let block = 0; block < index.blockCount(slot); block++) {
-      if (this.isTaken(slot, block)) bytes += blockSpace(index.bytes(slot), block, 1);
+      if (this.isTaken(slot, block)) bytes += this.blockSpace(index.bytes(slot), block, 1);
     }
     index.remove(slot);
     files.drop(slot);
@@ -198,7 +197,7 @@ export class DiskChunks {
     const { index, files, writer, pool } = this.#parts;
     const slots = index.packMembers(pack);
     if (slots.length === 0) return;
-    const bytes = slots.reduce((sum, slot) => sum + packedBytes(index.bytes(slot)), PACK_HEADER_BYTES);
+    const bytes = slots.reduce((sum, slot) => sum + packedBytes(writer.protection, index.bytes(slot)), PACK_HEADER_BYTES);
     for (const slot of slots) index.remove(slot);
     const path = pool.packPath(pack);
     files.drop(path);

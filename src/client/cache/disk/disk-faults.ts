@@ -5,7 +5,7 @@
 import type { Logger } from "#common/log.ts";
 
 export type FaultKind =
-  /** A block fails its checksum. */
+  /** A block fails its checksum or its authentication tag. */
   | "crc"
   /** A file was truncated. */
   | "short"

@@ -1,9 +1,12 @@
 /** Messages between DiskWriter and its Worker. They are small, since file content stays in the shared arena. */
+import type { CellRun } from "#client/crypto/block-protection.ts";
 
 export interface StartDiskWorker {
   readonly kind: "start";
   /** Cells of BLOCK_BYTES. */
   readonly arena: SharedArrayBuffer;
+  /** In shared memory. undefined: the pool is not encrypted. */
+  readonly key: Uint8Array | undefined;
   /** Addresses of libc functions: a Worker opens no library. */
   readonly errnoLocation: number;
   readonly lseek: number;
@@ -11,15 +14,17 @@ export interface StartDiskWorker {
 }
 
 /** Writes blocks of a chunk to its file, and the trailer if the job has all blocks. */
-export interface WriteJob {
+export interface WriteJob extends CellRun {
   readonly kind: "write";
   readonly path: string;
-  readonly id: Uint8Array;
   /** The file does not exist yet. */
   readonly create: boolean;
-  readonly chunkBytes: number;
-  readonly firstBlock: number;
-  readonly cells: readonly number[];
+}
+
+/** Converts blocks to their stored form in their cells, for a caller that writes them itself. */
+export interface ProtectJob {
+  readonly kind: "protect";
+  readonly runs: readonly CellRun[];
 }
 
 /** Creates a pack (pack-format.ts). It fails with EOPNOTSUPP on a filesystem that could not free a part of it later. */
@@ -31,7 +36,7 @@ export interface PackJob {
   readonly cells: readonly number[];
 }
 
-/** Overwrites a part of a pack with zeros, syncs it, and frees its space. */
+/** Frees the space of a part of a pack. Plaintext is first overwritten with zeros, and synced. */
 export interface EraseJob {
   readonly kind: "erase";
   readonly path: string;
@@ -44,10 +49,10 @@ export interface TrailerJob {
   readonly kind: "trailer";
   readonly path: string;
   readonly chunkBytes: number;
-  readonly crc: number;
+  readonly trailer: Uint8Array;
 }
 
-/** Overwrites a file with zeros, syncs it, and unlinks it. */
+/** Unlinks a file. Plaintext is first overwritten with zeros, and synced. */
 export interface DestroyJob {
   readonly kind: "destroy";
   readonly path: string;
@@ -62,7 +67,7 @@ export interface VerifyJob {
   readonly chunkBytes: number;
 }
 
-export type DiskJob = WriteJob | PackJob | TrailerJob | EraseJob | DestroyJob | VerifyJob;
+export type DiskJob = WriteJob | ProtectJob | PackJob | TrailerJob | EraseJob | DestroyJob | VerifyJob;
 
 export interface NumberedJob {
   readonly id: number;
@@ -70,8 +75,8 @@ export interface NumberedJob {
 }
 
 export type DiskJobResult =
-  /** `crcs`: of the blocks that were written or verified, CRC32. */
-  | { readonly id: number; readonly crcs: readonly number[] }
+  /** `sums`: of the blocks that were protected, written or verified. */
+  | { readonly id: number; readonly sums: readonly number[] }
   /** `code`: as in NodeJS.ErrnoException, or "". */
   | { readonly id: number; readonly code: string; readonly message: string };
 

@@ -1,7 +1,8 @@
 /**
- * The Worker that writes and destroys chunk files. Jobs run one at a time, which keeps the operations on a file in order. Reads bypass it
- * (chunk-files.ts), so they never wait for a write.
+ * The Worker that encrypts, writes and destroys chunk files. Jobs run one at a time, which keeps the operations on a file in order. Reads
+ * bypass it (chunk-files.ts), so they never wait for a write.
  */
+
 import { CFunction, type Pointer, read as peek } from "bun:ffi";
 import {
   closeSync,
@@ -17,12 +18,13 @@ import {
 } from "node:fs";
 import { constants as os } from "node:os";
 import { getSystemErrorName } from "node:util";
-import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
+import { type BlockProtection, blockProtection, blocksOf } from "#client/crypto/block-protection.ts";
+import { blockCount } from "#client/crypto/chunk-seal.ts";
 import { pushAll } from "#common/arrays.ts";
 import { messageOf } from "#common/message-of.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import { FALLOC_PUNCH_HOLE, SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
-import { chunkCrc32, LENGTH_BYTES, TRAILER_BYTES } from "./chunk-trailer.ts";
+import { LENGTH_BYTES, trailerBytes, trailerOf, verifiedSums } from "./chunk-trailer.ts";
 import type {
   DestroyJob,
   DiskJob,
@@ -52,65 +54,79 @@ let seek: Seek | null = null;
 let fallocate: Fallocate | null = null;
 /** Of this thread's errno. */
 let errnoAddress = 0 as Pointer;
-let cells: Uint8Array[] = [];
+/** Set by the start message, which precedes all jobs. */
+let protection: BlockProtection;
 let memory = new SharedArrayBuffer(0);
 /** Use O_DIRECT: rereads hit L1, and a direct write costs half the CPU time. False if the filesystem refuses it. */
 let direct = true;
 /** The sectors that are not in cells: a pack's header, and up to two at the end of each chunk. It is large enough to be page-aligned. */
 const sectors = Buffer.from(new ArrayBuffer(PACK_HEADER_BYTES + PACK_CHUNKS_MAX * 2 * SECTOR_BYTES));
 const zeros = new Uint8Array(CHUNK_MAX_BYTES);
+/** The ciphertext of one job, since readers still use the cells. A pack is smaller than the largest chunk. */
+const ciphertext = new Uint8Array(new ArrayBuffer(CHUNK_MAX_BYTES));
 
-function cellBytes(cell: number, bytes: number): Uint8Array {
-  if (bytes < BLOCK_BYTES) return new Uint8Array(memory, cell * BLOCK_BYTES, bytes);
-  cells[cell] ??= new Uint8Array(memory, cell * BLOCK_BYTES, BLOCK_BYTES);
-  return cells[cell];
+/** Returns an allocator of sector-aligned parts of `ciphertext`, for one job. */
+function newTargets(): (block: Uint8Array) => Uint8Array {
+  let end = 0;
+  return ({ length }) => {
+    const start = end;
+    end += padded(length);
+    return ciphertext.subarray(start, start + length);
+  };
 }
 
-function write({ path, id, create, chunkBytes, firstBlock, cells: numbers }: WriteJob): number[] {
-  const views = numbers.map((cell, i) => cellBytes(cell, blockBytes(chunkBytes, firstBlock + i)));
-  const crcs = views.map((view) => Bun.hash.crc32(view));
+function write(job: WriteJob): number[] {
+  const { path, id, create, chunkBytes, firstBlock } = job;
+  const { stored: views, sums } = protection.protect(id, firstBlock, blocksOf(memory, job), newTargets());
   const isAll = views.length === blockCount(chunkBytes);
   let flags = constants.O_WRONLY | constants.O_NOFOLLOW;
   if (create) flags |= constants.O_CREAT | constants.O_EXCL;
   try {
-    if (isAll) writeChunk(path, flags, views, chunkBytes, chunkCrc32(id, chunkBytes, crcs));
+    if (isAll) writeChunk(path, flags, views, chunkBytes, trailerOf(protection, id, chunkBytes, sums));
     else writeBlocks(path, flags, views, firstBlock * BLOCK_BYTES);
   } catch (error) {
     if (create && !isExisting(error)) tryDestroy(path);
     throw error;
   }
-  return crcs;
+  return sums;
 }
 
 /** Splits a chunk into its whole sectors and the rest. That is copied to `at` in `sectors`, with the trailer, and the caller zeroes it. */
-function inSectors(views: readonly Uint8Array[], chunkBytes: number, crc: number, at: number): { whole: Uint8Array[]; rest: Buffer } {
+function inSectors(
+  views: readonly Uint8Array[],
+  chunkBytes: number,
+  trailer: Uint8Array,
+  at: number,
+): { whole: Uint8Array[]; rest: Buffer } {
   const last = views.at(-1) as Uint8Array;
   const tailBytes = chunkBytes % SECTOR_BYTES;
-  const rest = sectors.subarray(at, at + padded(tailBytes + TRAILER_BYTES));
+  const rest = sectors.subarray(at, at + padded(tailBytes + trailer.length));
   rest.set(last.subarray(last.length - tailBytes));
-  rest.writeUInt32LE(crc, tailBytes);
+  rest.set(trailer, tailBytes);
   return { whole: views.with(-1, last.subarray(0, last.length - tailBytes)), rest };
 }
 
-function writePack({ path, header, cells: numbers }: PackJob): number[] {
-  const crcs: number[] = [];
+function writePack({ path, header, cells }: PackJob): number[] {
+  const allSums: number[] = [];
+  const cellsLeft = [...cells];
+  const targetOf = newTargets();
   const pieces: Uint8Array[] = [sectors.subarray(0, PACK_HEADER_BYTES)];
   let usedBytes = PACK_HEADER_BYTES;
   try {
     sectors.set(header);
-    for (const { id, bytes } of decodePackHeader(header)) {
-      const views = numbers.slice(crcs.length, crcs.length + blockCount(bytes)).map((cell, i) => cellBytes(cell, blockBytes(bytes, i)));
-      const sums = views.map((view) => Bun.hash.crc32(view));
-      const { whole, rest } = inSectors(views, bytes, chunkCrc32(id, bytes, sums), usedBytes);
+    for (const { id, bytes } of decodePackHeader(protection, header)) {
+      const blocks = blocksOf(memory, { id, chunkBytes: bytes, firstBlock: 0, cells: cellsLeft.splice(0, blockCount(bytes)) });
+      const { stored, sums } = protection.protect(id, 0, blocks, targetOf);
+      const { whole, rest } = inSectors(stored, bytes, trailerOf(protection, id, bytes, sums), usedBytes);
       usedBytes += rest.length;
       pushAll(pieces, [...whole, rest]);
-      pushAll(crcs, sums);
+      pushAll(allSums, sums);
     }
     withDirectFile(path, constants.O_WRONLY | constants.O_NOFOLLOW | constants.O_CREAT | constants.O_EXCL, (fd) => {
       punchHole(fd, 0, SECTOR_BYTES);
       writeAll(fd, pieces, 0);
     });
-    return crcs;
+    return allSums;
   } finally {
     sectors.fill(0, 0, usedBytes);
   }
@@ -124,15 +140,15 @@ function punchHole(fd: number, offset: number, bytes: number): void {
 }
 
 /** Writes a whole chunk. Its partial last sector and the trailer are padded to whole sectors. */
-function writeChunk(path: string, flags: number, views: readonly Uint8Array[], chunkBytes: number, crc: number): void {
+function writeChunk(path: string, flags: number, views: readonly Uint8Array[], chunkBytes: number, trailer: Uint8Array): void {
   const tailBytes = chunkBytes % SECTOR_BYTES;
-  const { whole, rest } = inSectors(views, chunkBytes, crc, 0);
-  const fitsLength = tailBytes + TRAILER_BYTES + LENGTH_BYTES <= rest.length;
+  const { whole, rest } = inSectors(views, chunkBytes, trailer, 0);
+  const fitsLength = tailBytes + trailer.length + LENGTH_BYTES <= rest.length;
   if (fitsLength) rest.writeUInt32LE(chunkBytes, rest.length - LENGTH_BYTES);
   try {
-    if (chunkBytes >= BLOCK_BYTES) writeWhole(path, flags, [...whole, rest], 0, fitsLength ? null : chunkBytes + TRAILER_BYTES);
+    if (chunkBytes >= BLOCK_BYTES) writeWhole(path, flags, [...whole, rest], 0, fitsLength ? null : chunkBytes + trailer.length);
     // Small files use the page cache, since waiting for the device would dominate.
-    else withFile(path, flags, (fd) => writeAll(fd, [...whole, rest.subarray(0, tailBytes + TRAILER_BYTES)], 0));
+    else withFile(path, flags, (fd) => writeAll(fd, [...whole, rest.subarray(0, tailBytes + trailer.length)], 0));
   } finally {
     rest.fill(0);
   }
@@ -183,32 +199,31 @@ function writeAll(fd: number, views: readonly Uint8Array[], position: number): v
   }
 }
 
-function writeTrailer({ path, chunkBytes, crc }: TrailerJob): void {
-  const trailer = Buffer.alloc(TRAILER_BYTES);
-  trailer.writeUInt32LE(crc);
+function writeTrailer({ path, chunkBytes, trailer }: TrailerJob): void {
   withFile(path, constants.O_WRONLY | constants.O_NOFOLLOW, (fd) => writeAll(fd, [trailer], chunkBytes));
 }
 
 function verify({ path, offset, id, chunkBytes }: VerifyJob): number[] {
-  const file = Buffer.allocUnsafe(chunkBytes + TRAILER_BYTES);
+  const file = Buffer.allocUnsafe(chunkBytes + trailerBytes(protection, chunkBytes));
   let got = 0;
   withFile(path, constants.O_RDONLY | constants.O_NOFOLLOW, (fd) => {
     for (let count = 1; got < file.length && count > 0; got += count) count = readSync(fd, file, got, file.length - got, offset + got);
   });
   const data = file.subarray(0, chunkBytes);
   if (offset > 0 && got === file.length && file.every((byte) => byte === 0)) return [];
-  const crc = Bun.hash.crc32(data, Bun.hash.crc32(id));
-  if (got < file.length || file.readUInt32LE(chunkBytes) !== crc) throw new Error(`${path} does not contain the expected chunk`);
-  return Array.from({ length: blockCount(chunkBytes) }, (_, block) =>
-    Bun.hash.crc32(data.subarray(block * BLOCK_BYTES, block * BLOCK_BYTES + blockBytes(chunkBytes, block))),
-  );
+  const sums = got < file.length ? null : verifiedSums(protection, id, data, file.subarray(chunkBytes));
+  file.fill(0);
+  if (sums === null) throw new Error(`${path} does not contain the expected chunk`);
+  return sums;
 }
 
 function erase({ path, offset, bytes }: EraseJob): void {
   try {
     withFile(path, constants.O_WRONLY | constants.O_NOFOLLOW, (fd) => {
-      overwriteRange(fd, offset, offset + bytes);
-      fdatasyncSync(fd);
+      if (protection.key === undefined) {
+        overwriteRange(fd, offset, offset + bytes);
+        fdatasyncSync(fd);
+      }
       punchHole(fd, offset, bytes);
     });
   } catch (error) {
@@ -220,13 +235,17 @@ function erase({ path, offset, bytes }: EraseJob): void {
 function destroy({ path }: DestroyJob): void {
   let failure: unknown = null;
   try {
-    withFile(path, constants.O_WRONLY | constants.O_NOFOLLOW, overwrite);
+    if (protection.key === undefined) withFile(path, constants.O_WRONLY | constants.O_NOFOLLOW, overwrite);
   } catch (error) {
     if (codeOf(error) === "ENOENT") return;
     failure = error;
   }
-  // Delete the file even if overwriting failed.
-  unlinkSync(path);
+  try {
+    // Even if overwriting failed.
+    unlinkSync(path);
+  } catch (error) {
+    if (codeOf(error) !== "ENOENT") throw error;
+  }
   if (failure !== null) throw failure;
 }
 
@@ -280,6 +299,7 @@ function isExisting(error: unknown): boolean {
 
 function run(job: DiskJob): readonly number[] {
   if (job.kind === "write") return write(job);
+  if (job.kind === "protect") return job.runs.flatMap((one) => protection.protect(one.id, one.firstBlock, blocksOf(memory, one)).sums);
   if (job.kind === "pack") return writePack(job);
   if (job.kind === "verify") return verify(job);
   if (job.kind === "trailer") writeTrailer(job);
@@ -290,7 +310,7 @@ function run(job: DiskJob): readonly number[] {
 
 function resultOf({ id, job }: NumberedJob): DiskJobResult {
   try {
-    return { id, crcs: run(job) };
+    return { id, sums: run(job) };
   } catch (error) {
     return { id, code: codeOf(error), message: messageOf(error) };
   }
@@ -305,13 +325,11 @@ function handle(message: ToDiskWorker): FromDiskWorker | null {
       returns: "int",
     }) as unknown as Fallocate;
     memory = message.arena;
+    protection = blockProtection(message.key);
     errnoAddress = CFunction({ ptr: message.errnoLocation as Pointer, args: [], returns: "ptr" })() as Pointer;
     return null;
   }
-  if (message.kind === "close") {
-    cells = [];
-    return { kind: "closed" };
-  }
+  if (message.kind === "close") return { kind: "closed" };
   return { kind: "results", results: message.jobs.map(resultOf) };
 }
 

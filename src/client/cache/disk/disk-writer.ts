@@ -1,5 +1,6 @@
 /** The main thread's handle on the disk Worker (disk-worker.ts). Jobs run in submission order. */
 
+import type { BlockProtection, CellRun } from "#client/crypto/block-protection.ts";
 import { workerUrl } from "#common/worker-url.ts";
 import { addresses } from "#ffi/libc/libc.ts";
 import type {
@@ -36,11 +37,12 @@ export class DiskError extends Error {
 }
 
 interface Pending {
-  resolve(crcs: readonly number[]): void;
+  resolve(sums: readonly number[]): void;
   reject(error: Error): void;
 }
 
 export class DiskWriter {
+  readonly protection: BlockProtection;
   readonly #worker: DiskWorkerLike;
   readonly #pending = new Map<number, Pending>();
   /** Jobs submitted in this tick. */
@@ -50,13 +52,14 @@ export class DiskWriter {
   #state: "running" | "closing" | "gone" = "running";
 
   /** @param arena cells of BLOCK_BYTES, from which blocks are written */
-  constructor(arena: SharedArrayBuffer) {
+  constructor(arena: SharedArrayBuffer, protection: BlockProtection) {
+    this.protection = protection;
     this.#worker = new Worker(workerUrl("client/cache/disk/disk-worker.ts"));
     this.#worker.addEventListener("message", (event) => this.#received((event as MessageEvent<FromDiskWorker>).data));
     this.#worker.addEventListener("error", () => this.#gone());
     this.#worker.addEventListener("close", () => this.#gone());
     const { errnoLocation, lseek, fallocate } = addresses;
-    this.#post({ kind: "start", arena, errnoLocation, lseek, fallocate });
+    this.#post({ kind: "start", arena, key: protection.key, errnoLocation, lseek, fallocate });
   }
 
   /** Jobs that are not done. */
@@ -64,7 +67,7 @@ export class DiskWriter {
     return this.#pending.size;
   }
 
-  /** Writes blocks from cells, which must not change meanwhile. Resolves to the CRC32 of each. @throws DiskError */
+  /** Writes blocks from cells, which must not change meanwhile. Resolves to the sum of each. @throws DiskError */
   write(job: Omit<WriteJob, "kind">): Promise<readonly number[]> {
     return this.#run({ kind: "write", ...job });
   }
@@ -74,7 +77,12 @@ export class DiskWriter {
     return this.#run({ kind: "pack", ...job });
   }
 
-  /** Overwrites and frees a part of a pack; one that is gone is no failure. @throws DiskError */
+  /** See ProtectJob. Resolves to the sums of all blocks. @throws DiskError */
+  protect(runs: readonly CellRun[]): Promise<readonly number[]> {
+    return this.#run({ kind: "protect", runs });
+  }
+
+  /** Destroys a part of a pack; one that is gone is no failure. @throws DiskError */
   async erase(job: Omit<EraseJob, "kind">): Promise<void> {
     await this.#run({ kind: "erase", ...job });
   }
@@ -84,12 +92,12 @@ export class DiskWriter {
     await this.#run({ kind: "trailer", ...job });
   }
 
-  /** Overwrites a file with zeros and deletes it; one that is gone is no failure. @throws DiskError */
+  /** Destroys a file; one that is gone is no failure. @throws DiskError */
   async destroy(path: string): Promise<void> {
     await this.#run({ kind: "destroy", path });
   }
 
-  /** Resolves to the CRC32 of each block of a chunk. @throws DiskError if it is unreadable or does not match its trailer */
+  /** Resolves to the sum of each block of a chunk. @throws DiskError if it is unreadable or does not match its trailer */
   verify(job: Omit<VerifyJob, "kind">): Promise<readonly number[]> {
     return this.#run({ kind: "verify", ...job });
   }
@@ -139,7 +147,7 @@ export class DiskWriter {
     const pending = this.#pending.get(result.id);
     if (pending === undefined) return;
     this.#pending.delete(result.id);
-    if ("crcs" in result) pending.resolve(result.crcs);
+    if ("sums" in result) pending.resolve(result.sums);
     else pending.reject(new DiskError(result.code, result.message));
   }
 

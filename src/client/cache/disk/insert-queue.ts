@@ -7,7 +7,7 @@ import { BLOCK_BYTES, MIB } from "#common/protocol/limits.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import type { BlockArena } from "../memory/block-arena.ts";
 import type { Space } from "../pool/space.ts";
-import { blockSpace, type DiskChunks } from "./disk-chunks.ts";
+import type { DiskChunks } from "./disk-chunks.ts";
 import { PACK_CHUNKS_MAX, PACK_HEADER_BYTES } from "./pack-format.ts";
 
 /** Limit on queued blocks. Readers cannot use that memory, so it is also capped at a quarter of the arena. */
@@ -50,10 +50,6 @@ interface Collected {
 }
 
 const NO_CELL = -1;
-
-function spaceOf({ ref, first, cells }: Insertion): number {
-  return blockSpace(ref.bytes, first, cells.length);
-}
 
 export interface InsertQueueParts {
   readonly arena: BlockArena;
@@ -184,6 +180,10 @@ export class InsertQueue {
     return this.#isBlocked ? undefined : this.#waiting[0];
   }
 
+  #spaceOf({ ref, first, cells }: Insertion): number {
+    return this.#parts.chunks.blockSpace(ref.bytes, first, cells.length);
+  }
+
   /** One statfs serves all insertions that fit into the slab. */
   async #reserveAndWrite(): Promise<void> {
     if (this.#isReserving) return;
@@ -191,10 +191,10 @@ export class InsertQueue {
     const { space, canWrite } = this.#parts;
     for (let first = this.#next; first !== undefined; first = this.#next) {
       const freed = this.#freed;
-      if (canWrite()) await space.replenish(spaceOf(first));
+      if (canWrite()) await space.replenish(this.#spaceOf(first));
       for (let next = this.#next; next !== undefined; next = this.#next) {
         const wasReplenished = next === first && freed === this.#freed;
-        if (canWrite() && !wasReplenished && space.slabBytes < spaceOf(next)) break;
+        if (canWrite() && !wasReplenished && space.slabBytes < this.#spaceOf(next)) break;
         if (canWrite() && this.#beginPack()) continue;
         this.#waiting.shift();
         if (canWrite()) this.#begin(next);
@@ -214,8 +214,8 @@ export class InsertQueue {
     for (const insertion of this.#waiting) {
       const { ref, cells } = insertion;
       if (count === PACK_CHUNKS_MAX || cells.length > PACKED_BLOCKS_MAX || cells.length < blockCount(ref.bytes)) break;
-      if (bytes + spaceOf(insertion) > bytesMax || index.find(ref.id) >= 0) break;
-      bytes += spaceOf(insertion);
+      if (bytes + this.#spaceOf(insertion) > bytesMax || index.find(ref.id) >= 0) break;
+      bytes += this.#spaceOf(insertion);
       count++;
     }
     if (count < PACK_CHUNKS_MIN || !space.take(bytes)) return false;
@@ -254,7 +254,7 @@ export class InsertQueue {
       }
       let end = slot < 0 ? cells.length : at + 1;
       while (end < cells.length && !chunks.isTaken(slot, first + end)) end++;
-      const neededBytes = blockSpace(ref.bytes, first + at, end - at);
+      const neededBytes = chunks.blockSpace(ref.bytes, first + at, end - at);
       if (!space.take(neededBytes)) {
         const rest = { ref, first: first + at, cells: cells.slice(at) };
         this.#isBlocked = this.#freesSpace(ref, neededBytes);

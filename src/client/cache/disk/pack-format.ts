@@ -6,9 +6,10 @@
  *
  * An evicted chunk leaves a hole.
  */
+import type { BlockProtection } from "#client/crypto/block-protection.ts";
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
-import { LENGTH_BYTES, TRAILER_BYTES } from "./chunk-trailer.ts";
+import { LENGTH_BYTES, trailerBytes } from "./chunk-trailer.ts";
 import { padded, SECTOR_BYTES } from "./staging-disk.ts";
 
 export const PACK_HEADER_BYTES = SECTOR_BYTES;
@@ -25,8 +26,8 @@ export interface PackEntry {
 }
 
 /** The length that a chunk occupies in a pack. */
-export function packedBytes(chunkBytes: number): number {
-  return padded(chunkBytes + TRAILER_BYTES);
+export function packedBytes(protection: BlockProtection, chunkBytes: number): number {
+  return padded(chunkBytes + trailerBytes(protection, chunkBytes));
 }
 
 export function encodePackHeader(chunks: readonly Pick<ChunkRef, "id" | "bytes">[]): Uint8Array {
@@ -41,7 +42,7 @@ export function encodePackHeader(chunks: readonly Pick<ChunkRef, "id" | "bytes">
 }
 
 /** @throws Error if the header is corrupt */
-export function decodePackHeader(header: Uint8Array): PackEntry[] {
+export function decodePackHeader(protection: BlockProtection, header: Uint8Array): PackEntry[] {
   const view = new DataView(header.buffer, header.byteOffset, header.length);
   if (view.getUint32(AT_CRC, true) !== Bun.hash.crc32(header.subarray(0, AT_CRC))) throw new Error("a pack's header fails its checksum");
   const entries: PackEntry[] = [];
@@ -49,7 +50,7 @@ export function decodePackHeader(header: Uint8Array): PackEntry[] {
     const bytes = view.getUint32(at + CHUNK_ID_BYTES, true);
     if (bytes === 0) break;
     entries.push({ id: header.subarray(at, at + CHUNK_ID_BYTES), bytes, offset });
-    offset += packedBytes(bytes);
+    offset += packedBytes(protection, bytes);
   }
   return entries;
 }

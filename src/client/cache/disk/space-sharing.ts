@@ -10,10 +10,9 @@
  * request by 5 s. Sizes include staged data, and count as equal within an eighth. A pool that has yielded does not grow for 10 s.
  */
 import { pollUntil } from "#common/async/poll.ts";
-import { MIB } from "#common/protocol/limits.ts";
+import { BLOCK_BYTES, MIB } from "#common/protocol/limits.ts";
 import type { ChunkIndex } from "../index/chunk-index.ts";
 import { bytesOnDisk, type Space } from "../pool/space.ts";
-import { TRAILER_BYTES } from "./chunk-trailer.ts";
 import type { DiskChunks } from "./disk-chunks.ts";
 
 /** Evicted at once. It bounds the time on the request loop, and is what an insertion asks for. */
@@ -56,10 +55,12 @@ export class SpaceSharing {
     this.#parts = parts;
   }
 
-  /** An upper bound: a file takes up to a page more than its blocks. */
+  /** An upper bound: a file takes up to a page more than its blocks and their sums. */
   get evictableBytes(): number {
     const { index } = this.#parts;
-    return index.totalBytes - index.pinnedBytes + index.size * bytesOnDisk(TRAILER_BYTES);
+    const bytes = index.totalBytes - index.pinnedBytes;
+    const blocksMax = Math.floor(bytes / BLOCK_BYTES) + index.size;
+    return bytes + blocksMax * index.sumWords * Uint32Array.BYTES_PER_ELEMENT + index.size * bytesOnDisk(1);
   }
 
   /** Frees up to `bytes` for another pool. `keepsSlab`: the slab is reserved for a dataset that is being staged. */

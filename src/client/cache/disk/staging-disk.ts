@@ -1,5 +1,7 @@
 /** The interface between staging and L2 (DiskCache). Staged chunks are not in L2's index, because their number has no limit. */
+import type { BlockProtection, CellRun } from "#client/crypto/block-protection.ts";
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
+import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { FaultKind } from "./disk-faults.ts";
 
 /** An alignment that satisfies O_DIRECT on any device. */
@@ -14,7 +16,7 @@ export function padded(bytes: number): number {
 export interface StagedChunk {
   readonly path: string;
   readonly offset: number;
-  /** The CRC32 of each block, as u32le. */
+  /** The sum of each block: see encodeSums. */
   readonly crcs: Uint8Array;
   /** Once it is aborted, the bytes may be zeroed. */
   readonly released: AbortSignal;
@@ -24,15 +26,8 @@ export interface StagedChunk {
 
 /** A file that is one chunk of at most DISK_RANGE_MAX_BYTES. */
 export interface StagedFile extends Pick<StagedChunk, "path" | "offset" | "crcs"> {
+  readonly id: Uint8Array;
   readonly bytes: number;
-}
-
-/** A block's entry in StagedChunk.crcs, or -1. Bytewise, because a DataView would move the small array out of the JavaScript heap. */
-export function crcAt(crcs: Uint8Array, block: number): number {
-  if (4 * block + 4 > crcs.length) return -1;
-  let crc = 0;
-  for (let at = 4 * block + 3; at >= 4 * block; at--) crc = (crc << 8) | (crcs[at] as number);
-  return crc >>> 0;
 }
 
 export interface StagedChunkSource {
@@ -42,6 +37,11 @@ export interface StagedChunkSource {
 }
 
 export interface StagingDisk {
+  readonly protection: BlockProtection;
+  /** Converts blocks to their stored form in their cells. Resolves to the sums of each run. @throws DiskError */
+  protect(runs: readonly CellRun[]): Promise<number[][]>;
+  /** The reverse. Returns false if a block is corrupt. @throws Error if a Worker has failed, which says nothing about the blocks */
+  verify(run: CellRun, sums: readonly number[]): MaybePromise<boolean>;
   /** Whether the blocks are cached. */
   has(ref: ChunkRef, first: number, count: number): boolean;
   /** Fills cells. Returns false on a miss or a fault. @throws DiskStallError */
@@ -50,7 +50,7 @@ export interface StagingDisk {
   readStagedFrom(source: StagedChunkSource): void;
   /** Closes the descriptor of an image or pack that is deleted or created. */
   closeStaged(path: string): void;
-  /** Zeroizes the own file of a chunk that is now staged. */
+  /** Destroys the own file of a chunk that is now staged. */
   discard(ref: ChunkRef): void;
   /** Pins a cached chunk for a dataset of release 0.1.0. Returns false unless all its blocks are cached. */
   pin(ref: ChunkRef): boolean;

@@ -9,7 +9,7 @@ import { best, idOf, lru, rounds, SimulatedPool, traces } from "./testing/traces
 function filled(index: ChunkIndex, count: number, first = 0): number[] {
   return Array.from({ length: count }, (_, i) => {
     const slot = index.add(idOf(first + i), BLOCK_BYTES);
-    index.setBlock(slot, 0, 0);
+    index.setBlocks(slot, 0, [0]);
     return slot;
   });
 }
@@ -116,7 +116,7 @@ test("reading a chunk in several requests counts as one use", () => {
   const eviction = new Eviction(index);
   const add = (n: number): number => {
     const slot = index.add(idOf(n), CHUNK_MAX_BYTES);
-    for (let block = 0; block < 64; block++) index.setBlock(slot, block, 0);
+    for (let block = 0; block < 64; block++) index.setBlocks(slot, block, [0]);
     return slot;
   };
   const inPieces = add(1);
@@ -147,7 +147,7 @@ test("a partly cached chunk gets its other blocks if a less used chunk can be ev
   const eviction = new Eviction(index);
   const slots = filled(index, 300);
   const part = index.add(idOf(1e6), 4 * BLOCK_BYTES);
-  index.setBlock(part, 2, 0);
+  index.setBlocks(part, 2, [0]);
   eviction.victim();
   eviction.onMiss(idOf(1e6), BLOCK_BYTES, 4 * BLOCK_BYTES);
   expect(eviction.admits(idOf(1e6), BLOCK_BYTES)).toBe(false);
@@ -227,7 +227,7 @@ test("[CACHE-4] after any sequence of operations, a victim is found exactly when
         } else if (what === 6) {
           index.clearBlock(entry.slot, 0);
         } else if (what === 7) {
-          index.setBlock(entry.slot, index.blockCount(entry.slot) - 1, random);
+          index.setBlocks(entry.slot, index.blockCount(entry.slot) - 1, [random]);
         } else {
           eviction.onRead(entry.slot, (random % index.blockCount(entry.slot)) + 1);
         }

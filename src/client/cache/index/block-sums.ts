@@ -1,9 +1,9 @@
 /**
- * A slab allocator for the presence bitmaps and block CRC32s of multi-block chunks. Each slab holds runs of one length, so none is rounded
+ * A slab allocator for the presence bitmaps and block sums of chunks. Each slab holds runs of one length, so none is rounded
  * up. An empty slab is freed, so that memory can move to other lengths.
  */
 
-/** Words in a slab: 16 KiB, or 62 runs for whole 4 MiB chunks. */
+/** Words in a slab: 16 KiB, or 62 runs for whole 4 MiB chunks, and 12 if they are encrypted. */
 const SLAB_WORDS = 4096;
 /** Bits of a handle that name a run in its slab; the others name the slab. */
 const RUN_SHIFT = 11;

@@ -35,17 +35,17 @@ test("blocks are tracked individually, and the last may be short", () => {
   const index = new ChunkIndex();
   const slot = index.add(idOf(1), CHUNK_MAX_BYTES - 100);
   expect(index.isComplete(slot)).toBe(false);
-  index.setBlock(slot, 63, 0xffffffff);
-  index.setBlock(slot, 31, 7);
-  index.setBlock(slot, 32, 0);
+  index.setBlocks(slot, 63, [0xffffffff]);
+  index.setBlocks(slot, 31, [7]);
+  index.setBlocks(slot, 32, [0]);
   expect(index.storedBytes(slot)).toBe(3 * BLOCK_BYTES - 100);
   expect(index.hasBlocks(slot, 31, 2)).toBe(true);
   expect(index.hasBlocks(slot, 31, 3)).toBe(false);
-  expect(index.blockCrc(slot, 63)).toBe(0xffffffff);
-  expect(() => index.blockCrc(slot, 0)).toThrow("not cached");
-  expect(() => index.setBlock(slot, 64, 1)).toThrow(RangeError);
+  expect(index.sums(slot, 63, 1)[0]).toBe(0xffffffff);
+  expect(() => index.sums(slot, 0, 1)[0]).toThrow("not cached");
+  expect(() => index.setBlocks(slot, 64, [1])).toThrow(RangeError);
   expect(() => index.hasBlocks(slot, 63, 2)).toThrow(RangeError);
-  for (let block = 0; block < 64; block++) index.setBlock(slot, block, block);
+  for (let block = 0; block < 64; block++) index.setBlocks(slot, block, [block]);
   expect(index.isComplete(slot)).toBe(true);
   expect(index.totalBytes).toBe(CHUNK_MAX_BYTES - 100);
   index.clearBlock(slot, 63);
@@ -55,7 +55,7 @@ test("blocks are tracked individually, and the last may be short", () => {
 test("a held slot is not reused until it is released", () => {
   const index = new ChunkIndex();
   const slot = index.add(idOf(1), 2 * BLOCK_BYTES);
-  index.setBlock(slot, 1, 42);
+  index.setBlocks(slot, 1, [42]);
   index.hold(slot);
   index.hold(slot);
   index.remove(slot);
@@ -64,7 +64,7 @@ test("a held slot is not reused until it is released", () => {
   expect(index.totalBytes).toBe(0);
   expect([...index.entries()]).toEqual([]);
   // A reader can still verify its data, and can tell that the chunk may have been wiped during the read.
-  expect(index.blockCrc(slot, 1)).toBe(42);
+  expect(index.sums(slot, 1, 1)[0]).toBe(42);
   expect(index.isRemoved(slot)).toBe(true);
   expect(() => index.remove(slot)).toThrow("already removed");
   const again = index.add(idOf(1), 2 * BLOCK_BYTES);
@@ -115,7 +115,7 @@ test("after any sequence of operations, the index agrees with a Map", () => {
           entry.pinned = random % 2 === 0;
           index.setPinned(entry.slot, entry.pinned);
         } else {
-          index.setBlock(entry.slot, block, random);
+          index.setBlocks(entry.slot, block, [random]);
           entry.crcs.set(block, random);
         }
       }
@@ -132,7 +132,7 @@ test("after any sequence of operations, the index agrees with a Map", () => {
         for (let block = 0; block < blocks; block++) {
           expect(index.hasBlocks(slot, block, 1)).toBe(crcs.has(block));
           if (!crcs.has(block)) continue;
-          expect(index.blockCrc(slot, block)).toBe(crcs.get(block) as number);
+          expect(index.sums(slot, block, 1)[0]).toBe(crcs.get(block) as number);
           stored += Math.min(BLOCK_BYTES, bytes - block * BLOCK_BYTES);
         }
         expect(index.id(slot)).toEqual(id);

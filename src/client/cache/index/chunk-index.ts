@@ -1,6 +1,6 @@
 /**
  * The in-memory index of one pool, designed for ten million chunks. For each chunk it holds the id, the cached 64 KiB blocks with their
- * CRC32s, the location, the pinned flag and a hold count. It does no I/O.
+ * sums (block-protection.ts), the location, the pinned flag and a hold count. It does no I/O.
  *
  * A chunk is identified by its slot, a small integer that is stable until the chunk is removed. A lookup touches one word of a hash table
  * (id-table.ts) and one cache line (slot-records.ts). Growth never moves existing records, so no call takes long.
@@ -23,7 +23,7 @@ export interface ChunkIndexObserver {
 
 /** Words of a record, behind the id. */
 const META = ID_WORDS;
-/** One block: its CRC32; more: the handle of a run [present 0..31, present 32..63 if there are so many, CRC32 of each block]. */
+/** The sums if they are one word. Otherwise the handle of a run [present 0..31, present 32..63 if there are so many, the sums]. */
 const SUMS = 9;
 const HOLDS = 10;
 const NEXT = 11;
@@ -35,7 +35,7 @@ const PACK_OFFSET = 15;
 /** META: the chunk's bytes (23 bits) and flags. */
 const BYTES_MASK = 2 ** 23 - 1;
 const PINNED = 1 << 23;
-/** The block of a one-block chunk is cached. */
+/** The block of a chunk without a run is cached. */
 const PRESENT = 1 << 24;
 const LIVE = 1 << 25;
 /** Removed, but still held. */
@@ -43,6 +43,8 @@ const DOOMED = 1 << 26;
 const NONE = -1;
 
 export class ChunkIndex {
+  /** The length of one block's sum. */
+  readonly sumWords: number;
   readonly #records = new SlotRecords();
   readonly #table = new IdTable(this.#records);
   readonly #sums = new BlockSums();
@@ -53,6 +55,10 @@ export class ChunkIndex {
   #size = 0;
   #storedTotal = 0;
   #pinnedTotal = 0;
+
+  constructor(sumWords = 1) {
+    this.sumWords = sumWords;
+  }
 
   /** Chunks. */
   get size(): number {
@@ -92,7 +98,7 @@ export class ChunkIndex {
     this.#table.add(slot);
     page[at + META] = bytes | LIVE;
     const blocks = blockCount(bytes);
-    page[at + SUMS] = blocks === 1 ? 0 : this.#sums.take(presenceWords(blocks) + blocks);
+    page[at + SUMS] = this.#fitsRecord(blocks) ? 0 : this.#sums.take(presenceWords(blocks) + blocks * this.sumWords);
     page.fill(0, at + HOLDS, at + PACK_OFFSET + 1);
     this.#size++;
     this.#observer?.onAdd(slot);
@@ -168,32 +174,26 @@ export class ChunkIndex {
     return true;
   }
 
-  /** Records a cached block and its CRC32. */
-  setBlock(slot: number, block: number, crc: number): void {
-    this.setBlocks(slot, block, [crc]);
-  }
-
-  /** Records cached blocks from `first` on, with the CRC32 of each. */
-  setBlocks(slot: number, first: number, crcs: ArrayLike<number>): void {
-    if (crcs.length === 0) return;
+  /** Records cached blocks from `first` on, with the sum of each. */
+  setBlocks(slot: number, first: number, sums: ArrayLike<number>): void {
+    const end = first + sums.length / this.sumWords;
+    if (end === first) return;
     this.#checkBlock(slot, first);
-    this.#checkBlock(slot, first + crcs.length - 1);
+    this.#checkBlock(slot, end - 1);
     const { page, at } = this.#record(slot);
     const bytes = (page[at + META] as number) & BYTES_MASK;
     const blocks = blockCount(bytes);
     const before = this.storedBytes(slot);
-    if (blocks === 1) {
+    if (this.#fitsRecord(blocks)) {
       page[at + META] = (page[at + META] as number) | PRESENT;
-      page[at + SUMS] = crcs[0] as number;
+      page[at + SUMS] = sums[0] as number;
     } else {
       const handle = page[at + SUMS] as number;
       const words = this.#sums.words(handle);
       const run = this.#sums.at(handle);
-      const sums = run + presenceWords(blocks) + first;
-      for (let i = 0; i < crcs.length; i++) {
-        const block = first + i;
+      words.set(sums, run + presenceWords(blocks) + first * this.sumWords);
+      for (let block = first; block < end; block++) {
         words[run + (block >>> 5)] = (words[run + (block >>> 5)] as number) | (1 << (block & 31));
-        words[sums + i] = crcs[i] as number;
       }
     }
     const added = this.storedBytes(slot) - before;
@@ -205,7 +205,7 @@ export class ChunkIndex {
     this.#checkBlock(slot, block);
     if (!this.#hasBlock(slot, block)) return;
     const { page, at } = this.#record(slot);
-    if (this.blockCount(slot) === 1) {
+    if (this.#fitsRecord(this.blockCount(slot))) {
       page[at + META] = (page[at + META] as number) & ~PRESENT;
     } else {
       const handle = page[at + SUMS] as number;
@@ -216,15 +216,18 @@ export class ChunkIndex {
     this.#stored(slot, -blockBytes(this.bytes(slot), block));
   }
 
-  /** The unsigned CRC32 of a cached block. */
-  blockCrc(slot: number, block: number): number {
-    this.#checkBlock(slot, block);
-    if (!this.#hasBlock(slot, block)) throw new Error(`block ${block} of slot ${slot} is not cached`);
+  /** The sums of cached blocks, as unsigned words. */
+  sums(slot: number, first: number, count: number): number[] {
+    if (!this.hasBlocks(slot, first, count)) throw new Error(`blocks ${first}+${count} of slot ${slot} are not cached`);
     const { page, at } = this.#record(slot);
-    const sums = page[at + SUMS] as number;
+    const handle = page[at + SUMS] as number;
     const blocks = this.blockCount(slot);
-    if (blocks === 1) return sums >>> 0;
-    return (this.#sums.words(sums)[this.#sums.at(sums) + presenceWords(blocks) + block] as number) >>> 0;
+    if (this.#fitsRecord(blocks)) return [handle >>> 0];
+    const words = this.#sums.words(handle);
+    const start = this.#sums.at(handle) + presenceWords(blocks) + first * this.sumWords;
+    const sums: number[] = [];
+    for (let i = 0; i < count * this.sumWords; i++) sums.push((words[start + i] as number) >>> 0);
+    return sums;
   }
 
   /** Whether every block is cached. */
@@ -237,7 +240,7 @@ export class ChunkIndex {
     const { page, at } = this.#record(slot);
     const meta = page[at + META] as number;
     const blocks = blockCount(meta & BYTES_MASK);
-    if (blocks === 1) return (meta & PRESENT) === 0 ? 0 : 1;
+    if (this.#fitsRecord(blocks)) return (meta & PRESENT) === 0 ? 0 : 1;
     const handle = page[at + SUMS] as number;
     const words = this.#sums.words(handle);
     const run = this.#sums.at(handle);
@@ -331,6 +334,11 @@ export class ChunkIndex {
     this.#records.page(slot)[this.#records.at(slot) + MARK] = mark;
   }
 
+  /** Whether the sums of so many blocks need no run. */
+  #fitsRecord(blocks: number): boolean {
+    return blocks * this.sumWords === 1;
+  }
+
   #loadId(id: Uint8Array): void {
     if (id.length !== CHUNK_ID_BYTES) throw new RangeError(`id: expected ${CHUNK_ID_BYTES} bytes, got ${id.length}`);
     this.#idBytes.set(id);
@@ -350,7 +358,7 @@ export class ChunkIndex {
 
   #free(slot: number): void {
     const { page, at } = this.#record(slot);
-    if (blockCount((page[at + META] as number) & BYTES_MASK) > 1) this.#sums.give(page[at + SUMS] as number);
+    if (!this.#fitsRecord(this.blockCount(slot))) this.#sums.give(page[at + SUMS] as number);
     page[at + META] = 0;
     this.#records.give(slot);
   }
@@ -363,7 +371,7 @@ export class ChunkIndex {
   #hasBlock(slot: number, block: number): boolean {
     const { page, at } = this.#record(slot);
     const meta = page[at + META] as number;
-    if (blockCount(meta & BYTES_MASK) === 1) return (meta & PRESENT) !== 0;
+    if (this.#fitsRecord(blockCount(meta & BYTES_MASK))) return (meta & PRESENT) !== 0;
     const handle = page[at + SUMS] as number;
     return (((this.#sums.words(handle)[this.#sums.at(handle) + (block >>> 5)] as number) >>> (block & 31)) & 1) === 1;
   }

@@ -11,7 +11,7 @@ test("a chunk list reproduces the index", () => {
     const id = new Uint8Array(randomBytes(CHUNK_ID_BYTES));
     const slot = index.add(id, bytes);
     // Holes, and both ends.
-    for (let block = 0; block < index.blockCount(slot); block += 3) index.setBlock(slot, block, Math.floor(Math.random() * 2 ** 32));
+    for (let block = 0; block < index.blockCount(slot); block += 3) index.setBlocks(slot, block, [Math.floor(Math.random() * 2 ** 32)]);
     index.setPinned(slot, bytes % 2 === 1);
     return id;
   });
@@ -21,7 +21,7 @@ test("a chunk list reproduces the index", () => {
   for (const id of ids) {
     const [a, b] = [index.find(id), other.find(id)];
     expect([other.bytes(b), other.pinned(b), other.storedBytes(b)]).toEqual([index.bytes(a), index.pinned(a), index.storedBytes(a)]);
-    for (let block = 0; block < index.blockCount(a); block += 3) expect(other.blockCrc(b, block)).toBe(index.blockCrc(a, block));
+    for (let block = 0; block < index.blockCount(a); block += 3) expect(other.sums(b, block, 1)[0]).toBe(index.sums(a, block, 1)[0]);
   }
 });
 
@@ -29,7 +29,7 @@ test("a chunk list keeps the places in packs, and has those chunks last for earl
   const index = new ChunkIndex();
   const ids = [1, 2, 3].map((byte) => new Uint8Array(CHUNK_ID_BYTES).fill(byte));
   const slots = ids.map((id) => index.add(id, 5));
-  for (const slot of slots) index.setBlock(slot, 0, 100 + slot);
+  for (const slot of slots) index.setBlocks(slot, 0, [100 + slot]);
   index.setPack(slots[0], 2 ** 31 - 1, 4_096);
   index.setPack(slots[2], 2 ** 31 - 1, 8_192);
   const list = encodeChunks(index);
@@ -38,7 +38,7 @@ test("a chunk list keeps the places in packs, and has those chunks last for earl
   decodeChunks(list, other);
   const places = ids
     .map((id) => other.find(id))
-    .map((slot) => [other.bytes(slot), other.pack(slot), other.offset(slot), other.blockCrc(slot, 0)]);
+    .map((slot) => [other.bytes(slot), other.pack(slot), other.offset(slot), other.sums(slot, 0, 1)[0]]);
   expect(places).toEqual([
     [5, 2 ** 31 - 1, 4_096, 100 + slots[0]],
     [5, 0, 0, 100 + slots[1]],
@@ -49,7 +49,7 @@ test("a chunk list keeps the places in packs, and has those chunks last for earl
 
 test("a truncated list is refused", () => {
   const index = new ChunkIndex();
-  index.setBlock(index.add(new Uint8Array(CHUNK_ID_BYTES), 5), 0, 1);
+  index.setBlocks(index.add(new Uint8Array(CHUNK_ID_BYTES), 5), 0, [1]);
   const list = encodeChunks(index);
   expect(() => decodeChunks(list.subarray(0, list.length - 1), new ChunkIndex())).toThrow(RangeError);
 });

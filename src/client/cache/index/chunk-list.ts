@@ -1,7 +1,7 @@
 /**
- * Serializes an index for a handover, so that the new process need not read every chunk to learn its checksums.
+ * Serializes an index for a handover, so that the new process need not read every chunk to learn its sums.
  *
- *     for each chunk: id (32), u32 bytes of the whole chunk, u32 flags, u32 present 0..31, u32 present 32..63, u32 CRC32 of each present block
+ *     for each chunk: id (32), u32 bytes of the whole chunk, u32 flags, u32 present 0..31, u32 present 32..63, the sum of each present block
  *
  * A chunk in a pack has PACKED in its length, and ends with u32 pack and u32 offset. These chunks come last, because releases up to 0.3.0
  * stop at such a length.
@@ -18,7 +18,9 @@ const PLACE_BYTES = 8;
 export function encodeChunks(index: ChunkIndex): Uint8Array {
   const { own = [], packed = [] } = Object.groupBy(index.entries(), (slot) => (index.pack(slot) === NO_PACK ? "own" : "packed"));
   const slots = own.concat(packed);
-  const list = Buffer.alloc(slots.reduce((sum, slot) => sum + FIXED_BYTES + 4 * index.storedBlocks(slot), PLACE_BYTES * packed.length));
+  const list = Buffer.alloc(
+    slots.reduce((sum, slot) => sum + FIXED_BYTES + 4 * index.sumWords * index.storedBlocks(slot), PLACE_BYTES * packed.length),
+  );
   let at = 0;
   for (const slot of slots) {
     const present = [0, 0];
@@ -26,7 +28,7 @@ export function encodeChunks(index: ChunkIndex): Uint8Array {
     for (let block = 0; block < index.blockCount(slot); block++) {
       if (!index.hasBlocks(slot, block, 1)) continue;
       present[block >>> 5] = (present[block >>> 5] as number) | (1 << (block & 31));
-      end = list.writeUInt32LE(index.blockCrc(slot, block), end);
+      for (const word of index.sums(slot, block, 1)) end = list.writeUInt32LE(word, end);
     }
     list.set(index.id(slot), at);
     const pack = index.pack(slot);
@@ -48,8 +50,9 @@ export function decodeChunks(list: Uint8Array, index: ChunkIndex): void {
     at += FIXED_BYTES;
     for (let block = 0; block < index.blockCount(slot); block++) {
       if ((((present[block >>> 5] as number) >>> (block & 31)) & 1) === 0) continue;
-      index.setBlock(slot, block, view.getUint32(at, true));
-      at += 4;
+      const sum: number[] = [];
+      for (; sum.length < index.sumWords; at += 4) sum.push(view.getUint32(at, true));
+      index.setBlocks(slot, block, sum);
     }
     if ((bytes & PACKED) !== 0) {
       index.setPack(slot, view.getUint32(at, true), view.getUint32(at + 4, true));

@@ -2,6 +2,7 @@ import { afterEach, beforeEach, expect, mock, test } from "bun:test";
 import { closeSync, mkdtempSync, openSync, readSync, rmSync, writeSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { blockProtection } from "#client/crypto/block-protection.ts";
 import type { DiskRange } from "#common/process/disk-range.ts";
 import { NOT_WRITTEN, REPLY_SLOTS, ReplySlots } from "#common/process/reply-slots.ts";
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
@@ -12,15 +13,20 @@ import { WorkerReplies } from "./worker-replies.ts";
 const UNIQUE = 2 ** 40 + 6;
 const BODY = new Uint8Array(new SharedArrayBuffer(4_096)).fill(7);
 
-/** Two blocks beyond 4 GiB of a sparse file. The reply's five bytes lie across their boundary. */
+/** Two encrypted blocks beyond 4 GiB of a sparse file. The reply's five bytes lie across their boundary. */
 const BLOCKS = new Uint8Array(BLOCK_BYTES + 100).fill(1).fill(7, BLOCK_BYTES - 2, BLOCK_BYTES + 3);
 const directory = mkdtempSync(join(tmpdir(), "replies-"));
+const KEY = new Uint8Array(32).fill(2);
+const ID = new Uint8Array(32).fill(3);
 const RANGE = {
   fd: openSync(join(directory, "pack"), "w+"),
   position: 2 ** 32 + 2 ** 31,
   bytes: BLOCKS.length,
   paddedBytes: BLOCK_BYTES + 4_096,
-  crcs: [BLOCKS.subarray(0, BLOCK_BYTES), BLOCKS.subarray(BLOCK_BYTES)].map((block) => Bun.hash.crc32(block)),
+  key: KEY,
+  id: ID,
+  firstBlock: 4,
+  sums: blockProtection(KEY).protect(ID, 4, [BLOCKS.subarray(0, BLOCK_BYTES), BLOCKS.subarray(BLOCK_BYTES)]).sums,
   start: BLOCK_BYTES - 2,
   length: 5,
 };
@@ -37,7 +43,7 @@ afterEach(() => {
 });
 
 function setUp(hasWorker: boolean, fd = device) {
-  const replySlots = new ReplySlots();
+  const replySlots = new ReplySlots(blockProtection);
   const events: string[] = [];
   const wakeForReply = mock(() => hasWorker);
   const replies = new WorkerReplies({ replySlots, wakeForReply }, fd);
@@ -51,7 +57,7 @@ function setUp(hasWorker: boolean, fd = device) {
       replies.collect();
       return replies.pendingCount === 0;
     });
-  return { replies, pass, passFromDisk, settled, events, wakeForReply, worker: new ReplySlots(replySlots.memory) };
+  return { replies, pass, passFromDisk, settled, events, wakeForReply, worker: new ReplySlots(blockProtection, replySlots.memory) };
 }
 
 function received(): { length: number; error: number; unique: bigint; body: number[] } {
@@ -133,7 +139,8 @@ test("a worker replies from the disk, and leaves no plaintext in memory", async 
 });
 
 test.each([
-  ["corrupt", { crcs: RANGE.crcs.with(1, 5) }],
+  ["corrupt", { sums: RANGE.sums.with(-1, 5) }],
+  ["misplaced", { firstBlock: 3 }],
   ["truncated", { position: RANGE.position + BLOCK_BYTES }],
   ["unreadable", { fd: 2 ** 30 }],
 ])("blocks that are %s give no reply", async (_what, change) => {

@@ -1,12 +1,14 @@
-/** Compares images and packs with the checksums in a manifest, and records the stamps of intact images. */
+/** Compares images and packs with the block sums in a manifest, and records the stamps of intact images. */
+
 import { type FaultKind, faultKind } from "#client/cache/disk/disk-faults.ts";
-import { padded } from "#client/cache/disk/staging-disk.ts";
+import { padded, type StagingDisk } from "#client/cache/disk/staging-disk.ts";
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
+import { decodeSums } from "#client/crypto/block-protection.ts";
 import { blockBytes, blockCount } from "#client/crypto/chunk-seal.ts";
 import { messageOf } from "#common/message-of.ts";
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { Canonical } from "../canonical/canonical.ts";
-import { CRC_BYTES, isImage, type Place } from "../manifest/chunk-places.ts";
+import { isImage, type Place } from "../manifest/chunk-places.ts";
 import { type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
 import { Pacer } from "../pacer.ts";
 import { CellWindow } from "./cell-window.ts";
@@ -23,15 +25,11 @@ export function blocksIn(arena: BlockArena, bytes: number, cells: readonly numbe
   return cells.map((cell, block) => arena.bytes(cell).subarray(0, lengthOf(blockBytes(bytes, block))));
 }
 
-/** In the form of Place.crcs. */
-export function crcsOf(blocks: readonly Uint8Array[]): Buffer {
-  const crcs = Buffer.allocUnsafe(blocks.length * CRC_BYTES);
-  for (const [i, block] of blocks.entries()) crcs.writeUInt32LE(Bun.hash.crc32(block), i * CRC_BYTES);
-  return crcs;
-}
+type Verifier = Pick<StagingDisk, "protection" | "verify">;
 
-/** Reads neighbouring places into the cells, and returns those that fail their checksums. */
-export async function corruptPlaces(
+/** Reads neighbouring places into the cells, and returns those that fail verification. */
+async function corruptPlaces(
+  disk: Verifier,
   arena: BlockArena,
   data: DataFile,
   places: readonly Place[],
@@ -42,9 +40,22 @@ export async function corruptPlaces(
   const start = places[0]?.offset ?? 0;
   const views = parts.flatMap(({ place, own }) => blocksIn(arena, place.bytes, own, padded));
   const end = start + (await data.read(views, start));
-  return parts
-    .filter(({ place, own }) => place.offset + place.bytes > end || !crcsOf(blocksIn(arena, place.bytes, own)).equals(place.crcs))
-    .map(({ place }) => place);
+  // All must have ended before the cells are reused.
+  const results = await Promise.allSettled(
+    parts.map(async ({ place: { id, offset, bytes, crcs }, own }) => {
+      const run = { id, chunkBytes: bytes, firstBlock: 0, cells: own };
+      return offset + bytes <= end && (await disk.verify(run, decodeSums(disk.protection, crcs, 0, own.length)));
+    }),
+  );
+  return places.filter((_, i) => results[i]?.status !== "fulfilled" || !results[i].value);
+}
+
+/** Reads back stored blocks that were just written, and compares them. Checksums in memory cost far less than decrypting. */
+export async function readsBack(data: DataFile, offset: number, written: readonly Uint8Array[]): Promise<boolean> {
+  const crcs = written.map((view) => Bun.hash.crc32(view));
+  const sectors = written.map(({ buffer, byteOffset, length }) => new Uint8Array(buffer, byteOffset, padded(length)));
+  const count = await data.read(sectors, offset);
+  return count >= written.reduce((sum, { length }) => sum + length, 0) && written.every((view, i) => Bun.hash.crc32(view) === crcs[i]);
 }
 
 /** The ranges of a file before, between and behind its chunks. Most are empty. */
@@ -70,6 +81,7 @@ export interface VerifyOptions {
   readonly manifest: Manifest;
   readonly canonical: Canonical;
   readonly files: PoolFiles;
+  readonly disk: Verifier;
   readonly arena: BlockArena;
   readonly signal: AbortSignal;
   /** Called once for each faulty file. */
@@ -102,15 +114,17 @@ export async function verifyImage(options: VerifyOptions, ino: number): Promise<
 }
 
 async function verifyFile(options: VerifyOptions, file: number, window: CellWindow, pacer: Pacer): Promise<void> {
-  const { manifest, files, arena, signal, onFault, onCorrupt } = options;
+  const { manifest, files, disk, arena, signal, onFault, onCorrupt } = options;
   const [first] = manifest.places.inFile(file);
   if (first === undefined) return;
   const path = files.pathOf(manifest.name, first);
+  // Since this run was interrupted, another dataset may have encrypted a shared image again. That is no fault of the disk.
+  const mayBeRewritten = isImage(first) && !manifest.isComplete && disk.protection.key !== undefined;
   let isReported = false;
   const reject = (places: readonly Place[], kind: FaultKind, why: string): void => {
     // The dataset may be released, and its files zeroed.
     if (places.length === 0 || signal.aborted) return;
-    if (!isReported) onFault(kind, `${path}: ${why}`);
+    if (!isReported && !(mayBeRewritten && kind === "crc")) onFault(kind, `${path}: ${why}`);
     isReported = true;
     for (const place of places) onCorrupt(place);
   };
@@ -133,7 +147,7 @@ async function verifyFile(options: VerifyOptions, file: number, window: CellWind
     unfinished++;
     await window.start(blocks, async (cells) => {
       using held = data.retain();
-      await corruptPlaces(arena, held, places, cells).then(
+      await corruptPlaces(disk, arena, held, places, cells).then(
         (corrupt) => reject(corrupt, "crc", "a block fails its checksum"),
         (error) => reject(places, faultKind(error), messageOf(error)),
       );

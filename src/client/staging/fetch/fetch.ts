@@ -8,6 +8,7 @@ import { statSync } from "node:fs";
 import { padded, type StagingDisk } from "#client/cache/disk/staging-disk.ts";
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import type { Space } from "#client/cache/pool/space.ts";
+import { encodeSums } from "#client/crypto/block-protection.ts";
 import { blockCount, type ChunkRef } from "#client/crypto/chunk-seal.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { MIB } from "#common/protocol/limits.ts";
@@ -16,7 +17,7 @@ import { CellWindow } from "../data/cell-window.ts";
 import { DataFile } from "../data/data-file.ts";
 import { stampAt } from "../data/image-stamp.ts";
 import { diskUsage, type PoolFiles } from "../data/pool-files.ts";
-import { BATCH_BLOCKS, blocksIn, corruptPlaces, crcsOf, gapsIn } from "../data/verify.ts";
+import { BATCH_BLOCKS, blocksIn, gapsIn, readsBack } from "../data/verify.ts";
 import type { DataFileName, Place } from "../manifest/chunk-places.ts";
 import { chunksOf, type FileChunk } from "../manifest/layout.ts";
 import { DataKind, hasDataOutside, type InodeRow } from "../manifest/manifest.ts";
@@ -243,12 +244,13 @@ export class Fetch {
     }
   }
 
-  /** Writes neighbouring chunks, whose blocks are `views`, and records their places. */
+  /** Writes neighbouring chunks, whose blocks are `views`, and records their places. The cells then hold the stored form. */
   async #store(target: Target, offset: number, chunks: readonly Fetched[], views: readonly Uint8Array[]): Promise<void> {
-    const { arena, disk, manifest, space, reserve, beforePage } = this.#options;
+    const { disk, manifest, space, reserve, beforePage } = this.#options;
+    const sums = await disk.protect(chunks.map(({ ref, cells }) => ({ id: ref.id, chunkBytes: ref.bytes, firstBlock: 0, cells })));
     let end = offset;
-    const places = chunks.map(({ ref: { id, bytes }, cells }): Place => {
-      const place = { ...target.name, offset: end, id, bytes, crcs: crcsOf(blocksIn(arena, bytes, cells)), mark: manifest.mark };
+    const places = chunks.map(({ ref: { id, bytes } }, i): Place => {
+      const place = { ...target.name, offset: end, id, bytes, crcs: encodeSums(sums[i] as number[]), mark: manifest.mark };
       end += padded(bytes);
       return place;
     });
@@ -260,8 +262,7 @@ export class Fetch {
     // A failed write may be partly on the disk.
     await target.data.write(views, offset).finally(() => space.settle(bytes));
     // Verify now: corruption might otherwise surface when no node is reachable.
-    const cells = chunks.flatMap((chunk) => chunk.cells);
-    if ((await corruptPlaces(arena, target.data, places, cells)).length > 0)
+    if (!(await readsBack(target.data, offset, views)))
       throw new Error(`${target.data.path}: a block fails its checksum right after it was written; the cache disk is failing`);
     await beforePage();
     manifest.transaction(() => {

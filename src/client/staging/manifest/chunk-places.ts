@@ -1,4 +1,4 @@
-/** The table of a manifest that locates the dataset's chunks in the pool's `files/`, with the CRC32 of each block. */
+/** The table of a manifest that locates the dataset's chunks in the pool's `files/`, with the sum of each block. */
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import { KeyFilter } from "./key-filter.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
@@ -19,7 +19,7 @@ export interface Place extends DataFileName {
   readonly offset: number;
   readonly id: Uint8Array;
   readonly bytes: number;
-  /** u32le for each block. */
+  /** The sum of each block: see block-protection.ts. */
   readonly crcs: Uint8Array;
   /** The mark of the last pass that needed the chunk here. */
   readonly mark: number;
@@ -104,8 +104,10 @@ export class ChunkPlaces {
     this.#tables.run("INSERT OR REPLACE INTO place VALUES (?, ?, ?, ?, ?, ?, ?, ?)", file, offset, version, tag, id, bytes, crcs, mark);
   }
 
-  /** Returns whether the manifest had this place. */
-  delete({ file, offset, version }: Place): boolean {
-    return this.#tables.run("DELETE FROM place WHERE file = ? AND offset = ? AND version = ?", file, offset, version) > 0;
+  /** Returns whether the manifest had this place. Other sums belong to another write of the chunk. */
+  delete({ file, offset, version, crcs }: Place): boolean {
+    return (
+      this.#tables.run("DELETE FROM place WHERE file = ? AND offset = ? AND version = ? AND crcs = ?", file, offset, version, crcs) > 0
+    );
   }
 }

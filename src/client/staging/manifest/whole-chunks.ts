@@ -6,6 +6,7 @@ import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { Offset } from "#client/fs/posix/vfs.ts";
 import type { StoredMap } from "#client/fs/records/composition.ts";
 import { DISK_RANGE_MAX_BYTES } from "#common/process/disk-range.ts";
+import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import { type Place, tagOf } from "./chunk-places.ts";
 import type { Tables } from "./tables.ts";
 
@@ -14,7 +15,8 @@ export const WHOLE_CHUNKS_SCHEMA =
   "CREATE TABLE whole (ino INTEGER PRIMARY KEY, inodeVersion INTEGER NOT NULL, size INTEGER NOT NULL, tag INTEGER NOT NULL, id BLOB NOT NULL, crc INTEGER NOT NULL);";
 
 /** Without the plus sign, this join takes four times as long. */
-const FIND_PLACE = "SELECT file, offset, version, crcs, inodeVersion, size, tag, crc FROM whole JOIN place USING (tag, id) WHERE ino = +?";
+const FIND_PLACE =
+  "SELECT file, offset, version, id, crcs, inodeVersion, size, tag, crc FROM whole JOIN place USING (tag, id) WHERE ino = +?";
 
 /** The required part of InodeRow. */
 interface Row {
@@ -23,7 +25,7 @@ interface Row {
   readonly bytes: number;
 }
 
-type WholePlace = Pick<Place, "file" | "version" | "offset" | "crcs"> & { readonly size: number };
+type WholePlace = Pick<Place, "file" | "version" | "offset" | "id" | "crcs"> & { readonly size: number };
 
 /** The chunk that holds exactly the `size` bytes of a small file with this first region. */
 export function wholeChunkOf(size: Offset, { extents: [extent] }: StoredMap): ChunkRef | null {
@@ -47,6 +49,7 @@ export class WholeChunks {
     const found = this.#hasRows ? this.#tables.get<WholePlace & { inodeVersion: number; tag: number; crc: number }>(FIND_PLACE, ino) : null;
     if (found === null || found.crc !== checksum({ ino, version: found.inodeVersion, bytes: found.size }, found.tag)) return null;
     // SQLite does not check its pages. The block checksums reject any other corruption of the place.
+    if (!(found.id instanceof Uint8Array) || found.id.length !== CHUNK_ID_BYTES) return null;
     return found.crcs instanceof Uint8Array && Number.isSafeInteger(found.offset) && found.offset >= 0 ? found : null;
   }
 

@@ -107,6 +107,7 @@ export class ServedDatasets {
       manifest,
       canonical: this.canonical(manifest.name.namespace),
       files: this.#files,
+      disk,
       arena,
       signal,
       onFault: (kind, detail) => disk.onFault(kind, detail),
@@ -159,7 +160,8 @@ export class ServedDatasets {
   }
 
   imageOf(namespace: string, ino: number, version: number, bytes: number): BackingFile | null {
-    if (bytes <= PACKED_MAX_BYTES) return null;
+    // The kernel cannot decrypt an image.
+    if (bytes <= PACKED_MAX_BYTES || this.#options.pool.key !== undefined) return null;
     const staged = this.calls.staged(namespace).find(ino);
     if (staged?.row.kind !== DataKind.image || ino > staged.manifest.verifiedIno) return null;
     try {

@@ -149,7 +149,13 @@ export class StagedView implements StagedTree {
     for (const manifest of this.#manifests) {
       const place = manifest.inodeFilter.mayHave(ino) ? this.#guarded(() => manifest.wholeChunks?.placeOf(ino) ?? null) : null;
       if (place !== null)
-        return { path: this.#parts.files.pathOf(manifest.name, place), offset: place.offset, crcs: place.crcs, bytes: place.size };
+        return {
+          path: this.#parts.files.pathOf(manifest.name, place),
+          offset: place.offset,
+          id: place.id,
+          crcs: place.crcs,
+          bytes: place.size,
+        };
     }
     return null;
   }

@@ -189,7 +189,7 @@ export class SimulatedPool {
     if (there >= 0) this.index.release(there);
     if (!fits) return;
     const slot = there >= 0 ? there : this.index.add(id, bytes);
-    for (let block = first; block < first + count; block++) this.index.setBlock(slot, block, block);
+    for (let block = first; block < first + count; block++) this.index.setBlocks(slot, block, [block]);
     this.insertedBytes += requestBytes;
   }
 }

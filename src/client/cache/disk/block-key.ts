@@ -1,0 +1,25 @@
+/** The key of a pool's blocks. All threads share its memory, so it is replaced or destroyed for all of them at once. */
+import { randomFillSync } from "node:crypto";
+import { type BlockProtection, blockProtection } from "#client/crypto/block-protection.ts";
+import { BLOCK_KEY_BYTES } from "#common/process/disk-range.ts";
+import type { Pool } from "../pool/pool.ts";
+import { poolSubkey } from "../pool/pool-key.ts";
+
+export function protectionOf(pool: Pool): BlockProtection {
+  const protection = blockProtection(pool.key && new Uint8Array(new SharedArrayBuffer(BLOCK_KEY_BYTES)));
+  deriveBlockKey(protection, pool);
+  return protection;
+}
+
+/** Call it whenever the pool has got a new key. */
+export function deriveBlockKey({ key }: BlockProtection, pool: Pool): void {
+  if (key === undefined || pool.key === undefined) return;
+  const derived = poolSubkey(pool.key, "blocks");
+  key.set(derived);
+  derived.fill(0);
+}
+
+/** Not with zeros: a write that a hung disk has delayed would then be encrypted under a known key. */
+export function destroyBlockKey({ key }: BlockProtection): void {
+  if (key !== undefined) randomFillSync(key);
+}
