@@ -12,7 +12,7 @@ import { asPointer } from "#ffi/libc/libc.ts";
 import { writev } from "#ffi/libc/writev.ts";
 import { BLOCK_KEY_BYTES, DISK_RANGE_MAX_BYTES, type DiskRange, readVerified, SUM_WORDS_MAX, type VerifierOf } from "./disk-range.ts";
 
-/** As many as the buffered reads that the kernel sends at a time (max_background). The main thread writes any other reply. */
+/** Eight for each Worker of a large machine. The main thread writes any other reply. */
 export const REPLY_SLOTS = 64;
 export const REPLY_HEAD_BYTES = 16;
 /** Twice the blocks of a MiB. */
