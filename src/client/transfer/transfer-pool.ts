@@ -276,8 +276,10 @@ export class TransferPool implements ReplyWorkers {
 
   wakeForReply(): boolean {
     const thread = this.#promptThread();
-    thread?.wakeForReply();
-    return thread !== null;
+    // Even the freest Worker limits a stream from L2, so the caller should copy the reply.
+    if (thread === null || thread.isDecrypting) return false;
+    thread.wakeForReply();
+    return true;
   }
 
   /**

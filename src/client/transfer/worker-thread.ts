@@ -55,6 +55,8 @@ export class WorkerThread {
   /** In memory that is shared with it. */
   readonly #sentKeys: KeyMaterial[] = [];
   readonly #jobs = new Map<number, { result: JobResult; kind: JobKind }>();
+  /** The ids of the large jobs that decrypt blocks from L2. */
+  readonly #decrypting = new Set<number>();
   readonly #ready = Promise.withResolvers<void>();
   readonly #closed = Promise.withResolvers<void>();
   readonly #ended = Promise.withResolvers<void>();
@@ -93,6 +95,10 @@ export class WorkerThread {
     return this.#running[kind];
   }
 
+  get isDecrypting(): boolean {
+    return this.#decrypting.size > 0;
+  }
+
   /** The jobs that it has got in this tick. */
   get unsentCount(): number {
     return this.#unsent.length;
@@ -102,6 +108,7 @@ export class WorkerThread {
     const id = ++this.#lastId;
     this.#jobs.set(id, { result, kind });
     this.#running[kind]++;
+    if (job.kind === "decrypt" && kind !== "small") this.#decrypting.add(id);
     this.#unsent.push({ id, job, server, timeoutMs });
     if (kind === "put") this.#sendJobs();
     else if (this.#unsent.length === 1) queueMicrotask(() => this.#sendJobs());
@@ -186,6 +193,7 @@ export class WorkerThread {
     const job = this.#jobs.get(id);
     if (job === undefined) return undefined;
     this.#jobs.delete(id);
+    this.#decrypting.delete(id);
     this.#running[job.kind]--;
     return job.result;
   }
