@@ -11,13 +11,16 @@ export function cpuMicroseconds(pid: number): number {
 }
 
 export function mainThreadMicroseconds(pid: number): number {
-  return microsecondsIn(`/proc/${pid}/task/${pid}/stat`);
+  return threadMicroseconds(pid, String(pid));
 }
 
 /** Exact to the nanosecond, for times below a tick. The time of a thread that exits between two calls is lost. */
 export function livingThreadsMicroseconds(pid: number): number {
-  const nanosecondsOf = (thread: string): number => Number.parseInt(readFileSync(`/proc/${pid}/task/${thread}/schedstat`, "utf8"), 10);
-  return readdirSync(`/proc/${pid}/task`).reduce((sum, thread) => sum + nanosecondsOf(thread), 0) / 1_000;
+  return readdirSync(`/proc/${pid}/task`).reduce((sum, thread) => sum + threadMicroseconds(pid, thread), 0);
+}
+
+function threadMicroseconds(pid: number, thread: string): number {
+  return Number.parseInt(readFileSync(`/proc/${pid}/task/${thread}/schedstat`, "utf8"), 10) / 1_000;
 }
 
 function microsecondsIn(path: string): number {
