@@ -2,6 +2,12 @@
  * The client's side of chunk transfers over a fabric, one for each connection of a chunk Worker. The server reads and writes encrypted bytes
  * in the thread's slots (thread-fabric.ts). Requests, responses and the MACs of uploads stay in TLS. The slots are untrusted: a download is
  * copied and then authenticated, and an upload is checked by its MAC. After a fabric failure, the caller repeats the request over TLS.
+ *
+ * - A path opens at its first large transfer, and closes with the idle connection. The one to the tenant's owner stays, so that `kiseki
+ *   status` shows the fabric's state. With verbs, each path has a queue pair.
+ * - A transfer waits up to 1 s for a path that is opening, and up to 2 s for a slot. Then it uses TLS.
+ * - A failed path moves to the next fabric, and retries the better one after a minute. If all have failed, it backs off from one second to
+ *   one minute. It asks its server for the current offers each time that it opens.
  */
 
 import { backoffMs } from "#common/async/backoff.ts";

@@ -1,6 +1,8 @@
 /**
  * Which chunk servers a mount skips. A server that fails is skipped by all threads, and probed in the background until it accepts a
  * connection. It then gets transfers again, with a short timeout until one succeeds.
+ *
+ * After three servers have failed in a row, as behind a firewall, no chunk waits for a server that the mount has never reached.
  */
 import { backoffMs } from "#common/async/backoff.ts";
 

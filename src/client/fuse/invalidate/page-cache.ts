@@ -8,6 +8,10 @@
  * 3. The kernel does not learn a file's size while it may have stale pages. It would serve the zeros past the old end of the file as data.
  * 4. From when such a write is buffered until its reply, the writeback of a mapped page skips the written range, where the page has older
  *    bytes. Before 6.6 the kernel does not write dirty pages back first, and later a mapping can dirty them again.
+ *
+ * Descriptors with O_APPEND or O_DIRECT bypass the page cache, and so do O_RDWR descriptors under shared_mmap=none or writeback_cache. So
+ * does an O_WRONLY descriptor, unless the mount has the file open for reading at that time, or O_DSYNC or writeback_cache is set. Its
+ * open() drops the file's pages.
  */
 import { addOffset, distance } from "#client/fs/posix/offsets.ts";
 import { type Attr, type HandleId, type Offset, OpenFlag } from "#client/fs/posix/vfs.ts";

@@ -3,6 +3,8 @@
  * further byte is a file's, for ../invalidate/lowered-sizes.ts. It gets a line with the kernel's new size, or an empty one.
  *
  * It is a process of its own: a thread that waits for its own mount cannot be killed, and would keep a crashed mount process from exiting.
+ *
+ * It uses a detached copy of the mount, so that its open directories do not block umount, and exits after a minute without work.
  */
 import { fstatSync, writeSync } from "node:fs";
 import { constants } from "node:os";

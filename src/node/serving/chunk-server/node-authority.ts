@@ -1,4 +1,14 @@
-/** Responds to the questions of a node's chunk servers (chunk-authority.ts), in a cluster or on a single node. */
+/**
+ * Responds to the questions of a node's chunk servers (chunk-authority.ts), in a cluster or on a single node.
+ *
+ * - For a grant's read, the node asks a replica whether the grant's namespaces refer to the chunk, and the owner if the replica says no. A
+ *   yes is kept for a minute.
+ * - For a grant's upload, it asks a replica whether the chunk is in use, so that the grant repairs none. Both questions go in batches.
+ * - For an upload under a limit on bytes, it asks the owner for an allowance, and reports its uploads: for each grant, once in 20 s, 1 GiB
+ *   or 2,048 uploads.
+ *
+ * With --replicas 1, the owner gets all these questions. If no node can respond, the mount turns to the owner.
+ */
 
 import type { GrantedNamespace } from "#common/pki/grant-scope.ts";
 import { NodeError } from "#common/protocol/errors.ts";
