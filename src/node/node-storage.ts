@@ -123,7 +123,7 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
         );
   let chunks: NodeStores | null = null;
   const scheduler = new FairScheduler();
-  const limits = new LimitsStore(directory.limits, (problem) => logger.error({ path: directory.limits }, problem));
+  const limits = new LimitsStore(directory, (problem) => logger.error({ path: directory.limits }, problem));
   const disk = new DiskShare();
   const engine = new SqliteEngine(directory.tenants, {
     space: {

@@ -13,7 +13,9 @@ import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import { inodeKey } from "#common/protocol/model/record-keys.ts";
+import type { QuotaScope } from "#common/protocol/model/volumes.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { scopeField } from "./namespace-limits.ts";
 import { createNamed, originalNameOf } from "./namespace-table.ts";
 
 export interface RootAttributes {
@@ -69,12 +71,13 @@ export async function ensureNamespace(
   node: NodeClient,
   kek: Uint8Array,
   name: string,
-  { root, limits = { node } }: NamespaceSettings,
+  { root, limits = { node }, scope }: NamespaceSettings & { readonly scope?: QuotaScope },
 ): Promise<{ ns: string; isCreated: boolean; limits: Limits }> {
   const { ns, isCreated } = await findOrCreate(node, kek, name);
   if (root !== undefined) await createRoot(node, kek, ns, root);
+  const scoped = scopeField(node, scope);
   const limit = async (bytes?: number, inodes?: number): Promise<Limits> =>
-    (await limits.node.call("namespaceLimit", { ns, bytes, inodes })).response.limits;
+    (await limits.node.call("namespaceLimit", { ns, bytes, inodes, ...((bytes ?? inodes) === undefined ? {} : scoped) })).response.limits;
   // A new namespace must not keep the limits of a deleted one of the same name.
   const before = isCreated ? { bytes: null, inodes: null } : await limit();
   const wanted = (what: keyof Limits): number | undefined => (before[what] === null ? limits[what] : undefined);

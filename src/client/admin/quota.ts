@@ -41,7 +41,7 @@ async function namespaceQuotas(
     const bytes = used.bytes === null ? null : { used: used.bytes, limit: limits.bytes };
     const inodes = { used: used.inodes, limit: limits.inodes };
     const quota = { namespace: calledNow(renamed, ns), bytes, inodes, snapshots: snapshotsOf(kept, ns) };
-    quotas.push(excludesSnapshots(node, ns) ? { ...quota, excludesSnapshots: true } : quota);
+    quotas.push(excludesSnapshots(node, ns, reply.response) ? { ...quota, excludesSnapshots: true } : quota);
   }
   return quotas;
 }

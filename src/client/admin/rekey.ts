@@ -184,9 +184,10 @@ class TenantRewrite {
 
   /** The bytes below the limit of a namespace that has snapshots. Infinity without a limit, or if no snapshot counts towards it. */
   async #freeUnderSnapshots(ns: string): Promise<number> {
-    if (excludesSnapshots(this.#client.node, ns)) return Number.POSITIVE_INFINITY;
     if ((await listSnapshots(this.#client.node, ns)).length === 0) return Number.POSITIVE_INFINITY;
-    const { limits, used } = (await this.#calls.call("namespaceLimit", { ns, bytes: undefined, inodes: undefined })).response;
+    const { response } = await this.#calls.call("namespaceLimit", { ns, bytes: undefined, inodes: undefined });
+    if (excludesSnapshots(this.#client.node, ns, response)) return Number.POSITIVE_INFINITY;
+    const { limits, used } = response;
     return (limits.bytes ?? Number.POSITIVE_INFINITY) - (used.bytes ?? 0);
   }
 }

@@ -22,7 +22,11 @@ export async function quotasLeft(node: Pick<NodeClient, "call" | "terms">, ns: s
   const tenant = await node.call("tenantLimit", { ...unchanged, namespaces: undefined });
   const namespace =
     node.terms?.features.includes("namespace-quota") === true ? await node.call("namespaceLimit", { ...unchanged, ns }) : null;
-  return { tenant: leftOf(tenant.response), namespace: leftOf(namespace?.response), excludesSnapshots: excludesSnapshots(node, ns) };
+  return {
+    tenant: leftOf(tenant.response),
+    namespace: leftOf(namespace?.response),
+    excludesSnapshots: namespace !== null && excludesSnapshots(node, ns, namespace.response),
+  };
 }
 
 export function isLimited({ tenant, namespace }: QuotasLeft): boolean {

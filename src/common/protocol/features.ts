@@ -26,6 +26,7 @@ export const FEATURES: FeatureTable = {
   "snapshot-holds": { ops: ["snapshotHold", "snapshotExpire", "snapshotUse"], since: "0.4.0", description: "holds on snapshots" },
   "held-namespaces": { ops: ["snapshotHeld"], since: "0.5.0", description: "listing the namespaces with held snapshots" },
   "live-bytes": { ops: [], since: "0.5.0", description: "counting live data without snapshots" },
+  "quota-scopes": { ops: [], since: "0.6.0", description: "storing whether a quota counts snapshots" },
   "policy-unset": { ops: [], since: "0.2.0", description: "distinguishing defaults from limits in the cache policy" },
   "cache-encryption": { ops: [], since: "0.6.0", description: "requiring encryption in the cache policy" },
   "many-locks": { ops: [], since: "0.3.0", description: "more than 16,384 locks of a mount" },

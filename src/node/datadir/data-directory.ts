@@ -7,6 +7,7 @@
  *     DIR/listen                                 address of the running node, for scripts
  *     DIR/policy.json  policy.json.lock          cache policy, written by kiseki policy; see tenant/policy/policy-document.ts
  *     DIR/limits.json                            tenant quotas, written by kiseki tenant limit; see space/limits.ts
+ *     DIR/quota-scopes.json                      which quotas leave snapshots out; see space/quota-scopes.ts
  *     DIR/chunks.json                            the chunks' object store, if any; see chunks/place-file.ts
  *     DIR/chunk-names.db                         deletions that this store may still execute; see chunks/fence/own-ledger.ts
  *     DIR/stores.json                            access to the stores of placed tenants; see chunks/placement/
@@ -66,6 +67,9 @@ export class DataDirectory {
   }
   get limits(): string {
     return join(this.path, "limits.json");
+  }
+  get quotaScopes(): string {
+    return join(this.path, "quota-scopes.json");
   }
   get chunksPlace(): string {
     return join(this.path, "chunks.json");

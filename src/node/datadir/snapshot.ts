@@ -34,7 +34,7 @@ export async function takeSnapshot({ directory, engine, database }: SnapshotSour
   try {
     // After the shards: a key exists before anything is encrypted under it.
     database.copyTo(join(directory.snapshot, basename(directory.database)));
-    for (const path of [directory.pki, directory.policy, directory.limits]) {
+    for (const path of [directory.pki, directory.policy, directory.limits, directory.quotaScopes]) {
       if (existsSync(path)) cpSync(path, join(directory.snapshot, basename(path)), { recursive: true });
     }
     return shards;

@@ -15,7 +15,7 @@ import { type RevocationHost, revokeSelected, selectionSchema } from "#node/acce
 import { accessSchema } from "#node/chunks/place-file.ts";
 import { writeAccess } from "#node/chunks/placement/access-file.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
-import { changeLimits, limitsChangeSchema } from "#node/space/limits.ts";
+import { changeLimits, limitsChangeSchema, settleScope } from "#node/space/limits.ts";
 import { levelPath, levelSchema, scopeSchema } from "#node/tenant/policy/policy-document.ts";
 import { changePolicyFile, withLevel } from "#node/tenant/policy/policy-file.ts";
 import { requireNarrowing } from "#node/tenant/policy/policy-levels.ts";
@@ -59,6 +59,7 @@ export const setLimits = change(
   async (host: FileHost, { tenant, ...limits }) => {
     const served = host.tenants.get(tenant);
     const existing = served && (() => new Set(served.originalNames()));
+    await settleScope(host.directory, tenant, { ...limits, existing });
     const changed = await changeLimits(host.directory.limits, tenant, { ...limits, existing });
     host.reloadLimits();
     await served?.limitsChanged();

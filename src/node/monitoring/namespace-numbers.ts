@@ -7,9 +7,9 @@
  * A shared chunk, and a mount of all namespaces, count for each namespace. Sessions include those of its snapshots. Grants count until they
  * expire or are revoked; with 300,000 of them, the count lags by a minute.
  */
-import { isVolume } from "#common/protocol/model/volumes.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
 import { limitsOfNamespace } from "#node/space/limits.ts";
+import { scopeOf } from "#node/space/quota-scopes.ts";
 import { OTHERS, type ViewedNode } from "./node-view.ts";
 
 /** This share of a listing's places goes to the namespaces with the fullest quotas, and the rest to the largest. */
@@ -64,7 +64,7 @@ function storedOf({ tenants, limits }: Viewed): Stored[] {
     const ofTenant = limits(tenant.name);
     return tenant.namespaces().map(({ name: ns, shard }): Stored => {
       const totals = shard.totals();
-      const unchargedBytes = isVolume(ns) ? (totals?.keptBytes ?? 0) : 0;
+      const unchargedBytes = scopeOf(ofTenant.scopes, ns) === "live" ? (totals?.keptBytes ?? 0) : 0;
       const bytes = totals?.sums.isSized === true ? totals.usage.bytes + totals.sums.chargedBytes - unchargedBytes : null;
       const inodes = totals?.usage.inodes ?? null;
       const { bytes: limitBytes = null, inodes: limitInodes = null } = limitsOfNamespace(ofTenant, ns);

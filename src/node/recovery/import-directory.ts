@@ -188,7 +188,7 @@ async function requireFree(
     if ((await text(Key.tenant(tenant))) !== null && (await text(Key.shredded(tenant))) === null)
       throw new Error(`tenant ${tenant} was shredded in ${dataDir}, and the cluster has one of that name: nothing was imported`);
   }
-  for (const path of [directory.policy, directory.limits, directory.stores]) {
+  for (const path of [directory.policy, directory.limits, directory.quotaScopes, directory.stores]) {
     const shared = await text(Key.file(basename(path)));
     if (shared !== null && existsSync(path) && readFileSync(path, "utf8") !== shared)
       throw new Error(

@@ -5,7 +5,7 @@
  */
 import { NodeError } from "#common/protocol/errors.ts";
 import type { CommitResult, Delta } from "#common/protocol/messages.ts";
-import { isVolume } from "#common/protocol/model/volumes.ts";
+import type { QuotaScope } from "#common/protocol/model/volumes.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
 import type { CommitRequest, Growth } from "#node/metadata/engine.ts";
 import type { Namespace } from "#node/tenant/namespace-set.ts";
@@ -20,6 +20,7 @@ interface Accounts {
   readonly ofTenant: SpaceAccount | null;
   /** What the delta's chunks will cost the namespace; null without a limit on its bytes. */
   readonly chunkCharge: number | null;
+  readonly scope: QuotaScope;
 }
 
 const NO_GROWTH: Growth = { inodes: 0, contentBytes: 0, nameBytes: 0, upkeepBytes: 0, isRemoval: true, hasStrayCounters: false };
@@ -27,7 +28,7 @@ const OUTDATED = new NodeError("over_quota", "the delta has outgrown its reserva
 
 /** @throws NodeError "over_quota", and the errors of `commit` */
 export async function commitWithinQuotas(
-  { ofNamespace, ofTenant, chunkCharge }: Accounts,
+  { ofNamespace, ofTenant, chunkCharge, scope }: Accounts,
   namespace: Namespace,
   session: Session,
   delta: Delta,
@@ -42,7 +43,7 @@ export async function commitWithinQuotas(
     const admit = (measured: Growth, measureCharge: (isLive: boolean) => number): NodeError | null => {
       if (measured.hasStrayCounters && session.grant !== null)
         return new NodeError("bad_request", "expected counters only for directories that exist");
-      const charge = chunkCharge === null ? 0 : measureCharge(isVolume(namespace.name));
+      const charge = chunkCharge === null ? 0 : measureCharge(scope === "live");
       if (covers(growth, measured) && charge <= uploadedBytes) return null;
       [growth, uploadedBytes] = [measured, charge];
       return OUTDATED;

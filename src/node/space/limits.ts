@@ -8,7 +8,10 @@ import { type FileFormat, loadFile, ReloadedFile } from "#common/config/reloaded
 import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
 import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { COUNTED } from "#common/protocol/messages/space.ts";
+import { impliedScope, QUOTA_SCOPES } from "#common/protocol/model/volumes.ts";
 import { changeFile } from "#node/datadir/change-file.ts";
+import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { SCOPES_FORMAT, type Scopes, storeScope, type TenantScopes } from "./quota-scopes.ts";
 
 const count = z.int().nonnegative();
 const namespaceSchema = z.strictObject({ bytes: count.optional(), inodes: count.optional() });
@@ -18,7 +21,8 @@ const limitsSchema = namespaceSchema.extend({
 });
 const fileSchema = z.record(z.string().regex(TENANT_NAME_PATTERN), limitsSchema);
 
-export type TenantLimits = z.infer<typeof limitsSchema>;
+/** Only LimitsStore adds `scopes`. */
+export type TenantLimits = z.infer<typeof limitsSchema> & { readonly scopes?: TenantScopes };
 export type NamespaceLimits = z.infer<typeof namespaceSchema>;
 
 /** Minimum interval between checks of the file. */
@@ -50,6 +54,8 @@ export const limitsChangeSchema = z.strictObject({
   inodes: changedCount,
   namespaces: changedCount,
   ns: z.string().regex(NAMESPACE_NAME_PATTERN).optional(),
+  /** For a namespace that has no quota yet. Default: "all". */
+  scope: z.enum(QUOTA_SCOPES).optional(),
 });
 export type LimitsChange = Readonly<z.infer<typeof limitsChangeSchema>> & {
   /** The tenant's namespaces, with the deleted ones that can be restored. Only a running node knows them. */
@@ -91,22 +97,34 @@ export async function changeLimits(path: string, tenant: string, change: LimitsC
   return limits;
 }
 
+/** Call before changeLimits, so that a quota is never in force with another scope. @throws as changeLimits */
+export async function settleScope(directory: DataDirectory, tenant: string, { ns, scope = "all", existing }: LimitsChange): Promise<void> {
+  if (ns === undefined) return;
+  const { perNamespace = {} } = readLimits(directory.limits)[tenant] ?? {};
+  const hasQuota = (name: string): boolean => Object.hasOwn(perNamespace, name);
+  const isNeeded = (name: string): boolean => hasQuota(name) || (existing?.().has(name) ?? true);
+  await storeScope(directory.quotaScopes, { tenant, ns, scope: hasQuota(ns) ? impliedScope(ns) : scope, isNeeded });
+}
+
 export class LimitsStore {
   readonly #onProblem: (problem: string) => void;
   readonly #file: ReloadedFile<Record<string, TenantLimits>>;
+  readonly #scopes: ReloadedFile<Scopes>;
   #lookedMs = Number.NEGATIVE_INFINITY;
   #onChange: () => void = () => {};
 
-  constructor(path: string, onProblem: (problem: string) => void) {
+  constructor(directory: DataDirectory, onProblem: (problem: string) => void) {
     this.#onProblem = onProblem;
-    this.#file = new ReloadedFile(path, FORMAT);
+    this.#file = new ReloadedFile(directory.limits, FORMAT);
+    this.#scopes = new ReloadedFile(directory.quotaScopes, SCOPES_FORMAT);
   }
 
   /** For kiseki status; null: the file is in force. */
   get problem(): string | null {
     this.#look();
     const { failure, value } = this.#file;
-    if (failure === null) return null;
+    if (failure === null)
+      return this.#scopes.failure === null ? null : `quota-scopes.json can't be read; correct or delete it: ${this.#scopes.failure}`;
     const instead = value === null ? "no tenant can add data until it is corrected" : "the previous limits stay in force";
     return `limits.json can't be read, so ${instead}: ${failure}`;
   }
@@ -121,7 +139,9 @@ export class LimitsStore {
 
   of(tenant: string): TenantLimits {
     this.#look();
-    return this.#file.value === null ? CLOSED : (this.#file.value[tenant] ?? NONE);
+    const limits = this.#file.value === null ? CLOSED : (this.#file.value[tenant] ?? NONE);
+    const scopes = this.#scopes.value?.get(tenant);
+    return scopes === undefined ? limits : { ...limits, scopes };
   }
 
   /** Reads the file at once, if it has changed. */
@@ -134,9 +154,9 @@ export class LimitsStore {
     const now = performance.now();
     if (now - this.#lookedMs < LOOK_MS) return;
     this.#lookedMs = now;
-    if (!this.#file.refresh()) return;
+    if (![this.#file.refresh(), this.#scopes.refresh()].includes(true)) return;
     const { problem } = this;
-    if (problem === null) this.#onChange();
-    else this.#onProblem(problem);
+    if (this.#file.failure === null) this.#onChange();
+    if (problem !== null) this.#onProblem(problem);
   }
 }

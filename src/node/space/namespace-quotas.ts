@@ -3,16 +3,17 @@
  * Its shard keeps both sums. An upload names no namespace, so a chunk is charged by the commit that first references it. Mounts reserve
  * that space beforehand, with a credit for each namespace, and so can fail the write(2) that exceeds the limit.
  *
- * A volume (common/protocol/model/volumes.ts) is not charged for what only its snapshots keep.
+ * With the scope "live" (quota-scopes.ts), a namespace is not charged for what only its snapshots keep.
  */
 import { minOf } from "#common/arrays.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
-import { isVolume } from "#common/protocol/model/volumes.ts";
+import type { QuotaScope } from "#common/protocol/model/volumes.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
 import type { Namespace } from "#node/tenant/namespace-set.ts";
 import type { ChunkRecount } from "./chunk-recount.ts";
 import { limitsOfNamespace, type NamespaceLimits, type TenantLimits } from "./limits.ts";
+import { scopeOf } from "./quota-scopes.ts";
 import { SpaceAccount, type Usage } from "./space-account.ts";
 
 /** The tenant's account checks the disk. */
@@ -36,6 +37,10 @@ export class NamespaceQuotas {
 
   limits({ name }: Namespace): NamespaceLimits {
     return limitsOfNamespace(this.#parts.limits(), name);
+  }
+
+  scope({ name }: Namespace): QuotaScope {
+    return scopeOf(this.#parts.limits().scopes, name);
   }
 
   isLimited(namespace: Namespace): boolean {
@@ -66,7 +71,7 @@ export class NamespaceQuotas {
     if (this.limits(namespace).bytes === undefined) return records;
     const chunks = namespace.shard.chunkSums();
     if (chunks instanceof Promise) return chunks.then(again);
-    const keptBytes = isVolume(namespace.name) ? namespace.shard.keptBytes() : 0;
+    const keptBytes = this.scope(namespace) === "live" ? namespace.shard.keptBytes() : 0;
     if (keptBytes instanceof Promise) return keptBytes.then(again);
     const sizing = chunks.isSized ? null : this.#parts.recount.sizeForWrites();
     return sizing?.then(again) ?? { inodes: records.inodes, bytes: Math.max(0, records.bytes + chunks.chargedBytes - keptBytes) };

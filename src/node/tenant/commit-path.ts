@@ -131,7 +131,8 @@ export class CommitPath {
       return await this.#commit(namespace, by, delta);
     const chunkCharge = this.#quotas.limits(namespace).bytes === undefined ? null : await this.#chunks.chargeOf(namespace.shard, delta);
     const commit = (hooks: CommitHooks): Promise<CommitResult> => this.#commit(namespace, by, delta, hooks);
-    return await commitWithinQuotas({ ofNamespace, ofTenant, chunkCharge }, namespace, session, delta, commit);
+    const scope = this.#quotas.scope(namespace);
+    return await commitWithinQuotas({ ofNamespace, ofTenant, chunkCharge, scope }, namespace, session, delta, commit);
   }
 
   async #commit(namespace: Namespace, by: Committer, delta: Delta, hooks?: CommitHooks): Promise<CommitResult> {

@@ -1,6 +1,7 @@
 /** Free space, quotas, credits and garbage collection. */
-import { type Codec, count, flag, inline, integer, operation, struct, type TypeOf } from "../codec/fields.ts";
+import { type Codec, count, flag, inline, integer, oneOf, operation, optional, struct, type TypeOf } from "../codec/fields.ts";
 import { CHUNK_PARTS } from "../limits.ts";
+import { QUOTA_SCOPES } from "../model/volumes.ts";
 import { countOrNone, namespace } from "./common.ts";
 
 /** The resources that a tenant's limits count. */
@@ -53,11 +54,18 @@ export const SPACE_OPS = {
   credit: operation(27, { bytes: count, needed: count }, credit),
   /** Returns the tenant's limits, after any change. A change requires the CA's holder. */
   tenantLimit: operation(28, counted(change), { limits: inline(struct(counted(countOrNone))), used: inline(struct(counted(count))) }),
-  /** Like `tenantLimit`, for one namespace. The used bytes are counted only under a limit on bytes, and are null otherwise. */
+  /**
+   * Like `tenantLimit`, for one namespace. The used bytes are counted only under a limit on bytes, and are null otherwise.
+   * `scope` only with the flag "quota-scopes". A namespace gets it with its first limit, and keeps it.
+   */
   namespaceLimit: operation(
     123,
-    { ns: namespace, bytes: change, inodes: change },
-    { limits: inline(struct({ bytes: countOrNone, inodes: countOrNone })), used: inline(struct({ bytes: countOrNone, inodes: count })) },
+    { ns: namespace, bytes: change, inodes: change, scope: optional(oneOf(QUOTA_SCOPES)) },
+    {
+      limits: inline(struct({ bytes: countOrNone, inodes: countOrNone })),
+      used: inline(struct({ bytes: countOrNone, inodes: count })),
+      scope: optional(oneOf(QUOTA_SCOPES)),
+    },
   ),
   /** Like `credit`, against one namespace's quota. Commits consume it, with the chunks that they add to the namespace. */
   namespaceCredit: operation(124, { ns: namespace, bytes: count, needed: count }, credit),

@@ -1,14 +1,13 @@
-/**
- * A volume is a namespace that the CSI controller has created. Its original name says so, and never changes. A volume's limit on bytes
- * counts its live data: its snapshots count towards the tenant's quota only.
- *
- * Nothing else is stored for that. So the volumes of 0.4.0 need no conversion, and a node of 0.4.0 enforces the same limit, with snapshots.
- */
+/** A volume is a namespace that the CSI controller has created. */
 
 /** csi/controller/storage/names.ts explains the parts. */
 export const VOLUME_ORIGINAL_NAME = /^(?<volume>.+)\.csi-(?<request>[0-9a-f]{8})-[0-9a-f]{6}$/;
 
-/** `ns`: a namespace's original name. */
-export function isVolume(ns: string): boolean {
-  return VOLUME_ORIGINAL_NAME.test(ns);
+/** What a namespace's limit on bytes counts. With "live", data that only its snapshots keep counts towards the tenant's quota alone. */
+export const QUOTA_SCOPES = ["all", "live"] as const;
+export type QuotaScope = (typeof QUOTA_SCOPES)[number];
+
+/** Releases before 0.6.0 neither send nor store a scope. 0.5.0 derives it from `ns`, the namespace's original name. */
+export function impliedScope(ns: string): QuotaScope {
+  return VOLUME_ORIGINAL_NAME.test(ns) ? "live" : "all";
 }

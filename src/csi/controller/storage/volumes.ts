@@ -9,6 +9,7 @@
  *   parameters.ts  the StorageClass
  */
 import { ensureNamespace } from "#client/admin/create-namespace.ts";
+import { scopeField } from "#client/admin/namespace-limits.ts";
 import { listVerified, renameNamed } from "#client/admin/namespace-table.ts";
 import { snapshotsOf } from "#client/admin/snapshots.ts";
 import { type KeyedSerial, Serial } from "#common/async/serial.ts";
@@ -207,7 +208,8 @@ async function requireVolume(session: Session, id: string): Promise<string> {
 
 /** Without `bytes` it only reads the limit. */
 async function limitBytes({ node }: Session, ns: string, bytes?: number): Promise<number | null> {
-  return (await node.call("namespaceLimit", { ns, bytes, inodes: undefined })).response.limits.bytes;
+  const scoped = bytes === undefined ? {} : scopeField(node, "live");
+  return (await node.call("namespaceLimit", { ns, bytes, inodes: undefined, ...scoped })).response.limits.bytes;
 }
 
 async function ensureView(session: Session, { name, source, capacity, parameters: { stage } }: WantedVolume): Promise<Volume> {
@@ -238,8 +240,8 @@ async function prepareDraft(session: Session, { name, source, capacity, paramete
   let draft = draftName(name, source, parameters, request);
   for (let generation = 1; used.has(draft); generation++) draft = draftName(name, source, parameters, request + generation);
   await deleteDrafts(session, name, draft);
-  const limits = { node, bytes, inodes: parameters.inodes };
-  const made = await ensureNamespace(node, credentials.kek, draft, { root: parameters.root, limits }).catch(async (error: unknown) => {
+  const settings = { root: parameters.root, limits: { node, bytes, inodes: parameters.inodes }, scope: "live" } as const;
+  const made = await ensureNamespace(node, credentials.kek, draft, settings).catch(async (error: unknown) => {
     if (!(await namespacesOf(session)).has(name)) throw error;
     return null;
   });

@@ -29,7 +29,7 @@ import { Publisher } from "./publisher.ts";
 /** etcd takes requests of 1.5 MiB by default. */
 const FILE_MAX_BYTES = 1024 * 1024;
 const TENANTS = "pki/tenants";
-const FILES: readonly string[] = ["policy.json", "limits.json", "stores.json"];
+const FILES: readonly string[] = ["policy.json", "quota-scopes.json", "limits.json", "stores.json"];
 
 const basesSchema = z.record(z.string(), z.string());
 

@@ -5,6 +5,7 @@ import { CLIENTS_LISTED_MAX } from "#common/protocol/limits.ts";
 import type { RequestOf } from "#common/protocol/messages.ts";
 import { FIRST_NAMESPACE_EPOCH } from "#common/protocol/model/namespace-epochs.ts";
 import { withoutDiskCache } from "#common/protocol/model/policy.ts";
+import { impliedScope } from "#common/protocol/model/volumes.ts";
 import type { HandlerTable, Reply } from "#common/transport/rpc-server/frame-server.ts";
 import { beyondIssuer } from "#node/access/issuer.ts";
 import { GC_GRACE_SHORT_MS } from "#node/maintenance/gc.ts";
@@ -63,10 +64,13 @@ export function adminHandlers(connection: ConnectionState): Pick<HandlerTable, A
     },
 
     tenantLimit: (request) => tenantLimit(connection, request),
-    namespaceLimit: async ({ ns, ...change }) => {
+    namespaceLimit: async ({ ns, scope, ...change }) => {
       const namespace = connection.tenant.namespace(ns);
-      await changeLimits(connection, change, ns);
-      return { response: await connection.tenant.quotas.report(namespace) };
+      const { quotas } = connection.tenant;
+      const knowsScopes = connection.features.includes("quota-scopes");
+      await changeLimits(connection, change, { ns, scope: knowsScopes ? scope : impliedScope(ns) });
+      const report = await quotas.report(namespace);
+      return { response: knowsScopes ? { ...report, scope: quotas.scope(namespace) } : report };
     },
     policyGet: ({ namespaces, workload }) => {
       const names = namespaces.length === 0 ? connection.tenant.names().map((ns) => connection.tenant.currentName(ns)) : namespaces;
@@ -92,12 +96,16 @@ export function adminHandlers(connection: ConnectionState): Pick<HandlerTable, A
 }
 
 /** A tenant may read its limits. The holder of the CA may change them, and an issuer those of namespaces. */
-async function changeLimits(connection: ConnectionState, change: LimitsChange, ns?: string): Promise<void> {
+async function changeLimits(
+  connection: ConnectionState,
+  change: LimitsChange,
+  { ns, scope }: Pick<LimitsChange, "ns" | "scope"> = {},
+): Promise<void> {
   if (Object.values(change).every((value) => value === undefined)) return;
   const { services, tenant, issuer, isOperator } = connection;
   if (issuer !== null && ns === undefined) throw beyondIssuer("change the limits of the whole tenant", "the CA");
   if (issuer === null && !isOperator) throw new NodeError("not_authorized", "only the holder of the CA can change a tenant's limits");
-  await setLimits.apply(services.settings, { ...change, tenant: tenant.name, ns });
+  await setLimits.apply(services.settings, { ...change, tenant: tenant.name, ns, scope });
 }
 
 async function tenantLimit(connection: ConnectionState, change: RequestOf<"tenantLimit">): Promise<Reply<"tenantLimit">> {

@@ -3,7 +3,6 @@ import { NodeError } from "#common/protocol/errors.ts";
 import type { SNAPSHOT_OPS } from "#common/protocol/messages/namespaces.ts";
 import type { SnapshotInfo } from "#common/protocol/messages.ts";
 import { type KeepReason, namespaceOf, parseSnapshotAddress } from "#common/protocol/model/snapshots.ts";
-import { isVolume } from "#common/protocol/model/volumes.ts";
 import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
 import type { Shard } from "#node/metadata/engine.ts";
 import { isCommand } from "#node/metadata/history/commands.ts";
@@ -108,8 +107,8 @@ async function requireWithinQuota({ tenant, services }: ConnectionState, ns: str
     new NodeError("over_quota", `${what} exceeds its quota of bytes; delete snapshots or files first`);
   const { bytes: limit } = services.limits.of(tenant.name);
   if (limit !== undefined && (await tenant.knownUsage()).bytes > limit) throw refusal(`tenant ${tenant.name}`);
-  if (isVolume(ns)) return;
   const namespace = tenant.namespace(ns);
+  if (tenant.quotas.scope(namespace) === "live") return;
   const { bytes: ownLimit } = tenant.quotas.limits(namespace);
   if (ownLimit !== undefined && (await tenant.quotas.knownUsage(namespace)).bytes > ownLimit)
     throw refusal(`namespace ${tenant.currentName(ns)}`);
