@@ -14,7 +14,7 @@ import type { MountLocks } from "./locks/mount-locks.ts";
 import { DirectoryReader } from "./names/directory-reader.ts";
 import type { Tree } from "./names/tree.ts";
 import { FsError } from "./posix/errno.ts";
-import { type Caller, type ConflictingLock, type KernelCache, type LockRequest, OpenFlag, type ReadResult } from "./posix/vfs.ts";
+import { type Caller, type ConflictingLock, type KernelCache, type LockRequest, OpenFlag } from "./posix/vfs.ts";
 import type { Prefetcher } from "./prefetch/prefetcher.ts";
 import { AccessPattern } from "./read/access-pattern.ts";
 import type { FileReader } from "./read/reader.ts";
@@ -176,12 +176,6 @@ export class Volume {
       lockState: "none",
       isWriteLost: false,
     };
-  }
-
-  /** Reads all of a snapshot's file, which has at most `size` bytes, without a handle. */
-  readUnopened(inode: Inode, caller: Caller, size: number): MaybePromise<ReadResult> {
-    this.#prefetcher.onOpen(inode);
-    return this.reads.readImmutable(inode, caller, size);
   }
 
   #countHandle(

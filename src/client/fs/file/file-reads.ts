@@ -3,12 +3,10 @@
  * appends have their final offset. ../read then finds the bytes.
  */
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
-import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import type { MountLocks } from "../locks/mount-locks.ts";
 import { FsError, isStale } from "../posix/errno.ts";
 import type { Caller, Offset, ReadResult } from "../posix/vfs.ts";
-import { AccessPattern } from "../read/access-pattern.ts";
 import { DISPLACED, type FileReader, isDisplaced } from "../read/reader.ts";
 import { commitBeforeRead, meetsProvisional, placeAppended } from "../write/appends.ts";
 import type { FileWriter } from "../write/file-writer.ts";
@@ -38,12 +36,6 @@ export class FileReads {
     if (inode.isLocked || inode.needsWriteOut || !this.#namespace.isCurrent(inode) || this.#namespace.shard.isUnsent(inode.number))
       return null;
     return this.#reader.readCached(this.#namespace, inode, Number(inode.size));
-  }
-
-  /** The start of a file that cannot change, so that none of these checks applies. */
-  readImmutable(inode: Inode, caller: Caller, size: number): MaybePromise<ReadResult> {
-    const result = this.#reader.read(this.#namespace, inode, new AccessPattern(false), 0, size);
-    return result instanceof Promise ? interruptible(caller, result) : result;
   }
 
   read(handle: OpenFile, caller: Caller, offset: Offset, size: number): MaybePromise<ReadResult> {

@@ -26,13 +26,15 @@ export class UnopenedFiles {
 
   read(caller: Caller, ino: number, offset: Offset, size: number): MaybePromise<ReadResult> {
     const volume = this.#volumes.of(ino);
-    // A small staged file needs neither a handle nor its inode.
+    // A small staged file needs neither a handle nor its inode: the result is a copy, made without waiting.
     const region = volume.namespace.shard.staged?.inlineRegion(numberOf(ino)) ?? null;
     if (region !== null) return readOnce(region, Number(offset), size);
     return after(volume.namespace.get(numberOf(ino)), (inode) => {
-      // No request follows one for the whole file.
-      if (offset === 0 && size >= inode.size) return volume.readUnopened(inode, caller, size);
-      return volume.reads.read(this.#handleOf(volume, inode), caller, offset, size);
+      const result = volume.reads.read(this.#handleOf(volume, inode), caller, offset, size);
+      if (!(result instanceof Promise)) return result;
+      // Reads of other files, or a wipe, may release the handle before this read ends.
+      inode.opened();
+      return result.finally(() => volume.unpin(inode));
     });
   }
 
