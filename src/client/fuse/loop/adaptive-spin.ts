@@ -12,7 +12,7 @@ const PERIOD_MS = 10;
 /** With the longest pause, failed attempts spin for 2% of the time. */
 const PAUSE_MAX_MS = 640;
 /** The CPU counts as shared above this part of the time on the run queue: half of what a busy neighbour causes. The JIT compiler causes less. */
-export const WAITED_PART_MAX = 1 / 4;
+const WAITED_PART_MAX = 1 / 4;
 /**
  * The cost of a spin that finds nothing, in saved wake-ups of 25 us. The kernel may have woken the application on the loop's own CPU, where
  * it waits for all 200 us of the spin. The loop's run queue wait does not show that.
@@ -21,7 +21,7 @@ const FAILURE_COST = 8;
 /** A period ends early below this balance, that is at its third failure unless successes have paid for it. */
 const BALANCE_MIN = -20;
 
-export interface SpinSettings {
+interface SpinSettings {
   /** The thread's total run queue wait, in milliseconds. If it stays 0, the outcomes of the spins alone decide. */
   readonly waitedMs: () => number;
   readonly nowMs: () => number;

@@ -1,6 +1,6 @@
 /**
  * The main thread's loop over both the FUSE device and Bun's event loop. Bun cannot watch a device, so the pump runs from setImmediate and,
- * when idle, blocks in poll(2) on both. After a longer pause it stops until the next request (idle-sleep.ts).
+ * when idle, blocks in poll(2) on both. "The request loop" in docs/internals/ARCHITECTURE.md explains when it spins, sleeps and hands off.
  */
 
 import { findEventLoopFd } from "#common/process/system/event-loop-fd.ts";
@@ -9,7 +9,6 @@ import { poll } from "#ffi/libc/libc.ts";
 import { MappedMemory } from "#ffi/libc/memory.ts";
 import { pollfd } from "#ffi/libfuse3/layout.ts";
 import { AdaptiveSpin } from "./adaptive-spin.ts";
-import { Gathering } from "./gathering.ts";
 import { IdleSleep } from "./idle-sleep.ts";
 
 /** Requests handled before yielding to sockets, timers and promises. */
@@ -27,18 +26,8 @@ const WAIT_MS = 20;
 const WAIT_FOR_RESPONSE_MS = 5;
 /** The pump stops after this time without a request. Its fifty wake-ups a second cost 0.3% of a core, and waking it about 0.2 ms. */
 const SLEEP_AFTER_MS = 2_000;
-/**
- * How long to busy-poll before blocking, if that helps (adaptive-spin.ts). The next request or the node's response then finds the CPU
- * awake. A halted virtual core takes 25 us to wake, and a create causes eight wake-ups.
- */
-const SPIN_FOR_REQUEST_MS = 0.2;
-const SPIN_FOR_RESPONSE_MS = 0.6;
-/**
- * How long a burst waits for its next request, and until when in the burst. A sequential application's next request then needs neither
- * poll(2) nor two rounds of the event loop.
- */
-const LINGER_MS = 0.05;
-const LINGERING_BURST_MS = 0.25;
+/** How long to busy-poll before blocking. It covers a read of the cache disk, and the pause between two calls of an application. */
+const SPIN_MS = 0.2;
 /** Poll interval when Bun's epoll descriptor was not found. It bounds the delay of Bun's events. */
 const BLIND_WAIT_MS = 1;
 /** poll(2) ignores negative descriptors. */
@@ -51,8 +40,6 @@ export interface RequestSource {
   readonly inFlight: number;
   /** It has lately replied to a large read or write. The threads that move the data then need the CPU more than a spinning loop does. */
   readonly isMovingData: boolean;
-  /** Many small reads are with the Workers, and it has lately had no other request. */
-  readonly hasOnlyManyReaders: boolean;
   /** Reads and handles one request. Returns false when none is waiting. */
   handleOne(): boolean;
   /** True once there will be no more requests. */
@@ -73,48 +60,28 @@ export function serve(source: RequestSource): Promise<void> {
   /** When the first wait since the last request began; null: there was none yet. */
   let quietSinceMs: number | null = null;
 
-  const spins = new AdaptiveSpin();
-  /** Busy-polls the device alone, unless something waits for the event loop. Returns whether it has handled a request. */
-  const linger = (latestMs: number): boolean => {
-    if (source.inFlight > 0 || source.isMovingData || !spins.maySpin()) return false;
-    const untilMs = Math.min(performance.now() + LINGER_MS, latestMs);
-    while (performance.now() < untilMs) {
-      if (!source.handleOne()) continue;
-      spins.spun(true);
-      return true;
-    }
-    return false;
-  };
-
   const burst = (): boolean => {
     let handled = 0;
-    let lingersUntilMs = 0;
-    const wasIdle = source.inFlight === 0;
-    while (handled < BURST_REQUESTS && (source.handleOne() || (handled > 0 && linger(lingersUntilMs)))) {
-      if (handled++ === 0) lingersUntilMs = performance.now() + LINGERING_BURST_MS;
-      // Most such results settle at the end of this tick, and their application sends nothing before the reply.
-      if (wasIdle && source.inFlight > 0) break;
-    }
+    while (handled < BURST_REQUESTS && source.handleOne()) handled++;
     if (handled > 0) quietSinceMs = null;
     return handled > 0;
   };
 
+  const spins = new AdaptiveSpin();
   /** Busy-polls briefly. Returns whether a descriptor is ready. */
   const spin = (): boolean => {
     if (!spins.maySpin()) return false;
-    const until = performance.now() + (source.inFlight > 0 ? SPIN_FOR_RESPONSE_MS : SPIN_FOR_REQUEST_MS);
+    const until = performance.now() + SPIN_MS;
     let isReady = pollfds.wait(0);
     while (!isReady && performance.now() < until) isReady = pollfds.wait(0);
     spins.spun(isReady);
     return isReady;
   };
 
-  const gathering = new Gathering();
   const wait = (): void => {
     const wasActive = active;
     active = false;
     pollfds.watch(source.isPaused ? NO_FD : source.fd);
-    if (wasActive && source.hasOnlyManyReaders) pollfds.sleep(gathering.nextMs());
     // After a timeout only timers can have become due, and they run in the one round before the next wait.
     const ready = (wasActive && !source.isMovingData && spin()) || pollfds.wait(source.inFlight > 0 ? WAIT_FOR_RESPONSE_MS : WAIT_MS);
     if (!ready) return;
@@ -187,11 +154,6 @@ class PollSet {
   wait(timeoutMs: number): boolean {
     const ready = poll(this.#memory.address, this.#count, this.#blind ? Math.min(timeoutMs, BLIND_WAIT_MS) : timeoutMs);
     return ready !== 0;
-  }
-
-  /** Blocks, whatever becomes ready. */
-  sleep(ms: number): void {
-    if (ms > 0) poll(this.#memory.address, 0, ms);
   }
 
   close(): void {

@@ -44,7 +44,6 @@ export class Responder {
   readonly #watch: RequestWatch;
   readonly #requests: Requests;
   #movedAtMs = Number.NEGATIVE_INFINITY;
-  #urgentAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(context: SessionContext, watch: RequestWatch, requests: Requests, { log, notes = null, replyWorkers }: SessionSettings) {
     this.#context = context;
@@ -59,11 +58,6 @@ export class Responder {
   /** The time of the last reply to a stream, or through a Worker. */
   get movedAtMs(): number {
     return this.#movedAtMs;
-  }
-
-  /** The time of the last reply other than to a small read. Such requests come in chains or windows, which any delay slows down. */
-  get urgentAtMs(): number {
-    return this.#urgentAtMs;
   }
 
   succeed(call: FuseCall, result: unknown): void {
@@ -143,7 +137,6 @@ export class Responder {
       this.#context.vfs.endRetry?.(pid);
     }
     const ms = performance.now() - atMs;
-    if (operation.name !== "read" || bytes >= STREAM_BYTES) this.#urgentAtMs = atMs + ms;
     operation.times.ended(ms, error, bytes);
     if (this.#watch.watchers.size === 0) return;
     for (const watcher of this.#watch.watchers) watcher({ operation: operation.name, ino, pid, ms, error, bytes });

@@ -16,8 +16,6 @@ import type { SessionSettings } from "./settings.ts";
 
 /** For this long after a request, more of its kind are likely to follow. */
 const RECENT_MS = 20;
-/** With fewer reads in flight, the Workers would finish them all while the loop lets others gather. */
-const MANY_READERS = 8;
 
 /** The state shared by the kernel and a session, for a handover. */
 export interface HandedSession {
@@ -103,11 +101,6 @@ export class FuseSession implements RequestSource, AsyncDisposable {
 
   get isMovingData(): boolean {
     return performance.now() - this.#responder.movedAtMs < RECENT_MS;
-  }
-
-  get hasOnlyManyReaders(): boolean {
-    if (this.inFlight - this.#dispatcher.lockWaits.size < MANY_READERS) return false;
-    return this.isMovingData && performance.now() - this.#responder.urgentAtMs >= RECENT_MS;
   }
 
   /** Unmounted, or the device was closed. */

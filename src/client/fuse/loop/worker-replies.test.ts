@@ -118,11 +118,10 @@ test("the reply of a worker that has died is written again, and its memory stays
   expect(received()).toEqual(REPLY);
 });
 
-test("the replies of one tick share a wake-up, and are a backlog only until they are written", async () => {
+test("each reply asks for a worker at once, and is a backlog only until it is written", () => {
   const { replies, pass, wakeForReply, worker } = setUp(true);
   for (let i = 0; i < 3; i++) pass();
-  await Promise.resolve();
-  expect([wakeForReply.mock.calls.length, replies.isAwaited]).toEqual([1, true]);
+  expect([wakeForReply.mock.calls.length, replies.isAwaited]).toEqual([3, true]);
   worker.writeQueued();
   expect(replies.isAwaited).toBeFalse();
   replies.close();

@@ -9,12 +9,9 @@
 import type { ReadResult } from "#client/fs/posix/vfs.ts";
 import type { DiskRange } from "#common/process/disk-range.ts";
 import { NOT_WRITTEN, REPLY_HEAD_BYTES, REPLY_PIECES_MAX, REPLY_SLOTS, type ReplyWorkers } from "#common/process/reply-slots.ts";
-import { KIB } from "#common/protocol/limits.ts";
 import { close, duplicate } from "#ffi/libc/libc.ts";
 import { fuse_out_header } from "#ffi/libfuse3/kernel.ts";
 
-/** The replies of one tick share a wake-up, until they have this size. Another Worker then takes the next ones. */
-const BATCH_BYTES = 512 * KIB;
 /** The main thread writes a reply that no Worker has claimed for this long. */
 const UNCLAIMED_MS = 4;
 /** A Worker that has not finished a reply for this long may have died, or its disk hangs. The kernel refuses the second of two replies. */
@@ -44,8 +41,6 @@ export class WorkerReplies {
   readonly #free = Array.from({ length: REPLY_SLOTS }, (_, slot) => slot);
   readonly #passed: Passed[] = [];
   #repeatedCount = 0;
-  /** Of the replies for which no Worker has been woken yet. */
-  #batchBytes = 0;
   readonly #head = new Int32Array(REPLY_HEAD_BYTES / 4);
   /** A descriptor of its own: the number of the session's could be reused while a Worker is about to write. */
   #device: number | null = null;
@@ -73,7 +68,7 @@ export class WorkerReplies {
     if (slot === undefined) return false;
     this.#passed.push({ slot, result, range: null, onWritten, atMs: performance.now(), isRepeated: false });
     this.#workers.replySlots.queue(slot, device, this.#headOf(unique, bytes), result.pieces);
-    this.#addToBatch(bytes);
+    this.#wakeWorker();
     return true;
   }
 
@@ -85,7 +80,7 @@ export class WorkerReplies {
     if (slot === undefined) return false;
     this.#passed.push({ slot, result: null, range, onWritten, atMs: performance.now(), isRepeated: false });
     this.#workers.replySlots.queueFromDisk(slot, device, this.#headOf(unique, range.length), range);
-    if (isForWorker) this.#addToBatch(range.bytes);
+    if (isForWorker) this.#wakeWorker();
     else this.#workers.replySlots.write(slot);
     return true;
   }
@@ -106,16 +101,9 @@ export class WorkerReplies {
     return this.#head;
   }
 
-  #addToBatch(bytes: number): void {
-    this.#batchBytes += bytes;
-    if (this.#batchBytes >= BATCH_BYTES) this.#endBatch();
-    else if (this.#batchBytes === bytes) queueMicrotask(this.#endBatch);
+  #wakeWorker(): void {
+    if (!this.#workers.wakeForReply()) this.#workers.replySlots.writeQueued();
   }
-
-  readonly #endBatch = (): void => {
-    if (this.#batchBytes > 0 && !this.#workers.wakeForReply()) this.#workers.replySlots.writeQueued();
-    this.#batchBytes = 0;
-  };
 
   /** Releases the replies that are written, and writes those that are overdue. */
   collect(): void {
