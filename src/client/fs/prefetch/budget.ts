@@ -53,7 +53,11 @@ export class PrefetchBudget {
     this.#streams.delete(stream);
     this.#streams.set(stream, this.#askedBytes);
     for (const [other, askedAt] of this.#streams)
-      if (other.isGone === true || this.#askedBytes - askedAt > this.#l1Bytes * LIMITS.streams.l1Part) this.#streams.delete(other);
+      if (other.isGone === true || this.#askedBytes - askedAt > this.#l1Bytes * LIMITS.streams.expiryL1Part) this.#streams.delete(other);
+  }
+
+  hasStream(stream: Stream): boolean {
+    return this.#streams.has(stream);
   }
 
   streamEnded(stream: Stream): void {

@@ -2,8 +2,8 @@
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
 import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
-import { type RegionSpan, regionSpans } from "../posix/offsets.ts";
-import type { BlockFetcher, FetchMode } from "../read/fetch.ts";
+import { type RegionSpan, regionOf, regionSpans, withinRegion } from "../posix/offsets.ts";
+import { type BlockFetcher, cacheKey, type FetchMode } from "../read/fetch.ts";
 import { loadRegionList } from "../read/regions.ts";
 import type { Forecast, Run } from "../read/runs.ts";
 import type { PrefetchBudget } from "./budget.ts";
@@ -20,8 +20,14 @@ export class StreamPrefetch {
   }
 
   advance(namespace: NamespaceCache, inode: Inode, forecast: Forecast, isDirect: boolean): void {
-    const { run } = forecast;
+    const { pass, run, aheadBytes, isJump } = forecast;
+    if (aheadBytes < BLOCK_BYTES) return;
+    if (!this.#budget.hasStream(run) && this.#isEvicted(inode, run, isDirect)) run.aheadEnd = run.end;
+    if (isJump === true) for (const left of pass.runs) this.#budget.streamEnded(left);
+    // A stream whose window is full needs its share too.
+    this.#budget.streamAsked(run, 0);
     const region = this.#fill(inode, forecast, isDirect);
+    if (run.end >= inode.size) this.#budget.streamEnded(run);
     // A file of one chunk has no use for a second request, because its read is fetching that record.
     if (region === null || inode.size <= CHUNK_MAX_BYTES || this.#waiting.has(run)) return;
     this.#waiting.add(run);
@@ -32,9 +38,17 @@ export class StreamPrefetch {
       .finally(() => this.#waiting.delete(run));
   }
 
+  /** A reader can return to a window long after it was requested. */
+  #isEvicted({ content }: Inode, { end }: Run, isDirect: boolean): boolean {
+    const at = withinRegion(end);
+    const extent = content.storedRegion(regionOf(end)).at(at);
+    if (extent?.source.kind !== "chunk") return false;
+    return this.#fetcher.isAbsent(cacheKey(extent.source, isDirect), Math.floor((extent.offset + at - extent.start) / BLOCK_BYTES));
+  }
+
   /** Requests the rest of the run's window. Returns the region whose missing record has stopped it, or null. */
   #fill(inode: Inode, { pass, run, aheadBytes, isStream }: Forecast, isDirect: boolean): number | null {
-    if (aheadBytes < BLOCK_BYTES || run.isGone) return null;
+    if (run.isGone) return null;
     const fileBytes = Math.min(Number(inode.size), Number.MAX_SAFE_INTEGER);
     const end = Math.min(windowEnd(run.end, Math.min(aheadBytes, this.#budget.windowMaxBytes)), fileBytes);
     const { runs } = pass;
@@ -47,7 +61,6 @@ export class StreamPrefetch {
         this.#budget.streamAsked(run, span.end - span.start);
       }
     }
-    if (end === fileBytes) this.#budget.streamEnded(run);
     return null;
   }
 }

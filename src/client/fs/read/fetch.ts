@@ -171,7 +171,7 @@ export class BlockFetcher {
     const key = cacheKey(source, isDirect);
     const runs: Run[] = [];
     for (let block = Math.floor(start / BLOCK_BYTES); block < blockCount(end); block++) {
-      if (!this.#isAbsent(key, block)) continue;
+      if (!this.isAbsent(key, block)) continue;
       const cell = this.#takeSpareCell();
       if (cell === NO_CELL) break;
       // No reader waits for the first block, so one request may take a whole chunk.
@@ -204,12 +204,12 @@ export class BlockFetcher {
 
   #countAbsent(wants: readonly BlockWant[], isDirect: boolean): number {
     let count = 0;
-    for (const { source, block } of wants) if (this.#isAbsent(cacheKey(source, isDirect), block)) count++;
+    for (const { source, block } of wants) if (this.isAbsent(cacheKey(source, isDirect), block)) count++;
     return count;
   }
 
   /** The block is neither cached nor being fetched. A cached one becomes the most recently used. */
-  #isAbsent(key: string, block: number): boolean {
+  isAbsent(key: string, block: number): boolean {
     return this.arena.find(key, block) === NO_CELL && this.#fetchOf(key, block) === undefined;
   }
 

@@ -48,6 +48,8 @@ export interface Forecast {
   readonly aheadBytes: number;
   /** So will all of the chunks that it touches. */
   readonly isStream: boolean;
+  /** The reader has just left a stream for this run, and may not return to the others. */
+  readonly isJump?: boolean;
 }
 
 /** One pass over a file, which reads no byte twice. */
@@ -86,7 +88,7 @@ export class Pass {
     const run = isSeek ? this.#begin(index, start) : touched;
     this.#extend(index, run, start, end);
     if (this.runs.length > RUNS_MAX) this.#forgetOldest();
-    return this.#forecast(run, fileBytes);
+    return this.#forecast(run, fileBytes, isSeek);
   }
 
   #begin(index: number, start: number): Run {
@@ -121,7 +123,7 @@ export class Pass {
     this.runs.splice(this.indexAt(oldest.end), 1);
   }
 
-  #forecast(run: Run, fileBytes: number): Forecast {
+  #forecast(run: Run, fileBytes: number, isSeek: boolean): Forecast {
     const bytes = run.end - run.start;
     // A look at the first block of a large file, as by file(1), is no stream yet.
     const isFromStart = run.start === 0 && (bytes > BLOCK_BYTES || fileBytes <= CHUNK_MAX_BYTES);
@@ -138,7 +140,7 @@ export class Pass {
       };
     if (!isLong) return { pass: this, run, aheadBytes: bytes, isStream: false };
     if (bytes > STREAM_AFTER_BYTES) this.#lastStreamBytes = Math.min(bytes, INHERITED_MAX_BYTES);
-    return { pass: this, run, aheadBytes: expectedBytes * STREAM_GROWTH, isStream: true };
+    return { pass: this, run, aheadBytes: expectedBytes * STREAM_GROWTH, isStream: true, isJump: isSeek };
   }
 
   /** Whether the reader seems to want only some parts of the file. */
