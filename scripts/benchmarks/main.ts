@@ -5,6 +5,7 @@ import { Command, InvalidArgumentError } from "commander";
 import { cleanUp, KISEKI, runOk } from "#test/support/harness.ts";
 import { isRelease, releaseBinary } from "#test/support/releases.ts";
 import { chartOf } from "./harness/chart.ts";
+import { headlineOf } from "./harness/headline.ts";
 import { describeMachine } from "./harness/machine.ts";
 import { comparisonOf, summaryOf, tableOf, withSections } from "./harness/report.ts";
 import type { Measured } from "./harness/results.ts";
@@ -86,7 +87,11 @@ async function publish(results: readonly Measured[], rounds: number): Promise<vo
   const document = join(REPO, "docs/reference/PERFORMANCE.md");
   writeFileSync(document, withSections(readFileSync(document, "utf8"), sections));
   writeFileSync(join(REPO, "docs/pictures/performance.svg"), chartOf(withPeers.filter(({ name }) => name !== PARALLEL.name)));
-  console.log("wrote docs/reference/PERFORMANCE.md and docs/pictures/performance.svg");
+  const [training, general] = [TRAINING, WORKLOADS].map((table) => results.find(({ name }) => name === table.name));
+  if (training === undefined || general === undefined) throw new Error("the README needs the tables training and workloads");
+  const readme = join(REPO, "README.md");
+  writeFileSync(readme, withSections(readFileSync(readme, "utf8"), { headline: headlineOf(training, general, KISEKI_DEFAULT.name) }));
+  console.log("wrote README.md, docs/reference/PERFORMANCE.md and docs/pictures/performance.svg");
 }
 
 async function bench(words: readonly string[], { rounds, size, peers, against }: Options): Promise<void> {
@@ -107,7 +112,7 @@ async function bench(words: readonly string[], { rounds, size, peers, against }:
 
 await new Command("scripts/bench")
   .description(
-    "Measures kiseki and its peers on this machine. A run of everything at full size rewrites the figures of docs/reference/PERFORMANCE.md.",
+    "Measures kiseki and its peers on this machine. A run of everything at full size rewrites the figures of README.md and docs/reference/PERFORMANCE.md.",
   )
   .argument(
     "[words...]",

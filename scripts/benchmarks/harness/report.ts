@@ -48,17 +48,24 @@ export function tableOf({ subjects, rows }: Measured): string {
   return markdownTable(["row", "unit", ...subjects, "spread"], lines, 2);
 }
 
-/** How `subject` compares with each of the others, in the rows that both ran. */
-export function summaryOf({ subjects, rows }: Measured, subject: string): string {
-  const lines = subjects
+/** How `subject` compares with `peer` in the rows that both ran: the mean ratio, and the number of rows with each outcome. */
+export function standingOf(
+  { rows }: Measured,
+  subject: string,
+  peer: string,
+): { mean: string; faster: number; even: number; slower: number } {
+  const ratios = rows.map(({ values }) => pairedRatio(values[subject], values[peer])).filter((value) => !Number.isNaN(value));
+  const faster = ratios.filter((value) => value > 1 / EVEN_RATIO).length;
+  const slower = ratios.filter((value) => value < EVEN_RATIO).length;
+  return { mean: ratio(geometricMean(ratios)), faster, even: ratios.length - faster - slower, slower };
+}
+
+export function summaryOf(measured: Measured, subject: string): string {
+  const lines = measured.subjects
     .filter((peer) => peer !== subject)
     .map((peer) => {
-      const ratios = rows.map(({ values }) => pairedRatio(values[subject], values[peer])).filter((value) => !Number.isNaN(value));
-      const [faster, slower] = [
-        ratios.filter((value) => value > 1 / EVEN_RATIO).length,
-        ratios.filter((value) => value < EVEN_RATIO).length,
-      ];
-      return [peer, ratio(geometricMean(ratios)), ...[faster, ratios.length - faster - slower, slower].map(String)];
+      const { mean, faster, even, slower } = standingOf(measured, subject, peer);
+      return [peer, mean, ...[faster, even, slower].map(String)];
     });
   return markdownTable([`${subject} compared with`, "geometric mean", "rows faster", "within 10 %", "slower"], lines);
 }
