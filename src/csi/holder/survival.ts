@@ -9,6 +9,8 @@
  *   active-plugin.ts      which of two plugins acts
  *   kubelet-sockets.ts    its sockets and registration
  *   takeover.ts           its mounts, which run-kiseki.ts starts
+ *
+ * The holder also keeps each mount's binary, so the journal's layout is no interface between releases.
  */
 
 import { rmSync, writeFileSync } from "node:fs";

@@ -7,6 +7,8 @@
  *
  * The successor must cover the old grant's scope, so the session has no state that its new holder could not have created. For that reason
  * the old grant may already have expired or been revoked.
+ *
+ * Every connection then reconnects with the new certificate, as after a node's restart.
  */
 import { type GrantedNamespace, scopeOfCertificate, uncovered } from "#common/pki/grant-scope.ts";
 import { signerOf } from "#common/pki/renewal-proof.ts";

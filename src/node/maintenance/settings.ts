@@ -6,6 +6,8 @@
  *
  * A revocation that has not reached etcd fails, but stays stored: a running node honours it and keeps trying, and a stopped one passes it
  * on when it starts.
+ *
+ * Root also applies a change itself if another user's node fails to.
  */
 import { z } from "zod";
 import { revocationLine } from "#common/pki/revocation-lines.ts";

@@ -8,6 +8,8 @@
  * A commit moves a pending chunk into its shard. Any other chunk that is new to the shard is probably counted by another one, which is
  * checked soon after. So a commit never looks into other shards. A restart or failover forgets what is in memory: garbage is then
  * uncounted until it is deleted, and an upload until it is committed. chunk-recount.ts corrects whatever else a crash has left.
+ *
+ * A commit records the sizes of its new chunks, so a new owner enforces quotas without listing the store.
  */
 import { batchesOf } from "#common/async/batches.ts";
 import { Serial } from "#common/async/serial.ts";
