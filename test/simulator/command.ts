@@ -16,7 +16,14 @@ import type { World } from "./world.ts";
 
 const USAGE = `usage: bun test/simulator/main.ts --seed N [--count N | --seconds N] [--topology NAME] [--s3]
          [--workloads NAME,...] [--faults NAME,...] [--keep-going] [--history] [--digests]
-Runs the seeds from N on, one by default. docs/internals/SIMULATOR.md has the details.`;
+Runs the seeds from N on, one by default. docs/internals/SIMULATOR.md has the details.
+  --count, --seconds      run consecutive seeds up to this number or real time
+  --topology              node (default), or cluster for three nodes with etcd
+  --s3                    run the nodes on a store that misbehaves, without mounts
+  --workloads, --faults   limit what a seed chooses from
+  --keep-going            continue after a finding, and print one line for each
+  --history               print every system call, fault and log line, with its virtual time in seconds
+  --digests               print a hash of each history`;
 const TOPOLOGIES: Record<string, new (world: World, isOnS3?: boolean) => Topology> = { node: SingleNode, cluster: Cluster };
 /** Lines of the history that are printed before a finding. */
 const CONTEXT_LINES = 60;

@@ -8,6 +8,8 @@
  * copies everything in the old store.
  *
  * A new store is refused if it has another installation's data, or is the old one under another address.
+ *
+ * A later run reads only the copies whose size, time or ETag has changed.
  */
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
