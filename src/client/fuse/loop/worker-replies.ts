@@ -14,6 +14,8 @@ import { fuse_out_header } from "#ffi/libfuse3/kernel.ts";
 
 /** The main thread writes a reply that no Worker has claimed for this long. */
 const UNCLAIMED_MS = 4;
+/** Decrypting a reply costs the main thread several requests, so it waits out a few time slices of a busy machine. */
+const UNCLAIMED_ENCRYPTED_MS = 20;
 /** A Worker that has not finished a reply for this long may have died, or its disk hangs. The kernel refuses the second of two replies. */
 const UNFINISHED_MS = 1_000;
 const TWO_TO_32 = 2 ** 32;
@@ -119,7 +121,7 @@ export class WorkerReplies {
   /** Returns whether the slot is free again. */
   #finish(passed: Passed, ageMs: number): boolean {
     const { replySlots } = this.#workers;
-    if (ageMs >= UNCLAIMED_MS) replySlots.write(passed.slot);
+    if (ageMs >= (passed.range?.key === undefined ? UNCLAIMED_MS : UNCLAIMED_ENCRYPTED_MS)) replySlots.write(passed.slot);
     const written = replySlots.resultOf(passed.slot);
     if (written === null) {
       if (ageMs < UNFINISHED_MS || passed.isRepeated) return false;
@@ -139,7 +141,7 @@ export class WorkerReplies {
 
   /** A Worker that is still writing keeps the descriptor until the process exits. */
   close(): void {
-    this.#collectAt(performance.now() + UNCLAIMED_MS);
+    this.#collectAt(performance.now() + UNCLAIMED_ENCRYPTED_MS);
     if (this.#device !== null && this.#passed.length === 0) close(this.#device);
   }
 }
