@@ -8,6 +8,7 @@ afterAll(cleanUp);
 
 test("[VOLUME-8] a cluster stores the scope of each quota, and the volumes of 0.5.0 keep theirs", async () => {
   const binary = await releaseBinary("570f43d");
-  const cluster = await TestCluster.start({ binary });
+  // Every stop here is clean, so no failover waits for the lease. A short one expires on a loaded machine.
+  const cluster = await TestCluster.start({ binary, init: ["--lease", "30s"] });
   await checkQuotaScopes([cluster.node("a"), cluster.node("b"), cluster.node("c")], binary, ["--cluster", cluster.file]);
 });
