@@ -34,6 +34,7 @@ const SIGNS: readonly (readonly [RegExp, ...Need[]])[] = [
   [/\b(startEtcd|TestEtcd\.start)\(/, program("etcd")],
   // The file checks it itself, but the runner counts a skipped test as failed.
   [/\.skipIf\(/, { name: "a feature of the kernel", isMet: () => true }],
+  [/["`]git[ "]/, program("git")],
   [/\bbuildGuest\(/, program("qemu-system-x86_64")],
   [/node_modules\/\.bin|\.\/protobuf-messages\.ts/, program("node")],
 ];

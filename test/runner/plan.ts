@@ -178,7 +178,7 @@ const SLOW_UNITS = [
   "src/client/fs/{conflicts/late-changes,snapshots/diff-trees,write/flush-turn,write/dead-bytes/compactor}.test.ts",
   "src/client/sync/{random,sync}.test.ts",
   "src/client/transfer/{server-list,transfer-pool}.test.ts",
-  "src/node/{storage-node,coherence/sessions/service-time,space/space-credits}.test.ts",
+  "src/node/{storage-node,coherence/sessions/{service-time,sessions},maintenance/gc,space/space-credits}.test.ts",
   "src/node/metadata/{shrink/shrinker,sqlite/writer}.test.ts",
 ];
 
