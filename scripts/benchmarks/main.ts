@@ -1,25 +1,23 @@
 /** The command line of scripts/bench. */
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { Command, InvalidArgumentError } from "commander";
-import { cleanUp, KISEKI, runOk } from "#test/support/harness.ts";
+import { cleanUp } from "#test/support/harness.ts";
 import { isRelease, releaseBinary } from "#test/support/releases.ts";
-import { chartOf } from "./harness/chart.ts";
-import { headlineOf } from "./harness/headline.ts";
-import { describeMachine } from "./harness/machine.ts";
-import { comparisonOf, summaryOf, tableOf, withSections } from "./harness/report.ts";
+import { comparisonOf, tableOf } from "./harness/report.ts";
 import type { Measured } from "./harness/results.ts";
 import { runTable } from "./harness/rounds.ts";
 import type { Table } from "./harness/scenario.ts";
+import { publish } from "./publish.ts";
 import { benchBandwidth } from "./scaling/bandwidth.ts";
 import { benchCluster } from "./scaling/cluster.ts";
 import { benchDeletion } from "./scaling/deletion.ts";
 import { benchReaders } from "./scaling/readers.ts";
 import { benchServerCost } from "./scaling/server-cost.ts";
-import { KISEKI_DEFAULT } from "./subjects/kiseki.ts";
 import { CACHE_ENCRYPTION } from "./tables/cache-encryption.ts";
 import { IDLE } from "./tables/idle.ts";
 import { IMPORTS, S3_IMPORTS } from "./tables/imports.ts";
+import { MODELS } from "./tables/models.ts";
 import { MOUNT_CPU } from "./tables/mount-cpu.ts";
 import { PARALLEL } from "./tables/parallel.ts";
 import { SHARING } from "./tables/sharing.ts";
@@ -29,7 +27,9 @@ import { WORKLOADS } from "./tables/workloads.ts";
 
 const REPO = join(import.meta.dir, "../..");
 /** Those of docs/reference/PERFORMANCE.md, which a run without words measures. */
-const PUBLISHED = [WORKLOADS, TRAINING, CACHE_ENCRYPTION, STREAMS, PARALLEL];
+const PUBLISHED = [TRAINING, MODELS, CACHE_ENCRYPTION, WORKLOADS, STREAMS, PARALLEL];
+/** The page compares only these with another binary. The others have a release as a column, or options that it lacks. */
+const COMPARED = [TRAINING, WORKLOADS, STREAMS, PARALLEL];
 const TABLES = [...PUBLISHED, IMPORTS, S3_IMPORTS, MOUNT_CPU, SHARING, IDLE];
 /** The figures of docs/reference/SCALING.md, whose text calculates with them. Each returns Markdown. */
 const SCALING: Readonly<Record<string, () => Promise<string>>> = {
@@ -45,6 +45,7 @@ interface Options {
   readonly size: number;
   readonly peers: boolean;
   readonly against?: string;
+  readonly publish?: boolean;
 }
 
 function positive(isWhole: boolean): (text: string) => number {
@@ -75,39 +76,26 @@ async function binaryOf(name: string): Promise<string> {
   return resolve(name);
 }
 
-async function publish(results: readonly Measured[], rounds: number): Promise<void> {
-  const [version, commit] = (await runOk(KISEKI, ["--version"])).replace("commit: ", "").split("\n");
-  const date = new Date().toISOString().slice(0, 10);
-  const sections: Record<string, string> = {
-    run: `Measured on ${date} in ${rounds} rounds, with kiseki ${version} (commit ${commit}), on ${await describeMachine()}.`,
-  };
-  const withPeers = results.filter(({ subjects }) => subjects.includes(KISEKI_DEFAULT.name));
-  for (const result of results) sections[result.name] = tableOf(result);
-  for (const result of withPeers) sections[result.name] += `\n\n${summaryOf(result, KISEKI_DEFAULT.name)}`;
-  const document = join(REPO, "docs/reference/PERFORMANCE.md");
-  writeFileSync(document, withSections(readFileSync(document, "utf8"), sections));
-  writeFileSync(join(REPO, "docs/pictures/performance.svg"), chartOf(withPeers.filter(({ name }) => name !== PARALLEL.name)));
-  const [training, general] = [TRAINING, WORKLOADS].map((table) => results.find(({ name }) => name === table.name));
-  if (training === undefined || general === undefined) throw new Error("the README needs the tables training and workloads");
-  const readme = join(REPO, "README.md");
-  writeFileSync(readme, withSections(readFileSync(readme, "utf8"), { headline: headlineOf(training, general, KISEKI_DEFAULT.name) }));
-  console.log("wrote README.md, docs/reference/PERFORMANCE.md and docs/pictures/performance.svg");
-}
-
-async function bench(words: readonly string[], { rounds, size, peers, against }: Options): Promise<void> {
+async function bench(words: readonly string[], { rounds, size, peers, against, publish: mustPublish = false }: Options): Promise<void> {
   const unknown = words.find((word) => select([word]).length + scalingOf([word]).length === 0);
   if (unknown !== undefined) throw new Error(`${unknown}: no such table or row; see docs/reference/PERFORMANCE.md`);
-  const plan = { rounds, size, hasPeers: peers, against: against === undefined ? null : await binaryOf(against) };
+  const isFull = size === 1 && peers;
+  const names = PUBLISHED.map(({ name }) => name);
+  if (mustPublish && !(isFull && words.every((word) => names.includes(word))))
+    throw new Error(`--publish: give only whole tables (${names.join(", ")}), without --size and --no-peers`);
+  const isPage = mustPublish || words.length === 0;
+  const other = against === undefined ? null : await binaryOf(against);
   const results: Measured[] = [];
-  for (const table of words.length === 0 ? PUBLISHED : select(words)) {
+  for (const table of isPage ? PUBLISHED.filter(({ name }) => words.length === 0 || words.includes(name)) : select(words)) {
+    const plan = { rounds, size, hasPeers: peers, against: isPage && !COMPARED.includes(table) ? null : other };
     const result = await runTable(table, plan);
     results.push(result);
     writeFileSync(join(REPO, "dist/bench.json"), JSON.stringify(results));
     console.log(`${tableOf(result)}\n`);
-    if (against !== undefined) console.log(`${comparisonOf(result, against)}\n`);
+    if (against !== undefined && plan.against !== null) console.log(`${comparisonOf(result, against)}\n`);
+    if (isPage && isFull) await publish(result, plan);
   }
   for (const benchmark of scalingOf(words)) console.log(`${await benchmark().finally(cleanUp)}\n`);
-  if (words.length === 0 && size === 1 && peers) await publish(results, rounds);
 }
 
 await new Command("scripts/bench")
@@ -122,6 +110,7 @@ await new Command("scripts/bench")
   .option("--size <factor>", "multiplies the number of files, and the size of large ones", positive(false), 1)
   .option("--no-peers", "measure only kiseki")
   .option("--against <binary>", "also compare with another binary, or a release by its commit")
+  .option("--publish", "rewrite the figures of the named tables")
   .action((words: string[], options: Options) =>
     bench(words, options).catch((error: unknown) => {
       console.error(`bench: ${error instanceof Error ? error.message : error}`);

@@ -17,6 +17,11 @@ export interface Measured {
   readonly rows: readonly RowResult[];
 }
 
+/** Only the rows in which more is better. */
+export function speedsOf(table: Measured): Measured {
+  return { ...table, rows: table.rows.filter(({ unit }) => unit.endsWith("/s")) };
+}
+
 /** NaN without values. Unlike a median, the mean of the ratios within each round equals the ratio of the means. */
 export function geometricMean(values: readonly number[] = []): number {
   return Math.exp(values.reduce((sum, value) => sum + Math.log(value), 0) / values.length);

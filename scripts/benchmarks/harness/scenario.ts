@@ -1,11 +1,19 @@
 /** What the benchmarks are made of. A table has scenarios, and a scenario measures its rows on several subjects. */
 import type { DelayRelay } from "#test/support/node/delay-relay.ts";
+import type { S3Meter } from "#test/support/stores/s3-meter.ts";
+
+/** How a job uses its files: each once from start to end, all of each in any order, parts of some MiB, or small parts. */
+export type Access = "sequential" | "whole" | "ranges" | "random";
 
 export interface MountOptions {
   /** For a row that reads from kiseki's L2. Otherwise L2 is on tmpfs, which stands in for the disk of a separate compute node. */
   readonly cacheOnDisk?: boolean;
   /** A snapshot of the present state, where the filesystem can mount one. Nothing is written after that. */
   readonly snapshot?: boolean;
+  /** kiseki's node restarts too, with an empty chunk cache. */
+  readonly coldServer?: boolean;
+  /** For a peer that must be tuned for each job. */
+  readonly access?: Access;
 }
 
 /** A running filesystem. cleanUp() ends it. */
@@ -13,6 +21,8 @@ export interface Filesystem {
   readonly path: string;
   /** Between the server and all its clients. Absent: they connect directly. */
   readonly relay?: DelayRelay;
+  /** In front of its object store. Absent: it has none. */
+  readonly store?: S3Meter;
   /** Flushes, and starts a new client with empty caches. */
   remount(options?: MountOptions): Promise<void>;
   /** Mounts the same files with a further client, as another machine would. */

@@ -1,5 +1,5 @@
 /** The processes and mounts of a subject, which cleanUp() ends. */
-import { openSync, readFileSync } from "node:fs";
+import { mkdtempSync, openSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { cleanEnvironment, isMounted, onCleanUp, tempDirectory } from "#test/support/harness.ts";
 
@@ -31,6 +31,14 @@ export function startDaemon(command: readonly string[], env: Readonly<Record<str
     throw new Error(`${command.join(" ")}: exited\n${readFileSync(log, "utf8")}`);
   };
   return { isRunning, stop };
+}
+
+/** On tmpfs, which stands in for the disk of a separate compute node. */
+export function memoryDirectory(): string {
+  const path = mkdtempSync("/dev/shm/kiseki-bench-");
+  const remove = (): void => rmSync(path, { recursive: true, force: true });
+  onCleanUp({ end: remove, endNow: remove });
+  return path;
 }
 
 export function detachAtEnd(path: string, unmount: () => Promise<unknown>): void {

@@ -1,15 +1,18 @@
 /** kiseki with a single node, mounted in the background as users do. */
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { until } from "#test/support/deadline.ts";
-import { isMounted, onCleanUp, runOk, tempDirectory } from "#test/support/harness.ts";
+import { freePort } from "#test/support/free-port.ts";
+import { isMounted, runOk, tempDirectory } from "#test/support/harness.ts";
 import { DelayRelay } from "#test/support/node/delay-relay.ts";
 import { TestS3 } from "#test/support/stores/test-s3.ts";
 import type { Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
 import { STEP_TIMEOUT_MS, shell } from "../harness/workload.ts";
-import { detachAtEnd, startDaemon } from "./daemon.ts";
+import { type Daemon, detachAtEnd, memoryDirectory, startDaemon } from "./daemon.ts";
 
 const SNAPSHOT = "bench";
+/** About the time to the first byte of a cloud's object store. */
+export const STORE_LATENCY_MS = 20;
 
 interface Setup {
   readonly serve?: readonly string[];
@@ -19,36 +22,52 @@ interface Setup {
   /** It imports with kiseki sync. */
   readonly syncs?: boolean;
   readonly hasRelay?: boolean;
+  /** For a node on S3. Without a cache, every read goes to the store. */
+  readonly hasChunkCache?: boolean;
 }
 
 async function startKiseki(binary: string, setup: Setup): Promise<Filesystem> {
   const home = tempDirectory("kiseki-");
   const [data, credentials] = [join(home, "node"), join(home, "t.json")];
-  const node = startDaemon([binary, "serve", "--data-dir", data, "--listen", "127.0.0.1:0", ...(setup.serve ?? [])], setup.env);
-  await until(() => node.isRunning() && existsSync(join(data, "listen")), "the node to listen");
+  const serve = async (listen: string): Promise<Daemon> => {
+    const started = startDaemon([binary, "serve", "--data-dir", data, "--listen", listen, ...(setup.serve ?? [])], setup.env);
+    await until(() => started.isRunning() && existsSync(join(data, "listen")), "the node to listen");
+    return started;
+  };
+  let node = await serve(`127.0.0.1:${await freePort()}`);
   await runOk(binary, ["tenant", "create", "t", "--ca", join(data, "pki"), "--out", credentials]);
   const addr = readFileSync(join(data, "listen"), "utf8").trim();
   const relay = setup.hasRelay === true ? await DelayRelay.open(addr) : null;
-  const filesystem = await mountKiseki(binary, ["--data-addr", relay?.addr ?? addr, "--credentials", credentials], setup);
+  const restartCold = async (): Promise<void> => {
+    await node.stop();
+    for (const name of ["listen", "chunk-cache"]) rmSync(join(data, name), { recursive: true, force: true });
+    node = await serve(addr);
+  };
+  const filesystem = await mountKiseki(binary, ["--data-addr", relay?.addr ?? addr, "--credentials", credentials], setup, restartCold);
   return relay === null ? filesystem : { ...filesystem, relay };
 }
 
-async function mountKiseki(binary: string, connection: readonly string[], setup: Setup): Promise<Filesystem> {
+async function mountKiseki(
+  binary: string,
+  connection: readonly string[],
+  setup: Setup,
+  restartCold: () => Promise<void>,
+): Promise<Filesystem> {
   const home = tempDirectory("client-");
-  const memory = mkdtempSync("/dev/shm/kiseki-bench-");
-  const removeMemory = (): void => rmSync(memory, { recursive: true, force: true });
-  onCleanUp({ end: removeMemory, endNow: removeMemory });
+  const memory = memoryDirectory();
   const path = join(home, "mnt");
   const kiseki = (...words: string[]): Promise<string> => runOk(binary, words, { timeoutMs: STEP_TIMEOUT_MS });
   mkdirSync(path);
-  detachAtEnd(path, () => kiseki("umount", path));
 
   let cacheDir = "";
   let hasSnapshot = false;
-  const remount = async ({ cacheOnDisk = false, snapshot = false }: MountOptions = {}): Promise<void> => {
+  const remount = async ({ cacheOnDisk = false, snapshot = false, coldServer = false }: MountOptions = {}): Promise<void> => {
     if (snapshot && !hasSnapshot) await kiseki("snapshot", "create", path, SNAPSHOT);
     hasSnapshot ||= snapshot;
     if (isMounted(path)) await kiseki("umount", path);
+    if (coldServer) await restartCold();
+    // After the node's start, so that the mount ends before it.
+    detachAtEnd(path, () => kiseki("umount", path));
     cacheDir = join(cacheOnDisk ? home : memory, "cache");
     const options = [`cache_dir=${cacheDir}`, ...(setup.mount ?? []), ...(snapshot ? [`snapshot=${SNAPSHOT}`] : [])];
     await kiseki("mount", path, ...connection, "--log-file", join(home, "mount.log"), "-o", options.join());
@@ -58,7 +77,7 @@ async function mountKiseki(binary: string, connection: readonly string[], setup:
   const importTree = (source: string, name: string): Promise<number> =>
     shell('"$@"', binary, "sync", source, `kiseki://default/${name}`, ...connection);
   await remount();
-  const another = (): Promise<Filesystem> => mountKiseki(binary, connection, setup);
+  const another = (): Promise<Filesystem> => mountKiseki(binary, connection, setup, restartCold);
   return { path, remount, another, stage, pid, ...(setup.syncs === true ? { importTree } : {}) };
 }
 
@@ -66,12 +85,13 @@ export function kisekiSubject(name: string, setup: Setup = {}): Subject {
   return { name, isKiseki: true, start: (binary) => startKiseki(binary, setup) };
 }
 
-/** The node keeps its chunks in an S3 server, behind a proxy that delays each request. It has no chunk cache, so every read goes there. */
+/** The node keeps its chunks in an S3 server, behind a proxy that delays each request. */
 export function kisekiOnS3(name: string, delayMs: number, setup: Setup = {}): Subject {
   const start = async (binary: string): Promise<Filesystem> => {
     const s3 = await TestS3.start();
     s3.meter.delayMs = delayMs;
-    return await startKiseki(binary, { ...setup, serve: [...s3.args("bench"), "--chunk-cache-max", "0"], env: s3.environment });
+    const serve = [...s3.args("bench"), ...(setup.hasChunkCache === true ? [] : ["--chunk-cache-max", "0"])];
+    return { ...(await startKiseki(binary, { ...setup, serve, env: s3.environment })), store: s3.meter };
   };
   return { name, isKiseki: true, start };
 }

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { until } from "#test/support/deadline.ts";
 import { isMounted, runOk, tempDirectory } from "#test/support/harness.ts";
 import { TestCeph } from "#test/support/stores/ceph.ts";
-import type { Filesystem, Subject } from "../harness/scenario.ts";
+import type { Filesystem, MountOptions, Subject } from "../harness/scenario.ts";
 import { STEP_TIMEOUT_MS } from "../harness/workload.ts";
 import { type Daemon, detachAtEnd, startDaemon } from "./daemon.ts";
 
@@ -13,26 +13,36 @@ const PASSTHROUGH_SOURCE = "/usr/share/doc/libfuse3-dev/examples/passthrough_ll.
 /** Ceph logs into memory by default, which its tuning guides turn off. */
 const CEPH_SUBSYSTEMS = ["ms", "osd", "bluestore", "bluefs", "bdev", "rocksdb", "mds", "auth", "client", "objecter", "objectcacher"];
 
-/** `prepare` returns the command that serves a mount in the foreground, without the mountpoint. */
-function fuseSubject(name: string, prepare: (backing: string) => Promise<string[]>): Subject {
-  const mount = async (command: readonly string[]): Promise<Filesystem> => {
-    const path = join(tempDirectory("peer-"), "mnt");
-    mkdirSync(path);
-    let client: Daemon | null = null;
-    const unmount = (): Promise<string> => runOk("umount", [path], { timeoutMs: STEP_TIMEOUT_MS });
-    const remount = async (): Promise<void> => {
-      if (isMounted(path)) await unmount();
-      await client?.stop();
-      const started = startDaemon([...command, path]);
-      client = started;
-      detachAtEnd(path, unmount);
-      await until(() => started.isRunning() && isMounted(path), `${name} to mount`);
-      await runOk("stat", [path]);
-    };
-    await remount();
-    return { path, remount, another: () => mount(command) };
+/** `command` runs between two mounts. It returns the command that serves the next one in the foreground, without the mountpoint. */
+export async function mountPeer(
+  command: (options: MountOptions) => string[],
+  env: Readonly<Record<string, string>> = {},
+): Promise<Filesystem> {
+  const path = join(tempDirectory("peer-"), "mnt");
+  mkdirSync(path);
+  let client: Daemon | null = null;
+  const unmount = (): Promise<string> => runOk("umount", [path], { timeoutMs: STEP_TIMEOUT_MS });
+  const remount = async (options: MountOptions = {}): Promise<void> => {
+    if (isMounted(path)) await unmount();
+    await client?.stop();
+    const words = command(options);
+    const started = startDaemon([...words, path], env);
+    client = started;
+    detachAtEnd(path, unmount);
+    await until(() => started.isRunning() && isMounted(path), `${words[0]} to mount`);
+    await runOk("stat", [path]);
   };
-  return { name, isKiseki: false, start: async () => await mount(await prepare(tempDirectory("backing-"))) };
+  await remount();
+  return { path, remount, another: () => mountPeer(command, env) };
+}
+
+/** `prepare` returns the command of every mount. */
+function fuseSubject(name: string, prepare: (backing: string) => Promise<string[]>): Subject {
+  const start = async (): Promise<Filesystem> => {
+    const command = await prepare(tempDirectory("backing-"));
+    return await mountPeer(() => command);
+  };
+  return { name, isKiseki: false, start };
 }
 
 export const LOCAL_DISK: Subject = {

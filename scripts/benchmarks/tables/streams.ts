@@ -4,11 +4,9 @@ import { MIB } from "#common/protocol/limits.ts";
 import { emptyPageCache } from "../harness/machine.ts";
 import { rowsOf, type Scenario, type Table } from "../harness/scenario.ts";
 import { onFile, shell } from "../harness/workload.ts";
-import { kisekiOnS3, kisekiSubject } from "../subjects/kiseki.ts";
+import { kisekiOnS3, kisekiSubject, STORE_LATENCY_MS } from "../subjects/kiseki.ts";
 
 const STREAM_MIB = 256;
-/** About the time to the first byte of a cloud's object store. */
-const STORE_LATENCY_MS = 20;
 
 const stream: Scenario = {
   rows: rowsOf("MiB/s", "stream-write", "stream-read-cold", "stream-read-direct"),
@@ -28,13 +26,15 @@ const stream: Scenario = {
   },
 };
 
+export const LATE_S3 = kisekiOnS3(`S3, ${STORE_LATENCY_MS} ms late`, STORE_LATENCY_MS);
+
 export const STREAMS: Table = {
   name: "streams",
   subjects: [
     kisekiSubject("TLS"),
     kisekiSubject("tcp-direct", { serve: ["--transports", "tcp-direct"], mount: ["transport=tcp-direct"] }),
     kisekiOnS3("S3", 0),
-    kisekiOnS3(`S3, ${STORE_LATENCY_MS} ms late`, STORE_LATENCY_MS),
+    LATE_S3,
   ],
   scenarios: [stream],
 };
