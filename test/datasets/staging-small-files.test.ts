@@ -98,27 +98,31 @@ test("[POOL-1] a pool that 0.3.0 has staged is served, and restaging decodes it"
   await next.unmount();
 });
 
-test("[STAGE-8] the plaintext of small files is private, and restaging and release zeroize it", async () => {
-  await using mount = await TestMount.mount(node);
-  const pool = poolOf(mount);
-  const kept = tempDirectory("links-");
-  /** Hard links show what a deleted file held last. */
-  const keep = (round: string): string[] =>
-    [".manifest", "-inline"].map((suffix) => {
-      linkSync(fileOf(pool, suffix), join(kept, round + suffix));
-      return join(kept, round + suffix);
-    });
-  const areZeros = (paths: string[]): boolean[] => paths.map((path) => readFileSync(path).every((byte) => byte === 0));
-  await stage(pool, "/set");
-  const first = keep("first");
-  expect(first.map((path) => statSync(path).mode & 0o777)).toEqual([0o600, 0o600]);
-  expect(areZeros(first)).toEqual([false, false]);
-  await runOk("sh", ["-ec", 'cd "$1/set"; rm gone; echo more >> many/f100; mv many/f7 moved', "sh", writer.path]);
-  await stage(pool, "/set");
-  expect(await described(mount)).toBe(await described(writer));
-  expect(readFileSync(fileOf(pool, "-inline")).includes("content of the file that goes")).toBe(false);
-  const second = keep("second");
-  await controlOf(pool).release({ all: true });
-  expect(areZeros([...first, ...second])).toEqual([true, true, true, true]);
-  await mount.unmount();
-});
+test.each(["off", "on"])(
+  "[STAGE-8] the copy of small files is private, and restaging and release zeroize it (encryption %s)",
+  async (form) => {
+    await runOk("sh", ["-ec", 'cd "$1/set"; printf "content of the file that goes" > gone; touch many/f7', "sh", writer.path]);
+    await using mount = await TestMount.mount(node, { args: ["--cache-encryption", form] });
+    const pool = poolOf(mount);
+    const kept = tempDirectory("links-");
+    /** Hard links show what a deleted file held last. */
+    const keep = (round: string): string[] =>
+      [".manifest", "-inline"].map((suffix) => {
+        linkSync(fileOf(pool, suffix), join(kept, round + suffix));
+        return join(kept, round + suffix);
+      });
+    const areZeros = (paths: string[]): boolean[] => paths.map((path) => readFileSync(path).every((byte) => byte === 0));
+    await stage(pool, "/set");
+    const first = keep("first");
+    expect(first.map((path) => statSync(path).mode & 0o777)).toEqual([0o600, 0o600]);
+    expect(areZeros(first)).toEqual([false, false]);
+    await runOk("sh", ["-ec", 'cd "$1/set"; rm gone; echo more >> many/f100; mv many/f7 moved', "sh", writer.path]);
+    await stage(pool, "/set");
+    expect(await described(mount)).toBe(await described(writer));
+    expect(readFileSync(fileOf(pool, "-inline")).includes("content of the file that goes")).toBe(false);
+    const second = keep("second");
+    await controlOf(pool).release({ all: true });
+    expect(areZeros([...first, ...second])).toEqual([true, true, true, true]);
+    await mount.unmount();
+  },
+);

@@ -1,9 +1,6 @@
 /** `kiseki stage --daemon`: finds the daemon that has the dataset, or starts one, and tells it to stage. */
 
-import { existsSync } from "node:fs";
-import { join } from "node:path";
 import { failureOf } from "#client/assembly/error-messages.ts";
-import { storedAddress } from "#client/assembly/find-snapshot.ts";
 import { encodeCredentials } from "#client/assembly/keys/credential-handover.ts";
 import { openCredentials } from "#client/assembly/open-credentials.ts";
 import { formWarning } from "#client/assembly/pool-encryption.ts";
@@ -11,7 +8,6 @@ import { withinGrant } from "#client/assembly/within-grant.ts";
 import { isEncryptedPool } from "#client/cache/pool/pool-id.ts";
 import type { Credentials } from "#client/crypto/credentials.ts";
 import type { StageDaemonReady } from "#client/daemon/stage-daemon.ts";
-import { AS_GIVEN, datasetId, datasetName } from "#client/staging/datasets.ts";
 import type { ClientConfig, GivenOptions } from "#common/config/mount-config.ts";
 import { resolveClientConfig } from "#common/config/mount-config.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
@@ -19,6 +15,7 @@ import { defaultLogFile, runBackground, startBackground } from "#common/process/
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { printable } from "#common/process/printable.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
+import { findDeadPool } from "./dead-pool.ts";
 import { controlOf, type LivePool, livePools, poolPlaces, requireTree, userOf } from "./pools.ts";
 import { countdown, stageInto } from "./stage-into.ts";
 
@@ -81,22 +78,6 @@ async function findDaemon({ config, tenant, paths, namespace, id }: Wanted): Pro
   return pool ?? null;
 }
 
-/** The pool of a dead daemon that has any of the datasets. */
-async function findDeadPool(config: ClientConfig, tenant: string, paths: readonly string[]): Promise<string | null> {
-  // These ids come from the disk, which must not decide that new data is staged in plaintext.
-  const places = poolPlaces(config.cacheDir, { tenant, id: undefined }).filter(
-    ({ id }) => config.cacheEncryption === false || isEncryptedPool(id),
-  );
-  const having = places.filter(({ path: pool }) => {
-    const address = config.snapshot === null ? undefined : storedAddress(pool, config.snapshot);
-    if (address === null) return false;
-    const ids = paths.map((path) => datasetId(datasetName(address === undefined ? config.namespaces : [address], AS_GIVEN, path)));
-    return ids.some((id) => [`${id}.manifest`, `${id}.next`].some((name) => existsSync(join(pool, "staging", name))));
-  });
-  const living = new Set((await livePools(having)).map(({ place }) => place.id));
-  return having.find((place) => !living.has(place.id))?.id ?? null;
-}
-
 async function startDaemon(
   config: ClientConfig,
   credentials: Credentials,
@@ -121,7 +102,7 @@ async function startDaemon(
     return { place, client: controlOf(place) };
   };
   if (id !== undefined) return await start(id);
-  const dead = await findDeadPool(config, credentials.tenant, paths);
+  const dead = await findDeadPool(config, credentials, paths, stop);
   if (dead === null) return await start(null);
   try {
     return await start(dead);

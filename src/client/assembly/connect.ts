@@ -22,7 +22,7 @@ type Hello = ResponseOf<"hello">;
  * fails at once.
  * @throws TransportError, NodeError; CommandError when `stop` is aborted
  */
-export async function connectWithin(node: NodeClient, timeoutMs: number, log: Logger, stop?: AbortSignal): Promise<Hello> {
+export async function connectWithin(node: NodeClient, timeoutMs: number, log: Pick<Logger, "warn">, stop?: AbortSignal): Promise<Hello> {
   const deadlineMs = performance.now() + timeoutMs;
   const giveUp = (): void => void node.close();
   stop?.addEventListener("abort", giveUp);

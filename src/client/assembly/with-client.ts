@@ -8,7 +8,12 @@ const CONNECT_TIMEOUT_MS = 10_000;
 const REQUEST_TIMEOUT_MS = 30_000;
 
 /** Connects, runs `work`, and closes. @throws TransportError, and the errors of `work` */
-export async function withClient<T>(addrs: string[], tls: TlsIdentity, work: (client: NodeClient) => Promise<T>): Promise<T> {
+export async function withClient<T>(
+  addrs: string[],
+  tls: TlsIdentity,
+  work: (client: NodeClient) => Promise<T>,
+  connect = (client: NodeClient): Promise<unknown> => client.connect(),
+): Promise<T> {
   const client = new NodeClient({
     addrs,
     tls,
@@ -19,7 +24,7 @@ export async function withClient<T>(addrs: string[], tls: TlsIdentity, work: (cl
     connectTimeoutMs: CONNECT_TIMEOUT_MS,
   });
   try {
-    await client.connect();
+    await connect(client);
     return await work(client);
   } finally {
     await client.close();

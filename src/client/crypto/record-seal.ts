@@ -29,6 +29,8 @@ import { type NamespaceKeys, RECORD_VERSION, type RecordKeys } from "./namespace
 import { prefixViews } from "./scratch.ts";
 
 const NONCE_BYTES = 12;
+/** Bytes that sealBytes adds. */
+export const SEAL_OVERHEAD_BYTES = NONCE_BYTES + TAG_BYTES;
 const NONCE_OFFSET = 5;
 const CIPHERTEXT_OFFSET = NONCE_OFFSET + NONCE_BYTES;
 /** The offset of the file id in attributes. It shifts all later fields. */
@@ -89,7 +91,7 @@ function pieceAad(keys: RecordKeys, recordKey: Uint8Array, link: number, fileId:
 type InodeKey = ReturnType<RecordKeys["key"]>;
 
 /** Writes nonce, ciphertext and tag into `sealed`, from `at` on. */
-function encrypt(key: InodeKey, associated: Uint8Array, plaintext: Uint8Array, sealed: Uint8Array, at: number): void {
+export function sealBytes(key: InodeKey, associated: Uint8Array, plaintext: Uint8Array, sealed: Uint8Array, at: number): void {
   nextNonce();
   sealed.set(nonce, at);
   const cipher = createCipheriv("aes-256-gcm", key, nonce);
@@ -102,8 +104,8 @@ function encrypt(key: InodeKey, associated: Uint8Array, plaintext: Uint8Array, s
   sealed.set(cipher.getAuthTag(), at + NONCE_BYTES + plaintext.length);
 }
 
-/** Opens bytes [at, end) of `sealed`, as written by encrypt. @throws IntegrityError */
-function decrypt(key: InodeKey, associated: Uint8Array, sealed: Uint8Array, at: number, end: number): Uint8Array {
+/** Opens bytes [at, end) of `sealed`, as written by sealBytes. @throws IntegrityError */
+export function openBytes(key: InodeKey, associated: Uint8Array, sealed: Uint8Array, at: number, end: number): Buffer {
   const tagAt = end - TAG_BYTES;
   for (let i = 0; i < NONCE_BYTES; i++) nonce[i] = sealed[at + i] as number;
   for (let i = 0; i < TAG_BYTES; i++) tag[i] = sealed[tagAt + i] as number;
@@ -137,7 +139,7 @@ export function sealRecord(keys: NamespaceKeys, recordKey: Uint8Array, link: num
   sealed[0] = RECORD_VERSION;
   writeU32(sealed, 1, epochKeys.epoch);
   for (let i = 0; i < shift; i++) sealed[FILE_ID_OFFSET + i] = fileId.charCodeAt(i);
-  encrypt(epochKeys.key(inodeOfKey(recordKey)), recordAad(epochKeys, recordKey, link, fileId), plaintext, sealed, NONCE_OFFSET + shift);
+  sealBytes(epochKeys.key(inodeOfKey(recordKey)), recordAad(epochKeys, recordKey, link, fileId), plaintext, sealed, NONCE_OFFSET + shift);
   return sealed;
 }
 
@@ -170,7 +172,7 @@ export function sealPiece(
   }
   writeU32(value, at, plaintext.length);
   const associated = pieceAad(epochKeys, recordKey, link, fileId, after?.tag ?? NO_TAG);
-  encrypt(epochKeys.key(inodeOfKey(recordKey)), associated, plaintext, value, at + LENGTH_BYTES);
+  sealBytes(epochKeys.key(inodeOfKey(recordKey)), associated, plaintext, value, at + LENGTH_BYTES);
   return { value, end: { epoch, tag: value.slice(-TAG_BYTES) } };
 }
 
@@ -192,7 +194,7 @@ function openChain(keys: NamespaceKeys, recordKey: Uint8Array, link: number, fil
       if (available < 0 || readU32(sealed, at) > available) throw new IntegrityError("an encrypted record is truncated");
       const end = at + PIECE_OVERHEAD_BYTES + readU32(sealed, at);
       const previousTag = pieces.length === 0 ? NO_TAG : sealed.subarray(at - TAG_BYTES, at);
-      pieces.push(decrypt(key, pieceAad(epochKeys, recordKey, link, fileId, previousTag), sealed, at + LENGTH_BYTES, end));
+      pieces.push(openBytes(key, pieceAad(epochKeys, recordKey, link, fileId, previousTag), sealed, at + LENGTH_BYTES, end));
       at = end;
     }
     return Buffer.concat(pieces);
@@ -215,7 +217,7 @@ export function openRecord(keys: NamespaceKeys, recordKey: Uint8Array, link: num
     if (sealed[FILE_ID_OFFSET + i] !== fileId.charCodeAt(i)) throw new IntegrityError("the encrypted attributes belong to another file");
   }
   const epochKeys = keys.opening(readU32(sealed, 1));
-  return decrypt(
+  return openBytes(
     epochKeys.key(inodeOfKey(recordKey)),
     recordAad(epochKeys, recordKey, link, fileId),
     sealed,

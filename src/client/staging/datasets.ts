@@ -1,16 +1,13 @@
 /** Maps paths to datasets, and datasets to their manifest files. */
 import { SQLiteError } from "bun:sqlite";
-import { createHash } from "node:crypto";
 import { existsSync, readdirSync, renameSync } from "node:fs";
 import { join } from "node:path";
 import { StagingError } from "#client/cache/disk/staging-error.ts";
-import type { Space } from "#client/cache/pool/space.ts";
+import type { Pool } from "#client/cache/pool/pool.ts";
 import { zeroizeFiles } from "#client/cache/pool/zeroize.ts";
-import { pathBytes } from "#common/protocol/codec/path-text.ts";
 import { INLINE_SUFFIX } from "./manifest/inline-file.ts";
 import { type DatasetName, Manifest } from "./manifest/manifest.ts";
 
-const ID_HEX_DIGITS = 32;
 const COMPLETE = ".manifest";
 const NEXT = ".next";
 const OLD = ".old";
@@ -59,21 +56,14 @@ export function shownPath(namespaces: Namespaces, names: CalledNamespaces, { nam
   return inNamespace === "/" ? `/${name}` : `/${name}${inNamespace}`;
 }
 
-export function datasetId({ namespace, inNamespace }: DatasetName): string {
-  return createHash("sha256")
-    .update(pathBytes(`${namespace}\0${inNamespace}`))
-    .digest("hex")
-    .slice(0, ID_HEX_DIGITS);
-}
-
 /** The manifests in a pool's `staging/`. */
 export class ManifestFiles {
   readonly #path: string;
-  readonly #space: Space;
+  readonly #pool: Pool;
 
-  constructor(path: string, space: Space) {
-    this.#path = path;
-    this.#space = space;
+  constructor(pool: Pool) {
+    this.#path = pool.stagingPath;
+    this.#pool = pool;
   }
 
   pathOf(id: string): string {
@@ -101,7 +91,7 @@ export class ManifestFiles {
   async openNext(id: string): Promise<Manifest | null> {
     if (!existsSync(this.nextPathOf(id))) return null;
     try {
-      return new Manifest(this.nextPathOf(id), "next");
+      return new Manifest(this.nextPathOf(id), this.#pool.key, "next");
     } catch (error) {
       // Locked by the other process of a live upgrade.
       if (error instanceof SQLiteError && error.code === "SQLITE_BUSY") throw error;
@@ -155,7 +145,7 @@ export class ManifestFiles {
   async #destroy(id: string, kinds: readonly string[]): Promise<number> {
     const paths = kinds.flatMap((kind) => BESIDE.map((suffix) => join(this.#path, id + kind + suffix)));
     const { bytes } = await zeroizeFiles(paths.filter((path) => existsSync(path)));
-    if (bytes > 0) this.#space.release(bytes);
+    if (bytes > 0) this.#pool.space.release(bytes);
     return bytes;
   }
 }

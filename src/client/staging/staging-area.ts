@@ -16,14 +16,16 @@
 
 import { StagingError } from "#client/cache/disk/staging-error.ts";
 import type { BackingFile, StagedImages } from "#client/cache/images/backing-file.ts";
+import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import { adoptDatasets, warnOfCorrupt } from "./adopt.ts";
 import { abortable } from "./canonical/abortable.ts";
 import { PoolFiles } from "./data/pool-files.ts";
 import { Sweeper } from "./data/sweeper.ts";
 import { type Dataset, newDataset } from "./dataset.ts";
-import { datasetId, datasetName, ManifestFiles, shownPath } from "./datasets.ts";
+import { datasetName, ManifestFiles, shownPath } from "./datasets.ts";
 import { StageRun } from "./fetch/stage-run.ts";
-import { type DatasetName, Manifest, ManifestError, StageState } from "./manifest/manifest.ts";
+import { datasetId } from "./manifest/dataset-id.ts";
+import { DataKind, type DatasetName, Manifest, ManifestError, StageState } from "./manifest/manifest.ts";
 import { ManifestSpace } from "./manifest/manifest-space.ts";
 import { type StagedDataset, type StageProgress, StagingRefusal } from "./reports.ts";
 import { ServedDatasets } from "./serve/served-datasets.ts";
@@ -60,7 +62,7 @@ export class StagingArea implements StagedImages {
     const { pool, disk, log } = options;
     this.#options = options;
     this.files = new PoolFiles(pool.filesPath);
-    this.#manifestFiles = new ManifestFiles(pool.stagingPath, pool.space);
+    this.#manifestFiles = new ManifestFiles(pool);
     this.#served = new ServedDatasets(options, this.files, (manifest) => this.#dropped(manifest));
     this.calls = this.#served.calls;
     this.#sweeper = new Sweeper({
@@ -108,7 +110,7 @@ export class StagingArea implements StagedImages {
   async stage(path: string, { signal, timeoutMs, onProgress }: StageOptions = {}): Promise<void> {
     this.#requireNotLent();
     const name = datasetName(this.#options.namespaces, this.#options.names, path);
-    const id = datasetId(name);
+    const id = datasetId(name, this.#options.pool.key);
     if (this.#running.has(id)) throw new StagingError("busy", `${name.path}: is being staged or released already`);
     this.#running.set(id, null);
     const ending = this.#ending.signal;
@@ -224,7 +226,7 @@ export class StagingArea implements StagedImages {
     if (next !== null && next.decoded !== null && !next.isComplete) return next;
     next?.close();
     await this.#manifestFiles.destroyNext(id);
-    return new Manifest(this.#manifestFiles.nextPathOf(id), "next", name);
+    return new Manifest(this.#manifestFiles.nextPathOf(id), this.#options.pool.key, "next", name);
   }
 
   #watchCommits(namespace: string, touched: Set<number>): Disposable {
@@ -240,7 +242,7 @@ export class StagingArea implements StagedImages {
       for (const ino of touched) manifest.setState(ino, StageState.left);
       for (const { ino, version, bumps } of this.#options.hooks.cached?.(manifest.name.namespace) ?? []) {
         const row = manifest.inodeFilter.mayHave(ino) ? manifest.inode(ino) : null;
-        if (row !== null && (version > row.version || (bumps > 0 && bumps > (manifest.counters(ino)?.bumps ?? 0))))
+        if (row !== null && (version > row.version || (row.kind === DataKind.directory && bumps > manifest.counters.of(ino).bumps)))
           manifest.setState(ino, StageState.left);
       }
     });
@@ -294,6 +296,17 @@ export class StagingArea implements StagedImages {
     for (const { name } of [...this.#datasets.values()])
       bytes += await this.release(shownPath(this.#options.namespaces, this.#options.names, name));
     return bytes;
+  }
+
+  /** Releases the datasets of a namespace and of its snapshots, after the runs that have started. @throws StagingRefusal */
+  async releaseNamespace(ns: string): Promise<void> {
+    this.#requireNotLent();
+    for (const { id, name } of [...this.#datasets.values()]) {
+      if (namespaceOf(name.namespace) !== ns) continue;
+      if (this.#running.has(id)) throw new StagingRefusal("conflict", `a dataset of namespace ${ns} is being staged or released`);
+      this.#running.set(id, null);
+      await this.#serialize(null, () => this.#release(id)).finally(() => this.#running.delete(id));
+    }
   }
 
   async #release(id: string): Promise<number> {
@@ -362,6 +375,15 @@ export class StagingArea implements StagedImages {
   }
 
   // ---- status ----
+
+  /** The original names of the namespaces with a dataset, complete or not. */
+  get namespaces(): string[] {
+    return [...this.#datasets.values()].map(({ name }) => namespaceOf(name.namespace));
+  }
+
+  get isUnused(): boolean {
+    return this.#datasets.size + this.#running.size === 0;
+  }
 
   datasets(): readonly StagedDataset[] {
     return [...this.#datasets.values()].map(({ id, name, manifest, totals }) => {

@@ -7,9 +7,8 @@
 import { existsSync, mkdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { ImageFile } from "#client/cache/images/image-file.ts";
-import { datasetId } from "../datasets.ts";
 import { type DataFileName, isImage } from "../manifest/chunk-places.ts";
-import type { DatasetName } from "../manifest/manifest.ts";
+import type { StoredName } from "../manifest/manifest.ts";
 
 /** The namespace whose files are directly in `files/`. */
 export const FIRST_NAMESPACE = "default";
@@ -43,21 +42,21 @@ export class PoolFiles {
     this.path = path;
   }
 
-  #directoryOf({ namespace }: DatasetName): string {
+  #directoryOf({ namespace }: StoredName): string {
     return namespace === FIRST_NAMESPACE ? this.path : join(this.path, namespace);
   }
 
-  pathOf(dataset: DatasetName, name: DataFileName): string {
+  pathOf(dataset: StoredName, name: DataFileName): string {
     if (isImage(name)) return `${this.#directoryOf(dataset)}/${name.file}-${name.version}`;
-    return join(this.#directoryOf(dataset), `${datasetId(dataset)}-${-name.file}.pack`);
+    return `${this.#directoryOf(dataset)}/${dataset.id}-${-name.file}.pack`;
   }
 
-  createDirectory(dataset: DatasetName): void {
+  createDirectory(dataset: StoredName): void {
     mkdirSync(this.#directoryOf(dataset), { recursive: true, mode: 0o700 });
   }
 
   /** The name for a new pack. `isReferenced`: a manifest has places in it, even if the file was lost. */
-  unusedPack(dataset: DatasetName, isReferenced: (pack: DataFileName) => boolean): DataFileName {
+  unusedPack(dataset: StoredName, isReferenced: (pack: DataFileName) => boolean): DataFileName {
     for (let file = -1; ; file--) {
       const pack = { file, version: 0 };
       if (!existsSync(this.pathOf(dataset, pack)) && !isReferenced(pack)) return pack;

@@ -8,7 +8,6 @@ import type { ImageFile } from "#client/cache/images/image-file.ts";
 import { listInBatches } from "#client/cache/pool/list-directory.ts";
 import type { Space } from "#client/cache/pool/space.ts";
 import { zeroizeFiles } from "#client/cache/pool/zeroize.ts";
-import { datasetId } from "../datasets.ts";
 import type { Manifest } from "../manifest/manifest.ts";
 import { Pacer } from "../pacer.ts";
 import { DataFile } from "./data-file.ts";
@@ -35,12 +34,11 @@ export interface Swept {
 export async function sweepFiles({ files, space, disk, signal }: SweepOptions, manifests: readonly Manifest[]): Promise<Swept> {
   const swept: Swept = { bytes: 0, inUse: [] };
   const pacer = new Pacer(signal);
-  const ids = new Map(manifests.map((manifest) => [manifest, datasetId(manifest.name)]));
   const isUsed = (namespace: string, name: string): boolean => {
     const file = parseName(name);
     if (file === null) return false;
     const uses = (manifest: Manifest): boolean => {
-      if (file.dataset !== null) return ids.get(manifest) === file.dataset && manifest.places.uses(file);
+      if (file.dataset !== null) return manifest.name.id === file.dataset && manifest.places.uses(file);
       // An interrupted run continues with the images that it has begun.
       if (!manifest.isComplete) return manifest.inode(file.file)?.imageVersion === file.version;
       return manifest.inodeFilter.mayHave(file.file) && manifest.places.uses(file);

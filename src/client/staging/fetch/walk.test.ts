@@ -62,7 +62,11 @@ function canonicalOf(tree: Tree): Canonical {
 }
 
 async function walk(tree: Tree): Promise<{ walk: Walk; manifest: Manifest }> {
-  const manifest = new Manifest(join(directory, `${++manifests}.next`), "next", { namespace: "default", path: "/", inNamespace: "/" });
+  const manifest = new Manifest(join(directory, `${++manifests}.next`), undefined, "next", {
+    namespace: "default",
+    path: "/",
+    inNamespace: "/",
+  });
   const instance = new Walk({
     canonical: canonicalOf(tree),
     manifest,

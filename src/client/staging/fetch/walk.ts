@@ -14,10 +14,12 @@ import { pushAll } from "#common/arrays.ts";
 import { pathBytes, pathText } from "#common/protocol/codec/path-text.ts";
 import { ROOT_INO } from "#common/protocol/limits.ts";
 import type { InodeBundle, ListEntry, StoredRecord } from "#common/protocol/messages.ts";
-import { dentryKey, inodeKey, inodePrefix, NAME_HASH_BYTES, regionKey } from "#common/protocol/model/record-keys.ts";
+import { dentryKey, dentryPrefix, inodeKey, inodePrefix, NAME_HASH_BYTES, regionKey } from "#common/protocol/model/record-keys.ts";
 import type { Canonical, WholeInode } from "../canonical/canonical.ts";
+import type { DecodedEntry, GroupWriter } from "../manifest/form/form.ts";
 import { DataKind, hasDataOutside, type InodeRow, type Manifest } from "../manifest/manifest.ts";
 import { copyWhole, putWhole } from "../manifest/put-whole.ts";
+import type { KeyedRecord } from "../manifest/records.ts";
 import type { WalkItems } from "../manifest/walk-queue.ts";
 import { Pacer } from "../pacer.ts";
 import type { UnstagedLink } from "../reports.ts";
@@ -61,6 +63,9 @@ export interface WalkOptions {
   /** Called after each page. */
   readonly onFound: (found: Readonly<Found>) => void;
 }
+
+/** One attempt to copy a directory's entries. */
+type Listing = WalkItems["directory"] & { records: GroupWriter<KeyedRecord>; decoded: GroupWriter<DecodedEntry> | undefined };
 
 export class Walk {
   readonly found: Found = { files: 0, bytes: 0, filesDone: 0, bytesDone: 0 };
@@ -164,14 +169,11 @@ export class Walk {
 
   /** A lookup outside the dataset that must also work without a node. */
   #putAbove({ directory, entry }: Step): void {
-    const { manifest } = this.#options;
-    if (directory.attr !== null) manifest.ancestors.put(inodeKey(directory.ino), directory.attr);
-    if (directory.counters !== null) manifest.ancestors.putCounters(directory.ino, directory.counters);
-    manifest.ancestors.put(entry.key, entry.dentry);
+    const { ancestors } = this.#options.manifest;
+    ancestors.putDirectory(directory);
+    ancestors.put(entry.key, entry.dentry);
     // A path may leave this directory again by "..".
-    if (!isDirectory(entry.attributes) || entry.inode.attr === null) return;
-    manifest.ancestors.put(inodeKey(entry.inode.ino), entry.inode.attr);
-    if (entry.inode.counters !== null) manifest.ancestors.putCounters(entry.inode.ino, entry.inode.counters);
+    if (isDirectory(entry.attributes)) ancestors.putDirectory(entry.inode);
   }
 
   // ---- symbolic links ----
@@ -206,16 +208,25 @@ export class Walk {
     };
     for (let tries = 1; ; tries++) {
       while (manifest.deleteSomeEntries(dir.ino)) await this.#pacer.pace();
+      const listing = {
+        ...dir,
+        records: manifest.records.writer(dentryPrefix(dir.ino)),
+        decoded: manifest.decoded?.entries.writer(dir.ino),
+      };
       let page = await list(new Uint8Array());
       const { bumps } = page.counters;
       for (;;) {
         const last = page.more ? page.entries.at(-1) : undefined;
         const next = last === undefined ? null : list(last.hash);
-        await this.#takePage(dir, page.entries);
+        await this.#takePage(listing, page.entries);
         if (next === null) break;
         page = await next;
       }
-      manifest.putCounters(dir.ino, page.counters);
+      manifest.transaction(() => {
+        listing.records.end();
+        listing.decoded?.end();
+        manifest.counters.put(dir.ino, page.counters);
+      });
       if (page.counters.bumps === bumps || tries === LISTINGS_MAX) return;
     }
   }
@@ -225,7 +236,7 @@ export class Walk {
     return this.#options.previous === null ? REGION0_WANTED_BYTES : 0;
   }
 
-  async #takePage(dir: WalkItems["directory"], entries: readonly ListEntry[]): Promise<void> {
+  async #takePage(dir: Listing, entries: readonly ListEntry[]): Promise<void> {
     const { manifest, beforePage, onFound } = this.#options;
     for (let at = 0; at < entries.length; at += SLICE_ENTRIES) {
       await this.#pacer.pace();
@@ -237,16 +248,16 @@ export class Walk {
     }
   }
 
-  #takeEntry(dir: WalkItems["directory"], { hash, dentry, inode }: ListEntry): void {
+  #takeEntry(dir: Listing, { hash, dentry, inode }: ListEntry): void {
     const { canonical, manifest } = this.#options;
     // The entry is being removed, and its inode is already gone.
     if (inode === null || inode.attr === null) return;
     const key = dentryKey(dir.ino, hash.length === NAME_HASH_BYTES ? hash : hash.slice(0, NAME_HASH_BYTES));
     const { name, attributes } = canonical.entry({ number: dir.ino, fileId: dir.fileId }, key, dentry, inode.attr);
     const type = typeOf({ attributes });
-    manifest.putRecord(key, dentry);
+    dir.records.put({ key, record: dentry });
     const { link: number, version } = dentry;
-    manifest.decoded?.putEntry(dir.ino, { cookie: cookieOf(hash), name, number, type, version, tag: fileIdTag(attributes.fileId) });
+    dir.decoded?.put({ cookie: cookieOf(hash), name, number, type, version, tag: fileIdTag(attributes.fileId) });
     // The trash is not part of the dataset. With its entry alone, paths into it lead to the node.
     if (dir.ino === ROOT_INO && name === RESERVED_NAME) return;
     const whole = `${dir.path === "/" ? "" : dir.path}/${name}`;
@@ -268,7 +279,7 @@ export class Walk {
     if (attr === null || this.#isSeen(ino, known)) return;
     if (isDirectory(attributes)) manifest.queue.add("directory", { ino, fileId: attributes.fileId, path });
     else this.found.files++;
-    if (inode.counters !== null) manifest.putCounters(ino, inode.counters);
+    if (inode.counters !== null) manifest.counters.put(ino, inode.counters);
     if (this.#takeKnown(ino, attr, attributes, known)) return;
     const size = Number(attributes.size);
     const isRegular = (attributes.mode & FileType.MASK) === FileType.REGULAR;
@@ -291,7 +302,7 @@ export class Walk {
     else if (previous.decoded !== null) copyWhole(manifest, previous, row, attributes);
     else {
       // An earlier release has left its records encrypted.
-      const records = Array.from(previous.all(inodePrefix(ino)));
+      const records = Array.from(previous.records.all(inodePrefix(ino)));
       this.#takeWhole(ino, { attr: records[0]?.record ?? attr, attributes, records }, row);
       return true;
     }

@@ -27,14 +27,14 @@ function descriptorsOf(path: string): number {
 
 test("a read of a manifest's file leaves it locked, also if the manifest is reopened during the read", async () => {
   const [next, complete] = [join(directory, "a.next"), join(directory, "a.manifest")];
-  const first = new Manifest(next, "next", { namespace: "default", path: "/", inNamespace: "/" });
+  const first = new Manifest(next, undefined, "next", { namespace: "default", path: "/", inNamespace: "/" });
   const reader = new DatabaseReader(next);
   const header = Buffer.alloc(15);
   const reading = reader.read([header], 0);
   reader.close();
   first.close();
   renameSync(next, complete);
-  const second = new Manifest(complete, "own");
+  const second = new Manifest(complete, undefined, "own");
   expect([await reading, header.toString()]).toEqual([15, "SQLite format 3"]);
   expect(selectFromOutside(complete)).toContain("database is locked");
   second.close();

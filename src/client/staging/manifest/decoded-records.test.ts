@@ -20,8 +20,8 @@ let manifests = 0;
 /** Returns the path of a complete manifest with one file. */
 function create(): string {
   const path = join(directory, `${++manifests}`);
-  const manifest = new Manifest(path, "next", { namespace: "default", path: "/", inNamespace: "/" });
-  manifest.decoded?.putEntry(DIR, ENTRY);
+  const manifest = new Manifest(path, undefined, "next", { namespace: "default", path: "/", inNamespace: "/" });
+  manifest.decoded?.entries.writer(DIR).put(ENTRY);
   manifest.decoded?.putAttributes(INO, 4, ATTRIBUTES);
   const place = manifest.decoded?.putInlineRegion(INO, 4, REGION);
   manifest.putInode({ ino: INO, version: 4, bytes: BYTES, kind: DataKind.inline, imageVersion: 4, generation: 1, ...place });
@@ -31,12 +31,17 @@ function create(): string {
 }
 
 function readAll(path: string): unknown[] {
-  const manifest = new Manifest(path, "own");
+  const manifest = new Manifest(path, undefined, "own");
   try {
     const [row] = manifest.inodes();
     const { decoded } = manifest;
     if (row === undefined || decoded === null) throw new Error("no decoded inode");
-    return [decoded.entries(DIR, 0, 9), decoded.entry(DIR, ENTRY.name, ENTRY.cookie), decoded.attributes(row), decoded.inlineRegion(row)];
+    return [
+      decoded.entries.list(DIR, 0, 9),
+      decoded.entries.find(DIR, ENTRY.name, ENTRY.cookie),
+      decoded.attributes(row),
+      decoded.inlineRegion(row),
+    ];
   } finally {
     manifest.close();
   }
@@ -67,7 +72,7 @@ test("the journal of a run stays until it is zeroized, and later journals have n
   const path = create();
   expect(readFileSync(`${path}-wal`).includes("secret")).toBe(true);
   rmSync(`${path}-wal`);
-  const manifest = new Manifest(path, "own");
+  const manifest = new Manifest(path, undefined, "own");
   expect(manifest.inode(INO)?.state).toBe(StageState.staged);
   manifest.setState(INO, StageState.left);
   const journal = readFileSync(`${path}-wal`);

@@ -1,5 +1,5 @@
 /**
- * The file next to a manifest that holds the content of its small files: the plaintext of their region records, one after the other. A read
+ * The file next to a manifest that holds the content of its small files: their decoded region records, one after the other. A read
  * is one system call. In the database it would copy several pages, and staging would write it twice.
  *
  * All methods throw the system's errors.
@@ -32,11 +32,11 @@ export class InlineFile {
     for (let done = 0; done < bytes.length; ) done += writeSync(this.#fd, bytes, done, bytes.length - done, at + done);
   }
 
-  /** Zeros stand for the bytes beyond the end of the file. */
-  read(at: number, length: number): Uint8Array {
-    const bytes = new Uint8Array(length);
+  /** Fills `bytes`, with zeros beyond the end of the file. */
+  read(at: number, bytes: Uint8Array): Uint8Array {
     const startedMs = performance.now();
-    readSync(this.#fd, bytes, 0, length, at);
+    const got = readSync(this.#fd, bytes, 0, bytes.length, at);
+    if (got < bytes.length) bytes.fill(0, got);
     this.#warmer.onRead(performance.now() - startedMs);
     return bytes;
   }

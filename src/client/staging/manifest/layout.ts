@@ -65,7 +65,7 @@ export function* chunksInRegion(kind: number, { region, map }: Region): Generato
 /** A file's chunks according to a manifest. Decrypts one region at a time. */
 export function* chunksOf(manifest: Manifest, canonical: Canonical, { ino, kind }: InodeRow): Generator<FileChunk> {
   const attributes = manifest.attributes(canonical, ino);
-  for (const { key, record } of manifest.all(regionPrefix(ino))) {
+  for (const { key, record } of manifest.records.all(regionPrefix(ino))) {
     const region = regionOfKey(key);
     yield* chunksInRegion(kind, { region, map: canonical.region(ino, attributes, region, record).map });
   }

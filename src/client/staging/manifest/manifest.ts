@@ -1,48 +1,45 @@
 /**
  * The manifest of a staged dataset, `staging/<dataset_id>.manifest`. It is an SQLite database with the dataset's records, encrypted as on
  * the node (attributes, extents, extended attributes, entries), the directory counters, each inode's staging state, the places of the
- * chunks, and the plaintext that an epoch needs (decoded-records.ts). Nothing of it is held in memory. A new one is built as
- * `<dataset_id>.next`, and replaces the old one when it is complete.
+ * chunks, and the records that an epoch needs (decoded-records.ts). In an encrypted pool its rows are encrypted too (form/). Nothing of it
+ * is held in memory. A new one is built as `<dataset_id>.next`, and replaces the old one when it is complete.
  *
  * It must survive a crash of the process (WAL), but not of the machine, which no pool outlives (synchronous = OFF).
  */
 import { type Changes, constants, Database, SQLiteError, type SQLQueryBindings, type Statement } from "bun:sqlite";
+import { randomUUID } from "node:crypto";
 import { appendFileSync } from "node:fs";
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import type { InodeAttributes } from "#client/fs/records/inode-record.ts";
 import { messageOf } from "#common/message-of.ts";
-import type { Counters, InodeBundle, ListEntry, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
-import {
-  dentryKey,
-  dentryPrefix,
-  inodeKey,
-  inodePrefix,
-  NAME_HASH_BYTES,
-  prefixEnd,
-  regionKey,
-} from "#common/protocol/model/record-keys.ts";
+import type { InodeBundle, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import { dentryPrefix, inodeKey, inodePrefix, regionKey } from "#common/protocol/model/record-keys.ts";
 import type { Canonical } from "../canonical/canonical.ts";
-import { ANCESTORS_SCHEMA, Ancestors } from "./ancestors.ts";
+import { Ancestors } from "./ancestors.ts";
 import { ChunkPlaces, placeSchema } from "./chunk-places.ts";
-import { DECODED_SCHEMA, DecodedRecords, type InlinePlace } from "./decoded-records.ts";
+import { DirectoryCounters } from "./counters.ts";
+import { datasetId } from "./dataset-id.ts";
+import { DecodedRecords, type InlinePlace } from "./decoded-records.ts";
 import { FileWarmer } from "./file-warmer.ts";
+import { ENCRYPTED_SCHEMA, EncryptedForm } from "./form/encrypted-form.ts";
+import type { ManifestForm, RowLayout } from "./form/form.ts";
+import { PLAIN_FORM, PLAIN_SCHEMA } from "./form/plain-form.ts";
+import { Rows } from "./form/rows.ts";
 import { INLINE_SUFFIX } from "./inline-file.ts";
 import { KeyFilter } from "./key-filter.ts";
+import { Records } from "./records.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
-import { QUEUE_SCHEMA, WalkQueue } from "./walk-queue.ts";
-import { WHOLE_CHUNKS_SCHEMA, WholeChunks } from "./whole-chunks.ts";
+import { WalkQueue } from "./walk-queue.ts";
+import { WholeChunks } from "./whole-chunks.ts";
 
-const MANIFEST_VERSION = "5";
 /** Of releases 0.2.0 and 0.3.0: it has no decoded records. */
-const ENCRYPTED_VERSION = "4";
+const UNDECODED_VERSION = "4";
 /** Of release 0.1.0: see legacy-manifest.ts. */
 const LEGACY_VERSION = "3";
 /** SQLite's page cache for one manifest. The kernel caches the rest. */
 const PAGE_CACHE_KIB = 4_096;
 /** A shuffled epoch of a large dataset misses that cache for every file, and copies whole pages. */
 const PAGE_BYTES = 4_096;
-/** Rows per query of a range. */
-const RANGE_STEP = 128;
 
 /** Where the data of an inode is. */
 export const DataKind = {
@@ -84,18 +81,30 @@ export interface InodeRow extends InlinePlace {
   generation: number;
   /** The mark of the last pass that found it. Absent in a legacy manifest. */
   mark?: number;
+  /** See ManifestForm.hasAttributesInRow. Empty for a directory. */
+  attributes?: Uint8Array;
   /** Only in a legacy manifest: the CRC32 of the image's checksum file. */
   tableSum?: number;
 }
 
-interface RecordRow {
-  version: number;
-  link: number;
-  /** The value's checksum. SQLite does not checksum its pages. */
-  crc: number;
-  value: Uint8Array;
-}
-type KeyedRow = RecordRow & { key: Uint8Array };
+const NO_ATTRIBUTES = new Uint8Array();
+const INODES: RowLayout<InodeRow> = {
+  table: "inode",
+  keys: ["ino"],
+  values: {
+    version: "number",
+    bytes: "number",
+    kind: "number",
+    state: "number",
+    imageVersion: "number",
+    generation: "number",
+    mark: "number",
+    inlineAt: "number",
+    inlineCrc: "number",
+    attributes: "bytes",
+  },
+  encryptedOnly: ["attributes"],
+};
 
 /** A manifest is unreadable or corrupt, and its dataset must no longer be used. */
 export class ManifestError extends Error {
@@ -111,16 +120,6 @@ export class ManifestError extends Error {
 /** The other process of a live upgrade locks a manifest for only one statement. This allows for a very slow disk. */
 const SHARED_LOCK_TIMEOUT_MS = 5_000;
 
-const SCHEMA = `
-CREATE TABLE meta (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
-CREATE TABLE record (key BLOB NOT NULL UNIQUE, version INTEGER NOT NULL, link INTEGER NOT NULL, crc INTEGER NOT NULL, value BLOB NOT NULL);
-CREATE TABLE folder (ino INTEGER PRIMARY KEY, links INTEGER NOT NULL, entries INTEGER NOT NULL, mtimeSec INTEGER NOT NULL,
-  mtimeNsec INTEGER NOT NULL, bumps INTEGER NOT NULL);
-CREATE TABLE inode (ino INTEGER PRIMARY KEY, version INTEGER NOT NULL, bytes INTEGER NOT NULL, kind INTEGER NOT NULL,
-  state INTEGER NOT NULL, imageVersion INTEGER NOT NULL, generation REAL NOT NULL, mark INTEGER NOT NULL,
-  inlineAt INTEGER, inlineCrc INTEGER);${DECODED_SCHEMA}
-${ANCESTORS_SCHEMA}${QUEUE_SCHEMA}${WHOLE_CHUNKS_SCHEMA}${placeSchema("main")}`;
-
 /** Identifies a dataset. */
 export interface DatasetName {
   readonly namespace: string;
@@ -128,6 +127,12 @@ export interface DatasetName {
   readonly path: string;
   /** The path from the namespace's root. */
   readonly inNamespace: string;
+}
+
+/** A dataset in a certain pool. */
+export interface StoredName extends DatasetName {
+  /** See datasetId(). */
+  readonly id: string;
 }
 
 export interface Totals {
@@ -146,7 +151,7 @@ function loadedPath(stored: string): string {
 
 export class Manifest {
   readonly file: string;
-  readonly name: DatasetName;
+  readonly name: StoredName;
   readonly isLegacy: boolean;
   /** null: an earlier release has created the manifest. */
   readonly decoded: DecodedRecords | null = null;
@@ -169,10 +174,16 @@ export class Manifest {
     get: <Row>(sql: string, ...values: SQLQueryBindings[]) => this.#guarded(sql, "get", values) as Row | null,
     all: <Row>(sql: string, ...values: SQLQueryBindings[]) => this.#guarded(sql, "all", values) as Row[],
     run: (sql, ...values) => (this.#guarded(sql, "run", values) as Changes).changes,
+    fault: (what) => new ManifestError(this, `${this.file}: ${what}`),
   };
   readonly places = new ChunkPlaces(this.#tables);
-  readonly ancestors = new Ancestors(this.#tables, this.inodeFilter);
-  readonly queue = new WalkQueue(this.#tables);
+  readonly records: Records;
+  readonly counters: DirectoryCounters;
+  readonly ancestors: Ancestors;
+  readonly queue: WalkQueue;
+  readonly #form: ManifestForm = PLAIN_FORM;
+  readonly #inodes: Rows<InodeRow>;
+  readonly #metaRows: Rows<{ name: string; value: string }>;
   readonly #db: Database;
   /** All prepared statements. A connection with unfinalized statements stays open, and keeps its lock. */
   readonly #statements = new Map<string, Statement<unknown, SQLQueryBindings[]>>();
@@ -184,11 +195,12 @@ export class Manifest {
 
   /**
    * Opens a manifest. With `create`, creates it if it is missing.
-   * @param use "shared": another process has called share() on it. "next": a run fills it, or has; its journal then has plaintext, and stays
+   * @param poolKey Pool.key, which decides the form
+   * @param use "shared": another process has called share() on it. "next": a run fills it, or has; its journal may then have plaintext, and stays
    *   after close() until it is zeroized
-   * @throws Error: no manifest, or one of another version
+   * @throws Error: no manifest, or one of another version, form or key
    */
-  constructor(file: string, use: "own" | "shared" | "next", create?: DatasetName) {
+  constructor(file: string, poolKey: Uint8Array | undefined, use: "own" | "shared" | "next", create?: DatasetName) {
     const isShared = use === "shared";
     this.#keepsJournal = use === "next";
     this.file = file;
@@ -210,19 +222,26 @@ export class Manifest {
       db.run("PRAGMA secure_delete = ON");
       db.run("PRAGMA temp_store = MEMORY");
       db.run(`PRAGMA cache_size = -${PAGE_CACHE_KIB}`);
-      if (create !== undefined && this.#tables.get("SELECT 1 FROM sqlite_schema") === null) this.#create(create);
+      const tables = this.#tables;
+      const isNew = create !== undefined && tables.get("SELECT 1 FROM sqlite_schema") === null;
+      if (isNew) this.#createTables(poolKey !== undefined);
+      if (poolKey !== undefined)
+        this.#form = new EncryptedForm(poolKey, String(tables.get<{ value: string }>("SELECT value FROM salt")?.value), tables.fault);
+      const form = this.#form;
+      this.#metaRows = new Rows(tables, form, { table: "meta", keys: ["name"], values: { value: "text" } });
+      this.#inodes = new Rows(tables, form, INODES);
+      this.records = new Records(tables, form);
+      this.counters = new DirectoryCounters(tables, form, "folder");
+      this.ancestors = new Ancestors(tables, form, this.inodeFilter);
+      this.queue = new WalkQueue(tables, form);
+      if (isNew) this.#setName(create);
       const version = this.#meta("version");
       this.isLegacy = version === LEGACY_VERSION;
       if (this.isLegacy) db.run(placeSchema("temp"));
-      else if (version === MANIFEST_VERSION)
-        this.decoded = new DecodedRecords(this.#tables, file + INLINE_SUFFIX, (what) => new ManifestError(this, `${file}: ${what}`));
-      else if (version !== ENCRYPTED_VERSION) throw new Error(`${file}: not a manifest of version ${MANIFEST_VERSION}`);
-      if (this.#tables.get("SELECT 1 FROM sqlite_schema WHERE name = 'whole'") !== null) this.wholeChunks = new WholeChunks(this.#tables);
-      this.name = {
-        namespace: this.#meta("namespace") ?? "",
-        path: loadedPath(this.#meta("path") ?? ""),
-        inNamespace: loadedPath(this.#meta("inNamespace") ?? ""),
-      };
+      else if (version === form.version) this.decoded = new DecodedRecords(tables, form, file + INLINE_SUFFIX);
+      else if (version !== UNDECODED_VERSION) throw new Error(`${file}: not a manifest of version ${form.version}`);
+      if (tables.get("SELECT 1 FROM sqlite_schema WHERE name = 'whole'") !== null) this.wholeChunks = new WholeChunks(tables, form);
+      this.name = this.#readName(poolKey);
       this.stagedAt = this.#meta("stagedAt");
       this.totals = { files: Number(this.#meta("files") ?? 0), bytes: Number(this.#meta("bytes") ?? 0) };
       this.isIntact = this.#meta("corrupt") === null;
@@ -236,13 +255,26 @@ export class Manifest {
     }
   }
 
-  #create({ namespace, path, inNamespace }: DatasetName): void {
+  #createTables(isEncrypted: boolean): void {
     this.transaction(() => {
-      this.#db.run(SCHEMA);
+      this.#db.run((isEncrypted ? ENCRYPTED_SCHEMA : PLAIN_SCHEMA) + placeSchema("main"));
+      if (isEncrypted) this.#tables.run("INSERT INTO salt VALUES (?)", randomUUID());
+    });
+  }
+
+  #readName(poolKey: Uint8Array | undefined): StoredName {
+    const [namespace, path, inNamespace] = [this.#meta("namespace"), this.#meta("path"), this.#meta("inNamespace")];
+    if (namespace === null || path === null || inNamespace === null) throw this.#tables.fault("its dataset's name is missing");
+    const name = { namespace, path: loadedPath(path), inNamespace: loadedPath(inNamespace) };
+    return { ...name, id: datasetId(name, poolKey) };
+  }
+
+  #setName({ namespace, path, inNamespace }: DatasetName): void {
+    this.transaction(() => {
       this.#setMeta("namespace", namespace);
       this.#setMeta("path", storedPath(path));
       this.#setMeta("inNamespace", storedPath(inNamespace));
-      this.#setMeta("version", MANIFEST_VERSION);
+      this.#setMeta("version", this.#form.version);
     });
   }
 
@@ -308,11 +340,11 @@ export class Manifest {
   }
 
   #meta(name: string): string | null {
-    return this.#tables.get<{ value: string }>("SELECT value FROM meta WHERE name = ?", name)?.value ?? null;
+    return this.#metaRows.find(name)?.value ?? null;
   }
 
   #setMeta(name: string, value: string): void {
-    this.#tables.run("INSERT OR REPLACE INTO meta VALUES (?, ?)", name, value);
+    this.#metaRows.put({ name, value });
   }
 
   transaction<T>(work: () => T): T {
@@ -327,101 +359,35 @@ export class Manifest {
     }
   }
 
-  // ---- reading, with the same results as the node's shard, except that a record in the inline file has an empty value ----
-
-  record(key: Uint8Array): StoredRecord | null {
-    const row = this.#tables.get<RecordRow>("SELECT version, link, crc, value FROM record WHERE key = ?", key);
-    return row === null ? null : this.#checked(row);
-  }
-
-  #checked({ version, link, crc, value }: RecordRow): StoredRecord {
-    if (Bun.hash.crc32(value) !== crc) throw new ManifestError(this, `${this.file}: a record fails its checksum`);
-    return { version, link, value };
-  }
-
-  counters(ino: number): Counters | null {
-    return this.#tables.get("SELECT links, entries, mtimeSec, mtimeNsec, bumps FROM folder WHERE ino = ?", ino);
-  }
-
-  /** Records with from <= key < to, up to `limit` records or `maxBytes`. */
-  range(
-    from: Uint8Array,
-    to: Uint8Array,
-    limit: number,
-    maxBytes: number,
-  ): { records: { key: Uint8Array; record: StoredRecord }[]; more: boolean } {
-    const records: { key: Uint8Array; record: StoredRecord }[] = [];
-    let bytes = 0;
-    for (let at = from; ; ) {
-      const step = Math.min(RANGE_STEP, limit + 1 - records.length);
-      const rows = this.#tables.all<KeyedRow>(
-        // SQLite compiles a statement with a bare LIMIT parameter again for each call.
-        "SELECT key, version, link, crc, value FROM record WHERE key >= ? AND key < ? ORDER BY key LIMIT +?",
-        at,
-        to,
-        step,
-      );
-      for (const row of rows) {
-        if (records.length === limit || (records.length > 0 && bytes >= maxBytes)) return { records, more: true };
-        records.push({ key: row.key, record: this.#checked(row) });
-        bytes += row.key.length + row.value.length;
-      }
-      const last = rows.at(-1);
-      if (last === undefined || rows.length < step) return { records, more: false };
-      at = Buffer.concat([last.key, new Uint8Array(1)]);
-    }
-  }
+  // ---- reading ----
 
   /** The inode counts as leased, because it cannot change while it is staged. */
   bundle({ ino, kind, inlineAt }: InodeRow, region0MaxBytes: number): InodeBundle {
-    const attr = this.record(inodeKey(ino));
+    const attr = this.records.get(inodeKey(ino));
     if (attr === null) return { ino, attr, counters: null, region0: null, leased: false };
-    const counters = kind === DataKind.directory ? this.counters(ino) : null;
+    const counters = kind === DataKind.directory ? this.counters.of(ino) : null;
     let region0: StoredRecord | null = null;
     if (region0MaxBytes > 0 && kind !== DataKind.none && kind !== DataKind.directory && inlineAt == null) {
-      region0 = this.record(regionKey(ino, 0));
+      region0 = this.records.get(regionKey(ino, 0));
       if (region0 !== null && region0.value.length > region0MaxBytes) region0 = null;
     }
     return { ino, attr, counters, region0, leased: true };
   }
 
-  /** Entries of a directory after a hash; without their inodes. */
-  list(dir: number, after: Uint8Array, limit: number, maxBytes: number): { entries: ListEntry[]; more: boolean } {
-    const prefix = dentryPrefix(dir);
-    const from = after.length === 0 ? prefix : Buffer.concat([dentryKey(dir, after), new Uint8Array(1)]);
-    const { records, more } = this.range(from, prefixEnd(prefix) ?? prefix, limit, maxBytes);
-    const at = prefix.length;
-    return {
-      entries: records.map(({ key, record }) => ({ hash: key.slice(at, at + NAME_HASH_BYTES), dentry: record, inode: null })),
-      more,
-    };
-  }
-
-  /** All records under a prefix, in order. */
-  *all(prefix: Uint8Array): Generator<{ key: Uint8Array; record: StoredRecord }> {
-    const to = prefixEnd(prefix) ?? prefix;
-    for (let from = prefix, more = true; more; ) {
-      const page = this.range(from, to, RANGE_STEP, Number.POSITIVE_INFINITY);
-      yield* page.records;
-      from = Buffer.concat([page.records.at(-1)?.key ?? prefix, new Uint8Array(1)]);
-      ({ more } = page);
-    }
-  }
-
   /** The attributes of an inode, which must be in the manifest. */
   attributes(canonical: Pick<Canonical, "attributes">, ino: number): InodeAttributes {
-    const record = this.record(inodeKey(ino));
+    const record = this.records.get(inodeKey(ino));
     if (record === null) throw new ManifestError(this, `${this.file}: no inode ${ino}`);
     return canonical.attributes(ino, record);
   }
 
   inode(ino: number): InodeRow | null {
-    return this.#tables.get("SELECT * FROM inode WHERE ino = ?", ino);
+    return this.#inodes.find(ino);
   }
 
   *inodes(): Generator<InodeRow> {
     for (let after = -1, more = true; more; ) {
-      const rows = this.#tables.all<InodeRow>("SELECT * FROM inode WHERE ino > ? ORDER BY ino LIMIT ?", after, SCAN_ROWS);
+      const rows = this.#inodes.all("SELECT * FROM inode WHERE ino > ? ORDER BY ino LIMIT ?", after, SCAN_ROWS);
       yield* rows;
       more = rows.length === SCAN_ROWS;
       after = rows.at(-1)?.ino ?? after;
@@ -460,23 +426,18 @@ export class Manifest {
     return this.mark === 1;
   }
 
-  putRecord(key: Uint8Array, { version, link, value }: StoredRecord): void {
-    this.#tables.run("INSERT OR REPLACE INTO record VALUES (?, ?, ?, ?, ?)", key, version, link, Bun.hash.crc32(value), value);
-  }
-
-  putCounters(ino: number, { links, entries, mtimeSec, mtimeNsec, bumps }: Counters): void {
-    this.#tables.run("INSERT OR REPLACE INTO folder VALUES (?, ?, ?, ?, ?, ?)", ino, links, entries, mtimeSec, mtimeNsec, bumps);
-  }
-
   /** Adds an inode as staged, with the current mark. */
-  putInode({ ino, version, bytes, kind, imageVersion, generation, inlineAt = null, inlineCrc = null }: Omit<InodeRow, "state">): void {
-    this.inodeFilter.add(ino);
-    const sql = "INSERT OR REPLACE INTO inode VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
-    this.#tables.run(sql, ino, version, bytes, kind, StageState.staged, imageVersion, generation, this.mark, inlineAt, inlineCrc);
+  putInode(row: Omit<InodeRow, "state">): void {
+    this.inodeFilter.add(row.ino);
+    this.#inodes.put({ attributes: NO_ATTRIBUTES, ...row, state: StageState.staged, mark: this.mark });
   }
 
   setState(ino: number, state: number): void {
-    this.#tables.run("UPDATE inode SET state = ? WHERE ino = ?", state, ino);
+    const row = this.inode(ino);
+    if (row === null) return;
+    // The manifests of 0.3.0 and earlier have other columns.
+    if (this.decoded === null) this.#tables.run("UPDATE inode SET state = ? WHERE ino = ?", state, ino);
+    else this.#inodes.put({ ...row, state });
   }
 
   /** Records that a complete dataset has lost data. */
@@ -491,15 +452,12 @@ export class Manifest {
     if (row === null) return;
     this.decoded?.delete(row);
     this.wholeChunks?.delete(ino);
-    const prefix = inodePrefix(ino);
-    this.#tables.run("DELETE FROM record WHERE key >= ? AND key < ?", prefix, prefixEnd(prefix) ?? prefix);
+    this.records.deleteAll(inodePrefix(ino));
   }
 
   /** Deletes some entries of a directory. Returns false once it has none. */
   deleteSomeEntries(dir: number): boolean {
-    const prefix = dentryPrefix(dir);
-    const sql = "DELETE FROM record WHERE rowid IN (SELECT rowid FROM record WHERE key >= ? AND key < ? LIMIT ?)";
-    return this.#tables.run(sql, prefix, prefixEnd(prefix) ?? prefix, SCAN_ROWS) > 0 || this.decoded?.deleteSomeEntries(dir) === true;
+    return this.records.deleteSome(dentryPrefix(dir)) || this.decoded?.deleteSomeEntries(dir) === true;
   }
 
   /** A directory's entries must be deleted first. */
@@ -541,5 +499,6 @@ export class Manifest {
     this.#db.close(true);
     this.#warmer.close();
     this.decoded?.close();
+    this.#form.close();
   }
 }

@@ -30,6 +30,7 @@ export function putWhole(
   const xattrs = new Map<string, Uint8Array>();
   const regions: Region[] = [];
   let inline: InlinePlace | undefined;
+  const writer = manifest.records.writer(inodePrefix(ino));
   for (const { key, record } of records) {
     let { value } = record;
     if (isRegionKey(key)) {
@@ -41,13 +42,14 @@ export function putWhole(
         value = NO_VALUE;
       }
     }
-    manifest.putRecord(key, { ...record, value });
+    writer.put({ key, record: { ...record, value } });
     // The attributes are already verified.
     if (!isRegionKey(key) && record !== attr) {
       const xattr = canonical.xattr(key, attributes, record);
       xattrs.set(xattr.name, xattr.value);
     }
   }
+  writer.end();
   const missing = attributes.regionGenerations.findIndex(
     (generation, region) => generation !== 0 && !regions.some((one) => one.region === region),
   );
@@ -78,7 +80,9 @@ export function putWhole(
 export function copyWhole(manifest: Manifest, from: Manifest, row: InodeRow, attributes: InodeAttributes): void {
   const { ino, version } = row;
   manifest.deleteRecords(ino);
-  for (const { key, record } of from.all(inodePrefix(ino))) manifest.putRecord(key, record);
+  const writer = manifest.records.writer(inodePrefix(ino));
+  for (const record of from.records.all(inodePrefix(ino))) writer.put(record);
+  writer.end();
   const plaintext = from.decoded?.inlineRegion(row) ?? null;
   const inline = plaintext && manifest.decoded?.putInlineRegion(ino, version, plaintext);
   if (plaintext !== null) freeMemory(plaintext.fill(0));
@@ -88,6 +92,6 @@ export function copyWhole(manifest: Manifest, from: Manifest, row: InodeRow, att
 }
 
 function putRow(manifest: Manifest, row: InodeRow, attributes: InodeAttributes): void {
-  if (row.kind !== DataKind.directory) manifest.decoded?.putAttributes(row.ino, row.version, attributes);
-  manifest.putInode(row);
+  const decoded = row.kind === DataKind.directory ? undefined : manifest.decoded?.putAttributes(row.ino, row.version, attributes);
+  manifest.putInode({ ...row, ...decoded });
 }

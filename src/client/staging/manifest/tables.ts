@@ -11,4 +11,6 @@ export interface Tables {
   all<Row>(sql: string, ...values: SQLQueryBindings[]): Row[];
   /** Returns the number of changed rows. @throws ManifestError, or SQLite's error if the disk is full */
   run(sql: string, ...values: SQLQueryBindings[]): number;
+  /** The ManifestError for corruption that the caller has found. */
+  fault(what: string): Error;
 }

@@ -1,10 +1,8 @@
 /** The table of a manifest that holds the walk's remaining work, which can be as large as the dataset. It is empty after the walk. */
 import type { FileId } from "#client/crypto/file-id.ts";
+import type { ManifestForm } from "./form/form.ts";
+import { Rows } from "./form/rows.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
-
-export const QUEUE_SCHEMA = `
-CREATE TABLE queue (kind TEXT NOT NULL, ino INTEGER NOT NULL, hash BLOB NOT NULL, item TEXT NOT NULL, PRIMARY KEY (kind, ino, hash))
-  WITHOUT ROWID;`;
 
 const NO_HASH = new Uint8Array();
 
@@ -20,14 +18,16 @@ export interface WalkItems {
 
 export class WalkQueue {
   readonly #tables: Tables;
+  readonly #rows: Rows<{ kind: string; ino: number; hash: Uint8Array; item: string }>;
 
-  constructor(tables: Tables) {
+  constructor(tables: Tables, form: ManifestForm) {
+    this.#rows = new Rows(tables, form, { table: "queue", keys: ["kind", "ino", "hash"], values: { item: "text" } });
     this.#tables = tables;
   }
 
   /** An item is queued once, however often its directory is listed. `hash`: a link's name hash. */
   add<Kind extends keyof WalkItems>(kind: Kind, item: WalkItems[Kind], hash: Uint8Array = NO_HASH): void {
-    this.#tables.run("INSERT OR REPLACE INTO queue VALUES (?, ?, ?, ?)", kind, item.ino, hash, JSON.stringify(item));
+    this.#rows.put({ kind, ino: item.ino, hash, item: JSON.stringify(item) });
   }
 
   hasInode(ino: number): boolean {
@@ -36,11 +36,7 @@ export class WalkQueue {
 
   /** Removes and returns some items; none if there are no more. */
   take<Kind extends keyof WalkItems>(kind: Kind): WalkItems[Kind][] {
-    const rows = this.#tables.all<{ ino: number; hash: Uint8Array; item: string }>(
-      "SELECT ino, hash, item FROM queue WHERE kind = ? ORDER BY ino, hash LIMIT ?",
-      kind,
-      SCAN_ROWS,
-    );
+    const rows = this.#rows.all("SELECT * FROM queue WHERE kind = ? ORDER BY ino, hash LIMIT ?", kind, SCAN_ROWS);
     const last = rows.at(-1);
     if (last !== undefined) this.#tables.run("DELETE FROM queue WHERE kind = ? AND (ino, hash) <= (?, ?)", kind, last.ino, last.hash);
     return rows.map(({ item }) => JSON.parse(item) as WalkItems[Kind]);

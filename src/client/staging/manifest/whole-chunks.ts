@@ -8,15 +8,12 @@ import type { StoredMap } from "#client/fs/records/composition.ts";
 import { DISK_RANGE_MAX_BYTES } from "#common/process/disk-range.ts";
 import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import { type Place, tagOf } from "./chunk-places.ts";
+import type { ManifestForm, StoredRow } from "./form/form.ts";
+import { Rows } from "./form/rows.ts";
 import type { Tables } from "./tables.ts";
 
-/** Release 0.4.0 has the same version of manifests without this table, and ignores it. */
-export const WHOLE_CHUNKS_SCHEMA =
-  "CREATE TABLE whole (ino INTEGER PRIMARY KEY, inodeVersion INTEGER NOT NULL, size INTEGER NOT NULL, tag INTEGER NOT NULL, id BLOB NOT NULL, crc INTEGER NOT NULL);";
-
 /** Without the plus sign, this join takes four times as long. */
-const FIND_PLACE =
-  "SELECT file, offset, version, id, crcs, inodeVersion, size, tag, crc FROM whole JOIN place USING (tag, id) WHERE ino = +?";
+const FIND_PLACE = "SELECT whole.*, file, offset, version, crcs FROM whole JOIN place USING (tag, id) WHERE ino = +?";
 
 /** The required part of InodeRow. */
 interface Row {
@@ -25,7 +22,15 @@ interface Row {
   readonly bytes: number;
 }
 
-type WholePlace = Pick<Place, "file" | "version" | "offset" | "id" | "crcs"> & { readonly size: number };
+interface WholeRow {
+  readonly ino: number;
+  readonly inodeVersion: number;
+  readonly size: number;
+  readonly tag: number;
+  readonly id: Uint8Array;
+}
+
+type WholePlace = Pick<Place, "file" | "version" | "offset" | "crcs"> & WholeRow;
 
 /** The chunk that holds exactly the `size` bytes of a small file with this first region. */
 export function wholeChunkOf(size: Offset, { extents: [extent] }: StoredMap): ChunkRef | null {
@@ -36,39 +41,38 @@ export function wholeChunkOf(size: Offset, { extents: [extent] }: StoredMap): Ch
 
 export class WholeChunks {
   readonly #tables: Tables;
+  readonly #rows: Rows<WholeRow>;
   /** A dataset of tiny or large files then costs no query. */
   #hasRows: boolean | undefined;
 
-  constructor(tables: Tables) {
+  constructor(tables: Tables, form: ManifestForm) {
+    this.#rows = new Rows(tables, form, {
+      table: "whole",
+      keys: ["ino", "inodeVersion", "size", "tag", "id"],
+      // A node sees all of it too.
+      values: {},
+      checksum,
+    });
     this.#tables = tables;
   }
 
   /** Only for a complete manifest. The file may have changed since it was staged. */
   placeOf(ino: number): WholePlace | null {
     this.#hasRows ??= this.#tables.get("SELECT 1 FROM whole") !== null;
-    const found = this.#hasRows ? this.#tables.get<WholePlace & { inodeVersion: number; tag: number; crc: number }>(FIND_PLACE, ino) : null;
-    if (found === null || found.crc !== checksum({ ino, version: found.inodeVersion, bytes: found.size }, found.tag)) return null;
+    const found = this.#hasRows ? (this.#rows.ifIntact(this.#tables.get<StoredRow>(FIND_PLACE, ino)) as WholePlace | null) : null;
+    if (found?.ino !== ino) return null;
     // SQLite does not check its pages. The block checksums reject any other corruption of the place.
     if (!(found.id instanceof Uint8Array) || found.id.length !== CHUNK_ID_BYTES) return null;
     return found.crcs instanceof Uint8Array && Number.isSafeInteger(found.offset) && found.offset >= 0 ? found : null;
   }
 
-  idOf(row: Row): Uint8Array | null {
-    const found = this.#tables.get<{ id: unknown; crc: number }>("SELECT id, crc FROM whole WHERE ino = ?", row.ino);
-    return found?.id instanceof Uint8Array && found.crc === checksum(row, tagOf(found.id)) ? found.id : null;
+  idOf({ ino, version, bytes }: Row): Uint8Array | null {
+    const found = this.#rows.ifIntact(this.#tables.get<StoredRow>("SELECT * FROM whole WHERE ino = ?", ino));
+    return found?.ino === ino && found.inodeVersion === version && found.size === bytes ? found.id : null;
   }
 
-  put(row: Row, id: Uint8Array): void {
-    const tag = tagOf(id);
-    this.#tables.run(
-      "INSERT OR REPLACE INTO whole VALUES (?, ?, ?, ?, ?, ?)",
-      row.ino,
-      row.version,
-      row.bytes,
-      tag,
-      id,
-      checksum(row, tag),
-    );
+  put({ ino, version, bytes }: Row, id: Uint8Array): void {
+    this.#rows.put({ ino, inodeVersion: version, size: bytes, tag: tagOf(id), id });
   }
 
   delete(ino: number): void {
@@ -79,10 +83,11 @@ export class WholeChunks {
 const numbers = new Float64Array(4);
 
 /** Binds a row to one version of its inode. */
-function checksum({ ino, version, bytes }: Row, tag: number): number {
+function checksum({ ino, inodeVersion, size, id }: WholeRow): number {
+  if (!(id instanceof Uint8Array)) return Number.NaN;
   numbers[0] = ino;
-  numbers[1] = version;
-  numbers[2] = bytes;
-  numbers[3] = tag;
+  numbers[1] = inodeVersion;
+  numbers[2] = size;
+  numbers[3] = tagOf(id);
   return Bun.hash.crc32(numbers);
 }

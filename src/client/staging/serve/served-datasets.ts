@@ -44,7 +44,7 @@ export class ServedDatasets {
   /** Opens a complete manifest. @throws Error if it is unreadable */
   open(path: string): Manifest {
     const { pool, disk } = this.#options;
-    const manifest = new Manifest(path, pool.isOwn ? "own" : "shared");
+    const manifest = new Manifest(path, pool.key, pool.isOwn ? "own" : "shared");
     try {
       if (!manifest.isComplete) throw new Error(`${path}: is not complete`);
       if (manifest.isLegacy) loadLegacy(manifest, this.canonical(manifest.name.namespace), this.#files, disk);

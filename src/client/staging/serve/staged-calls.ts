@@ -9,7 +9,7 @@
 import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import { RESPONSE_TARGET_BYTES } from "#common/protocol/limits.ts";
-import type { Counters, Delta, InodeBundle, InodeWant, ListEntry, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
+import type { Delta, InodeBundle, InodeWant, ListEntry, RequestOf, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
 import { inodeKey, inodeOfKey } from "#common/protocol/model/record-keys.ts";
 import type { ClientRequestOp } from "#common/transport/rpc-client/node-client-options.ts";
 import type { AnyCalls } from "../any-calls.ts";
@@ -19,7 +19,6 @@ import { type StagedInode, StagedView } from "./staged-view.ts";
 
 /** How often a request that a manifest could serve checks whether the connection is lost. */
 const LOOK_EVERY_MS = 200;
-const NO_COUNTERS: Counters = { links: 0, entries: 0, mtimeSec: 0, mtimeNsec: 0, bumps: 0 };
 const NO_BODY = new Uint8Array();
 
 type LocalHandlers = { [O in ClientRequestOp]?: (request: RequestOf<O>) => Promise<ResponseOf<O>> | null };
@@ -154,7 +153,7 @@ export class StagedCalls implements AnyCalls {
       const staged = view?.find(inodeOfKey(from));
       // All ranges that the filesystem asks for lie within one inode.
       if (view === null || staged === undefined || to.length === 0) return null;
-      const { records, more } = staged.manifest.range(from, to, limit, RESPONSE_TARGET_BYTES);
+      const { records, more } = staged.manifest.records.range(from, to, limit, RESPONSE_TARGET_BYTES);
       return Promise.resolve({ records: records.map(({ key, record }) => ({ key, record: view.encrypted(staged, key, record) })), more });
     },
     commit: (request) => this.#commit(request),
@@ -178,7 +177,7 @@ export class StagedCalls implements AnyCalls {
     const dir = inodeOfKey(key);
     const directory = view.find(dir);
     if (directory !== undefined) {
-      const dentry = directory.manifest.record(key);
+      const dentry = directory.manifest.records.get(key);
       if (dentry === null) return { dentry, inode: null, parentLeased: true };
       return { dentry, inode: await this.#inode(ns, view, dentry.link, want), parentLeased: true };
     }
@@ -207,9 +206,9 @@ export class StagedCalls implements AnyCalls {
       // Yield between pages, so that decrypting a large directory does not block other requests.
       await new Promise((resolve) => setImmediate(resolve));
       const { manifest } = directory;
-      const { entries, more } = manifest.list(dir, after, limit, RESPONSE_TARGET_BYTES);
+      const { entries, more } = manifest.records.list(dir, after, limit, RESPONSE_TARGET_BYTES);
       const filled = request.inodes ? await this.#fill(view, entries, request) : { entries, cut: false };
-      const counters = manifest.counters(dir) ?? NO_COUNTERS;
+      const counters = manifest.counters.of(dir);
       return { entries: filled.entries, more: more || filled.cut, counters, dirLeased: true };
     }
     const response = await this.#ask("list", request);
@@ -254,7 +253,7 @@ export class StagedCalls implements AnyCalls {
       let next = 0;
       const recordOf = (key: Uint8Array, inode: StagedInode | undefined): StoredRecord | null => {
         if (inode === undefined) return fetched[next++] ?? null;
-        const record = inode.manifest.record(key);
+        const record = inode.manifest.records.get(key);
         return record && view.encrypted(inode, key, record);
       };
       return { records: keys.map((key, i) => recordOf(key, staged[i])) };

@@ -128,7 +128,7 @@ export class StagedView implements StagedTree {
   }
 
   entry(dir: number, name: Name, cookie: number): ReturnType<StagedTree["entry"]> {
-    const entry = this.#guarded(() => this.find(dir)?.manifest.decoded?.entry(dir, name, cookie) ?? null);
+    const entry = this.#guarded(() => this.find(dir)?.manifest.decoded?.entries.find(dir, name, cookie) ?? null);
     const inode = entry && this.inode(entry.number);
     // The inode may come from another dataset.
     if (entry === null || inode === null || fileIdTag(inode.attributes.fileId) !== entry.tag) return null;
@@ -137,7 +137,7 @@ export class StagedView implements StagedTree {
   }
 
   entries(dir: number, after: number, limit: number): ListedEntry[] | null {
-    return this.#guarded(() => this.find(dir)?.manifest.decoded?.entries(dir, after, limit) ?? null);
+    return this.#guarded(() => this.find(dir)?.manifest.decoded?.entries.list(dir, after, limit) ?? null);
   }
 
   inlineRegion(ino: number): Uint8Array | null {
@@ -162,7 +162,7 @@ export class StagedView implements StagedTree {
 
   firstRegion(ino: number): StoredRecord | null {
     const staged = this.find(ino);
-    return staged === undefined || staged.row.inlineAt != null ? null : this.#guarded(() => staged.manifest.record(regionKey(ino, 0)));
+    return staged === undefined || staged.row.inlineAt != null ? null : this.#guarded(() => staged.manifest.records.get(regionKey(ino, 0)));
   }
 
   // ---- for requests ----
@@ -206,7 +206,7 @@ export class StagedView implements StagedTree {
     // A dataset's top directory is also among the ancestors. Once it has left, that copy would undo this client's change.
     if (manifest === undefined || manifest.inode(ino)?.state === StageState.left) return null;
     const { ancestors } = manifest;
-    return { ino, attr: ancestors.record(inodeKey(ino)), counters: ancestors.counters(ino), region0: null, leased: false };
+    return { ino, attr: ancestors.record(inodeKey(ino)), counters: ancestors.counters.of(ino), region0: null, leased: false };
   }
 
   aboveEntry(key: Uint8Array): StoredRecord | null {
