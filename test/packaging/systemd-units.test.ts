@@ -19,7 +19,13 @@ beforeAll(() => {
 afterAll(cleanUp);
 
 test("the units match the documentation", () => {
-  expect(UNITS).toEqual(["kiseki-cache-scrub.service", "kiseki-cache-scrub.timer", "kiseki-node.service", "kiseki@.service"]);
+  expect(UNITS).toEqual([
+    "kiseki-cache-scrub-boot.service",
+    "kiseki-cache-scrub.service",
+    "kiseki-cache-scrub.timer",
+    "kiseki-node.service",
+    "kiseki@.service",
+  ]);
 });
 
 // systemd-analyze exits with 0 despite unknown settings, so the test requires empty output.
@@ -39,6 +45,14 @@ test("the scrub runs at boot, and a minute after the last one", async () => {
   const timer = readFileSync(join(DIRECTORY, "kiseki-cache-scrub.timer"), "utf8");
   expect(timer).toMatch(/^OnBootSec=1s$/m);
   expect(timer).toMatch(/^OnUnitInactiveSec=60s$/m);
+});
+
+test("the timer makes a boot scrub before it empties /tmp", async () => {
+  const verify = ["verify", "--man=no", join(units, "kiseki-cache-scrub.timer")];
+  const { stdout, stderr } = await run("systemd-analyze", verify, { env: { SYSTEMD_LOG_LEVEL: "debug" } });
+  expect(stdout + stderr).toContain("Installed new job kiseki-cache-scrub-boot.service/start");
+  expect(stdout + stderr).not.toContain("ordering cycle");
+  expect(command("kiseki-cache-scrub-boot.service", "Before", "", {})).toContain("systemd-tmpfiles-setup.service");
 });
 
 /** The command line of a setting, as systemd runs it: without a shell. */
