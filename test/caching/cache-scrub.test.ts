@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeEach, expect, test } from "bun:test";
 import { chmodSync, chownSync, existsSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { MARKER } from "#client/cache/pool/testing/pool-process.ts";
 import { inspect, type Started, start } from "#client/cache/pool/testing/pool-processes.ts";
 import { kiseki } from "../support/cli.ts";
@@ -129,4 +129,30 @@ test("root scrubs another user's directory as that user, so the targets of its l
   expect(status).toBe(0);
   expect(inspect(cacheDir).paths).toEqual(["node.lock"]);
   expect(readFileSync(own, "utf8")).toBe(MARKER);
+});
+
+test.each([
+  ["kiseki-$USER", "kiseki-nobody", "config.toml"],
+  ["$UID/cache.$USER", "65534/cache.nobody", "config.toml"],
+  ["kiseki-$UID", "kiseki-65534", "the environment"],
+])("root scrubs each user's cache_dir %s (%s) from %s, and no directory that only has a similar name", async (template, own, source) => {
+  const NOBODY = 65_534;
+  const site = tempDirectory("site-");
+  chmodSync(site, 0o755);
+  const [used = "", similar = ""] = [own, own.replace(/nobody|65534/, "archive")].map((name) => join(site, name));
+  for (cacheDir of [used, similar]) {
+    mkdirSync(dirname(cacheDir), { recursive: true });
+    mkdirSync(cacheDir, { mode: 0o700 });
+    chownSync(cacheDir, NOBODY, NOBODY);
+    await die(["setpriv", `--reuid=${NOBODY}`, `--regid=${NOBODY}`, "--clear-groups"]);
+  }
+  const before = inspect(similar).paths;
+  mkdirSync(join(site, "kiseki"));
+  writeFileSync(join(site, "kiseki/config.toml"), `cache_dir = "/tmp/${template}"\n`);
+  const env = source === "config.toml" ? { XDG_CONFIG_HOME: "/tmp", KISEKI_CACHE_DIR: "" } : { KISEKI_CACHE_DIR: `/tmp/${template}` };
+  // With its own /tmp, so that the default directories of other tests stay.
+  writeFileSync(join(site, "binary"), "");
+  const script = 'mount --bind "$1" "$0/binary"; mount --rbind "$0" /tmp; exec /tmp/binary scrub';
+  expect(await runOk("unshare", ["--mount", "sh", "-ec", script, site, KISEKI], { env })).toContain(`/tmp/${own}/acme/`);
+  expect([inspect(used).paths, inspect(similar).paths]).toEqual([["node.lock"], before]);
 });

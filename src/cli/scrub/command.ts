@@ -8,7 +8,7 @@ export function registerScrub(program: Command): void {
     .description("Wipe the disk caches of dead processes. Overwrites and deletes their pools. Pools in use are not touched.")
     .option(
       "--cache-dir <dir>",
-      "directory of the disk cache (default: KISEKI_CACHE_DIR, otherwise the configured and the default directory; as root, also every user's default)",
+      "directory of the disk cache (default: KISEKI_CACHE_DIR, otherwise the configured and the default directory; as root, also those of every user)",
     )
     .option("--watch <seconds>", "repeat with this pause until Ctrl-C")
     .option("--dry-run", "report only, and wipe nothing")

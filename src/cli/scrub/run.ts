@@ -1,12 +1,12 @@
 /** Implements `kiseki scrub`. */
 
-import { lstatSync, readdirSync } from "node:fs";
-import { join, resolve } from "node:path";
+import { lstatSync } from "node:fs";
+import { resolve } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
 import { type ScrubbedPool, scrub } from "#client/cache/pool/scrub.ts";
 import { defaultCacheDir } from "#common/config/cache-dir.ts";
-import { optionLayers } from "#common/config/config-file.ts";
+import { cacheDirTemplates, optionLayers } from "#common/config/config-file.ts";
 import { GivenOptions } from "#common/config/mount-config.ts";
 import { parseSeconds } from "#common/config/syntax/units.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
@@ -16,6 +16,7 @@ import { printable } from "#common/process/printable.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
 import { clearDeadMountOf } from "./dead-mount.ts";
 import type { ScrubCommandOptions } from "./options.ts";
+import { usersDefaults, usersDirectories } from "./users-directories.ts";
 
 /** Each pass polls for dead processes, so a shorter interval would waste CPU. */
 const WATCH_MIN_MS = 100;
@@ -49,20 +50,12 @@ function watchIntervalMs(text: string): number {
 function chosenDirectories(options: ScrubCommandOptions): string[] {
   if (options.cacheDir) return [resolve(options.cacheDir)];
   const configured = new GivenOptions(optionLayers()).require("cache_dir");
-  if (process.env.KISEKI_CACHE_DIR) return [configured];
+  const isRoot = process.geteuid?.() === 0;
+  // systemd does not expand the variables in an EnvironmentFile.
+  if (process.env.KISEKI_CACHE_DIR) return [...new Set([configured, ...(isRoot ? usersDirectories(configured) : [])])];
+  const others = isRoot ? [...usersDefaults(), ...cacheDirTemplates().flatMap(usersDirectories)] : [];
   // Pools from before config.toml named another directory are still in the default ones.
-  return [...new Set([configured, defaultCacheDir(), ...(process.geteuid?.() === 0 ? usersDirectories() : [])])];
-}
-
-/** The default directories of other users, who may never run kiseki on this machine again. */
-function usersDirectories(): string[] {
-  return readdirSync("/tmp")
-    .filter((name) => {
-      const uid = /^kiseki-cache-(\d{1,10})$/.exec(name)?.[1];
-      const stat = uid === undefined ? undefined : lstatSync(join("/tmp", name), { throwIfNoEntry: false });
-      return stat?.isDirectory() === true && stat.uid === Number(uid);
-    })
-    .map((name) => join("/tmp", name));
+  return [...new Set([configured, defaultCacheDir(), ...others])];
 }
 
 /** Scrubs every directory, and returns the first failure. */

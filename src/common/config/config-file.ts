@@ -76,8 +76,7 @@ function optionOf(path: string, key: string, value: unknown): GivenOption {
   return option;
 }
 
-/** The options in one file; none where it does not exist. Relative paths start at the file's directory. @throws ConfigError */
-export function readConfigFile(path: string): GivenOption[] {
+function entriesIn(path: string): [key: string, value: unknown][] {
   if (!existsSync(path)) return [];
   let text: string;
   try {
@@ -90,7 +89,18 @@ export function readConfigFile(path: string): GivenOption[] {
     const isDenied = error instanceof Error && "code" in error && error.code === "EACCES";
     throw new ConfigError(isDenied ? `${path}: permission denied; run: chmod 644 ${path}` : reasonOf(error), { cause: error });
   }
-  const options = Object.entries(parseToml(path, text)).map(([key, value]) => optionOf(path, key, value));
+  return Object.entries(parseToml(path, text));
+}
+
+/** The cache_dir of each file as it is written, with its $USER, $UID or ~. @throws ConfigError */
+export function cacheDirTemplates(): string[] {
+  const entries = configDirectories().flatMap((directory) => entriesIn(join(directory, "config.toml")));
+  return entries.filter(([key]) => key.replaceAll("-", "_") === "cache_dir").map(([, value]) => String(value));
+}
+
+/** The options in one file; none where it does not exist. Relative paths start at the file's directory. @throws ConfigError */
+export function readConfigFile(path: string): GivenOption[] {
+  const options = entriesIn(path).map(([key, value]) => optionOf(path, key, value));
   const repeated = options.find(({ name }, i) => options.findIndex((other) => other.name === name) < i);
   if (repeated !== undefined) throw new ConfigError(`${repeated.source}: given twice`);
   return options;

@@ -22,7 +22,7 @@ import { tryLock } from "#ffi/libc/flock.ts";
 import { CacheDirectoryError } from "./cache-error.ts";
 import { DirectoryHandle } from "./directory-handle.ts";
 
-const NODE_LOCK = "node.lock";
+export const NODE_LOCK = "node.lock";
 /** Prefix of a pool that is being created. */
 export const NEW_PREFIX = ".new-";
 const POOL_ID_PATTERN = /^[0-9a-f]{32}$/;

@@ -41,6 +41,13 @@ export function accountNames(database: "passwd" | "group", ids: readonly number[
   return names;
 }
 
+/** The home directories of the accounts in /etc/passwd. Those of a directory service are rarely on a local disk. */
+export function localHomes(): string[] {
+  return entriesOf("passwd", ["--service=files"])
+    .map((fields) => fields[HOME_FIELD] ?? "")
+    .filter((home) => home.startsWith("/"));
+}
+
 /** The ID of a user ("passwd") or a group, given by number or name. null: out of range, or this machine knows no such name. */
 export function parseAccount(database: "passwd" | "group", text: string): number | null {
   const given = text.trim();
