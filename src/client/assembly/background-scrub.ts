@@ -1,5 +1,5 @@
-/** Destroys the pools of dead processes in cache_dir when a mount starts. */
-import type { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
+/** Destroys the pools of dead processes in cache_dir when a mount starts, or learns that its tenant was shredded. */
+import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
 import { scrub } from "#client/cache/pool/scrub.ts";
 import type { Logger } from "#common/log.ts";
 import { ownCommand } from "#common/process/lifecycle/own-command.ts";
@@ -27,5 +27,16 @@ export async function scrubInBackground(directory: CacheDirectory, log: Logger):
     else log.warn({}, `${directory.path} could not be scrubbed: ${complaint.trim()}`);
   } catch (error) {
     log.warn({ err: error }, `${directory.path} could not be scrubbed`);
+  }
+}
+
+/** A shred does not reach the plaintext pool of a killed job, and no mount of its tenant will start again. "": the client has no cache_dir. */
+export async function scrubAfterShred(cacheDir: string, log: Logger): Promise<void> {
+  try {
+    const directory = cacheDir === "" ? null : CacheDirectory.openExisting(cacheDir);
+    using _handle = directory?.handle;
+    if (directory !== null) await scrubInBackground(directory, log);
+  } catch (error) {
+    log.warn({ err: error }, `${cacheDir} could not be scrubbed`);
   }
 }

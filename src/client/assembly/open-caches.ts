@@ -1,6 +1,7 @@
 /** Builds a client's caches on its pool and its chunk workers, and connects them to the events that wipe them. */
 
 import { DiskCache } from "#client/cache/disk/disk-cache.ts";
+import type { DeletedNamespaces } from "#client/cache/lifecycle/deleted-namespaces.ts";
 import { Lifecycle } from "#client/cache/lifecycle/lifecycle.ts";
 import type { CacheSettings } from "#client/cache/policy.ts";
 import type { Pool } from "#client/cache/pool/pool.ts";
@@ -13,6 +14,7 @@ import { StagingArea } from "#client/staging/staging-area.ts";
 import type { StagingHooks } from "#client/staging/staging-options.ts";
 import type { EffectivePolicy } from "#common/protocol/model/policy.ts";
 import { askPool } from "./ask-pool.ts";
+import { scrubAfterShred } from "./background-scrub.ts";
 import type { ClientJob } from "./client-job.ts";
 import { keyedTransfer } from "./keys/keyed-transfer.ts";
 import type { PoolKeys } from "./keys/pool-keys.ts";
@@ -21,6 +23,7 @@ import type { NodeSession } from "./node-session.ts";
 import type { FollowedKeys } from "./open-keys.ts";
 import type { PoolUser } from "./open-pool.ts";
 import type { OpenedTransfer } from "./open-transfer.ts";
+import { watchDeletions } from "./wipe-deleted.ts";
 
 /** The parts of a client that its caches are built on. */
 export interface CacheBasis extends OpenedTransfer, FollowedKeys {
@@ -58,7 +61,10 @@ export async function openCaches(
   const { session, keys, names, namespaces, arena, pool, policy, settings } = basis;
   const { node } = session;
   const disk = await openDisk(job, basis, opened);
-  const lifecycle = opened.use(startLifecycle(job, basis));
+  let deleted: DeletedNamespaces | undefined;
+  const checkNamespaces = (): void =>
+    void deleted?.check(() => names.list(node)).catch((err: unknown) => log.warn({ err }, "cannot follow renamed and deleted namespaces"));
+  const lifecycle = opened.use(startLifecycle(job, basis, checkNamespaces));
   if (user.kind === "mount") node.waitLike(lifecycle.wait);
   const timed = keyedTransfer(basis.transfer, basis.receipts, node, keys, basis.lateKeys);
   const store = new BlockFetcher(arena, guardedContent(lifecycle, timed), { caches: settings.cacheMode !== "bypass", disk });
@@ -77,19 +83,23 @@ export async function openCaches(
           names,
           mounted: user.mountpoint === null ? null : { mountpoint: user.mountpoint, subdir: user.subdir ?? "/" },
           hooks,
+          onStage: (address) => deleted?.watch(address),
           areImagesVerified: !pool.isOwn && former?.alive?.areImagesVerified === true,
           log,
         });
   if (staging !== null) opened.defer(() => staging.close());
-  lifecycle.onWipe(async () => {
+  const wipeAll = async (): Promise<void> => {
     const keyDestroyed = pool?.destroyStoredKey();
     const forgotten = staging?.forgetAll();
     store.wipe();
     await Promise.all([keyDestroyed, forgotten]);
     await disk?.wipe();
     await basis.poolKeys?.store();
-  });
-  return { store, disk, staging, lifecycle };
+  };
+  lifecycle.onWipe(wipeAll);
+  const caches = { store, disk, staging, lifecycle };
+  deleted = watchDeletions({ ...basis, ...caches }, wipeAll, log);
+  return caches;
 }
 
 async function openDisk(
@@ -107,7 +117,8 @@ async function openDisk(
 
 function startLifecycle(
   { config, kept, log }: ClientJob,
-  { session, keys, names, policy, pool, transfer, updateKeys }: CacheBasis,
+  { session, keys, policy, pool, transfer, updateKeys }: CacheBasis,
+  checkNamespaces: () => void,
 ): Lifecycle {
   const { node } = session;
   const lifecycle = new Lifecycle({
@@ -117,8 +128,7 @@ function startLifecycle(
     keyHealthIntervalMs: policy.key_health_interval_ms,
     onKeys: (wrapped) => {
       updateKeys(wrapped);
-      // Current names are only displayed, so this interval is short enough.
-      names.list(node).catch((error: unknown) => log.warn({ err: error }, "cannot fetch the current namespace names"));
+      checkNamespaces();
     },
     log,
   });
@@ -131,6 +141,7 @@ function startLifecycle(
     // No process could restart the mount without keys.
     kept?.end(true);
     keys.wipe();
+    void scrubAfterShred(config.cacheDir, log);
     await replacementsDone();
     if (pool !== null) destroyWrappedKeys(pool.path);
     await transfer.close();

@@ -18,11 +18,13 @@ import type { AnyCalls } from "#client/staging/any-calls.ts";
 import type { StagingHooks } from "#client/staging/staging-options.ts";
 import type { ClientConfig } from "#common/config/mount-config.ts";
 import { formatAddress } from "#common/protocol/address.ts";
+import { NodeError } from "#common/protocol/errors.ts";
 import { HELLO_NAMESPACES_MAX } from "#common/protocol/limits.ts";
 import type { RequestOf } from "#common/protocol/messages.ts";
 import { calledNow } from "#common/protocol/model/renamed-namespaces.ts";
 import { namespaceOf } from "#common/protocol/model/snapshots.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
+import { scrubAfterShred } from "./background-scrub.ts";
 import type { ClientJob, FormerClient } from "./client-job.ts";
 import { findSnapshot } from "./find-snapshot.ts";
 import { fitToMemory } from "./fit-to-memory.ts";
@@ -91,6 +93,7 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     };
   } catch (error) {
     await close();
+    if (error instanceof NodeError && error.code === "key_revoked") await scrubAfterShred(config.cacheDir, log);
     throw withMigrateCommand(error, { ...config, addrs: config.dataAddresses.map(formatAddress), tenant: credentials.tenant });
   }
 }

@@ -168,6 +168,7 @@ export class StagingArea implements StagedImages {
 
   async #stage(id: string, name: DatasetName, signal: AbortSignal, onProgress: (progress: StageProgress) => void): Promise<void> {
     const { pool, disk, hooks, log, namespaces, names, mounted = null } = this.#options;
+    this.#options.onStage(name.namespace);
     // Before commits are watched: the files that this flushes belong in the dataset.
     await hooks.beforeStage?.();
     await this.#manifestFiles.destroyOld(id);

@@ -34,6 +34,8 @@ export interface StagingOptions {
   /** Absolute symbolic links below the mountpoint are followed. Absent or null: nothing is mounted. */
   readonly mounted?: Omit<MountedTree, "namespacePath"> | null;
   readonly hooks: StagingHooks;
+  /** A run starts in this namespace or snapshot. */
+  readonly onStage: (namespace: string) => void;
   /** The process that lends the pool has verified all staged data in it. */
   readonly areImagesVerified?: boolean;
   readonly log: Logger;

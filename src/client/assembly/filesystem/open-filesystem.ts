@@ -146,6 +146,8 @@ function startFilesystem(
     () => filesystem.leaseExpired(),
   );
   const stopSyncing = syncWhenIdle(volumes);
+  // A mount of a snapshot has no volume of that name.
+  lifecycle.onNamespaceWipe(async (ns) => await (volumes.get(ns)?.namespace.leases ?? filesystem).wipe());
   lifecycle.onWipe((reason) => {
     if (reason === "revoked") journal?.wipe();
     else journal?.forget();

@@ -105,6 +105,8 @@ export class DiskCache implements StagingDisk {
   readonly #watch: StallWatch;
   /** Slots of chunk files that staging has pinned. */
   readonly #staged = new Set<number>();
+  /** The namespaces whose chunks were inserted. null: any, because another process has filled the pool. */
+  #namespaces: Set<string | undefined> | null = new Set();
   /** Reads in progress. */
   #users = 0;
   #state: "open" | "wiping" | "closed" = "open";
@@ -162,6 +164,7 @@ export class DiskCache implements StagingDisk {
 
   /** Verifies and indexes the chunks that another process left in the pool. Never throws: unreadable chunks become misses. */
   async adopt(): Promise<void> {
+    this.#namespaces = null;
     try {
       const { refused } = await adoptChunks(this.#pool, this.#index, this.#writer);
       if (refused > 0) this.#log.warn({ path: this.#pool.path, refused }, "deleted corrupt chunks from the adopted pool");
@@ -186,6 +189,7 @@ export class DiskCache implements StagingDisk {
 
   /** Loads the chunk list from another process's freeze(). */
   restore(chunks: Uint8Array): void {
+    this.#namespaces = null;
     try {
       decodeChunks(chunks, this.#index);
     } catch (error) {
@@ -339,7 +343,35 @@ export class DiskCache implements StagingDisk {
 
   /** Queues blocks for insertion, unless that would delay a reader. The cells must be pinned and final. Never throws. */
   insert(ref: ChunkRef, first: number, cells: readonly number[]): void {
+    this.#namespaces?.add(ref.namespace);
     if (this.#state === "open") this.#queue.add(ref, first, cells);
+  }
+
+  mayHaveChunksOf(namespace: string): boolean {
+    return this.#namespaces?.has(namespace) ?? true;
+  }
+
+  /** Evicts every chunk that is not staged, while reads and insertions continue. @throws Error if that must be repeated later */
+  async removeUnstaged(): Promise<void> {
+    const requireWritable = (): void => {
+      this.#requireOpen();
+      if (this.#isFrozen) throw new Error("the disk cache is being handed over");
+    };
+    this.#namespaces = new Set();
+    try {
+      requireWritable();
+      this.#queue.clear();
+      // A write in flight may add a chunk to the index.
+      await pollUntil(() => !this.#isWriting, UNTIL_QUIET);
+      for (const slot of this.#index.entries()) {
+        requireWritable();
+        const pack = this.#index.pack(slot);
+        if (!this.#staged.has(slot)) await (pack === NO_PACK ? this.#chunks.remove(slot) : this.#chunks.removePack(pack));
+      }
+    } catch (error) {
+      this.#namespaces = null;
+      throw error;
+    }
   }
 
   readStagedFrom(source: StagedChunkSource): void {

@@ -30,6 +30,7 @@ export class Lifecycle implements Disposable {
   readonly #health: KeyHealth;
   readonly #log: Logger;
   readonly #wipers: Wiper[] = [];
+  readonly #namespaceWipers: ((ns: string) => Promise<void>)[] = [];
   /** Wipes so far. */
   readonly wipes: Record<WipeReason, number> = { disconnected: 0, revoked: 0, requested: 0 };
   #revoked = false;
@@ -53,6 +54,15 @@ export class Lifecycle implements Disposable {
   /** Wipers start in registration order. Each runs up to its first await before the next starts. */
   onWipe(wiper: Wiper): void {
     this.#wipers.push(wiper);
+  }
+
+  /** For a cache above L1. `ns`: the original name of a namespace that was deleted permanently. */
+  onNamespaceWipe(wiper: (ns: string) => Promise<void>): void {
+    this.#namespaceWipers.push(wiper);
+  }
+
+  async wipeNamespace(ns: string): Promise<void> {
+    for (const wiper of this.#namespaceWipers) await wiper(ns);
   }
 
   get isRevoked(): boolean {

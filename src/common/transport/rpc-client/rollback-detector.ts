@@ -135,7 +135,9 @@ export class StoreMemory {
   /** Records the sequence numbers in a response: committed, synced or read. */
   recordResponse<O extends OpName>(op: O, request: RequestOf<O>, response: ResponseOf<O>): void {
     if (op === "namespaceState") {
-      this.#learn((response as ResponseOf<"namespaceState">).state);
+      const { state } = response as ResponseOf<"namespaceState">;
+      // With the id of a recreated namespace and the sequence numbers of the deleted one, verify() would see a rollback.
+      if ((this.#of(state.name).id ?? state.id.toHex()) === state.id.toHex()) this.#learn(state);
       return;
     }
     const seq = newestDelta(op, response);
