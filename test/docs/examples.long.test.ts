@@ -1,4 +1,4 @@
-/** The pages that need an object store or a second cluster, to their end. They mostly wait, as for a metadata backup. */
+/** The pages that need an object store or a second cluster, to their end. */
 import { afterAll, beforeAll, setDefaultTimeout, test } from "bun:test";
 import { cleanUp } from "../support/resources.ts";
 import { minioProgram } from "../support/stores/conda-s3.ts";
@@ -12,5 +12,5 @@ beforeAll(async () => {
 afterAll(cleanUp);
 
 for (const [path, { longFrom, ...guide }] of Object.entries(GUIDES)) {
-  if (longFrom !== undefined) test.concurrent(`${path} runs as printed, to its end`, () => runGuide(path, guide));
+  if (longFrom !== undefined) test(`${path} runs as printed, to its end`, () => runGuide(path, guide));
 }

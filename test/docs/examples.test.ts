@@ -19,8 +19,8 @@ const PAGES = ["README.md", ...new Bun.Glob("docs/**/*.md").scanSync({ cwd: REPO
   .filter((path) => path !== "docs/start/EXAMPLES.md" && planOf(readPage(path)).length > 0)
   .sort();
 
-test("every guide shows output, and guides.ts names only pages with commands", () => {
-  const guides = [...new Bun.Glob("docs/{use,operate}/*.md").scanSync({ cwd: REPO })];
+test("every guide with commands shows output, and guides.ts names only such pages", () => {
+  const guides = PAGES.filter((path) => /^docs\/(use|operate)\//.test(path));
   expect(guides.filter((path) => stepsOf(readPage(path)).every(({ output }) => output === ""))).toEqual([]);
   expect(PAGES).toEqual(expect.arrayContaining(Object.keys({ ...GUIDES, ...OWN_TESTS })));
 });

@@ -61,9 +61,9 @@ serve() {
   "$@" &>"$log" &
   node_pids[${BASH_REMATCH[1]}]=$!
   node_commands[${BASH_REMATCH[1]}]=$*
-  until grep -q 'serving on' "$log" || ! kill -0 $!; do sleep 0.05; done
+  repeat eval "grep -q 'serving on' $log || ! kill -0 $!"
   cat "$log"
-  kill -0 $!
+  grep -q 'serving on' "$log"
 }
 
 stop_node() {
