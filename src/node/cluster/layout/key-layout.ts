@@ -1,6 +1,8 @@
 /**
- * The table of a cluster's keys in etcd, all below one prefix. "The keys in etcd" in docs/internals/FORMATS.md says what each holds. Keys
- * name tenants, namespaces and nodes in clear. The log's values are encrypted records.
+ * The table of a cluster's keys in etcd, all below one prefix. Keys name tenants, namespaces and nodes in clear.
+ * The log's values are encrypted records.
+ *
+ * The key ~head below ~grants/ and below ~revoked/ is rewritten with each change of that set.
  */
 import type { Change } from "../etcd/messages.ts";
 
@@ -27,47 +29,89 @@ function keyKind<const Parts extends readonly string[]>(kind: string, ...parts: 
 }
 
 export const Key = {
+  /** The cluster format. */
   format: keyKind("format"),
+  /** The node's address, while it is live. */
   node: keyKind("node", "NODE"),
+  /** Identifies its locked data directory, while it is live. */
   process: keyKind("process", "NODE"),
+  /** Its fabrics, while it is live. */
   fabrics: keyKind("fabrics", "NODE"),
+  /** Its chunk servers, while it is live. */
   servers: keyKind("servers", "NODE"),
+  /** `ok`, or why it cannot reach the chunk store, while it is live. */
   store: keyKind("store", "NODE"),
+  /** The `TENANT/NAMESPACE` of which it fetches a copy, or empty, while it is live. */
   copying: keyKind("copying", "NODE"),
+  /** Why it refuses to serve, delete or back up. */
   problem: keyKind("problem", "NODE"),
+  /** Its address, until it is removed. */
   member: keyKind("member", "NODE"),
+  /** Its version and capabilities. */
   release: keyKind("release", "NODE"),
+  /** It must own no tenant until it restarts. */
   drain: keyKind("drain", "NODE"),
+  /** The id of its data directory, to which its `has/` keys apply. */
   folder: keyKind("folder", "NODE"),
+  /** The tenant's owner; the key's revision is the ownership epoch. */
   owner: keyKind("owner", "TENANT"),
+  /** The tenant exists. */
   tenant: keyKind("tenant", "TENANT"),
+  /** The data directory that it is being imported from. */
   import: keyKind("import", "TENANT"),
+  /** The current names of its renamed namespaces. */
   names: keyKind("names", "TENANT"),
+  /** The number of its wrapped data keys, which only the nodes store. */
   keys: keyKind("keys", "TENANT"),
+  /** A digest of the valid wrapped keys. */
   keymark: keyKind("keymark", "TENANT"),
+  /** How many of them have reached a quorum of its replicas. */
   keyquorum: keyKind("keyquorum", "TENANT"),
+  /** Each node must destroy the tenant's keys before it serves. */
   shredded: keyKind("shredded", "TENANT"),
+  /** The namespace's id, in hexadecimal. */
   ns: keyKind("ns", "TENANT", "NAMESPACE"),
+  /** It is deleted, and can be revived until this time. */
   kept: keyKind("kept", "TENANT", "NAMESPACE"),
+  /** Inode numbers below this one may have been granted. */
   inos: keyKind("inos", "TENANT", "NAMESPACE"),
+  /** Its log is truncated up to this delta. */
   base: keyKind("base", "TENANT", "NAMESPACE"),
+  /** The namespaces that the session has changed. */
   session: keyKind("session", "TENANT", "SESSION"),
+  /** The store may still execute a deletion of the chunk's object. */
   deleting: keyKind("deleting", "TENANT", "CHUNK"),
+  /** The suffix of the chunk's name; an object with a former name may vanish at any time. */
   renamed: keyKind("renamed", "TENANT", "CHUNK"),
+  /** The number of wrapped keys on the node's disk, or `shredded`. */
   hasKeys: keyKind("has", "NODE", "TENANT"),
+  /** The newest delta on the node's disk. */
   has: keyKind("has", "NODE", "TENANT", "NAMESPACE"),
+  /** The node's copy of the namespace is corrupt. */
   corrupt: keyKind("corrupt", "NODE", "TENANT", "NAMESPACE"),
+  /** The operator's settings; below cluster format 6 also revocations and grants. */
   file: keyKind("file", "PATH"),
+  /** The record of a grant. */
   grants: keyKind("~grants", "SERIAL", "TENANT"),
+  /** A revocation, as its line in `pki/revoked`. */
   revoked: keyKind("~revoked", "SERIAL"),
+  /** The id of the last transaction of the tenant's log. */
   head: keyKind("~head", "TENANT"),
+  /** A part of a journal entry. */
   log: keyKind("~log", "TENANT", "NAMESPACE", "SEQ", "PART-PARTS"),
+  /** How far a writer's run has come, which shows an etcd that was restored from a backup. */
   runs: keyKind("~history/runs", "WRITER"),
+  /** The newest of these positions. */
   latest: keyKind("~history/latest"),
+  /** The cluster was restored, and does not hold its chunk store yet. */
   guest: keyKind("~history/guest"),
+  /** The number of the chunk store's term that the cluster belongs to; absent until it has seen a claim. */
   term: keyKind("~history/term"),
+  /** `COUNT RESERVATION`, set by the switch of `kiseki move-chunks`. A cluster file with fewer `moves` is refused. */
   moves: keyKind("~history/moves"),
+  /** Set by a recovery: the `instance` of the only valid cluster file. */
   instance: keyKind("~history/instance"),
+  /** Written to test whether etcd has free space again. */
   room: keyKind("~room", "NODE"),
 } as const;
 

@@ -4,6 +4,9 @@
  *
  * Earlier releases open a shard with these additions, so triggers maintain them, as in tables/chunk-sizes.ts. The rows that the history had
  * before are counted in the background, from the highest rowid down. Until then the count is too low, and a quota is stricter.
+ *
+ * kept_rows(bytes, uncounted) has one row: the bytes of the history's rows above the rowid `uncounted`. snapshots.bytes is the live bytes
+ * at the snapshot's creation, or null if unknown. Release 0.5.0 added all this without a new user_version.
  */
 import type { Database, Statement } from "bun:sqlite";
 import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";

@@ -3,6 +3,14 @@
  *
  * Earlier releases open a shard with these additions, and write rows without a size. So triggers maintain the sums, and note such rows:
  * they run in every release. A shard gets the additions when it is opened, which reads and rewrites no row.
+ *
+ * - chunk_refs(id, refs, since, bytes, counted): `refs` records refer to the chunk; at 0, `since` is the time of the last removal. `bytes`
+ *   is its size in the store: 0 if it is lost, null if unknown. `counted` is 1 in the one namespace that counts it for the tenant.
+ * - chunk_sums(part, charged, counted, changes): for each first byte of the ids, the bytes of the referenced chunks (each at least 4 KiB)
+ *   and of the counted ones.
+ * - unsizedFrom in meta: every referenced chunk with a lower id has a size. It is absent when all have one.
+ *
+ * Release 0.4.0 added these without a new format. ../journal/entry-sizes.ts defines the sizes in a journal or a cluster's log.
  */
 import type { Database, Statement } from "bun:sqlite";
 import { CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
