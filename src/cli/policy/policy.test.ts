@@ -154,7 +154,7 @@ test.each<[string[], number, string | RegExp]>([
   [["set", "mode=pinned", "--tenant", "acme", "--workload", "w"], 2, /^kiseki: --workload needs/],
   [["get", "--tenant", "../acme"], 2, /^kiseki: --tenant \.\.\/acme: not a name/],
   [["set", "mode=pinned", "--tenant", "acme", "--namespace", "all"], 2, /^kiseki: --namespace all: not a name/],
-])("%p: %p, one line", async (args, status, message) => {
+])("%p: %p, with its cause", async (args, status, message) => {
   const [got, out, err] = await here(...args);
   expect([got, out]).toEqual([status, ""]);
   expect(err).toMatch(message);
