@@ -81,14 +81,18 @@ test.each([
   await mount.unmount();
 });
 
-test("[POOL-1] a pool that 0.3.0 has staged is served, and restaging decodes it", async () => {
+test.each([
+  ["0.3.0", "9cc5e22"],
+  ["0.5.0", "570f43d"],
+] as const)("[POOL-1] a pool that %s has staged is served, and restaging leaves it decoded", async (_, release) => {
   const cacheDir = tempDirectory("cache-");
-  const old = await TestMount.mount(node, { binary: await releaseBinary("9cc5e22"), cacheDir, args: SNAPSHOT });
+  const old = await TestMount.mount(node, { binary: await releaseBinary(release), cacheDir, args: SNAPSHOT });
   const [pool = ""] = poolsIn(cacheDir);
   await stage(pool, "/set");
   await old.kill();
   await using mount = await TestMount.mount(node, { cacheDir, args: [...SNAPSHOT, "-o", `pool_id=${basename(pool)}`] });
   expect(await described(mount)).toBe(expected);
+  expect(await controlOf(pool).stats()).toMatchObject({ datasets: [{ state: "complete" }] });
   await stage(pool, "/set");
   expect(readFileSync(fileOf(pool, "-inline")).includes("content of the file that goes")).toBe(true);
   await mount.kill();

@@ -59,5 +59,6 @@ export async function openRoot(namespace: NamespaceCache, owner: { uid: number; 
     checks: [{ kind: "absent", key: inodeKey(ROOT_INO) }],
     puts: [inodePut(ROOT_INO, attributes)],
   });
+  namespace.shard.noteState();
   await namespace.fetch(ROOT_INO);
 }

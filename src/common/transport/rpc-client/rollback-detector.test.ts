@@ -88,6 +88,7 @@ test("a deleted and recreated namespace counts as lost, not as rolled back", () 
   const memory = known();
   memory.verify(store({ namespaces: [at(20)] }));
   const other = new Uint8Array(8).fill(2);
+  memory.recordResponse("namespaceState", { ns: "n" }, { state: at(3, { id: other }) });
   expect(memory.verify(store({ namespaces: [at(3, { id: other })] }))).toMatchObject({
     kind: "same",
     lost: [{ name: "n", recoveredSeq: 0 }],
