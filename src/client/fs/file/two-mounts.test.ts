@@ -22,12 +22,12 @@ beforeAll(async () => {
   node = await TestNode.start();
   const tenant = { node, tenant: "t", kek: randomBytes(32), cacheDir: join(node.dataDir, "cache") };
   [a, b] = [await LocalMount.start(tenant), await LocalMount.start(tenant)];
-}, TIMEOUT_MS);
+});
 
 afterAll(async () => {
   for (const mount of [a, b]) await mount.opened.close();
   await node.stop();
-}, TIMEOUT_MS);
+});
 
 test(
   "copy_file_range copies no zeros from beyond the end of a source that is truncated during the call",
