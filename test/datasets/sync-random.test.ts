@@ -105,7 +105,10 @@ async function syncAndCompare(chance: Chance, source: Side, destination: Side, k
   const expected = join(tempDirectory("expected-"), "tree");
   const rsync = ["-aHAXS", "--numeric-ids", "--modify-window=-1", "--ignore-times"];
   if (existsSync(destination.path) && (!deletes || excludes)) await runOk("rsync", [...rsync, `${destination.path}/`, expected]);
-  const reference = await run("rsync", [...rsync, ...shared, `${source.path}/`, expected]);
+  const runReference = () => run("rsync", [...rsync, ...shared, `${source.path}/`, expected]);
+  const first = await runReference();
+  // rsync can ask for the default ACL of a directory that it has just replaced, and then exits with 23. Its next run completes the copy.
+  const reference = first.stderr.includes("ACL_TYPE_DEFAULT): Permission denied") ? await runReference() : first;
   const results = await Promise.all(
     Array.from({ length: shards }, (_, i) => run(KISEKI, ["sync", ...args, ...options, "--shard", `${i + 1}/${shards}`], { env })),
   );
