@@ -8,8 +8,8 @@ import { cleanUp, Dialog, KISEKI, run, runOk, TestMount, TestNode, tempDirectory
 import { scrape } from "../support/monitoring/metrics.ts";
 import { ALICE, mountForUsers, runAs } from "../support/posix/users.ts";
 import { releaseBinary } from "../support/releases.ts";
-import { sh, snapshot, treeOf } from "./support.ts";
 import { failureText } from "../support/usage.ts";
+import { sh, snapshot, treeOf } from "./support.ts";
 
 afterAll(cleanUp);
 

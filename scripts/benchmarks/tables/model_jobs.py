@@ -62,7 +62,8 @@ def stream(path: Path) -> Iterator[bytes]:
 
 def slices(name: str, rank: int) -> Iterator[np.ndarray]:
     with safe_open(directory / name, "numpy") as file:
-        for key in file.keys():
+        names = file.keys()
+        for key in names:
             tensor = file.get_slice(key)
             rows = tensor.get_shape()[0] // ranks
             yield tensor[rank * rows : (rank + 1) * rows]

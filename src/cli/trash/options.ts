@@ -1,6 +1,6 @@
 /** The parsed options of `kiseki trash`, and its resolved arguments. */
 import type { NodeOptions } from "../shared/options/node-options.ts";
-import { type Channel, type Subject } from "../shared/places/place.ts";
+import type { Channel, Subject } from "../shared/places/place.ts";
 
 export interface TrashListOptions extends Partial<NodeOptions> {
   readonly since?: string;

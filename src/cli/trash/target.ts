@@ -5,7 +5,7 @@ import { CommandChannel } from "../shared/mounts/command-channel.ts";
 import { type LocatedPath, locate } from "../shared/mounts/mounted-path.ts";
 import { namesLocation } from "../shared/places/syntax.ts";
 import { UsageError } from "../shared/usage-error.ts";
-import { type TrashAccess, type TrashTarget } from "./options.ts";
+import type { TrashAccess, TrashTarget } from "./options.ts";
 
 /** @throws CommandError, and as withLocations */
 export async function withTrash(text: string, access: TrashAccess, work: (target: TrashTarget) => Promise<void>): Promise<void> {
