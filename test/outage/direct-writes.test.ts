@@ -13,7 +13,7 @@ beforeAll(async () => {
 afterAll(cleanUp);
 
 const PRELUDE = py`
-  import errno, mmap, os, signal, sys, time
+  import ctypes, errno, mmap, os, signal, sys, time
   here, there, MIB = *sys.argv[1:], 1 << 20
   fd = os.open(here, os.O_WRONLY | os.O_CREAT | os.O_DIRECT)
   def write(size, at):
@@ -41,6 +41,16 @@ test("[WRITE-7] an extending write over the quota is undone, but never another m
   await limit("32M");
   expect(await python("own", "print(write(4096, 0), write(40 * MIB, 4096), os.stat(there).st_size)")).toBe("4096 EDQUOT 4096");
   await limit("none");
+});
+
+test("[WRITE-7] an extending write from a bad address does not undo another mount's write", async () => {
+  const script = py`
+    write(4096, 0)
+    other = os.open(there, os.O_WRONLY); os.pwrite(other, b"theirs", 8192); os.close(other)
+    ctypes.CDLL(None, use_errno=True).pwrite(fd, *map(ctypes.c_long, [4096, 4096, MIB]))
+    print(errno.errorcode[ctypes.get_errno()], open(there, "rb").read()[8192:])
+  `;
+  expect(await python("fault", script)).toBe("EFAULT b'theirs'");
 });
 
 test("[DIFF-4] SIGKILL and a handled SIGTERM end a write that waits for a frozen node", async () => {

@@ -67,7 +67,7 @@ export async function truncate(
   let isUncontended = false;
   let followsKernel = false;
   const finish = (attributes: InodeAttributes): InodeAttributes => {
-    if (change.mayBeRollback === true && inode.inKernel.mayLag && size < inode.stored.size)
+    if (inode.inKernel.mayLag && size < inode.stored.size && change.mayBeRollback?.() === true)
       throw new FsError("EIO", `inode ${inode.ino}: not truncated after a failed O_DIRECT write, because another mount has written it`);
     followsKernel = size === 0 || inode.inKernel.arePagesCurrent;
     const time = now();

@@ -122,7 +122,7 @@ export interface SetAttr {
   atime?: { sec: number; nsec: number } | "now";
   mtime?: { sec: number; nsec: number } | "now";
   /** The kernel may be undoing a failed O_DIRECT write, with a size that predates other mounts' writes. ftruncate(2) looks the same. */
-  mayBeRollback?: boolean;
+  mayBeRollback?: () => boolean;
 }
 
 /** Identifies an open file or directory. A mount never reuses an id. */

@@ -18,6 +18,7 @@ import {
   type StatFs,
 } from "#client/fs/posix/vfs.ts";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
+import { isSeenInWrite } from "#common/process/system/current-syscall.ts";
 import * as k from "#ffi/libfuse3/kernel.ts";
 import { FUSE_STATX } from "#ffi/libfuse3/statx.ts";
 import type { RequestId } from "../wire/reply-writer.ts";
@@ -117,7 +118,11 @@ function setattr({ vfs, request, caller, modes, failedDirectWriters }: Operation
   const who = caller(0, (valid & k.FATTR_KILL_SUIDGID) !== 0);
   const handle = valid & k.FATTR_FH ? request.u64(BODY + k.fuse_setattr_in.fh) : null;
   const change = setattrChange(request);
-  if (handle !== null && change.size !== undefined && failedDirectWriters.delete(handle)) change.mayBeRollback = true;
+  if (handle !== null && change.size !== undefined) {
+    const hasFailed = failedDirectWriters.delete(handle);
+    // A write with a bad address fails without a request.
+    change.mayBeRollback = () => hasFailed || isSeenInWrite(who.pid);
+  }
   const changed = vfs.setattr(who, ino, change, handle);
   if (modes === null) return changed;
   const settle = (attr: Attr): MaybePromise<Attr> => {
