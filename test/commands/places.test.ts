@@ -98,6 +98,8 @@ test("equal paths of two namespaces get a staging daemon each", async () => {
     const first = await out("kiseki stage --daemon kiseki://default/tree");
     const second = await out("kiseki stage --daemon kiseki://other/tree");
     expect(second).not.toBe(first);
+    expect(await out("kiseki stage --daemon --dataset /tree --namespace default")).toBe(first);
+    expect(await out("kiseki stage --daemon --dataset /tree --namespace other")).toBe(second);
     expect(await bash(`kiseki stage --daemon kiseki://other/tree --pool ${first}`)).toMatchObject(failed(2, "leave --pool out"));
     expect(await bash("kiseki stage --daemon kiseki://{default,other}/tree")).toMatchObject(failed(2, "only one namespace"));
     expect(await bash("kiseki stage kiseki://default/tree")).toMatchObject(failed(1, "several pools"));

@@ -15,6 +15,7 @@ import { defaultLogFile, runBackground, startBackground } from "#common/process/
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { printable } from "#common/process/printable.ts";
 import { counted, humanBytes } from "../shared/output/quantities.ts";
+import { rootOf } from "./daemon-options.ts";
 import { findDeadPool } from "./dead-pool.ts";
 import { controlOf, type LivePool, livePools, poolPlaces, requireTree, userOf } from "./pools.ts";
 import { countdown, stageInto } from "./stage-into.ts";
@@ -36,7 +37,8 @@ export async function stageByDaemon({ given, paths, namespace, timeoutMs, pool: 
   const asked = resolveClientConfig(given);
   const credentials = await openCredentials(asked);
   const config = { ...withinGrant(asked, given.texts, credentials), cachePoolId: null };
-  const running = await findDaemon({ config, tenant: credentials.tenant, paths, namespace, id });
+  const isTreeNamed = given.texts.some(({ name }) => name === "namespace");
+  const running = await findDaemon({ config, tenant: credentials.tenant, paths, namespace, isTreeNamed, id });
   if (running !== null) {
     const warning = formWarning(running.place.id, config.cacheEncryption);
     if (warning !== null) process.stderr.write(`kiseki: warning: cache pool ${running.place.id} ${warning}\n`);
@@ -52,18 +54,21 @@ export async function stageByDaemon({ given, paths, namespace, timeoutMs, pool: 
 interface Wanted extends Pick<DaemonOrder, "namespace"> {
   readonly config: ClientConfig;
   readonly tenant: string;
+  /** The namespaces of `config` are not just the default. */
+  readonly isTreeNamed: boolean;
   readonly paths: readonly string[];
   readonly id: string | undefined;
 }
 
 /** The running daemon of pool `id`, or one that has any of the datasets; null: none. @throws CommandError if a mount uses the pool */
-async function findDaemon({ config, tenant, paths, namespace, id }: Wanted): Promise<LivePool | null> {
+async function findDaemon({ config, tenant, paths, namespace, isTreeNamed, id }: Wanted): Promise<LivePool | null> {
   const hasNamespace = ({ status }: LivePool): boolean => namespace === null || status.namespaces?.toString() === namespace;
   const living = await livePools(poolPlaces(config.cacheDir, { tenant, id }));
   if (id === undefined) {
     const has = ({ place, status }: LivePool): boolean =>
       status.kind === "stage" &&
       (config.cacheEncryption !== true || isEncryptedPool(place.id)) &&
+      (!isTreeNamed || rootOf(status.namespaces ?? config.namespaces) === rootOf(config.namespaces)) &&
       (status.snapshot ?? null) === config.snapshot &&
       status.datasets.some((dataset) => paths.includes(dataset.path));
     return living.filter(hasNamespace).find(has) ?? null;

@@ -19,7 +19,8 @@ export function daemonOptions(typed: readonly GivenOption[], datasets: readonly 
   const given = new GivenOptions(
     optionLayers(typed, first === undefined ? locations.slice(0, 1).flatMap(optionsOfLocation) : optionsOf(first)),
   );
-  const other = locations.find(({ namespace, snapshot }) => namespace !== rootOf(given) || snapshot !== given.read("snapshot"));
+  const root = rootOf(given.require("namespace"));
+  const other = locations.find(({ namespace, snapshot }) => namespace !== root || snapshot !== given.read("snapshot"));
   if (other !== undefined) {
     const cause = `the daemon would stage from ${treeOf(given.read("snapshot"))} of ${given.require("namespace")}`;
     throw new CommandError(ExitStatus.usage, `${formatLocation(other)}: ${cause}; name only one namespace and snapshot`);
@@ -31,7 +32,7 @@ export function daemonOptions(typed: readonly GivenOption[], datasets: readonly 
       const conflict = `${mountpoint} shows ${treeOf(snapshot)}, but the daemon would stage from ${treeOf(given.read("snapshot"))}`;
       throw new CommandError(ExitStatus.usage, `${conflict}; give the path from the mount's root instead`);
     }
-    if (own.read("tenant") === given.read("tenant") && rootOf(own) === rootOf(given)) continue;
+    if (own.read("tenant") === given.read("tenant") && rootOf(own.require("namespace")) === root) continue;
     throw new CommandError(
       ExitStatus.usage,
       `${mountpoint} shows ${source}, but the daemon would stage from another tenant or namespace; give the path from the mount's root instead`,
@@ -57,7 +58,6 @@ function optionsOf({ source, mountpoint }: MountEntry): GivenOption[] {
 }
 
 /** The namespace at the root of the tree; null: several, each in a directory of its name. */
-function rootOf(options: GivenOptions): string | null {
-  const namespaces = options.require("namespace");
+export function rootOf(namespaces: readonly string[] | "all"): string | null {
   return namespaces === "all" || namespaces.length > 1 ? null : (namespaces[0] ?? null);
 }
