@@ -137,6 +137,6 @@ test("after a shred, a running mount and a refused one wipe the pools of killed 
   await runOk(KISEKI, ["tenant", "shred", tenant, "--ca", join(node.dataDir, "pki"), "--data-addr", node.addr, "--yes"]);
   await until(() => poolsIn(shared, tenant).length === 1, "the scrub by the running mount");
   await expect(TestMount.mount(node, { tenant, cacheDir: alone })).rejects.toThrow("shredded");
-  expect(poolsIn(alone, tenant)).toEqual([]);
+  await until(() => poolsIn(alone, tenant).length === 0, "the scrub that the refused mount has started");
   await running.kill();
 });

@@ -10,18 +10,8 @@ import { ownCommand } from "#common/process/lifecycle/own-command.ts";
  */
 export async function scrubInBackground(directory: CacheDirectory, log: Logger): Promise<void> {
   try {
-    const dead = (await scrub(directory, { dryRun: true })).filter(({ state }) => state !== "live").length;
-    if (dead === 0 && directory.unfinished().length === 0) return;
-    if (dead > 0) log.info({ pools: dead }, "wiping the cached data of dead processes in the background");
-    const child = Bun.spawn([...ownCommand(), "scrub", "--cache-dir", directory.path], {
-      cwd: "/",
-      // A mount that is starting is still in its caller's process group, whose signals are not meant for the scrub.
-      detached: true,
-      stdin: "ignore",
-      stdout: "pipe",
-      stderr: "pipe",
-    });
-    child.unref();
+    const child = await startScrub(directory, "pipe", log);
+    if (child === null) return;
     const [said, complaint] = await Promise.all([new Response(child.stdout).text(), new Response(child.stderr).text()]);
     if ((await child.exited) === 0) log.info({}, said.trim());
     else log.warn({}, `${directory.path} could not be scrubbed: ${complaint.trim()}`);
@@ -35,8 +25,30 @@ export async function scrubAfterShred(cacheDir: string, log: Logger): Promise<vo
   try {
     const directory = cacheDir === "" ? null : CacheDirectory.openExisting(cacheDir);
     using _handle = directory?.handle;
-    if (directory !== null) await scrubInBackground(directory, log);
+    // This process may exit long before the scrub.
+    if (directory !== null) await startScrub(directory, "ignore", log);
   } catch (error) {
     log.warn({ err: error }, `${cacheDir} could not be scrubbed`);
   }
+}
+
+/** null: there is nothing to scrub. */
+async function startScrub<Output extends "pipe" | "ignore">(
+  directory: CacheDirectory,
+  output: Output,
+  log: Logger,
+): Promise<Bun.Subprocess<"ignore", Output, Output> | null> {
+  const dead = (await scrub(directory, { dryRun: true })).filter(({ state }) => state !== "live").length;
+  if (dead === 0 && directory.unfinished().length === 0) return null;
+  if (dead > 0) log.info({ pools: dead }, "wiping the cached data of dead processes in the background");
+  const child = Bun.spawn([...ownCommand(), "scrub", "--cache-dir", directory.path], {
+    cwd: "/",
+    // A mount that is starting is still in its caller's process group, whose signals are not meant for the scrub.
+    detached: true,
+    stdin: "ignore",
+    stdout: output,
+    stderr: output,
+  });
+  child.unref();
+  return child;
 }

@@ -93,7 +93,8 @@ export async function openClient(job: ClientJob, user: PoolUser, hooks: ClientHo
     };
   } catch (error) {
     await close();
-    if (error instanceof NodeError && error.code === "key_revoked") await scrubAfterShred(config.cacheDir, log);
+    // After a restart, a scrub would detach this mount, and applications would then write to the directory below it.
+    if (error instanceof NodeError && error.code === "key_revoked" && job.former == null) await scrubAfterShred(config.cacheDir, log);
     throw withMigrateCommand(error, { ...config, addrs: config.dataAddresses.map(formatAddress), tenant: credentials.tenant });
   }
 }
