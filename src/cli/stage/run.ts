@@ -8,6 +8,7 @@ import { existsSync } from "node:fs";
 import type { PoolPlace } from "#client/cache/pool/cache-directory.ts";
 import { publicPath } from "#client/cache/pool/directory-handle.ts";
 import { lockPath, readPoolRecord } from "#client/cache/pool/pool-record.ts";
+import { ControlUnreachable } from "#client/control/client.ts";
 import type { ReportedDataset } from "#client/control/stats.ts";
 import { pollUntil } from "#common/async/poll.ts";
 import { optionLayers } from "#common/config/config-file.ts";
@@ -33,6 +34,8 @@ import { countdown, stageInto } from "./stage-into.ts";
 const TIMEOUT_MAX_MS = 7 * 86_400_000;
 /** The polling interval while a pool is deleted. */
 const DELETE_POLL_MS = 20;
+/** The wait for a daemon that has closed its socket to delete its empty pool. */
+const ENDING_MS = 10_000;
 const POOL_ID_PATTERN = /^[0-9a-f]{32}$/i;
 
 function usage(message: string): CommandError {
@@ -196,7 +199,12 @@ async function releaseAll(cacheDir: string, filter: PoolFilter): Promise<void> {
   for (const { client, place } of living) {
     const record = readPoolRecord(lockPath(place.path));
     // One pool's failure must not leave the plaintext of the others behind.
-    const report = await client.release({ all: true }).catch((error: unknown) => void failures.push(error));
+    const report = await client.release({ all: true }).catch(async (error: unknown) => {
+      // Another command may have just released a daemon's last dataset.
+      const isEnding = error instanceof ControlUnreachable && record?.kind === "stage";
+      if (isEnding) await pollUntil(() => !existsSync(place.path), { everyMs: DELETE_POLL_MS, timeoutMs: ENDING_MS });
+      if (existsSync(place.path)) failures.push(error);
+    });
     if (report === undefined) continue;
     const { released, bytes, ends } = report;
     if (ends && record !== null) await deleted(place.path, record.pid);
