@@ -46,7 +46,7 @@ test("[CONTAINER-1] when the owner of its parent replaces cache_dir, no content 
     cat > job.sh <<'END'
     mount="kiseki mount data --data-addr $NODE --tenant acme --cache-dir /tmp/theirs/cache"
     $mount; mkdir data/set; seq 100000 > data/set/numbers; kiseki umount data > /dev/null
-    $mount; kiseki mount --replace data
+    $mount -o cache_encryption=off; kiseki mount --replace data
     kiseki cache stats data --json | grep -c '"path":"/tmp/theirs/cache/acme/'
     echo > /run/mounted; read < /run/replaced
     kiseki warmup data/set > /dev/null 2>&1

@@ -65,7 +65,7 @@ test.each(POOL_FORMS)(
   async (_, args) => {
     await using mount = await TestMount.mount(node, { args });
     const directory = join(mount.path, "set");
-    const fill = `mkdir "$1"; for i in $(seq 0 ${FILES - 1}); do head -c ${BYTES} /dev/zero | tr '\\0' a > "$1/f$i"; done`;
+    const fill = `rm -rf "$1"; mkdir "$1"; for i in $(seq 0 ${FILES - 1}); do head -c ${BYTES} /dev/zero | tr '\\0' a > "$1/f$i"; done`;
     await runOk("sh", ["-ec", fill, "sh", directory]);
     await stage(poolOf(mount), "/set");
     let isOver = false;
