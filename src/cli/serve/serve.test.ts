@@ -1,9 +1,11 @@
 /** serve, tenant and namespace as a user runs them: their output, messages and exit statuses. */
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { until } from "#test/support/deadline.ts";
+import { failureText } from "#test/support/usage.ts";
 
 const MAIN = join(import.meta.dir, "../../main.ts");
 const directory = mkdtempSync(join(tmpdir(), "kiseki-cli-"));
@@ -55,7 +57,8 @@ describe("serve refuses, in one line", () => {
   ])("%s %s", async (option, value) => {
     const { exitCode, err } = await kiseki("serve", "--data-dir", join(directory, "third"), option, value);
     expect(exitCode).toBe(2);
-    expect(err).toMatch(new RegExp(`^kiseki: .*${option}.*\\n$`));
+    // An unknown choice is a usage error, like an unknown option.
+    expect(err).toMatch(failureText(`.*${option}.*`, { hasUsage: option === "--log-level" }));
     expect(existsSync(join(directory, "third"))).toBeFalse();
   });
   test("to verify a directory that is in use or not a data directory", async () => {
