@@ -23,7 +23,7 @@ const FILE_TIMEOUT_MS: Record<Size, number> = { quick: 4 * MINUTE_MS, default: 1
  * These only compute, on a simulated clock, so a busy machine does not change their results. In the default run they get the CPU time that
  * the other files leave while they wait.
  */
-const BACKGROUND = ["test/vm/linux*", "test/simulator/{simulator,self-check,store/store}.test.ts"];
+const BACKGROUND = ["test/vm/linux*", "test/simulator/{simulator,store/store}.test.ts"];
 const BACKGROUND_TIMEOUT_MS = 40 * MINUTE_MS;
 
 /** Defaults of each size. The caller's environment overrides them. */
