@@ -1,5 +1,5 @@
 # Sourced by build, test and quickstart: brings what they need onto a bare Debian 12 with Node and npm, and nothing when it is all
-# there already. Without apt it names what is missing. Sets REPO (the repository's folder) and BUN.
+# there already. Without apt it names what is missing. Sets REPO (the repository's directory) and BUN.
 set -euo pipefail
 
 REPO=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)
