@@ -20,13 +20,11 @@ test("[WRITE-7, SHARE-6] leased data is read without the node until the lease ex
               return bytes(memory) == data[:4096]
           finally: signal.setitimer(signal.ITIMER_REAL, 0)
       read(fd, 5); read(direct, 5); st("f")
-      os.kill(${lab.node.pid}, signal.SIGSTOP); frozen_at = time.monotonic()
+      os.kill(${lab.node.pid}, signal.SIGSTOP)
       try:
           do("under the lease", read, fd, 2); show("attributes", st("f")); do("O_DIRECT", read, direct, 1)
-          # Both reads wait together, so that they end well before an outage begins, in which cached data is served again.
-          time.sleep(frozen_at + 6.5 - time.monotonic())
-          import threading; reader = threading.Thread(target=os.pread, args=(cached, 4096, 0)); reader.start()
-          do("after the lease", read, fd, 1)
+          time.sleep(5); do("after the lease", read, fd, 1)
+          import threading; reader = threading.Thread(target=os.pread, args=(cached, 4096, 0)); reader.start(); reader.join(1)
           show("a writer's cached page waits too", reader.is_alive())
       finally: os.kill(${lab.node.pid}, signal.SIGCONT)
       do("when it answers again", read, fd, 10); do("O_DIRECT", read, direct, 10)

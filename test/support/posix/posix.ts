@@ -105,7 +105,8 @@ export class PosixLab {
 
   /** Runs a snippet in a directory; returns its lines. @throws Error with its traceback. */
   async python(cwd: string, snippet: string, timeoutMs = SNIPPET_TIMEOUT_MS): Promise<string[]> {
-    const source = `from posix_lab import *\n${snippet}\n`;
+    // Otherwise each import searches the working directory, and so waits for a node that the snippet has frozen.
+    const source = `import sys; sys.path.remove(""); from posix_lab import *\n${snippet}\n`;
     const env = { PYTHONPATH: import.meta.dir, PYTHONDONTWRITEBYTECODE: "1", PYTHONIOENCODING: "utf-8:surrogateescape" };
     const { status, stdout, stderr } = await run(this.#python, ["-c", source], { cwd, env, timeoutMs });
     const lines = stdout.split("\n").slice(0, -1);
