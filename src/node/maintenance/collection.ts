@@ -73,6 +73,7 @@ export class Collection {
 
   /** @returns the shards that list more */
   async #collectShards(shards: readonly Shard[]): Promise<Shard[]> {
+    using added = this.#tenant.watchAdded();
     const unfinished: Shard[] = [];
     let round: Listed[] = [];
     let count = 0;
@@ -85,10 +86,10 @@ export class Collection {
       round.push({ shard, ids });
       count += ids.length;
       if (count < ROUND_CHUNKS) continue;
-      await this.#collectListed(round);
+      await this.#collectListed(round, added);
       [round, count] = [[], 0];
     }
-    await this.#collectListed(round);
+    await this.#collectListed(round, added);
     return unfinished;
   }
 
@@ -98,9 +99,9 @@ export class Collection {
     return ids;
   }
 
-  async #collectListed(round: readonly Listed[]): Promise<void> {
+  /** `added`: the chunks that commits have referenced since before the round was listed. */
+  async #collectListed(round: readonly Listed[], added: ReadonlySet<string>): Promise<void> {
     const tenant = this.#tenant;
-    using added = tenant.watchAdded();
     const unqueued = round.flatMap(({ ids }) => ids.filter((id) => !tenant.holds.isQueued(id)));
     const distinct = [...new Map(unqueued.map((id) => [chunkName(id), id])).values()];
     const untried = await this.#dispose(distinct, (id) => tenant.holds.putBack(id));
@@ -109,7 +110,7 @@ export class Collection {
     for (const { shard, ids } of round) {
       // For the same reason queued chunks stay listed, which explains them to the sweep guard.
       const queued = new Set(ids.filter((id) => tenant.holds.isQueued(id)).slice(0, QUEUED_LISTED_MAX));
-      // A commit since the judgement may have listed the chunk again. Any other that was kept is queued when its session releases it.
+      // An added chunk may have lost its reference again. Any other that was kept is queued when its session releases it.
       const ended = ids.filter((id) => !queued.has(id) && !untried.has(chunkName(id)) && !added.has(chunkName(id)) && !tenant.isPinned(id));
       await unlessDeleted(() => shard.forgetChunks(ended));
     }

@@ -179,6 +179,25 @@ test("[NODE-7, SPACE-6] a deleted namespace's garbage stops counting, and the ch
   await expectStoredBytes();
 });
 
+test("[NODE-7] a chunk that is referenced and removed again during its collection needs no sweep", async () => {
+  await write("a", 5, [1]);
+  await remove("a", 5);
+  const usage = tenant.chunkUsage;
+  const [collecting, handOver] = [usage.collecting.bind(usage), usage.handOver.bind(usage)];
+  spyOn(usage, "collecting").mockImplementationOnce(async (shard, ids) => {
+    await collecting(shard, ids);
+    await write("a", 5, [1]);
+  });
+  spyOn(usage, "handOver").mockImplementationOnce(async (ids) => {
+    await handOver(ids);
+    await remove("a", 5);
+  });
+  expect(await collector.collect(NO_GRACE_MS)).toBe(0);
+  expect(await chunkBytes()).toBe(bodyOf(1).length + 8);
+  expect(await collector.collect(NO_GRACE_MS)).toBe(1);
+  expect([storedBytes(), await chunkBytes()]).toEqual([0, 0]);
+});
+
 test("[NODE-7] usage equals the stored bytes after random work with crashes", async () => {
   const pick = (count: number): number => Math.floor(Math.random() * count);
   const some = (): number[] => [...new Set(range(0, 2 + pick(8)).map(() => pick(60)))];
