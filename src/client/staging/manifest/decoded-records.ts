@@ -19,7 +19,7 @@ export interface InlinePlace {
 }
 
 /** The required part of InodeRow. */
-interface Row extends InlinePlace {
+export interface DecodedRow extends InlinePlace {
   readonly ino: number;
   readonly version: number;
   readonly bytes: number;
@@ -41,18 +41,18 @@ export class DecodedRecords {
   }
 
   /** Of any inode but a directory. */
-  attributes(row: Row): InodeAttributes {
+  attributes(row: DecodedRow): InodeAttributes {
     const value = row.attributes ?? this.#separateAttributes(row);
     return decodeInode(value.slice(FILE_ID_BYTES), byteText(value, 0, FILE_ID_BYTES));
   }
 
-  #separateAttributes({ ino, version }: Row): Uint8Array {
+  #separateAttributes({ ino, version }: DecodedRow): Uint8Array {
     const row = this.#tables.get<{ crc: number; value: unknown }>("SELECT crc, value FROM attributes WHERE ino = ?", ino);
     if (row?.value instanceof Uint8Array && boundChecksum(row.value, ino, version) === row.crc) return row.value;
     throw this.#tables.fault(`the attributes of inode ${ino} are corrupt`);
   }
 
-  inlineRegion(row: Row): Uint8Array | null {
+  inlineRegion(row: DecodedRow): Uint8Array | null {
     if (row.inlineAt == null) return null;
     let stored: Uint8Array;
     try {
@@ -66,7 +66,7 @@ export class DecodedRecords {
     return plaintext;
   }
 
-  #storedBytes({ bytes }: Row): number {
+  #storedBytes({ bytes }: DecodedRow): number {
     return WHOLE_FILE_AT + bytes + this.#form.contentOverheadBytes;
   }
 
@@ -79,7 +79,7 @@ export class DecodedRecords {
   }
 
   /** Returns its part of the inode's row. */
-  putAttributes(ino: number, version: number, attributes: InodeAttributes): Pick<Row, "attributes"> {
+  putAttributes(ino: number, version: number, attributes: InodeAttributes): Pick<DecodedRow, "attributes"> {
     const value = Buffer.concat([Buffer.from(attributes.fileId, "latin1"), encodeInode(attributes)]);
     if (this.#form.hasAttributesInRow) return { attributes: value };
     this.#tables.run("INSERT OR REPLACE INTO attributes VALUES (?, ?, ?)", ino, boundChecksum(value, ino, version), value);
@@ -93,7 +93,7 @@ export class DecodedRecords {
   }
 
   /** Deletes an inode's attributes, and zeroes its content. @throws the system's errors */
-  delete(row: Row): void {
+  delete(row: DecodedRow): void {
     const { ino, inlineAt } = row;
     if (!this.#form.hasAttributesInRow) this.#tables.run("DELETE FROM attributes WHERE ino = ?", ino);
     if (inlineAt != null) this.#writable.write(new Uint8Array(this.#storedBytes(row)), inlineAt);

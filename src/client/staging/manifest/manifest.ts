@@ -6,6 +6,7 @@
  *
  * It must survive a crash of the process (WAL), but not of the machine, which no pool outlives (synchronous = OFF).
  */
+
 import { type Changes, constants, Database, SQLiteError, type SQLQueryBindings, type Statement } from "bun:sqlite";
 import { randomUUID } from "node:crypto";
 import { appendFileSync } from "node:fs";
@@ -26,6 +27,7 @@ import type { ManifestForm, RowLayout } from "./form/form.ts";
 import { PLAIN_FORM, PLAIN_SCHEMA } from "./form/plain-form.ts";
 import { Rows } from "./form/rows.ts";
 import { INLINE_SUFFIX } from "./inline-file.ts";
+import { InlinePlaces } from "./inline-places.ts";
 import { KeyFilter } from "./key-filter.ts";
 import { Records } from "./records.ts";
 import { SCAN_ROWS, type Tables } from "./tables.ts";
@@ -157,6 +159,8 @@ export class Manifest {
   readonly decoded: DecodedRecords | null = null;
   /** null: a release before 0.5.0 has. */
   readonly wholeChunks: WholeChunks | null = null;
+  /** null: the pool is not encrypted. */
+  readonly inlinePlaces: InlinePlaces | null = null;
   /** ISO 8601; null until staging is complete. */
   stagedAt: string | null = null;
   totals: Totals;
@@ -225,8 +229,10 @@ export class Manifest {
       const tables = this.#tables;
       const isNew = create !== undefined && tables.get("SELECT 1 FROM sqlite_schema") === null;
       if (isNew) this.#createTables(poolKey !== undefined);
-      if (poolKey !== undefined)
+      if (poolKey !== undefined) {
         this.#form = new EncryptedForm(poolKey, String(tables.get<{ value: string }>("SELECT value FROM salt")?.value), tables.fault);
+        this.inlinePlaces = new InlinePlaces(tables);
+      }
       const form = this.#form;
       this.#metaRows = new Rows(tables, form, { table: "meta", keys: ["name"], values: { value: "text" } });
       this.#inodes = new Rows(tables, form, INODES);
@@ -430,11 +436,13 @@ export class Manifest {
   putInode(row: Omit<InodeRow, "state">): void {
     this.inodeFilter.add(row.ino);
     this.#inodes.put({ attributes: NO_ATTRIBUTES, ...row, state: StageState.staged, mark: this.mark });
+    this.inlinePlaces?.put(row);
   }
 
   setState(ino: number, state: number): void {
     const row = this.inode(ino);
     if (row === null) return;
+    this.inlinePlaces?.delete(ino);
     // The manifests of 0.3.0 and earlier have other columns.
     if (this.decoded === null) this.#tables.run("UPDATE inode SET state = ? WHERE ino = ?", state, ino);
     else this.#inodes.put({ ...row, state });
@@ -452,6 +460,7 @@ export class Manifest {
     if (row === null) return;
     this.decoded?.delete(row);
     this.wholeChunks?.delete(ino);
+    this.inlinePlaces?.delete(ino);
     this.records.deleteAll(inodePrefix(ino));
   }
 

@@ -2,6 +2,7 @@
  * One namespace's staged inodes. Each is served from its complete manifest until this client changes it or the dataset is released. If two
  * datasets contain an inode, the one staged last wins.
  */
+
 import type { StagedFile } from "#client/cache/disk/staging-disk.ts";
 import { fileIdTag } from "#client/crypto/file-id.ts";
 import type { NamespaceKeys } from "#client/crypto/namespace-keys.ts";
@@ -12,6 +13,7 @@ import type { ListedEntry, StagedTree } from "#client/fs/shard/staged-tree.ts";
 import type { InodeBundle, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
 import { inodeKey, regionKey } from "#common/protocol/model/record-keys.ts";
 import type { PoolFiles } from "../data/pool-files.ts";
+import type { DecodedRow } from "../manifest/decoded-records.ts";
 import { DataKind, type InodeRow, type Manifest, ManifestError, StageState } from "../manifest/manifest.ts";
 
 /** Slots for recent results of find(), which one request calls several times. */
@@ -141,8 +143,17 @@ export class StagedView implements StagedTree {
   }
 
   inlineRegion(ino: number): Uint8Array | null {
-    const staged = this.find(ino);
+    const staged = this.#inlinePlace(ino) ?? this.find(ino);
     return this.#guarded(() => staged?.manifest.decoded?.inlineRegion(staged.row) ?? null);
+  }
+
+  /** Cheaper than find(), unless that has a recent result. */
+  #inlinePlace(ino: number): { manifest: Manifest; row: DecodedRow } | null {
+    if (this.#recent[ino % RECENT_SLOTS]?.ino === ino) return null;
+    const manifest = this.#manifests.find(({ inodeFilter }) => inodeFilter.mayHave(ino));
+    if (manifest === undefined) return null;
+    const row = this.#guarded(() => manifest.inlinePlaces?.find(ino) ?? null);
+    return row && { manifest, row };
   }
 
   wholeChunk(ino: number): StagedFile | null {

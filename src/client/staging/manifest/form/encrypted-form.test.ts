@@ -80,6 +80,10 @@ function readsOfFile(manifest: Manifest, ino: number): (() => unknown)[] {
     () => decoded?.entries.find(DIR, `SECRET-name \xff${ino}`, ino)?.number ?? MISS,
     withRow((row) => [row.state, row.generation, decoded?.attributes(row), decoded?.inlineRegion(row)?.toHex()]),
     withRow((row) => wholeChunks?.idOf(row)),
+    () => {
+      const place = manifest.inlinePlaces === null ? manifest.inode(ino) : manifest.inlinePlaces.find(ino);
+      return (place && decoded?.inlineRegion(place)?.toHex()) ?? MISS;
+    },
   ];
 }
 
@@ -173,6 +177,31 @@ test("[CACHE-5] the content of small files that have swapped places is a miss", 
   const each = content.length / FILES.length;
   writeFileSync(`${path}-inline`, Buffer.concat([content.subarray(each), content.subarray(0, each)]));
   expectOnlyMisses(path, "rotated");
+});
+
+test.each([
+  "inlineAt = (SELECT inlineAt FROM inline WHERE ino = 20)",
+  "inlineAt = -2",
+  "version = 5",
+  "version = zeroblob(999)",
+  "bytes = bytes - 1",
+  "bytes = -99",
+  "bytes = 4e9",
+  "bytes = 'many'",
+])("[CACHE-5] a small file whose place has %s is a miss", (change) => {
+  const path = create(KEY);
+  const db = new Database(path);
+  db.run(`UPDATE inline SET ${change} WHERE ino = 10`);
+  db.close();
+  expectOnlyMisses(path, change);
+});
+
+test("a small file that is changed or deleted loses its place", () => {
+  const manifest = new Manifest(create(KEY), KEY, "own");
+  manifest.setState(10, StageState.left);
+  manifest.deleteInode(20);
+  expect(FILES.filter((ino) => manifest.inlinePlaces?.find(ino) !== null)).toEqual([30]);
+  manifest.close();
 });
 
 test("a row that is written again after reopening gets a new nonce", () => {
