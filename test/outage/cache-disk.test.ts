@@ -1,6 +1,6 @@
-/** A cache disk that hangs: its filesystem is frozen, which blocks every write, and a chunk file is a FIFO, which blocks its reader. */
+/** A cache disk that is full, or that hangs: its filesystem is frozen, which blocks every write, and a chunk file is a FIFO, which blocks its reader. */
 import { afterAll, expect, test } from "bun:test";
-import { closeSync, constants, openSync, rmSync } from "node:fs";
+import { closeSync, constants, openSync, rmSync, statfsSync } from "node:fs";
 import { join } from "node:path";
 import { kiseki } from "../support/cli.ts";
 import { cleanUp, runOk, TestMount, TestNode } from "../support/harness.ts";
@@ -46,4 +46,18 @@ test("[CACHE-5] while the cache disk hangs, reads go to the node, and writes, st
   thaw();
   expect(await mountProcessEnded(mount.path, 60_000)).toBe(true);
   expect(filesBelow(join(mount.cacheDir, "t"))).toEqual([]);
+});
+
+test("[STAGE-5] staging on a cache disk that others have filled names that remedy, and succeeds after it", async () => {
+  const node = await TestNode.start();
+  await storeFile(node, "set", 1);
+  const disk = await smallDisk("200M");
+  const mount = await TestMount.mount(node, { cacheDir: join(disk, "cache") });
+  const stage = () => kiseki(["stage", join(mount.path, "set")]);
+  const { bavail, bsize } = statfsSync(disk);
+  await runOk("fallocate", ["--length", String(bavail * bsize - 5 * MIB), join(disk, "other")]);
+  expect(await stage()).toMatchObject({ status: 1, stderr: expect.stringContaining("free space on the cache disk") });
+  rmSync(join(disk, "other"));
+  await runOk("sync", ["--file-system", disk]);
+  expect((await stage()).status).toBe(0);
 });

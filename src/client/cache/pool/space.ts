@@ -35,7 +35,7 @@ const SLAB_MAX_BYTES = 256 * MIB;
 /** A slab is at most this fraction of the pool's or the node's limit, so that small limits can be shared. */
 const SLAB_FRACTION = 16;
 /** Limit on the filesystem's total usage. */
-const FILESYSTEM_MAX_USED = 0.9;
+export const FILESYSTEM_MAX_USED = 0.9;
 /** The filesystem's overhead for names and extents, as a fraction of the data. */
 const OVERHEAD = 1 / 64;
 /** Stays free below that limit for the control files of pools that start later, about 32 KiB each, which are written without a reservation. */

@@ -1,6 +1,7 @@
 /** One run of staging a dataset: the walk, the plan, the fetch, and progress reports. It fills a manifest that is not in use yet. */
 
 import { CacheCapacityExceeded } from "#client/cache/disk/staging-error.ts";
+import { FILESYSTEM_MAX_USED } from "#client/cache/pool/space.ts";
 import type { ManifestSpace } from "../manifest/manifest-space.ts";
 import type { StageProgress } from "../reports.ts";
 import { Fetch, type FetchOptions } from "./fetch.ts";
@@ -11,6 +12,7 @@ import { Walk } from "./walk.ts";
 const PROGRESS_INTERVAL_MS = 100;
 /** Attempts to fetch files that keep changing. */
 const TRIES_MAX = 5;
+const FULL_REMEDY = `release another dataset, raise cache_l2_max or cache_dir_max, or free space on the cache disk, which must stay below ${100 * FILESYSTEM_MAX_USED}% full`;
 
 export interface StageRunOptions extends Omit<FetchOptions & PlanOptions, "beforePage" | "onDone" | "reserve"> {
   /** See WalkOptions. */
@@ -79,7 +81,7 @@ export class StageRun {
     const { manifest, space } = this.#options;
     const need = missingBytes === 0 ? "" : ` for ${missingBytes} more bytes`;
     return new CacheCapacityExceeded(
-      `${manifest.name.path}: CacheCapacityExceeded: not enough free space${need} in the cache, which has ${space.usedBytes} of ${space.maxBytes} bytes in use; release another dataset, or raise cache_l2_max or cache_dir_max`,
+      `${manifest.name.path}: CacheCapacityExceeded: not enough free space${need} in the cache, which has ${space.usedBytes} of ${space.maxBytes} bytes in use; ${FULL_REMEDY}`,
     );
   }
 
