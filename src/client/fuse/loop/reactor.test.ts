@@ -14,7 +14,6 @@ async function serveStream(onRequest: (count: number) => boolean): Promise<numbe
   const source = {
     fd: device,
     inFlight: 0,
-    isMovingData: true,
     ended: false,
     // The loop asks before each wait.
     get isPaused() {

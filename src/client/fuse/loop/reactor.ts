@@ -38,8 +38,6 @@ export interface RequestSource {
   readonly fd: number;
   /** Requests whose result is a pending Promise. */
   readonly inFlight: number;
-  /** It has lately replied to a large read or write. The threads that move the data then need the CPU more than a spinning loop does. */
-  readonly isMovingData: boolean;
   /** Reads and handles one request. Returns false when none is waiting. */
   handleOne(): boolean;
   /** True once there will be no more requests. */
@@ -83,7 +81,7 @@ export function serve(source: RequestSource): Promise<void> {
     active = false;
     pollfds.watch(source.isPaused ? NO_FD : source.fd);
     // After a timeout only timers can have become due, and they run in the one round before the next wait.
-    const ready = (wasActive && !source.isMovingData && spin()) || pollfds.wait(source.inFlight > 0 ? WAIT_FOR_RESPONSE_MS : WAIT_MS);
+    const ready = (wasActive && spin()) || pollfds.wait(source.inFlight > 0 ? WAIT_FOR_RESPONSE_MS : WAIT_MS);
     if (!ready) return;
     idleRounds = 0;
     active = true;

@@ -43,7 +43,6 @@ export class Responder {
   readonly #notes: SessionNotes | null;
   readonly #watch: RequestWatch;
   readonly #requests: Requests;
-  #movedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(context: SessionContext, watch: RequestWatch, requests: Requests, { log, notes = null, replyWorkers }: SessionSettings) {
     this.#context = context;
@@ -55,11 +54,6 @@ export class Responder {
     this.workerReplies = replyWorkers === undefined ? null : new WorkerReplies(replyWorkers, context.writer.fd);
   }
 
-  /** The time of the last reply to a stream, or through a Worker. */
-  get movedAtMs(): number {
-    return this.#movedAtMs;
-  }
-
   succeed(call: FuseCall, result: unknown): void {
     const { operation } = call;
     if (operation.name === "read" && "range" in (result as ReadResult | DiskRead)) {
@@ -68,7 +62,6 @@ export class Responder {
     }
     // Count before the reply, which may release the read buffers.
     const bytes = operation.moved(result as never);
-    if (bytes >= STREAM_BYTES) this.#movedAtMs = performance.now();
     if (operation.name === "read" && this.#passReply(call, result as ReadResult, bytes)) {
       this.#writer.hasReplied = true;
     } else {
@@ -103,7 +96,6 @@ export class Responder {
   #passReply({ unique, ino, isRepeated }: FuseCall, result: ReadResult, bytes: number): boolean {
     if (this.workerReplies === null || bytes < PASSED_MIN_BYTES || result.isStable !== true || isRepeated) return false;
     if (bytes < STREAM_BYTES && !this.#requests.hasBacklog()) return false;
-    this.#movedAtMs = performance.now();
     this.#notes?.waits(unique, ino);
     return this.workerReplies.pass(unique, result, bytes, (written) => this.#written(unique, written));
   }
@@ -119,7 +111,6 @@ export class Responder {
       this.#count(call, null, range.length);
     };
     const isForWorker = this.#requests.hasBacklog();
-    if (isForWorker) this.#movedAtMs = call.atMs;
     this.#notes?.waits(call.unique, call.ino);
     if (!call.isRepeated && this.workerReplies?.passFromDisk(call.unique, range, isForWorker, onWritten) === true) return;
     range.release(false);

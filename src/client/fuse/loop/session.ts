@@ -14,9 +14,6 @@ import type { Responder } from "./responder.ts";
 import { type ContextParts, SessionContext } from "./session-context.ts";
 import type { SessionSettings } from "./settings.ts";
 
-/** For this long after a request, more of its kind are likely to follow. */
-const RECENT_MS = 20;
-
 /** The state shared by the kernel and a session, for a handover. */
 export interface HandedSession {
   /** The kernel's raw INIT request, in base64. */
@@ -97,10 +94,6 @@ export class FuseSession implements RequestSource, AsyncDisposable {
     if (this.#ended) workerReplies?.collect();
     const count = this.#dispatcher.inFlight + (workerReplies?.pendingCount ?? 0);
     return this.isHandedOver ? count - this.#dispatcher.lockWaits.size : count;
-  }
-
-  get isMovingData(): boolean {
-    return performance.now() - this.#responder.movedAtMs < RECENT_MS;
   }
 
   /** Unmounted, or the device was closed. */
