@@ -16,6 +16,8 @@ const COMMITS = {
   "01afa83": "01afa831c0d44f2d751b639aa8c742323670bc1a",
   /** Release 0.5.0: data format 6, cluster format 6. */
   "570f43d": "570f43dbbc3dd198fe2409b078f3ebe0f21571ce",
+  /** Release 0.6.0: data format 6, cluster format 6. */
+  "0790f0e": "0790f0ec020eb399a3f7273b8a1523ae143ffc7c",
 } as const;
 export type Release = keyof typeof COMMITS;
 export const isRelease = (name: string): name is Release => Object.hasOwn(COMMITS, name);
