@@ -112,7 +112,7 @@ test("[WRITE-5] a failed chmod is not committed later with the buffered writes",
   const { onA, onB } = await shared("old");
   await onA.write(0, "new");
   using commit = spyOn(onA.shard, "commit").mockRejectedValue(new FsError("EIO", "injected"));
-  // Behind a running write-out, a setattr is committed instead of buffered.
+  // Behind a running flush, a setattr is committed instead of buffered.
   const results = await Promise.allSettled([onA.flush(), onA.fs.setattr(CALLER, onA.ino, { mode: 0o777 })]);
   expect(results.map(({ status }) => status)).toEqual(["rejected", "rejected"]);
   commit.mockRestore();

@@ -1,4 +1,4 @@
-/** Overwritten bytes are freed (src/client/fs/write/dead-bytes). Release 0.5.0 frees none, so its mount gives the baseline, and files for `kiseki compact`. */
+/** Overwritten bytes are freed (src/client/fs/write/compaction). Release 0.5.0 frees none, so its mount gives the baseline, and files for `kiseki compact`. */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { KIB, MIB } from "#common/protocol/limits.ts";

@@ -1,6 +1,6 @@
 /**
- * Heavily fragmented files: 512 bytes in every KiB. A 64 MiB region then has more extents than a record may hold, so the client compacts
- * them (src/client/fs/write/compaction.ts). The reference model is a byte array.
+ * Heavily fragmented files: 512 bytes in every KiB. A 64 MiB region then has more extents than a record may hold, so the client joins
+ * them (src/client/fs/write/defragment.ts). The reference model is a byte array.
  */
 import { expect, test } from "bun:test";
 import { mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
@@ -11,7 +11,7 @@ import { PosixLab, py } from "../support/posix/posix.ts";
 
 const TIMEOUT_MS = 120_000;
 
-/** The minimum allowed. It is too small for the compacted data of one region. */
+/** The minimum allowed. It is too small for the defragmented data of one region. */
 const LITTLE_MEMORY = ["--cache-l1-max", "16M"];
 
 const lab = new PosixLab({ mount: { args: LITTLE_MEMORY } });
@@ -145,7 +145,7 @@ test(
     await using second = await TestMount.mount(node);
     expect(await lab.python(second.path, `${write(15_000, 22_000)}\ndo("fsync", os.fsync, fd)`)).toEqual(["fsync: EIO"]);
     // By then the mount has also attempted a background flush.
-    await until(() => second.log().includes("writing out in the background failed"), "a background flush to fail", TIMEOUT_MS);
+    await until(() => second.log().includes("flushing in the background failed"), "a background flush to fail", TIMEOUT_MS);
     rmSync(chunks, { recursive: true });
     renameSync(`${chunks}.away`, chunks);
     expect(await lab.python(second.path, py`fd = os.open("f", os.O_RDWR); do("fsync", os.fsync, fd)`)).toEqual(["fsync: ok"]);

@@ -175,7 +175,7 @@ const SLOW_UNITS = [
   "src/client/assembly/filesystem/**",
   "src/client/cache/{disk/disk-cache,pool/pool-races}.test.ts",
   "src/client/crypto/credentials.test.ts",
-  "src/client/fs/{conflicts/late-changes,snapshots/diff-trees,write/flush-turn,write/dead-bytes/compactor}.test.ts",
+  "src/client/fs/{conflicts/late-changes,snapshots/diff-trees,write/flush-turn,write/compaction/compactor}.test.ts",
   "src/client/sync/{random,sync}.test.ts",
   "src/client/transfer/{server-list,transfer-pool}.test.ts",
   "src/node/{storage-node,coherence/sessions/{service-time,sessions},maintenance/gc,space/space-credits}.test.ts",

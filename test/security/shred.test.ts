@@ -48,7 +48,7 @@ print("done", flush=True)
 /** Waits for the mount's process to exit. It must not wait out the timeout of a request or of its last flush. */
 async function ended(mount: TestMount): Promise<void> {
   await until(() => !mount.isRunning, "the mount process to exit");
-  expect(mount.log()).not.toMatch(/no response within|not be written out in time/);
+  expect(mount.log()).not.toMatch(/no response within|not be flushed in time/);
 }
 
 test("[OUTAGE-3] every call on every mount of the tenant fails with EKEYREVOKED from its next request on, even if the kernel has cached it; umount works", async () => {

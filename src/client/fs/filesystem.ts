@@ -13,7 +13,7 @@
  *   ranges/     leases on byte ranges, for POSIX order between mounts
  *   prefetch/   fetches ahead of streams and directory passes
  *   space/      credit for the node space that accepted writes and fallocate need
- *   write/      buffered writes, write-out, compaction and appends
+ *   write/      buffered writes, flush, compaction and appends
  *   file/       an open file's I/O: read, write, truncate, fallocate and copy
  *   names/      create, link, unlink, rename and readdir
  *   conflicts/  rebases a batch that the node has rejected

@@ -38,7 +38,7 @@ export class NameCalls {
     const inode = await this.#volumes.inode(ino);
     if (inode.isDirectory) throw new FsError("EPERM");
     // A temporary file must be complete when it appears.
-    if (inode.isOrphan && inode.isRegular && !inode.isGone) await volume.writes.writeOut(inode);
+    if (inode.isOrphan && inode.isRegular && !inode.isGone) await volume.writes.flush(inode);
     const dir = await this.#volumes.directory(newParent);
     volume.reserved.requireMayName(caller, dir, newName);
     await volume.tree.link(inode, dir, newName, caller.request);

@@ -23,7 +23,7 @@ import type { WriteSpace } from "./space/write-space.ts";
 import { type MountOwner, ReservedDirectories } from "./trash/reserved-directories.ts";
 import { Trash, type TrashOptions } from "./trash/trash.ts";
 import { TrashUsage } from "./trash/trash-usage.ts";
-import type { Compactor } from "./write/dead-bytes/compactor.ts";
+import type { Compactor } from "./write/compaction/compactor.ts";
 import type { FileWriter } from "./write/file-writer.ts";
 
 /** An open file. */
@@ -146,7 +146,7 @@ export class Volume {
     }
   }
 
-  /** The file can be written again. No write-out of it may be running. */
+  /** The file can be written again. No flush of it may be running. */
   forgetLostWrites(inode: Inode): void {
     // Left-over writes would land behind a gap of zeros.
     this.#writer.discard(inode);
@@ -193,7 +193,7 @@ export class Volume {
 
   /** The staged image of a current inode, if it has one. A file with uncommitted writes has none. */
   imageOf(inode: Inode): BackingFile | null {
-    if (this.#images === null || !inode.isRegular || inode.needsWriteOut) return null;
+    if (this.#images === null || !inode.isRegular || inode.needsFlush) return null;
     return this.#images.imageOf(this.name, inode.number, inode.version, Number(inode.size));
   }
 
@@ -238,9 +238,9 @@ export class Volume {
     // A reader neither waits for other descriptors' writes nor gets their errors. Releasing a lock publishes them by itself.
     if (!isWritable) return;
     requireKept(inode, isWriteLost);
-    if (!inode.needsWriteOut) return;
+    if (!inode.needsFlush) return;
     if (inode.isOrphan && inode.openCount === 1 && this.namespace.order.isPrivate(inode)) return;
-    return this.#writer.writeOut(this.namespace, inode, false).then(() => requireKept(inode, handle.isWriteLost));
+    return this.#writer.flush(this.namespace, inode, false).then(() => requireKept(inode, handle.isWriteLost));
   }
 
   /** Discards the dirty bytes of a file that has no name and is not open. */
@@ -267,9 +267,9 @@ export class Volume {
     const { inode } = handle;
     if (handle.kind === "file" && this.usesLocks(inode)) this.#locks.released(this.name, inode.number, handle);
     // A mapping outlives its descriptor, so its writes can arrive after the last flush.
-    const isLate = handle.kind === "file" && handle.isWritable && inode.needsWriteOut && !inode.isOrphan;
+    const isLate = handle.kind === "file" && handle.isWritable && inode.needsFlush && !inode.isOrphan;
     // The writer logs and retries failures itself.
-    if (isLate) this.#writer.writeOut(this.namespace, inode, false).catch(() => undefined);
+    if (isLate) this.#writer.flush(this.namespace, inode, false).catch(() => undefined);
     if (handle.kind === "file") this.#countHandle(handle, -1);
     this.unpin(inode);
   }
@@ -289,14 +289,14 @@ export class Volume {
 
   unpin(inode: Inode): void {
     const isLast = inode.openCount === 1 && inode.isOrphan;
-    if (!isLast || !inode.needsWriteOut || this.namespace.order.isPrivate(inode)) this.#unpin(inode);
+    if (!isLast || !inode.needsFlush || this.namespace.order.isPrivate(inode)) this.#unpin(inode);
     else void this.#unpinFlushed(inode);
   }
 
   /** Another mount may have the deleted file open, and must get the writes that came after the last flush. */
   async #unpinFlushed(inode: Inode): Promise<void> {
     await this.#writer
-      .writeOut(this.namespace, inode, false)
+      .flush(this.namespace, inode, false)
       .catch((error) =>
         this.#log.warn({ ino: inode.ino, err: error }, "could not flush a deleted file for other mounts that have it open"),
       );
@@ -330,7 +330,7 @@ export class Volume {
 
   /** Commits all buffered writes, then syncs. */
   async syncAll(): Promise<void> {
-    await this.#writer.writeOutAll();
+    await this.#writer.flushAll();
     await this.sync();
   }
 }

@@ -75,6 +75,6 @@ async function setAcl(volume: Volume, inode: Inode, name: Name, value: Uint8Arra
       return void (await volume.writes.setattr(inode, caller, { mode: modeAfterAcl(inode, acl, caller) }));
   }
   await volume.namespace.order.collect(inode, ATTRIBUTES);
-  if (inode.pending !== null) await volume.writes.writeOut(inode);
+  if (inode.pending !== null) await volume.writes.flush(inode);
   await storeAcl(volume.namespace, inode, name, acl, caller);
 }

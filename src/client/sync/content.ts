@@ -133,7 +133,7 @@ export async function copyContent(run: Run, source: Source, target: File, start:
 async function shareRange(run: Run, source: Source, target: File, { start, end }: Range): Promise<boolean> {
   for (let at = start; at < end; ) {
     await run.pause();
-    // References are committed in order, so they need no steps. Inline bytes follow them, and are written out by the next call.
+    // References are committed in order, so they need no steps. Inline bytes follow them, and are flushed by the next call.
     const count = await target.share(source.file, at, Math.min(end - at, STEP_BYTES - (at % STEP_BYTES)));
     if (count === null) return false;
     if (count === 0) throw changedError();

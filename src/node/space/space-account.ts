@@ -48,7 +48,7 @@ import { SpaceCredits } from "./space-credits.ts";
 const CREDIT_AHEAD_PART = 1 / 8;
 /** For each write-behind session. It has at most two batches of just over 1 MiB, and a new inode takes at least four items of a commit. */
 const HEADROOM: Usage = { inodes: COMMIT_ITEMS_MAX / 2, bytes: 4 * MIB };
-/** A write-out may copy stored data into its chunks, beyond its credit in a namespace. Accepted writes must not fail for that. */
+/** A flush may copy stored data into its chunks, beyond its credit in a namespace. Accepted writes must not fail for that. */
 const COPIED_MAX_BYTES = 4 * MIB;
 /** With less free space on the disk, clients get no write-behind. */
 const WRITE_BEHIND_FREE_MIN_BYTES = 256 * MIB;

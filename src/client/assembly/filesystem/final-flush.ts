@@ -13,7 +13,7 @@ export async function finalFlush(flush: Promise<unknown>, wait: NodeWait, stop: 
   const timer = setInterval(() => {
     waitedMs += CHECK_MS;
     const isOver = stop.aborted || waitedMs >= wait.timeoutMs || wait.hasGivenUp || wait.hasTimedOut(waitedMs);
-    if (isOver && waitedMs >= FLUSH_MIN_MS) reject(new TransportError("timeout", "some data could not be written out in time"));
+    if (isOver && waitedMs >= FLUSH_MIN_MS) reject(new TransportError("timeout", "some data could not be flushed in time"));
   }, CHECK_MS);
   try {
     await Promise.race([flush, promise]);

@@ -171,7 +171,7 @@ function startFilesystem(
       stopSyncing();
       for (const { trash } of volumes.values()) trash?.stop();
       try {
-        if (writer.dirtyCount > 0) await finalFlush(writer.writeOutAll(), lifecycle.wait, stop);
+        if (writer.dirtyCount > 0) await finalFlush(writer.flushAll(), lifecycle.wait, stop);
         const flushed = [...volumes.values()].map(({ namespace }) => namespace.shard.flush());
         await finalFlush(Promise.all(flushed), lifecycle.wait, stop);
         await writer.compactor.finish();

@@ -6,7 +6,7 @@ import { REGION_BYTES } from "../posix/offsets.ts";
 import { decodeRegion, inlineBytes, type StoredMap, type StoredSource } from "../records/composition.ts";
 import { type InodeAttributes, nextGeneration, regionFits, withGenerations } from "../records/inode-record.ts";
 import type { PlainPut } from "../shard/change.ts";
-import { INLINE_MAX_BYTES, regionPut } from "../write/write-out.ts";
+import { INLINE_MAX_BYTES, regionPut } from "../write/flush.ts";
 import type { BatchChunks } from "./batch-chunks.ts";
 import type { InodeIntent } from "./intent.ts";
 import type { NodeView, StoredInode } from "./node-view.ts";

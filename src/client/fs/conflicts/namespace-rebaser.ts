@@ -96,7 +96,7 @@ export class NamespaceRebaser implements BatchRebaser {
       if (number === undefined) return;
       const copy = await namespace.fetch(number);
       for (const { offset, data } of writes) await writer.write(namespace, copy, MOUNT_ITSELF, offset, data, false);
-      await writer.writeOut(namespace, copy, false);
+      await writer.flush(namespace, copy, false);
     } finally {
       this.#copies.delete(original);
       // Zero the plaintext: no wipe covers this buffer.

@@ -19,7 +19,7 @@ import { decodeRegion, type StoredMap } from "../records/composition.ts";
 import { FileType, type InodeAttributes, NO_REGIONS, regionFits, withGenerations } from "../records/inode-record.ts";
 import type { Change, ChangeResult } from "../shard/change.ts";
 import type { FileRef } from "../shard/loaded.ts";
-import { regionPut } from "../write/write-out.ts";
+import { regionPut } from "../write/flush.ts";
 import type { BatchChunks } from "./batch-chunks.ts";
 import { type InodeIntent, isDirectory } from "./intent.ts";
 import type { Slot } from "./merge-names.ts";

@@ -33,7 +33,7 @@ export class FileReads {
     // Even a write-only handle can lock pages, by fadvise(2), until this thread has replied to their READ.
     if (inode.openCount > 1) return null;
     if (isWritable || isDirect || inode.size === 0 || inode.size > maxBytes || inode.inKernel.mayLag) return null;
-    if (inode.isLocked || inode.needsWriteOut || !this.#namespace.isCurrent(inode) || this.#namespace.shard.isUnsent(inode.number))
+    if (inode.isLocked || inode.needsFlush || !this.#namespace.isCurrent(inode) || this.#namespace.shard.isUnsent(inode.number))
       return null;
     return this.#reader.readCached(this.#namespace, inode, Number(inode.size));
   }

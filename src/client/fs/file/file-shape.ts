@@ -34,7 +34,7 @@ import { applyPending } from "../records/pending-attributes.ts";
 import type { PlainPut } from "../shard/change.ts";
 import { placeAppended } from "../write/appends.ts";
 import type { FileWriter } from "../write/file-writer.ts";
-import { regionPut } from "../write/write-out.ts";
+import { regionPut } from "../write/flush.ts";
 
 /** Region records per delta: COMMIT_ITEMS_MAX, less a margin for its other items. */
 const REGIONS_PER_DELTA = 1_000;
@@ -57,7 +57,7 @@ export async function truncate(
   const { content } = inode;
   // Commit appends first: they follow other mounts' appends, but must not follow the size set here.
   // Likewise writes that are in doubt, whose check would mistake this change for another mount's.
-  if (content.appendedFrom !== null || namespace.order.isInDoubt(inode)) await writer.writeOutLocked(namespace, inode, false);
+  if (content.appendedFrom !== null || namespace.order.isInDoubt(inode)) await writer.flushLocked(namespace, inode, false);
   const outcome: Outcome = {
     buffered: { number: inode.number, below: namespace.journal?.position ?? 0, cutAt: size },
     request: caller.request ?? 0,
@@ -237,7 +237,7 @@ export async function fallocate(
   const known = FallocateMode.KEEP_SIZE | FallocateMode.PUNCH_HOLE | FallocateMode.ZERO_RANGE;
   if ((mode & ~known) !== 0 || (punches && (zeroes || !keepsSize))) throw new FsError("EOPNOTSUPP");
   if (punches || zeroes) {
-    await writer.writeOutLocked(namespace, inode, false);
+    await writer.flushLocked(namespace, inode, false);
     await clearRange(namespace, inode, caller, offset, end);
     inode.content.noteZeroed(offset, end);
     if (punches) writer.space.unreserve(inode, offset, end);
@@ -256,7 +256,7 @@ function modifiedBy(caller: Caller, { stored }: Inode): InodeAttributes {
 
 /** Extends a file to at least `size`. A truncate could cut off another mount's concurrent writes beyond it. */
 async function extend(namespace: NamespaceCache, writer: FileWriter, inode: Inode, caller: Caller, size: Offset): Promise<void> {
-  await writer.writeOutLocked(namespace, inode, false);
+  await writer.flushLocked(namespace, inode, false);
   let followsKernel = false;
   await changeInode(namespace, inode, () => {
     const attributes = modifiedBy(caller, inode);
@@ -279,7 +279,7 @@ async function reserve(namespace: NamespaceCache, writer: FileWriter, inode: Ino
     return;
   }
   // Dirty bytes already have their own credit.
-  await writer.writeOutLocked(namespace, inode, false);
+  await writer.flushLocked(namespace, inode, false);
   const holes: { start: number; end: number }[] = [];
   let from = offset;
   if (offset < inode.stored.size) {

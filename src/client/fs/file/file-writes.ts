@@ -95,13 +95,13 @@ export class FileWrites {
   }
 
   /** Commits the file's buffered writes and attributes, without making them durable. */
-  async writeOut(inode: Inode): Promise<void> {
-    await this.#writer.writeOut(this.#namespace, inode, false);
+  async flush(inode: Inode): Promise<void> {
+    await this.#writer.flush(this.#namespace, inode, false);
     requireKept(inode);
   }
 
   async fsync(file: OpenFile): Promise<void> {
-    await this.#writer.writeOut(this.#namespace, file.inode, true);
+    await this.#writer.flush(this.#namespace, file.inode, true);
     // Another process may have reopened the file meanwhile, after which only the descriptor knows of a loss.
     requireKept(file.inode, file.isWriteLost);
     this.#namespace.order.synced(file.inode);
@@ -135,7 +135,7 @@ export class FileWrites {
     if (inode.mode === before) return;
     // After a failure the write stays buffered, and fsync reports that.
     if (inode.pending?.mode !== undefined && !this.#namespace.order.mayBufferAttributes(inode))
-      await this.writeOut(inode).catch(() => undefined);
+      await this.flush(inode).catch(() => undefined);
     await this.#namespace.kernel?.invalidateAttributes(inode.ino);
   }
 
@@ -164,7 +164,7 @@ export class FileWrites {
     await this.#namespace.order.collect(inode, change.mtime === undefined ? ATTRIBUTES : WHOLE_FILE);
     await inode.locked(async () => {
       if (inode.pending === null) return await changeAttributes(this.#namespace, inode, change, caller);
-      await this.#writer.writeOutWith(this.#namespace, inode, pendingOf(inode, change, caller));
+      await this.#writer.flushWith(this.#namespace, inode, pendingOf(inode, change, caller));
     });
     return inode;
   }
@@ -173,7 +173,7 @@ export class FileWrites {
   async setFlags(inode: Inode, flags: number): Promise<void> {
     await this.#namespace.order.collect(inode, WHOLE_FILE);
     await inode.locked(async () => {
-      if (inode.needsWriteOut) await this.#writer.writeOutLocked(this.#namespace, inode, false);
+      if (inode.needsFlush) await this.#writer.flushLocked(this.#namespace, inode, false);
       await replaceFlags(this.#namespace, inode, flags);
     });
   }
@@ -213,7 +213,7 @@ export class FileWrites {
   async seek({ inode }: OpenFile, offset: Offset, whence: number): Promise<Offset> {
     if (inode.isGone) throw new FsError("ESTALE");
     await this.#namespace.unlessOutage(async () => await this.#namespace.order.collect(inode, rangeAt(offset)));
-    await this.#writer.writeOut(this.#namespace, inode, false);
+    await this.#writer.flush(this.#namespace, inode, false);
     return await seek(this.#namespace, inode, offset, whence);
   }
 
@@ -223,7 +223,7 @@ export class FileWrites {
     requireMayWrite(target, false);
     await namespace.order.collect(source, rangeAt(from.offset));
     await this.#namespace.order.collect(target, rangeAt(targetOffset, COPY_MAX_BYTES));
-    await this.#writer.writeOut(namespace, source, false);
+    await this.#writer.flush(namespace, source, false);
     // The cached extents may refer to deleted chunks if another mount has written the file.
     if (!source.isUnchangedOrphan && !namespace.isUsable(source)) await namespace.refetch(source);
     // Only the pool is sure to have its chunks. After EXDEV the kernel copies through memory.
@@ -232,7 +232,7 @@ export class FileWrites {
     const { mode } = target;
     await this.#dropCapabilities(target);
     const shared = await target.locked(async () => {
-      await this.#writer.writeOutLocked(this.#namespace, target, false);
+      await this.#writer.flushLocked(this.#namespace, target, false);
       const { allocated } = target.stored;
       const range = await shareRange(this.#namespace, caller, from, target, targetOffset);
       if (allocated > 0) this.#writer.compactor.changed(this.#namespace, target, allocated, range.length);

@@ -20,13 +20,13 @@ export class LockedFiles implements LockedContent {
     const inode = this.#namespace.peek(number);
     // Invalidation makes the kernel write back its dirty pages.
     if (inode !== undefined && this.#hasKernelWriteback) await this.#namespace.kernel?.invalidateInode(inode.ino);
-    if (inode?.needsWriteOut === true && !inode.isOrphan) await this.#writer.writeOut(this.#namespace, inode, false);
+    if (inode?.needsFlush === true && !inode.isOrphan) await this.#writer.flush(this.#namespace, inode, false);
     if (this.#namespace.shard.isUnsent(number)) await this.#namespace.shard.flush();
   }
 
   isUnpublished(number: number): boolean {
     const inode = this.#namespace.peek(number);
-    const isDirty = inode !== undefined && (inode.needsWriteOut || (this.#hasKernelWriteback && inode.openCount > 0));
+    const isDirty = inode !== undefined && (inode.needsFlush || (this.#hasKernelWriteback && inode.openCount > 0));
     return isDirty || this.#namespace.shard.isUnsent(number);
   }
 
@@ -53,7 +53,7 @@ export class LockedFiles implements LockedContent {
     const inode = this.#namespace.peek(number);
     if (inode === undefined) return false;
     const wasDirty = await inode.locked(async () => {
-      if (!inode.needsWriteOut) return false;
+      if (!inode.needsFlush) return false;
       this.#writer.lose(inode);
       return true;
     });

@@ -2,7 +2,7 @@
 import type { Inode } from "../inodes/inode.ts";
 import { type LockHandle, lockLostError } from "../locks/file-locks.ts";
 import type { AccessPattern } from "../read/access-pattern.ts";
-import { writesLostError } from "../write/write-out.ts";
+import { writesLostError } from "../write/flush.ts";
 
 export interface OpenFile extends LockHandle {
   readonly inode: Inode;

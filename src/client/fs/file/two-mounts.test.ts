@@ -51,7 +51,7 @@ test(
 );
 
 test(
-  "background write-outs that keep failing log one warning, not one for each file and attempt",
+  "background flushes that keep failing log one warning, not one for each file and attempt",
   async () => {
     const warnings: string[] = [];
     const { store, calls } = a.opened.client;
@@ -64,13 +64,13 @@ test(
     });
     const names = ["x", "y", "z"];
     for (const name of names) await a.put(name, "");
-    using writeOut = spyOn(writer, "writeOut").mockImplementation(() => Promise.reject(EXPIRED));
+    using flush = spyOn(writer, "flush").mockImplementation(() => Promise.reject(EXPIRED));
     for (const name of names) {
       const inode = await namespace.get(namespace.numberOf((await a.stat(name)).ino));
       await writer.write(namespace, inode, a.caller, 0, Buffer.from(name), false);
       inode.content.dirtySinceMs = Number.NEGATIVE_INFINITY;
     }
-    await until(() => writeOut.mock.calls.length > names.length, "a second attempt");
+    await until(() => flush.mock.calls.length > names.length, "a second attempt");
     writer.discardAll();
     writer.close();
     expect(warnings).toHaveLength(1);
@@ -142,7 +142,7 @@ test(
     await a.write(file, "A ", "end");
     // The flushes for the read and for the recall fail.
     const fail = () => Promise.reject(EXPIRED);
-    using _ = spyOn(FileWriter.prototype, "writeOut").mockImplementationOnce(fail).mockImplementationOnce(fail);
+    using _ = spyOn(FileWriter.prototype, "flush").mockImplementationOnce(fail).mockImplementationOnce(fail);
     const text = await readAround(file, async () => {
       await b.put("moved", "B ", "end");
       await b.fs.syncAll();

@@ -49,7 +49,7 @@ function resolveTime(time: Timestamp | "now", current: Timestamp): Timestamp {
   return time === "now" ? current : time;
 }
 
-/** Adds a change to the attributes that the file's next write-out commits. Some must already be pending. */
+/** Adds a change to the attributes that the file's next flush commits. Some must already be pending. */
 export function changePending({ journal }: NamespaceCache, inode: Inode, change: PendingAttributes): void {
   inode.addPending(change);
   journal?.changed(inode.number, inode.pending ?? change);

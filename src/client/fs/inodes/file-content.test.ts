@@ -47,7 +47,7 @@ class Harness {
     this.model.set(data.subarray(0, WINDOW - at), at);
   }
 
-  /** Simulates a write-out: turns the frozen layer into stored maps with all data inline. */
+  /** Simulates a flush: turns the frozen layer into stored maps with all data inline. */
   commit(): void {
     const { frozen } = this.content;
     if (frozen === null) return;
@@ -83,7 +83,7 @@ function bytesOf(source: Source, offset: number, length: number): Uint8Array {
   throw new Error("no chunks here");
 }
 
-test("writes, truncates and write-outs that fail or succeed read back as a byte array would", () => {
+test("writes, truncates and flushes that fail or succeed read back as a byte array would", () => {
   fc.assert(
     fc.property(fc.array(step, { maxLength: 40 }), (steps) => {
       const h = new Harness();
@@ -94,7 +94,7 @@ test("writes, truncates and write-outs that fail or succeed read back as a byte 
             new Uint8Array(Math.min(one.length, WINDOW - one.at)).map((_, i) => (one.value + i) & 0xff),
           );
         } else if (one.kind === "truncate") {
-          // Truncation waits for a running write-out, then also truncates the stored data.
+          // Truncation waits for a running flush, then also truncates the stored data.
           h.commit();
           h.content.freeze().truncate(BASE + one.at);
           h.content.thaw();

@@ -1,6 +1,6 @@
 /**
- * This client's view of a file's bytes, in three layers, each hiding those below: writes since the last write-out began (active), writes
- * that the running write-out is committing (frozen), and stored extents.
+ * This client's view of a file's bytes, in three layers, each hiding those below: writes since the last flush began (active), writes
+ * that the running flush is committing (frozen), and stored extents.
  */
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import { CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
@@ -17,7 +17,7 @@ const ALIGN_AFTER_BYTES = CHUNK_MAX_BYTES / 4;
 /** A file that is written sequentially beyond this size is rarely read back soon, and would evict the data that is: a checkpoint. */
 export const STREAM_AFTER_BYTES = 8 * CHUNK_MAX_BYTES;
 
-/** A range in which a write-out has merged another mount's bytes. The kernel still has `cached` there. */
+/** A range in which a flush has merged another mount's bytes. The kernel still has `cached` there. */
 export interface MergedRange {
   readonly region: number;
   readonly start: number;
@@ -43,7 +43,7 @@ export class DirtyLayer {
   end: Offset = 0;
   /** Bytes from this offset on were written with O_APPEND. They belong at the end of the file as it is at commit time. */
   appendFrom: Offset | null = null;
-  /** Of a fork: ranges that the write-out has copied from stored content, valid only for the version that it was prepared on. */
+  /** Of a fork: ranges that the flush has copied from stored content, valid only for the version that it was prepared on. */
   readonly copied: { region: number; start: number; end: number }[] = [];
 
   constructor(segments = new Set<Segment>()) {
@@ -192,7 +192,7 @@ export class FileContent {
     return this.#active.bytes + (this.#frozen?.bytes ?? 0);
   }
 
-  /** Dirty bytes over holes or uncached regions: the growth of the file's allocation at the next write-out. */
+  /** Dirty bytes over holes or uncached regions: the growth of the file's allocation at the next flush. */
   get newBytes(): number {
     let sum = 0;
     for (const region of new Set([...this.#active.regions.keys(), ...(this.#frozen?.regions.keys() ?? [])])) {
@@ -414,9 +414,9 @@ export class FileContent {
     return this.#isHidden;
   }
 
-  /** Begins a write-out by freezing the active layer. Throws if one is running. */
+  /** Begins a flush by freezing the active layer. Throws if one is running. */
   freeze(): DirtyLayer {
-    if (this.#frozen !== null) throw new Error("content: a write-out is already running");
+    if (this.#frozen !== null) throw new Error("content: a flush is already running");
     const layer = this.#ownActive();
     layer.open = null;
     this.#frozen = layer;
@@ -424,7 +424,7 @@ export class FileContent {
     return layer;
   }
 
-  /** Ends a committed write-out. Call replaceStored() with its regions first. */
+  /** Ends a committed flush. Call replaceStored() with its regions first. */
   commitFrozen(merged: readonly MergedRange[] = []): void {
     this.#frozen = null;
     // A hidden write may have arrived behind a commit of attributes alone.
@@ -441,7 +441,7 @@ export class FileContent {
     }
   }
 
-  /** Ends a failed write-out: the frozen layer becomes dirty again, below the newer writes. */
+  /** Ends a failed flush: the frozen layer becomes dirty again, below the newer writes. */
   thaw(): void {
     const lower = this.#frozen;
     if (lower === null) return;
@@ -486,7 +486,7 @@ export class FileContent {
     return this.#mappableCount > 0;
   }
 
-  /** Of the dirty and the stale pages, while no write-out runs. */
+  /** Of the dirty and the stale pages, while no flush runs. */
   get pageBases(): BaseMap[] {
     return [...this.#active.bases.values(), ...(this.#stalePages?.regions.values() ?? [])];
   }

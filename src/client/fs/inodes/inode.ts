@@ -487,10 +487,10 @@ export class Inode extends DirtyState implements Attr {
 
   /** May not be evicted: it is open, changed, or being changed. */
   get isPinned(): boolean {
-    return this.openCount > 0 || this.needsWriteOut || this.reservedBytes > 0 || this.isLocked;
+    return this.openCount > 0 || this.needsFlush || this.reservedBytes > 0 || this.isLocked;
   }
 
-  get needsWriteOut(): boolean {
+  get needsFlush(): boolean {
     return this.pending !== null || this.#content?.isDirty === true;
   }
 

@@ -51,7 +51,7 @@ export class WriteBehindHooks implements WriteBehindHost {
       const inode = this.#table.get(number);
       if (inode?.isOrphan !== false) continue;
       inode.requireRevalidation();
-      if (inode.needsWriteOut) Promise.resolve(this.#cache.order.share([number])).catch(() => undefined);
+      if (inode.needsFlush) Promise.resolve(this.#cache.order.share([number])).catch(() => undefined);
       this.#cache.holds?.secure(this.#cache, inode)?.catch(() => undefined);
     }
   }

@@ -10,7 +10,7 @@ const RUNS = Number(process.env.KISEKI_TEST_RUNS ?? 100);
 
 type Step =
   | { readonly kind: "write"; readonly at: number; readonly length: number }
-  | { readonly kind: "write-out" | "truncate"; readonly at: number }
+  | { readonly kind: "flush" | "truncate"; readonly at: number }
   | { readonly kind: "resolved"; readonly isApplied: boolean }
   | { readonly kind: "discard" };
 
@@ -18,7 +18,7 @@ const at = fc.integer({ min: 0, max: FILE_BYTES - 10 });
 const write = fc.record({ kind: fc.constant("write" as const), at, length: fc.integer({ min: 1, max: 10 }) });
 const step: fc.Arbitrary<Step> = fc.oneof(
   { weight: 6, arbitrary: write },
-  { weight: 2, arbitrary: fc.record({ kind: fc.constant("write-out" as const), at }) },
+  { weight: 2, arbitrary: fc.record({ kind: fc.constant("flush" as const), at }) },
   { weight: 1, arbitrary: fc.record({ kind: fc.constant("truncate" as const), at }) },
   { weight: 3, arbitrary: fc.record({ kind: fc.constant("resolved" as const), isApplied: fc.boolean() }) },
   { weight: 1, arbitrary: fc.record({ kind: fc.constant("discard" as const) }) },
@@ -65,7 +65,7 @@ test("the next process finds a file's buffered bytes, whatever the outcome of th
           if (!journal.hasSpaceFor(data.length)) break;
           namespace.wrote(file, { number: 5, offset: one.at, data, isAppended: false, request: 0, time: { sec: 1, nsec: 0 }, mode: null });
           for (let i = 0; i < one.length; i++) buffered.set(one.at + i, writes);
-        } else if ((one.kind === "write-out" || one.kind === "truncate") && sent === null) {
+        } else if ((one.kind === "flush" || one.kind === "truncate") && sent === null) {
           const cutAt = one.kind === "truncate" ? one.at : null;
           const change = { checks: [], buffered: { number: 5, below: namespace.position, cutAt } };
           sent = { change, id: ++id, last: writes, cutAt };

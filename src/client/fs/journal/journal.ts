@@ -295,7 +295,7 @@ export class NamespaceJournal implements DeltaJournal {
     this.#journal.markExecuted(write.request);
   }
 
-  /** Logs attributes that await the file's write-out. */
+  /** Logs attributes that await the file's flush. */
   changed(number: number, pending: PendingAttributes): void {
     this.#append(EntryKind.ATTRIBUTES, [number, encodeAttributes(pending)]);
   }

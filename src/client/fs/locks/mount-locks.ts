@@ -2,7 +2,7 @@
  * A mount's flock and fcntl locks, which are enforced across all mounts.
  *
  *   delegated      Only this mount locks the file, and it grants locks locally. When another mount asks, the node recalls the
- *                  delegation: this mount writes the file out, then sends its lock table.
+ *                  delegation: this mount flushes the file, then sends its lock table.
  *   shared         Each lock is requested from the node. Writes are published before an unlock and the file is revalidated after
  *                  a grant, so a holder sees all writes made under earlier locks.
  *   reconnect      The mount declares its locks, and the node lists the files on which another mount got a conflicting one. Their

@@ -76,7 +76,7 @@ export class NamespaceRanges implements WriteOrder {
     // The recall may have overtaken the grant of the whole file, which has replaced the ranges at the node.
     for (const number of numbers) this.#table.files.get(number)?.held.yieldTo(WHOLE_FILE, false);
     await this.#session.declared();
-    const dirty = inodes.filter(({ needsWriteOut }) => needsWriteOut);
+    const dirty = inodes.filter(({ needsFlush }) => needsFlush);
     if (dirty.length === 0) return;
     for (const inode of dirty) this.#table.fileOf(inode).claimed();
     await this.#session.claim("add", dirty);
@@ -164,7 +164,7 @@ export class NamespaceRanges implements WriteOrder {
       seen = await this.#glimpse(inode);
       if (!isDisplaced(inode)) return;
       // A concurrent truncate has moved the end under this mount's appends. A failure is reported to their writer.
-      await this.#writer.writeOut(this.#namespace, inode, false).catch(() => undefined);
+      await this.#writer.flush(this.#namespace, inode, false).catch(() => undefined);
       seen = await this.#glimpse(inode);
     });
     return seen;
@@ -243,7 +243,7 @@ export class NamespaceRanges implements WriteOrder {
 
   async #leaseForWrite(inode: Inode, want: RangeWant): Promise<boolean> {
     await this.#session.declared();
-    if (this.#session.isLate(inode)) await this.#writer.writeOut(this.#namespace, inode, false);
+    if (this.#session.isLate(inode)) await this.#writer.flush(this.#namespace, inode, false);
     if ((await this.#table.lease(inode, want)) === "refused") return false;
     if (this.#lacksEnd(inode, want.range)) await this.#namespace.fetchAgain(inode.number);
     return !this.#lacksEnd(inode, want.range);

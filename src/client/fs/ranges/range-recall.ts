@@ -39,14 +39,14 @@ async function report(tools: RecallTools, file: SharedFile): Promise<ResponseOf<
   // A concurrent truncate may have moved the end under the appends. After a failure the next recall flushes them.
   if (inode.content.appendedFrom !== null && inode.isStale) await namespace.fetchAgain(inode.number).catch(() => undefined);
   if (isDisplaced(inode) || namespace.shard.isUnsent(inode.number)) await flush(tools, file, isDisplaced(inode));
-  if (inode.needsWriteOut || file.hasPermits) return { yielded: WHOLE_FILE, report: reportOf(namespace, inode) };
+  if (inode.needsFlush || file.hasPermits) return { yielded: WHOLE_FILE, report: reportOf(namespace, inode) };
   file.held.yieldTo(WHOLE_FILE, false);
   return { yielded: WHOLE_FILE };
 }
 
 async function flush({ namespace, session, writer }: RecallTools, { inode }: SharedFile, withWrites: boolean): Promise<void> {
   try {
-    if (withWrites) await writer.writeOut(namespace, inode, false);
+    if (withWrites) await writer.flush(namespace, inode, false);
     if (namespace.shard.isUnsent(inode.number)) await namespace.shard.flush();
   } catch {
     // The failure is reported to this mount's applications. Other mounts must not wait for ever, as for a full disk.

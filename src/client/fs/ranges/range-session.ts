@@ -25,7 +25,7 @@ const IDS_PER_MS = 1_000;
 /** Implemented by FileWriter. */
 export interface Flusher {
   readonly space: { readonly dirtyFiles: ReadonlyMap<Inode, { readonly namespace: NamespaceCache }> };
-  writeOut(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void>;
+  flush(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void>;
 }
 
 type RangeOp = "rangeLease" | "rangeFlush" | "rangeGlimpse" | "rangeClaim" | "rangeRelease";
@@ -113,7 +113,7 @@ export class RangeSession {
   async claim(kind: "declare" | "add", inodes: readonly Inode[]): Promise<void> {
     const dirty = inodes.flatMap((inode) => {
       const namespace = this.#writer.space.dirtyFiles.get(inode)?.namespace;
-      return namespace !== undefined && inode.needsWriteOut ? [{ inode, namespace, base: inode.stored }] : [];
+      return namespace !== undefined && inode.needsFlush ? [{ inode, namespace, base: inode.stored }] : [];
     });
     const rangesMax = Math.min(CLAIMED_RANGES_MAX, CLAIMED_TOTAL_MAX / Math.min(dirty.length, CLAIMED_FILES_MAX));
     const files = dirty.slice(0, CLAIMED_FILES_MAX).map(({ inode, namespace }) => {
@@ -127,7 +127,7 @@ export class RangeSession {
       if (lost.has(index) || index >= CLAIMED_FILES_MAX) this.stateOf(inode).on("rangesLost", base);
       else this.stateOf(inode).on("rangesConfirmed");
       // A failed flush is repeated in the background, and reported to fsync.
-      if (this.isLate(inode)) this.#writer.writeOut(namespace, inode, false).catch(() => undefined);
+      if (this.isLate(inode)) this.#writer.flush(namespace, inode, false).catch(() => undefined);
     }
     if (kind === "add") return;
     this.#isDeclared = true;

@@ -145,7 +145,7 @@ export class RangeTable {
   }
 
   #mayRelease({ isBusy, inode }: SharedFile): boolean {
-    return !isBusy && !inode.needsWriteOut && (!this.#session.isOn || this.#session.isDeclared);
+    return !isBusy && !inode.needsFlush && (!this.#session.isOn || this.#session.isDeclared);
   }
 
   async #release(file: SharedFile): Promise<void> {
@@ -153,7 +153,7 @@ export class RangeTable {
     file.dropRanges();
     // The next open of a closed file drops its pages.
     if (inode.openCount > 0 && !this.#namespace.isCurrent(inode)) await this.#namespace.kernel?.invalidateInode(inode.ino);
-    if (inode.needsWriteOut) return;
+    if (inode.needsFlush) return;
     file.writtenMs = null;
     await this.#session.call("rangeRelease", { ns: this.#namespace.shard.name, ino: inode.number });
   }

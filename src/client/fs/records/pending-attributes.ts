@@ -2,7 +2,7 @@ import type { Timestamp } from "../posix/clock.ts";
 import type { Offset } from "../posix/vfs.ts";
 import type { InodeAttributes } from "./inode-record.ts";
 
-/** Locally changed attributes, which the next write-out commits. */
+/** Locally changed attributes, which the next flush commits. */
 export interface PendingAttributes {
   /** Set by writes: the file is at least this long. */
   size?: Offset;

@@ -47,7 +47,7 @@ export interface UnsentChunk {
   discard(): void;
 }
 
-/** The file of a write-out, for a rebase in the cases that a retry cannot resolve. */
+/** The file of a flush, for a rebase in the cases that a retry cannot resolve. */
 export interface WrittenFile {
   readonly number: number;
   /** The change has O_APPEND writes, which a retry would store at another offset. */

@@ -99,7 +99,7 @@ export class ShardClient {
   readonly #cache: ShardCache | null;
   /** The queue, if write-behind is on. */
   readonly #behind: WriteBehind | null;
-  /** Without write-behind, the queue sends only rebased write-outs and the batches of a dead process. null: there is no cache. */
+  /** Without write-behind, the queue sends only rebased flushes and the batches of a dead process. null: there is no cache. */
   readonly batches: WriteBehind | null;
   /** The sequence numbers of the newest known delta, and of the newest one known to be durable. */
   lastSeq = 0;

@@ -347,7 +347,7 @@ export class WriteBehind {
   }
 
   /**
-   * Rebases a write-out that the node has refused, as a batch of its own. `mayStayQueued`: as in flushAccepted, it succeeds if the batch stalls.
+   * Rebases a flush that the node has refused, as a batch of its own. `mayStayQueued`: as in flushAccepted, it succeeds if the batch stalls.
    * @throws FsError EIO on a conflict
    */
   async rebaseAlone(refused: Change, file: WrittenFile, isInDoubt: () => boolean, mayStayQueued: boolean): Promise<ChangeResult> {

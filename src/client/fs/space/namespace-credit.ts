@@ -31,7 +31,7 @@ export class NamespaceCredit implements Owed {
   /** File ranges that fallocate has reserved, without overhead. */
   reservedBytes = 0;
   readonly #shard: ShardClient;
-  /** Written out, but perhaps still in a batch; by inode number. */
+  /** Flushed, but perhaps still in a batch; by inode number. */
   readonly #unsent = new Map<number, number>();
 
   constructor(calls: Pick<NodeCalls, "call">, shard: ShardClient) {
@@ -40,7 +40,7 @@ export class NamespaceCredit implements Owed {
       try {
         return (await calls.call("namespaceCredit", { ns: shard.name, bytes, needed })).response;
       } catch (error) {
-        // An older node has no such quotas. A deleted namespace fails the write-out.
+        // An older node has no such quotas. A deleted namespace fails the flush.
         if (!(error instanceof UnsupportedError || (error instanceof NodeError && error.code === "not_found"))) throw error;
         return { granted: bytes, overQuota: false, isOwnDisk: false };
       }
@@ -53,7 +53,7 @@ export class NamespaceCredit implements Owed {
   }
 
   /** `bytes` of writtenBytes are committed, batched or discarded. */
-  writtenOut(ino: number, bytes: number): void {
+  noteFlushed(ino: number, bytes: number): void {
     if (bytes > 0) this.#unsent.set(ino, (this.#unsent.get(ino) ?? 0) + bytes);
   }
 

@@ -43,7 +43,7 @@ export class WriteSpace implements Owed {
   readonly credit: SpaceCredit;
   readonly #calls: Pick<NodeCalls, "call">;
   readonly #cells: CellCounts;
-  readonly #writeOutAll: () => Promise<void>;
+  readonly #flushAll: () => Promise<void>;
   readonly #dirty = new Map<Inode, DirtyFile>();
   /** Of each namespace that this mount has written to. */
   readonly #quotas = new Map<NamespaceCache, NamespaceCredit>();
@@ -62,11 +62,11 @@ export class WriteSpace implements Owed {
   #lentBytes = 0;
   #settledLoanBytes = 0;
 
-  constructor(calls: Pick<NodeCalls, "call">, cells: CellCounts, writeOutAll: () => Promise<void>) {
+  constructor(calls: Pick<NodeCalls, "call">, cells: CellCounts, flushAll: () => Promise<void>) {
     this.credit = new SpaceCredit(async (bytes, needed) => (await calls.call("credit", { bytes, needed })).response, this, "tenant");
     this.#calls = calls;
     this.#cells = cells;
-    this.#writeOutAll = writeOutAll;
+    this.#flushAll = flushAll;
   }
 
   /** The files with uncommitted writes or attributes. */
@@ -125,9 +125,9 @@ export class WriteSpace implements Owed {
     return this.#obtainBoth(namespace, this.#needed(inode, position, length), this.#quotaNeeded(inode, position, length));
   }
 
-  /** Requests credit for the stored data that a write-out has copied. Returns whether there is enough. */
+  /** Requests credit for the stored data that a flush has copied. Returns whether there is enough. */
   async coverCopies(): Promise<boolean> {
-    // If no credit is available, the write-out itself gets the error.
+    // If no credit is available, the flush itself gets the error.
     if (this.credit.spare < 0) await this.credit.obtain(0).catch(() => undefined);
     return this.credit.spare >= 0;
   }
@@ -148,7 +148,7 @@ export class WriteSpace implements Owed {
       [Symbol.dispose]: () => {
         this.#lentBytes -= bytes;
         this.#settledLoanBytes += bytes;
-        quota.writtenOut(number, bytes);
+        quota.noteFlushed(number, bytes);
       },
     };
   }
@@ -235,7 +235,7 @@ export class WriteSpace implements Owed {
     ]);
   }
 
-  /** Requests credit. If that is refused, writes everything out and retries, because stored data needs less than its upper bound. */
+  /** Requests credit. If that is refused, flushes everything and retries, because stored data needs less than its upper bound. */
   async #obtain(credit: SpaceCredit, bytes: number, quota: NamespaceCredit | null): Promise<void> {
     try {
       await credit.obtain(bytes);
@@ -243,8 +243,8 @@ export class WriteSpace implements Owed {
     } catch (error) {
       if (!(error instanceof FsError && (error.code === "EDQUOT" || error.code === "ENOSPC"))) throw error;
     }
-    // A failed write-out is reported to that file's own writer.
-    this.#flush ??= this.#writeOutAll()
+    // A failed flush is reported to that file's own writer.
+    this.#flush ??= this.#flushAll()
       .catch(() => undefined)
       .finally(() => {
         this.#flush = null;
@@ -272,9 +272,9 @@ export class WriteSpace implements Owed {
   partlySettled(inode: Inode, quotaBytes: number): void {
     const dirty = this.#dirty.get(inode);
     if (dirty === undefined) return;
-    const writtenOut = Math.min(quotaBytes, dirty.quotaBytes);
-    dirty.quotaBytes -= writtenOut;
-    this.#quotaOf(dirty.namespace).writtenOut(inode.number, writtenOut);
+    const flushed = Math.min(quotaBytes, dirty.quotaBytes);
+    dirty.quotaBytes -= flushed;
+    this.#quotaOf(dirty.namespace).noteFlushed(inode.number, flushed);
     const settled = Math.max(0, dirty.writes - inode.content.dirtyWrites);
     dirty.writes -= settled;
     this.#writes -= settled;
@@ -286,7 +286,7 @@ export class WriteSpace implements Owed {
     const dirty = this.#dirty.get(inode);
     if (dirty === undefined) return false;
     this.#dirty.delete(inode);
-    this.#quotaOf(dirty.namespace).writtenOut(inode.number, dirty.quotaBytes);
+    this.#quotaOf(dirty.namespace).noteFlushed(inode.number, dirty.quotaBytes);
     this.#writes -= dirty.writes;
     this.#settledWrites += dirty.writes;
     this.#settledFiles++;

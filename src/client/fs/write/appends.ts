@@ -22,7 +22,7 @@ const WHOLE_WRITE_MAX_BYTES = 120 * KIB;
 const READ_WAIT_MAX_MS = 1_000;
 
 interface Writer {
-  writeOut(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void>;
+  flush(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void>;
 }
 
 /** Moves uncommitted appends to the present end of the file. No commit of them may be running. */
@@ -103,7 +103,7 @@ export async function commitBeforeRead(
 async function commit(namespace: NamespaceCache, writer: Writer, inode: Inode): Promise<boolean> {
   inode.content.areAppendsRead = true;
   try {
-    await writer.writeOut(namespace, inode, false);
+    await writer.flush(namespace, inode, false);
     return true;
   } catch {
     return false;

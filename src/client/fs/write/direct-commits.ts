@@ -8,7 +8,7 @@ import type { FileWriter } from "./file-writer.ts";
 export class DirectCommits {
   readonly #namespace: NamespaceCache;
   readonly #writer: FileWriter;
-  /** Commits whose write-out has not begun, so that it will include any write that is buffered now. */
+  /** Commits whose flush has not begun, so that it will include any write that is buffered now. */
   readonly #open = new Map<Inode, Promise<void>>();
 
   constructor(namespace: NamespaceCache, writer: FileWriter) {
@@ -29,7 +29,7 @@ export class DirectCommits {
     if (inode.isLocked) this.#writer.buffer.uploads.sendAhead(inode.content.active.segments);
     await inode.locked(() => {
       this.#open.delete(inode);
-      return this.#writer.writeOutLocked(this.#namespace, inode, false);
+      return this.#writer.flushLocked(this.#namespace, inode, false);
     });
     await this.#namespace.shard.flush();
   }

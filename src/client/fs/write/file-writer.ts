@@ -1,13 +1,13 @@
 /**
- * The write path: buffers an application's bytes, bounds the amount of dirty data, and schedules write-outs. One per mount.
+ * The write path: buffers an application's bytes, bounds the amount of dirty data, and schedules flushes. One per mount.
  *
  *   write-buffer.ts, shared-cells.ts   the cells of L1 that hold dirty bytes
  *   journal-space.ts                   makes writers wait while the journal is full
- *   aged-write-outs.ts                 commits dirty data after some seconds
- *   write-out.ts                       uploads segments as chunks, and commits their extents through the shard
+ *   aged-flushes.ts                    commits dirty data after some seconds
+ *   flush.ts                           uploads segments as chunks, and commits their extents through the shard
  *   segment-uploads.ts                 the states of an upload, until the tenant's owner holds its chunk
- *   compaction.ts, page-merge.ts       before a commit: defragment regions, and merge mapped pages
- *   dead-bytes/                        after a commit: frees overwritten bytes
+ *   defragment.ts, page-merge.ts       before a commit: defragment regions, and merge mapped pages
+ *   compaction/                        after a commit: frees overwritten bytes
  *   direct-commits.ts                  commits O_DIRECT writes before their replies
  *   appends.ts                         O_APPEND across mounts
  */
@@ -35,13 +35,13 @@ import type { PendingAttributes } from "../records/pending-attributes.ts";
 import { CorruptionError } from "../shard/corruption.ts";
 import type { NodeCalls } from "../shard/node-calls.ts";
 import { cellsFor, WriteSpace } from "../space/write-space.ts";
-import { AgedWriteOuts, DIRTY_CHECK_MS } from "./aged-write-outs.ts";
+import { AgedFlushes, DIRTY_CHECK_MS } from "./aged-flushes.ts";
 import { placeAppended } from "./appends.ts";
-import { Compactor } from "./dead-bytes/compactor.ts";
+import { Compactor } from "./compaction/compactor.ts";
+import { flushLocked } from "./flush.ts";
+import { flushEach } from "./flush-queue.ts";
 import { JournalSpace } from "./journal-space.ts";
 import { WriteBuffer } from "./write-buffer.ts";
-import { writeOutLocked } from "./write-out.ts";
-import { writeOutEach } from "./write-out-queue.ts";
 
 /**
  * Above this fraction of the dirty limit, full segments are uploaded early, a few at a time. Any sooner would upload data that a random
@@ -52,10 +52,10 @@ const EARLY_UPLOADS_MAX = 3;
 /** When buffers are full, this part of the dirty files is flushed, so that one sort serves many writes. */
 const RELIEF_PART = 1 / 8;
 /**
- * With this many dirty files, a garbage collection is forced periodically. A write-out leaves about 15 KiB: see ../inodes/inode-table.ts.
+ * With this many dirty files, a garbage collection is forced periodically. A flush leaves about 15 KiB: see ../inodes/inode-table.ts.
  */
 const MANY_FILES = 256;
-const WRITE_OUTS_BEFORE_COLLECTING = 4_096;
+const FLUSHES_BEFORE_COLLECTING = 4_096;
 
 export interface FileWriterOptions {
   readonly calls: Pick<NodeCalls, "call">;
@@ -73,21 +73,21 @@ export class FileWriter {
   readonly #losses: Losses;
   readonly #journal: JournalSpace;
   readonly #ticker: Ticker;
-  #runningWriteOuts = 0;
-  #writeOutsOfMany = 0;
+  #runningFlushes = 0;
+  #flushesOfMany = 0;
   #relief: Promise<void> | null = null;
 
   constructor(fetcher: BlockFetcher, { calls, log, journal, losses }: FileWriterOptions) {
     this.buffer = new WriteBuffer(fetcher, () => this.space.coverCopies());
-    this.space = new WriteSpace(calls, this.buffer, () => this.writeOutAll());
+    this.space = new WriteSpace(calls, this.buffer, () => this.flushAll());
     this.compactor = new Compactor({ calls, cache: fetcher, space: this.space }, log);
     this.#log = log;
     this.#losses = losses;
     this.#journal = new JournalSpace(journal, this.buffer.uploads, (inode) => {
       const dirty = this.space.dirtyFiles.get(inode);
-      return dirty === undefined ? null : this.#writeOutOrGiveUp(dirty.namespace, inode);
+      return dirty === undefined ? null : this.#flushOrGiveUp(dirty.namespace, inode);
     });
-    const aged = new AgedWriteOuts(this, this.space.dirtyFiles, log);
+    const aged = new AgedFlushes(this, this.space.dirtyFiles, log);
     const check = (): void => {
       aged.start();
       this.compactor.startDue();
@@ -161,7 +161,7 @@ export class FileWriter {
         // Other writers may have used the space meanwhile.
         if (hasCredit() && this.#journal.hasSpaceFor(data.length) && missing() === null) {
           const bytes = this.#apply(namespace, inode, caller, offset, data, append, cells);
-          if (permit?.isWriteThrough === true) await this.writeOut(namespace, inode, false);
+          if (permit?.isWriteThrough === true) await this.flush(namespace, inode, false);
           return bytes;
         }
         this.buffer.arena.unpinUnused(cells);
@@ -226,7 +226,7 @@ export class FileWriter {
       const complete = content.write(offset, data, cells, this.buffer.arena);
       this.space.written(namespace, inode, data.length);
       this.buffer.sharedCells.written(content.active.open);
-      // The write-out retries a failed upload, and reports the error.
+      // The flush retries a failed upload, and reports the error.
       for (const segment of complete) this.buffer.uploads.send(segment).catch(() => undefined);
       // Flush now: a stream fills the journal long before the batch times out, and would then stall in the middle of a chunk.
       if (complete.length > 0) namespace.shard.flush().catch(() => undefined);
@@ -246,7 +246,7 @@ export class FileWriter {
         this.buffer.arena.unpinUnused(cells);
       }
     }
-    // Register the file even if only attributes are pending. Otherwise they would never be written out, and would block the journal.
+    // Register the file even if only attributes are pending. Otherwise they would never be flushed, and would block the journal.
     if (writes.length === 0) this.space.written(namespace, inode, 0);
     inode.resetPending(pending);
     namespace.order.restored(inode, bases);
@@ -255,9 +255,9 @@ export class FileWriter {
   }
 
   /** Frees buffer space. Discards the writes of a file whose records are corrupt or gone, as they would block other writers forever. */
-  async #writeOutOrGiveUp(namespace: NamespaceCache, inode: Inode): Promise<void> {
+  async #flushOrGiveUp(namespace: NamespaceCache, inode: Inode): Promise<void> {
     try {
-      await this.writeOut(namespace, inode, false);
+      await this.flush(namespace, inode, false);
     } catch (error) {
       if (inode.isWriteLost) return;
       const isCorrupt = error instanceof CorruptionError;
@@ -283,38 +283,38 @@ export class FileWriter {
   }
 
   /** Commits an inode's dirty bytes and pending attributes. */
-  writeOut(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void> {
-    return inode.locked(() => this.writeOutLocked(namespace, inode, durable));
+  flush(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void> {
+    return inode.locked(() => this.flushLocked(namespace, inode, durable));
   }
 
   /** The same for a caller that holds the inode's lock. */
-  async writeOutLocked(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void> {
+  async flushLocked(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void> {
     const quotaBytes = this.space.dirtyFiles.get(inode)?.quotaBytes ?? 0;
     const [{ allocated }, dirtyBytes] = [inode.stored, inode.hasContent ? inode.content.dirtyBytes : 0];
-    this.#runningWriteOuts++;
+    this.#runningFlushes++;
     try {
-      await writeOutLocked(namespace, this.buffer, inode, durable, this.space.credit);
+      await flushLocked(namespace, this.buffer, inode, durable, this.space.credit);
     } catch (error) {
       // The writes can never be stored, and would hold journal and buffer space that other files need.
       if (inode.isWriteLost) this.discard(inode);
       throw error;
     } finally {
-      this.#runningWriteOuts--;
+      this.#runningFlushes--;
     }
     if (dirtyBytes > 0) this.compactor.changed(namespace, inode, allocated, dirtyBytes);
-    if (inode.needsWriteOut) this.space.partlySettled(inode, quotaBytes);
+    if (inode.needsFlush) this.space.partlySettled(inode, quotaBytes);
     else this.untrack(inode);
     if (this.dirtyCount < MANY_FILES) return;
     namespace.trimContents();
-    if (++this.#writeOutsOfMany % WRITE_OUTS_BEFORE_COLLECTING === 0) Bun.gc(true);
+    if (++this.#flushesOfMany % FLUSHES_BEFORE_COLLECTING === 0) Bun.gc(true);
   }
 
   /** The same, together with a setattr. If the commit fails, the setattr has no effect. */
-  async writeOutWith(namespace: NamespaceCache, inode: Inode, change: PendingAttributes): Promise<void> {
+  async flushWith(namespace: NamespaceCache, inode: Inode, change: PendingAttributes): Promise<void> {
     const before = inode.pending;
     inode.addPending(change);
     try {
-      await this.writeOutLocked(namespace, inode, false);
+      await this.flushLocked(namespace, inode, false);
     } catch (error) {
       inode.undoPending(change, before);
       throw error;
@@ -350,15 +350,15 @@ export class FileWriter {
 
   /** Discards all dirty data. Returns the number of files affected. */
   discardAll(): number {
-    const inodes = [...this.space.dirtyFiles.keys()].filter((inode) => inode.needsWriteOut);
+    const inodes = [...this.space.dirtyFiles.keys()].filter((inode) => inode.needsFlush);
     for (const inode of inodes) this.discard(inode);
     for (const inode of [...this.space.dirtyFiles.keys()]) this.untrack(inode);
     return inodes.length;
   }
 
   /** Commits all dirty files. Throws the first failure after trying all of them. */
-  async writeOutAll(): Promise<void> {
-    await writeOutEach([...this.space.dirtyFiles], ([inode, { namespace }]) => this.writeOut(namespace, inode, false));
+  async flushAll(): Promise<void> {
+    await flushEach([...this.space.dirtyFiles], ([inode, { namespace }]) => this.flush(namespace, inode, false));
   }
 
   /** Inodes with bytes that the node does not have. */
@@ -371,26 +371,26 @@ export class FileWriter {
     this.compactor.close();
   }
 
-  /** Writes out the files with the most dirty data. Concurrent callers share the work. Throws if a write-out fails. */
+  /** Flushes the files with the most dirty data. Concurrent callers share the work. Throws if a flush fails. */
   #relieve(): Promise<void> {
-    this.#relief ??= this.#writeOutLargest().finally(() => {
+    this.#relief ??= this.#flushLargest().finally(() => {
       this.#relief = null;
     });
     return this.#relief;
   }
 
-  async #writeOutLargest(): Promise<void> {
+  async #flushLargest(): Promise<void> {
     if (this.buffer.sharedCells.share() || (await this.buffer.uploads.oneDone())) return;
     if (this.dirtyCount === 0) return await Bun.sleep(1);
     const files = [...this.space.dirtyFiles].sort(([a], [b]) => b.content.dirtyBytes - a.content.dirtyBytes);
     const largest = files.slice(0, Math.ceil(files.length * RELIEF_PART));
-    await writeOutEach(largest, ([inode, { namespace }]) => this.#writeOutOrGiveUp(namespace, inode));
+    await flushEach(largest, ([inode, { namespace }]) => this.#flushOrGiveUp(namespace, inode));
   }
 
   /** Every dirty cell is pinned, and none is left once all is stored. A leak would shrink the buffer until writers wait for ever. */
   #checkCounts(): void {
     const { dirtyCells, arena, uploads, cache } = this.buffer;
-    const isIdle = this.dirtyCount + this.#runningWriteOuts + uploads.count + cache.unsent.size === 0;
+    const isIdle = this.dirtyCount + this.#runningFlushes + uploads.count + cache.unsent.size === 0;
     if (dirtyCells < 0 || dirtyCells > arena.pinnedCount || (isIdle && (dirtyCells > 0 || this.space.dirtyWrites !== 0)))
       violated("dirty cells", { dirtyCells, pinnedCells: arena.pinnedCount, dirtyFiles: this.dirtyCount, writes: this.space.dirtyWrites });
   }

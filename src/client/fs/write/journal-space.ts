@@ -1,5 +1,5 @@
 /**
- * Frees journal space for writers. Concurrent writers interleave their entries, so all files are written out together, when about half of
+ * Frees journal space for writers. Concurrent writers interleave their entries, so all files are flushed together, when about half of
  * the journal is full. If the writers fill the other half meanwhile, its uploads start too, and all of the journal is in flight.
  */
 import { BLOCK_BYTES, CHUNK_MAX_BYTES } from "#common/protocol/limits.ts";
@@ -8,40 +8,40 @@ import { Inode } from "../inodes/inode.ts";
 import type { CrashJournal } from "../journal/journal.ts";
 import type { Offset } from "../posix/vfs.ts";
 import { Batch } from "../shard/batch.ts";
+import { flushEach } from "./flush-queue.ts";
 import type { SegmentUploads } from "./segment-uploads.ts";
-import { writeOutEach } from "./write-out-queue.ts";
 
 /** The poll interval while a delta in flight, rather than a file or batch, holds the journal's head. */
 const REST_MS = 1;
-/** Above this fill level, the files are written out, so that later writers need not wait. */
+/** Above this fill level, the files are flushed, so that later writers need not wait. */
 const FULL_PART = 1 / 2;
 /**
- * The same for a stream, which commits once in this many bytes. Two such parts fit, so the writer fills the second while the write-out of
+ * The same for a stream, which commits once in this many bytes. Two such parts fit, so the writer fills the second while the flush of
  * the first waits for its newest chunk. With larger ones, writer, network and disk would take turns.
  */
 const STREAM_FULL_PART = 7 / 16;
 /** A stream begins a chunk when this much is free: the chunk and the entries' headers, or this part of a small journal. */
 const STREAM_STEP_BYTES = CHUNK_MAX_BYTES + BLOCK_BYTES;
 const STREAM_STEP_PART = 1 / 4;
-/** Two write-outs and their batches. A stream then stops waiting for a whole chunk's space, which smaller writers may keep taking. */
+/** Two flushes and their batches. A stream then stops waiting for a whole chunk's space, which smaller writers may keep taking. */
 const STREAM_WAITS_MAX = 4;
 
 export class JournalSpace {
   readonly #journal: CrashJournal | null;
   readonly #uploads: Pick<SegmentUploads, "sendAhead">;
-  readonly #writeOut: (inode: Inode) => Promise<void> | null;
+  readonly #flush: (inode: Inode) => Promise<void> | null;
   #relief: Promise<void> | null = null;
   /** Bytes that were written during the running relief are being uploaded already. */
   #hasSentAhead = false;
 
-  /** A null `journal` always has space. `writeOut` returns null for a clean inode. */
-  constructor(journal: CrashJournal | null, uploads: Pick<SegmentUploads, "sendAhead">, writeOut: (inode: Inode) => Promise<void> | null) {
+  /** A null `journal` always has space. `flush` returns null for a clean inode. */
+  constructor(journal: CrashJournal | null, uploads: Pick<SegmentUploads, "sendAhead">, flush: (inode: Inode) => Promise<void> | null) {
     this.#journal = journal;
     this.#uploads = uploads;
-    this.#writeOut = writeOut;
+    this.#flush = flush;
   }
 
-  /** Whether a write may proceed. A stream waits, and is written out, only between two chunks, so that they stay whole. */
+  /** Whether a write may proceed. A stream waits, and is flushed, only between two chunks, so that they stay whole. */
   admits(inode: Inode, offset: Offset, bytes: number): boolean {
     const journal = this.#journal;
     if (journal === null) return true;
@@ -60,7 +60,7 @@ export class JournalSpace {
     return this.#journal?.hasSpaceFor(bytes) ?? true;
   }
 
-  /** Resolves once a write fits. Throws if the oldest holder cannot be written out. */
+  /** Resolves once a write fits. Throws if the oldest holder cannot be flushed. */
   async wait(inode: Inode, offset: Offset, bytes: number): Promise<void> {
     for (let waits = 0; waits < STREAM_WAITS_MAX && !this.admits(inode, offset, bytes); waits++) await this.#stall();
     while (!this.hasSpaceFor(bytes)) await this.#stall();
@@ -96,11 +96,11 @@ export class JournalSpace {
     if (oldest instanceof Batch) return await oldest.flush();
     if (!(oldest instanceof Inode)) return await Bun.sleep(REST_MS);
     // Only the oldest file's failure concerns the waiting writers. Those of the other files are reported to their own writers.
-    const writeOut = async (inode: Inode): Promise<void> => {
-      if (inode === oldest) await (this.#writeOut(inode) ?? Bun.sleep(REST_MS));
-      else if (!inode.isLocked) await this.#writeOut(inode)?.catch(() => undefined);
+    const flush = async (inode: Inode): Promise<void> => {
+      if (inode === oldest) await (this.#flush(inode) ?? Bun.sleep(REST_MS));
+      else if (!inode.isLocked) await this.#flush(inode)?.catch(() => undefined);
     };
-    await writeOutEach([oldest, ...this.#files.filter((inode) => inode !== oldest)], writeOut);
+    await flushEach([oldest, ...this.#files.filter((inode) => inode !== oldest)], flush);
   }
 
   /** See CrashJournal. */

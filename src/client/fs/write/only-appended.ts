@@ -1,8 +1,8 @@
-/** Detects write-outs that consist only of O_APPEND writes, which a rebase may move (merge-append.ts). */
+/** Detects flushes that consist only of O_APPEND writes, which a rebase may move (merge-append.ts). */
 import type { DirtyLayer } from "../inodes/file-content.ts";
 import { REGION_BYTES } from "../posix/offsets.ts";
 
-/** Whether the layer has nothing below its appended bytes, except what the write-out has copied from the stored file. */
+/** Whether the layer has nothing below its appended bytes, except what the flush has copied from the stored file. */
 export function isOnlyAppended({ appendFrom, regions, copied }: DirtyLayer): boolean {
   if (typeof appendFrom !== "number") return false;
   const below = (region: number, start: number, end: number): number =>

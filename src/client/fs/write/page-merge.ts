@@ -8,7 +8,7 @@ import type { Inode } from "../inodes/inode.ts";
 import type { Base } from "../inodes/page-bases.ts";
 import { Segment, type Source } from "../inodes/segment.ts";
 import type { Extent } from "../records/extent-map.ts";
-import { readExtent } from "./compaction.ts";
+import { readExtent } from "./defragment.ts";
 import type { WriteBuffer } from "./write-buffer.ts";
 
 /** A dirty range whose stored bytes no longer come from its base. All three extents have its bounds; `theirs` null: a hole. */

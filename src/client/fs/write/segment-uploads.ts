@@ -5,7 +5,7 @@
  *   receipted  a chunk server has stored it, and has returned a receipt. A sweep may still delete the chunk, so the segment keeps its cells
  *   stored     the tenant's owner holds the chunk for the session, or a record references it. The cells belong to the cache
  *
- * An upload to the owner skips the second state. A receipt reaches the owner in a commit (write-out-chunks.ts), or through hold().
+ * An upload to the owner skips the second state. A receipt reaches the owner in a commit (flush-chunks.ts), or through hold().
  */
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
 import { BLOCK_BYTES } from "#common/protocol/limits.ts";
@@ -53,7 +53,7 @@ export class SegmentUploads {
     return segment.isMutable ? this.#run(segment, this.#put(segment, epoch, "any")) : Promise.resolve();
   }
 
-  /** Starts the uploads of a write-out that waits for the one before it. That write-out may inline small segments, and reports failures. */
+  /** Starts the uploads of a flush that waits for the one before it. That flush may inline small segments, and reports failures. */
   sendAhead(segments: Iterable<Segment>): void {
     for (const segment of segments) if (segment.length > BLOCK_BYTES) this.send(segment).catch(() => undefined);
   }

@@ -1,6 +1,6 @@
 /**
  * The part of L1 that holds written bytes. A write stays in its segment until close, fsync, a timeout or memory pressure starts a
- * write-out. Once the owner holds a segment's chunk, its cells become cached blocks. One per mount.
+ * flush. Once the owner holds a segment's chunk, its cells become cached blocks. One per mount.
  */
 import type { BlockArena } from "#client/cache/memory/block-arena.ts";
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
@@ -89,7 +89,7 @@ export class WriteBuffer {
     this.dirtyCells++;
   }
 
-  /** Counts a segment into which a write-out copies stored data. Returns whether the node has space for it and all other dirty data. */
+  /** Counts a segment into which a flush copies stored data. Returns whether the node has space for it and all other dirty data. */
   async copies(segment: Segment): Promise<boolean> {
     this.dirtyCells += segment.cells.length;
     return await this.#coverCopies();

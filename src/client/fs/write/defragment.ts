@@ -1,5 +1,5 @@
 /**
- * Keeps a region's extents few enough for one record, by rewriting its fragmented parts as contiguous runs. It runs within a write-out,
+ * Keeps a region's extents few enough for one record, by rewriting its fragmented parts as contiguous runs. It runs within a flush,
  * before the delta is built, so readers always see the same bytes.
  */
 import { pushAll } from "#common/arrays.ts";
@@ -35,7 +35,7 @@ const LOG_CHUNKS_MAX = 16;
 const LOG_CHUNK_MAX_BYTES = 2 * BLOCK_BYTES;
 
 /** Replaces fragments in the frozen layer with runs, in regions that would have too many extents. The regions must be cached. */
-export async function compactFragments(buffer: WriteBuffer, inode: Inode, frozen: DirtyLayer): Promise<void> {
+export async function defragment(buffer: WriteBuffer, inode: Inode, frozen: DirtyLayer): Promise<void> {
   for (const [region, dirty] of frozen.regions) {
     const stored = inode.content.storedRegion(region) as ExtentMap<Source>;
     // Only if no stored bytes were overwritten, so that they are the newest.
@@ -83,7 +83,7 @@ async function joinLog(
   try {
     await rewrite(buffer, inode, frozen, region, dirty, log, false);
   } catch (error) {
-    // If the node is unreachable, the rest of the write-out would fail too.
+    // If the node is unreachable, the rest of the flush would fail too.
     if (!(error instanceof FsError) || error.cause instanceof TransportError) throw error;
     for (const { start, end } of frozen.copied.splice(copiedBefore)) dirty.clear(start, end);
   }
@@ -168,7 +168,7 @@ function* bytesOf(buffer: WriteBuffer, piece: Extent<Source>, pinned: PinnedBloc
     const within = position % BLOCK_BYTES;
     const count = Math.min(BLOCK_BYTES - within, offset + length - position);
     const cell = pinned?.cellOf(chunk, block);
-    if (cell === undefined) throw new Error("compaction: a fetched block is missing");
+    if (cell === undefined) throw new Error("defragment: a fetched block is missing");
     yield buffer.arena.bytes(cell).subarray(within, within + count);
     position += count;
   }

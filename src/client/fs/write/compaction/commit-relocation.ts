@@ -8,8 +8,8 @@ import { loadRegionList } from "../../read/regions.ts";
 import type { StoredMap } from "../../records/composition.ts";
 import { nextGeneration, withGenerations } from "../../records/inode-record.ts";
 import type { PlainPut } from "../../shard/change.ts";
+import { regionPut } from "../flush.ts";
 import { takeTurn } from "../flush-turn.ts";
-import { regionPut } from "../write-out.ts";
 import type { Relocation } from "./relocation.ts";
 
 /** The file's flushes wait while these are fetched and committed. */

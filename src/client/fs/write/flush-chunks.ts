@@ -1,5 +1,5 @@
 /**
- * Brings the chunks of a write-out to the owner, with as few requests and as little waiting as its delta allows:
+ * Brings the chunks of a flush to the owner, with as few requests and as little waiting as its delta allows:
  *
  *   after the reply   one small chunk of a delta that is buffered. The journal has its plaintext until its batch has sent it, or its receipt
  *   in the commit     the receipts of a stream, and of a delta that cannot be buffered. The journal keeps their writes until the response
@@ -12,14 +12,14 @@ import type { SpaceCredit } from "../space/space-credit.ts";
 import { UnsentSegment } from "./unsent-segment.ts";
 import type { WriteBuffer } from "./write-buffer.ts";
 
-export type WriteOutCredit = Pick<SpaceCredit, "isGuaranteed" | "spare">;
+export type FlushCredit = Pick<SpaceCredit, "isGuaranteed" | "spare">;
 
 export interface ChunkCircumstances {
   /** The delta is likely to join a write-behind batch. */
   readonly isBuffered: boolean;
-  /** An earlier delta of the write-out has failed, perhaps because of a receipt. */
+  /** An earlier delta of the flush has failed, perhaps because of a receipt. */
   readonly isRetry: boolean;
-  readonly credit: WriteOutCredit;
+  readonly credit: FlushCredit;
 }
 
 /** The chunks of a delta that the owner does not hold yet. */
@@ -29,7 +29,7 @@ export interface UnheldChunks {
   readonly receipted?: readonly Segment[];
 }
 
-/** Segments whose upload has begun, and which the owner does not hold. A write-out settles them, even if they were overwritten since. */
+/** Segments whose upload has begun, and which the owner does not hold. A flush settles them, even if they were overwritten since. */
 export function begunSegments({ segments }: DirtyLayer): Segment[] {
   return [...segments].filter(({ stored, isMutable }) => stored === null && !isMutable);
 }

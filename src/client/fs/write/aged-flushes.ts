@@ -4,26 +4,26 @@ import type { Inode } from "../inodes/inode.ts";
 import type { NamespaceCache } from "../inodes/namespace.ts";
 import { FsError, isStale } from "../posix/errno.ts";
 import type { WriteSpace } from "../space/write-space.ts";
-import { WriteOutQueue } from "./write-out-queue.ts";
+import { FlushQueue } from "./flush-queue.ts";
 
-/** Dirty data is written out at this age, which bounds the loss in a client crash. */
+/** Dirty data is flushed at this age, which bounds the loss in a client crash. */
 const DIRTY_MAX_MS = 5_000;
 export const DIRTY_CHECK_MS = 1_000;
-/** Failed background write-outs are logged this often for each errno. In an outage every dirty file fails once a second. */
+/** Failed background flushes are logged this often for each errno. In an outage every dirty file fails once a second. */
 const FAILURE_LOG_MS = 60_000;
 
 /** Implemented by FileWriter. */
 interface Writer {
-  writeOut(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void>;
+  flush(namespace: NamespaceCache, inode: Inode, durable: boolean): Promise<void>;
   untrack(inode: Inode): void;
   discard(inode: Inode): void;
 }
 
-export class AgedWriteOuts {
+export class AgedFlushes {
   readonly #writer: Writer;
   readonly #dirty: WriteSpace["dirtyFiles"];
   readonly #log: Logger;
-  readonly #queue = new WriteOutQueue();
+  readonly #queue = new FlushQueue();
   /** By errno: performance.now() of the last warning. */
   readonly #warnedAtMs = new Map<string, number>();
 
@@ -33,17 +33,17 @@ export class AgedWriteOuts {
     this.#log = log;
   }
 
-  /** Starts the write-outs that are due. Call it every DIRTY_CHECK_MS. */
+  /** Starts the flushes that are due. Call it every DIRTY_CHECK_MS. */
   start(): void {
     for (const [inode, { namespace }] of this.#dirty) {
-      if (!inode.needsWriteOut) this.#writer.untrack(inode);
-      else if (isDue(inode)) this.#queue.add(inode, () => this.#writeOutIfDue(namespace, inode));
+      if (!inode.needsFlush) this.#writer.untrack(inode);
+      else if (isDue(inode)) this.#queue.add(inode, () => this.#flushIfDue(namespace, inode));
     }
   }
 
-  async #writeOutIfDue(namespace: NamespaceCache, inode: Inode): Promise<void> {
+  async #flushIfDue(namespace: NamespaceCache, inode: Inode): Promise<void> {
     if (!isDue(inode)) return;
-    await this.#writer.writeOut(namespace, inode, false).catch((error) => {
+    await this.#writer.flush(namespace, inode, false).catch((error) => {
       // Another mount has deleted the file, so the data is unreachable.
       if (isStale(error)) this.#writer.discard(inode);
       const code = error instanceof FsError ? error.code : "";
@@ -51,7 +51,7 @@ export class AgedWriteOuts {
       this.#warnedAtMs.set(code, performance.now());
       this.#log.warn(
         { ino: inode.ino, dirtyFiles: this.#dirty.size, err: error },
-        "writing out in the background failed; the data stays in memory and will be retried",
+        "flushing in the background failed; the data stays in memory and will be retried",
       );
     });
   }
@@ -59,8 +59,8 @@ export class AgedWriteOuts {
 
 function isDue(inode: Inode): boolean {
   const oldest = performance.now() - DIRTY_MAX_MS;
-  if (!inode.needsWriteOut || inode.isLocked || inode.content.dirtySinceMs > oldest) return false;
-  // Another mount's append must not land between the two parts. A stream of page-aligned appends is still written out, a little later.
+  if (!inode.needsFlush || inode.isLocked || inode.content.dirtySinceMs > oldest) return false;
+  // Another mount's append must not land between the two parts. A stream of page-aligned appends is still flushed, a little later.
   const isMidAppend = inode.appendMayContinueAtMs !== null && performance.now() - inode.appendMayContinueAtMs < DIRTY_CHECK_MS;
   if (isMidAppend && inode.content.dirtySinceMs > oldest - DIRTY_MAX_MS) return false;
   // A deleted file's bytes need not be uploaded, but chunks that already were are waiting for their commit.

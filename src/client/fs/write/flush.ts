@@ -1,5 +1,5 @@
 /**
- * Write-out: uploads a file's dirty bytes as chunks, or inlines a few of them, and commits the extents and attributes that make them
+ * Flush: uploads a file's dirty bytes as chunks, or inlines a few of them, and commits the extents and attributes that make them
  * visible. That takes one delta, unless it touches hundreds of regions.
  */
 import type { ChunkRef } from "#client/crypto/chunk-seal.ts";
@@ -32,15 +32,15 @@ import { isGoneFromNode } from "../shard/node-calls.ts";
 import { type Origin, originOf } from "../shard/origin.ts";
 import type { ConflictRetry } from "../shard/write-queue.ts";
 import { placeAppended } from "./appends.ts";
-import { chunkOf, compactFragments } from "./compaction.ts";
+import { chunkOf, defragment } from "./defragment.ts";
 import { syncFile } from "./durability.ts";
+import { begunSegments, type FlushCredit, sendChunks, type UnheldChunks } from "./flush-chunks.ts";
 import { needsTurnFirst, takeTurn } from "./flush-turn.ts";
 import { isOnlyAppended } from "./only-appended.ts";
 import { mergePages } from "./page-merge.ts";
 import { releaseSurplusPuts, type WrittenRegion } from "./surplus-puts.ts";
 import type { UnsentSegment } from "./unsent-segment.ts";
 import type { WriteBuffer } from "./write-buffer.ts";
-import { begunSegments, sendChunks, type UnheldChunks, type WriteOutCredit } from "./write-out-chunks.ts";
 
 /** A region holds at most this many bytes inline: an append of a few hundred bytes is then one small commit, and a small file one record. */
 export const INLINE_MAX_BYTES = 32 * 1024;
@@ -53,12 +53,12 @@ const UPLOAD = "an upload";
  * Commits an inode's dirty bytes and pending attributes. With `durable`, resolves once they survive power loss. After a failure everything
  * stays dirty. The caller holds the inode's lock.
  */
-export async function writeOutLocked(
+export async function flushLocked(
   namespace: NamespaceCache,
   buffer: WriteBuffer,
   inode: Inode,
   durable: boolean,
-  credit: WriteOutCredit,
+  credit: FlushCredit,
 ): Promise<void> {
   if (inode.pending === null && (!inode.hasContent || inode.content.active.isEmpty)) {
     if (durable) await syncFile(namespace, inode);
@@ -122,7 +122,7 @@ function regionsToLoad(frozen: DirtyLayer, committed: ReadonlySet<number>): numb
 }
 
 /**
- * Returns the layer to commit, merged and compacted. null: another mount has changed the file since the version `basis`, and its old chunks
+ * Returns the layer to commit, merged and defragmented. null: another mount has changed the file since the version `basis`, and its old chunks
  * are gone.
  * @throws FsError; CorruptionError if the node has lost a live chunk. The writes stay buffered.
  */
@@ -136,7 +136,7 @@ async function prepare(
   try {
     const layer = frozen.fork();
     if (frozen.bases.size > 0) await mergePages(buffer, inode, frozen, layer);
-    await compactFragments(buffer, inode, layer);
+    await defragment(buffer, inode, layer);
     return layer;
   } catch (error) {
     if (!isGoneFromNode(error)) throw error;
@@ -240,7 +240,7 @@ interface Attempt extends UnheldChunks {
   /** The version of the inode that the layer was prepared on. */
   readonly preparedOn: number;
   readonly durable: boolean;
-  /** Regions that earlier deltas have committed. A write-out of several deltas would never end under contention if it started over. */
+  /** Regions that earlier deltas have committed. A flush of several deltas would never end under contention if it started over. */
   readonly committed: Set<number>;
   readonly retry: ConflictRetry;
   /** See WrittenFile. */
@@ -340,7 +340,7 @@ async function commitFrozen(
 
 type DirtyMap = DirtyLayer["regions"] extends Map<number, infer M> ? M : never;
 
-/** For a write-out of one region, whose put is the first of `puts`. */
+/** For a flush of one region, whose put is the first of `puts`. */
 function patchOf(inode: Inode, { regions }: DirtyLayer, [put]: readonly PlainPut[], generation: number): RegionPatch | undefined {
   const [only] = regions;
   if (only === undefined || put === undefined || regions.size > 1) return undefined;
@@ -368,7 +368,7 @@ function chunkCount(map: StoredMap): number {
 
 function attributesToCommit(inode: Inode, frozen: DirtyLayer, allocated: number): InodeAttributes {
   const attributes = inode.merged();
-  // Not the pending size: bytes that were written since the write-out began are not in this delta.
+  // Not the pending size: bytes that were written since the flush began are not in this delta.
   attributes.size = maxOffset(inode.stored.size, frozen.end);
   attributes.allocated = allocated;
   const { sec, nsec } = inode.pending?.ctime ?? now();
