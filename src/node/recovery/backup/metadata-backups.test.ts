@@ -38,20 +38,11 @@ async function setUp(beforePut: (name: string) => Promise<void>) {
   const nothing = async (): Promise<void> => undefined;
   const [permit, logger] = [
     { mayDelete: true, confirm: nothing },
-    { info: nothing, error: nothing },
+    { info: nothing, warn: nothing, error: nothing },
   ];
   const grants = { revoked: new RevokedList(directory.pki), records: new GrantRecords(directory.pki), loaded: Promise.resolve() };
-  const backups = new MetadataBackups({
-    objects,
-    grants,
-    directory,
-    tenants,
-    database,
-    permit,
-    requireComplete: nothing,
-    intervalMs: 20,
-    logger,
-  });
+  const options = { objects, grants, directory, tenants, database, permit, requireComplete: nothing, intervalMs: 20, logger };
+  const backups = new MetadataBackups(options);
   cleanUps.push(
     () => backups.stop(),
     () => node.stop(),
@@ -62,6 +53,8 @@ async function setUp(beforePut: (name: string) => Promise<void>) {
   return {
     tenant: tenants.get("t"),
     backups,
+    options,
+    stored,
     objects,
     database,
     names: () => readdirSync(join(root, RECORDS)).filter((name) => !name.startsWith(".")),
@@ -122,4 +115,25 @@ test("[SPACE-10] the backup shrinks with its database, though no record changes 
   await shard.commit({ session, delta: makeDelta(2, { deletes: keys }) });
   await until(async () => (await storedBytes()) < 200_000, "the backup to shrink");
   expect(await shard.fileBytes()).toBeLessThan(200_000);
+});
+
+test("[BACKUP-9] the copy of an unchanged namespace is written again if the store loses it", async () => {
+  const { objects, stored, names } = await setUp(async () => undefined);
+  const [lost] = (await objects.tenant("t")).namespaces;
+  await stored.delete(`copy-${lost.copy}-0`);
+  await until(async () => (await objects.tenant("t")).namespaces[0].copy !== lost.copy, "a new copy");
+  expect(names()).toContain(`copy-${(await objects.tenant("t")).namespaces[0].copy}-0`);
+});
+
+test("[BACKUP-9] a node that finds a truncated copy replaces it before it calls the backup current", async () => {
+  const { tenant, backups, options, objects, stored } = await setUp(async () => undefined);
+  backups.stop();
+  const name = `copy-${(await objects.tenant("t")).namespaces[0].copy}-0`;
+  await stored.put(name, (await stored.get(name)).subarray(0, 1_000));
+  const restarted = new MetadataBackups(options);
+  cleanUps.unshift(() => restarted.stop());
+  restarted.start();
+  await until(() => restarted.madeAtMs(tenant) !== null, "a current backup");
+  const [namespace] = (await objects.tenant("t")).namespaces;
+  expect(Buffer.concat(await Array.fromAsync(objects.readCopy(namespace)))).toHaveLength(namespace.bytes);
 });

@@ -14,7 +14,7 @@ import type { DeletionPermit } from "#node/maintenance/disposal.ts";
 import { formatRenamed } from "#node/metadata/renamed-text.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
-import { type BackedUpNamespace, type BackedUpTenant, type MetadataObjects, UnreadableObject } from "./metadata-objects.ts";
+import { type BackedUpNamespace, type BackedUpTenant, type MetadataObjects, type Site, unlessUnreadable } from "./metadata-objects.ts";
 import { type GrantSources, SiteGrants } from "./site-grants.ts";
 
 export const METADATA_BACKUP_INTERVAL_DEFAULT_MS = 3_600_000;
@@ -41,12 +41,6 @@ export interface MetadataBackupsOptions {
   readonly logger: Logger;
 }
 
-/** A corrupt object is replaced like a missing one. */
-function unlessUnreadable(error: unknown): null {
-  if (error instanceof UnreadableObject) return null;
-  throw error;
-}
-
 export class MetadataBackups {
   readonly #options: MetadataBackupsOptions;
   readonly #grants: SiteGrants;
@@ -55,6 +49,10 @@ export class MetadataBackups {
   readonly #writes = new Serial();
   readonly #rounds = new Serial();
   readonly #madeAtMs = new WeakMap<Tenant, number>();
+  /** The copies that lack a part or have a corrupt one, for each tenant whose backup this node has read. */
+  readonly #brokenCopies = new WeakMap<Tenant, Set<string>>();
+  /** When the site's parts were last found intact, as a performance.now(). */
+  #partsIntactMs = Number.NEGATIVE_INFINITY;
   /** Shredded tenants whose tombstone this node has seen. */
   readonly #erased = new Set<string>();
   /** Consecutive failed rounds, and the last reason. */
@@ -137,7 +135,7 @@ export class MetadataBackups {
       ...readdirSync(directory.path),
       ...(existsSync(records) ? readdirSync(records) : []).map((name) => `pki/tenants/${name}`),
     ];
-    const grants = await this.#grants.write(before?.parts ?? {}, async (part, text) => {
+    const grants = await this.#grants.write(await this.#intactParts(before?.parts ?? {}), async (part, text) => {
       this.#stopping.signal.throwIfAborted();
       await permit.confirm();
       await objects.putSitePart(part, text);
@@ -158,6 +156,33 @@ export class MetadataBackups {
     await objects.putSite(site);
   }
 
+  /** Leaves out the parts that the store has lost, so that they are written again. It reads them once in an interval. */
+  async #intactParts(parts: Site["parts"]): Promise<Site["parts"]> {
+    const { objects, intervalMs } = this.#options;
+    if (performance.now() - this.#partsIntactMs < intervalMs) return parts;
+    const intact: Site["parts"] = {};
+    for (const [part, digest] of Object.entries(parts))
+      if ((await objects.sitePart(part).catch(unlessUnreadable)) !== null) intact[part] = digest;
+    if (Bun.deepEquals(intact, parts)) this.#partsIntactMs = performance.now();
+    return intact;
+  }
+
+  /** Reads the copies once, because another tool may have put them into this store. Later calls only look for their parts. */
+  async #findBrokenCopies(tenant: Tenant, { namespaces }: BackedUpTenant): Promise<ReadonlySet<string>> {
+    const { objects, logger } = this.#options;
+    const known = this.#brokenCopies.get(tenant);
+    const broken = new Set<string>();
+    for (const namespace of namespaces) {
+      if (known?.has(namespace.copy) !== true) {
+        if (await objects.isWhole(namespace, known === undefined ? "content" : "presence", this.#stopping.signal)) continue;
+        logger.warn({ tenant: tenant.name, namespace: namespace.name }, "a namespace's metadata backup is incomplete; replacing it");
+      }
+      broken.add(namespace.copy);
+    }
+    this.#brokenCopies.set(tenant, broken);
+    return broken;
+  }
+
   #isServed(tenant: Tenant): boolean {
     const { tenants, database } = this.#options;
     return tenants.get(tenant.name) === tenant && !database.isShredded(tenant.name) && !this.#stopping.signal.aborted;
@@ -168,17 +193,19 @@ export class MetadataBackups {
     if (!this.#isServed(tenant) || tenant.isUnmigrated || !isDue(this.madeAtMs(tenant) ?? 0)) return;
     const before = (await this.#options.objects.tenant(tenant.name).catch(unlessUnreadable)) ?? NOTHING;
     if (before.isShredded) throw new Error(`tenant ${tenant.name} was shredded, but a restore has recreated it; shred it again`);
-    if (before.madeAtMs > 0) this.#madeAtMs.set(tenant, before.madeAtMs);
-    if (!isDue(before.madeAtMs)) return;
-    await this.#backUp(tenant, before).catch((error: unknown) => {
+    const broken = await this.#findBrokenCopies(tenant, before);
+    if (broken.size > 0) this.#madeAtMs.delete(tenant);
+    else if (before.madeAtMs > 0) this.#madeAtMs.set(tenant, before.madeAtMs);
+    if (broken.size === 0 && !isDue(before.madeAtMs)) return;
+    await this.#backUp(tenant, before, broken).catch((error: unknown) => {
       if (this.#isServed(tenant)) throw error;
     });
   }
 
-  async #backUp(tenant: Tenant, before: BackedUpTenant): Promise<void> {
+  async #backUp(tenant: Tenant, before: BackedUpTenant, broken: ReadonlySet<string>): Promise<void> {
     const { objects, directory, database, requireComplete, logger } = this.#options;
     const madeAtMs = Date.now();
-    const copies = new Map(before.namespaces.map((namespace) => [namespace.version, namespace]));
+    const copies = new Map(before.namespaces.filter(({ copy }) => !broken.has(copy)).map((namespace) => [namespace.version, namespace]));
     const shards = await tenant.shards();
     const namespaces: BackedUpNamespace[] = [];
     // The earlier copy of a corrupt namespace may be its last intact one. The node reports the corruption itself.
@@ -226,7 +253,7 @@ export class MetadataBackups {
     const renamed = tenant.renamed === null ? null : formatRenamed(tenant.renamed);
     await this.#write(tenant, { isShredded: false, madeAtMs, keys, renamed, namespaces, garbage });
     this.#madeAtMs.set(tenant, madeAtMs);
-    for (const copy of garbage) await objects.deleteCopy(copy);
+    for (const { copy, bytes } of before.namespaces) if (!used.has(copy)) await objects.deleteCopy(copy, bytes);
     if (unwritten.length > 0) logger.info({ tenant: tenant.name, namespaces: unwritten.length }, "metadata backed up to the chunk store");
   }
 

@@ -106,7 +106,7 @@ export class MetadataObjects {
   async sitePart(part: string): Promise<string> {
     const bytes = await this.#get(`site-${part}`);
     if (bytes === null)
-      throw new Error(`${this.#records.name}: the metadata backup's object site-${part} is missing; restore a full backup`);
+      throw new UnreadableObject(`${this.#records.name}: the metadata backup's object site-${part} is missing; restore a full backup`);
     return gunzipSync(bytes).toString();
   }
 
@@ -147,14 +147,31 @@ export class MetadataObjects {
     }
   }
 
-  /** The last part first, so that an interrupted deletion finds the rest again. */
-  async deleteCopy(copy: string): Promise<void> {
-    let parts = 0;
+  /** Whether the store has every part of a copy. With "content", each part is also read and authenticated. */
+  async isWhole({ copy, bytes }: BackedUpNamespace, check: "presence" | "content", stop: AbortSignal): Promise<boolean> {
+    for (let part = 0; part * PART_BYTES < bytes; part++) {
+      stop.throwIfAborted();
+      const name = `copy-${copy}-${part}`;
+      const isThere = check === "presence" ? await this.#records.has(name) : (await this.#get(name).catch(unlessUnreadable)) !== null;
+      if (!isThere) return false;
+    }
+    return true;
+  }
+
+  /** The last part first, so that an interrupted deletion finds the rest again. Given the copy's `bytes`, it also passes missing parts. */
+  async deleteCopy(copy: string, bytes = 0): Promise<void> {
+    let parts = Math.ceil(bytes / PART_BYTES);
     while (await this.#records.has(`copy-${copy}-${parts}`)) parts++;
     while (parts > 0) await this.#records.delete(`copy-${copy}-${--parts}`);
   }
 }
 
-export class UnreadableObject extends Error {
+class UnreadableObject extends Error {
   override readonly name = "RecoveryError";
+}
+
+/** A corrupt object is replaced like a missing one. */
+export function unlessUnreadable(error: unknown): null {
+  if (error instanceof UnreadableObject) return null;
+  throw error;
 }
