@@ -50,3 +50,9 @@ test("a replica that keeps up with a burst, or catches up after a long copy, kee
   const copying = (round: number) => (round < 90 ? [0, COPYING] : [1 + Math.min(20 * (round - 90), 10 * round), LIVE]);
   expect(simulate(10, copying).isComplete).toBe(true);
 });
+
+test("[CLUSTER-15] four owners with a slow replica share that quarter, also if the replica has just fetched a copy", () => {
+  const owners = { "owner/t": "a", "owner/u": "c", "owner/v": "d", "owner/w": "e" };
+  expect(simulate(10, (round) => [1 + round, { ...LIVE, ...owners }]).mostMib).toBeWithin(120, 140);
+  expect(simulate(5, (round) => [1 + round, { ...(round < 3 ? COPYING : LIVE), ...owners }]).mostMib).toBeWithin(120, 140);
+});

@@ -6,7 +6,8 @@
  *   following   it stores entries, although perhaps more slowly than they arrive
  *   idle        it is down, has stopped storing entries, as on a full disk, or has not begun the copy that it needs
  *
- * Copies share half of etcd's quota. Followers get a quarter for each owner, and idle replicas 32 MiB a namespace and a quarter in all.
+ * Copies share half of etcd's quota. The owners share a quarter for all other replicas: followers first, and then idle replicas, with at most
+ * 32 MiB a namespace. The last quarter is left for new entries and etcd's other keys.
  */
 import type { Logger } from "#common/log.ts";
 import { MIB } from "#common/protocol/limits.ts";
@@ -15,10 +16,9 @@ import { baseOf, storedSeq } from "../state/holdings.ts";
 import type { KnownKeys } from "../state/read-keys.ts";
 import type { LogSize } from "./log-size.ts";
 
-/** Parts of etcd's quota: for all copies in the cluster, for one owner's following replicas, and for all idle replicas in the cluster. */
+/** Parts of etcd's quota, each for the whole cluster: for copies, and for following and idle replicas together. */
 const COPYING_PART = 1 / 2;
-const FOLLOWING_PART = 1 / 4;
-const IDLE_PART = 1 / 4;
+const LAGGING_PART = 1 / 4;
 /** For idle replicas, of one log. */
 const IDLE_LOG_MAX_BYTES = 32 * MIB;
 /** A replica that is behind and has stored nothing for this many rounds (20 s of housekeeping) is idle. */
@@ -50,21 +50,35 @@ interface Need {
 interface Progress {
   readonly seq: number;
   readonly stalledRounds: number;
-  /** It fetches a copy, or has not caught up since. */
-  readonly isCopying: boolean;
+  /** While it fetches a copy or catches up afterwards: the least that it has held back since the copy, and the rounds since then. */
+  readonly copy: { readonly heldBytes: number; readonly rounds: number } | null;
 }
 
-/** The smallest needs that fit in `bytes` together. Replicas of one log share its entries. */
+const FETCHING: Progress["copy"] = { heldBytes: Number.POSITIVE_INFINITY, rounds: 0 };
+
+function smallestFirst(needs: readonly Need[]): Need[] {
+  return needs.toSorted((a, b) => a.heldBytes - b.heldBytes);
+}
+
+/** The needs that fit in `bytes` together, if the earlier ones go first. Replicas of one log share its entries. */
 function fitting(needs: readonly Need[], bytes: number): Need[] {
   const held = new Map<OwnedLog, number>();
   let total = 0;
-  return needs
-    .toSorted((a, b) => a.heldBytes - b.heldBytes)
-    .filter(({ log, heldBytes }) => {
-      total += heldBytes - (held.get(log) ?? 0);
-      held.set(log, heldBytes);
-      return total <= bytes;
-    });
+  return needs.filter(({ log, heldBytes }) => {
+    const before = held.get(log) ?? 0;
+    const addedBytes = Math.max(0, heldBytes - before);
+    if (total + addedBytes > bytes) return false;
+    total += addedBytes;
+    held.set(log, before + addedBytes);
+    return true;
+  });
+}
+
+/** A replica that no longer gains on the log after its copy is a follower. Other owners cannot see that it uses the part for copies. */
+function catchingUp(copy: Progress["copy"], heldBytes: number): Progress["copy"] {
+  if (copy === null) return null;
+  if (heldBytes < copy.heldBytes) return { heldBytes, rounds: 0 };
+  return copy.rounds < STALLED_ROUNDS ? { ...copy, rounds: copy.rounds + 1 } : null;
 }
 
 export class LogRetention {
@@ -84,12 +98,12 @@ export class LogRetention {
     const needs = logs.flatMap((log) => this.#needsOf(log, before));
     const { copying = [], following = [], idle = [] } = Object.groupBy(needs, ({ kind }) => kind);
     const shortIdle = idle.filter(({ heldBytes }) => heldBytes <= IDLE_LOG_MAX_BYTES);
-    const idleBytes = (quotaBytes * IDLE_PART) / this.#distinctValues(Key.owner.below());
-    const copyBytes = (quotaBytes * COPYING_PART) / this.#distinctValues(Key.copying.below());
+    const laggingBytes = (quotaBytes * LAGGING_PART) / this.#distinctValues(Key.owner.below());
+    const ownCopies = copying.map(({ log }) => `${log.tenant}/${log.namespace}`);
+    const copyBytes = (quotaBytes * COPYING_PART) / this.#distinctValues(Key.copying.below(), ownCopies);
     const met = [
       ...copying.map(({ log, seq }) => ({ log, seq: Math.max(seq, log.size.baseFor(copyBytes)) })),
-      ...fitting(following, quotaBytes * FOLLOWING_PART),
-      ...fitting(shortIdle, idleBytes),
+      ...fitting([...smallestFirst(following), ...smallestFirst(shortIdle)], laggingBytes),
     ];
     // This node may serve a tenant without being one of its replicas.
     const bases = new Map(logs.map((log) => [log, storedSeq(state, node, log.tenant, log.namespace)]));
@@ -102,16 +116,16 @@ export class LogRetention {
     return bases;
   }
 
-  /** At least 1. */
-  #distinctValues(prefix: string): number {
-    return new Set([...this.#options.state.below(prefix)].flatMap(([, value]) => value || [])).size || 1;
+  /** Counts the values below `prefix` together with `more`. The result is at least 1. */
+  #distinctValues(prefix: string, more: readonly string[] = []): number {
+    return new Set([...this.#options.state.below(prefix)].flatMap(([, value]) => value || []).concat(more)).size || 1;
   }
 
   #needsOf(log: OwnedLog, before: ReadonlyMap<string, Progress>): Need[] {
     const { node, state, replicasOf } = this.#options;
     const { tenant, namespace, size } = log;
     const ownKey = Key.has(node, tenant, namespace);
-    this.#progress.set(ownKey, { seq: storedSeq(state, node, tenant, namespace), stalledRounds: 0, isCopying: false });
+    this.#progress.set(ownKey, { seq: storedSeq(state, node, tenant, namespace), stalledRounds: 0, copy: null });
     // Nodes report once in a round, so a replica is behind only if it lacks what the owner had a round ago.
     const dueSeq = before.get(ownKey)?.seq ?? 0;
     return replicasOf(tenant)
@@ -121,18 +135,20 @@ export class LogRetention {
         const seq = storedSeq(state, replica, tenant, namespace);
         const last = before.get(key);
         const stalledRounds = last?.seq === seq && seq < dueSeq ? last.stalledRounds + 1 : 0;
-        const isCatchingUp =
-          last?.isCopying === true && seq >= baseOf(state, tenant, namespace) && seq < dueSeq && stalledRounds < STALLED_ROUNDS;
-        const progress = { seq, stalledRounds, isCopying: isCatchingUp || state.text(Key.copying(replica)) === `${tenant}/${namespace}` };
+        const heldBytes = size.bytesBetween(seq, dueSeq);
+        const isBehind = seq >= baseOf(state, tenant, namespace) && seq < dueSeq;
+        const isFetching = state.text(Key.copying(replica)) === `${tenant}/${namespace}`;
+        const copy = isFetching ? FETCHING : isBehind ? catchingUp(last?.copy ?? null, heldBytes) : null;
+        const progress = { seq, stalledRounds, copy };
         this.#progress.set(key, progress);
-        return { log, replica, seq, kind: this.#kindOf(replica, log, progress), heldBytes: size.bytesBetween(seq, dueSeq) };
+        return { log, replica, seq, kind: this.#kindOf(replica, log, progress), heldBytes };
       });
   }
 
-  #kindOf(replica: string, { tenant, namespace }: OwnedLog, { seq, stalledRounds, isCopying }: Progress): Need["kind"] {
+  #kindOf(replica: string, { tenant, namespace }: OwnedLog, { seq, stalledRounds, copy }: Progress): Need["kind"] {
     const { state } = this.#options;
     if (state.text(Key.node(replica)) === null) return "idle";
-    if (isCopying) return "copying";
+    if (copy !== null) return "copying";
     // Releases before 0.6.0 do not announce their copies.
     if (seq < baseOf(state, tenant, namespace)) return state.text(Key.copying(replica)) === null ? "following" : "idle";
     return stalledRounds < STALLED_ROUNDS ? "following" : "idle";
