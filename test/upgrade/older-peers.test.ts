@@ -17,6 +17,7 @@ describe.each([
   ["49f8500", "0.1.0"],
   ["01afa83", "0.4.0"],
   ["570f43d", "0.5.0"],
+  ["0790f0e", "0.6.0"],
 ] as const)("release %s", (release, version) => {
   const isFirst = release === "c722b16";
   let binary: string;
@@ -91,6 +92,7 @@ test("the tools of earlier releases read this release's mount", async () => {
     ["49f8500", "status"],
     ["01afa83", "status"],
     ["570f43d", "status"],
+    ["0790f0e", "status"],
   ] as const) {
     expect(JSON.parse(await runOk(await releaseBinary(release), [...command, mount.path, "--json"])).pid).toBe(mount.pid);
   }

@@ -1,4 +1,4 @@
-/** The snapshots, grants, revocations, quota and trash that 0.3.0 to 0.5.0 stored, and the many grants of later formats, on a single node and in a cluster. */
+/** The snapshots, grants, revocations, quota and trash that 0.3.0 to 0.6.0 stored, and the many grants of later formats, on a single node and in a cluster. */
 import { afterAll, expect, test } from "bun:test";
 import { describeMounted, Fixture, isFile } from "../fixtures/fixture.ts";
 import { mountpoint } from "../support/cli.ts";
@@ -17,6 +17,8 @@ test.each([
   ["01afa83-cluster", "a/pki", startCluster],
   ["570f43d", "data/pki", startNode],
   ["570f43d-cluster", "a/pki", startCluster],
+  ["0790f0e", "data/pki", startNode],
+  ["0790f0e-cluster", "a/pki", startCluster],
 ] as const)("the projects of %s open, and its revocation holds", async (archive, pki, start) => {
   const fixture = await Fixture.unpack(archive);
   const addr = await start(fixture);
