@@ -26,15 +26,19 @@ export type Started = MountConfig & { readonly replaces: string | null; readonly
 
 type MountProcessConfig = Started & { readonly supervisorSocket: string | null };
 
+/** The log of a background mount. By default each mountpoint has its own: /mnt/data logs to mnt-data.log. @throws CommandError */
+export function logFileOf({ logFile, mountpoint }: MountConfig): string {
+  const isPassed = passedDeviceOf(mountpoint) !== null;
+  return logFile ?? defaultLogFile(isPassed ? "dev-fd" : mountpoint.replace(/^\//, "").replaceAll("/", "-") || "root");
+}
+
 /**
  * Starts the mount process and returns when the mount responds.
  * @throws CommandError with the mount process's own message and exit status.
  */
 export async function startInBackground(config: Started, credentials: Credentials, stop: AbortSignal): Promise<void> {
-  // Each mountpoint has its own log: /mnt/data logs to mnt-data.log.
   const isPassed = passedDeviceOf(config.mountpoint) !== null;
-  const logFile =
-    config.logFile ?? defaultLogFile(isPassed ? "dev-fd" : config.mountpoint.replace(/^\//, "").replaceAll("/", "-") || "root");
+  const logFile = logFileOf(config);
   await startMountProcess({ ...config, logFile, supervisorSocket: null }, credentials, stop);
   if (!isPassed) await confirm(config.mountpoint, logFile);
 }

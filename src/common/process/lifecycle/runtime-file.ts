@@ -47,6 +47,11 @@ export function runtimeSocketPath(mountpoint: string): string {
   return join(ownRuntimeDirectory(), fileName(mountpoint).replace(/\.json$/, `-${process.pid}.sock`));
 }
 
+/** The path of a lock file for this mountpoint in the runtime directory. */
+export function runtimeLockPath(mountpoint: string): string {
+  return join(ownRuntimeDirectory(), fileName(mountpoint).replace(/json$/, "lock"));
+}
+
 /** Removes the sockets, entries and marks of killed mounts and handovers. Each job may have another mountpoint, so they would pile up. */
 export async function removeDeadRuntimeFiles(): Promise<void> {
   const directory = ownRuntimeDirectory();
