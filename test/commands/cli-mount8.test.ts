@@ -137,8 +137,8 @@ test("remount changes only the named options, through mount(8) with and without 
     expect({ name, flags: flags() }).toEqual({ name, flags: expect.arrayContaining(["rw", "nosuid"]) });
     expect((await touch()).status).toBe(0);
   }
-  await runOk(KISEKI, ["mount", path, "-o", "remount,noexec,nodiratime"]);
-  expect(flags()).toEqual(expect.arrayContaining(["noexec", "nosuid", "nodiratime"]));
+  await runOk(KISEKI, ["mount", path, "-o", "remount,noexec,nodiratime,relatime"]);
+  expect(flags()).toEqual(expect.arrayContaining(["noexec", "nosuid", "nodiratime", "noatime"]));
   const none = await run(KISEKI, ["mount", directory, "-o", "remount,ro"]);
   expect(none).toMatchObject({ status: 1, stderr: expect.stringMatching(/^kiseki: .*no kiseki mount to change.*\n$/) });
   await runOk("umount", [path]);
@@ -150,9 +150,9 @@ test("remount changes only the named options, through mount(8) with and without 
  */
 const WORDS: readonly (readonly [word: string, shows: string | null, hides: string | null])[] = [
   ["async", null, null],
-  ["atime", null, "noatime"],
+  ["atime", "noatime", "relatime"],
   ["noatime", "noatime", null],
-  ["auto", null, null],
+  ["auto", "noatime", "relatime"],
   ["noauto", null, null],
   ["defaults", "rw", "nosuid"],
   ["dev", null, "nodev"],
@@ -163,9 +163,9 @@ const WORDS: readonly (readonly [word: string, shows: string | null, hides: stri
   ["noexec", "noexec", null],
   ["group", "nosuid", null],
   ["nofail", null, null],
-  ["relatime", null, "noatime"],
+  ["relatime", "noatime", "relatime"],
   ["norelatime", null, null],
-  ["strictatime", null, "noatime"],
+  ["strictatime", "noatime", "relatime"],
   ["nostrictatime", null, null],
   ["lazytime", null, null],
   ["nolazytime", null, null],

@@ -2,7 +2,7 @@
 
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { mountAt } from "#common/process/system/mountinfo.ts";
-import { MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY, MS_RELATIME, MS_STRICTATIME } from "#ffi/libc/constants.ts";
+import { MS_NOATIME, MS_NODEV, MS_NODIRATIME, MS_NOEXEC, MS_NOSUID, MS_RDONLY } from "#ffi/libc/constants.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
 import { remount } from "#ffi/libc/libc.ts";
 import { findMount } from "../shared/mounts/find-mount.ts";
@@ -18,19 +18,14 @@ const WORDS: Readonly<Record<string, readonly [set: number, clear: number]>> = {
   dev: [0, MS_NODEV],
   noexec: [MS_NOEXEC, 0],
   exec: [0, MS_NOEXEC],
-  noatime: [MS_NOATIME, MS_RELATIME | MS_STRICTATIME],
-  atime: [0, MS_NOATIME],
-  relatime: [MS_RELATIME, MS_NOATIME | MS_STRICTATIME],
-  norelatime: [0, MS_RELATIME],
-  strictatime: [MS_STRICTATIME, MS_NOATIME | MS_RELATIME],
-  nostrictatime: [0, MS_STRICTATIME],
   nodiratime: [MS_NODIRATIME, 0],
   diratime: [0, MS_NODIRATIME],
 };
 
-/** Applies `words` to the flags that mountinfo shows ("rw,nosuid,nodev,relatime"), and returns flags for mount(2). */
+/** Applies `words` to the flags that mountinfo shows ("rw,nosuid,nodev,noatime"), and returns flags for mount(2). */
 function flagsAfter(shown: string, words: readonly string[]): number {
-  let flags = 0;
+  // Reads never update atime, whatever the words say.
+  let flags = MS_NOATIME;
   for (const word of [...shown.split(","), ...words]) {
     const [set, clear] = WORDS[word] ?? [0, 0];
     flags = (flags & ~clear) | set;

@@ -309,7 +309,7 @@ const KERNEL_WORDS = new Map<string, { readonly about: string; readonly flag: st
   ["nosuid", { about: "suid", flag: "nosuid" }],
   ["exec", { about: "exec", flag: null }],
   ["noexec", { about: "exec", flag: "noexec" }],
-  // The client never updates atime on access, so these only change the output of mount(8).
+  // These have no effect: the client never updates atime on access, so every mount is noatime.
   ["atime", { about: "atime", flag: null }],
   ["noatime", { about: "atime", flag: "noatime" }],
   ["relatime", { about: "atime", flag: null }],
