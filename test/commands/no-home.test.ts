@@ -31,18 +31,23 @@ test("a mount in the background asks for a log file", async () => {
   });
 });
 
-test("a node signs its requests to S3 with the keys from the environment", async () => {
+test.each([
+  ["the environment", "AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret"],
+  ["a container's role", "AWS_CONTAINER_CREDENTIALS_FULL_URI=$store/role"],
+])("a node signs its requests to S3 with the keys from %s", async (_, variables) => {
   const signatures = [];
   using store = Bun.serve({
     hostname: "127.0.0.1",
     port: 0,
-    fetch: ({ headers }) => {
+    fetch: ({ url, headers }) => {
+      if (url.endsWith("/role"))
+        return Response.json({ AccessKeyId: "id", SecretAccessKey: "secret", Token: "token", Expiration: "2100-01-01T00:00:00Z" });
       signatures.push(headers.get("authorization"));
       return new Response("<Error><Code>AccessDenied</Code></Error>", { status: 403 });
     },
   });
-  const keys = "export AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret AWS_EC2_METADATA_DISABLED=true";
-  const serve = `kiseki serve --data-dir data --listen 127.0.0.1:0 --chunks s3://bucket/site --s3-endpoint ${store.url.origin}`;
+  const keys = `store=${store.url.origin}; export ${variables} AWS_EC2_METADATA_DISABLED=true`;
+  const serve = "rm -rf data; kiseki serve --data-dir data --listen 127.0.0.1:0 --chunks s3://bucket/site --s3-endpoint $store";
   expect(await tried(`${keys}; ${serve}`)).toMatchObject({ status: 1, stderr: expect.stringContaining("s3://bucket") });
   expect(signatures[0]).toContain("Credential=id/");
 });

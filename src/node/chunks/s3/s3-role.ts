@@ -4,6 +4,7 @@
  *
  * They are renewed five minutes before their expiry, or when the store rejects them.
  */
+import { homeDirectory } from "#common/process/home-directory.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 
 /** A metadata service is local. Without one, a starting node fails after this long. */
@@ -58,6 +59,8 @@ export class S3Role {
 
   async #fetch(): Promise<void> {
     this.#nextAskMs = Number.POSITIVE_INFINITY;
+    // The library fails unless it finds a home directory. It also takes one from this variable of Windows, which nothing else reads.
+    if (homeDirectory() === null) process.env.USERPROFILE ||= "/nonexistent";
     try {
       const { defaultProvider } = await import("@aws-sdk/credential-provider-node");
       // A new provider each time: one that is kept returns its cached credentials after the store has rejected them.
