@@ -162,8 +162,20 @@ test("[UPGRADE-3] a live upgrade from 0.5.0 keeps a pool with staged data, and r
   await expectStaged(mount, pool, false);
   await controlOf(pool).release({ all: true });
   expect(await replace(mount)).toMatchObject({ status: 0, stderr: "" });
+  await expect(controlOf(pool).status()).rejects.toMatchObject({ name: "ControlUnreachable" });
+  await runOk(KISEKI, ["stage", "--dataset", "/data", "--cache-dir", join(pool, "../..")]);
   await until(() => !existsSync(pool), "the wipe of the plaintext pool");
   expect(await runOk(KISEKI, ["cache", "stats", mount.path])).toContain(`${poolOf(mount)}  encrypted\n`);
+  await mount.unmount();
+});
+
+test("[UPGRADE-3] a live upgrade from 0.5.0 takes cache_encryption from config.toml, and no other key", async () => {
+  const mount = await TestMount.mount(node, { binary: OLD, path: mountpoint() });
+  const pool = poolOf(mount);
+  const XDG_CONFIG_HOME = tempDirectory("config-");
+  await Bun.write(join(XDG_CONFIG_HOME, "kiseki/config.toml"), 'cache_encryption = "off"\nacl = true\n');
+  await runOk(KISEKI, ["mount", "--replace", mount.path], { env: { XDG_CONFIG_HOME } });
+  expect(await runOk(KISEKI, ["cache", "stats", mount.path])).toContain(`${pool}  not encrypted\n`);
   await mount.unmount();
 });
 

@@ -3,7 +3,9 @@
 import { lstatSync } from "node:fs";
 import { ControlClient, ControlUnreachable } from "#client/control/client.ts";
 import { ControlError, type MountSettings } from "#client/control/control.ts";
+import { pollUntil } from "#common/async/poll.ts";
 import { ConfigError } from "#common/config/config-error.ts";
+import { configuredOption } from "#common/config/config-file.ts";
 import { type MountConfig, resolveMountConfig } from "#common/config/mount-config.ts";
 import { type GivenOption, isMountOption, parseMountWords } from "#common/config/mount-options.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
@@ -36,6 +38,9 @@ const FIXED = {
   kernelFlags: "generic mount options",
 } as const satisfies Partial<Record<keyof MountConfig, string>>;
 
+/** The old process retires within a second, unless the node is unreachable or the process hangs. */
+const RETIREMENT = { everyMs: 20, timeoutMs: 10_000 };
+
 /** The options from the command line; see MountStart. */
 export interface Asked {
   readonly given: readonly GivenOption[];
@@ -63,9 +68,21 @@ export async function settingsToReplace(mountpoint: string, start: Asked): Promi
   // The new process always adopts the mount's current pool.
   const kept = before.filter(({ name }) => name !== "cache_pool_id");
   const { given, kernelFlags } = parseMountWords(start.words, start.sloppy);
-  const config = resolveMountConfig(mountpoint, [start.given, given, kept], kernelFlags.length > 0 ? kernelFlags : settings.kernelFlags);
+  // A mount from before 0.6.0 cannot have this option, and its default would replace the mount's pool.
+  const configured = configuredOption("cache_encryption");
+  const config = resolveMountConfig(
+    mountpoint,
+    [start.given, given, kept, configured],
+    kernelFlags.length > 0 ? kernelFlags : settings.kernelFlags,
+  );
   requireSame(config, resolveMountConfig(mountpoint, [kept], settings.kernelFlags));
   return { config, replaces: control, staysInCgroup: start.staysInCgroup === true };
+}
+
+/** Waits until a replaced process has closed its control sockets. Until then, other commands would take its pool for one that is in use. */
+export async function untilRetired(control: string): Promise<void> {
+  const client = new ControlClient(control);
+  await pollUntil(async () => (await client.status().catch(() => null)) === null, RETIREMENT);
 }
 
 /** @throws CommandError unless this process can replace the mount's */

@@ -16,7 +16,7 @@ import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
 import { checkIsDirectory, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
 import { type Started, startInBackground } from "./background.ts";
 import { remountCommand } from "./remount.ts";
-import { type Asked, settingsToReplace } from "./replace.ts";
+import { type Asked, settingsToReplace, untilRetired } from "./replace.ts";
 
 /** A request to mount. */
 export interface MountStart {
@@ -73,6 +73,7 @@ export async function startPreparedMount(prepared: PreparedMount): Promise<void>
   const config = { ...prepared.config, replaces: prepared.replaces, staysInCgroup: prepared.staysInCgroup };
   if (!prepared.foreground) {
     await startInBackground(config, prepared.credentials, untilStopped());
+    if (config.replaces !== null) await untilRetired(config.replaces);
     return;
   }
   const { superviseInForeground } = await import("./foreground.ts");
@@ -92,4 +93,5 @@ export async function startMount(start: MountStart): Promise<void> {
 export async function replaceMount(mountpoint: string, asked: Asked, stop: AbortSignal): Promise<void> {
   const { config, credentials, replaces, staysInCgroup } = await withCredentials(await settingsToReplace(mountpoint, asked), false);
   await startInBackground({ ...config, replaces, staysInCgroup }, credentials, stop);
+  if (replaces !== null) await untilRetired(replaces);
 }

@@ -98,6 +98,16 @@ export function cacheDirTemplates(): string[] {
   return entries.filter(([key]) => key.replaceAll("-", "_") === "cache_dir").map(([, value]) => String(value));
 }
 
+/** A layer with one option from the strongest file that has it. The files' other keys are not validated. @throws ConfigError */
+export function configuredOption(name: MountOptionName): Layer {
+  for (const directory of configDirectories()) {
+    const path = join(directory, "config.toml");
+    const entry = entriesIn(path).find(([key]) => key.replaceAll("-", "_") === name);
+    if (entry !== undefined) return [optionOf(path, ...entry)];
+  }
+  return [];
+}
+
 /** The options in one file; none where it does not exist. Relative paths start at the file's directory. @throws ConfigError */
 export function readConfigFile(path: string): GivenOption[] {
   const options = entriesIn(path).map(([key, value]) => optionOf(path, key, value));
