@@ -1,6 +1,7 @@
 /** Rules that hold for every command of the table. */
 import { expect, test } from "bun:test";
 import type { Command } from "commander";
+import { withDetails } from "#common/process/failure.ts";
 import { commandTable } from "./commands.ts";
 import { commandsOf } from "./manual/complete.ts";
 import { explainErrors } from "./program.ts";
@@ -25,7 +26,8 @@ test("a usage error has its cause, the usage, and an example whose options exist
     command.configureOutput({ writeErr: (text) => parts.push(text) });
     expect(() => command.parse(["--no-such-option"], { from: "user" })).toThrow();
     const name = commandPath(command);
-    expect(parts.join("")).toMatch(new RegExp(`^kiseki: .*option.*\\nUsage: ${name} .+\\nExample: .*${name}.*\\n$`));
+    const lines = withDetails("kiseki: .*option.*\\n", `Usage: ${name} .+\\nExample: .*${name}.*\\n`);
+    expect(parts.join("")).toMatch(new RegExp(`^${lines}$`));
     const flags =
       firstExample(command)
         ?.split(" -- ")[0]

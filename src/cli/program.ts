@@ -3,7 +3,7 @@ import { basename } from "node:path";
 import { Command, CommanderError } from "commander";
 import { failureOf } from "#client/assembly/error-messages.ts";
 import { NO_NODE_GIVEN } from "#common/config/mount-options.ts";
-import { ExitStatus, reportFailure, withoutPasswords } from "#common/process/failure.ts";
+import { ExitStatus, reportFailure, withDetails, withoutPasswords } from "#common/process/failure.ts";
 import { exactArguments, guardOptions, requireUtf8 } from "./shared/arguments.ts";
 import { addExamples } from "./shared/examples.ts";
 import { formatHelp } from "./shared/first-screen.ts";
@@ -18,36 +18,29 @@ const MOUNT_HELPER_NAMES = ["mount.kiseki", "mount.fuse.kiseki"];
 
 /** The root command. Subcommands must be added afterwards, to inherit its settings. */
 export function createProgram(): Command {
-  return (
-    new Command("kiseki")
-      .description("An encrypted distributed filesystem in one binary.")
-      .version(VERSION_TEXT, "-V, --version", "print the version, the commit, and the supported protocols and formats")
-      // Keep commander's suggestion on the error's line.
-      .configureOutput({
-        outputError: (text, write) =>
-          write(
-            `kiseki: ${withoutPasswords(text)
-              .replace(/^error: /, "")
-              .replace("\n(", " (")}`,
-          ),
-      })
-      .addHelpText("beforeAll", ({ command }) => {
-        // commander would print the help of the last known command, and exit with 0.
-        const word = command.commands.length > 0 ? command.args.find((arg) => !arg.startsWith("-") && arg !== "help") : undefined;
-        if (word !== undefined) command.error(`error: unknown command '${word}'; see: ${commandPath(command)} --help`);
-        return "";
-      })
-      .helpCommand(false)
-      .configureHelp({ subcommandTerm: (command) => command.name(), subcommandDescription: summaryOf, formatHelp })
-  );
+  return new Command("kiseki")
+    .description("An encrypted distributed filesystem in one binary.")
+    .version(VERSION_TEXT, "-V, --version", "print the version, the commit, and the supported protocols and formats")
+    .addHelpText("beforeAll", ({ command }) => {
+      // commander would print the help of the last known command, and exit with 0.
+      const word = command.commands.length > 0 ? command.args.find((arg) => !arg.startsWith("-") && arg !== "help") : undefined;
+      if (word !== undefined) command.error(`error: unknown command '${word}'; see: ${commandPath(command)} --help`);
+      return "";
+    })
+    .helpCommand(false)
+    .configureHelp({ subcommandTerm: (command) => command.name(), subcommandDescription: summaryOf, formatHelp });
 }
 
 /** Adds the usage to the errors that commander prints. */
 export function explainErrors(command: Command): void {
-  command.exitOverride((error) => {
-    // A group without a command has printed its whole help.
-    if (error.exitCode !== 0 && error.code !== "commander.help") command.configureOutput().writeErr?.(usageHint(command));
-    throw error;
+  command.exitOverride().configureOutput({
+    outputError: (text, write) => {
+      // Keep commander's suggestion on the error's line.
+      const cause = withoutPasswords(text)
+        .replace(/^error: /, "")
+        .replace("\n(", " (");
+      write(withDetails(`kiseki: ${cause}`, usageHint(command)));
+    },
   });
   for (const child of command.commands) explainErrors(child);
 }
@@ -81,9 +74,8 @@ export async function run(program: Command): Promise<never> {
     if (error instanceof CommanderError) return await exit(error.exitCode === 0 ? ExitStatus.ok : ExitStatus.usage);
     const failure = failureOf(error);
     await audit(running, failure.message);
-    const status = reportFailure(failure);
-    if (error instanceof UsageError || failure.message === NO_NODE_GIVEN) process.stderr.write(usageHint(running ?? program));
-    return await exit(status);
+    const needsUsage = error instanceof UsageError || failure.message === NO_NODE_GIVEN;
+    return await exit(reportFailure(failure, needsUsage ? usageHint(running ?? program) : ""));
   }
   await audit(running, null);
   return await exit(process.exitCode);

@@ -79,6 +79,21 @@ test("wrong usage: exit status 2, the cause, the usage and an example", () => {
   }
 });
 
+test("on a terminal, the cause of a usage error comes first", () => {
+  for (const args of ["mount", "stage --daemon --dataset /train"]) {
+    const { out } = run(["script", "-qec", `${KISEKI} ${args}`, "/dev/null"]);
+    expect(out).toMatch(/^kiseki: .+\r\nUsage: .+\r\nExample: .+\r\n$/);
+  }
+});
+
+test("a mount names a file size limit that is too low for its journal, and the limit that it names suffices", () => {
+  const mount = (kib: string) =>
+    run(["bash", "-c", 'ulimit -f "$0" && exec "$@"', kib, KISEKI, "mount", path("mnt"), ...MOUNT, "--log-file", path("limit.log")]);
+  const { status, err } = mount("1024");
+  expect({ status, err }).toEqual({ status: 1, err: expect.stringMatching(/^kiseki: the file size limit \(ulimit -f\) .*\n$/) });
+  expect(mount(/(\d+) KiB/.exec(err)?.[1] ?? "")).toMatchObject({ status: 3, err: expect.stringContaining("connection refused") });
+});
+
 const MOUNT = ["--data-addr", NOBODY, "--tenant", "acme", "--credentials", path("acme.json")];
 
 const CASES: [string[], number, RegExp][] = [

@@ -149,9 +149,9 @@ test.each<[string[], number, string | RegExp]>([
   [["set", "cache_size=1G"], 2, /^kiseki: cache_size: unknown policy key; the keys are cache_enabled, .*\n$/],
   [["unset", "cache_size"], 2, /^kiseki: cache_size: unknown policy key; the keys are cache_enabled, .*\n$/],
   [["set", "mode=fast"], 2, 'kiseki: mode: expected pinned, organic or bypass, got "fast"\n'],
-  [["set"], 2, /^kiseki: missing required argument/],
-  [["set", "mode=pinned", "--namespace", "default"], 2, /^kiseki: --namespace needs --tenant/],
-  [["set", "mode=pinned", "--tenant", "acme", "--workload", "w"], 2, /^kiseki: --workload needs/],
+  [["set"], 2, /^kiseki: missing required argument/m],
+  [["set", "mode=pinned", "--namespace", "default"], 2, /^kiseki: --namespace needs --tenant/m],
+  [["set", "mode=pinned", "--tenant", "acme", "--workload", "w"], 2, /^kiseki: --workload needs/m],
   [["get", "--tenant", "../acme"], 2, /^kiseki: --tenant \.\.\/acme: not a name/],
   [["set", "mode=pinned", "--tenant", "acme", "--namespace", "all"], 2, /^kiseki: --namespace all: not a name/],
 ])("%p: %p, with its cause", async (args, status, message) => {

@@ -30,7 +30,7 @@ export function firstExample(command: Command): string | null {
   return line?.trim() ?? null;
 }
 
-/** The lines after the cause of a usage error. */
+/** The lines that accompany the cause of a usage error. */
 export function usageHint(command: Command): string {
   const example = firstExample(command);
   return `Usage: ${usageLine(command)}\n${example === null ? "" : `Example: ${example}\n`}`;

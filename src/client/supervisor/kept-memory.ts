@@ -19,6 +19,7 @@
  * readable.
  */
 import { fstatSync } from "node:fs";
+import { constants } from "node:os";
 import type { KnownStoreFile } from "#client/cache/pool/known-store.ts";
 import type { Credentials } from "#client/crypto/credentials.ts";
 import type { FullKeyMaterial } from "#client/crypto/key-ring.ts";
@@ -29,8 +30,10 @@ import type { SessionNotes } from "#client/fuse/loop/session-notes.ts";
 import type { HandedModes } from "#client/fuse/passthrough/io-modes.ts";
 import { KNOWN_INODES_BYTES } from "#client/fuse/wire/known-inodes.ts";
 import type { MountConfig } from "#common/config/mount-config.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { KIB, MIB } from "#common/protocol/limits.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
+import { LibcError } from "#ffi/libc/errors.ts";
 import { lockMemory } from "#ffi/libc/protect.ts";
 import { SharedMemory } from "#ffi/libc/shared-memory.ts";
 import { END, IS_OVER_AT, LISTENER_AT, MEMORY_NAME } from "./descriptors.ts";
@@ -132,9 +135,9 @@ export class KeptMemory implements CrashNotes, SessionNotes {
     this.journal = new Uint8Array(bytes.buffer, bytes.byteOffset + JOURNAL_AT, bytes.length - JOURNAL_AT);
   }
 
-  /** For a new mount. @throws LibcError */
+  /** For a new mount. @throws CommandError, LibcError */
   static create(journalBytes: number): KeptMemory {
-    return new KeptMemory(SharedMemory.create(MEMORY_NAME, JOURNAL_AT + journalBytes));
+    return new KeptMemory(allocate(JOURNAL_AT + journalBytes));
   }
 
   /** Unmaps the memory without wiping it. */
@@ -153,7 +156,7 @@ export class KeptMemory implements CrashNotes, SessionNotes {
    */
   prepareMove(): () => KeptMemory {
     const { bytes } = this.#memory;
-    const target = SharedMemory.create(MEMORY_NAME, bytes.length);
+    const target = allocate(bytes.length);
     return () => {
       target.bytes.set(bytes.subarray(SETTINGS_AT), SETTINGS_AT);
       bytes.fill(0, SETTINGS_AT);
@@ -397,5 +400,18 @@ export class KeptMemory implements CrashNotes, SessionNotes {
     this.#names.wipe();
     this.lockNotes.wipe();
     this.#keys.fill(0, 0, KEYS_PART_BYTES);
+  }
+}
+
+/** Linux applies the file size limit to a file in memory too. @throws CommandError, LibcError */
+function allocate(bytes: number): SharedMemory {
+  try {
+    return SharedMemory.create(MEMORY_NAME, bytes);
+  } catch (error) {
+    if (!(error instanceof LibcError) || error.errno !== constants.errno.EFBIG) throw error;
+    throw new CommandError(
+      ExitStatus.failure,
+      `the file size limit (ulimit -f) is too low for the mount's journal; raise it to at least ${Math.ceil(bytes / KIB)} KiB`,
+    );
   }
 }

@@ -31,9 +31,14 @@ export function withoutPasswords(message: string): string {
   return message.replace(URL_WITH_PASSWORD, "$1***@");
 }
 
-/** Prints the failure on standard error, in one line, and returns the exit status. */
-export function reportFailure(failure: Failure): ExitStatus {
-  if (failure.message !== "") process.stderr.write(`kiseki: ${printable(withoutPasswords(failure.message).replaceAll("\n", " "))}\n`);
-  if (failure.stack !== undefined) process.stderr.write(`${withoutPasswords(failure.stack)}\n`);
-  return failure.exitStatus;
+/** Orders the lines of an error. A person reads from the top, but a script such as Slurm's Prolog takes the last line for the cause. */
+export function withDetails(cause: string, details: string): string {
+  return process.stderr.isTTY === true ? cause + details : details + cause;
+}
+
+/** Prints the failure on standard error, in one line, and returns the exit status. `hint` has further lines, such as the usage. */
+export function reportFailure({ message, stack, exitStatus }: Failure, hint = ""): ExitStatus {
+  const cause = message === "" ? "" : `kiseki: ${printable(withoutPasswords(message).replaceAll("\n", " "))}\n`;
+  process.stderr.write(withDetails(cause, stack === undefined ? hint : `${withoutPasswords(stack)}\n`));
+  return exitStatus;
 }

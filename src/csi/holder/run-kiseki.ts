@@ -61,7 +61,7 @@ function recordOf(line: string): object | null {
   }
 }
 
-/** Warnings precede the failure's line, and a stack may follow it. */
+/** Warnings precede the failure's line, and the mount's other output may follow it. */
 function failureOf([command]: readonly string[], status: number, lines: readonly string[]): CommandError {
   const message =
     lines.findLast((line) => line.startsWith(PREFIX))?.slice(PREFIX.length) ?? `kiseki ${command} ended with status ${status}`;
