@@ -86,7 +86,8 @@ export class Site {
     for (const mount of [this.#old, this.#current]) {
       const { pid } = mount;
       const replaced = await run(KISEKI, ["mount", "--replace", mount.path], { timeoutMs: REPLACE_TIMEOUT_MS });
-      const stderr = mount === this.#old ? expect.stringMatching(/^kiseki: warning: cache pool \w+ is not encrypted.*\n$/) : "";
+      const hasPlaintextPool = mount === this.#old && Bun.semver.satisfies(oldVersion, "<0.6.0");
+      const stderr = hasPlaintextPool ? expect.stringMatching(/^kiseki: warning: cache pool \w+ is not encrypted.*\n$/) : "";
       expect(replaced).toMatchObject({ status: 0, stderr });
       expect(mount.pid).not.toBe(pid);
       expect(await statsOf(mount)).toMatchObject({ version: VERSION, datasets: [{ path: DATASET }] });
