@@ -36,6 +36,7 @@ import { AuditLog } from "#node/access/audit-log.ts";
 import { GrantRegistry } from "#node/access/grant-registry.ts";
 import { Grants } from "#node/access/grants.ts";
 import { ProvenTime } from "#node/access/proven-time.ts";
+import { RevocationCheck } from "#node/access/revocation-check.ts";
 import { readPlace } from "#node/chunks/place-file.ts";
 import type { Receipts } from "#node/cluster/chunks/receipts.ts";
 import type { HostingParts } from "#node/cluster/hosting.ts";
@@ -87,6 +88,7 @@ export class StorageNode implements NodeServices {
   readonly version: string;
   readonly sessions: Sessions;
   readonly grants: Grants;
+  readonly revocationCheck: RevocationCheck;
   readonly grantRegistry: GrantRegistry;
   readonly settings: SettingsHost;
   readonly #grantCounts: GrantCounts;
@@ -190,7 +192,8 @@ export class StorageNode implements NodeServices {
     });
     this.audit = new AuditLog(directory.audit, (err) => logger.error({ err }, "the audit log cannot be written: its lines are lost"));
     const { sessions, audit } = this;
-    this.grants = new Grants({ revoked, sessions, trustedCa: () => this.#trustedCa, audit, logger });
+    this.revocationCheck = new RevocationCheck(revoked, records);
+    this.grants = new Grants({ revoked, revocationCheck: this.revocationCheck, sessions, trustedCa: () => this.#trustedCa, audit, logger });
     this.#grantCounts = new GrantCounts({ records, revoked, logger });
     this.grantRegistry = new GrantRegistry({ records, revoked, shared, time: new ProvenTime(directory.provenTime), logger });
     this.settings = {
@@ -200,6 +203,7 @@ export class StorageNode implements NodeServices {
       reloadLimits: () => limits.reload(),
       share: () => member.shareSettings(),
       catchUp: () => this.grantRegistry.catchUp(),
+      cutoffOf: (tenant) => this.grantRegistry.cutoffOf(tenant),
       enforce: (lines) => this.grantRegistry.enforce(lines),
     };
     const { version } = this;
@@ -324,6 +328,7 @@ export class StorageNode implements NodeServices {
       ...parts,
       directory: this.#storage.directory,
       revoked: this.#storage.revoked,
+      revocationCheck: this.revocationCheck,
       cache: this.#storage.chunks.cacheIndex ?? null,
       advertised: this.#options.cluster?.address ?? this.address,
       membership: this.#options.cluster,

@@ -3,6 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, linkSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { readStoredKey } from "#client/cache/pool/stored-key.ts";
+import { describeCertificate } from "#common/pki/certificates.ts";
 import { kiseki, mountpoint } from "../support/cli.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
@@ -209,4 +210,17 @@ test("[POLICY-5] a policy overrides the option, refuses a plaintext pool, and le
   await expectData(old);
   expect(poolsIn(old.cacheDir)).toEqual([]);
   await Promise.all([mount.unmount(), old.unmount()]);
+});
+
+test("[POOL-5] a daemon whose grant was revoked gives no data keys to a mount that starts without a node", async () => {
+  const credentials = await grant("revoked", "default");
+  const refused = await daemon(credentials);
+  const { serial } = describeCertificate(identityIn(credentials[1]).cert);
+  await runOk(KISEKI, ["tenant", "revoke", "t", "--data-dir", node.dataDir, "--serial", serial]);
+  await until(() => holds(join(top, "stage.log"), "was revoked"), "the daemon to notice the revocation");
+  await node.stop();
+  expect(await tryToAdopt(refused, credentials).finally(() => node.restart())).toMatchObject(says(3, "needs a storage node"));
+  const mount = await adopt(refused);
+  await expectStaged(mount, refused.pool, true);
+  await mount.unmount();
 });

@@ -2,14 +2,14 @@
 import { afterAll, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
-import { appendFileSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { appendFileSync, copyFileSync, existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createConnection } from "node:net";
 import { join } from "node:path";
 import { issueGrant } from "#common/pki/certificates.ts";
 import { newCluster } from "#common/pki/cluster.ts";
 import { revocationLine, textOfLines } from "#common/pki/revocation-lines.ts";
 import { readRevoked } from "#common/pki/revoked.ts";
-import { newDirectory, refused, Site } from "../recovery/site.ts";
+import { copyOf, newDirectory, refused, Site } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { grantsOf, type IssuedGrant, issueGrantFile, jobGrants, revokeAt, writeRevokedGrants } from "../support/node/grants.ts";
@@ -23,7 +23,7 @@ const OLD = await releaseBinary("9cc5e22");
 const MANY = 1_100;
 
 /** "ok", or the refusal of this very node. In a cluster, a connection for chunks is not redirected. */
-async function answerOf(node: TestNode, { file }: IssuedGrant): Promise<string> {
+async function answerOf(node: TestNode, { file }: Pick<IssuedGrant, "file">): Promise<string> {
   const role = existsSync(join(node.dataDir, "member")) ? "chunks" : "meta";
   return await connect(node.addr, identityIn(file), { role }).then(
     (client) => client.close().then(() => "ok"),
@@ -65,6 +65,8 @@ test("[REVOKE-2] a clock far ahead lifts no revocation, loses no record, and hid
   await using node = await TestNode.start({ dataDir });
   await untilRevoked([node], [leaver, job]);
   expect([await answerOf(node, other), lineCount(await grantsOf(dataDir))]).toEqual(["ok", 3]);
+  expect(await revokeAt(node, "--label", "ob*")).toMatchObject(refused("tenant t has no grant with the label ob*"));
+  expect(await revokeAt(node, "--label", "*")).toMatchObject({ status: 2 });
   expect(await revokeAt(node, "--label", "jo")).toMatchObject(refused("tenant t has no grant with the label jo"));
 
   // As after 31 days of running, which a clock that is behind then undoes.
@@ -268,4 +270,51 @@ test("[REVOKE-1, CLUSTER-5, BACKUP-9] concurrent changes on several nodes all ho
   expect(await answerOf(c, ofB)).toContain("revoked");
   expect((await grantsOf(c.dataDir)).split("\n").sort()).toEqual(expected);
   await site.kill();
+});
+
+test("[REVOKE-4] --all covers certificates, issuers and grants that a restore has forgotten, whatever the clocks say", async () => {
+  const first = await TestNode.start();
+  const credentials = await first.credentials("t");
+  const other = { file: await first.credentials("u") };
+  const renewed = async (pki: string, env = {}) => {
+    const file = join(tempDirectory(), "t.json");
+    copyFileSync(credentials, file);
+    return { file, said: await runOk(KISEKI, ["tenant", "renew", "t", "--ca", pki, "--credentials", file], { env }) };
+  };
+  await first.stop();
+  const [dataDir, stale, copy] = [copyOf(first.dataDir), join(copyOf(first.dataDir), "pki"), join(tempDirectory(), "pki")];
+  await runOk("cp", ["-a", stale, copy]);
+  await first.restart();
+  // The restore also forgets this revocation.
+  await revokeAt(first, "--all");
+  const lost = await renewed(pkiOf(first), await clockAt("+30m"));
+  const issuer = { file: join(tempDirectory(), "issuer.json") };
+  await runOk(KISEKI, ["tenant", "issuer", "t", "--ca", pkiOf(first), "--credentials", lost.file, "--out", issuer.file]);
+  const forgotten = [lost, issuer, await issueGrantFile(first, lost.file)];
+  await first.stop();
+
+  await runOk(KISEKI, ["tenant", "revoke", "t", "--data-dir", dataDir, "--all"], { env: await clockAt("+400d") });
+  await using node = await TestNode.start({ dataDir, args: ["--chunk-servers", "1"] });
+  for (const one of forgotten) expect(await answerOf(node, one)).toContain("revoked by kiseki tenant revoke --all");
+  const unrecorded = join(tempDirectory(), "pki");
+  await runOk("cp", ["-a", pkiOf(node), unrecorded]);
+  const second = await renewed(unrecorded, await clockAt("-30d"));
+  expect(second.said).not.toContain("stays valid");
+  const session = await connect(node.addr, identityIn(second.file));
+  const servers = async () => (await session.call("chunkServers", {})).response.servers.filter(({ address }) => address !== node.addr);
+  await until(async () => (await servers()).length > 0, "the chunk server");
+  const [{ address }] = await servers();
+  const transfers = await connect(`127.0.0.1${address}`, identityIn(second.file), { role: "chunks" });
+
+  // The node's clock is now far behind its last cutoff.
+  await runOk(KISEKI, ["tenant", "revoke", "t", "--ca", copy, "--data-addr", node.addr, "--all"]);
+  await until(() => session.isUnauthorized && transfers.isUnauthorized, "both connections to be refused");
+  for (const client of [session, transfers]) client.abandon();
+  const third = await renewed(copy);
+  const job = (label: string) => issueGrantFile(node, third.file, "--ca", stale, "--label", label);
+  const [grant, ...jobs] = await Promise.all(["alice2@cn1:job-1", "alice@cn1:job-2", "alice@cn2:job-3", "bob@cn1:job-4"].map(job));
+  expect((await revokeAt(node, "--label", "alice@*")).stdout).toContain("2 certificates revoked");
+  expect((await revokeAt(node, "--label", "bob@*", "--data-addr", node.addr)).stdout).toContain("1 certificate revoked");
+  await untilRevoked([node], jobs);
+  expect(await Promise.all([third, grant, other].map((one) => answerOf(node, one)))).toEqual(["ok", "ok", "ok"]);
 });

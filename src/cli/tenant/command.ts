@@ -60,7 +60,7 @@ export function registerTenant(program: Command): void {
   )
     .option(
       "--rewrite",
-      "re-encrypt existing data with the newest key while mounts keep running; creates a key only if the tenant has just one",
+      "re-encrypt existing data with the newest key while mounts keep running; creates a key unless the newest is from a rotation",
     )
     .option("--rate <size>", "rate limit of --rewrite in bytes per second", "100M")
     .option("--json", "with --rewrite: print the result as JSON")

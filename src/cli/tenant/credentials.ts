@@ -3,6 +3,7 @@ import { resolve } from "node:path";
 import { changePassphrase, readTenantIdentity, renewCredentialsFile } from "#client/crypto/credentials.ts";
 import { renewTenant, tenantRecord } from "#common/pki/cluster.ts";
 import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
+import { readRevocationTest } from "#common/pki/revoked.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { askNewPassphrase, askPassphrase, passphraseSource, readNewPassphrase, readPassphrase } from "#common/process/passphrase.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
@@ -40,7 +41,8 @@ export async function renewTenantCommand(name: string, options: TenantRenewOptio
   await renewCredentialsFile(path, issued);
   const { serial, expires, earlier = [] } = tenantRecord(resolve(options.ca), name);
   process.stdout.write(`kiseki: ${path}: renewed, serial ${serial}, expires ${expires.slice(0, 10)}\n`);
-  for (const old of earlier.filter(({ issuer }) => issuer === undefined)) {
+  const isRevoked = readRevocationTest(resolve(options.ca));
+  for (const old of earlier.filter((one) => one.issuer === undefined && !isRevoked(name, one.serial))) {
     process.stdout.write(
       `kiseki: serial ${old.serial} stays valid until ${old.expires.slice(0, 10)}; to revoke it: kiseki tenant revoke ${name} --serial ${old.serial}\n`,
     );

@@ -57,7 +57,7 @@ export function registerGrants(tenant: Command): void {
   declare("revoke")
     .description("Revoke certificates, issuers or grants. Running nodes close their connections within seconds.")
     .option("--serial <serial...>", "serial numbers, as shown by kiseki tenant list or kiseki tenant grants")
-    .option("--label <text>", "revoke all grants with exactly this label")
+    .option("--label <text>", "revoke all grants with this label; a final * stands for any text, as in 'alice@*'")
     .option("--all", "revoke all certificates, issuers and grants of the tenant; kiseki tenant renew issues a new certificate")
     .option("--force", "accept a serial number that was not issued to this tenant")
     .option("--keep-grants", "with the --serial of an issuer: leave its grants valid")

@@ -4,7 +4,7 @@ import { resolve } from "node:path";
 import { type IssuedGrant, issueGrant, signGrant, type WantedGrant } from "#client/admin/issue-grant.ts";
 import { withClient } from "#client/assembly/with-client.ts";
 import { describeCertificate } from "#common/pki/certificates.ts";
-import { issueForTenant, readCluster } from "#common/pki/cluster.ts";
+import { issueForTenant, readSigner } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { ListedGrant } from "#common/protocol/messages.ts";
 import { ownNodeAddress } from "../shared/connect/own-node.ts";
@@ -46,7 +46,7 @@ function asIssuer(tenant: string, options: TenantGrantOptions, wanted: WantedGra
 }
 
 async function withCa(pki: string, tenant: string, options: TenantGrantOptions, wanted: WantedGrant): Promise<Issued> {
-  const { cluster, ca } = readCluster(pki);
+  const { cluster, ca } = readSigner(pki, tenant);
   const operator = await issueForTenant(pki, tenant);
   const dataAddr = options.dataAddr ?? ownNodeAddress(pki);
   if (dataAddr === null)

@@ -3,12 +3,15 @@ import { resolve } from "node:path";
 import { listGrants, revokeGrants } from "#client/admin/grants.ts";
 import { withClient } from "#client/assembly/with-client.ts";
 import { batchesOf } from "#common/async/batches.ts";
+import { messageOf } from "#common/message-of.ts";
 import { issueForTenant, tenantRecord } from "#common/pki/cluster.ts";
+import { cutoffEntry } from "#common/pki/cutoff.ts";
 import { parseSerial } from "#common/pki/revocation-lines.ts";
 import { serialsOfTenant } from "#common/pki/revoke.ts";
+import { appendRevoked } from "#common/pki/revoked.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { NodeError, UnsupportedError } from "#common/protocol/errors.ts";
-import { ISSUERS_FEATURE, REVOKED_AT_ONCE_MAX } from "#common/protocol/messages/grants.ts";
+import { CUTOFFS_FEATURE, ISSUERS_FEATURE, REVOKED_AT_ONCE_MAX } from "#common/protocol/messages/grants.ts";
 import type { GrantRecord } from "#common/protocol/messages.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { type Selection, selectsGrants, unknownLabel } from "#node/access/revoke.ts";
@@ -28,7 +31,7 @@ import type { TenantRevokeOptions } from "./options.ts";
 export async function revokeTenantCommand(name: string, options: TenantRevokeOptions, isAddressTyped: boolean): Promise<void> {
   checkTenantName(name);
   checkSameTenant(name, options.tenant);
-  checkLabel(options.label);
+  checkLabel(options.label?.replace(/(?<=.)\*$/, ""));
   const [all, force, keepsGrants] = [options.all === true, options.force === true, options.keepGrants === true];
   const serials = (options.serial ?? []).map(serialOf);
   if (serials.length === 0 && !all && options.label === undefined)
@@ -96,11 +99,32 @@ async function revokeThere(pki: string, request: Selection, dataAddr: string): P
       // With `all`, they are counted already.
       if (!all) count += response.ofIssuers ?? 0;
     }
+    if (all) count += await cutOff(node, pki, tenant);
     const hasIssuer = tenantRecord(pki, tenant).earlier?.some(({ serial, issuer }) => issuer !== undefined && serials.includes(serial));
     if (hasIssuer === true && !knowsIssuers && !all && !keepsGrants)
       throw new UnsupportedError("the issuer is revoked, but the node", { description: "revoking its grants with it", since: "0.4.0" });
     return count;
   });
+}
+
+/** Revokes the certificates that no record lists. @returns how many further grants were revoked */
+async function cutOff(node: NodeClient, pki: string, tenant: string): Promise<number> {
+  if (node.terms?.features.includes(CUTOFFS_FEATURE) !== true) {
+    process.stderr.write(
+      "kiseki: warning: the node is older than 0.7.0, so certificates that it has not recorded stay valid; upgrade it, and repeat the command\n",
+    );
+    return 0;
+  }
+  const { response } = await node.call("certificateRevoke", { serials: [], force: false, all: true, keepsGrants: false, cutsOff: true });
+  try {
+    // A copy of the pki directory needs the cutoff to renew the tenant's certificate.
+    if (response.cutoff !== undefined) appendRevoked(pki, new Map([cutoffEntry({ tenant, suffix: response.cutoff })]));
+  } catch (error) {
+    process.stderr.write(
+      `kiseki: warning: ${pki} cannot store the revocation (${messageOf(error)}), so renew the tenant on a node's host\n`,
+    );
+  }
+  return response.ofIssuers ?? 0;
 }
 
 function serialOf(text: string): string {

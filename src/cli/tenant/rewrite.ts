@@ -66,6 +66,10 @@ function tell(
         ? "mounts kept writing with an earlier key; run the same command again to resume"
         : `${omitted.join(" and ")} skipped`;
   process.stdout.write(`kiseki: tenant ${tenant}: ${moved}; ${left}\n`);
+  if (isComplete && !isNewKey && records === 0)
+    process.stdout.write(
+      `kiseki: no key was created; to retire epoch ${epoch}, first run kiseki tenant rotate ${tenant} without --rewrite\n`,
+    );
   for (const namespace of overQuota) {
     const remedy = "raise the limit, or delete snapshots or files, and run the same command again";
     process.stderr.write(

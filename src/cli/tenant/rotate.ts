@@ -5,6 +5,7 @@ import { KeyRing } from "#client/crypto/key-ring.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { KEY_EPOCHS_MAX } from "#common/protocol/limits.ts";
+import { FIRST_NAMESPACE_EPOCH } from "#common/protocol/model/namespace-epochs.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import { withNodeAndKek } from "../shared/connect/with-node.ts";
 import { checkTenantName } from "../shared/options/tenant-name.ts";
@@ -31,7 +32,10 @@ export async function rotateTenantCommand(name: string, options: TenantRotateOpt
   });
 }
 
-/** Starts a new epoch. With `isRewrite` it does so only in the first epoch, because the same command resumes an interrupted rewrite. */
+/**
+ * Starts a new epoch. With `isRewrite` it does so only if the newest one is from the tenant's first mount or first grant, because the same
+ * command resumes an interrupted rewrite.
+ */
 async function chooseEpoch(
   client: NodeClient,
   { tenant, kek }: Pick<Credentials, "tenant" | "kek">,
@@ -47,7 +51,7 @@ async function chooseEpoch(
   // Decrypts all keys, so that no epoch is added after one that cannot be decrypted.
   using ring = KeyRing.open(kek, keys);
   const newest = ring.newestEpoch;
-  if (isRewrite && newest > FIRST_EPOCH) return { epoch: newest, isNewKey: false };
+  if (isRewrite && newest !== FIRST_EPOCH && newest !== FIRST_NAMESPACE_EPOCH) return { epoch: newest, isNewKey: false };
   if (keys.length >= KEY_EPOCHS_MAX)
     throw new CommandError(ExitStatus.failure, `tenant ${tenant} has ${keys.length} data keys, which is the maximum`);
   const next = KeyRing.newDataKey(kek, newest + 1);

@@ -2,7 +2,7 @@
 import { resolve } from "node:path";
 import { makeCredentials } from "#client/crypto/credentials.ts";
 import { createTenant, listTenants } from "#common/pki/cluster.ts";
-import { readRevoked } from "#common/pki/revoked.ts";
+import { readRevocationTest } from "#common/pki/revoked.ts";
 import { askNewPassphrase, passphraseSource, readNewPassphrase } from "#common/process/passphrase.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
@@ -45,18 +45,18 @@ export async function createTenantCommand(name: string, options: TenantCreateOpt
 /** @throws CommandError */
 export function listTenantsCommand(ca: string, isJson: boolean): void {
   try {
-    const revoked = readRevoked(resolve(ca));
+    const isRevoked = readRevocationTest(resolve(ca));
     for (const { tenant, created, expires, serial, shredded, earlier = [] } of listTenants(resolve(ca))) {
       for (const one of [...earlier, { serial, expires, issuer: undefined }]) {
         const end = shredded === undefined ? `expires ${one.expires.slice(0, 10)}` : `shredded ${shredded.slice(0, 10)}`;
         const role = one.issuer === undefined ? "" : `\tissuer ${one.issuer}`.trimEnd();
-        const state = revoked.has(one.serial) ? "\trevoked" : "";
+        const state = isRevoked(tenant, one.serial) ? "\trevoked" : "";
         const entry = {
           tenant,
           created,
           serial: one.serial,
           expires: one.expires,
-          revoked: revoked.has(one.serial),
+          revoked: isRevoked(tenant, one.serial),
           shredded: shredded ?? null,
           role: one.issuer === undefined ? "tenant" : "issuer",
           label: one.issuer ?? "",

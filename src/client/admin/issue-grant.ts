@@ -4,7 +4,7 @@
  */
 import { type Credentials, type CredentialsFile, grantFile } from "#client/crypto/credentials.ts";
 import type { GrantEntry } from "#client/crypto/grant-keys.ts";
-import { type CertificateAndKey, describeCertificate, issueGrant as issueCertificate, newKeyPair } from "#common/pki/certificates.ts";
+import { describeCertificate, issueGrant as issueCertificate, newKeyPair, type Signer } from "#common/pki/certificates.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { GrantRecord } from "#common/protocol/messages.ts";
@@ -43,12 +43,7 @@ export async function issueGrant(node: NodeClient, credentials: Credentials, wan
 }
 
 /** The same with the CA's key. The caller must record the grant before it hands out the file. @throws as issueGrant */
-export async function signGrant(
-  node: NodeClient,
-  credentials: Credentials,
-  wanted: WantedGrant,
-  ca: CertificateAndKey,
-): Promise<IssuedGrant> {
+export async function signGrant(node: NodeClient, credentials: Credentials, wanted: WantedGrant, ca: Signer): Promise<IssuedGrant> {
   const entries = await findNamespaces(node, credentials, wanted.namespaces);
   const namespaces = await Promise.all(
     entries.map(async ({ ns, isWritable, snapshot }) => {

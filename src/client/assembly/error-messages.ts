@@ -120,6 +120,7 @@ export function failureOf(error: unknown): Failure {
     case "ControlError":
     case "ControlUnreachable":
     case "CredentialsError":
+    case "IntegrityError":
     case "PkiError":
     case "RecoveryError":
       return { exitStatus: ExitStatus.failure, message: error.message };

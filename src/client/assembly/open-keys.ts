@@ -3,6 +3,7 @@
 import type { Credentials } from "#client/crypto/credentials.ts";
 import { KeyRing, type WrappedKey, wipeMaterial } from "#client/crypto/key-ring.ts";
 import type { TransferPool } from "#client/transfer/transfer-pool.ts";
+import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { ClientJob } from "./client-job.ts";
 import { fetchKeys } from "./keys/fetch-keys.ts";
@@ -31,6 +32,11 @@ export async function openKeys(job: ClientJob, node: NodeClient, poolKeys: PoolK
 /** Unwraps the tenant's keys from the node, or from the pool if the node is unreachable. */
 async function unwrapKeys(node: NodeClient, { kek, grant }: Credentials, poolKeys: PoolKeys | null): Promise<KeyRing> {
   const stored = node.connected || poolKeys === null ? null : poolKeys.dataKeys();
+  if (stored === null && poolKeys !== null && node.connections === 0)
+    throw new CommandError(
+      ExitStatus.unreachable,
+      `cache pool ${poolKeys.pool.id}: its process was refused by a node or has died, so adopting it needs a storage node`,
+    );
   const keys = stored ?? (await fetchKeys(node, kek));
   if (stored === null) await poolKeys?.keepDataKeys(keys);
   return KeyRing.open(kek, keys, grant);

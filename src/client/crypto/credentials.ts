@@ -23,6 +23,7 @@ import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
 import { scopeOfCertificate } from "#common/pki/grant-scope.ts";
 import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
 import { firstLine } from "#common/process/byte-order-mark.ts";
+import { isPrivateFile } from "#common/process/private-file.ts";
 import { replaceFile, syncPathInBackground } from "#common/process/replace-file.ts";
 import { NAMESPACE_NAME_PATTERN, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
 import { lockMemory } from "#ffi/libc/protect.ts";
@@ -39,8 +40,6 @@ const POLY1305_TAG_BYTES = 16;
 const ARGON2ID_DEFAULT = { memoryKib: 65_536, passes: 3, lanes: 4 };
 /** PEM texts and KEK need some 4 KiB, and a grant's keys at most 350 KiB. A longer file is not ours. */
 export const FILE_MAX_BYTES = 1024 * 1024;
-/** The group and other permission bits of st_mode. */
-const MODE_OTHERS = 0o077;
 
 /** A credentials file that can't be used. The message is one line and names the remedy where there is one. */
 export class CredentialsError extends Error {
@@ -296,7 +295,7 @@ export async function readPrivateFile(path: string): Promise<Buffer> {
   try {
     const stat = await handle.stat();
     if (!stat.isFile()) throw new CredentialsError(`${path}: not a regular file`);
-    if ((stat.mode & MODE_OTHERS) !== 0) {
+    if (!isPrivateFile(handle.fd, stat.mode)) {
       throw new CredentialsError(`${path}: group or others can access this file; run: chmod 600 ${path}`);
     }
     if (stat.size > FILE_MAX_BYTES) throw new CredentialsError(`${path}: too long for a credentials file`);

@@ -239,7 +239,7 @@ export class KeyRing {
       plain = aeskw(wrapping).decrypt(wrapped);
     } catch {
       throw new IntegrityError(
-        `the data key of epoch ${epoch} cannot be decrypted with this KEK: the credentials are wrong or the key is corrupt`,
+        `the data key of epoch ${epoch} cannot be decrypted with this KEK: the credentials are wrong or the key is corrupt; use the file that has this tenant's present key`,
       );
     }
     const view = new DataView(plain.buffer, plain.byteOffset, plain.byteLength);

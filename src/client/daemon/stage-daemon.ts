@@ -185,7 +185,7 @@ export async function stageDaemonMain({
       yieldSpace: (bytes) => caches.yieldSpace(bytes),
       staging: () => staging,
       end: () => endSoon("released"),
-      handedKeys: () => client.poolKeys?.handOver() ?? {},
+      handedKeys: () => client.poolKeys?.handOver(client.node) ?? {},
       handOver: async (name) => {
         if (statSync(join(pool.path, name), { throwIfNoEntry: false })?.isSocket() !== true) {
           throw new ControlError("not_found", `${name}: there is no such socket in the pool`);

@@ -7,11 +7,10 @@ import { createHash, timingSafeEqual } from "node:crypto";
 import { closeSync, fstatSync, openSync } from "node:fs";
 import { isLoopback } from "#common/config/loopback.ts";
 import { readTextFile } from "#common/config/syntax/text-file.ts";
+import { isPrivateFile } from "#common/process/private-file.ts";
 
 /** Rejects guessable tokens. 128 bits in base64 have 22 characters. */
 const TOKEN_MIN_LENGTH = 16;
-/** The group and other permission bits of st_mode. */
-const MODE_OTHERS = 0o077;
 
 /** The configured means of authentication. */
 export interface AccessRules {
@@ -33,7 +32,7 @@ export function readSecret(path: string): string {
     throw new Error(`${path}: can't be read (${(error as NodeJS.ErrnoException).code})`, { cause: error });
   }
   try {
-    if ((fstatSync(fd).mode & MODE_OTHERS) !== 0) throw new Error(`${path}: other users can read it; run: chmod 600 ${path}`);
+    if (!isPrivateFile(fd, fstatSync(fd).mode)) throw new Error(`${path}: other users can read it; run: chmod 600 ${path}`);
     return readTextFile(path, fd);
   } finally {
     closeSync(fd);

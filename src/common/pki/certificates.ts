@@ -33,6 +33,11 @@ export interface CertificateAndKey {
   readonly key: string;
 }
 
+/** A CA. The serial numbers that it issues end with `serialSuffix`: see cutoff.ts. */
+export interface Signer extends CertificateAndKey {
+  readonly serialSuffix?: string;
+}
+
 async function exportKey({ PemConverter }: X509, key: CryptoKey): Promise<string> {
   return `${PemConverter.encode(await crypto.subtle.exportKey("pkcs8", key), "PRIVATE KEY")}\n`;
 }
@@ -44,10 +49,10 @@ async function importKey({ PemConverter }: X509, pem: string): Promise<CryptoKey
 }
 
 /** RFC 5280 section 4.1.2.2: positive, at most 20 bytes. */
-function serialNumber(): string {
+function serialNumber(suffix = ""): string {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
   bytes[0] = ((bytes[0] ?? 0) & 0x7f) | 0x40;
-  return bytes.toHex();
+  return bytes.toHex().slice(0, 2 * bytes.length - suffix.length) + suffix;
 }
 
 export async function makeCa(cluster: string): Promise<CertificateAndKey> {
@@ -77,16 +82,11 @@ interface Subject {
   readonly usages: string[];
 }
 
-async function certify(
-  ca: CertificateAndKey,
-  publicKey: CryptoKey,
-  { commonName, names, usages }: Subject,
-  expiresMs: number,
-): Promise<string> {
+async function certify(ca: Signer, publicKey: CryptoKey, { commonName, names, usages }: Subject, expiresMs: number): Promise<string> {
   const x509 = await loadX509();
   const issuer = new x509.X509Certificate(ca.cert);
   const certificate = await x509.X509CertificateGenerator.create({
-    serialNumber: serialNumber(),
+    serialNumber: serialNumber(ca.serialSuffix),
     subject: [{ O: ["kiseki"] }, { CN: [commonName] }],
     issuer: issuer.subject,
     notBefore: new Date(Date.now() - BACKDATE_MS),
@@ -106,13 +106,7 @@ async function certify(
   return `${certificate.toString("pem")}\n`;
 }
 
-async function issue(
-  ca: CertificateAndKey,
-  commonName: string,
-  names: JsonGeneralName[],
-  usages: string[],
-  days: number,
-): Promise<CertificateAndKey> {
+async function issue(ca: Signer, commonName: string, names: JsonGeneralName[], usages: string[], days: number): Promise<CertificateAndKey> {
   const x509 = await loadX509();
   const keys = await crypto.subtle.generateKey(ALGORITHM, true, ["sign", "verify"]);
   const cert = await certify(ca, keys.publicKey, { commonName, names, usages }, Date.now() + days * DAY_MS);
@@ -135,7 +129,7 @@ export function importPublicKey(der: Uint8Array): Promise<CryptoKey | null> {
 
 /** A node's certificate; `hosts` are the names and addresses that it is reached by. */
 export async function issueNode(
-  ca: CertificateAndKey,
+  ca: Signer,
   cluster: string,
   node: string,
   hosts: readonly string[],
@@ -146,17 +140,17 @@ export async function issueNode(
   return await issue(ca, node, names, [SERVER_AUTH, CLIENT_AUTH], days);
 }
 
-export async function issueTenant(ca: CertificateAndKey, cluster: string, tenant: string, days: number): Promise<CertificateAndKey> {
+export async function issueTenant(ca: Signer, cluster: string, tenant: string, days: number): Promise<CertificateAndKey> {
   return await issue(ca, tenant, [tenantName(cluster, tenant)], [CLIENT_AUTH], days);
 }
 
 /** A client certificate that is limited to `scope`. */
-export async function issueGrant(ca: CertificateAndKey, scope: GrantScope, lifetimeMs: number): Promise<CertificateAndKey> {
+export async function issueGrant(ca: Signer, scope: GrantScope, lifetimeMs: number): Promise<CertificateAndKey> {
   return await issue(ca, scope.tenant, urisOfScope(scope).map(uriName), [CLIENT_AUTH], lifetimeMs / DAY_MS);
 }
 
 /** The same for a key that stays with the grant's issuer. Returns PEM. */
-export async function certifyGrant(ca: CertificateAndKey, publicKey: CryptoKey, scope: GrantScope, expiresMs: number): Promise<string> {
+export async function certifyGrant(ca: Signer, publicKey: CryptoKey, scope: GrantScope, expiresMs: number): Promise<string> {
   return await certify(
     ca,
     publicKey,
@@ -166,22 +160,22 @@ export async function certifyGrant(ca: CertificateAndKey, publicKey: CryptoKey, 
 }
 
 /** A client certificate with which nodes sign the grants of one tenant. */
-export async function issueIssuer(ca: CertificateAndKey, identity: IssuerIdentity, lifetimeMs: number): Promise<CertificateAndKey> {
+export async function issueIssuer(ca: Signer, identity: IssuerIdentity, lifetimeMs: number): Promise<CertificateAndKey> {
   return await issue(ca, identity.tenant, urisOfIssuer(identity).map(uriName), [CLIENT_AUTH], lifetimeMs / DAY_MS);
 }
 
 /** A server certificate for the dashboard of a mount or node at `hosts`. It identifies neither a node nor a client. */
-export async function issuePage(ca: CertificateAndKey, hosts: readonly string[], days: number): Promise<CertificateAndKey> {
+export async function issuePage(ca: Signer, hosts: readonly string[], days: number): Promise<CertificateAndKey> {
   return await issue(ca, hosts[0] ?? "", hosts.map(hostName), [SERVER_AUTH], days);
 }
 
 /** A client certificate for a dashboard user. It names no tenant, so it gives no access to a node's data. */
-export async function issuePerson(ca: CertificateAndKey, cluster: string, name: string, days: number): Promise<CertificateAndKey> {
+export async function issuePerson(ca: Signer, cluster: string, name: string, days: number): Promise<CertificateAndKey> {
   return await issue(ca, name, [operatorName(cluster)], [CLIENT_AUTH], days);
 }
 
 /** A certificate with which the CA's holder acts for one tenant and changes its limits. Issued for one command, and not stored. */
-export async function issueOperator(ca: CertificateAndKey, cluster: string, tenant: string): Promise<CertificateAndKey> {
+export async function issueOperator(ca: Signer, cluster: string, tenant: string): Promise<CertificateAndKey> {
   return await issue(ca, tenant, [tenantName(cluster, tenant), operatorName(cluster)], [CLIENT_AUTH], OPERATOR_DAYS);
 }
 

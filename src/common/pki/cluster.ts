@@ -29,7 +29,9 @@ import {
   issuePerson,
   issueTenant,
   makeCa,
+  type Signer,
 } from "./certificates.ts";
+import { readCutoffs } from "./revoked.ts";
 
 const NODE_DAYS = 825;
 const DAY_MS = 86_400_000;
@@ -94,6 +96,12 @@ export function readCluster(directory: string): { cluster: string; ca: Certifica
     throw new PkiError(`${directory}: group or others can access this directory, which holds the CA's key; run: chmod 700 ${directory}`);
   }
   return { cluster, ca: { cert: read(join(directory, "ca.crt")), key: read(join(directory, "ca.key")) } };
+}
+
+/** The cluster's name, and its CA for the certificates, issuers and grants of one tenant. @throws PkiError; Error, one line */
+export function readSigner(directory: string, tenant: string): { cluster: string; ca: Signer } {
+  const { cluster, ca } = readCluster(directory);
+  return { cluster, ca: { ...ca, serialSuffix: readCutoffs(directory).suffixOf(tenant) } };
 }
 
 function hostsOf(hostname: string): string[] {
@@ -178,7 +186,7 @@ export async function createTenant(directory: string, tenant: string, days: numb
   if (!TENANT_NAME_PATTERN.test(tenant)) {
     throw new PkiError(`${tenant}: not a tenant name; use 1 to 64 of a-z, 0-9, ".", "_", "-", beginning and ending with a letter or digit`);
   }
-  const { cluster, ca } = readCluster(directory);
+  const { cluster, ca } = readSigner(directory, tenant);
   const path = join(directory, "tenants", `${tenant}.json`);
   const exists = `tenant ${tenant} exists already: only its original credentials file can decrypt its data`;
   if (existsSync(path)) {
@@ -245,7 +253,7 @@ export function replaceRecord(directory: string, record: TenantRecord): void {
  * @throws PkiError if the tenant is unknown or shredded
  */
 export async function renewTenant(directory: string, tenant: string, days: number): Promise<IssuedTenant> {
-  const { cluster, ca } = readCluster(directory);
+  const { cluster, ca } = readSigner(directory, tenant);
   const before = tenantRecord(directory, tenant);
   if (before.shredded !== undefined) throw new PkiError(`tenant ${tenant} was shredded: no credentials can decrypt its data`);
   const { cert, key } = await issueTenant(ca, cluster, tenant, days);

@@ -34,6 +34,16 @@ export interface GrantScope {
   readonly namespaces: readonly GrantedNamespace[];
 }
 
+/** Whether `pattern` selects the label. A final `*`, which no label has, stands for any text. Without a pattern, all labels match. */
+export function matchesLabel(pattern: string | undefined, label: string): boolean {
+  return pattern === undefined || (pattern.endsWith("*") ? label.startsWith(pattern.slice(0, -1)) : label === pattern);
+}
+
+/** The only label that `pattern` selects, or undefined if it can select several. */
+export function exactLabel(pattern: string | undefined): string | undefined {
+  return pattern?.endsWith("*") === true ? undefined : pattern;
+}
+
 export function urisOfScope({ cluster, tenant, label, namespaces }: GrantScope): string[] {
   return [
     `spiffe://${cluster}/grant/${tenant}`,

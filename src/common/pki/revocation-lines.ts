@@ -4,11 +4,13 @@
  *     SERIAL TENANT TIME            a revoked certificate; named by its serial number
  *     SERIAL TENANT until=SECONDS;  a revoked grant, with its expiry in Unix time
  *     # grants-expired=SECONDS;     the horizon
+ *     # revoked-all=TENANT,SUFFIX;  a cutoff: see cutoff.ts
  *
  * The horizon replaces the revocations of all grants that expire up to it. A node refuses those grants whatever its clock says.
  * Blank lines and other comments are allowed. Any other line may be a mistyped revocation.
  */
 import { SERIAL_PATTERN } from "#common/protocol/messages/grants.ts";
+import { cutoffEntry, parseCutoff } from "./cutoff.ts";
 
 /** The closing mark shows that a full disk has not cut off digits. */
 const UNTIL = / until=(\d+);\s*$/;
@@ -50,6 +52,11 @@ export function expiryOf(line: string): number {
   return Number(UNTIL.exec(line)?.[1] ?? Number.POSITIVE_INFINITY) * 1_000;
 }
 
+/** Whether the line revokes one certificate, unlike a horizon or a cutoff. */
+export function namesSerial(line: string): boolean {
+  return !line.startsWith("#");
+}
+
 /** Whether this horizon makes the line unnecessary. */
 export function isSuperseded(line: string, horizonMs: number): boolean {
   return expiryOf(line) <= horizonMs || (HORIZON.test(line) && horizonOf(line) < horizonMs);
@@ -69,6 +76,8 @@ export function parseRevocations(text: string, firstLine = 1): ParsedRevocations
       lines.set(line.slice(0, line.indexOf(" ")), line.trim());
       continue;
     }
+    const cutoff = parseCutoff(line);
+    if (cutoff !== null) lines.set(...cutoffEntry(cutoff));
     const word = firstWord(line);
     const name = HORIZON.test(line) ? `horizon-${horizonOf(line)}` : parseSerial(word);
     if (name !== null) lines.set(name, line.trim());

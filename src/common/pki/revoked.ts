@@ -12,6 +12,7 @@ import { openOwned } from "#common/process/owned-file.ts";
 import { replaceFileSync, syncPath } from "#common/process/replace-file.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
+import { Cutoffs } from "./cutoff.ts";
 import {
   expiryOf,
   horizonLine,
@@ -87,9 +88,26 @@ export function appendRevoked(directory: string, lines: Revocations): string[] {
 
 /** The valid lines of the file. @throws Error */
 export function readRevoked(directory: string): Revocations {
+  return load(directory, FORMAT).lines;
+}
+
+/** Parses only the comments, because each new grant needs the cutoffs, and the file may be long. @throws Error */
+export function readCutoffs(directory: string): Cutoffs {
+  const parse = (bytes: Uint8Array): Cutoffs => new Cutoffs(decodeText(bytes).match(/^#.*/gm) ?? []);
+  return load(directory, { absent: new Cutoffs(), maxBytes: FILE_MAX_BYTES, parse });
+}
+
+/** Returns a test of whether a tenant's own certificate, or an issuer's, is revoked. @throws Error */
+export function readRevocationTest(directory: string): (tenant: string, serial: string) => boolean {
+  const lines = readRevoked(directory);
+  const cutoffs = new Cutoffs(lines.values());
+  return (tenant, serial) => lines.has(serial) || cutoffs.covers(tenant, serial);
+}
+
+function load<T>(directory: string, format: FileFormat<T>): T {
   const path = join(directory, REVOKED_FILE);
   try {
-    return loadFile(path, FORMAT).lines;
+    return loadFile(path, format);
   } catch (error) {
     throw new Error(`${path}: ${reasonOf(error)}`, { cause: error });
   }
@@ -112,6 +130,7 @@ export class RevokedList {
   /** The last read covered only the lines that were appended. */
   #isTail = false;
   #horizonMs = 0;
+  #cutoffs = new Cutoffs();
   #changes = 0;
 
   /** `isShared`: a cluster has the revocations too, so a line that is deleted from the file returns. @throws Error if any line is invalid */
@@ -140,6 +159,10 @@ export class RevokedList {
   /** Grants that expire up to this time are invalid, whatever the clock says. */
   get horizonMs(): number {
     return this.#horizonMs;
+  }
+
+  get cutoffs(): Cutoffs {
+    return this.#cutoffs;
   }
 
   /** Grows with every change. */
@@ -195,12 +218,14 @@ export class RevokedList {
       else this.#lines.delete(name);
       this.#changes++;
     }
+    this.#cutoffs = new Cutoffs(this.#lines.values());
   }
 
   /** Returns whether the line is new. */
   #enforce(name: string, line: string): boolean {
     if (this.#lines.has(name)) return false;
     this.#lines.set(name, line);
+    this.#cutoffs.add(line);
     this.#horizonMs = Math.max(this.#horizonMs, horizonOf(line));
     this.#changes++;
     for (const onAdded of this.#subscribers) onAdded(name);

@@ -3,6 +3,7 @@ import { isUtf8 } from "node:buffer";
 import { closeSync, fstatSync, openSync, readSync, writeSync } from "node:fs";
 import { firstLine } from "./byte-order-mark.ts";
 import { CommandError, ExitStatus } from "./failure.ts";
+import { isPrivateFile } from "./private-file.ts";
 
 /** Bytes of a passphrase file at most: a longer one is some other file. */
 const PASSPHRASE_MAX_BYTES = 4096;
@@ -52,7 +53,7 @@ function readPassphraseFile(path: string): Buffer {
   const fd = openSync(path, "r");
   try {
     const stat = fstatSync(fd);
-    if (stat.isFile() && (stat.mode & 0o077) !== 0) {
+    if (stat.isFile() && !isPrivateFile(fd, stat.mode)) {
       throw new CommandError(ExitStatus.failure, `${path}: group or others can access this file; run: chmod 600 ${path}`);
     }
     const buffer = Buffer.alloc(PASSPHRASE_MAX_BYTES + 1);

@@ -9,6 +9,7 @@
 import { ptr } from "bun:ffi";
 import { BLOCK_BYTES, CHUNK_ID_BYTES } from "#common/protocol/limits.ts";
 import { asPointer } from "#ffi/libc/libc.ts";
+import { lockMemory } from "#ffi/libc/protect.ts";
 import { writev } from "#ffi/libc/writev.ts";
 import { BLOCK_KEY_BYTES, DISK_RANGE_MAX_BYTES, type DiskRange, readVerified, SUM_WORDS_MAX, type VerifierOf } from "./disk-range.ts";
 
@@ -79,6 +80,8 @@ export class ReplySlots {
     this.#bytes = new Uint8Array(memory, BUFFERS_BYTES);
     this.#verifierOf = verifierOf;
     this.#address = ptr(this.#words);
+    // A queued reply has a copy of its pool's key.
+    lockMemory(this.#bytes);
   }
 
   /**

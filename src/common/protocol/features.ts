@@ -45,6 +45,7 @@ export const FEATURES: FeatureTable = {
   "receipt-batches": { ops: ["chunkReceipts"], since: "0.4.0", description: "taking many receipts in one request" },
   "grant-pages": { ops: ["grantPage"], since: "0.4.0", description: "listing grants in large pages" },
   issuers: { ops: ["grantIssue"], since: "0.4.0", description: "issuer credentials" },
+  cutoffs: { ops: [], since: "0.7.0", description: "revoking certificates that it has not recorded" },
   renewal: { ops: ["nodeTime", "sessionRenew"], since: "0.4.0", description: "renewing the grant of a running mount" },
   ranges: {
     ops: ["rangeLease", "rangeFlush", "rangeClaim", "rangeRelease", "rangeRecall"],

@@ -61,8 +61,8 @@ export class GrantRegistry implements RevocationHost {
   /** @throws NodeError, PkiError */
   async issue(tenant: Tenant, issuer: Issuer, wanted: RequestOf<"grantIssue">): Promise<ResponseOf<"grantIssue">> {
     const { records, revoked, shared } = this.#parts;
-    this.#requireValid(issuer);
-    const { certificate, record } = await signGrant(records.pki, tenant, issuer, wanted);
+    this.#requireValid(tenant.name, issuer);
+    const { certificate, record } = await signGrant({ pki: records.pki, serialSuffix: this.cutoffOf(tenant.name) }, tenant, issuer, wanted);
     const count = this.#counts.get(tenant.name) ?? records.countOf(tenant.name);
     this.#counts.set(tenant.name, count + 1);
     if (count >= ISSUED_RECORDS_MAX) {
@@ -73,13 +73,15 @@ export class GrantRegistry implements RevocationHost {
     // An issuer is revoked before its grants are looked up. So either that lookup finds this record, or this check finds the revocation.
     await shared.catchUpRevocations();
     revoked.refresh();
-    this.#requireValid(issuer);
+    this.#requireValid(tenant.name, issuer);
     return { grant: withCurrentNames(record, tenant.renamed), certificate };
   }
 
   /** A connection outlasts its issuer by up to a second. @throws NodeError */
-  #requireValid({ serial, expiresAtMs }: Issuer): void {
-    const ending = this.#parts.revoked.has(serial) ? "was revoked" : Date.now() > expiresAtMs ? "has expired" : null;
+  #requireValid(tenant: string, { serial, expiresAtMs }: Issuer): void {
+    const { revoked } = this.#parts;
+    const isRevoked = revoked.has(serial) || revoked.cutoffs.covers(tenant, serial);
+    const ending = isRevoked ? "was revoked" : Date.now() > expiresAtMs ? "has expired" : null;
     if (ending !== null) throw new NodeError("not_authorized", `the issuer ${ending}; create another with: kiseki tenant issuer`);
   }
 
@@ -132,7 +134,10 @@ export class GrantRegistry implements RevocationHost {
   }
 
   /** For the CA's holder. @returns how many valid grants were revoked with their issuers @throws NodeError "not_found", "io" */
-  async revoke(tenant: string, { serials, force, all, keepsGrants = false }: RequestOf<"certificateRevoke">): Promise<number> {
+  async revoke(
+    tenant: string,
+    { serials, force, all, keepsGrants = false, cutsOff = false }: RequestOf<"certificateRevoke">,
+  ): Promise<number> {
     const { records, revoked } = this.#parts;
     // Another node may have recorded a grant or a certificate a moment ago.
     const isUnknown = serials.some((serial) => records.get(tenant, serial) === null);
@@ -140,7 +145,7 @@ export class GrantRegistry implements RevocationHost {
     const outage = isUnknown || all ? await this.catchUp().catch((error: unknown) => error) : undefined;
     try {
       const own = all ? serialsOfTenant(records.pki, tenant).filter((serial) => !revoked.has(serial)) : [];
-      return await revokeSerials(this, { tenant, serials: [...serials, ...own], force, keepsGrants });
+      return await revokeSerials(this, { tenant, serials: [...serials, ...own], force, keepsGrants, cutsOff });
     } catch (error) {
       throw error instanceof PkiError ? (outage ?? new NodeError("not_found", error.message)) : error;
     }
@@ -149,7 +154,7 @@ export class GrantRegistry implements RevocationHost {
   /** For an issuer. Only a record proves that a serial number is this tenant's. @throws NodeError */
   async revokeGrants(tenant: string, issuer: Issuer, { serials, force, all }: RequestOf<"certificateRevoke">): Promise<void> {
     const { records, shared } = this.#parts;
-    this.#requireValid(issuer);
+    this.#requireValid(tenant, issuer);
     if (force || all) throw beyondIssuer("revoke anything but the grants of its tenant", "the CA");
     if (serials.some((serial) => records.get(tenant, serial) === null)) await shared.catchUp();
     const lineOf = (serial: string): [string, string] => {
@@ -161,6 +166,12 @@ export class GrantRegistry implements RevocationHost {
       );
     };
     await this.enforce(new Map(serials.map(lineOf)));
+  }
+
+  cutoffOf(tenant: string): string {
+    const { revoked } = this.#parts;
+    revoked.refresh();
+    return revoked.cutoffs.suffixOf(tenant);
   }
 
   get records(): GrantRecords {

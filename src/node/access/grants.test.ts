@@ -14,6 +14,7 @@ test("[CRED-11, GRANT-4] a revoked grant's session lasts until the next check, a
   const [renewing, abandoned] = [1, 2].map((id) => ({ id: Uint8Array.of(id), about: {}, ended: false, marks: new Set([old.sessionMark]) }));
   const revoked = new Set([old.serial]);
   const grants = new Grants({
+    revocationCheck: { isCutOff: () => false },
     revoked: { horizonMs: 0, has: (serial) => revoked.has(serial) },
     sessions: { all: [renewing, abandoned], end: (session) => Object.assign(session, { ended: true }) },
     audit: { write: () => {} },

@@ -23,6 +23,7 @@ import type { Sessions } from "#node/coherence/sessions/sessions.ts";
 import type { AuditLog } from "./audit-log.ts";
 import { Grant, type GrantValidity, grantOfMarks, successorOfMarks } from "./grant.ts";
 import type { GrantAccess } from "./grant-access.ts";
+import type { RevocationCheck } from "./revocation-check.ts";
 import { moveSession, nameSuccessor } from "./session-renewal.ts";
 
 /** A quarter of a tenant's sessions, so that one holder cannot lock out the others. */
@@ -32,9 +33,11 @@ const SESSIONS_PER_GRANT_MAX = 4_096;
  * It is just under the interval of endSessions().
  */
 const RENEWAL_GRACE_MS = 900;
+const REVOKED = "the grant was revoked";
 
 interface GrantsParts {
   readonly revoked: RevokedList;
+  readonly revocationCheck: Pick<RevocationCheck, "isCutOff">;
   readonly sessions: Pick<Sessions, "all" | "find" | "end">;
   /** The CA certificate with which the listener verifies its peers. An old grant's proof must pass the same test. */
   readonly trustedCa: () => string;
@@ -45,7 +48,7 @@ interface GrantsParts {
 /** Why the grant is no longer valid, or null. */
 export function endingOf({ serial, expiresAtMs }: GrantValidity, revoked: Pick<RevokedList, "horizonMs" | "has">): string | null {
   if (Date.now() > expiresAtMs || expiresAtMs <= revoked.horizonMs) return "the grant has expired";
-  return revoked.has(serial) ? "the grant was revoked" : null;
+  return revoked.has(serial) ? REVOKED : null;
 }
 
 export class Grants {
@@ -93,9 +96,9 @@ export class Grants {
     for (const grant of this.#bySerial.values()) if (this.ending(grant) !== null) this.#bySerial.delete(grant.serial);
     for (const session of this.#parts.sessions.all) {
       const grant = session.ended ? null : grantOfMarks(session.marks);
-      const reason = grant === null ? null : this.ending(grant);
+      const reason = grant === null ? null : this.#endingIn(session, grant);
       const successor = reason === null ? null : successorOfMarks(session.marks);
-      if (grant === null || reason === null || (successor !== null && this.ending(successor) === null)) {
+      if (grant === null || reason === null || (successor !== null && this.#endingIn(session, successor) === null)) {
         this.#endedAtMs.delete(session);
         continue;
       }
@@ -103,6 +106,10 @@ export class Grants {
       this.#endedAtMs.set(session, endedAtMs);
       if (performance.now() - endedAtMs >= RENEWAL_GRACE_MS) void this.#endSession(session, grant.serial, reason);
     }
+  }
+
+  #endingIn({ tenant }: Session, grant: GrantValidity): string | null {
+    return this.ending(grant) ?? (this.#parts.revocationCheck.isCutOff(tenant, grant.serial) ? REVOKED : null);
   }
 
   async #endSession(session: Session, serial: string, reason: string): Promise<void> {

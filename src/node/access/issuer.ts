@@ -37,7 +37,7 @@ async function find(tenant: Tenant, { ns, isWritable, snapshot }: Wanted["namesp
 
 /** Signs with the CA in `pki`. The tenant is that of the issuer's certificate. @throws NodeError, PkiError */
 export async function signGrant(
-  pki: string,
+  { pki, serialSuffix }: { pki: string; serialSuffix: string },
   tenant: Tenant,
   issuer: Issuer,
   wanted: Wanted,
@@ -55,7 +55,7 @@ export async function signGrant(
   const { cluster, ca } = readCluster(pki);
   const createdMs = Date.now();
   const scope = { cluster, tenant: tenant.name, label, namespaces };
-  const certificate = await certifyGrant(ca, publicKey, scope, Math.min(createdMs + lifetimeMs, issuer.expiresAtMs));
+  const certificate = await certifyGrant({ ...ca, serialSuffix }, publicKey, scope, Math.min(createdMs + lifetimeMs, issuer.expiresAtMs));
   const { serial, notAfter } = describeCertificate(certificate);
   const listed = namespaces.map(({ ns, isWritable, snapshotName }) => ({
     name: tenant.currentName(ns),

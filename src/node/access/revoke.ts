@@ -3,7 +3,9 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { z } from "zod";
 import { batchesOf } from "#common/async/batches.ts";
 import { PkiError } from "#common/pki/cluster.ts";
+import { cutoffEntry, nextCutoff } from "#common/pki/cutoff.ts";
 import type { GrantFilter, GrantRecords } from "#common/pki/grant-records.ts";
+import { exactLabel, matchesLabel } from "#common/pki/grant-scope.ts";
 import { type Revocations, revocationLine } from "#common/pki/revocation-lines.ts";
 import { revocationsOf, serialsOfTenant } from "#common/pki/revoke.ts";
 import type { StoredGrant } from "#common/pki/stored-grant.ts";
@@ -14,6 +16,8 @@ export const STEP_RECORDS = 2_048;
 /** The process that revokes. */
 export interface RevocationHost {
   readonly records: GrantRecords;
+  /** The suffix of the tenant's newest cutoff, or empty. */
+  cutoffOf(tenant: string): string;
   /** Resolves when the pki directory has the grants and certificates that the other nodes had recorded at the call. */
   catchUp(): Promise<void>;
   /** Resolves when the lines are durable, and every node will honour them. @returns the names of the new ones */
@@ -25,7 +29,7 @@ export const selectionSchema = z.strictObject({
   serials: z.array(z.hex()),
   /** Selects all grants, and the tenant's own certificates instead of `serials`. */
   all: z.boolean(),
-  /** Selects grants, unless `all` does. */
+  /** Selects grants, unless `all` does. See matchesLabel. */
   label: z.string().optional(),
   /** Accepts serial numbers that no record lists. */
   force: z.boolean(),
@@ -62,22 +66,23 @@ async function findGrants(records: GrantRecords, filter: GrantFilter, isWanted: 
 }
 
 /**
- * Revokes `serials` and `grants`, and then the grants of the issuers among them.
+ * Revokes `serials` and `grants`, and then the grants of the issuers among them. `cutsOff` adds a cutoff, and so revokes every issuer.
  * @returns how many valid grants were revoked with their issuers @throws PkiError, with nothing revoked; the host's errors
  */
 export async function revokeSerials(
   host: RevocationHost,
-  { tenant, serials, force, keepsGrants }: Omit<Selection, "all" | "label">,
+  { tenant, serials, force, keepsGrants, cutsOff }: Omit<Selection, "all" | "label"> & { readonly cutsOff: boolean },
   grants = NO_GRANTS,
 ): Promise<number> {
   const { records } = host;
-  await host.enforce(new Map([...revocationsOf(records, tenant, serials, force), ...grants.lines]));
+  const cutoff = cutsOff ? [cutoffEntry(nextCutoff(tenant, host.cutoffOf(tenant)))] : [];
+  await host.enforce(new Map([...revocationsOf(records, tenant, serials, force), ...grants.lines, ...cutoff]));
   // Only the records of grants can tell which are issuers, because a restore may have lost an issuer's.
   const issuers = new Set(keepsGrants ? [] : serials.filter((serial) => records.get(tenant, serial) === null));
-  if (issuers.size === 0) return 0;
+  if (issuers.size === 0 && !cutsOff) return 0;
   // Looked up only now, when no node signs for a revoked issuer any more.
   await host.catchUp();
-  const issued = await findGrants(records, { tenant }, ({ issuer = "" }) => issuers.has(issuer));
+  const issued = await findGrants(records, { tenant }, ({ issuer = "" }) => cutsOff || issuers.has(issuer));
   if (issued.lines.size === 0) return 0;
   return (await host.enforce(issued.lines)).filter((serial) => issued.unexpired.has(serial)).length;
 }
@@ -89,9 +94,10 @@ export async function revokeSelected(host: RevocationHost, selection: Selection)
   const outage = await host.catchUp().catch((error: unknown) => error);
   const own = serialsOfTenant(host.records.pki, tenant);
   const serials = all ? own : selection.serials;
-  const grants = selectsGrants(selection) ? await findGrants(host.records, { tenant, label }, () => true) : NO_GRANTS;
+  const hasLabel = (grant: StoredGrant): boolean => matchesLabel(label, grant.label);
+  const grants = selectsGrants(selection) ? await findGrants(host.records, { tenant, label: exactLabel(label) }, hasLabel) : NO_GRANTS;
   if (label !== undefined && grants.lines.size === 0) throw unknownLabel(tenant, label);
-  const ofIssuers = await revokeSerials(host, { ...selection, serials }, grants);
+  const ofIssuers = await revokeSerials(host, { ...selection, serials, cutsOff: all }, grants);
   if (outage !== undefined && selectsGrants(selection)) throw outage;
   return new Set([...serials, ...grants.unexpired]).size + ofIssuers;
 }

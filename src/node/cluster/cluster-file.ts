@@ -3,11 +3,10 @@ import { readFileSync, statSync } from "node:fs";
 import { z } from "zod";
 import { parseChunksPlace } from "#common/config/chunks-place.ts";
 import { parseJson, reasonOf } from "#common/config/syntax/text-file.ts";
+import { isPrivateFile } from "#common/process/private-file.ts";
 import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
 import { accessSchema } from "#node/chunks/place-file.ts";
 import type { EtcdClient } from "./etcd/client.ts";
-
-const MODE_OTHERS = 0o077;
 
 export const clusterFileSchema = z.strictObject({
   version: z.literal(1),
@@ -45,7 +44,7 @@ export function readClusterFile(path: string): ClusterFile {
   let bytes: Uint8Array;
   try {
     bytes = readFileSync(path);
-    if ((statSync(path).mode & MODE_OTHERS) !== 0)
+    if (!isPrivateFile(path, statSync(path).mode))
       throw new Error(`${path}: group or others can read this file, which holds keys; run: chmod 600 ${path}`);
   } catch (error) {
     const isMissing = error instanceof Error && "code" in error && error.code === "ENOENT";

@@ -4,7 +4,7 @@ import type { Logger } from "#common/log.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { type FrameHandler, type FrameSession, serveFrames } from "#common/transport/rpc-server/frame-server.ts";
 import { isIssuer } from "#common/transport/tls/tcp-tls-identity.ts";
-import type { Connection, Listener, TlsIdentity, Transport } from "#common/transport/transport.ts";
+import type { Connection, Listener, Peer, TlsIdentity, Transport } from "#common/transport/transport.ts";
 import type { AuditedPeer, AuditLog } from "#node/access/audit-log.ts";
 import { auditedPeer, type PeerRole, roleOfPeer } from "#node/access/authorization.ts";
 import type { Grants } from "#node/access/grants.ts";
@@ -166,10 +166,10 @@ export class ClientListener<Handler extends ClientHandler> {
   }
 
   /** Closes the connections of revoked certificates. */
-  closeRevoked(revoked: { has(serial: string): boolean }): void {
+  closeRevoked(isRevoked: (peer: Peer) => boolean): void {
     for (const frames of [...this.#clients.keys()]) {
       const { serial } = frames.connection.peer;
-      if (!revoked.has(serial)) continue;
+      if (!isRevoked(frames.connection.peer)) continue;
       this.#parts.logger.info(
         { serial: serial.toLowerCase(), remoteAddress: frames.connection.remoteAddress },
         "connection closed: its certificate was revoked",

@@ -7,7 +7,7 @@
 import { statSync } from "node:fs";
 import { GrantRecords } from "#common/pki/grant-records.ts";
 import type { Revocations } from "#common/pki/revocation-lines.ts";
-import { appendRevoked } from "#common/pki/revoked.ts";
+import { appendRevoked, readCutoffs } from "#common/pki/revoked.ts";
 import type { RevocationHost } from "#node/access/revoke.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { askNode, errorOf } from "#node/maintenance/control-client.ts";
@@ -86,7 +86,7 @@ export async function changeRevocations<Request, Result>(
   };
   const changeHere = async (): Promise<Result> => {
     using records = new GrantRecords(pki);
-    return await change.apply({ records, catchUp, enforce }, request);
+    return await change.apply({ records, catchUp, enforce, cutoffOf: (tenant) => readCutoffs(pki).suffixOf(tenant) }, request);
   };
   return await (directory === null ? changeHere() : changeAtNodeOrHere(directory, change, request, changeHere));
 }

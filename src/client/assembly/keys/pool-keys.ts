@@ -99,10 +99,12 @@ export class PoolKeys {
     return wrapPoolKey(this.#wrapping.ring, id, this.#wrapping.scope, key);
   }
 
-  /** For an adopter, as JSON. */
-  handOver(): z.input<typeof handedKeysSchema> {
+  /** For an adopter, as JSON. Once a node has refused this process's credentials, the adopter must get the data keys from a node. */
+  handOver({ isUnauthorized }: { readonly isUnauthorized: boolean }): z.input<typeof handedKeysSchema> {
     const poolKey = this.wrapped();
-    return poolKey === undefined ? {} : handedKeysSchema.encode({ poolKey, dataKeys: this.#dataKeys?.slice() });
+    return poolKey === undefined
+      ? {}
+      : handedKeysSchema.encode({ poolKey, dataKeys: isUnauthorized ? undefined : this.#dataKeys?.slice() });
   }
 
   /** Replaces the stored key with the pool's present one. Never rejects. */

@@ -2,6 +2,7 @@
 import { randomFillSync } from "node:crypto";
 import { type BlockProtection, blockProtection } from "#client/crypto/block-protection.ts";
 import { BLOCK_KEY_BYTES } from "#common/process/disk-range.ts";
+import { lockMemory } from "#ffi/libc/protect.ts";
 import type { Pool } from "../pool/pool.ts";
 import { poolSubkey } from "../pool/pool-key.ts";
 
@@ -15,6 +16,7 @@ export function protectionOf(pool: Pool): BlockProtection {
 export function deriveBlockKey({ key }: BlockProtection, pool: Pool): void {
   if (key === undefined || pool.key === undefined) return;
   const derived = poolSubkey(pool.key, "blocks");
+  lockMemory(key);
   key.set(derived);
   derived.fill(0);
 }

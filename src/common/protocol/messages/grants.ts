@@ -13,6 +13,7 @@ export const REVOKED_AT_ONCE_MAX = 4_096;
 /** Lower-case hexadecimal. Serial numbers have 20 bytes at most (RFC 5280, section 4.1.2.2). */
 export const SERIAL_PATTERN = /^[0-9a-f]{2,40}$/;
 export const RENEWAL_FEATURE = "renewal";
+export const CUTOFFS_FEATURE = "cutoffs";
 export const ISSUERS_FEATURE = "issuers";
 
 const serial = matching(SERIAL_PATTERN);
@@ -67,12 +68,13 @@ export const GRANT_OPS = {
    * Responds when the revocation is durable, and in a cluster when etcd has it. Without `force`, a serial number that is neither the
    * tenant's nor a recorded grant's fails with "not_found". `all` adds the tenant's own certificates, of which the sender may know only some.
    * An issuer's grants are revoked with it, unless `keepsGrants`; `ofIssuers` counts them. Both fields need the flag "issuers".
+   * `cutsOff` adds a cutoff (common/pki/cutoff.ts), and `cutoff` is its suffix. Both fields need the flag "cutoffs".
    * An issuer may revoke only recorded grants.
    */
   certificateRevoke: operation(
     142,
-    { serials: list(serial, REVOKED_AT_ONCE_MAX), force: flag, all: flag, keepsGrants: optional(flag) },
-    { ofIssuers: optional(count) },
+    { serials: list(serial, REVOKED_AT_ONCE_MAX), force: flag, all: flag, keepsGrants: optional(flag), cutsOff: optional(flag) },
+    { ofIssuers: optional(count), cutoff: optional(serial) },
   ),
 };
 

@@ -10,6 +10,7 @@ import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { readTextFile } from "#common/config/syntax/text-file.ts";
 import { homeDirectory } from "#common/process/home-directory.ts";
+import { isPrivateFile } from "#common/process/private-file.ts";
 import { type S3Keys, S3Role } from "./s3-role.ts";
 
 type Environment = Readonly<Record<string, string | undefined>>;
@@ -65,7 +66,8 @@ function profileName(): string {
 function readFile(path: string): S3Keys | null {
   const stats = statSync(path, { throwIfNoEntry: false });
   if (stats === undefined) throw new Error(`${path}: no such S3 credentials file`);
-  if ((stats.mode & 0o077) !== 0) throw new Error(`${path}: these credentials are readable by group or others; run: chmod 600 ${path}`);
+  if (!isPrivateFile(path, stats.mode))
+    throw new Error(`${path}: these credentials are readable by group or others; run: chmod 600 ${path}`);
   const profile = profileName();
   const named: Record<string, string> = {};
   let isOurs = false;

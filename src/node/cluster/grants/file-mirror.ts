@@ -3,7 +3,7 @@
  * file/pki/grants/<tenant>/<serial>.json. This node reads these keys in every format, so it misses nothing that an older node has written.
  */
 import type { GrantRecords } from "#common/pki/grant-records.ts";
-import { expiryOf, horizonOf, isSuperseded, parseRevocations, textOfLines } from "#common/pki/revocation-lines.ts";
+import { expiryOf, isSuperseded, namesSerial, parseRevocations, textOfLines } from "#common/pki/revocation-lines.ts";
 import type { RevokedList } from "#common/pki/revoked.ts";
 import { grantNameOfPath, grantPath, grantText, parseGrant, parseGrantName, type TenantGrant } from "#common/pki/stored-grant.ts";
 import type { EtcdClient } from "../etcd/client.ts";
@@ -103,7 +103,7 @@ export class FileMirror {
     const { size } = lines;
     for (const [name, line] of revoked.lines) {
       // Older nodes delete the lines of expired grants, and would do so again and again.
-      if (!lines.has(name) && horizonOf(line) === 0 && (unmirrored.has(name) || expiryOf(line) > Date.now())) lines.set(name, line);
+      if (!lines.has(name) && namesSerial(line) && (unmirrored.has(name) || expiryOf(line) > Date.now())) lines.set(name, line);
     }
     return lines.size === size ? null : textOfLines([...lines.values()].filter((line) => !isSuperseded(line, revoked.horizonMs)).sort());
   }

@@ -1,7 +1,7 @@
 /**
  * A backup has the certificate revocations of its own time. A restore adds the later ones that it can find, in the other backups of the same place and in
  * sources that the operator names, and reports which certificates the restored node accepts. It adds the records of later grants too: a grant
- * is valid without its record, but is then neither listed nor included in `tenant revoke --all`.
+ * is valid without its record, but is then neither listed nor found by its label.
  */
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
@@ -10,7 +10,7 @@ import { decodeText } from "#common/config/syntax/text-file.ts";
 import { messageOf } from "#common/message-of.ts";
 import { listTenants } from "#common/pki/cluster.ts";
 import { GRANTS_DATABASE, GrantRecords, grantsAmong } from "#common/pki/grant-records.ts";
-import { expiryOf, horizonOf, isSuperseded, parseRevocations, type Revocations } from "#common/pki/revocation-lines.ts";
+import { expiryOf, horizonOf, isSuperseded, namesSerial, parseRevocations, type Revocations } from "#common/pki/revocation-lines.ts";
 import { appendRevoked, REVOKED_FILE, readRevoked } from "#common/pki/revoked.ts";
 import { grantNameOfPath, type TenantGrant } from "#common/pki/stored-grant.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -144,7 +144,7 @@ export async function mergeRevocations(directory: DataDirectory, ...all: readonl
     ...grants.map(({ tenant, record }) => ({ tenant, serial: record.serial, expires: new Date(record.expiresMs).toISOString() })),
   ];
   const tenantOf = new Map(certificates.map(({ serial, tenant }) => [serial, tenant]));
-  const isReported = (line = ""): boolean => horizonOf(line) === 0 && expiryOf(line) > Date.now();
+  const isReported = (line = ""): boolean => namesSerial(line) && expiryOf(line) > Date.now();
   return {
     merged: added.filter((serial) => isReported(lines.get(serial))).map((serial) => ({ tenant: tenantOf.get(serial) ?? null, serial })),
     accepted: certificates.filter(({ serial, expires }) => !lines.has(serial) && Date.parse(expires) > Date.now()),

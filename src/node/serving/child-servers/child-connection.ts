@@ -40,7 +40,7 @@ export class ChildConnection extends ChunkConnection {
     const { node, audit, isInCluster } = this.#services;
     const session = { id: (request as RequestOf<"hello">).sessionId.slice(), grantSerial: this.role?.grant?.serial ?? null };
     this.#source ??= this.role && { tenant: this.role.tenant, session: isInCluster ? null : session };
-    this.#isRevoked ??= node.call("watchPeer", this.#connection.peer.serial);
+    this.#isRevoked ??= node.call("watchPeer", this.#connection.peer);
     return this.#isRevoked.then((isRevoked) => {
       if (!isRevoked) return super.handle(op, request, body);
       const refusal = new NodeError("not_authorized", "the certificate was revoked");

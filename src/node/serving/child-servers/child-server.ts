@@ -65,7 +65,7 @@ export class ChildServer {
       revoked: (serials, horizonMs) => {
         this.#horizonMs = horizonMs;
         const revoked = new Set(serials);
-        this.#running?.listener.closeRevoked({ has: (serial) => revoked.has(serial) });
+        this.#running?.listener.closeRevoked(({ serial }) => revoked.has(serial));
         this.#running?.listener.closeEndedGrants();
       },
       closeTenant: (tenant, reason) => this.#running?.listener.closeIf(({ role }) => role?.tenant === tenant, reason),

@@ -20,6 +20,7 @@ import type { RevokedList } from "#common/pki/revoked.ts";
 import { TCP_DIRECT } from "#common/protocol/fabric/providers.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
 import type { AuditLog } from "#node/access/audit-log.ts";
+import type { RevocationCheck } from "#node/access/revocation-check.ts";
 import type { CacheIndex } from "#node/chunks/disk-cache/cache-index.ts";
 import { readPlace } from "#node/chunks/place-file.ts";
 import type { ClusterFile } from "#node/cluster/cluster-file.ts";
@@ -60,6 +61,7 @@ interface NodeParts extends Pick<ServerSettings, "cluster" | "host" | "fabrics" 
   readonly authority: Pick<NodeAuthority, "open">;
   readonly cache: CacheIndex | null;
   readonly revoked: RevokedList;
+  readonly revocationCheck: RevocationCheck;
   readonly sessions: Pick<Sessions, "find">;
   readonly audit: AuditLog;
   readonly logger: Logger;
@@ -96,6 +98,7 @@ export class ChildServers implements ViewedServers {
           authority: () => authority.open(),
           cache,
           revoked,
+          revocationCheck: parts.revocationCheck,
           catchUp: () => {
             revoked.refresh();
             this.#announceRevocations();

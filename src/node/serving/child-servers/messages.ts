@@ -3,7 +3,7 @@
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import type { Logger } from "#common/log.ts";
 import type { OperationSnapshot } from "#common/metrics/operation-times.ts";
-import type { TlsIdentity } from "#common/transport/transport.ts";
+import type { Peer, TlsIdentity } from "#common/transport/transport.ts";
 import type { AuditEvent } from "#node/access/audit-log.ts";
 import type { StoredPlace } from "#node/chunks/place-file.ts";
 import type { DescriptorBudget } from "#node/datadir/descriptors.ts";
@@ -76,7 +76,7 @@ export type Questions = Omit<ChunkAuthority, "watch" | "close">;
 /** The chunk server calls these. */
 export interface NodeCalls extends Questions {
   /** Returns whether the certificate is revoked. Its later revocation is announced until `unwatchPeer`. */
-  watchPeer(serial: string): boolean;
+  watchPeer(peer: Peer): boolean;
   unwatchPeer(serial: string): void;
   /** These four are those of CacheLedger. */
   cacheReserve(key: string, bytes: number): MaybePromise<boolean>;

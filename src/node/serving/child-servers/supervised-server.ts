@@ -11,7 +11,9 @@ import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
 import { mergeOperations } from "#common/metrics/operation-times.ts";
 import type { RevokedList } from "#common/pki/revoked.ts";
+import type { Peer } from "#common/transport/transport.ts";
 import type { AuditLog } from "#node/access/audit-log.ts";
+import type { RevocationCheck } from "#node/access/revocation-check.ts";
 import type { CacheIndex, CacheLedger } from "#node/chunks/disk-cache/cache-index.ts";
 import { addCounts, NO_SERVER_COUNTS } from "#node/monitoring/health/node-counts.ts";
 import type { ChunkAuthority } from "../chunk-server/chunk-authority.ts";
@@ -46,7 +48,8 @@ export interface SupervisedParts {
   readonly authority: () => ChunkAuthority;
   /** null: the node has no chunk cache. */
   readonly cache: Pick<CacheIndex, "open"> | null;
-  readonly revoked: Pick<RevokedList, "has" | "horizonMs">;
+  readonly revoked: Pick<RevokedList, "horizonMs">;
+  readonly revocationCheck: RevocationCheck;
   /** Announces new revocations to all servers. */
   readonly catchUp: () => void;
   readonly audit: Pick<AuditLog, "write">;
@@ -61,7 +64,7 @@ interface Run {
   readonly process: StartedServer;
   readonly calls: Calls<ServerCalls, NodeCalls>;
   /** The number of connections of each certificate. */
-  readonly peers: Map<string, number>;
+  readonly peers: Map<string, { readonly peer: Peer; readonly connections: number }>;
   report: ServerReport | null;
   missedChecks: number;
   isListening: boolean;
@@ -106,8 +109,8 @@ export class SupervisedServer implements ViewedServer {
   }
 
   announceRevocations(): void {
-    const { revoked } = this.#parts;
-    const serials = [...(this.#run?.peers.keys() ?? [])].filter((serial) => revoked.has(serial));
+    const { revoked, revocationCheck } = this.#parts;
+    const serials = [...(this.#run?.peers ?? [])].flatMap(([serial, { peer }]) => (revocationCheck.refusalOf(peer) === null ? [] : serial));
     this.tell("revoked", serials, revoked.horizonMs);
   }
 
@@ -151,7 +154,7 @@ export class SupervisedServer implements ViewedServer {
     const process = this.#parts.start();
     const authority = this.#parts.authority();
     const ledger = this.#parts.cache?.open() ?? null;
-    const peers = new Map<string, number>();
+    const peers: Run["peers"] = new Map();
     const calls = new Calls<ServerCalls, NodeCalls>(process.channel, this.#responses(authority, ledger, peers));
     const run: Run = { process, calls, peers, report: null, missedChecks: 0, isListening: false, failure: null };
     this.#run = run;
@@ -197,8 +200,8 @@ export class SupervisedServer implements ViewedServer {
     this.#parts.onChange();
   }
 
-  #responses(authority: ChunkAuthority, ledger: CacheLedger | null, peers: Map<string, number>): NodeCalls {
-    const { revoked, catchUp, audit, logger } = this.#parts;
+  #responses(authority: ChunkAuthority, ledger: CacheLedger | null, peers: Run["peers"]): NodeCalls {
+    const { revocationCheck, catchUp, audit, logger } = this.#parts;
     return {
       ...authority,
       facts: (tenant) => {
@@ -206,13 +209,13 @@ export class SupervisedServer implements ViewedServer {
         catchUp();
         return authority.facts(tenant);
       },
-      watchPeer: (serial) => {
-        peers.set(serial, (peers.get(serial) ?? 0) + 1);
-        return revoked.has(serial);
+      watchPeer: (peer) => {
+        peers.set(peer.serial, { peer, connections: (peers.get(peer.serial)?.connections ?? 0) + 1 });
+        return revocationCheck.refusalOf(peer) !== null;
       },
       unwatchPeer: (serial) => {
-        const left = (peers.get(serial) ?? 0) - 1;
-        if (left > 0) peers.set(serial, left);
+        const watched = peers.get(serial);
+        if (watched !== undefined && watched.connections > 1) peers.set(serial, { ...watched, connections: watched.connections - 1 });
         else peers.delete(serial);
       },
       cacheReserve: (key, bytes) => ledger?.reserve(key, bytes) ?? false,

@@ -59,7 +59,7 @@ export class CertificateWatch {
     const { problem } = this.#revoked;
     if (problem !== null && problem !== this.#loggedProblem) this.#logger.error({}, problem);
     this.#loggedProblem = problem;
-    this.#listener.closeRevoked(this.#revoked);
+    this.#listener.enforceRevocations();
     this.#listener.closeEndedGrants();
     this.#grants.endSessions();
     this.#sessions.endAbandonedUploads((grant) => this.#grants.ending(grant) !== null);

@@ -11,7 +11,6 @@ import type { NodeServices } from "./node-services.ts";
 
 type ListeningNode = NodeServices & {
   readonly admission: AdmissionControl;
-  isRevoked(serial: string): boolean;
 };
 
 export class NodeListener extends ClientListener<ClientConnection> {
@@ -38,12 +37,13 @@ export class NodeListener extends ClientListener<ClientConnection> {
     }
     const { serial } = connection.peer;
     const { role, who } = this.identify(connection, node.cluster, node.grants);
-    const isRevoked = !(role instanceof NodeError) && node.isRevoked(serial);
-    if (isRevoked) node.admission.logRejection(connection.remoteAddress, `its certificate ${serial.toLowerCase()} was revoked`);
-    this.serve(
-      connection,
-      new ClientConnection(node, isRevoked ? new NodeError("not_authorized", "the certificate was revoked") : role, who),
-    );
+    const refusal = role instanceof NodeError ? null : node.revocationCheck.refusalOf(connection.peer);
+    if (refusal !== null) node.admission.logRejection(connection.remoteAddress, `its certificate ${serial.toLowerCase()} was revoked`);
+    this.serve(connection, new ClientConnection(node, refusal === null ? role : new NodeError("not_authorized", refusal), who));
+  }
+
+  enforceRevocations(): void {
+    this.closeRevoked((peer) => this.#node.revocationCheck.refusalOf(peer) !== null);
   }
 
   /** Tells every client that the cluster's membership or the chunk servers have changed. */

@@ -5,6 +5,7 @@ import type { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.
 import type { AuditLog } from "#node/access/audit-log.ts";
 import type { GrantRegistry } from "#node/access/grant-registry.ts";
 import type { Grants } from "#node/access/grants.ts";
+import type { RevocationCheck } from "#node/access/revocation-check.ts";
 import type { Receipts } from "#node/cluster/chunks/receipts.ts";
 import type { Member } from "#node/cluster/member.ts";
 import type { SnapshotFeature } from "#node/cluster/state/format-upgrade.ts";
@@ -28,6 +29,7 @@ export interface NodeServices {
   readonly version: string;
   readonly sessions: Sessions;
   readonly grants: Grants;
+  readonly revocationCheck: RevocationCheck;
   readonly grantRegistry: GrantRegistry;
   readonly settings: FileHost;
   readonly audit: AuditLog;

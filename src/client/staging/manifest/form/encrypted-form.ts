@@ -14,6 +14,7 @@ import { openBytes, SEAL_OVERHEAD_BYTES, sealBytes } from "#client/crypto/record
 import { prefixViews } from "#client/crypto/scratch.ts";
 import { readU32, writeU32 } from "#common/protocol/codec/big-endian.ts";
 import { TAG_BYTES } from "#common/protocol/limits.ts";
+import { lockMemory } from "#ffi/libc/protect.ts";
 import type { Tables } from "../tables.ts";
 import { EntryPages } from "./entry-pages.ts";
 import type { Cell, ContentOwner, EntryTable, ManifestForm, RowCodec, RowLayout, StoredRow } from "./form.ts";
@@ -62,6 +63,7 @@ export class EncryptedForm implements ManifestForm {
   constructor(poolKey: Uint8Array, salt: string, fault: (what: string) => Error) {
     this.#fault = fault;
     this.#key = poolSubkey(poolKey, `manifest ${salt}`);
+    lockMemory(this.#key);
     const macKey = poolSubkey(poolKey, `manifest MAC ${salt}`);
     this.#hmac = new HmacSha256(macKey);
     macKey.fill(0);

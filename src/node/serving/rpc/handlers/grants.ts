@@ -32,6 +32,7 @@ export function grantHandlers(connection: ConnectionState): Pick<HandlerTable, k
       }
       if (!isOperator) throw new NodeError("not_authorized", "only an issuer or the holder of the CA can revoke grants");
       const ofIssuers = await grants.revoke(connection.tenant.name, request);
+      if (request.cutsOff === true) return { response: { ofIssuers, cutoff: grants.cutoffOf(connection.tenant.name) } };
       return connection.features.includes(ISSUERS_FEATURE) ? { response: { ofIssuers } } : DONE;
     },
   };
