@@ -8,6 +8,7 @@ import { flock } from "./layout.ts";
 import { errno } from "./libc.ts";
 
 /** sys/file.h */
+const LOCK_SH = 1;
 const LOCK_EX = 2;
 const LOCK_NB = 4;
 /** asm-generic/fcntl.h */
@@ -24,8 +25,8 @@ const library = dlopen("libc.so.6", {
  * @returns false: another open file description holds it
  * @throws LibcError
  */
-export function tryLock(fd: number): boolean {
-  while (library.symbols.flock(fd, LOCK_EX | LOCK_NB) < 0) {
+export function tryLock(fd: number, mode: "exclusive" | "shared" = "exclusive"): boolean {
+  while (library.symbols.flock(fd, (mode === "shared" ? LOCK_SH : LOCK_EX) | LOCK_NB) < 0) {
     const number = errno();
     if (number === EAGAIN) return false;
     if (number !== EINTR) throw new LibcError("flock", number);

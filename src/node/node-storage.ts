@@ -8,6 +8,8 @@ import { FairScheduler } from "#common/transport/rpc-server/fair-scheduler.ts";
 import type { TlsIdentity, Transport } from "#common/transport/transport.ts";
 import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
 import { recoverOwnNames } from "#node/chunks/fence/recover-names.ts";
+import { directoryPlace } from "#node/chunks/nesting/place.ts";
+import { requireOutsideBackupAreas } from "#node/chunks/nesting/rules.ts";
 import { type ChunkStoreOptions, type NodeStores, openChunkStores } from "#node/chunks/open-stores.ts";
 import type { ClusterFile } from "#node/cluster/cluster-file.ts";
 import { ClusterMember } from "#node/cluster/cluster-member.ts";
@@ -98,6 +100,7 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
     options.cluster?.file.chunks.startsWith("/") === true ? options.cluster.file.chunks : null,
     options.cluster?.node,
   );
+  if (!existsSync(directory.database)) await requireOutsideBackupAreas(directoryPlace(directory.path));
   directory.prepare();
   if (options.cluster === undefined) directory.requireAlone();
   const reserve = new DiskReserve(directory.path);

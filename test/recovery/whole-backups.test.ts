@@ -1,12 +1,12 @@
 /** A backup that exits with 0 can be restored, whatever other backups do, and whatever has happened to the earlier ones. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { readFileSync, truncateSync, utimesSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, truncateSync, utimesSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { cleanEnvironment } from "../support/run.ts";
 import { type BucketRequest, chunkOfKey, isDeletion, s3Error } from "../support/stores/memory-bucket.ts";
 import { SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
-import { chunkFiles, copyOf, inMount, refused, writeFiles } from "./site.ts";
+import { chunkFiles, copyOf, inMount, newDirectory, refused, serveOnce, writeFiles } from "./site.ts";
 
 afterAll(cleanUp);
 
@@ -136,4 +136,64 @@ test("[BACKUP-11] a backup replaces a chunk that has changed, that a check has r
   rot();
   truncateSync(chunkFiles(dataDir)[0], 5_000);
   expect([await backUp("--verify"), await backUp()]).toMatchObject([refused("1 corrupt item"), refused("1 corrupt item")]);
+});
+
+test("[BACKUP-14] no command mixes a store with a backup, whichever comes first", async () => {
+  using s3 = new Bucket();
+  const kiseki = (...args: string[]) => run(KISEKI, [...args, "--s3-endpoint", s3.endpoint], { env });
+  const dataDir = copyOf(monday);
+  expect(await kiseki("move-chunks", "--data-dir", dataDir, "--to", "s3://bucket/site/chunks", "--switch")).toMatchObject({ status: 0 });
+  expect(await s3.backUp(dataDir)).toMatchObject({ status: 0 });
+  const before = [...s3.bucket.objects.keys()];
+  expect(await s3.backUp(tuesday, "site")).toMatchObject({ ...refused("holds the chunk store s3://bucket/site/chunks"), status: 2 });
+  const inner = "s3://bucket/backups/chunks";
+  const results = await Promise.all([
+    kiseki("move-chunks", "--data-dir", dataDir, "--to", inner),
+    kiseki("tenant", "place", "u", "--data-dir", dataDir, "--chunks", inner),
+    kiseki("restore", "--from", "s3://bucket/backups", "--data-dir", newDirectory(), "--chunks", inner),
+    serveOnce(newDirectory(), ["--chunks", inner, "--s3-endpoint", s3.endpoint], env),
+  ]);
+  for (const result of results) expect(result).toMatchObject({ ...refused("inside the backup prefix s3://bucket/backups;"), status: 2 });
+  expect([...s3.bucket.objects.keys()].filter((key) => !key.endsWith("/_probe"))).toEqual(before);
+});
+
+test("[BACKUP-14] a first backup leaves a user's directory named work alone", async () => {
+  const to = tempDirectory("home-");
+  mkdirSync(join(to, "work/thesis"), { recursive: true });
+  expect(await run(KISEKI, ["backup", "--data-dir", monday, "--to", to])).toMatchObject({ ...refused("holds other data"), status: 2 });
+  expect(readdirSync(to, { recursive: true })).toEqual(["work", "work/thesis"]);
+});
+
+test.each(["a bucket", "a directory"])("[BACKUP-15] a backup in %s is pruned only after its restore has ended", async (kind) => {
+  using s3 = new Bucket();
+  const place = kind === "a bucket" ? "s3://bucket/backups" : tempDirectory("backups-");
+  const kiseki = (...args: string[]) => runOk(KISEKI, [...args, "--s3-endpoint", s3.endpoint], { env });
+  const backUp = (dataDir: string) => kiseki("backup", "--data-dir", dataDir, "--to", place, "--keep", "1");
+  await backUp(monday);
+  const stalled = s3.stall(({ keys }) => keys[0] === "new/kiseki.json");
+  const restore = kiseki("restore", "--from", place, "--data-dir", newDirectory(), "--chunks", "s3://bucket/new");
+  const release = await stalled;
+  expect(await backUp(tuesday)).toContain("2 backups in");
+  release();
+  expect(await restore).toContain("4 chunks restored");
+  expect(await backUp(tuesday)).toContain("1 backup in");
+});
+
+test("[BACKUP-15] a restore that cannot protect its backup says so, and continues with another in the same store", async () => {
+  using s3 = new Bucket();
+  const dataDir = newDirectory();
+  const stores = ["--from", "s3://bucket/backups", "--chunks", "s3://bucket/new", "--s3-endpoint", s3.endpoint];
+  const restore = (...more: string[]) => run(KISEKI, ["restore", ...stores, "--data-dir", dataDir, ...more], { env });
+  await s3.backUp(monday);
+  const stalled = s3.stall(({ kind, keys }) => kind === "get" && chunkOfKey(keys[0]) !== undefined);
+  const { rule } = s3;
+  s3.rule = (request) => (request.keys[0].includes("/locks/reader-") ? s3Error(403, "AccessDenied") : rule(request));
+  const first = restore();
+  const release = await stalled;
+  const [, name] = /backup (\S+):/.exec((await s3.backUp(tuesday)).stdout);
+  release();
+  expect(await first).toMatchObject({ status: 1, stderr: expect.stringMatching(/^.*cannot be protected.*\n.*was pruned while.*\n$/) });
+  expect(await restore()).toMatchObject(refused("choose another with --backup NAME"));
+  expect(await restore("--backup", name)).toMatchObject({ status: 0 });
+  expect(await runOk(KISEKI, ["serve", "--verify", "--data-dir", dataDir], { env })).toContain(" 0 damages");
 });

@@ -15,7 +15,6 @@ import { explainingInterruption } from "../shared/output/interruption.ts";
 import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import type { BackupOptions } from "./options.ts";
-import { requireSeparateBackup } from "./overlap.ts";
 import { openPlace, workDirectory } from "./place.ts";
 
 const KEEP_MAX = 10_000;
@@ -39,10 +38,6 @@ export async function backupCommand(options: BackupOptions): Promise<void> {
   // A backup contains the cluster's keys.
   process.umask(0o077);
   const place = await openPlace("--to", to, options);
-  if (place.store instanceof DirectoryStore) {
-    requireSeparateBackup(place.name, directory, "data directory");
-    if (file?.chunks.startsWith("/") === true) requireSeparateBackup(place.name, file.chunks, "cluster's chunk directory");
-  }
   using _work = place.store instanceof DirectoryStore ? null : lockWork(new DataDirectory(directory));
   const stop = untilStopped();
   using line = new ProgressLine("backup", json === true);

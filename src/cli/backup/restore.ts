@@ -19,7 +19,6 @@ import { ProgressLine } from "../shared/output/progress-line.ts";
 import { counted, humanBytes, humanCount } from "../shared/output/quantities.ts";
 import { UsageError } from "../shared/usage-error.ts";
 import type { PlaceOptions, RestoreOptions } from "./options.ts";
-import { requireSeparateRestore } from "./overlap.ts";
 import { openPlace } from "./place.ts";
 import { restoreInPlace } from "./restore-in-place.ts";
 
@@ -47,7 +46,6 @@ export async function restoreCommand(options: RestoreOptions): Promise<void> {
   const stop = untilStopped();
   using line = new ProgressLine(check === true ? "checking" : "restore", json === true);
   const target = dataDir === undefined ? null : resolve(dataDir);
-  if (target !== null && store instanceof DirectoryStore) requireSeparateRestore(source, target);
   // The next backup, perhaps another user's, must be able to use the marks of corrupt chunks.
   const owner = store instanceof DirectoryStore ? otherOwnerOf(source) : null;
   const job = restoreBackup({
@@ -93,10 +91,7 @@ function chunkStoreOf(options: RestoreOptions): ObjectStoreAddress | undefined {
     s3Region: chunksS3Region ?? defaults.s3Region,
     s3Credentials: chunksS3Credentials ?? defaults.s3Credentials,
   });
-  const [name = "", backup] = [chunks, options.from].map((place) => place.replace(/\/$/, ""));
-  if (access.endpoint === options.s3Endpoint && `${name}/`.startsWith(`${backup}/`))
-    throw new CommandError(ExitStatus.usage, `--chunks ${name}: inside the backup, where pruning deletes objects; give another prefix`);
-  return { chunks: name, access };
+  return { chunks: chunks.replace(/\/$/, ""), access };
 }
 
 function printRevocations({ merged, accepted, shreddedSince }: RevocationReport, madeAt: string, pki: string): void {

@@ -1,14 +1,14 @@
 /** Implements `kiseki move-chunks`. */
-import { accessSync, constants } from "node:fs";
+import { accessSync, constants, statSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { CHUNKS_EXPECTED, formatChunksPlace, parseChunksPlace } from "#common/config/chunks-place.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { otherOwnerOf } from "#common/process/hand-over.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { canonicalPath } from "#node/chunks/nesting/place.ts";
 import type { MovedCluster } from "#node/recovery/move/cluster-site.ts";
 import { type MoveReport, moveChunks } from "#node/recovery/move/move-chunks.ts";
 import type { StoreAddress } from "#node/recovery/move/raw-store.ts";
-import { isInside } from "../backup/overlap.ts";
 import { fileOf, withEtcdErrors } from "../shared/connect/cluster-file.ts";
 import { accessOf } from "../shared/options/chunks-options.ts";
 import { explainingInterruption } from "../shared/output/interruption.ts";
@@ -26,6 +26,17 @@ function clusterOf({ cluster, out, switch: isSwitch }: MoveChunksOptions): Moved
   if (cluster === undefined) return null;
   if (out !== undefined) accessSync(dirname(resolve(out)), constants.W_OK);
   return { file: fileOf({ cluster }), out: out === undefined ? null : { path: resolve(out), owner: otherOwnerOf(cluster) } };
+}
+
+/** Whether `path` is `directory` or lies below it. Compares inodes, so a bind mount of `directory` counts too. */
+function isInside(path: string, directory: string): boolean {
+  const outer = statSync(directory, { bigint: true, throwIfNoEntry: false });
+  if (outer === undefined) return false;
+  for (let at = canonicalPath(path); ; at = dirname(at)) {
+    const stats = statSync(at, { bigint: true, throwIfNoEntry: false });
+    if (stats?.dev === outer.dev && stats.ino === outer.ino) return true;
+    if (at === dirname(at)) return false;
+  }
 }
 
 function targetOf(options: MoveChunksOptions, dataDir: string, cluster: MovedCluster | null): StoreAddress {

@@ -4,11 +4,14 @@
  *
  * The mark _kiseki/cluster-NAME is checked before and after each upload.
  */
+
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { syncPath } from "#common/process/replace-file.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
+import { directoryPlace } from "./nesting/place.ts";
+import { requireFreeForStore } from "./nesting/rules.ts";
 import { RECORDS } from "./store-records.ts";
 
 export class SharedDirectory {
@@ -28,6 +31,11 @@ export class SharedDirectory {
 
   get isMarked(): boolean {
     return existsSync(this.#mark);
+  }
+
+  /** Call before the directory is created or first used. @throws CommandError if it lies in a backup or in another store */
+  async requireFree(): Promise<void> {
+    if (!existsSync(dirname(this.#mark))) await requireFreeForStore(directoryPlace(this.path));
   }
 
   /** Only for a starting node, which has found the directory to be its own. @throws the system's errors */

@@ -1,8 +1,10 @@
 /** Whether an import may use the cluster's chunk store, and how the store's claim passes to the cluster. */
+
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { createFor, otherOwnerOf } from "#common/process/hand-over.ts";
 import { readPlace } from "#node/chunks/place-file.ts";
+import { SharedDirectory } from "#node/chunks/shared-directory.ts";
 import { readClaim, StoreClaim } from "#node/chunks/store-claim.ts";
 import type { StoreRecords } from "#node/chunks/store-records.ts";
 import type { ClusterFile } from "#node/cluster/cluster-file.ts";
@@ -51,7 +53,10 @@ export async function admitImport(
     }
   }
   const isDirectory = file.chunks.startsWith("/");
-  if (isDirectory) createFor(file.chunks, otherOwnerOf(directory.path));
+  if (isDirectory) {
+    await new SharedDirectory(file.chunks, file.cluster).requireFree();
+    createFor(file.chunks, otherOwnerOf(directory.path));
+  }
   // An interrupted import has used the store, and has told etcd nothing.
   const isEmpty = (await timeline.isEmpty()) && !existsSync(join(directory.path, "import"));
   const admission = await claim.admit({ isEmpty, isRestored: isRestored && isEmpty });

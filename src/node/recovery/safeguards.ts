@@ -99,6 +99,7 @@ export class Safeguards implements DeletionPermit {
     const shared = SharedDirectory.of(directory);
     await this.witness?.requireKnownFormat();
     try {
+      await shared?.requireFree();
       // A shared directory may not exist before the first tenant does.
       if (shared !== null && (await this.witness?.timeline.hasKeys(Key.tenant.below())) === false)
         mkdirSync(shared.path, { recursive: true });

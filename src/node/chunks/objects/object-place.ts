@@ -1,7 +1,10 @@
 /** A place in an object store that has the chunks of one cluster. */
+import type { Place } from "../nesting/place.ts";
 import type { ObjectDirectory } from "./object-directory.ts";
 
 export interface ObjectPlace {
+  /** For ../nesting/rules.ts. Absent for a kind of store that can hold no backup. */
+  readonly nesting?: Place;
   /** Reads a short write-once text, by default the place's ownership mark; null if it is absent. @throws NodeError */
   mark(name?: string): Promise<string | null>;
   /** Writes a mark unless it exists. @throws NodeError */

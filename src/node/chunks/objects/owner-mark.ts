@@ -1,5 +1,7 @@
 /** The object kiseki.json, which names the cluster that a main store belongs to. Calls throw NodeError. */
+
 import { NodeError } from "#common/protocol/errors.ts";
+import { requireFreeForStore } from "../nesting/rules.ts";
 import { MARK_NAME, type ObjectPlace } from "./object-place.ts";
 import { MARK_WITH_CLAIMS } from "./object-records.ts";
 
@@ -12,8 +14,9 @@ export async function ownerOf(place: ObjectPlace): Promise<string | null> {
   return cluster;
 }
 
-/** Gives the place to the cluster, unless another was first. @returns its owner */
+/** Gives the place to the cluster, unless another was first. @returns its owner @throws CommandError inside a backup */
 export async function markOwner(place: ObjectPlace, cluster: string): Promise<string | null> {
+  if (place.nesting !== undefined) await requireFreeForStore(place.nesting);
   await place.setMark(`${JSON.stringify({ cluster, [MARK_WITH_CLAIMS]: true }, null, 2)}\n`);
   return await ownerOf(place);
 }

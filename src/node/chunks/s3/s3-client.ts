@@ -57,7 +57,8 @@ interface SignedRequest {
 }
 
 export class S3Client {
-  readonly #name: string;
+  /** s3://BUCKET */
+  readonly name: string;
   readonly #credentials: S3Credentials;
   readonly #signingKeys = new Map<string, ArrayBuffer>();
   readonly #http: S3Http;
@@ -72,9 +73,9 @@ export class S3Client {
 
   constructor(bucket: S3Bucket, credentials: S3Credentials) {
     this.#bucket = bucket;
-    this.#name = `s3://${bucket.bucket}`;
+    this.name = `s3://${bucket.bucket}`;
     this.#credentials = credentials;
-    this.#http = new S3Http(this.#name);
+    this.#http = new S3Http(this.name);
   }
 
   /** @throws NodeError */
@@ -109,7 +110,7 @@ export class S3Client {
           [this.#slowDowns, this.#hasReachedStore] = [0, true];
           return { ...reply, status: refusal?.status ?? reply.status, isRepeated };
         }
-        failure = new S3RefusedError(this.#name, refusal);
+        failure = new S3RefusedError(this.name, refusal);
         const otherRegion = refusal.region === region ? null : refusal.region;
         const target = redirectTarget(url, reply.status, reply.headers);
         if ((otherRegion !== null || target !== null) && redirects++ < REDIRECTS_MAX) {
@@ -125,7 +126,7 @@ export class S3Client {
       } catch (error) {
         if (!(error instanceof BrokenExchange)) throw error;
         ended(error.wasSent ? ANY_TIME_MS : 0);
-        failure = new NodeError("io", `the object store ${this.#name} can't be reached: ${error.message}`, { cause: error });
+        failure = new NodeError("io", `the object store ${this.name} can't be reached: ${error.message}`, { cause: error });
       }
       const pauseMs = jitteredBackoffMs(RETRY, attempt);
       if (performance.now() + pauseMs >= deadline.endMs) throw failure;

@@ -1,5 +1,7 @@
 /** A bucket, or a prefix in it. */
 
+import type { Place } from "../nesting/place.ts";
+import { prefixPlace } from "../nesting/prefix-place.ts";
 import type { ObjectDirectory } from "../objects/object-directory.ts";
 import { MARK_NAME, type ObjectPlace, UNKNOWN_SPACE } from "../objects/object-place.ts";
 import type { S3Client } from "./s3-client.ts";
@@ -8,6 +10,7 @@ import { S3Objects } from "./s3-objects.ts";
 import { IF_ABSENT, PRECONDITION_FAILED, S3Uploads } from "./s3-uploads.ts";
 
 export class S3Place implements ObjectPlace {
+  readonly nesting: Place;
   readonly #client: S3Client;
   /** Ends with a slash, unless it is empty. */
   readonly #prefix: string;
@@ -17,6 +20,7 @@ export class S3Place implements ObjectPlace {
   constructor(client: S3Client, prefix: string) {
     this.#client = client;
     this.#prefix = prefix === "" ? "" : `${prefix}/`;
+    this.nesting = prefixPlace(client, this.#prefix);
     this.#uploads = new S3Uploads(client, this.#prefix);
   }
 

@@ -78,6 +78,7 @@ export function directorySource(dataDir: string): BackupSource {
 /** Copied data stays after a failure, and the next run resumes. @throws Error, one line; system errors */
 export async function createBackup(job: BackupJob): Promise<BackupReport> {
   const { store } = job;
+  await store.requireOwnPlace();
   await store.lock();
   try {
     const { source, workDirectory, stop } = job;
@@ -207,6 +208,8 @@ class Backup {
       tenants: [...needed.keys()],
       files,
     };
+    // A store may have come here since the start.
+    await store.requireOwnPlace();
     await store.confirmLock?.();
     await store.put(pointPath(name), Buffer.from(JSON.stringify(point)));
     await store.confirmLock?.().catch(async (error: unknown) => {

@@ -1,16 +1,22 @@
 /** A backup in a local or network-mounted directory. */
-import { closeSync, existsSync, mkdirSync, openSync, rmSync, statSync } from "node:fs";
-import { mkdir, readdir, readFile, rm, stat, writeFile } from "node:fs/promises";
+
+import { closeSync, existsSync, mkdirSync, openSync, readdirSync, rmSync, statSync } from "node:fs";
+import { mkdir, open, readdir, readFile, rm, stat, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
+import { pollUntil } from "#common/async/poll.ts";
 import { replaceFile, syncPath } from "#common/process/replace-file.ts";
 import { tryLock } from "#ffi/libc/flock.ts";
 import { readDirectory } from "#ffi/libc/read-directory.ts";
 import { listFiles } from "#node/chunks/local/list-files.ts";
+import { directoryPlace } from "#node/chunks/nesting/place.ts";
+import { BACKUP_AREAS, badPlace, holdsBackups, requireFreeForBackup } from "#node/chunks/nesting/rules.ts";
 import type { BackupStore, StoredFile } from "./store.ts";
 
 /** Subdirectory for temporary files. The node also cleans up a directory of this name. */
 const TEMPORARY_DIRECTORY = "tmp";
 const LOCK = "lock";
+/** A backup locks a held file only for an instant, to test it. */
+const HOLD_WAIT = { everyMs: 20, timeoutMs: 10_000 };
 
 export class DirectoryStore implements BackupStore {
   readonly #root: string;
@@ -20,6 +26,17 @@ export class DirectoryStore implements BackupStore {
   /** Creates nothing before the first write. */
   constructor(root: string) {
     this.#root = root;
+  }
+
+  async requireOwnPlace(): Promise<void> {
+    const place = directoryPlace(this.#root);
+    await requireFreeForBackup(place);
+    const used = BACKUP_AREAS.directory
+      .map((name) => join(this.#root, name))
+      .find((path) => existsSync(path) && readdirSync(path).length > 0);
+    // A backup creates its lock before anything else. Without one, these are a user's files, or a tenant's chunks on a disk of their own.
+    if (used !== undefined && !existsSync(join(this.#root, LOCK)) && !(await holdsBackups(place)))
+      throw badPlace(place, `backups delete files in ${used}, which holds other data; give another directory`);
   }
 
   async *files(directory: string): AsyncGenerator<string> {
@@ -88,6 +105,22 @@ export class DirectoryStore implements BackupStore {
     }
     // Leftovers of a killed run.
     rmSync(join(this.#root, TEMPORARY_DIRECTORY), { recursive: true, force: true });
+  }
+
+  /** A shared lock needs no write access, so it also works on a read-only mount. */
+  async hold(path: string): Promise<AsyncDisposable> {
+    await using opened = new AsyncDisposableStack();
+    const { fd } = opened.use(await open(join(this.#root, path), "r"));
+    if (!(await pollUntil(() => tryLock(fd, "shared"), HOLD_WAIT))) throw new Error(`${path} is locked`);
+    return opened.move();
+  }
+
+  async isHeld(path: string): Promise<boolean> {
+    const name = join(this.#root, path);
+    if (!existsSync(name)) return false;
+    // NFS grants an exclusive lock only to a writer. Elsewhere, a file that was made read-only can be locked too.
+    await using file = await open(name, "r+").catch(() => open(name, "r"));
+    return !tryLock(file.fd);
   }
 
   close(): void {

@@ -9,8 +9,10 @@
  *     corrupt-chunks/<tenant>/<64 hex>                see suspect-chunks.ts
  *     locks/                                          in an object store; see store-lock.ts
  */
+
 import { z } from "zod";
 import { CHUNK_ID_BYTES, TENANT_NAME_PATTERN } from "#common/protocol/limits.ts";
+import { POINT_NAME_PATTERN } from "#node/chunks/nesting/rules.ts";
 import type { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
 import type { BackupStore } from "./store.ts";
 
@@ -60,8 +62,8 @@ export async function readPoints(store: BackupStore): Promise<{ points: Map<stri
   const broken: string[] = [];
   for (const name of (await store.directories(POINTS)).sort()) {
     const manifest = await store.get(pointPath(name));
-    if (manifest === null) broken.push(name);
-    else points.set(name, parsePoint(name, manifest));
+    if (manifest !== null) points.set(name, parsePoint(name, manifest));
+    else if (POINT_NAME_PATTERN.test(name)) broken.push(name);
   }
   return { points, broken };
 }

@@ -2,7 +2,9 @@
 
 import { parseChunkName } from "#node/chunks/chunk-names.ts";
 import { BATCH_CHUNKS_MAX } from "#node/chunks/chunk-store.ts";
+import { PART_NAME_PATTERN } from "#node/chunks/nesting/rules.ts";
 import { ChunkIdSet } from "#node/metadata/tables/chunk-id-set.ts";
+import { removeUnlessHeld } from "./held-point.ts";
 import { chunksDirectory, readIds, readPoints, removePoint } from "./point.ts";
 import type { BackupStore } from "./store.ts";
 
@@ -14,9 +16,14 @@ export async function prune(store: BackupStore, keep: number, own: string): Prom
   // The newest backup without corruption may have the only good copy of some data.
   const intact = [...points].findLast(([, { damages: corruptions }]) => corruptions === 0)?.[0];
   const old = [...points.keys()].slice(0, -keep).filter((name) => name !== intact && name !== own);
-  for (const name of [...broken, ...old]) await removePoint(store, name);
-  for (const name of old) points.delete(name);
-  if (broken.length + old.length > 0) await sweep(store, points);
+  const countBefore = points.size;
+  for (const name of broken) await removePoint(store, name);
+  for (const name of old) {
+    // A restore also reads the revocations of all later backups.
+    if (!(await removeUnlessHeld(store, name))) break;
+    points.delete(name);
+  }
+  if (broken.length > 0 || points.size < countBefore) await sweep(store, points);
   return points.size;
 }
 
@@ -29,7 +36,7 @@ async function sweep(store: BackupStore, points: ReadonlyMap<string, { readonly 
       if (!(await readIds(store, name, tenant, needed))) return;
     }
     for (const part of await store.directories(chunksDirectory(tenant)))
-      await sweepPart(store, `${chunksDirectory(tenant)}/${part}`, needed);
+      if (PART_NAME_PATTERN.test(part)) await sweepPart(store, `${chunksDirectory(tenant)}/${part}`, needed);
   }
 }
 
@@ -37,7 +44,7 @@ async function sweepPart(store: BackupStore, directory: string, needed: ChunkIdS
   const batch: string[] = [];
   for await (const file of store.files(directory)) {
     const id = parseChunkName(file)?.id;
-    if (id !== undefined && needed.has(Uint8Array.fromHex(id))) continue;
+    if (id === undefined || needed.has(Uint8Array.fromHex(id))) continue;
     if (store.removeChunks === undefined) await store.remove(`${directory}/${file}`);
     else if (batch.push(file) === BATCH_CHUNKS_MAX) await store.removeChunks(directory, batch.splice(0));
   }

@@ -1,9 +1,12 @@
 /** Builds a data directory from the metadata backup in a chunk store. The chunks stay where they are, and the store is only read. */
+
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join, relative } from "node:path";
 import type { CertificateAndKey } from "#common/pki/certificates.ts";
 import { adoptCluster } from "#common/pki/cluster.ts";
 import { keepingOwner } from "#common/process/hand-over.ts";
+import { directoryPlace } from "#node/chunks/nesting/place.ts";
+import { requireOutsideBackupAreas } from "#node/chunks/nesting/rules.ts";
 import type { StoreRecords } from "#node/chunks/store-records.ts";
 import { isShared } from "#node/cluster/replication/shared-files.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
@@ -29,6 +32,7 @@ export interface RestoredMetadata {
 export async function buildDirectory<T>(directory: DataDirectory, build: () => Promise<T>): Promise<T> {
   const entries = (): string[] => (existsSync(directory.path) ? readdirSync(directory.path).filter((name) => name !== "lost+found") : []);
   if (entries().length > 0) throw new Error(`${directory.path}: not empty; restore into a new or empty directory`);
+  await requireOutsideBackupAreas(directoryPlace(directory.path));
   using _owner = keepingOwner(directory.path);
   mkdirSync(directory.tenants, { recursive: true, mode: 0o700 });
   chmodSync(directory.path, 0o700);

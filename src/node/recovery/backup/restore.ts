@@ -1,13 +1,19 @@
 /** Restores a backup into a new data directory, or only verifies it. */
+
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { basename, relative } from "node:path";
+import { basename, join, relative } from "node:path";
 import { messageOf } from "#common/message-of.ts";
 import { keepingOwner } from "#common/process/hand-over.ts";
+import { directoryPlace } from "#node/chunks/nesting/place.ts";
+import { requireOutsideBackups } from "#node/chunks/nesting/rules.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { isReadableFormat, newerFormatError } from "#node/datadir/data-format.ts";
+import { overwriteFile } from "#node/datadir/overwrite-file.ts";
 import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
+import { moveDirectory } from "../move/copy-journal.ts";
 import { type ChunkCopyJob, copyChunks, type Place, readFrom } from "./copy-chunks.ts";
 import { DirectoryStore } from "./directory-store.ts";
+import { holdPoint, requirePoint } from "./held-point.ts";
 import { chunksDirectory, idsPath, type Point, pointPath, readIds, readPoints, sha256 } from "./point.ts";
 import { type ObjectStoreAddress, openRestoredStore, type RestoredStore } from "./restore-to-store.ts";
 import { laterBackups, mergeRevocations, type RevocationReport, type RevocationSource } from "./revocations.ts";
@@ -46,10 +52,34 @@ export interface RestoreReport {
 export async function restoreBackup(job: RestoreJob): Promise<RestoreReport> {
   const { points } = await readPoints(job.store);
   if (points.size === 0) throw new Error("the backup location has no finished backup");
-  const { selection } = job;
-  const part = [selection?.tenant, selection?.namespace].filter(Boolean).join("/");
   const directory = job.dataDir === null ? null : new DataDirectory(job.dataDir);
-  const [name, whole] = choose(points, directory === null ? job.point : begunIn(directory, job.point, part));
+  if (directory !== null) await requireOutsideBackups(directoryPlace(directory.path));
+  const [name, whole] = choose(points, directory === null ? job.point : begunIn(directory, points, job.point, partOf(job)));
+  await using _held = await holdPoint(job.store, name, job.onCorruption);
+  return await restorePoint(job, points, [name, whole], directory).catch(async (error: unknown) => {
+    // A pruned backup looks like a corrupt one.
+    if (isMissingFile(error)) await requirePoint(job.store, name);
+    throw error;
+  });
+}
+
+function isMissingFile(error: unknown): boolean {
+  return error instanceof Error && "code" in error && (error.code === "ENOENT" || error.code === "not_found");
+}
+
+/** "TENANT/NAMESPACE", "TENANT", or "" for everything. */
+function partOf({ selection }: RestoreJob): string {
+  return [selection?.tenant, selection?.namespace].filter(Boolean).join("/");
+}
+
+async function restorePoint(
+  job: RestoreJob,
+  points: ReadonlyMap<string, Point>,
+  [name, whole]: [string, Point],
+  directory: DataDirectory | null,
+): Promise<RestoreReport> {
+  const { selection } = job;
+  const part = partOf(job);
   const point = selection === undefined ? whole : await select(job.store, name, whole, selection);
   if (directory === null) return await put(job, name, point, null);
   const { revocations: given = [] } = job;
@@ -58,6 +88,7 @@ export async function restoreBackup(job: RestoreJob): Promise<RestoreReport> {
     throw new Error(`${foreign.name}: belongs to cluster ${foreign.cluster}, but the backup belongs to ${point.cluster}`);
   mkdirSync(directory.path, { recursive: true, mode: 0o700 });
   using _owner = keepingOwner(directory.path, "all");
+  if (![name, ""].includes(readBegun(directory).begun)) discardBegun(directory);
   writeFileSync(directory.restoring, part === "" ? name : `${name}\n${part}`);
   // An interrupted run may have had another store.
   rmSync(directory.chunksPlace, { force: true });
@@ -79,10 +110,30 @@ function choose(points: ReadonlyMap<string, Point>, wanted: string | null): [str
   return [name, point];
 }
 
-/** The directory must be new or empty. After an interrupted restore, returns the backup to resume. */
-function begunIn(directory: DataDirectory, wanted: string | null, part: string): string | null {
+/** The backup and the part of it that an interrupted restore has begun; empty if there is none. */
+function readBegun({ restoring }: DataDirectory): { begun: string; begunPart: string } {
+  const [begun = "", begunPart = ""] = existsSync(restoring) ? readFileSync(restoring, "utf8").split("\n") : [];
+  return { begun, begunPart };
+}
+
+/** Deletes the files of another backup. Those that entitle the directory to its half-filled chunk store stay. */
+function discardBegun({ path, database, restoring, timeline }: DataDirectory): void {
+  const kept = [restoring, timeline, moveDirectory(path), join(path, "lost+found")];
+  // Wrapped keys must not outlive a later shred.
+  if (existsSync(database)) overwriteFile(database);
+  for (const name of readdirSync(path)) if (!kept.includes(join(path, name))) rmSync(join(path, name), { recursive: true });
+}
+
+/** The directory must be new or empty. After an interrupted restore, returns the backup to resume, unless that was pruned since. */
+function begunIn(directory: DataDirectory, points: ReadonlyMap<string, Point>, wanted: string | null, part: string): string | null {
   if (existsSync(directory.restoring)) {
-    const [begun = "", begunPart = ""] = readFileSync(directory.restoring, "utf8").split("\n");
+    const { begun, begunPart } = readBegun(directory);
+    if (begun !== "" && !points.has(begun)) {
+      if (wanted !== null) return wanted;
+      throw new Error(
+        `${directory.path}: holds an unfinished restore of ${begun}, which --from does not have; if it was pruned, choose another with --backup NAME (see --list)`,
+      );
+    }
     const what = begunPart === "" ? begun : `${begunPart} from ${begun}`;
     if ((wanted !== null && wanted !== begun) || (begun !== "" && part !== begunPart))
       throw new Error(`${directory.path}: holds an unfinished restore of ${what}; finish it, or empty the directory`);
@@ -138,6 +189,7 @@ async function put(
       stop,
       onChunk,
       onCorruption: async (line, id) => {
+        await requirePoint(store, name);
         corruption(`tenant ${tenant}: ${line}`);
         if (canMark) await markCorrupt(store, tenant, id).catch(cannotMark);
       },

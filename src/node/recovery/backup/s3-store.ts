@@ -4,6 +4,8 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { MIB } from "#common/protocol/limits.ts";
 import { type ChunkNames, namesByNumber } from "#node/chunks/chunk-names.ts";
 import { DeletionNotices } from "#node/chunks/fence/deletion-notices.ts";
+import { prefixPlace } from "#node/chunks/nesting/prefix-place.ts";
+import { requireFreeForBackup } from "#node/chunks/nesting/rules.ts";
 import type { DeletionAttempts } from "#node/chunks/objects/object-directory.ts";
 import type { S3Client } from "#node/chunks/s3/s3-client.ts";
 import { deleteRequest } from "#node/chunks/s3/s3-delete.ts";
@@ -42,6 +44,10 @@ export class S3Store implements BackupStore {
     this.#client = client;
     this.#prefix = prefix === "" ? "" : `${prefix}/`;
     this.#uploads = new S3Uploads(client, this.#prefix);
+  }
+
+  requireOwnPlace(): Promise<void> {
+    return requireFreeForBackup(prefixPlace(this.#client, this.#prefix));
   }
 
   async *files(directory: string): AsyncGenerator<string> {
@@ -134,6 +140,17 @@ export class S3Store implements BackupStore {
 
   async confirmLock(): Promise<void> {
     await this.#lock?.confirm();
+  }
+
+  async hold(path: string): Promise<AsyncDisposable> {
+    const lock = new StoreLock(this, path);
+    await lock.acquire();
+    return { [Symbol.asyncDispose]: () => lock.release() };
+  }
+
+  async isHeld(path: string): Promise<boolean> {
+    if (this.#lock === null) throw new Error("the backup's place is not locked");
+    return await this.#lock.hasReader(path);
   }
 
   async close(): Promise<void> {

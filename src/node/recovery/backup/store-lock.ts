@@ -4,6 +4,8 @@
  *
  * A backup removes the lock of one that seems dead. That one may only be slow, so it calls `confirm` around its manifest, and between the
  * notice of a deletion and the deletion. Its successor reads the notices after it has removed the lock, and avoids the names in them.
+ *
+ * A restore writes locks/reader-RANDOM, which excludes nobody, and names a file that backups must not prune.
  */
 import { readFileSync, readlinkSync } from "node:fs";
 import { hostname } from "node:os";
@@ -15,6 +17,8 @@ import { HIDDEN, isRunning, startTicksOf } from "#common/process/system/start-ti
 import type { BackupStore } from "./store.ts";
 
 const LOCKS = "locks";
+/** Releases before 0.7.0 ignore such a name. */
+const READER_PREFIX = "reader-";
 /** The heartbeat is a second object, because a write must never bring a removed lock back. */
 const HEARTBEAT_SUFFIX = ".alive";
 const HEARTBEAT_MS = 60_000;
@@ -23,7 +27,13 @@ const EXPIRY_MINUTES = 10;
 /** Of backups that start together, the one with the lowest name waits this long for the others to withdraw. */
 const WITHDRAWAL = { everyMs: 200, timeoutMs: 3_000 };
 
-const holderSchema = z.object({ host: z.string(), pidSpace: z.string(), pid: z.int(), startTicks: z.string() });
+const holderSchema = z.object({
+  host: z.string(),
+  pidSpace: z.string(),
+  pid: z.int(),
+  startTicks: z.string(),
+  reads: z.string().optional(),
+});
 type Rival = { readonly name: string } & z.infer<typeof holderSchema>;
 
 /** Equal for processes that see each other under the same pids. */
@@ -33,20 +43,26 @@ function pidSpace(): string {
 
 export class StoreLock {
   readonly #store: BackupStore;
-  readonly #name = crypto.randomUUID();
+  readonly #name: string;
+  readonly #reads: string | undefined;
   readonly #released = new AbortController();
 
-  constructor(store: BackupStore) {
+  /** With `reads`, it is the lock of that file's reader. */
+  constructor(store: BackupStore, reads?: string) {
+    this.#name = (reads === undefined ? "" : READER_PREFIX) + crypto.randomUUID();
+    this.#reads = reads;
     this.#store = store;
   }
 
   /** @throws Error, one line, if another backup has the store; NodeError */
   async acquire(): Promise<void> {
     const { pid } = process;
-    const holder = Buffer.from(JSON.stringify({ host: hostname(), pidSpace: pidSpace(), pid, startTicks: startTicksOf(pid) ?? HIDDEN }));
+    const holder = Buffer.from(
+      JSON.stringify({ host: hostname(), pidSpace: pidSpace(), pid, startTicks: startTicksOf(pid) ?? HIDDEN, reads: this.#reads }),
+    );
     await this.#store.put(`${LOCKS}/${this.#name}`, holder);
     try {
-      await this.#requireAlone();
+      if (this.#reads === undefined) await this.#requireAlone();
     } catch (error) {
       await this.release();
       throw error;
@@ -58,7 +74,7 @@ export class StoreLock {
   async #requireAlone(): Promise<void> {
     let rivals: Rival[] = [];
     await pollUntil(async () => {
-      rivals = await this.#liveRivals();
+      rivals = await this.#liveHolders("");
       return rivals.length === 0 || rivals.some(({ name }) => name < this.#name);
     }, WITHDRAWAL);
     const [rival] = rivals;
@@ -68,15 +84,21 @@ export class StoreLock {
     );
   }
 
-  /** Removes the locks of dead backups. */
-  async #liveRivals(): Promise<Rival[]> {
+  /** @throws Error, one line; NodeError */
+  async hasReader(path: string): Promise<boolean> {
+    await this.confirm();
+    return (await this.#liveHolders(READER_PREFIX)).some(({ reads }) => reads === path);
+  }
+
+  /** The holders of the other locks that have this prefix. Removes the locks of dead processes. */
+  async #liveHolders(prefix: string): Promise<Rival[]> {
     const timesMs = new Map<string, number>();
     for await (const { name, bytes, modifiedMs } of this.#store.entries(LOCKS)) if (bytes > 0) timesMs.set(name, modifiedMs);
-    const nowMs = timesMs.get(this.#name);
+    const nowMs = timesMs.get(this.#name + HEARTBEAT_SUFFIX) ?? timesMs.get(this.#name);
     if (nowMs === undefined) throw new Error("the object store does not list the backup's new lock; use a store with consistent listings");
     const rivals: Rival[] = [];
     for (const [name, takenMs] of timesMs) {
-      if (name === this.#name || !z.uuid().safeParse(name).success) continue;
+      if (name === this.#name || !name.startsWith(prefix) || !z.uuid().safeParse(name.slice(prefix.length)).success) continue;
       const content = await this.#store.get(`${LOCKS}/${name}`);
       if (!content?.length) continue;
       const holder = parseJson(content, holderSchema);

@@ -10,6 +10,8 @@ export interface StoredFile {
 
 /** The storage for a backup or a restore: files by path, each written atomically. */
 export interface BackupStore {
+  /** Rejects unless backups may write and delete here: see src/node/chunks/nesting/rules.ts. @throws CommandError */
+  requireOwnPlace(): Promise<void>;
   /** The names of a directory's files, which may be millions, and may be removed meanwhile. None if the directory does not exist. */
   files(directory: string): AsyncIterable<string>;
   /** As files, with their sizes and times. */
@@ -33,5 +35,9 @@ export interface BackupStore {
   lock(): Promise<void>;
   /** Rejects if the lock was lost. Absent where it lasts as long as the process. */
   confirmLock?(): Promise<void>;
+  /** Announces a reader of the file, until the result is disposed or the process dies. It excludes nobody. */
+  hold(path: string): Promise<AsyncDisposable>;
+  /** Whether the file has such a reader. Only the holder of the lock may ask. */
+  isHeld(path: string): Promise<boolean>;
   close(): MaybePromise<void>;
 }

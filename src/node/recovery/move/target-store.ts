@@ -1,5 +1,8 @@
 /** Reserves the store that a move or a restore fills. Its claim is closed meanwhile, so that no node serves an incomplete copy. */
+
 import { createFor, otherOwnerOf } from "#common/process/hand-over.ts";
+import { directoryPlace } from "#node/chunks/nesting/place.ts";
+import { requireOutsideBackupAreas } from "#node/chunks/nesting/rules.ts";
 import { markOwner, ownerOf } from "#node/chunks/objects/owner-mark.ts";
 import { tokenName } from "#node/chunks/placement/record.ts";
 import { SharedDirectory } from "#node/chunks/shared-directory.ts";
@@ -44,7 +47,13 @@ export async function reserve(target: RawStore, applicant: Applicant): Promise<s
   const { records, place, name } = target;
   const { cluster, home, source } = applicant;
   if (records === null) return OWN_DISK;
-  if (place === null) createFor(name, otherOwnerOf(applicant.dataDir));
+  // Another tool's copy of a store has its marks already, so it does not count as new.
+  const nesting = place === null ? directoryPlace(name) : place.nesting;
+  if (nesting !== undefined) await requireOutsideBackupAreas(nesting);
+  if (place === null) {
+    await new SharedDirectory(name, cluster).requireFree();
+    createFor(name, otherOwnerOf(applicant.dataDir));
+  }
   const taken = new Error(`${name}: is in use for other data; give an empty prefix, namespace or directory`);
   if (!(await isFree(target, records, applicant))) throw taken;
   const earlier = await reservationOf(target);
