@@ -1,13 +1,19 @@
 /** kiseki move-chunks on a single node, and a restore into an object store. */
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
+import { readCluster } from "#common/pki/cluster.ts";
 import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
+import { objectRecords } from "#node/chunks/objects/object-records.ts";
+import { S3Place } from "#node/chunks/s3/s3-place.ts";
+import { MetadataObjects } from "#node/recovery/backup/metadata-objects.ts";
 import { until } from "../support/deadline.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
 import { cleanEnvironment } from "../support/run.ts";
 import { type BucketRequest, chunkOfKey } from "../support/stores/memory-bucket.ts";
+import { bucketClient } from "../support/stores/s3-buckets.ts";
 import { deletesChunks, NO_RESPONSE, SCRIPTED_CHUNKS, SCRIPTED_KEYS, ScriptedS3 } from "../support/stores/scripted-s3.ts";
 import { chunkFiles, copyOf, giveToNodeUser, inMount, newDirectory, refused, rootsFiles, SUMS, serveOnce, writeFiles } from "./site.ts";
 
@@ -91,6 +97,23 @@ test("[MOVE-2] a move resumes, repairs its copies, and does not switch while a r
   expect(await verify(dataDir)).toContain("6 chunks, 0 damages");
 });
 
+test("[MOVE-2] the copy reports a missing chunk before the stop, and names its namespace even if that is deleted", async () => {
+  using s3 = new ScriptedS3();
+  const dataDir = copyOf(original);
+  const others = chunkFiles(dataDir);
+  await using node = await TestNode.start({ dataDir });
+  const namespace = (...args: string[]) => runOk(KISEKI, ["namespace", ...args, "--data-addr", node.addr, "--credentials", credentials]);
+  await namespace("create", "old");
+  await inMount(node.addr, credentials, writeFiles("g", 1), "old");
+  await namespace("delete", "old", "--force");
+  const lost = chunkFiles(dataDir).find((file) => !others.includes(file));
+  rmSync(lost);
+  const failure = refused(`${basename(lost)} is missing\nkiseki: tenant t: the deleted namespace old uses`);
+  expect(await move(dataDir, ...to(s3))).toMatchObject(failure);
+  await node.stop();
+  expect(await move(dataDir, ...to(s3))).toMatchObject(failure);
+});
+
 test("[MOVE-3] renamed chunks move between buckets of one name and back to the disk, and no node starts on a wrong copy", async () => {
   using first = new ScriptedS3();
   using second = new ScriptedS3();
@@ -117,7 +140,12 @@ test("[MOVE-3] renamed chunks move between buckets of one name and back to the d
   expect(await startWith(onSecond.replace("/site", "/copy"))).toMatchObject(refused("is a copy of s3://bucket/site"));
   expect(await moved(dataDir, ...to(second))).toMatchObject({ chunks: 6, newChunks: 1 });
   expect(await startWith(onSecond)).toMatchObject(refused("holds an unfinished copy"));
+  const copied = new S3Place(bucketClient({ endpoint: second.endpoint, environment: env }, "bucket"), "site");
+  const backups = new MetadataObjects(objectRecords(copied, SCRIPTED_CHUNKS), readCluster(join(dataDir, "pki")).ca.key);
+  await backups.putTenant("t", { isShredded: false, madeAtMs: Date.now(), keys: [], renamed: null, namespaces: [], garbage: [] });
   await moved(dataDir, ...to(second), "--switch");
+  // The copy's metadata backup is not the old store's latest one.
+  expect(await backups.tenant("t")).toMatchObject({ madeAtMs: 0 });
   expect(await startWith(place)).toMatchObject(refused(`was replaced by s3://bucket/site at ${second.endpoint}`));
   expect(second.bucket.chunkKeys).toContain(`site/t/${id.slice(0, 2)}/${id}-2`);
 

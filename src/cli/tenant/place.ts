@@ -28,6 +28,7 @@ export async function placeTenantCommand(name: string, options: TenantPlaceOptio
     }
     process.stdout.write(`${name}\t${chunks}\n`);
   } catch (error) {
+    if (error instanceof CommandError) throw error;
     throw new CommandError(ExitStatus.failure, messageOf(error), { cause: error });
   }
 }

@@ -19,3 +19,18 @@ export async function errorOf(directory: DataDirectory, response: Response): Pro
   const { error, code } = failureSchema.parse(await response.json());
   return response.status === 400 ? Object.assign(new Error(error), { code }) : new Error(`${directory.path}: ${error}`);
 }
+
+/** The values of a response in JSON lines. They end without an error if the connection is lost. */
+export async function* jsonLines(body: ReadableStream<Uint8Array>): AsyncGenerator<unknown> {
+  const decoder = new TextDecoder();
+  let rest = "";
+  try {
+    for await (const part of body) {
+      const lines = (rest + decoder.decode(part, { stream: true })).split("\n");
+      rest = lines.pop() ?? "";
+      for (const line of lines) yield JSON.parse(line);
+    }
+  } catch {
+    // The caller knows whether the last line was due.
+  }
+}

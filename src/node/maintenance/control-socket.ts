@@ -4,6 +4,7 @@
  *     POST /backup          -> JSON lines: the snapshot's files, then a heartbeat each second. Nothing is deleted while it is open
  *     POST /backup/copied   -> {isWhole}: unfreezes the snapshot's files; false if they have already changed
  *     POST /gc?request=JSON -> sweeps the tenants that the node serves: see operator-gc.ts
+ *     GET  /references      -> JSON lines: the chunks that the namespaces reference; see reference-scan.ts
  *     GET  /settings        -> {}: the node responds, and takes changes
  *     POST /settings/NAME   -> {result} of the change in settings.ts with this name, whose request is the body; 404 if the node lacks it
  *     POST /share/KIND      -> responds when a cluster's etcd has the node's "files" or "revocations", or the node has all "grants"
@@ -11,6 +12,7 @@
  *
  * A failure is {error: message} with status 400 (a refused change, with the system's `code`), 409 (another backup is running) or 500.
  */
+
 import { chmodSync, rmSync } from "node:fs";
 import { z } from "zod";
 import type { Logger } from "#common/log.ts";
@@ -20,6 +22,7 @@ import { removeCopy, removeSnapshot, type SnapshotSource, takeSnapshot } from "#
 import type { FrozenShards } from "#node/metadata/sqlite/engine.ts";
 import type { GarbageCollector } from "./gc.ts";
 import { type OperatorGc, operatorGcSchema, type TenantSwept } from "./operator-gc.ts";
+import { referenceLines } from "./reference-scan.ts";
 import { CHANGES, type SettingsHost } from "./settings.ts";
 
 /** A snapshot of many namespaces exceeds Bun 1.4.5's request timeout of 10 s. Bun's types declare this option only for TCP. */
@@ -74,6 +77,7 @@ export function serveNodeControl(node: ControlledNode): NodeControl {
           POST: async ({ url }) =>
             Response.json(await node.gc(operatorGcSchema.parse(JSON.parse(new URL(url).searchParams.get("request") ?? "")))),
         },
+        "/references": { GET: () => new Response(referenceLines(node)) },
         "/settings": { GET: () => Response.json({}) },
         "/settings/:name": { POST: async (request) => await applyChange(node.settings, request.params.name, await request.json()) },
         "/share/:kind": {

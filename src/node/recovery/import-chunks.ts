@@ -2,20 +2,17 @@
 
 import { mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { forEachConcurrently } from "#common/async/concurrently.ts";
 import { parseChunksPlace } from "#common/config/chunks-place.ts";
 import type { ChunkStore, ChunkStores } from "#node/chunks/chunk-store.ts";
 import { LocalChunkStores } from "#node/chunks/local/local-stores.ts";
 import { type ChunkStoreOptions, openChunkStores } from "#node/chunks/open-stores.ts";
 import { carryPlacements } from "#node/chunks/placement/place-tenant.ts";
-import { TRAILER_BYTES, trailerFits } from "#node/chunks/trailer.ts";
+import { TRAILER_BYTES } from "#node/chunks/trailer.ts";
 import type { ClusterFile } from "#node/cluster/cluster-file.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
-import { openStored } from "./backup/stored-chunks.ts";
-
-/** Up to 4 MiB each: enough to keep a disk and a network busy. */
-const CHUNKS_AT_ONCE = 8;
+import { openStored, readObject } from "./backup/stored-chunks.ts";
+import { type ChunkTarget, copyChunks } from "./copy-chunks.ts";
 
 export interface ImportedChunks {
   readonly directory: DataDirectory;
@@ -40,25 +37,16 @@ export async function copyFromDirectory(job: ImportedChunks): Promise<{ chunks: 
   const progress = { done: 0, copiedBytes: 0 };
   try {
     for (const [tenant, ids] of needed) {
-      const [read, store] = [source.of(tenant), await job.storeOf(target.stores, tenant)];
-      const copyChunk = async (id: Uint8Array): Promise<void> => {
-        // An earlier run, or another tool, may have left a corrupt copy.
-        if (isThere ? !(await store.exists(id)) : (await store.verify(id)) !== null) {
-          const stored = isThere ? null : await read(id.toHex());
-          if (stored === null) onCorruption(`tenant ${tenant}: chunk ${id.toHex()} is missing`);
-          else if (!trailerFits(stored)) onCorruption(`tenant ${tenant}: chunk ${id.toHex()} fails its checksum`);
-          else {
-            await store.put(id, stored.subarray(0, stored.length - TRAILER_BYTES));
-            const wrong = await store.verify(id);
-            if (wrong !== null) onCorruption(`tenant ${tenant}: chunk ${id.toHex()} was not copied intact: ${wrong}`);
-            progress.copiedBytes += stored.length;
-          }
-        }
-        onProgress(++progress.done, total, progress.copiedBytes);
-      };
-      await forEachConcurrently(ids, CHUNKS_AT_ONCE, (id) => {
-        stop.throwIfAborted();
-        return copyChunk(id);
+      await copyChunks({
+        from: isThere ? async () => null : source.of(tenant),
+        to: targetIn(await job.storeOf(target.stores, tenant), isThere),
+        ids,
+        stop,
+        onChunk: (bytes) => {
+          progress.copiedBytes += bytes;
+          onProgress(++progress.done, total, progress.copiedBytes);
+        },
+        onFault: (id, fault) => onCorruption(`tenant ${tenant}: chunk ${id} ${fault}`),
       });
     }
   } finally {
@@ -66,6 +54,20 @@ export async function copyFromDirectory(job: ImportedChunks): Promise<{ chunks: 
   }
   target.keep();
   return { chunks: total, copiedBytes: progress.copiedBytes };
+}
+
+/** `isThere`: the store has the originals, which need only exist. */
+function targetIn(store: ChunkStore, isThere: boolean): ChunkTarget {
+  return {
+    check: "bytes",
+    async stateOf(id) {
+      // An earlier run, or another tool, may have left a corrupt copy.
+      if (!isThere) return "unverified";
+      return (await store.exists(Uint8Array.fromHex(id))) ? "verified" : "absent";
+    },
+    get: readObject(store),
+    put: async (id, stored) => void (await store.put(Uint8Array.fromHex(id), stored.subarray(0, -TRAILER_BYTES))),
+  };
 }
 
 /** `keep` records the new store in the data directory. */

@@ -1,7 +1,7 @@
 /**
  * Creates a full backup: a consistent snapshot of the metadata, and each referenced chunk that the backup lacks.
  *
- * It holds a snapshot (hold-snapshot.ts, or cluster-snapshot.ts), verifies its records, copies the chunks (copy-chunks.ts) and the metadata
+ * It holds a snapshot (hold-snapshot.ts, or cluster-snapshot.ts), verifies its records, copies the chunks (../copy-chunks.ts) and the metadata
  * into a store (store.ts), writes the manifest (point.ts), and prunes old backups (prune.ts). restore.ts is the inverse. Separately,
  * metadata-backups.ts writes periodic metadata backups into the chunk store, which restore-metadata.ts reads.
  */
@@ -17,7 +17,8 @@ import { formatOfFile } from "#node/datadir/stored-format.ts";
 import { SqliteShard } from "#node/metadata/sqlite/shard.ts";
 import { type ChunkIdSet, TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
 import { unlessCorrupt } from "#node/metadata/tables/errors.ts";
-import { copyChunks, type ReadChunk } from "./copy-chunks.ts";
+import { copyChunks, type ReadChunk } from "../copy-chunks.ts";
+import { openFilesTarget } from "./chunk-files.ts";
 import { type HeldSnapshot, holdSnapshot } from "./hold-snapshot.ts";
 import { chunksDirectory, idsPath, LAYOUT_FORMAT, type Point, pointName, pointPath, readPoints, removePoint, sha256 } from "./point.ts";
 import { prune } from "./prune.ts";
@@ -263,20 +264,20 @@ class Backup {
   async #copyChunks(tenant: string, ids: ChunkIdSet, suspectSinceMs: number): Promise<void> {
     const { store, stop, onProgress } = this.#job;
     const progress = this.#progress;
+    using to = await openFilesTarget({ store, directory: chunksDirectory(tenant) }, await suspectsOf(store, tenant, suspectSinceMs));
     await copyChunks({
       from: this.#chunks(tenant),
-      to: { store, directory: chunksDirectory(tenant) },
+      to,
       ids,
-      isSuspect: await suspectsOf(store, tenant, suspectSinceMs),
       stop: AbortSignal.any([stop, this.#held.lost]),
       onChunk: (bytes) => {
         progress.chunksDone++;
-        if (bytes !== null) progress.newChunks++;
-        progress.newBytes += bytes ?? 0;
+        if (bytes > 0) progress.newChunks++;
+        progress.newBytes += bytes;
         onProgress(progress);
       },
-      onCorruption: (line, id) => {
-        this.#corruption(`tenant ${tenant}: ${line}`);
+      onFault: (id, fault) => {
+        this.#corruption(`tenant ${tenant}: chunk ${id} ${fault}`);
         // The store may have a corrupt copy, which the next backup must not take for an intact one.
         return markCorrupt(store, tenant, id);
       },

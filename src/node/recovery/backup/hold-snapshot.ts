@@ -9,6 +9,7 @@ import { openStoredChunks } from "#node/chunks/open-stores.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { removeSnapshot, takeSnapshot } from "#node/datadir/snapshot.ts";
+import { jsonLines } from "#node/maintenance/control-client.ts";
 import { backupEventSchema, copiedSchema } from "#node/maintenance/control-socket.ts";
 import { type FrozenShards, SqliteEngine } from "#node/metadata/sqlite/engine.ts";
 import { openTenants } from "#node/tenant/open-tenants.ts";
@@ -63,23 +64,13 @@ async function readEvents(
   onFiles: (files: FrozenShards["files"]) => void,
   lost: AbortController,
 ): Promise<Error> {
-  const decoder = new TextDecoder();
-  let rest = "";
-  try {
-    for await (const part of body) {
-      const lines = (rest + decoder.decode(part, { stream: true })).split("\n");
-      rest = lines.pop() ?? "";
-      for (const line of lines) {
-        const { data: event } = backupEventSchema.safeParse(JSON.parse(line));
-        // An event of a later release.
-        if (event === undefined) continue;
-        if (event.type === "snapshot") onFiles(event.files);
-        if (event.type === "diskFull")
-          lost.abort(new Error("the node's disk is full, so it deleted data that the backup needs; free some space and run it again"));
-      }
-    }
-  } catch {
-    // The connection was lost.
+  for await (const line of jsonLines(body)) {
+    const { data: event } = backupEventSchema.safeParse(line);
+    // An event of a later release.
+    if (event === undefined) continue;
+    if (event.type === "snapshot") onFiles(event.files);
+    if (event.type === "diskFull")
+      lost.abort(new Error("the node's disk is full, so it deleted data that the backup needs; free some space and run it again"));
   }
   return new Error("the storage node has ended the backup because it was stopped or a tenant was shredded; run it again to resume");
 }

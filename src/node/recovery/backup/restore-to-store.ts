@@ -6,10 +6,9 @@ import { StoreClaim } from "#node/chunks/store-claim.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
 import { CopyJournal, moveDirectory } from "../move/copy-journal.ts";
+import { JournaledTarget } from "../move/journaled-target.ts";
 import { openRawStore } from "../move/raw-store.ts";
 import { requireReservation, reserve } from "../move/target-store.ts";
-import { TenantCopy } from "../move/tenant-copy.ts";
-import type { ChunkCopyJob } from "./copy-chunks.ts";
 import type { Point } from "./point.ts";
 
 export interface ObjectStoreAddress {
@@ -18,7 +17,7 @@ export interface ObjectStoreAddress {
 }
 
 export interface RestoredStore extends AsyncDisposable {
-  copy(tenant: string, job: Omit<ChunkCopyJob, "to">): Promise<void>;
+  openTarget(tenant: string, stop: AbortSignal): Promise<JournaledTarget>;
   /** Call when the directory has all its files. */
   finish(): Promise<void>;
 }
@@ -30,27 +29,23 @@ export async function openRestoredStore(
   { cluster, tenants }: Point,
 ): Promise<RestoredStore> {
   const dataDir = directory.path;
-  const target = await openRawStore(address, dataDir);
+  await using opening = new AsyncDisposableStack();
+  const target = opening.use(await openRawStore(address, dataDir));
   const timeline = new DirectoryTimeline(directory);
   const { ino, birthtimeMs } = statSync(directory.restoring);
   const applicant = { cluster, dataDir, tenants, timeline, home: `restore ${ino} ${birthtimeMs}`, source: null, command: "kiseki restore" };
-  const reservation = await reserve(target, applicant).catch(async (error: unknown) => {
-    await target[Symbol.asyncDispose]();
-    throw error;
-  });
+  const reservation = await reserve(target, applicant);
+  const journal = opening.use(new CopyJournal(dataDir, reservation));
+  const opened = opening.move();
   return {
-    async copy(tenant, { from, ids, stop, onChunk, onCorruption }) {
-      using journal = new CopyJournal(dataDir, reservation);
-      using copy = new TenantCopy(tenant, { chunks: target.of(tenant), names: PLAIN_NAMES }, journal, stop);
-      await copy.survey();
-      await copy.copy(ids, from, { onChunk, onFault: (id, fault) => onCorruption(`chunk ${id.toHex()} ${fault}`, id.toHex()) });
-    },
+    openTarget: (tenant, stop) => JournaledTarget.open(tenant, { chunks: target.of(tenant), names: PLAIN_NAMES }, journal, stop),
     async finish() {
       await requireReservation(target, reservation);
       if (target.records !== null) await new StoreClaim(target.records, timeline).establish();
       await writePlace(directory.chunksPlace, { ...address.access, chunks: address.chunks, cluster });
+      journal[Symbol.dispose]();
       rmSync(moveDirectory(dataDir), { recursive: true, force: true });
     },
-    [Symbol.asyncDispose]: () => target[Symbol.asyncDispose](),
+    [Symbol.asyncDispose]: () => opened.disposeAsync(),
   };
 }

@@ -10,8 +10,9 @@ import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { isReadableFormat, newerFormatError } from "#node/datadir/data-format.ts";
 import { overwriteFile } from "#node/datadir/overwrite-file.ts";
 import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
+import { copyChunks } from "../copy-chunks.ts";
 import { moveDirectory } from "../move/copy-journal.ts";
-import { type ChunkCopyJob, copyChunks, type Place, readFrom } from "./copy-chunks.ts";
+import { openFilesTarget, readFrom } from "./chunk-files.ts";
 import { DirectoryStore } from "./directory-store.ts";
 import { holdPoint, requirePoint } from "./held-point.ts";
 import { chunksDirectory, idsPath, type Point, pointPath, readIds, readPoints, sha256 } from "./point.ts";
@@ -176,25 +177,25 @@ async function put(
   const chunks = needed.total;
   const progress = { chunks, chunksDone: 0, bytes: 0 };
   for (const [tenant, ids] of needed) {
-    const to: Place | null = target && { store: target, directory: relative("/", new DataDirectory("/").chunks(tenant)) };
-    const onChunk = (bytes: number | null): void => {
+    const files = target && { store: target, directory: relative("/", new DataDirectory("/").chunks(tenant)) };
+    using to = await (chunkStore?.openTarget(tenant, stop) ?? (files && openFilesTarget(files)));
+    const onChunk = (bytes: number): void => {
       progress.chunksDone++;
-      progress.bytes += bytes ?? 0;
+      progress.bytes += bytes;
       job.onProgress(progress);
     };
-    const copy: ChunkCopyJob = {
+    await copyChunks({
       from: readFrom({ store, directory: chunksDirectory(tenant) }),
       to,
       ids,
       stop,
       onChunk,
-      onCorruption: async (line, id) => {
+      onFault: async (id, fault) => {
         await requirePoint(store, name);
-        corruption(`tenant ${tenant}: ${line}`);
+        corruption(`tenant ${tenant}: chunk ${id} ${fault}`);
         if (canMark) await markCorrupt(store, tenant, id).catch(cannotMark);
       },
-    };
-    await (chunkStore === undefined ? copyChunks(copy) : chunkStore.copy(tenant, copy));
+    });
   }
   await putFiles(store, name, { ...point, files: point.files.filter(({ path }) => path !== shard) }, target);
   return { name, namespaces: point.namespaces, chunks, damages: corruptions, madeAt: point.madeAt };

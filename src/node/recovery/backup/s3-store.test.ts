@@ -2,7 +2,8 @@ import { expect, test } from "bun:test";
 import { trailerOf } from "#node/chunks/trailer.ts";
 import { bucketClient } from "#test/support/stores/s3-buckets.ts";
 import { deletesChunks, SCRIPTED_KEYS, ScriptedS3 } from "#test/support/stores/scripted-s3.ts";
-import { copyChunks, readFrom } from "./copy-chunks.ts";
+import { copyChunks } from "../copy-chunks.ts";
+import { openFilesTarget, readFrom } from "./chunk-files.ts";
 import { S3Store } from "./s3-store.ts";
 
 const ID = "ab".repeat(32);
@@ -13,10 +14,12 @@ test("[BACKUP-1] a pruned chunk that a later backup needs again outlasts a late 
   using s3 = new ScriptedS3();
   const store = new S3Store(bucketClient({ endpoint: s3.endpoint, environment: SCRIPTED_KEYS }, "b"), "");
   const to = { store, directory: "chunks/t" };
-  const copied: (number | null)[] = [];
-  const job = { to, from: async () => STORED, ids: [Uint8Array.fromHex(ID)], stop: new AbortController().signal };
-  const backUp = () =>
-    copyChunks({ ...job, onChunk: (bytes) => void copied.push(bytes), onCorruption: (line) => expect.unreachable(line) });
+  const copied: number[] = [];
+  const job = { from: async () => STORED, ids: [Uint8Array.fromHex(ID)], stop: new AbortController().signal };
+  const backUp = async () => {
+    using target = await openFilesTarget(to);
+    await copyChunks({ ...job, to: target, onChunk: (bytes) => void copied.push(bytes), onFault: (id) => expect.unreachable(id) });
+  };
   await backUp();
   await store.removeChunks("chunks/t/ab", [ID]);
   expect(s3.bucket.objects.size).toBe(0);
@@ -28,5 +31,5 @@ test("[BACKUP-1] a pruned chunk that a later backup needs again outlasts a late 
   (await late)();
   expect(await readFrom(to)(ID)).toEqual(STORED);
   await backUp();
-  expect(copied).toEqual([STORED.length, STORED.length, STORED.length, null]);
+  expect(copied).toEqual([STORED.length, STORED.length, STORED.length, 0]);
 });

@@ -10,7 +10,8 @@ import { openStoredChunks } from "#node/chunks/open-stores.ts";
 import { readPlace } from "#node/chunks/place-file.ts";
 import { trailerOf } from "#node/chunks/trailer.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
-import { type ReadChunk, readFrom } from "./copy-chunks.ts";
+import type { ReadChunk } from "../copy-chunks.ts";
+import { readFrom } from "./chunk-files.ts";
 import { DirectoryStore } from "./directory-store.ts";
 
 export interface StoredChunks extends Disposable {

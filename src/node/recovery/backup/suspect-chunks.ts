@@ -6,7 +6,7 @@ import { dirname } from "node:path";
 import { parseChunkName } from "#node/chunks/chunk-names.ts";
 import { isSealedSize } from "#node/chunks/chunk-store.ts";
 import { TRAILER_BYTES, trailerFits } from "#node/chunks/trailer.ts";
-import { readFrom } from "./copy-chunks.ts";
+import { readFrom } from "./chunk-files.ts";
 import { chunksDirectory, pointPath } from "./point.ts";
 import type { BackupStore, StoredFile } from "./store.ts";
 

@@ -3,6 +3,7 @@
  * No single disk has a stopped cluster's metadata, so the switch checks the references of the last run before it. Newer chunks are covered
  * because the whole store is copied.
  */
+
 import { existsSync, lchownSync, mkdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { readCluster } from "#common/pki/cluster.ts";
@@ -17,13 +18,14 @@ import { requireKnownFormat } from "#node/cluster/layout/cluster-format.ts";
 import { Key } from "#node/cluster/layout/key-layout.ts";
 import { EtcdTimeline, readSeen } from "#node/cluster/witness/etcd-timeline.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
-import type { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
+import { type ReferencePage, scanDirectory } from "#node/maintenance/reference-scan.ts";
+import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
 import { holdCluster } from "../backup/cluster-snapshot.ts";
 import { handOverShared } from "../cluster-store.ts";
 import { requireStopped } from "../rebuild-etcd.ts";
 import { type CopyJournal, moveDirectory } from "./copy-journal.ts";
 import type { RawStore, StoreAddress } from "./raw-store.ts";
-import { type References, readReferences, type Site } from "./site.ts";
+import type { References, Site } from "./site.ts";
 import { reservationOf } from "./target-store.ts";
 
 /** No node's name begins with an underscore. */
@@ -56,6 +58,8 @@ export class ClusterSite implements Site {
   readonly #moves: number;
   /** True while no node has run, and no other switch was committed. */
   readonly #unchanged: Compare[] = [];
+  /** The owners keep the scanned chunks until this run ends, because the switch will require their copies. */
+  readonly #holds = new AsyncDisposableStack();
 
   private constructor(move: ClusterMove) {
     const { file, directory } = move;
@@ -74,8 +78,8 @@ export class ClusterSite implements Site {
     if (!existsSync(directory.member) || readCluster(directory.pki).cluster !== file.cluster)
       throw new Error(`${directory.path}: not a node of this cluster; give the data directory of one`);
     const site = new ClusterSite(move);
-    await site.#begin().catch((error: unknown) => {
-      site[Symbol.dispose]();
+    await site.#begin().catch(async (error: unknown) => {
+      await site[Symbol.asyncDispose]();
       throw error;
     });
     return site;
@@ -116,26 +120,27 @@ export class ClusterSite implements Site {
     return new Map([...(await this.#below(Key.renamed.below(tenant)))].map(([id, number]) => [id, Number(number)]));
   }
 
-  async references(ids: TenantChunkIds, journal: CopyJournal): Promise<References> {
-    const { file, out, directory, stop } = this.#move;
-    if (out !== null) {
-      if (journal.loadReferences(ids)) return { isExact: false, [Symbol.asyncDispose]: async () => undefined };
-      throw new Error("no copy to this store has finished on this node; start the cluster, and run the command without --switch first");
-    }
+  async references(journal: CopyJournal): Promise<References> {
+    if (this.#move.out === null) return { isExact: false, pages: this.#scanOwners(journal) };
+    if (journal.hasReferences) return { isExact: false, pages: journal.references() };
+    throw new Error("no copy to this store has finished on this node; start the cluster, and run the command without --switch first");
+  }
+
+  /** Also saves the references for the switch. */
+  async *#scanOwners(journal: CopyJournal): AsyncGenerator<ReferencePage> {
+    const { file, directory, stop } = this.#move;
     const work = new DataDirectory(join(moveDirectory(directory.path), "metadata"));
     using cleanup = { [Symbol.dispose]: () => rmSync(work.path, { recursive: true, force: true }) };
     // A killed run's leftovers.
     cleanup[Symbol.dispose]();
     mkdirSync(work.path, { mode: 0o700 });
-    const held = await holdCluster(file, work.path, stop, "check");
-    try {
-      await readReferences(work, work.tenantNames(), ids);
-      journal.saveReferences(ids);
-    } catch (error) {
-      await held[Symbol.asyncDispose]();
-      throw error;
+    this.#holds.use(await holdCluster(file, work.path, stop, "check"));
+    using all = new TenantChunkIds();
+    for await (const page of scanDirectory(work, work.tenantNames())) {
+      for (const id of page.ids) all.of(page.tenant).add(id);
+      yield page;
     }
-    return { isExact: false, [Symbol.asyncDispose]: () => held[Symbol.asyncDispose]() };
+    journal.saveReferences(all);
   }
 
   async commit(target: RawStore, reservation: string): Promise<void> {
@@ -159,7 +164,8 @@ export class ClusterSite implements Site {
       throw new Error("a node has run during the switch, so the old store stays in use; stop all nodes, and run the command again");
   }
 
-  [Symbol.dispose](): void {
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#holds.disposeAsync();
     this.#etcd.close();
   }
 }

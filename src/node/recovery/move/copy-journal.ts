@@ -1,8 +1,10 @@
 /** DIR/move/RESERVATION.db: the copies that were read back from the new store, so that no later run reads them again. It may be deleted. */
+
 import { Database } from "bun:sqlite";
 import { join } from "node:path";
 import { createFor } from "#common/process/hand-over.ts";
 import type { NamedObject } from "#node/chunks/objects/object-directory.ts";
+import type { ReferencePage } from "#node/maintenance/reference-scan.ts";
 import type { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
 
 const SCHEMA = `
@@ -52,10 +54,13 @@ export class CopyJournal implements Disposable {
     })();
   }
 
-  /** False if none were ever saved. */
-  loadReferences(references: TenantChunkIds): boolean {
+  *references(): Generator<ReferencePage> {
     using rows = this.#db.prepare<{ tenant: string; id: Uint8Array }, []>("SELECT tenant, id FROM referenced");
-    for (const { tenant, id } of rows.iterate()) references.of(tenant).add(id);
+    for (const { tenant, id } of rows.iterate()) yield { tenant, shard: null, ids: [id] };
+  }
+
+  /** False if none were ever saved. */
+  get hasReferences(): boolean {
     return this.#db.query("SELECT 1 FROM pragma_user_version WHERE user_version = 1").get() !== null;
   }
 

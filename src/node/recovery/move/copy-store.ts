@@ -1,11 +1,12 @@
 /** One pass of a move: it copies every chunk that the old store lists, and every referenced one. */
 import { namesByNumber } from "#node/chunks/chunk-names.ts";
 import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
+import { copyChunks, type Fault } from "../copy-chunks.ts";
 import type { CopyJournal } from "./copy-journal.ts";
+import { JournaledTarget, listChunks, type NamedChunks } from "./journaled-target.ts";
 import type { PlacedTenants } from "./placed-tenants.ts";
 import type { RawStore } from "./raw-store.ts";
 import type { Site } from "./site.ts";
-import { type Fault, listChunks, type NamedChunks, TenantCopy } from "./tenant-copy.ts";
 
 export interface CopyCounts {
   chunks: number;
@@ -32,11 +33,11 @@ export interface StoreCopy {
 
 export const NOTHING_COPIED: Readonly<CopyCounts> = { chunks: 0, chunksDone: 0, newChunks: 0, newBytes: 0, leftoverChunks: 0, damages: 0 };
 
-/** `isExact`: see References. `before`: the counts of this run's earlier pass. @throws the stores' errors, and the reason of `stop` */
+/** `before`: the counts of this run's earlier pass. @throws the stores' errors, and the reason of `stop` */
 export async function copyStore(
   job: StoreCopy,
   referenced: TenantChunkIds,
-  isExact: boolean,
+  onFault: (tenant: string, id: string, fault: Fault) => void,
   before = NOTHING_COPIED,
 ): Promise<CopyCounts> {
   const { site, source, target, stop } = job;
@@ -61,15 +62,15 @@ export async function copyStore(
   };
   let inTarget = 0;
   for (const { tenant, from, to } of tenants) {
-    const onFault = (id: Uint8Array, fault: Fault): void => {
-      // Garbage, which a running node may have collected since the listing.
-      if (!referenced.of(tenant).has(id) && (isExact || (fault === "is missing" && !job.isSwitch))) return;
-      counts.damages++;
-      job.onCorruption(`tenant ${tenant}: chunk ${id.toHex()} ${fault}`);
-    };
-    using copy = new TenantCopy(tenant, to, job.journal, stop);
-    await copy.survey();
-    await copy.copy(wanted.of(tenant), (id) => from.chunks.get(from.names.of(id)), { onChunk, onFault });
+    using copy = await JournaledTarget.open(tenant, to, job.journal, stop);
+    await copyChunks({
+      from: (id) => from.chunks.get(from.names.of(id)),
+      to: copy,
+      ids: wanted.of(tenant),
+      stop,
+      onChunk,
+      onFault: (id, fault) => onFault(tenant, id, fault),
+    });
     inTarget += copy.size;
     if (!job.isSwitch && copy.hasNewCopies) await copy.survey();
   }

@@ -4,27 +4,30 @@
  *
  * Unreferenced chunks move too: a mount outlasts the stop, and then commits the chunks that it has uploaded before it.
  *
- * A single node's references are checked by the switch, and a cluster's by the last run before it. Newer chunks move because the switch
- * copies everything in the old store.
+ * Each run checks that no referenced chunk is missing. A cluster's switch uses the references of the last run before it, and newer chunks
+ * move because it copies everything in the old store.
  *
  * A new store is refused if it has another installation's data, or is the old one under another address.
  *
  * A later run reads only the copies whose size, time or ETag has changed.
  */
+
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { messageOf } from "#common/message-of.ts";
+import { readCluster } from "#common/pki/cluster.ts";
 import { handOver, keepingOwner, otherOwnerOf } from "#common/process/hand-over.ts";
 import { requireOwner } from "#node/chunks/objects/owner-mark.ts";
 import { readAccess } from "#node/chunks/placement/access-file.ts";
 import { closeClaim, guestProblem, StoreClaim } from "#node/chunks/store-claim.ts";
 import { RECORDS } from "#node/chunks/store-records.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
-import { TenantChunkIds } from "#node/metadata/tables/chunk-id-set.ts";
+import { MetadataObjects, unlessUnreadable } from "../backup/metadata-objects.ts";
 import { lockFile } from "../lock-file.ts";
+import { copyAndCheck } from "./checked-copy.ts";
 import { ClusterSite, type MovedCluster } from "./cluster-site.ts";
 import { CopyJournal, moveDirectory } from "./copy-journal.ts";
-import { type CopyCounts, copyStore, NOTHING_COPIED, type StoreCopy } from "./copy-store.ts";
+import { type CopyCounts, NOTHING_COPIED, type StoreCopy } from "./copy-store.ts";
 import { PlacedTenants } from "./placed-tenants.ts";
 import { openRawStore, type RawStore, type StoreAddress } from "./raw-store.ts";
 import { openSingleSite } from "./single-site.ts";
@@ -54,7 +57,9 @@ export async function moveChunks(job: MoveJob): Promise<MoveReport> {
   if (!existsSync(directory.database)) throw new Error(`${dataDir}: not a storage node's data directory`);
   using _lock = lockFile(`${moveDirectory(dataDir)}.lock`, `${dataDir}: another kiseki move-chunks is running; wait for it to end`);
   using _owner = keepingOwner(dataDir);
-  using site = await (cluster === null ? openSingleSite(directory, to, isSwitch) : ClusterSite.open({ ...cluster, directory, to, stop }));
+  await using site = await (cluster === null
+    ? openSingleSite(directory, to, isSwitch)
+    : ClusterSite.open({ ...cluster, directory, to, stop }));
   if (site.source.chunks === null && to.chunks === null) throw alreadyThere(dataDir);
   await using source = await openRawStore(site.source, dataDir);
   await using target = await openRawStore(to, dataDir);
@@ -95,20 +100,32 @@ async function fill(job: MoveJob, site: Site, source: RawStore, target: RawStore
   await placed.carry(all);
   using journal = new CopyJournal(dataDir, reservation);
   if (job.verify) journal.forgetCopies();
-  const counts = await copyAll({ ...job, site, source, target, placed, journal });
+  const counts = await copyAndCheck({ ...job, site, source, target, placed, journal });
   // A store that was unmounted or replaced meanwhile has listed too little.
   if (job.isSwitch) await requireHeld(site, source);
   await requireReservation(target, reservation);
+  if (job.isSwitch) await outdateMetadataBackups(new DataDirectory(dataDir), source, target, all);
   return { ...counts, reservation, placedTenants: all.filter((tenant) => !moving.has(tenant)) };
 }
 
-async function copyAll(job: StoreCopy): Promise<CopyCounts> {
-  using referenced = new TenantChunkIds();
-  // The bulk may take days, for which the references must not suspend garbage collection.
-  const bulk = job.isSwitch ? NOTHING_COPIED : await copyStore(job, referenced, false);
-  if (bulk.damages > 0) return bulk;
-  await using references = await job.site.references(referenced, job.journal);
-  return references === null ? bulk : await copyStore(job, referenced, references.isExact, bulk);
+/**
+ * An earlier store, or another tool's copy, has a metadata backup of an earlier time, whose chunks may be gone. Without its time, the node
+ * does not report it as current, and replaces it first thing.
+ */
+async function outdateMetadataBackups(
+  { pki }: DataDirectory,
+  source: RawStore,
+  target: RawStore,
+  tenants: readonly string[],
+): Promise<void> {
+  if (target.records === null) return;
+  const { key } = readCluster(pki).ca;
+  const [from, to] = [source.records && new MetadataObjects(source.records, key), new MetadataObjects(target.records, key)];
+  for (const tenant of tenants) {
+    const there = await to.tenant(tenant).catch(unlessUnreadable);
+    if (there !== null && !Bun.deepEquals(there, await from?.tenant(tenant).catch(unlessUnreadable)))
+      await to.putTenant(tenant, { ...there, madeAtMs: 0 });
+  }
 }
 
 /** Only a store's holder knows the names of its chunks, and may close it. */

@@ -1,4 +1,5 @@
 /** A single node's side of a move. The switch holds the directory's lock, and takes effect with the change of DIR/chunks.json. */
+
 import { rmSync } from "node:fs";
 import { readCluster } from "#common/pki/cluster.ts";
 import { syncPath } from "#common/process/replace-file.ts";
@@ -9,8 +10,16 @@ import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { askNode } from "#node/maintenance/control-client.ts";
+import { type ReferencePage, scanDirectory, scanNode, scannedTenants } from "#node/maintenance/reference-scan.ts";
 import type { StoreAddress } from "./raw-store.ts";
-import { readReferences, type Site } from "./site.ts";
+import type { Site } from "./site.ts";
+
+/** It locks the directory only for the scan, so that the node can start during the copy. */
+async function* scanStopped(directory: DataDirectory): AsyncGenerator<ReferencePage> {
+  const database = new NodeDatabase(directory.database);
+  using _database = { [Symbol.dispose]: () => database.close() };
+  yield* scanDirectory(directory, scannedTenants(directory, database));
+}
 
 /** @throws Error, one line */
 export async function openSingleSite(directory: DataDirectory, to: StoreAddress, isSwitch: boolean): Promise<Site> {
@@ -19,15 +28,12 @@ export async function openSingleSite(directory: DataDirectory, to: StoreAddress,
   const isRunning = (await askNode(directory, "/settings", { method: "GET" })) !== null;
   if (isSwitch && isRunning) throw new Error(`${directory.path}: its node is running; stop it for --switch, or copy without that flag`);
   const { cluster } = readCluster(directory.pki);
-  const database = isSwitch ? new NodeDatabase(directory.database) : null;
-  const [unmigrated] = database?.unmigratedTenants ?? [];
-  if (unmigrated !== undefined) {
-    database?.close();
-    throw new Error(`${directory.path}: tenant ${unmigrated} has data format 1; serve it and run kiseki migrate first`);
-  }
+  using opening = new DisposableStack();
+  const database = isSwitch ? opening.adopt(new NodeDatabase(directory.database), (opened) => opened.close()) : null;
   const stored = readPlace(directory.chunksPlace);
   const timeline = new DirectoryTimeline(directory);
-  const tenants = directory.tenantNames().filter((name) => database?.isShredded(name) !== true);
+  const tenants = database === null ? directory.tenantNames() : scannedTenants(directory, database);
+  opening.move();
   return {
     cluster,
     source: { chunks: stored?.chunks ?? null, access: stored ?? {} },
@@ -37,11 +43,9 @@ export async function openSingleSite(directory: DataDirectory, to: StoreAddress,
     remedy: "start the node with the options of that store",
     tenants: async () => tenants,
     nameNumbers: async (tenant) => readLedger(directory.chunkNames, tenant).numbers,
-    async references(ids) {
-      // A running node's would need a copy of its metadata, on a disk that may be nearly full.
-      if (!isSwitch) return null;
-      await readReferences(directory, tenants, ids);
-      return { isExact: true, [Symbol.asyncDispose]: async () => undefined };
+    async references() {
+      const pages = isSwitch ? scanDirectory(directory, tenants) : await scanNode(directory);
+      return pages === "older" ? null : { isExact: true, pages: pages === "stopped" ? scanStopped(directory) : pages };
     },
     async commit({ records, name }) {
       if (records === null) {
@@ -51,6 +55,6 @@ export async function openSingleSite(directory: DataDirectory, to: StoreAddress,
       await new StoreClaim(records, timeline).establish();
       await writePlace(directory.chunksPlace, { ...to.access, chunks: name, cluster });
     },
-    [Symbol.dispose]: () => database?.close(),
+    [Symbol.asyncDispose]: async () => database?.close(),
   };
 }
