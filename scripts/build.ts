@@ -41,6 +41,7 @@ const WORKERS = [
   "src/client/fuse/invalidate/notifier-worker.ts",
   "src/client/cache/disk/disk-worker.ts",
   "src/client/sync/local-worker.ts",
+  "src/common/process/log-thread/log-worker.ts",
   "src/node/metadata/checkpoint/checkpoint-worker.ts",
   "src/node/serving/fabric/rdma-worker.ts",
   "src/node/chunks/rados/rados-worker.ts",
@@ -117,6 +118,20 @@ function ignoreRuntimeVariables(binary: string): void {
   writeFileSync(binary, bytes);
 }
 
+/**
+ * A binary from --aot looks up its source directory whenever it starts a child process. On another machine, that path may lead into a mount
+ * or onto a filesystem that hangs. This replaces it with one of the same length that does not exist.
+ */
+function forgetSourceDirectory(binary: string): void {
+  const bytes = readFileSync(binary);
+  const directory = Buffer.from(realpathSync(join(REPO, "src")));
+  const length = Buffer.from(Uint32Array.of(directory.length).buffer);
+  const at = bytes.lastIndexOf(Buffer.concat([length, directory]));
+  if (at < 0) throw new Error("this Bun does not record the source directory; remove forgetSourceDirectory from scripts/build.ts");
+  bytes.write("/dev/null".padEnd(directory.length, "/none"), at + length.length, directory.length);
+  writeFileSync(binary, bytes);
+}
+
 function compile(): void {
   const aside = `${OUTPUT}.new`;
   const result = Bun.spawnSync(
@@ -145,6 +160,7 @@ function compile(): void {
     throw new Error(`bun build failed:\n${result.stdout.toString()}${result.stderr.toString()}`);
   }
   ignoreRuntimeVariables(aside);
+  if (!HAS_JIT) forgetSourceDirectory(aside);
   // The binary holds them already.
   for (const map of new Bun.Glob("*.map").scanSync(join(REPO, "dist"))) rmSync(join(REPO, "dist", map));
   // A running kiseki keeps the old file; it could not be overwritten in place (ETXTBSY).

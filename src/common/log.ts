@@ -1,7 +1,8 @@
 /** The log: one JSON object a line (pino), on standard error or appended to a file, without secrets. */
-import { pino } from "pino";
+import { type DestinationStream, pino } from "pino";
 import type { LogLevel } from "#common/config/mount-config.ts";
 import { logViolationsTo } from "#common/metrics/invariants.ts";
+import { LogThread } from "./process/log-thread/log-thread.ts";
 import { STANDARD_ERROR } from "./process/standard-error.ts";
 
 /** What all code logs to. `fields.err` is serialized as an error. */
@@ -29,11 +30,25 @@ export function createLogger(level: LogLevel, file: string | null = null) {
   );
   // A full disk: nobody could be told of it.
   destination.on("error", () => {});
+  const logger = loggerFor(level, destination);
+  if (file !== null && file !== STANDARD_ERROR) reopeners.set(logger, () => destination.reopen());
+  return logger;
+}
+
+/** Creates the logger of a process that applications wait for. A thread writes its lines, so a log that hangs does not stop the process. */
+export function createThreadLogger(level: LogLevel, file: string | null): pino.Logger {
+  const onDropped = (lines: number): void => logger.warn({ lines }, "log lines were dropped while the log did not respond");
+  const thread = new LogThread(file === STANDARD_ERROR ? null : file, LOG_WAITING_MAX_BYTES, onDropped);
+  const logger = loggerFor(level, thread);
+  reopeners.set(logger, () => thread.reopen());
+  return logger;
+}
+
+function loggerFor(level: LogLevel, destination: DestinationStream): pino.Logger {
   const logger = pino(
     { level, redact: { paths: REDACTED_PATHS, censor: "[redacted]" }, timestamp: pino.stdTimeFunctions.isoTime },
     destination,
   );
-  if (file !== null && file !== STANDARD_ERROR) reopeners.set(logger, () => destination.reopen());
   logViolationsTo((fields, message) => logger.error(fields, message));
   return logger;
 }

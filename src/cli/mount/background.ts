@@ -8,7 +8,7 @@ import { KEK_BYTES } from "#client/crypto/key-ring.ts";
 import { receiveDeadProcess } from "#client/daemon/upgrade/dead-process.ts";
 import { withTimeout } from "#common/async/timeout.ts";
 import type { MountConfig } from "#common/config/mount-config.ts";
-import { createLogger, reopenLog } from "#common/log.ts";
+import { createThreadLogger, reopenLog } from "#common/log.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { defaultLogFile, runBackground, startBackground } from "#common/process/lifecycle/background-process.ts";
 import { passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
@@ -17,6 +17,8 @@ import { ignoreStopSignalsWhile, whileServing } from "#common/process/lifecycle/
 import { startSession } from "#ffi/libc/session.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
 import { untilStoppedAfterJob } from "./job-signals.ts";
+import { withoutHungPaths } from "./paths/hung-paths.ts";
+import { type MountLaunch, planLaunch } from "./paths/own-paths.ts";
 
 /** The mount is already serving, so a stat takes milliseconds unless the machine is overloaded. */
 const READY_STAT_TIMEOUT_MS = 60_000;
@@ -39,13 +41,20 @@ export function logFileOf({ logFile, mountpoint }: MountConfig): string {
 export async function startInBackground(config: Started, credentials: Credentials, stop: AbortSignal): Promise<void> {
   const isPassed = passedDeviceOf(config.mountpoint) !== null;
   const logFile = logFileOf(config);
-  await startMountProcess({ ...config, logFile, supervisorSocket: null }, credentials, stop);
+  await startMountProcess(await planLaunch({ ...config, logFile }, false), null, credentials, stop);
   if (!isPassed) await confirm(config.mountpoint, logFile);
 }
 
 /** Returns the process's pid once it serves the mount. @throws CommandError */
-export async function startMountProcess(config: MountProcessConfig, credentials: Credentials, stop: AbortSignal): Promise<number> {
+export async function startMountProcess(
+  launch: MountLaunch<Started>,
+  supervisorSocket: string | null,
+  credentials: Credentials,
+  stop: AbortSignal,
+): Promise<number> {
+  const config = { ...launch.config, supervisorSocket };
   const start = {
+    launch,
     command: ["mount-process", config.mountpoint],
     name: "the mount process",
     config,
@@ -71,17 +80,6 @@ async function confirm(mountpoint: string, logFile: string): Promise<void> {
   if (!isKisekiMount(mountpoint)) throw new CommandError(ExitStatus.failure, `${mountpoint} was unmounted at once; see ${logFile}`);
 }
 
-/** A missing log directory must not end a mount. Standard error is still the log file that the first process opened. */
-function createLoggerAgain({ logLevel, logFile }: MountConfig): ReturnType<typeof createLogger> {
-  try {
-    return createLogger(logLevel, logFile);
-  } catch (error) {
-    const log = createLogger(logLevel);
-    log.warn({ err: error, logFile }, "cannot reopen the log; writing to the mount's original log file");
-    return log;
-  }
-}
-
 /** Keeps the signals of a job from ending its mount. `afterJob` is aborted in their place. */
 function outlastJob({ mountpoint }: MountConfig, afterJob: AbortController): void {
   if (passedDeviceOf(mountpoint) === null) ignoreStopSignalsWhile(() => isMountHeld(mountpoint));
@@ -90,15 +88,15 @@ function outlastJob({ mountpoint }: MountConfig, afterJob: AbortController): voi
 
 /** `kiseki mount-process --again`: resumes a mount whose process has died, from the state that the supervisor passes in. */
 export async function resumeMount(): Promise<void> {
-  const { mountMain } = await import("#client/daemon/mount-process.ts");
   const dead = receiveDeadProcess();
-  const { config, identity } = dead.kept.settings;
-  const log = createLoggerAgain(config);
+  const { config: wanted, identity } = dead.kept.settings;
+  const log = createThreadLogger(wanted.logLevel, wanted.logFile);
   const afterJob = new AbortController();
-  outlastJob(config, afterJob);
+  outlastJob(wanted, afterJob);
   try {
     const credentials = { ...identity, kek: new Uint8Array(KEK_BYTES) };
     const stop = AbortSignal.any([whileServing(() => reopenLog(log)), afterJob.signal]);
+    const [config, { mountMain }] = await Promise.all([withoutHungPaths(wanted, log), import("#client/daemon/mount-process.ts")]);
     await mountMain({ config, credentials, log, stop, onReady: () => {}, dead });
   } catch (error) {
     const { message, exitStatus } = failureOf(error);

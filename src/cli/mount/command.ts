@@ -78,6 +78,11 @@ export function registerMount(program: Command): void {
       runLister(mountpoint, Number(minor));
     });
 
+  program.command("mount-path-check", { hidden: true }).action(async () => {
+    const { runPathCheck } = await import("./paths/path-check.ts");
+    await runPathCheck();
+  });
+
   program
     .command("mount-report", { hidden: true })
     .argument("<mountpoint>")

@@ -4,12 +4,12 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Credentials } from "#client/crypto/credentials.ts";
 import type { KeptDescriptors } from "#client/supervisor/supervisor-process.ts";
-import { ownCommand, servingEnvironment } from "#common/process/lifecycle/own-command.ts";
 import { untilSignalsHandled } from "#common/process/lifecycle/stop-signal.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
 import { prepareProgram } from "#ffi/libc/exec.ts";
 import { DescriptorSocket } from "#ffi/libc/fd-passing.ts";
 import { type Started, startMountProcess } from "./background.ts";
+import { planLaunch } from "./paths/own-paths.ts";
 import { superviseMount } from "./supervisor.ts";
 
 /**
@@ -17,13 +17,14 @@ import { superviseMount } from "./supervisor.ts";
  * @throws CommandError with the mount process's own message and exit status.
  */
 export async function superviseInForeground(config: Started, credentials: Credentials, stop: AbortSignal): Promise<never> {
+  const launch = await planLaunch(config, true);
   const directory = mkdtempSync(join(tmpdir(), "kiseki-"));
   const supervisorSocket = join(directory, "keeper.sock");
   let pid: number;
   let fds: KeptDescriptors;
   try {
     using socket = withSocketPath(supervisorSocket, (path) => new DescriptorSocket(path));
-    pid = await startMountProcess({ ...config, supervisorSocket }, credentials, stop);
+    pid = await startMountProcess(launch, supervisorSocket, credentials, stop);
     const [device, memory] = [socket.receive(), socket.receive()];
     if (device === null || memory === null) throw new Error("the mount process did not send its file descriptors");
     fds = { device, memory };
@@ -34,13 +35,15 @@ export async function superviseInForeground(config: Started, credentials: Creden
   const tell = (): boolean => process.kill(pid, "SIGUSR2");
   if (stop.aborted) tell();
   else stop.addEventListener("abort", tell, { once: true });
-  const [program, ...before] = ownCommand();
+  // The working directory may be on the mount, or on a filesystem that will hang.
+  process.chdir("/");
+  const [program, ...before] = launch.command;
   const isOnTerminal = process.stdin.isTTY === true;
   try {
     const args = ["mount-keeper", config.mountpoint, ...[pid, fds.device, fds.memory].map(String), ...(isOnTerminal ? ["--terminal"] : [])];
     // After exec, the supervisor is small and has no secret in memory.
     const stopSignals: NodeJS.Signals[] = isOnTerminal ? ["SIGINT", "SIGTERM", "SIGHUP"] : ["SIGINT", "SIGTERM"];
-    const become = prepareProgram(program, [program, ...before, ...args], servingEnvironment(), Object.values(fds), stopSignals);
+    const become = prepareProgram(program, [launch.argv0, ...before, ...args], launch.env, Object.values(fds), stopSignals);
     // exec would lose a signal that was caught earlier.
     await untilSignalsHandled();
     become();

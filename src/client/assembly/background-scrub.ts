@@ -2,7 +2,7 @@
 import { CacheDirectory } from "#client/cache/pool/cache-directory.ts";
 import { scrub } from "#client/cache/pool/scrub.ts";
 import type { Logger } from "#common/log.ts";
-import { ownCommand } from "#common/process/lifecycle/own-command.ts";
+import { sameProgram } from "#common/process/lifecycle/own-command.ts";
 
 /**
  * Runs `kiseki scrub` if there are dead pools. It is a separate process, because overwriting gigabytes would delay requests. Resolves when
@@ -41,7 +41,9 @@ async function startScrub<Output extends "pipe" | "ignore">(
   const dead = (await scrub(directory, { dryRun: true })).filter(({ state }) => state !== "live").length;
   if (dead === 0 && directory.unfinished().length === 0) return null;
   if (dead > 0) log.info({ pools: dead }, "wiping the cached data of dead processes in the background");
-  const child = Bun.spawn([...ownCommand(), "scrub", "--cache-dir", directory.path], {
+  const { command, argv0 } = sameProgram();
+  const child = Bun.spawn([...command, "scrub", "--cache-dir", directory.path], {
+    argv0,
     cwd: "/",
     // A mount that is starting is still in its caller's process group, whose signals are not meant for the scrub.
     detached: true,

@@ -4,7 +4,8 @@
  * docs/internals/HOLDERS.md specifies the message, which holders of other releases and authors read.
  */
 
-import { openSync, statSync } from "node:fs";
+import { type BigIntStats, openSync, statSync } from "node:fs";
+import { stat } from "node:fs/promises";
 import { Ticker } from "#common/async/ticker.ts";
 import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
@@ -34,7 +35,10 @@ export interface HolderMessage {
  * @throws Error if there is none, or if it is another user's, who would get the mount's keys
  */
 export function holderIdentity(socket: string): string {
-  const stat = statSync(socket, { bigint: true, throwIfNoEntry: false });
+  return identityOf(statSync(socket, { bigint: true, throwIfNoEntry: false }));
+}
+
+function identityOf(stat: BigIntStats | undefined): string {
   if (stat?.isSocket() !== true) throw new Error(stat === undefined ? "there is no such socket" : "it is not a socket");
   if (stat.uid !== 0n && stat.uid !== BigInt(process.geteuid?.() ?? 0)) throw new Error(`it belongs to user ${stat.uid}`);
   return `${stat.dev} ${stat.ino} ${stat.ctimeNs}`;
@@ -60,6 +64,8 @@ export class HolderLink {
   /** The identity of the socket that has the descriptors. */
   #holder: string | null = null;
   #failure: string | null = null;
+  #isChecking = false;
+  #isStopped = false;
 
   /** Sends the descriptors now, and to each later holder. A mount serves without a holder too, so failures are only logged. */
   constructor(socket: string, message: HolderMessage, fds: { readonly device: number; readonly memory: number }, log: Logger) {
@@ -68,14 +74,24 @@ export class HolderLink {
     // Only this binary is sure to understand the memory, and its file may be gone with the container.
     this.#fds = [fds.device, fds.memory, openSync("/proc/self/exe", O_PATH)];
     this.#log = log;
-    this.#send(FULL_TIMEOUT_MS);
-    this.#ticker = new Ticker(WATCH_MS, () => this.#send(0));
+    this.#send(() => holderIdentity(socket), FULL_TIMEOUT_MS);
+    this.#ticker = new Ticker(WATCH_MS, () => void this.#check());
   }
 
-  #send(timeoutMs: number): void {
+  /** Looks for a new holder off the main thread, because the socket's filesystem may hang. */
+  async #check(): Promise<void> {
+    if (this.#isChecking) return;
+    this.#isChecking = true;
+    const found = await stat(this.#socket, { bigint: true }).catch(() => undefined);
+    this.#isChecking = false;
+    if (!this.#isStopped) this.#send(() => identityOf(found), 0);
+  }
+
+  #send(identify: () => string, timeoutMs: number): void {
     try {
-      const holder = holderIdentity(this.#socket);
-      if (holder === this.#holder) return;
+      const holder = identify();
+      // The owner is checked again, since the result of #check() may be old.
+      if (holder === this.#holder || holder !== holderIdentity(this.#socket)) return;
       for (const deadline = performance.now() + timeoutMs; !trySend(this.#socket, this.#message, this.#fds); Bun.sleepSync(FULL_RETRY_MS))
         if (performance.now() >= deadline) throw new Error("it does not read its messages");
       if (this.#holder !== null || this.#failure !== null)
@@ -94,6 +110,7 @@ export class HolderLink {
 
   /** Call it before the device is closed, whose number may then be reused. The holder learns of the mount's end from the memory. */
   stop(): void {
+    this.#isStopped = true;
     this.#ticker.stop();
   }
 }

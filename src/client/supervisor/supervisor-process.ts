@@ -1,6 +1,6 @@
 /**
  * The supervisor: a small process for each mount that holds /dev/fuse and the memory for a restart. When the mount process dies, requests
- * wait in the kernel while the supervisor starts a new one. It reads no settings and no secrets.
+ * wait in the kernel while the supervisor starts a new one. It reads that memory only when it gives up.
  *
  * To a service manager or a foreground shell, the supervisor represents the mount: it lives as long, and terminating it unmounts.
  */
@@ -8,6 +8,7 @@
 import { backoffMs } from "#common/async/backoff.ts";
 import { pollUntil } from "#common/async/poll.ts";
 import { ExitStatus } from "#common/process/failure.ts";
+import { restartEnvironment } from "#common/process/lifecycle/mount-environment.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
 import { isBlockedZombie, isZombie, startTicksOf } from "#common/process/system/start-ticks.ts";
 import { signalParentsEnd } from "#ffi/libc/protect.ts";
@@ -160,7 +161,7 @@ export class SupervisorProcess {
         argv0,
         cwd: "/",
         detached: !this.#isWaitedFor,
-        env: process.env,
+        env: restartEnvironment(this.#mountpoint),
         stdio: ["ignore", "ignore", "inherit", this.#fds.device, this.#fds.memory],
       });
     } catch {
@@ -180,8 +181,8 @@ export class SupervisorProcess {
 
   /** `exitCode`: of the last process. */
   async #giveUp(exitCode: number | null): Promise<number> {
-    const { createLogger } = await import("#common/log.ts");
-    createLogger("info").fatal(
+    const { createThreadLogger } = await import("#common/log.ts");
+    createThreadLogger("info", await this.#logFile()).fatal(
       { mountpoint: this.#mountpoint, failures: FAILURES_MAX },
       `the mount's process died repeatedly and will not be restarted: unmount it (kiseki umount --force ${this.#mountpoint}) and mount it again`,
     );
@@ -189,6 +190,16 @@ export class SupervisorProcess {
     // Applications would hang for as long as a holder keeps the device. That is right only if new credentials can save their writes.
     if (exitCode !== ExitStatus.notAuthorized) discardMemory(this.#fds.memory);
     return 1;
+  }
+
+  /** null: standard error, also if the memory is too corrupt to name the log. */
+  async #logFile(): Promise<string | null> {
+    const { KeptMemory } = await import("./kept-memory.ts");
+    try {
+      return KeptMemory.restore(this.#fds.memory).settings.config.logFile;
+    } catch {
+      return null;
+    }
   }
 
   /** A blocked process keeps the connection open, so every call would hang instead of failing. It exits when its pages are unlocked. */

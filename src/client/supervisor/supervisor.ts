@@ -6,6 +6,7 @@
 import { pollUntil } from "#common/async/poll.ts";
 import { Ticker } from "#common/async/ticker.ts";
 import type { Logger } from "#common/log.ts";
+import { restartEnvironment } from "#common/process/lifecycle/mount-environment.ts";
 import { sameProgram } from "#common/process/lifecycle/own-command.ts";
 import { findRuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
 import { withSocketPath } from "#common/process/socket-path.ts";
@@ -67,7 +68,7 @@ export class Supervisor {
         argv0,
         cwd: "/",
         detached: true,
-        env: process.env,
+        env: restartEnvironment(mountpoint),
         stdio: ["pipe", "ignore", "inherit", device, kept.fd],
       });
       child.unref();

@@ -92,6 +92,8 @@ export interface ClientConfig {
   readonly credentialsPath: string | null;
   /** Prints the credentials, in place of a file. */
   readonly credentialsCommand: string | null;
+  /** The credentials file is not read again, because its path leads into the mount. */
+  readonly ignoresRenewals?: boolean;
   /** null: ask on the terminal. */
   readonly passphrase: PassphraseSource | null;
   /** For this and the other settings that the cache policy covers, null means the policy's value (client/cache/policy.ts). */

@@ -29,7 +29,15 @@ export function printReport(hexPath: string): void {
   else writeSync(1, value, 0, bytes);
 }
 
-const CHILD_OPTIONS = { cwd: "/", stdin: "ignore", stdout: "pipe", stderr: "ignore", detached: true, killSignal: "SIGKILL" } as const;
+const CHILD_OPTIONS = {
+  argv0: sameProgram().argv0,
+  cwd: "/",
+  stdin: "ignore",
+  stdout: "pipe",
+  stderr: "ignore",
+  detached: true,
+  killSignal: "SIGKILL",
+} as const;
 
 function commandFor(mount: MountEntry): string[] {
   // In hexadecimal, because an argument cannot carry every byte of a path.

@@ -1,6 +1,7 @@
 /** Runs `credentials_command`. The command may contain a token and prints keys, so no message repeats it or its output. */
 import { FILE_MAX_BYTES } from "#client/crypto/credentials.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
+import { commandEnvironment } from "#common/process/lifecycle/mount-environment.ts";
 
 /** Takes the place of a file's path in messages. */
 export const COMMAND_OUTPUT = "the output of the credentials command";
@@ -19,6 +20,7 @@ export async function runCredentialsCommand(command: string, { timeoutMs, isAtte
   // The first run uses the mount process's directory too, so that a relative path fails at once and not at the first renewal.
   const child = Bun.spawn(["/bin/sh", "-c", command], {
     cwd: "/",
+    env: commandEnvironment(),
     stdin: "ignore",
     stderr: isAttended ? "inherit" : "ignore",
     detached: !isAttended,

@@ -35,8 +35,9 @@ function commandSource(command: string): CredentialsSource {
   };
 }
 
-/** null: the tenant's default file is gone. */
-export function sourceOf({ credentialsCommand, credentialsPath, tenant }: ClientConfig): CredentialsSource | null {
+/** null: the tenant's default file is gone, or the file must not be read. */
+export function sourceOf({ credentialsCommand, credentialsPath, tenant, ignoresRenewals }: ClientConfig): CredentialsSource | null {
+  if (ignoresRenewals === true) return null;
   if (credentialsCommand !== null) return commandSource(credentialsCommand);
   try {
     return fileSource(credentialsPath ?? findCredentials(tenant ?? ""));

@@ -8,14 +8,14 @@
  * kernel's features.
  */
 
-import { closeSync, mkdirSync, openSync, readSync, writeSync } from "node:fs";
+import { closeSync, constants, existsSync, mkdirSync, openSync, readSync, writeSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { createLogger, type Logger, reopenLog } from "#common/log.ts";
+import { createThreadLogger, type Logger, reopenLog } from "#common/log.ts";
 import { CommandError, ExitStatus, type Failure } from "../failure.ts";
 import { homeDirectory } from "../home-directory.ts";
 import { STANDARD_ERROR } from "../standard-error.ts";
 import { uidForDefaultsIn } from "../system/user-namespace.ts";
-import { ownCommand, servingEnvironment } from "./own-command.ts";
+import { ownCommand, type Program, servingEnvironment } from "./own-command.ts";
 import { takeStartupWarnings } from "./startup-warnings.ts";
 import { whileServing } from "./stop-signal.ts";
 
@@ -40,8 +40,11 @@ export function defaultLogFile(name: string): string {
   return join(directory, "kiseki", `${name}.log`);
 }
 
-function openLog(path: string): number {
+/** @throws CommandError */
+export function openLog(path: string): number {
   try {
+    // O_CREAT would wait for a frozen filesystem even if the file exists.
+    if (existsSync(path)) return openSync(path, constants.O_WRONLY | constants.O_APPEND);
     mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
     return openSync(path, "a", 0o600);
   } catch (error) {
@@ -55,7 +58,16 @@ function openLog(path: string): number {
   }
 }
 
+/** How to start a process. */
+export interface Launch extends Program {
+  readonly env: Record<string, string>;
+  /** The file for the runtime's own output. null: this process's standard error. */
+  readonly errorFile: string | null;
+}
+
 export interface BackgroundStart<C> {
+  /** Default: this binary and environment, with the log as standard error. */
+  readonly launch?: Launch;
   /** The subcommand that runs the background process. */
   readonly command: readonly string[];
   /** Its name in messages: "the mount process". */
@@ -82,11 +94,13 @@ export interface BackgroundStart<C> {
  */
 export async function startBackground<C, R>(start: BackgroundStart<C>, stop: AbortSignal): Promise<R> {
   const { logFile, name, passed = null } = start;
-  const log = logFile === null || logFile === STANDARD_ERROR ? null : openLog(logFile);
-  const child = Bun.spawn([...ownCommand(), ...start.command], {
+  const { command, argv0, env, errorFile } = start.launch ?? defaultLaunch(logFile);
+  const log = errorFile === null || errorFile === STANDARD_ERROR ? null : openLog(errorFile);
+  const child = Bun.spawn([...command, ...start.command], {
+    argv0,
     cwd: "/",
     detached: start.isDetached ?? true,
-    env: servingEnvironment(),
+    env,
     // Standard error captures the runtime's own crash output.
     stdio: ["pipe", "pipe", log ?? "inherit", ...(passed === null ? [] : [passed])],
   });
@@ -114,6 +128,11 @@ export async function startBackground<C, R>(start: BackgroundStart<C>, stop: Abo
   child.unref();
   for (const warning of response.warnings ?? []) process.stderr.write(`kiseki: warning: ${warning}\n`);
   return response.ready;
+}
+
+function defaultLaunch(logFile: string | null): Launch {
+  const command = ownCommand();
+  return { command, argv0: command[0], env: servingEnvironment(), errorFile: logFile };
 }
 
 /** The first line; null when the other end closed without one. */
@@ -151,14 +170,14 @@ export interface BackgroundJob<C, R> {
 }
 
 /** The child's end. A failure of `main` before readiness is sent to the parent. A later or unexpected one is logged. */
-export async function runBackground<C extends { logLevel: Parameters<typeof createLogger>[0]; logFile: string | null }, R>(
+export async function runBackground<C extends { logLevel: Parameters<typeof createThreadLogger>[0]; logFile: string | null }, R>(
   main: (job: BackgroundJob<C, R>) => Promise<void>,
   describe: (error: unknown) => Failure,
 ): Promise<void> {
   const input = readInput();
   const end = input.indexOf(NEWLINE);
   const config = JSON.parse(new TextDecoder().decode(input.subarray(0, end))) as C;
-  const log = createLogger(config.logLevel, config.logFile);
+  const log = createThreadLogger(config.logLevel, config.logFile);
   let hasResponded = false;
   const respond = (message: Response<R>): void => {
     if (hasResponded) return;

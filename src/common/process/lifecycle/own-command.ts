@@ -1,25 +1,25 @@
 /** The command and environment with which kiseki starts itself again. */
 
-import { closeSync, openSync, readSync, statSync } from "node:fs";
+import { closeSync, openSync, readSync } from "node:fs";
 import { HAS_JIT } from "#common/version.ts";
 
 /** The binary, or bun and the script when run from source. After an update this is the new binary. */
 export function ownCommand(): [string, ...string[]] {
-  // The kernel adds this suffix if the file was replaced before this process was started from it (sameProgram).
-  const program = process.execPath.replace(/ \(deleted\)$/, "");
+  // The kernel adds the suffix if the file was replaced before this process was started from it, and the prefix for a copy in memory.
+  const program = process.execPath.replace(/^\/memfd:| \(deleted\)$/g, "");
   return Bun.main.startsWith("/$bunfs/") ? [program] : [program, Bun.main];
 }
 
-/**
- * The exact binary that this process runs, even if an update has replaced its file. A process that inherits this one's memory needs it.
- * `argv0` is the name for ps.
- */
-export function sameProgram(): { readonly command: [string, ...string[]]; readonly argv0: string } {
+export interface Program {
+  readonly command: [string, ...string[]];
+  /** The name for ps. */
+  readonly argv0: string;
+}
+
+/** The exact binary that this process runs. Its path is not accessed: an update may have replaced the file, or a mount may hide it. */
+export function sameProgram(): Program {
   const [program, ...before] = ownCommand();
-  const self = "/proc/self/exe";
-  const [named, own] = [program, self].map((path) => statSync(path, { bigint: true, throwIfNoEntry: false }));
-  const isThere = named !== undefined && named.ino === own?.ino && named.dev === own.dev;
-  return { command: [isThere ? program : self, ...before], argv0: program };
+  return { command: ["/proc/self/exe", ...before], argv0: program };
 }
 
 /**
@@ -64,10 +64,13 @@ function isAmd(): boolean {
   return head.includes("AuthenticAMD");
 }
 
+export function ownEnvironment(): Record<string, string> {
+  return Object.fromEntries(Object.entries(process.env).filter((entry): entry is [string, string] => entry[1] !== undefined));
+}
+
 /** The environment for a process that serves requests. The user's own values take precedence. */
 export function servingEnvironment(more: Readonly<Record<string, string>> = {}): Record<string, string> {
-  const own = Object.entries(process.env).filter((entry): entry is [string, string] => entry[1] !== undefined);
-  return { ...ENGINE_OPTIONS, ...(isAmd() ? AMD_OPTIONS : {}), ...more, ...Object.fromEntries(own) };
+  return { ...ENGINE_OPTIONS, ...(isAmd() ? AMD_OPTIONS : {}), ...more, ...ownEnvironment() };
 }
 
 /** Re-executes this process with the environment above (execve(2), same pid), unless it already has it. */

@@ -41,6 +41,22 @@ export type RuntimeEntry = z.infer<typeof runtimeEntrySchema>;
 /** Kept apart from the file, which a mount of the same path in another mount namespace overwrites. */
 let ownEntry: RuntimeEntry | null = null;
 
+let isAvoided = false;
+
+/** Makes this process fail to create files in the runtime directory, instead of waiting for it. */
+export function avoidRuntimeDirectory(): void {
+  isAvoided = true;
+}
+
+/** The file for the runtime's own crash reports, if a mount's log cannot take them. null: there is no runtime directory. */
+export function crashOutputPath(): string | null {
+  try {
+    return join(ownRuntimeDirectory(), "crashes.log");
+  } catch {
+    return null;
+  }
+}
+
 /** The path of this mount's control socket in the runtime directory. */
 export function runtimeSocketPath(mountpoint: string): string {
   // Include the pid, so that an exiting mount does not remove the next one's socket.
@@ -81,12 +97,12 @@ function refusesConnections(path: string): Promise<boolean> {
 }
 
 /** /run/kiseki for root, else $XDG_RUNTIME_DIR/kiseki, else a private directory in $TMPDIR. */
-function runtimeDirectory(): string {
+export function runtimeDirectory(exists: (path: string) => boolean = existsSync): string {
   const uid = uidForDefaultsIn("/run");
   if (uid === 0) return "/run/kiseki";
   const xdg = process.env.XDG_RUNTIME_DIR;
   // A batch job inherits the variable from the login node, but the directory exists only there.
-  return xdg !== undefined && existsSync(xdg) ? join(xdg, "kiseki") : join(tmpdir(), `kiseki-${uid}`);
+  return xdg !== undefined && exists(xdg) ? join(xdg, "kiseki") : join(tmpdir(), `kiseki-${uid}`);
 }
 
 /** The directories to search. Root also sees other users' mounts. */
@@ -105,6 +121,7 @@ function fileName(mountpoint: string): string {
 
 /** This user's runtime directory, created if needed. @throws Error if another user owns it */
 function ownRuntimeDirectory(): string {
+  if (isAvoided) throw new Error("the runtime directory did not respond when this process started");
   const directory = runtimeDirectory();
   mkdirSync(directory, { recursive: true, mode: 0o700 });
   const stat = lstatSync(directory);

@@ -20,6 +20,8 @@ test("fields are found whatever number of optional ones there is", () => {
     type: "ext3",
     source: "/dev/root",
     superOptions: "rw,errors=continue",
+    peerGroup: "7",
+    masterGroup: "1",
   });
 });
 

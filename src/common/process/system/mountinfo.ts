@@ -22,6 +22,9 @@ export interface MountEntry {
   readonly source: string;
   /** The filesystem's own options, for example rw,user_id=0,group_id=0. */
   readonly superOptions: string;
+  /** New mounts propagate between the members of a peer group, and to the mounts that have it as their master group. */
+  readonly peerGroup?: string | undefined;
+  readonly masterGroup?: string | undefined;
 }
 
 /** Reads the mounts that this process sees, in the order of mounting: of several on one directory, the last one is on top. */
@@ -38,6 +41,11 @@ export function parseMountinfo(text: string): MountEntry[] {
     const [type, source, superOptions = ""] = fields.slice(fields.indexOf("-", 6) + 1);
     if (device === undefined || mountpoint === undefined || options === undefined || type === undefined || source === undefined) continue;
     const isMarked = type.startsWith("fuse.") && superOptions.split(",").includes(`max_read=${MARKING_MAX_READ}`);
+    const group = (tag: string): string | undefined =>
+      fields
+        .slice(6, fields.indexOf("-", 6))
+        .find((field) => field.startsWith(tag))
+        ?.slice(tag.length);
     entries.push({
       id,
       device,
@@ -47,6 +55,8 @@ export function parseMountinfo(text: string): MountEntry[] {
       type: isMarked ? "fuse.kiseki" : unescapeOctal(type),
       source: unescapeOctal(source),
       superOptions,
+      peerGroup: group("shared:"),
+      masterGroup: group("master:"),
     });
   }
   return entries;
