@@ -141,6 +141,8 @@ export class FileContent {
   /** Every stored region is cached, because this mount created or emptied the file. */
   allRegionsKnown = false;
   #stored = NO_REGIONS;
+  /** The regions that waiting calls need, one list for each call. */
+  #pins: Set<{ readonly regions: readonly number[] }> | null = null;
   #active = CLEAN;
   #frozen: DirtyLayer | null = null;
   /** Incremented when stored regions are replaced or invalidated, so that responses to older requests are ignored. */
@@ -256,14 +258,35 @@ export class FileContent {
     this.allRegionsKnown = false;
   }
 
-  /** Evicts this fraction of the stored regions, the oldest first, and at least one. */
+  /** Protects regions from eviction until the result is disposed of, including those that are not cached yet. */
+  pinRegions(regions: readonly number[]): Disposable {
+    const pin = {
+      regions,
+      [Symbol.dispose]: (): void => {
+        this.#pins?.delete(pin);
+        if (this.#pins?.size === 0) this.#pins = null;
+      },
+    };
+    this.#pins ??= new Set();
+    this.#pins.add(pin);
+    return pin;
+  }
+
+  /**
+   * Evicts this fraction of the unpinned stored regions, the oldest first, and at least one. Eviction leaves `changes` alone, because the
+   * responses to running requests are still valid.
+   */
   evictStored(part: number): void {
-    // The bases of mapped pages are remembered for a whole file at a time.
-    if (this.#mappableCount > 0) this.forgetStored();
     if (this.#stored.size === 0) return;
-    this.changes++;
+    const pinned = new Set(this.#pins?.values().flatMap(({ regions }) => regions));
+    const unpinned = [...this.#stored.keys()].filter((region) => !pinned.has(region));
+    if (unpinned.length === 0) return;
+    // The bases of mapped pages are remembered for a whole file at a time.
+    if (this.isMappable) this.#rememberCached();
+    else unpinned.length = Math.ceil(unpinned.length * part);
     this.allRegionsKnown = false;
-    for (const region of this.#stored.keys().take(Math.ceil(this.#stored.size * part))) this.#drop(region);
+    for (const region of unpinned) this.#drop(region);
+    if (this.#stored.size === 0) this.#stored = NO_REGIONS;
   }
 
   /** Drops all clean content. The kernel's pages are invalidated too. */

@@ -8,6 +8,8 @@ const DIRECTORY_ENTRIES_TOTAL_MAX = 262_144;
 const CONTENTS_MAX_BYTES = 32 * 1024 * 1024;
 /** Beyond that, unused files lose theirs down to half. If that is not enough, each file in use loses this fraction of its regions. */
 const EVICTED_REGIONS_PART = 1 / 8;
+/** The growth of cached extents between two evictions. Extents that cannot be evicted would otherwise make each miss evict all others. */
+const CONTENTS_STEP_BYTES = CONTENTS_MAX_BYTES * EVICTED_REGIONS_PART;
 /** Eviction starts this far above the limit, because each pass first scans the Map slots that the previous pass emptied. */
 const EVICTED_AT_ONCE = 1_024;
 /**
@@ -33,6 +35,8 @@ export class InodeTable {
   /** Kept, because a new iterator would first scan all slots that earlier deletions have emptied. */
   #oldestEvicted: Iterator<number, undefined> | null = null;
   #newSinceCollection = 0;
+  /** The smallest size of the cached extents that was seen since their last eviction. */
+  #contentsLowBytes = 0;
 
   /** `max`: inodes kept in memory (some 700 bytes each). */
   constructor(
@@ -121,20 +125,27 @@ export class InodeTable {
 
   /** Evicts cached extents and inline data above the limit: the oldest first, and files in use last. */
   trimContents(): void {
-    if (this.memory.contents.bytes <= CONTENTS_MAX_BYTES) return;
+    const { contents } = this.memory;
+    this.#contentsLowBytes = Math.min(this.#contentsLowBytes, contents.bytes);
+    if (contents.bytes <= Math.max(CONTENTS_MAX_BYTES, this.#contentsLowBytes + CONTENTS_STEP_BYTES)) return;
+    this.#evictContents();
+    this.#contentsLowBytes = contents.bytes;
+  }
+
+  #evictContents(): void {
     const { contents } = this.memory;
     for (const inode of this.#inodes.values()) {
       if (contents.bytes <= CONTENTS_MAX_BYTES / 2) return;
-      if (inode.hasContent && !inode.isPinned) inode.content.forgetStored();
+      if (inode.hasContent && !inode.isPinned) inode.content.evictStored(1);
     }
     for (const inode of this.#inodes.values()) {
-      if (contents.bytes <= CONTENTS_MAX_BYTES * (1 - EVICTED_REGIONS_PART)) return;
-      // A deleted file may have no other copy.
-      if (inode.hasContent && !inode.isLocked && !inode.isOrphan && !inode.isGone) inode.content.evictStored(EVICTED_REGIONS_PART);
+      if (contents.bytes <= CONTENTS_MAX_BYTES - CONTENTS_STEP_BYTES) return;
+      // A change under the lock builds on the cached regions, and a file that the node has freed has no other copy of them.
+      if (inode.hasContent && !inode.isLocked && !inode.isGone) inode.content.evictStored(EVICTED_REGIONS_PART);
     }
   }
 
-  /** The same for directory entries, the least recently used first (a Map keeps insertion order). */
+  /** Evicts cached directory entries above the limit, the least recently used first (a Map keeps insertion order). */
   trimDirectories(except: Inode): void {
     if (this.memory.directories.entries <= DIRECTORY_ENTRIES_TOTAL_MAX) return;
     for (const inode of this.#inodes.values()) {

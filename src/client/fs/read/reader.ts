@@ -25,8 +25,8 @@ import { ReadHistory } from "./read-history.ts";
 import { hasChanged, loadRegions } from "./regions.ts";
 import type { SmallFiles } from "./small-files.ts";
 
-/** Attempts of a read whose blocks are evicted before use. A read that other mounts overtake this often joins their queue. */
-const ASSEMBLE_TRIES_MAX = 8;
+/** A read that other mounts overtake this often joins their queue. */
+const TRIES_BEFORE_QUEUEING = 8;
 const ZEROS = new Uint8Array(BLOCK_BYTES);
 
 /** The result of a read that met displaced appends. They may have their final offset by the time the caller looks, so the read must say so. */
@@ -186,7 +186,9 @@ export class FileReader {
     // The version in which `missing` was found.
     let { version } = inode;
     using retry = namespace.shard.queue.retrier();
-    for (let tries = 0, evictions = 0; evictions < ASSEMBLE_TRIES_MAX; tries++) {
+    using _pin = inode.content.pinRegions(regionSpans(offset, length).map(({ region }) => region));
+    // Eviction cannot keep this loop going: the regions are pinned, and each attempt pins all blocks that an earlier one has missed.
+    for (let tries = 0, evictions = 0; ; tries++) {
       let fetched: PinnedBlocks | null = null;
       if (missing.length > 0) {
         try {
@@ -214,9 +216,8 @@ export class FileReader {
       missing = collected.length > 0 && inode.version === version ? [...missing, ...collected] : collected;
       evictions = inode.version === version ? evictions + 1 : 0;
       version = inode.version;
-      if (evictions === 0 && tries >= ASSEMBLE_TRIES_MAX) await retry.afterConflict([inode]);
+      if (evictions === 0 && tries >= TRIES_BEFORE_QUEUEING) await retry.afterConflict([inode]);
     }
-    throw new FsError("EIO", `inode ${inode.ino}: its blocks were evicted before they could be read; raise cache_l1_max`);
   }
 }
 

@@ -17,6 +17,7 @@ export async function loadRegions(namespace: NamespaceCache, inode: Inode, offse
 /** Caches regions, and refetches them if the file changes meanwhile. */
 export async function loadRegionList(namespace: NamespaceCache, inode: Inode, regions: readonly number[]): Promise<void> {
   const { content } = inode;
+  using _pin = content.pinRegions(regions);
   using retry = namespace.shard.queue.retrier();
   for (let conflicts = 0; ; ) {
     const wanted = regions.filter((region) => !content.isRegionKnown(region)).slice(0, REGIONS_PER_RESPONSE);
