@@ -37,6 +37,11 @@ export class InodeNotifier {
     this.#thread = new NotifierThread(fd, log);
   }
 
+  /** The pages that are being invalidated at this moment. */
+  get currentSpan(): PageSpan | null {
+    return this.#thread.span;
+  }
+
   async attributes(ino: number, generation: number): Promise<void> {
     for (let isSent = false; !isSent; ) isSent = await this.#send(ino, generation, null);
   }

@@ -15,6 +15,7 @@ import type { RequestReader } from "../wire/requests.ts";
 import { KernelNames } from "./dentry-tracker.ts";
 import type { ImmutableCache } from "./immutable-cache.ts";
 import { InodeNotifier } from "./inode-notifier.ts";
+import type { PageSpan } from "./locked-pages.ts";
 import type { LoweredSizes } from "./lowered-sizes.ts";
 import { putInvalidateEntry } from "./notifications.ts";
 import { NotifierThread } from "./notifier-thread.ts";
@@ -70,6 +71,11 @@ export class Notifier implements KernelCache {
   /** Invalidates the current node id. Caches of older generations are never used. */
   invalidateInode(ino: number): Promise<void> {
     return this.invalidateNodeId(ino, this.#nodeIds.generation(ino));
+  }
+
+  /** The pages that are being invalidated at this moment. */
+  get currentSpan(): PageSpan | null {
+    return this.#forInodes.currentSpan;
   }
 
   invalidateNodeId(ino: number, generation: number): Promise<void> {
