@@ -70,6 +70,7 @@ import { NodeListener } from "#node/serving/rpc/listener.ts";
 import type { NodeServices } from "#node/serving/rpc/node-services.ts";
 import { ReplicaReads } from "#node/serving/rpc/replica-reads.ts";
 import type { LimitsStore } from "#node/space/limits.ts";
+import { SpareSpace } from "#node/space/spare-space.ts";
 import { renamePolicyLevels } from "#node/tenant/policy/policy-file.ts";
 import { PolicyStore } from "#node/tenant/policy/policy-store.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
@@ -100,6 +101,7 @@ export class StorageNode implements NodeServices {
   readonly policy: PolicyStore;
   readonly collector: GarbageCollector;
   readonly protection: Protection;
+  readonly spare: SpareSpace;
   readonly migrations: Migrations;
   readonly #scrubber: Scrubber;
   readonly #probe: StoreProbe | null;
@@ -174,6 +176,7 @@ export class StorageNode implements NodeServices {
       member.routing,
       safeguards,
     );
+    this.spare = new SpareSpace(tenants, this.collector);
     const { logger, metadataBackupIntervalMs: backupIntervalMs } = options;
     const shared = member.grants;
     const grants = { revoked, records, loaded: shared.loaded };

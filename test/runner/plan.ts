@@ -177,6 +177,7 @@ const SLOW_UNITS = [
   "src/client/crypto/credentials.test.ts",
   "src/client/fs/{conflicts/late-changes,snapshots/diff-trees,write/flush-turn,write/compaction/compactor}.test.ts",
   "src/client/sync/{random,sync}.test.ts",
+  "src/node/recovery/backup/early-backups.test.ts",
   "src/client/transfer/{server-list,transfer-pool}.test.ts",
   "src/node/{storage-node,coherence/sessions/{service-time,sessions},maintenance/gc,space/space-credits}.test.ts",
   "src/node/metadata/{shrink/shrinker,sqlite/writer}.test.ts",

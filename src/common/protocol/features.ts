@@ -34,6 +34,7 @@ export const FEATURES: FeatureTable = {
   grants: { ops: ["grantRecord", "grantList", "certificateRevoke"], since: "0.3.0", description: "grants" },
   "chunk-verify": { ops: ["chunkVerify"], since: "0.4.0", description: "verifying a stored chunk" },
   "chunk-references": { ops: ["chunkReferences"], since: "0.6.0", description: "counting the references of chunks" },
+  relocations: { ops: ["spareBorrow", "spareRecall"], since: "0.7.0", description: "lending spare space to background work" },
   "stream-hints": { ops: [], since: "0.6.0", description: "telling streams from random reads" },
   "chunk-servers": { ops: ["chunkServers"], since: "0.4.0", description: "listing its chunk servers" },
   "chunk-fabrics": { ops: [], since: "0.4.0", description: "fabrics on chunk-only connections" },

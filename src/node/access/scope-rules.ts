@@ -176,6 +176,8 @@ const RULES: { readonly [O in ClientOpName]: Rule<O> } = {
   commit,
   inoGrant: writes,
   namespaceCredit: writes,
+  spareBorrow: writes,
+  spareRecall: writes,
   queueJoin: writes,
   queueFetch: writes,
   queueKeep: writes,

@@ -22,6 +22,9 @@ const FAILED_MAX = 16;
 /** The outcome for a deletion candidate. */
 export type Outcome = "gone" | "missing" | "referenced" | "held" | "expected" | "recent" | "failed" | "untried";
 
+/** After these outcomes, a chunk no longer waits for its deletion. */
+const NO_GARBAGE: ReadonlySet<Outcome> = new Set(["gone", "missing", "referenced", "held"]);
+
 export interface Disposed {
   /** In the order of the candidates. */
   readonly outcomes: readonly Outcome[];
@@ -46,6 +49,15 @@ export interface Returning {
 export interface DisposalOptions {
   readonly graceMs: number;
   readonly dryRun: boolean;
+  /** The operator vouches for the metadata, and accepts that a failing metadata backup loses chunks. */
+  readonly force?: boolean;
+}
+
+/** Implemented by recovery/backup/early-backups.ts, which documents the methods. */
+export interface BackupRenewal {
+  load(tenant: Tenant): Promise<void>;
+  renewSoon(tenant: Tenant): void;
+  renew(tenant: Tenant): Promise<void>;
 }
 
 export interface DisposalParts {
@@ -58,6 +70,8 @@ export interface DisposalParts {
 
 export class Disposal {
   returning: Returning | null;
+  /** null: the node writes no metadata backups. */
+  backups: BackupRenewal | null = null;
   readonly #parts: DisposalParts;
 
   constructor(parts: DisposalParts, returning: Returning | null) {
@@ -71,10 +85,11 @@ export class Disposal {
   }
 
   /** Deletes the unneeded ones of these distinct chunks, except in a dry run. Each namespace is queried once for all of them. */
-  async dispose(tenant: Tenant, chunks: readonly DeletionCandidate[], { graceMs, dryRun }: DisposalOptions): Promise<Disposed> {
+  async dispose(tenant: Tenant, chunks: readonly DeletionCandidate[], { graceMs, dryRun, force }: DisposalOptions): Promise<Disposed> {
     if (chunks.length === 0) return { outcomes: [], failure: null };
     const confirm = async (): Promise<void> => (dryRun ? undefined : await this.#parts.permit.confirm());
     await confirm();
+    if (!dryRun) await this.backups?.load(tenant);
     using added = tenant.watchAdded();
     const ids = chunks.map(({ id }) => id);
     const { referenced, recent } = await tenant.references(ids, graceMs);
@@ -83,7 +98,10 @@ export class Disposal {
     const judgeUse = (id: Uint8Array): Outcome | null => {
       const name = chunkName(id);
       if (referenced.has(name) || added.has(name)) return "referenced";
-      return recent.has(name) ? "recent" : this.#judgeUse(tenant, id, dryRun);
+      const outcome = recent.has(name) ? "recent" : this.#judgeUse(tenant, id, dryRun);
+      if (outcome !== null || dryRun || force === true || !tenant.replaced.isNeededByBackup(id)) return outcome;
+      this.backups?.renewSoon(tenant);
+      return "recent";
     };
     const outcomes = new Map<Uint8Array, Outcome>();
     // It runs while no put or commit can find the chunk.
@@ -106,6 +124,7 @@ export class Disposal {
     for (const { id } of candidates) outcomes.set(id, "untried");
     const outcomeOf = (id: Uint8Array): Outcome =>
       failed.some((batch) => batch.ids.has(id.toHex())) ? "failed" : (outcomes.get(id) ?? "missing");
+    if (!dryRun) for (const id of ids) if (NO_GARBAGE.has(outcomeOf(id))) tenant.replaced.forgetGarbage(id);
     return { outcomes: ids.map(outcomeOf), failure: failed[0] ?? null };
   }
 

@@ -1,6 +1,7 @@
 /** `kiseki gc --data-dir`: sweeps the tenants of a data directory. */
 
-import { existsSync } from "node:fs";
+import { existsSync, rmSync } from "node:fs";
+import { readCluster } from "#common/pki/cluster.ts";
 import { keepingOwner } from "#common/process/hand-over.ts";
 import type { ChunkStores } from "#node/chunks/chunk-store.ts";
 import { OwnLedger } from "#node/chunks/fence/own-ledger.ts";
@@ -12,10 +13,14 @@ import { DirectoryTimeline } from "#node/datadir/directory-timeline.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
 import { parseSessionState, uncommittedTimes } from "#node/datadir/session-state.ts";
 import { SqliteEngine } from "#node/metadata/sqlite/engine.ts";
+import { EarlyBackups } from "#node/recovery/backup/early-backups.ts";
+import { MetadataBackups } from "#node/recovery/backup/metadata-backups.ts";
+import { MetadataObjects } from "#node/recovery/backup/metadata-objects.ts";
 import { openTenants } from "#node/tenant/open-tenants.ts";
+import type { Tenant } from "#node/tenant/tenant.ts";
 import { askNode, errorOf } from "./control-client.ts";
 import type { Returning } from "./disposal.ts";
-import { GarbageCollector } from "./gc.ts";
+import { ALWAYS, GarbageCollector } from "./gc.ts";
 import { type OperatorGc, sweepForOperator, type TenantSwept } from "./operator-gc.ts";
 
 const SILENT = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
@@ -63,7 +68,26 @@ async function gcStoppedNode(directory: DataDirectory, request: OperatorGc): Pro
       if (request.takeStore) await claim.take();
     }
     const tenants = await openTenants(directory, engine, database, { chunks, ledgers });
-    return await sweepForOperator(new GarbageCollector(tenants, 0, uncommittedUploads(database), SILENT), tenants, request, 0);
+    const collector = new GarbageCollector(tenants, 0, uncommittedUploads(database), SILENT);
+    if (chunks.records !== undefined) {
+      const objects = new MetadataObjects(chunks.records, readCluster(directory.pki).ca.key);
+      const requireComplete = (tenant: Tenant): Promise<void> => collector.requireComplete(tenant);
+      const options = {
+        objects,
+        directory,
+        tenants,
+        database,
+        requireComplete,
+        grants: null,
+        permit: ALWAYS,
+        intervalMs: 0,
+        logger: SILENT,
+      };
+      // A node that was killed during a backup has left its copy.
+      rmSync(directory.metadataCopy, { force: true });
+      collector.respectBackups(new EarlyBackups(new MetadataBackups(options)));
+    }
+    return await sweepForOperator(collector, tenants, request, 0);
   } finally {
     await chunks?.close();
     await engine.close();

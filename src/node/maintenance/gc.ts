@@ -4,7 +4,8 @@
  * of a namespace. It may take hours, so it runs concurrently with the collections (collection.ts). Both delete through disposal.ts.
  *
  * A chunk is deleted when it has been neither referenced nor uploaded for the grace period, and no session holds it. The grace period
- * protects readers that got the chunk's id before its record changed. It is short on a nearly full disk.
+ * protects readers that got the chunk's id before its record changed. It is short on a nearly full disk, and while background
+ * work or a write waits for spare space (space/spare-space.ts).
  *
  * Deleting also needs proof that the store is ours (chunks/store-claim.ts), and a sweep needs proof that the metadata is complete
  * (sweep-guard.ts). scrubber.ts and verify.ts, in this directory, check the stored data for corruption.
@@ -25,7 +26,7 @@ import { SOLE_OWNER } from "#node/cluster/single-node.ts";
 import { nodeCounts } from "#node/monitoring/health/node-counts.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import { Collection } from "./collection.ts";
-import { type DeletionPermit, Disposal, type DisposalOptions, type Outcome, type Returning } from "./disposal.ts";
+import { type BackupRenewal, type DeletionPermit, Disposal, type DisposalOptions, type Outcome, type Returning } from "./disposal.ts";
 import { NO_CHUNKS, sumReports } from "./gc-report.ts";
 import { judgeSweep, type SweepVerdict } from "./sweep-guard.ts";
 
@@ -59,13 +60,8 @@ const SWEEP_SLICE = 16_384;
 /** `kiseki gc` asks for one part after the other, and they share a verdict on the sweep for this long. */
 const VERDICT_VALID_MS = 600_000;
 
-/** For chunks that cannot be separated from their metadata. */
-const ALWAYS: DeletionPermit = { mayDelete: true, confirm: async () => undefined };
-
-export interface SweepOptions extends DisposalOptions {
-  /** The operator vouches for the metadata. */
-  readonly force?: boolean;
-}
+/** For chunks that cannot be separated from their metadata, and for a command that has checked the store's claim itself. */
+export const ALWAYS: DeletionPermit = { mayDelete: true, confirm: async () => undefined };
 
 /** The upload window for a node that starts now. */
 export function returningAtStart(): Returning {
@@ -99,6 +95,8 @@ export class GarbageCollector {
   readonly #stopping = new AbortController();
   /** Callbacks of the active holds, called if a full disk breaks them. */
   readonly #holds = new Set<() => void>();
+  /** Tenants whose space somebody waits for. */
+  readonly #hurried = new Set<Tenant>();
   #collectedMs = 0;
   /** The last collection has left candidates for the next. */
   #hasBacklog = false;
@@ -166,6 +164,20 @@ export class GarbageCollector {
     return this.#holds.size > 0 || !this.#permit.mayDelete;
   }
 
+  get isHeldByBackup(): boolean {
+    return this.#holds.size > 0;
+  }
+
+  /** Collects the tenant's garbage at the next tick, with the short grace period. */
+  hurry(tenant: Tenant): void {
+    this.#hurried.add(tenant);
+  }
+
+  /** From now on, a chunk that a relocation has replaced stays until the metadata backup no longer needs it. */
+  respectBackups(backups: BackupRenewal): void {
+    this.#disposal.backups = backups;
+  }
+
   /** Why sweeps wait for the operator, a line for each tenant. */
   get objections(): string[] {
     return [...this.#tenants.values()].flatMap((tenant) => this.#verdicts.get(tenant)?.objection ?? []);
@@ -187,7 +199,14 @@ export class GarbageCollector {
     return running;
   }
 
+  /** @throws Error if the tenant's metadata seems incomplete; NodeError */
+  async requireComplete(tenant: Tenant): Promise<void> {
+    if ((await this.checkComplete(tenant)) !== null) throw new Error(`a namespace of tenant ${tenant.name} is missing`);
+  }
+
   async #tick(): Promise<void> {
+    const hurried = [...this.#hurried].filter((tenant) => this.#disposal.serves(tenant));
+    this.#hurried.clear();
     if (!this.#permit.mayDelete) return;
     if (this.#holds.size > 0) {
       if (!this.#isFull(HOLD_FREE_PART)) return;
@@ -195,6 +214,7 @@ export class GarbageCollector {
       this.#holds.clear();
       for (const onBroken of broken) onBroken();
     }
+    const shortGraceMs = Math.min(GC_GRACE_SHORT_MS, this.#graceMs);
     const isFull = this.#isFull(1 - FULL_PART);
     const now = performance.now();
     if (isFull || this.#hasBacklog || now - this.#collectedMs >= Math.min(INTERVAL_MAX_MS, this.#graceMs / 2)) {
@@ -202,10 +222,12 @@ export class GarbageCollector {
         tenant.holds.endOld(isFull);
         await tenant.endRetired();
       }
-      await this.collect(isFull ? Math.min(GC_GRACE_SHORT_MS, this.#graceMs) : this.#graceMs, TURN_MS);
+      this.#hasBacklog = false;
+      await this.collect(isFull ? shortGraceMs : this.#graceMs, TURN_MS);
       this.#collectedMs = performance.now();
       nodeCounts.collectedAt = Date.now();
     }
+    if (hurried.length > 0 && !isFull) await this.collect(shortGraceMs, TURN_MS, hurried);
     this.#startSweeps();
   }
 
@@ -254,14 +276,13 @@ export class GarbageCollector {
   }
 
   /**
-   * Deletes the known candidates of all tenants. One tenant's store may be unreachable while the others' work.
+   * Deletes the known candidates of the tenants. One tenant's store may be unreachable while the others' work.
    * @returns the number of deleted chunks @throws the first failure, after all tenants were tried
    */
-  async collect(graceMs: number, turnMs = Number.POSITIVE_INFINITY): Promise<number> {
+  async collect(graceMs: number, turnMs = Number.POSITIVE_INFINITY, tenants = [...this.#tenants.values()]): Promise<number> {
     let deleted = 0;
     const failures: unknown[] = [];
-    this.#hasBacklog = false;
-    for (const tenant of [...this.#tenants.values()]) {
+    for (const tenant of tenants) {
       const collection = new Collection(tenant, this.#disposal, graceMs, this.#stopping.signal);
       try {
         if (await collection.run(turnMs)) this.#hasBacklog = true;
@@ -290,7 +311,7 @@ export class GarbageCollector {
   }
 
   /** Sweeps the chunks whose ids begin with the byte `part`. @throws NodeError "bad_request" if the sweep must wait for the operator */
-  async sweepPart(tenant: Tenant, part: number, how: SweepOptions): Promise<GcReport> {
+  async sweepPart(tenant: Tenant, part: number, how: DisposalOptions): Promise<GcReport> {
     await this.#requireVerdict(tenant, how, part > 0);
     const report = await this.#sweepPages(tenant, this.#listPart(tenant, part, how), how);
     if (part === CHUNK_PARTS - 1 && !how.dryRun) tenant.chunkUsage.recount.start();
@@ -298,14 +319,14 @@ export class GarbageCollector {
   }
 
   /** As sweepPart, for all parts. */
-  async sweepAll(tenant: Tenant, how: SweepOptions): Promise<GcReport> {
+  async sweepAll(tenant: Tenant, how: DisposalOptions): Promise<GcReport> {
     await this.#requireVerdict(tenant, how, false);
     const report = await this.#sweepWhole(tenant, how);
     if (!how.dryRun) this.#verdicts.delete(tenant);
     return report;
   }
 
-  async #sweepWhole(tenant: Tenant, how: SweepOptions): Promise<GcReport> {
+  async #sweepWhole(tenant: Tenant, how: DisposalOptions): Promise<GcReport> {
     const swept = tenant.chunkUsage.sweeping();
     const pages = pagesOfParts((part) => this.#listPart(tenant, part, how));
     const report = await this.#sweepPages(tenant, pages, how);
@@ -313,13 +334,14 @@ export class GarbageCollector {
     return report;
   }
 
-  #listPart(tenant: Tenant, part: number, how: SweepOptions): AsyncIterable<ChunkInfo[]> {
+  #listPart(tenant: Tenant, part: number, how: DisposalOptions): AsyncIterable<ChunkInfo[]> {
     return tenant.chunks.listPart(part, () => this.#disposal.mayDiscard(tenant, how));
   }
 
-  async #requireVerdict(tenant: Tenant, { graceMs, dryRun, force }: SweepOptions, mayReuse: boolean): Promise<void> {
+  async #requireVerdict(tenant: Tenant, { graceMs, dryRun, force }: DisposalOptions, mayReuse: boolean): Promise<void> {
     if (dryRun) return;
     await this.#permit.confirm();
+    if (!mayReuse) await this.#disposal.backups?.renew(tenant);
     if (force === true) return;
     const known = this.#verdicts.get(tenant);
     const isValid = known !== undefined && mayReuse && performance.now() - known.atMs < VERDICT_VALID_MS;
@@ -328,7 +350,7 @@ export class GarbageCollector {
   }
 
   /** @throws NodeError, also if the node stops or loses the tenant meanwhile */
-  async #sweepPages(tenant: Tenant, pages: AsyncIterable<ChunkInfo[]>, how: SweepOptions): Promise<GcReport> {
+  async #sweepPages(tenant: Tenant, pages: AsyncIterable<ChunkInfo[]>, how: DisposalOptions): Promise<GcReport> {
     // A queued chunk is deleted later without another verdict.
     const mayQueue = !how.dryRun && (how.force === true || this.#verdicts.get(tenant)?.isProvisional === false);
     let report = NO_CHUNKS;
@@ -345,7 +367,7 @@ export class GarbageCollector {
     }
   }
 
-  async #sweepChunks(tenant: Tenant, chunks: readonly ChunkInfo[], how: SweepOptions, mayQueue: boolean): Promise<GcReport> {
+  async #sweepChunks(tenant: Tenant, chunks: readonly ChunkInfo[], how: DisposalOptions, mayQueue: boolean): Promise<GcReport> {
     const report = { ...NO_CHUNKS };
     const { outcomes, failure } = await this.#disposal.dispose(tenant, chunks, how);
     chunks.forEach(({ id, bytes }, i) => {

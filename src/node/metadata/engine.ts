@@ -137,12 +137,14 @@ export interface StoredSnapshot extends SnapshotInfo {
   bytes: number | null;
 }
 
-/** The chunk ids (32 bytes each) that puts introduce. Neither list has duplicates. */
+/** The chunks that puts introduce and remove. No list has duplicates. */
 export interface NewChunks {
   /** Newly referenced by a record. */
   added: Uint8Array[];
   /** The subset that no record of the shard references yet. */
   unreferenced: Uint8Array[];
+  /** By chunkName: those that a put with chunks removes from its record. */
+  dropped: Set<string>;
 }
 
 /** One applied delta, for watchers. */

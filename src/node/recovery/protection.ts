@@ -6,6 +6,7 @@ import { type GarbageCollector, GC_GRACE_SHORT_MS } from "#node/maintenance/gc.t
 import { type OperatorGc, sweepForOperator, type TenantSwept } from "#node/maintenance/operator-gc.ts";
 import type { Findings } from "#node/monitoring/health/findings.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
+import { EarlyBackups } from "./backup/early-backups.ts";
 import { METADATA_BACKUP_INTERVAL_DEFAULT_MS, MetadataBackups, type MetadataBackupsOptions } from "./backup/metadata-backups.ts";
 import { MetadataObjects } from "./backup/metadata-objects.ts";
 import type { Safeguards } from "./safeguards.ts";
@@ -28,11 +29,10 @@ export class Protection {
   constructor(options: ProtectionOptions) {
     const { safeguards, collector, directory, backupIntervalMs: intervalMs = METADATA_BACKUP_INTERVAL_DEFAULT_MS } = options;
     this.#options = options;
-    const requireComplete = async (tenant: Tenant): Promise<void> => {
-      if ((await collector.checkComplete(tenant)) !== null) throw new Error(`a namespace of tenant ${tenant.name} is missing`);
-    };
+    const requireComplete = (tenant: Tenant): Promise<void> => collector.requireComplete(tenant);
     const objects = safeguards.records && new MetadataObjects(safeguards.records, readCluster(directory.pki).ca.key);
     this.#backups = objects && new MetadataBackups({ ...options, objects, permit: safeguards, requireComplete, intervalMs });
+    if (this.#backups !== null && intervalMs > 0) collector.respectBackups(new EarlyBackups(this.#backups));
   }
 
   /** Aborts, with an Error of one line, when the node must stop serving. */
@@ -80,6 +80,13 @@ export class Protection {
     const { safeguards, collector, tenants } = this.#options;
     if (request.takeStore) await safeguards.takeStore();
     return await sweepForOperator(collector, tenants, request, GC_GRACE_SHORT_MS);
+  }
+
+  /** See Committer.beforeReplacing. @throws NodeError "io" */
+  async beforeReplacing(tenant: Tenant): Promise<boolean> {
+    if (this.#backups === null || this.#options.backupIntervalMs === 0) return false;
+    await this.#backups.mark(tenant);
+    return true;
   }
 
   /** Completes a shred. null: there is no metadata backup. @throws NodeError "io" */

@@ -27,6 +27,8 @@
  * Grant space   the credit and uncommitted uploads of one grant (grant-space.ts), which no namespace's quota covers.
  * Disk reserve  allocated files (datadir/disk/disk-reserve.ts), released on a full disk for the requests that free space.
  *
+ * Compaction and key rotation also need a loan of spare space (spare-space.ts).
+ *
  * Each has a ledger of its own, because each ends differently: a reservation with its request, credit with its session, headroom with a
  * lease, and an allowance with a timer. Only the stored bytes and the limits (limits.ts) outlive the owner.
  */

@@ -15,17 +15,20 @@ import type { ChunkStore, StoredElsewhere, UploadRestriction } from "#node/chunk
 import { TenantLocks } from "#node/coherence/locks/tenant-locks.ts";
 import { Mounts } from "#node/coherence/open-files/mounts.ts";
 import type { DiskSpace } from "#node/datadir/disk/disk-space.ts";
-import type { MetadataEngine } from "#node/metadata/engine.ts";
+import type { MetadataEngine, Shard } from "#node/metadata/engine.ts";
+import { then } from "#node/replies.ts";
 import { ChunkUsage } from "#node/space/chunk-usage.ts";
 import type { TenantLimits } from "#node/space/limits.ts";
 import { NamespaceQuotas } from "#node/space/namespace-quotas.ts";
 import { SnapshotUsage } from "#node/space/snapshot-usage.ts";
 import { SpaceAccount, type Usage } from "#node/space/space-account.ts";
+import { exemptBytes } from "#node/space/spare-share.ts";
 import { TenantUsage } from "#node/space/tenant-usage.ts";
 import { CommitPath, type Committer } from "./commit-path.ts";
 import { type Namespace, NamespaceSet } from "./namespace-set.ts";
 import { ChunkHolds } from "./references/chunk-holds.ts";
 import { ChunkReferences, type UploadBound } from "./references/chunk-references.ts";
+import type { ReplacedChunks } from "./references/replaced-chunks.ts";
 
 /** A command that opens a stopped node's directory has none of them. */
 export interface TenantSettings {
@@ -54,6 +57,7 @@ export class Tenant {
   readonly #references: ChunkReferences;
   readonly #usage: TenantUsage;
   readonly #commits: CommitPath;
+  readonly #limits: () => TenantLimits;
 
   constructor(
     name: string,
@@ -63,11 +67,12 @@ export class Tenant {
   ) {
     this.name = name;
     this.chunks = chunks;
+    this.#limits = limits;
     this.space = new SpaceAccount(
       () => `tenant ${name}`,
       chunks,
       limits,
-      () => this.knownUsage(),
+      () => then(this.knownUsage(), ({ inodes, bytes }) => ({ inodes, bytes: bytes - this.exemptBytes })),
       {
         count: () => this.namespaces().reduce((sum, { leases }) => sum + leases.exclusive.holderCount, 0),
         recall: () => this.recallBuffered(),
@@ -113,6 +118,12 @@ export class Tenant {
   /** For writes: like usage, but it may lack the chunks that have no size yet. */
   knownUsage(): MaybePromise<Usage> {
     return this.#usage.sum(() => this.chunkUsage.recount.sizeForWrites());
+  }
+
+  /** The part of the usage that the quota leaves out, because it is the garbage of background work. */
+  get exemptBytes(): number {
+    const { garbageBytes } = this.replaced;
+    return garbageBytes === 0 ? 0 : exemptBytes(garbageBytes, this.#limits().bytes);
   }
 
   /** Ends its background work, and closes its store. */
@@ -223,6 +234,10 @@ export class Tenant {
 
   // Chunks
 
+  get replaced(): ReplacedChunks {
+    return this.#references.replaced;
+  }
+
   putChunk(
     session: Uint8Array,
     id: Uint8Array,
@@ -242,8 +257,8 @@ export class Tenant {
     return this.#references.isPinned(id);
   }
 
-  references(ids: readonly Uint8Array[], graceMs: number): Promise<{ referenced: Set<string>; recent: Set<string> }> {
-    return this.#references.references(ids, graceMs);
+  references(ids: readonly Uint8Array[], graceMs: number, except?: Shard): Promise<{ referenced: Set<string>; recent: Set<string> }> {
+    return this.#references.references(ids, graceMs, except);
   }
 
   watchAdded(): Set<string> & Disposable {

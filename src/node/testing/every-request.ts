@@ -80,6 +80,8 @@ export function everyRequest({ tenant, ns, dentry, chunk, session }: Target): { 
     lockInherit: { from: session, files: [{ ns, ino: 5, isDelegated: true, flocks: [], ranges: [] }] },
     lockReturn: { ns, inos: [5] },
     namespaceLimit: { ns, bytes: null, inodes: 1 },
+    spareBorrow: { ns, loan: 1, bytes: 1_000, needed: 1_000 },
+    spareRecall: { ns, overQuota: true },
     namespaceCredit: { ns, bytes: 1_000, needed: 1_000 },
     grantRecord: { grant: { serial: "5c3f", label: "", createdMs: 1, expiresMs: 2, namespaces: [] } },
     grantIssue: {

@@ -204,7 +204,9 @@ export class FileWrites {
     requireMayWrite(inode, (mode & ~FallocateMode.KEEP_SIZE) === 0);
     await this.#dropCapabilities(inode);
     await this.#namespace.order.collect(inode, rangeAt(offset, length));
-    await this.#cutting(inode, () => fallocate(this.#namespace, this.#writer, inode, caller, mode, offset, length));
+    await this.#writer.compactor.yieldSpace(this.#namespace, () =>
+      this.#cutting(inode, () => fallocate(this.#namespace, this.#writer, inode, caller, mode, offset, length)),
+    );
     const end = addOffset(offset, length);
     if ((mode & FallocateMode.KEEP_SIZE) === 0) await inode.inKernel.extended(this.#namespace.kernel, end, end);
     await this.#invalidateIfModeChanged(inode, before);

@@ -1,5 +1,6 @@
 /** Where a file has buffered writes, and whether they would replace another mount's newer ones. */
 
+import { maxOf } from "#common/arrays.ts";
 import { RangeSet, rangeAt, WHOLE_FILE } from "#common/protocol/model/byte-ranges.ts";
 import type { DirtyLayer } from "../inodes/file-content.ts";
 import type { Inode } from "../inodes/inode.ts";
@@ -7,7 +8,7 @@ import type { NamespaceCache } from "../inodes/namespace.ts";
 import { distance, offsetInRegion, REGION_BYTES } from "../posix/offsets.ts";
 import { loadRegionList } from "../read/regions.ts";
 import { ExtentMap } from "../records/extent-map.ts";
-import { REGIONS_TRACKED_MAX } from "../records/inode-record.ts";
+import { isOnlyRelocated, REGIONS_TRACKED_MAX } from "../records/inode-record.ts";
 import { setsAttributes } from "../records/pending-attributes.ts";
 import type { WriteBase } from "../records/write-base.ts";
 
@@ -53,7 +54,8 @@ function overwrites(inode: Inode): { region: number; start: number; end: number 
 export async function meetsNewerData(namespace: NamespaceCache, inode: Inode, base: WriteBase): Promise<boolean> {
   const { size, allocated, generation, regionGenerations } = inode.stored;
   // A write leaves its generation in a region. A truncate or a hole may leave no other trace.
-  const wasWrittenLast = regionGenerations.includes(generation) || size > REGIONS_TRACKED_MAX * REGION_BYTES;
+  const wasWrittenLast =
+    isOnlyRelocated(maxOf([base.generation, ...regionGenerations]), generation) || size > REGIONS_TRACKED_MAX * REGION_BYTES;
   const wasCut = size < base.size || allocated < base.allocated || (generation > base.generation && !wasWrittenLast);
   const generations = new Map(regionGenerations.entries());
   for (const { region, start, end } of overwrites(inode)) {

@@ -75,7 +75,7 @@ export interface InodeAttributes {
   xattrSum: string;
   /** chattr's flags, values of InodeFlag. */
   flags: number;
-  /** For each of the first REGIONS_TRACKED_MAX regions, the generation with which its record was written; 0, or beyond the end: there is none. */
+  /** For each of the first REGIONS_TRACKED_MAX regions, the generation with which its content was written; 0, or beyond the end: there is none. */
   regionGenerations: readonly number[];
   atimeSec: number;
   atimeNsec: number;
@@ -224,6 +224,23 @@ export function nextGeneration(generation: number): number {
 const randomStep = new Uint16Array(1);
 /** Half of the 6-byte range, reached after 2^32 changes of one file. */
 const GENERATION_SPREAD_END = 2 ** 47;
+
+/** Larger than two steps of nextGeneration, so that the steps of other changes almost never add up to a multiple of it. */
+const RELOCATION_STEP = 2 ** 17 + 1;
+
+/**
+ * A file's generation after compaction or key rotation has moved its bytes to other chunks. It is new, so that mounts drop their cached
+ * extents. The regions keep theirs, which tell a late write when each was last written. Both records of a region have the same content, so
+ * either may pass for the other.
+ */
+export function relocatedGeneration(generation: number): number {
+  return generation + (generation < GENERATION_SPREAD_END ? RELOCATION_STEP : 1);
+}
+
+/** Whether only relocations, if anything, have led from a file's generation `earlier` to `later`. */
+export function isOnlyRelocated(earlier: number, later: number): boolean {
+  return later >= earlier && (later - earlier) % RELOCATION_STEP === 0;
+}
 
 /** The generations when the records of these regions are written with `generation` (0: deleted). */
 export function withGenerations(before: readonly number[], regions: Iterable<number>, generation: number): readonly number[] {

@@ -86,6 +86,8 @@ export interface Change {
   isAppend?: boolean;
   /** See Delta. */
   isWithinRanges?: boolean;
+  /** See Delta. Such a change is never buffered. */
+  isRelocation?: boolean;
   written?: WrittenFile;
 }
 

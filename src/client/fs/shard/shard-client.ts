@@ -574,6 +574,7 @@ export class ShardClient {
       wantsExclusive: behind !== null,
       isBuffered: false,
       ...(change.isWithinRanges === true && { isWithinRanges: true }),
+      ...(change.isRelocation === true && { isWithinRanges: false, isRelocation: true }),
     };
   }
 

@@ -152,7 +152,7 @@ export class FileWriter {
         while (this.buffer.dirtyCells + cellsWanted > this.buffer.dirtyCellsMax)
           await waitFor("space in the write buffer", this.#relieve());
         await waitFor("space in the journal", this.#journal.wait(inode, offset, data.length));
-        while (!hasCredit()) await waitFor("credit for space on the node", this.compactor.yieldSpace(obtainCredit, giveUpRange));
+        while (!hasCredit()) await waitFor("credit for space on the node", this.compactor.yieldSpace(namespace, obtainCredit, giveUpRange));
         const cells = this.buffer.arena.tryTake(cellsWanted) ?? (await waitFor("space in L1", this.buffer.arena.take(cellsWanted)));
         if (inode.writeLosses !== writeLosses) {
           this.buffer.arena.unpinUnused(cells);

@@ -348,6 +348,11 @@ const arbitraries: { [O in OpName]: { request: fc.Arbitrary<RequestOf<O>>; respo
     request: fc.record({ ns, bytes: change, inodes: change }),
     response: fc.record({ limits: fc.record({ bytes: limit, inodes: limit }), used: fc.record({ bytes: limit, inodes: count }) }),
   },
+  spareBorrow: {
+    request: fc.record({ ns, loan: count, bytes: count, needed: count }),
+    response: fc.record({ granted: count, obstacle: fc.constantFrom("none", "collection", "backup", "quota", "disk") }),
+  },
+  spareRecall: { request: fc.record({ ns, overQuota: fc.boolean() }), response: fc.record({ isPending: fc.boolean() }) },
   namespaceCredit: {
     request: fc.record({ ns, bytes: count, needed: count }),
     response: fc.record({ granted: count, overQuota: fc.boolean(), isOwnDisk: fc.boolean() }),

@@ -104,7 +104,8 @@ export const CHUNK_OPS = {
   chunkVerify: operation(150, { id: chunkId }, {}),
   /**
    * How many of the namespace's records reference each chunk, including the replaced ones that snapshots keep. The newest snapshot also
-   * sees the live records with a version up to `snapshotSeq`, which is 0 without one.
+   * sees the live records with a version up to `snapshotSeq`, which is 0 without one. If other namespaces use one of these chunks too,
+   * its count is higher by one.
    */
   chunkReferences: operation(
     151,

@@ -137,6 +137,8 @@ const delta = struct({
   isBuffered: flag,
   /** With the feature "ranges": it only flushes writes within the session's ranges, so other holders of ranges need no recall. */
   isWithinRanges: optional(flag),
+  /** With the feature "relocations": it moves a file's bytes to other chunks, and changes none. It needs `isWithinRanges` to be set. */
+  isRelocation: optional(flag),
 });
 /** One atomic mutation: applied whole if every check holds, else not at all. */
 export type Delta = TypeOf<typeof delta>;

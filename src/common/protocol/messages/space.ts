@@ -42,6 +42,9 @@ const gcReport = struct({
 /** The result of a sweep for unreferenced chunks. Bytes are encrypted sizes. */
 export type GcReport = TypeOf<typeof gcReport>;
 
+/** Why background work gets no space. It can wait for a "collection" or a "backup", but not for a full "quota" or "disk". */
+const SPARE_OBSTACLES = ["none", "collection", "backup", "quota", "disk"] as const;
+
 export const SPACE_OPS = {
   statfs: operation(23, { ns: namespace }, { totalBytes: count, freeBytes: count, inodes: count, freeInodes: countOrNone }),
   /** Deletes the unreferenced, unheld chunks whose ids begin with the byte `part`. `dryRun` only reports them. */
@@ -69,4 +72,15 @@ export const SPACE_OPS = {
   ),
   /** Like `credit`, against one namespace's quota. Commits consume it, with the chunks that they add to the namespace. */
   namespaceCredit: operation(124, { ns: namespace, bytes: count, needed: count }, credit),
+  /**
+   * Lends spare space for copies of stored chunks: at least `needed` bytes and at most `bytes`, or else none. The session numbers its loans,
+   * and ends one with `bytes` 0.
+   */
+  spareBorrow: operation(
+    152,
+    { ns: namespace, loan: count, bytes: count, needed: count },
+    { granted: count, obstacle: oneOf(SPARE_OBSTACLES) },
+  ),
+  /** A write was refused, so background work must return its space. While `isPending`, the write should wait and try again. */
+  spareRecall: operation(153, { ns: namespace, overQuota: flag }, { isPending: flag }),
 };

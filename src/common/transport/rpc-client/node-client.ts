@@ -514,13 +514,17 @@ export class NodeClient {
   }
 }
 
-/** A read or a flush that meets an older node goes without its hint. */
+/** A read or a commit that meets an older node goes without its hint. */
 function partsFor({ op, id, request, parts }: Pending, { features }: Terms): Uint8Array[] {
   if ((op === "chunkGet" || op === "rdmaGet") && !features.includes("stream-hints")) {
     const { isStream: _, ...read } = request as RequestOf<typeof op>;
     return encodeRequestFrame(op, id, read);
   }
   const commit = op === "commit" ? (request as RequestOf<"commit">) : null;
+  if (commit?.delta.isRelocation !== undefined && !features.includes("relocations")) {
+    const { isRelocation: _, isWithinRanges: __, ...delta } = commit.delta;
+    return encodeRequestFrame("commit", id, { ...commit, delta });
+  }
   if (commit?.delta.isWithinRanges === undefined || features.includes("ranges")) return parts;
   const { isWithinRanges: _, ...delta } = commit.delta;
   return encodeRequestFrame("commit", id, { ...commit, delta });

@@ -355,15 +355,20 @@ function finish(steps: Iterable<void>): void {
 /** Reads a step at a time. */
 export function* newChunksOf(sql: Statements, drops: Drops, puts: Delta["puts"]): Generator<void, NewChunks> {
   const added = new Map<string, Uint8Array>();
+  const dropped = new Set<string>();
   let items = 0;
   for (const put of puts) {
     if (put.chunks.length === 0) continue;
     const old = readableChunks(drops.has(put.key) ? null : (sql.chunks.get(put.key)?.chunks ?? null));
+    const kept: string[] = [];
     for (const id of put.chunks) {
       const name = chunkName(id);
-      if (!old.has(name)) added.set(name, id);
+      if (old.has(name)) kept.push(name);
+      else added.set(name, id);
       if (++items % NAMES_STEP_ITEMS === 0) yield;
     }
+    for (const name of kept) old.delete(name);
+    for (const name of old) dropped.add(name);
   }
   const unreferenced: Uint8Array[] = [];
   items = 0;
@@ -371,5 +376,5 @@ export function* newChunksOf(sql: Statements, drops: Drops, puts: Delta["puts"])
     if ((sql.refs.get(id)?.refs ?? 0) === 0) unreferenced.push(id);
     if (++items % STEP_ITEMS === 0 && items < added.size) yield;
   }
-  return { added: [...added.values()], unreferenced };
+  return { added: [...added.values()], unreferenced, dropped };
 }

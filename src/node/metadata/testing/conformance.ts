@@ -1,6 +1,8 @@
 /** The conformance suite for metadata engines. Each engine's test file calls it. */
+
 import { describe, expect, test } from "bun:test";
 import { inodeKey, inodePrefix, orphanKey, regionKey } from "#common/protocol/model/record-keys.ts";
+import { chunkName } from "../tables/chunk-list.ts";
 import { commitConformance } from "./conformance-commits.ts";
 import { type EngineFixture, engineUnderTest, put, SESSION } from "./conformance-fixture.ts";
 import { readConformance } from "./conformance-reads.ts";
@@ -43,7 +45,11 @@ export function engineConformance(name: string, makeFixture: () => EngineFixture
       test("newChunks returns the unreferenced chunks of the puts", async () => {
         await commit({ puts: [put(regionKey(5, 0), "x", 0, [chunk(1), chunk(2)])] });
         const puts = [put(regionKey(5, 0), "y", 0, [chunk(2), chunk(3)]), put(regionKey(6, 0), "y", 0, [chunk(1), chunk(3), chunk(4)])];
-        expect(await tested.shard.newChunks(puts)).toEqual({ added: [chunk(3), chunk(1), chunk(4)], unreferenced: [chunk(3), chunk(4)] });
+        expect(await tested.shard.newChunks(puts)).toEqual({
+          added: [chunk(3), chunk(1), chunk(4)],
+          unreferenced: [chunk(3), chunk(4)],
+          dropped: new Set([chunkName(chunk(1))]),
+        });
       });
 
       test("a chunk is held while a record refers to it, and for the grace period after", async () => {

@@ -32,7 +32,8 @@ export interface MetadataBackupsOptions {
   readonly directory: DataDirectory;
   readonly tenants: ReadonlyMap<string, Tenant>;
   readonly database: Pick<NodeDatabase, "keys" | "isShredded" | "shreddedTenants">;
-  readonly grants: GrantSources;
+  /** null: the node is stopped, and only the tenants are backed up. */
+  readonly grants: GrantSources | null;
   readonly permit: DeletionPermit;
   /** Rejects when the tenant's metadata seems incomplete. */
   readonly requireComplete: (tenant: Tenant) => Promise<void>;
@@ -43,7 +44,7 @@ export interface MetadataBackupsOptions {
 
 export class MetadataBackups {
   readonly #options: MetadataBackupsOptions;
-  readonly #grants: SiteGrants;
+  readonly #grants: SiteGrants | null;
   readonly #stopping = new AbortController();
   /** Orders a shred's tombstone after any write of the tenant's keys that is in flight. */
   readonly #writes = new Serial();
@@ -53,6 +54,10 @@ export class MetadataBackups {
   readonly #brokenCopies = new WeakMap<Tenant, Set<string>>();
   /** When the site's parts were last found intact, as a performance.now(). */
   #partsIntactMs = Number.NEGATIVE_INFINITY;
+  /** Whether a tenant's stored backup is sure to have the mark `hasReplacedChunks`. No entry: this node has not read it yet. */
+  readonly #isMarked = new WeakMap<Tenant, boolean>();
+  /** Tenants whose backup is due ahead of the interval. */
+  readonly #early = new WeakSet<Tenant>();
   /** Shredded tenants whose tombstone this node has seen. */
   readonly #erased = new Set<string>();
   /** Consecutive failed rounds, and the last reason. */
@@ -60,7 +65,7 @@ export class MetadataBackups {
 
   constructor(options: MetadataBackupsOptions) {
     this.#options = options;
-    this.#grants = new SiteGrants(options.grants);
+    this.#grants = options.grants && new SiteGrants(options.grants);
   }
 
   get problems(): string[] {
@@ -105,6 +110,51 @@ export class MetadataBackups {
     });
   }
 
+  /** Reads the mark that an earlier owner of the tenant may have left: see early-backups.ts. @throws the store's errors */
+  async loadMark(tenant: Tenant): Promise<void> {
+    if (!this.#isMarked.has(tenant)) await this.#read(tenant);
+  }
+
+  /** Resolves when the stored backup has the mark. Call it after ReplacedChunks.beginRelocation. @throws NodeError "io" */
+  async mark(tenant: Tenant): Promise<void> {
+    // A restored node must not write to the store before it has taken it.
+    if (this.#isMarked.get(tenant) === true || !this.#options.permit.mayDelete) return;
+    const mark = async (): Promise<void> => {
+      const stored = await this.#read(tenant);
+      // The first backup sets the mark itself if it lacks a relocation.
+      if (stored === NOTHING || stored.hasReplacedChunks === true) this.#isMarked.set(tenant, true);
+      else await this.#put(tenant, stored);
+    };
+    await this.#writes.run(mark).catch((error: unknown) => {
+      throw new NodeError("io", `the metadata backup cannot be updated: ${messageOf(error)}`, { cause: error });
+    });
+  }
+
+  /** @returns the milliseconds that the backup took; null: it has failed, and the regular rounds repeat and report it */
+  backUpNow(tenant: Tenant): Promise<number | null> {
+    this.#early.add(tenant);
+    return this.#rounds.run(async () => {
+      const startMs = performance.now();
+      try {
+        if (this.madeAtMs(tenant) === null) await this.#writeSite();
+        await this.#backUpIfDue(tenant);
+        return performance.now() - startMs;
+      } catch (error) {
+        this.#options.logger.warn({ tenant: tenant.name, err: error }, "replaced chunks stay, because the metadata backup has failed");
+        return null;
+      }
+    });
+  }
+
+  async #read(tenant: Tenant): Promise<BackedUpTenant> {
+    const stored = (await this.#options.objects.tenant(tenant.name).catch(unlessUnreadable)) ?? NOTHING;
+    if (!this.#isMarked.has(tenant)) {
+      this.#isMarked.set(tenant, stored.hasReplacedChunks === true);
+      if (stored.hasReplacedChunks === true) tenant.replaced.keepAllForBackup();
+    }
+    return stored;
+  }
+
   async #round(): Promise<void> {
     const { database, tenants, permit, intervalMs } = this.#options;
     const steps = [...database.shreddedTenants].filter((name) => !this.#erased.has(name)).map((name) => () => this.#erase(name));
@@ -128,7 +178,8 @@ export class MetadataBackups {
   /** In a cluster each node adds its own tenants. A lost update is repaired in the next round. */
   async #writeSite(): Promise<void> {
     const { objects, directory, tenants, database, permit } = this.#options;
-    await this.#options.grants.loaded;
+    if (this.#grants === null) return;
+    await this.#options.grants?.loaded;
     const before = await objects.site().catch(unlessUnreadable);
     const records = join(directory.pki, "tenants");
     const paths = [
@@ -189,9 +240,9 @@ export class MetadataBackups {
   }
 
   async #backUpIfDue(tenant: Tenant): Promise<void> {
-    const isDue = (madeAtMs: number): boolean => Math.abs(Date.now() - madeAtMs) >= this.#options.intervalMs;
+    const isDue = (madeAtMs: number): boolean => this.#early.has(tenant) || Math.abs(Date.now() - madeAtMs) >= this.#options.intervalMs;
     if (!this.#isServed(tenant) || tenant.isUnmigrated || !isDue(this.madeAtMs(tenant) ?? 0)) return;
-    const before = (await this.#options.objects.tenant(tenant.name).catch(unlessUnreadable)) ?? NOTHING;
+    const before = await this.#read(tenant);
     if (before.isShredded) throw new Error(`tenant ${tenant.name} was shredded, but a restore has recreated it; shred it again`);
     const broken = await this.#findBrokenCopies(tenant, before);
     if (broken.size > 0) this.#madeAtMs.delete(tenant);
@@ -205,6 +256,7 @@ export class MetadataBackups {
   async #backUp(tenant: Tenant, before: BackedUpTenant, broken: ReadonlySet<string>): Promise<void> {
     const { objects, directory, database, requireComplete, logger } = this.#options;
     const madeAtMs = Date.now();
+    const period = tenant.replaced.beginBackup();
     const copies = new Map(before.namespaces.filter(({ copy }) => !broken.has(copy)).map((namespace) => [namespace.version, namespace]));
     const shards = await tenant.shards();
     const namespaces: BackedUpNamespace[] = [];
@@ -251,17 +303,26 @@ export class MetadataBackups {
     // After the databases: a key exists before anything is encrypted under it.
     const keys = database.keys(tenant.name).map(({ epoch, wrapped }) => ({ epoch, wrapped: wrapped.toBase64() }));
     const renamed = tenant.renamed === null ? null : formatRenamed(tenant.renamed);
-    await this.#write(tenant, { isShredded: false, madeAtMs, keys, renamed, namespaces, garbage });
+    await this.#write(tenant, { isShredded: false, madeAtMs, keys, renamed, namespaces, garbage }, period);
+    tenant.replaced.finishBackup(period);
+    this.#early.delete(tenant);
     this.#madeAtMs.set(tenant, madeAtMs);
     for (const { copy, bytes } of before.namespaces) if (!used.has(copy)) await objects.deleteCopy(copy, bytes);
     if (unwritten.length > 0) logger.info({ tenant: tenant.name, namespaces: unwritten.length }, "metadata backed up to the chunk store");
   }
 
-  #write(tenant: Tenant, backup: BackedUpTenant): Promise<void> {
-    return this.#writes.run(async () => {
-      await this.#options.permit.confirm();
-      if (!this.#isServed(tenant)) throw new Error(`tenant ${tenant.name} is no longer served by this node`);
-      await this.#options.objects.putTenant(tenant.name, backup);
-    });
+  /** `period`: the one that a new backup has begun; none for a change of the stored backup. */
+  #write(tenant: Tenant, backup: BackedUpTenant, period?: number): Promise<void> {
+    return this.#writes.run(() => this.#put(tenant, backup, period));
+  }
+
+  async #put(tenant: Tenant, backup: BackedUpTenant, period?: number): Promise<void> {
+    await this.#options.permit.confirm();
+    if (!this.#isServed(tenant)) throw new Error(`tenant ${tenant.name} is no longer served by this node`);
+    const hasReplacedChunks = tenant.replaced.outdatesBackup(period);
+    // A relocation that begins during this write must mark the backup again.
+    if (!hasReplacedChunks) this.#isMarked.set(tenant, false);
+    await this.#options.objects.putTenant(tenant.name, { ...backup, hasReplacedChunks });
+    this.#isMarked.set(tenant, hasReplacedChunks);
   }
 }

@@ -55,6 +55,8 @@ const tenantSchema = z.object({
   namespaces: z.array(namespaceSchema),
   /** Copies that are replaced or unfinished. Listed before they are written, so that a crash leaks none. */
   garbage: z.array(z.string()),
+  /** Relocations may have replaced chunks that these namespaces refer to: see early-backups.ts. */
+  hasReplacedChunks: z.boolean().optional(),
 });
 export type BackedUpTenant = Omit<z.infer<typeof tenantSchema>, "layout">;
 

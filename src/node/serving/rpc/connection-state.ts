@@ -32,6 +32,8 @@ export class ConnectionState {
   readonly fabric = new ConnectionFabric();
   frames: FrameSession | null = null;
   greeted: Greeted | null = null;
+  /** The client has counted the references of chunks, as it does before each compaction. */
+  isCompacting = false;
   #isClosed = false;
   /** Admission control has counted the connection for its tenant. */
   #isCounted = false;

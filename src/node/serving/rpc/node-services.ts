@@ -17,7 +17,9 @@ import type { GarbageCollector } from "#node/maintenance/gc.ts";
 import type { Migrations } from "#node/maintenance/migrations.ts";
 import type { FileHost } from "#node/maintenance/settings.ts";
 import type { ViewedNode } from "#node/monitoring/node-view.ts";
+import type { Protection } from "#node/recovery/protection.ts";
 import type { LimitsStore } from "#node/space/limits.ts";
+import type { SpareSpace } from "#node/space/spare-space.ts";
 import type { PolicyStore } from "#node/tenant/policy/policy-store.ts";
 import type { Tenant } from "#node/tenant/tenant.ts";
 import type { AdmissionControl } from "../admission.ts";
@@ -37,6 +39,8 @@ export interface NodeServices {
   readonly admission: Pick<AdmissionControl, "greeted" | "tenantLeft">;
   readonly policy: Pick<PolicyStore, "effective" | "unset">;
   readonly collector: Pick<GarbageCollector, "sweepPart">;
+  readonly spare: SpareSpace;
+  readonly protection: Pick<Protection, "beforeReplacing">;
   readonly migrations: Migrations;
   /** Creates the tenant on its first contact. */
   tenant(name: string): Promise<Tenant>;

@@ -16,6 +16,7 @@ import type { Reservation, SpaceAccount } from "#node/space/space-account.ts";
 import type { NamespaceSet } from "../namespace-set.ts";
 import type { ChunkHolds } from "./chunk-holds.ts";
 import { ChunkPins } from "./chunk-pins.ts";
+import { ReplacedChunks } from "./replaced-chunks.ts";
 import { requireChunks } from "./require-chunks.ts";
 
 /** Lookups between two turns of the event loop, at 3 us each. */
@@ -36,6 +37,8 @@ export interface PinnedChunks {
   readonly added: readonly Uint8Array[];
   /** Of those that are new to the shard. */
   readonly sizes: readonly ChunkSize[];
+  /** By chunkName: those that the puts remove from their records. */
+  readonly dropped: ReadonlySet<string>;
   readonly unpin: () => void;
 }
 
@@ -49,6 +52,7 @@ interface Upload {
 }
 
 export class ChunkReferences {
+  readonly replaced = new ReplacedChunks();
   readonly #chunks: ChunkStore;
   readonly #holds: ChunkHolds;
   readonly #space: SpaceAccount;
@@ -76,9 +80,9 @@ export class ChunkReferences {
   async pin(shard: Shard, delta: Delta): Promise<PinnedChunks> {
     const unpin = this.#pins.pin(delta.puts);
     try {
-      const { added, unreferenced } = await shard.newChunks(delta.puts);
+      const { added, unreferenced, dropped } = await shard.newChunks(delta.puts);
       const found = await requireChunks(this.#chunks, unreferenced);
-      return { added, sizes: found.map(({ id, bytes }) => this.#usage.sizeOf(id, bytes)), unpin };
+      return { added, sizes: found.map(({ id, bytes }) => this.#usage.sizeOf(id, bytes)), dropped, unpin };
     } catch (error) {
       unpin();
       throw error;
@@ -89,6 +93,7 @@ export class ChunkReferences {
   applied(session: Uint8Array, { added, sizes }: PinnedChunks): void {
     this.#usage.committed(added, sizes);
     this.#holds.discharge(session, added);
+    for (const id of added) this.replaced.forgetGarbage(id);
   }
 
   /** Call when a delta has succeeded. Its records now keep the chunks, so the session's holds end. */
@@ -103,8 +108,8 @@ export class ChunkReferences {
     return this.#pins.has(id);
   }
 
-  /** Returns, by chunkName, the chunks that any namespace references now, and those referenced within the last `graceMs`. */
-  async references(ids: readonly Uint8Array[], graceMs: number): Promise<{ referenced: Set<string>; recent: Set<string> }> {
+  /** Returns, by chunkName, the chunks that any shard but `except` references now, and those referenced within the last `graceMs`. */
+  async references(ids: readonly Uint8Array[], graceMs: number, except?: Shard): Promise<{ referenced: Set<string>; recent: Set<string> }> {
     const referenced = new Set<string>();
     const recent = new Set<string>();
     const names = ids.map(chunkName);
@@ -121,11 +126,11 @@ export class ChunkReferences {
     };
     for (const shard of await this.#allShards()) {
       try {
-        await lookUpIn(shard);
+        if (shard !== except) await lookUpIn(shard);
       } catch (error) {
         if ((await this.#allShards()).includes(shard)) throw error;
         // Its namespace was deleted, or has moved to a shard that this loop does not know.
-        return await this.references(ids, graceMs);
+        return await this.references(ids, graceMs, except);
       }
     }
     return { referenced, recent };

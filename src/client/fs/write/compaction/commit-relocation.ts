@@ -1,12 +1,13 @@
 /** Points a file's regions at the copies of their bytes. As after a key rotation, the file gets a new generation, and keeps its times. */
 
+import { batchesOf } from "#common/async/batches.ts";
 import { COMMIT_TARGET_BYTES, COMMIT_TARGET_CHUNKS } from "#common/protocol/limits.ts";
 import type { Inode } from "../../inodes/inode.ts";
 import { inodePut, unchanged } from "../../inodes/inode-change.ts";
 import type { NamespaceCache } from "../../inodes/namespace.ts";
-import { loadRegionList } from "../../read/regions.ts";
+import { loadRegionList, REGIONS_PER_RESPONSE } from "../../read/regions.ts";
 import type { StoredMap } from "../../records/composition.ts";
-import { nextGeneration, withGenerations } from "../../records/inode-record.ts";
+import { REGIONS_TRACKED_MAX, relocatedGeneration } from "../../records/inode-record.ts";
 import type { PlainPut } from "../../shard/change.ts";
 import { regionPut } from "../flush.ts";
 import { takeTurn } from "../flush-turn.ts";
@@ -41,14 +42,15 @@ export async function commitRelocation(
   // Other mounts may be flushing.
   if (!namespace.isCurrent(inode)) await takeTurn(namespace, inode, some, retry);
   if (isKnown(namespace, inode)) await loadRegionList(namespace, inode, some);
-  if (!isKnown(namespace, inode) || !some.every((region) => content.isRegionKnown(region))) return null;
+  const { version } = inode;
+  const generations = await generationsOf(namespace, inode, some);
+  if (inode.version !== version || !isKnown(namespace, inode) || !some.every((region) => content.isRegionKnown(region))) return null;
   const { stored } = inode;
-  const generation = nextGeneration(stored.generation);
-  const { maps, puts, ...relocated } = relocate(inode, some, relocation, generation);
+  const { maps, puts, ...relocated } = relocate(inode, some, relocation, generations);
   if (maps.size === 0) return relocated;
-  const attributes = { ...stored, generation, regionGenerations: withGenerations(stored.regionGenerations, maps.keys(), generation) };
+  const attributes = { ...stored, generation: relocatedGeneration(stored.generation) };
   // Durable and never buffered: its loss or refusal would count as that of an application's writes.
-  const change = { checks: [unchanged(inode)], puts: [...puts, inodePut(inode.number, attributes)], durable: true };
+  const change = { checks: [unchanged(inode)], puts: [...puts, inodePut(inode.number, attributes)], durable: true, isRelocation: true };
   const result = await namespace.shard.commit(change).catch((error: unknown) => {
     // It may have been applied.
     inode.requireRevalidation();
@@ -64,12 +66,21 @@ export async function commitRelocation(
   return relocated;
 }
 
+/** The generation of each stored region. Beyond those that the attributes track, only a region's record has it. */
+async function generationsOf({ shard }: NamespaceCache, inode: Inode, regions: readonly number[]): Promise<Map<number, number>> {
+  const generations = new Map(inode.stored.regionGenerations.entries());
+  const untracked = regions.filter((region) => region >= REGIONS_TRACKED_MAX);
+  for (const some of batchesOf(untracked, REGIONS_PER_RESPONSE))
+    for (const [i, { generation }] of (await shard.regions(inode, some)).entries()) generations.set(some[i] as number, generation);
+  return generations;
+}
+
 /** The new records of as many regions as fit in a delta. */
 function relocate(
   inode: Inode,
   regions: readonly number[],
   relocation: Relocation,
-  generation: number,
+  generations: ReadonlyMap<number, number>,
 ): Relocated & { maps: Map<number, StoredMap>; puts: PlainPut[] } {
   const maps = new Map<number, StoredMap>();
   const puts: PlainPut[] = [];
@@ -84,7 +95,7 @@ function relocate(
     const known = new Set(map.extents.flatMap(({ source }) => (source.kind === "chunk" ? source.key : [])));
     for (const { source } of changes.extents) if (!known.has(source.key)) added.add(source.key);
     map.overlay(changes);
-    const put = regionPut(inode, region, map, generation);
+    const put = regionPut(inode, region, map, generations.get(region) as number);
     maps.set(region, map);
     puts.push(put);
     bytes += put.plaintext.length;

@@ -6,12 +6,18 @@ import { join } from "node:path";
 import { NodeError, UnsupportedError } from "#common/protocol/errors.ts";
 import { FEATURES } from "#common/protocol/features.ts";
 import { KIB, MIB } from "#common/protocol/limits.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
+import { setLimits } from "#node/maintenance/settings.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
 import { TestNode } from "#node/testing/node.ts";
 import { Chance, SEED } from "#test/random/settings.ts";
 import { until } from "#test/support/deadline.ts";
 import { LocalMount, type LocalTenant, type OpenFile, outcomeOf } from "#test/support/mount/local-mount.ts";
 import { FsError } from "../../posix/errno.ts";
+import { REGION_BYTES } from "../../posix/offsets.ts";
 import { FallocateMode } from "../../posix/vfs.ts";
+import { meetsNewerData } from "../../ranges/dirty-ranges.ts";
+import { REGIONS_TRACKED_MAX } from "../../records/inode-record.ts";
 import { surveyStored } from "./survey.ts";
 
 let node: TestNode;
@@ -123,6 +129,79 @@ test("a write that waits for compaction to free space lets another mount have it
   compacted.resolve(true);
   await waiting;
   expect(await b.read("f")).toBe("abd");
+});
+
+/** A file of 16 chunks, of which a quarter is dead, in a tenant that then has `freeBytes` below its quota. */
+async function nearQuota(freeBytes: number): Promise<OpenFile> {
+  const file = await a.open("f");
+  for (let i = 0; i < 16; i++) await store(a, file, text(512 * KIB), i * 384 * KIB);
+  // Otherwise the mount would return its credit after 2 s.
+  await a.opened.close();
+  a = await LocalMount.start(tenant);
+  const { bytes } = await (await node.node.tenant(tenant.tenant)).usage();
+  await setLimits.apply(node.node.settings, { tenant: tenant.tenant, bytes: bytes + freeBytes });
+  return await a.open("f");
+}
+
+test("[COMPACT-2] during a backup, compaction takes only spare space, which the quota does not count, and then waits", async () => {
+  const file = await nearQuota(4 * MIB);
+  const endBackup = node.node.collector.hold(() => undefined);
+  const borrow = spyOn(node.node.spare, "borrow");
+  const compacted = compact(file);
+  await until(async () => (await borrow.mock.results.at(-1)?.value)?.obstacle === "backup");
+  expect(chunkCount()).toBe(17);
+  const other = await b.open("other");
+  for (let i = 0; i < 14; i++) await store(b, other, text(256 * KIB), "end");
+  await b.fs.setattr(b.caller, other.ino, { size: 0 });
+  endBackup();
+  expect(await compacted).toMatchObject({ copiedBytes: 15 * 384 * KIB });
+});
+
+test.each(["write", "fallocate"])("[COMPACT-2] another mount's %s waits for the space of a running copy", async (call) => {
+  const file = await nearQuota(4 * MIB);
+  const other = await b.open("other");
+  const recall = spyOn(node.node.spare, "recall").mockClear();
+  let outcome: Promise<string>;
+  beforeNextUpload(async () => {
+    const { ino, handle } = other;
+    outcome = outcomeOf(call === "write" ? store(b, other, text(3 * MIB), 0) : b.fs.fallocate(b.caller, ino, handle, 0, 0, 3 * MIB));
+    await until(() => recall.mock.calls.length > 0);
+  });
+  expect(await outcomeOf(compact(file))).toBe("ok");
+  expect(await outcome).toBe("ok");
+});
+
+test("[COMPACT-3] a chunk that another namespace uses too is not copied", async () => {
+  const [file] = await sparseFile(600 * KIB);
+  const chunks = [...(await survey(file)).chunks.values()].map(({ source }) => source.ref.id);
+  await (await node.node.tenant(tenant.tenant)).createNamespace("other");
+  const puts = [{ key: regionKey(2, 0), link: 0, chunks, value: new Uint8Array(1) }];
+  await (await node.client(tenant.tenant)).call("commit", { ns: "other", delta: makeDelta(1, { puts }) });
+  const { sharedBytes, ...result } = await compact(file);
+  expect([result, Math.round(sharedBytes / KIB)]).toEqual([{ copiedBytes: 0, freedBytes: 0 }, 424]);
+});
+
+test.each([
+  [0, "compact, write elsewhere", false],
+  [0, "write elsewhere, compact", false],
+  [REGIONS_TRACKED_MAX, "write elsewhere, compact", false],
+  [0, "write here, compact", true],
+  [REGIONS_TRACKED_MAX, "write here, compact", true],
+  [0, "extend, compact", true],
+])("[COMPACT-2] a late write in region %d after the steps '%s' conflicts: %p", async (region, steps, conflicts) => {
+  const [file, start] = [await a.open("f"), region * REGION_BYTES];
+  for (const bytes of [200 * KIB, 50 * KIB]) await store(a, file, text(bytes), start);
+  const { namespace } = a.volume;
+  const base = namespace.peek(file.ino).stored;
+  const actions = {
+    compact: async () => expect(await compact(file)).toMatchObject({ copiedBytes: 150 * KIB }),
+    "write elsewhere": () => store(a, file, "newer", start + REGION_BYTES),
+    "write here": () => store(a, file, "newer", start),
+    extend: () => a.fs.setattr(a.caller, file.ino, { size: start + MIB }),
+  };
+  for (const step of steps.split(", ")) await actions[step]();
+  await a.write(file, "late", start);
+  expect(await meetsNewerData(namespace, namespace.peek(file.ino), base)).toBe(conflicts);
 });
 
 test("with a node that cannot count references, every chunk is treated as shared", async () => {

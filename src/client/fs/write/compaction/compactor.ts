@@ -17,6 +17,7 @@ import type { Inode } from "../../inodes/inode.ts";
 import type { NamespaceCache } from "../../inodes/namespace.ts";
 import { FsError } from "../../posix/errno.ts";
 import { FileType } from "../../records/inode-record.ts";
+import { SPARE_POLL_MS, SpareLoans } from "../../space/spare-loans.ts";
 import { type CompactionResult, type CompactionTools, FileCompaction } from "./file-compaction.ts";
 import { sparseChunks } from "./selection.ts";
 import { surveyCached } from "./survey.ts";
@@ -36,9 +37,8 @@ const FAILURES_MAX = 13;
 const FILES_AT_ONCE = 4;
 /** How long an unmount, or a write that has no space, waits for compactions. */
 const FINISH_TIMEOUT_MS = 10_000;
-/** A tenant's quota and a disk count a replaced chunk until garbage collection, whose default grace period and interval take this long. */
-const COLLECTED_MS = 45_000;
-const COLLECTED_POLL_MS = 500;
+/** How long a write that has no space waits for background work, of any client, to return its space. */
+const RECALL_TIMEOUT_MS = 45_000;
 
 /** A file in which bytes have died since it was last examined. It may be evicted, so this has no Inode. */
 interface Candidate {
@@ -62,13 +62,9 @@ export class Compactor {
   readonly #candidates = new Map<number, Candidate>();
   readonly #due = new Set<number>();
   readonly #running = new Map<number, Promise<void>>();
-  #copiedAtMs = Number.NEGATIVE_INFINITY;
 
-  constructor(tools: Omit<CompactionTools, "stop" | "onCopied">, log: Logger) {
-    const onCopied = (): void => {
-      this.#copiedAtMs = performance.now();
-    };
-    this.#tools = { ...tools, stop: this.#stop.signal, onCopied };
+  constructor(tools: Omit<CompactionTools, "stop" | "loans">, log: Logger) {
+    this.#tools = { ...tools, stop: this.#stop.signal, loans: new SpareLoans(tools.calls) };
     this.#log = log;
   }
 
@@ -118,23 +114,21 @@ export class Compactor {
     return true;
   }
 
-  /** Runs a write's request for credit, and repeats it while compaction takes space, or may free some. @throws its errors */
-  async yieldSpace(obtain: () => Promise<void>, beforeWait: () => void): Promise<void> {
-    const { credit } = this.#tools.space;
-    for (let collectedAtMs: number | null = null; ; ) {
-      const { refusals } = credit;
-      const wasRunning = this.#running.size > 0;
+  /** Runs a call that needs space, and repeats it while background work has taken some, or compaction may free some. @throws its errors */
+  async yieldSpace(namespace: NamespaceCache, obtain: () => Promise<void>, beforeWait?: () => void): Promise<void> {
+    let endMs: number | null = null;
+    for (let isLast = false; ; ) {
       try {
         return await obtain();
       } catch (error) {
-        if (!(error instanceof FsError && (error.code === "EDQUOT" || error.code === "ENOSPC"))) throw error;
-        beforeWait();
-        const hasCompacted = collectedAtMs === null && ((await this.finish()) || wasRunning);
-        collectedAtMs ??= this.#copiedAtMs + COLLECTED_MS;
+        if (isLast || !(error instanceof FsError && (error.code === "EDQUOT" || error.code === "ENOSPC"))) throw error;
+        beforeWait?.();
+        const hasCompacted = endMs === null && (await this.finish());
+        endMs ??= performance.now() + RECALL_TIMEOUT_MS;
         if (hasCompacted) continue;
-        // A namespace's quota does not wait for garbage collection.
-        if (credit.refusals === refusals || performance.now() >= collectedAtMs) throw error;
-        await Bun.sleep(COLLECTED_POLL_MS);
+        // The space may have come back just after the refusal, so one more attempt follows in any case.
+        isLast = performance.now() >= endMs || !(await this.#tools.loans.recall(namespace.shard.name, error.code === "EDQUOT"));
+        if (!isLast) await Bun.sleep(SPARE_POLL_MS);
       }
     }
   }

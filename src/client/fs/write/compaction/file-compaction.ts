@@ -7,7 +7,8 @@ import { FsError } from "../../posix/errno.ts";
 import type { BlockFetcher } from "../../read/fetch.ts";
 import { loadRegionList, REGIONS_PER_RESPONSE } from "../../read/regions.ts";
 import type { ChunkSource } from "../../records/composition.ts";
-import type { NodeCalls } from "../../shard/node-calls.ts";
+import { type NodeCalls, toFsError } from "../../shard/node-calls.ts";
+import type { Loan, SpareLoans } from "../../space/spare-loans.ts";
 import type { WriteSpace } from "../../space/write-space.ts";
 import { commitRelocation, isKnown } from "./commit-relocation.ts";
 import { copyPieces, lengthOf, packed } from "./copy-pieces.ts";
@@ -17,8 +18,10 @@ import { type ChunkUse, chunkCost, surveyStored } from "./survey.ts";
 
 /** The bytes that one step copies. Each step of a randomly written file replaces most of its records, so smaller ones cost more. */
 const STEP_MAX_BYTES = 32 * MIB;
-/** A step leaves the rest of the free space to writers, unless a single chunk needs more. */
-const STEP_FREE_PART = 1 / 4;
+/** A mount's own compaction waits this long for spare space, and then tries again later. */
+const SPARE_TIMEOUT_MS = 30_000;
+/** A snapshot or a copy may come to share chunks during a long compaction, so a step checks again if its knowledge is older than this. */
+const SHARING_VALID_MS = 1_000;
 /** Copies of shared chunks free nothing for now, so they leave this part of a quota or disk alone. */
 const RESERVED_PART = 1 / 8;
 /** Commits that other mounts may overtake in one step. The copies stay valid, so another attempt uploads nothing. */
@@ -29,14 +32,13 @@ export interface CompactionTools {
   readonly cache: BlockFetcher;
   readonly space: WriteSpace;
   readonly stop: AbortSignal;
-  /** A copy takes space at the node from now on. */
-  readonly onCopied: () => void;
+  readonly loans: SpareLoans;
 }
 
 export interface CompactionResult {
   copiedBytes: number;
   freedBytes: number;
-  /** Dead bytes in chunks that snapshots or other files keep. */
+  /** Dead bytes in chunks that snapshots or other files of the tenant keep. */
   sharedBytes: number;
 }
 
@@ -65,12 +67,36 @@ export class FileCompaction {
     const chosen = sparseChunks(survey, goal, keptChunks(shared, freeBytes - totalBytes * RESERVED_PART));
     const total = liveBytesOf(chosen);
     result.sharedBytes = gainOf([...shared]);
-    for (const step of stepsOf(chosen, () => Math.min(STEP_MAX_BYTES, (freeBytes + result.freedBytes) * STEP_FREE_PART))) {
+    const knownUntilMs = performance.now() + SHARING_VALID_MS;
+    let [leftBytes, freedBytes] = [total, 0];
+    const report = async (): Promise<void> => await onStep?.(result.copiedBytes, total);
+    for (let next = 0; next < chosen.length; await report()) {
+      using loan = await this.#borrow(goal, leftBytes, chosen[next] as ChunkUse, report);
+      const planned = stepFrom(chosen, next, loan.bytes);
+      next += planned.length;
+      leftBytes -= liveBytesOf(planned);
+      const doubted = performance.now() < knownUntilMs ? [] : planned.filter((use) => !shared.has(use));
+      const newlyShared = await sharedChunks(this.#tools.calls, shard.name, doubted);
+      const step = planned.filter((use) => !newlyShared.has(use));
+      result.sharedBytes += gainOf([...newlyShared]);
       result.copiedBytes += await this.#replace(step);
-      result.freedBytes += gainOf(step.filter((use) => !shared.has(use)));
-      await onStep?.(result.copiedBytes, total);
+      freedBytes += gainOf(step.filter((use) => !shared.has(use))) - liveBytesOf(step.filter((use) => shared.has(use)));
     }
-    return result;
+    return { ...result, freedBytes: Math.max(0, freedBytes) };
+  }
+
+  /** Waits for the space of a step that begins with the chunk `first`. `onWait` lets a command end the wait. */
+  #borrow(goal: Goal, leftBytes: number, first: ChunkUse, onWait: () => Promise<void>): Promise<Loan> {
+    const { loans, stop } = this.#tools;
+    const endMs = performance.now() + SPARE_TIMEOUT_MS;
+    const bytes = chunkCost(Math.min(leftBytes, STEP_MAX_BYTES));
+    const borrowing = loans.borrow(this.#namespace.shard.name, bytes, chunkCost(first.liveBytes), async (awaited) => {
+      stop.throwIfAborted();
+      // Unmounts and refused writes wait for a mount's own compactions, and a backup can take hours.
+      if (goal === "bounded" && (awaited === "backup" || performance.now() >= endMs)) throw new FsError("EAGAIN");
+      await onWait();
+    });
+    return borrowing.catch((error: unknown) => Promise.reject(toFsError(error, "borrowing space for a compaction")));
   }
 
   /** Call it after each long wait: the inode may have been recalled or evicted. */
@@ -86,7 +112,7 @@ export class FileCompaction {
 
   /** Returns the bytes copied. */
   async #replace(chunks: readonly ChunkUse[]): Promise<number> {
-    const { cache, space, stop, onCopied } = this.#tools;
+    const { cache, space, stop } = this.#tools;
     const { shard } = this.#namespace;
     const regions = [...new Set(chunks.flatMap((use) => use.regions))].sort((a, b) => a - b);
     const pieces = await this.#livePieces(new Set(chunks.map(({ source }) => source.key)), regions);
@@ -101,7 +127,6 @@ export class FileCompaction {
         const copy = await copyPieces(cache, shard.keysName, content);
         held.push(copy);
         relocation.add(content, copy);
-        onCopied();
       }
       await this.#commit(regions, relocation, added);
     } finally {
@@ -137,16 +162,12 @@ export class FileCompaction {
   }
 }
 
-function* stepsOf(chunks: readonly ChunkUse[], maxBytes: () => number): Generator<ChunkUse[]> {
-  let step: ChunkUse[] = [];
-  let bytes = 0;
-  for (const use of chunks) {
-    if (step.length > 0 && bytes + use.liveBytes > maxBytes()) {
-      yield step;
-      [step, bytes] = [[], 0];
-    }
-    step.push(use);
-    bytes += use.liveBytes;
+/** The chunks from the index `first` on whose copies fit into `maxBytes`; at least one. */
+function stepFrom(chunks: readonly ChunkUse[], first: number, maxBytes: number): ChunkUse[] {
+  let end = first;
+  for (let bytes = 0; end < chunks.length; end++) {
+    bytes += (chunks[end] as ChunkUse).liveBytes;
+    if (end > first && chunkCost(bytes) > maxBytes) break;
   }
-  if (step.length > 0) yield step;
+  return chunks.slice(first, end);
 }

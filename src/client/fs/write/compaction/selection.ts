@@ -56,7 +56,7 @@ export function keptChunks(shared: Iterable<ChunkUse>, spareBytes: number): Set<
   return kept;
 }
 
-/** Those that a snapshot or another file of the namespace uses too. An older node does not tell, so all may be. @throws FsError */
+/** Those that a snapshot or another file of the tenant uses too. An older node does not tell, so all may be. @throws FsError */
 export async function sharedChunks(calls: Pick<NodeCalls, "call">, ns: string, chunks: readonly ChunkUse[]): Promise<Set<ChunkUse>> {
   const shared = new Set<ChunkUse>();
   try {

@@ -2,6 +2,7 @@
 
 import { NodeError } from "#common/protocol/errors.ts";
 import type { HandlerTable } from "#common/transport/rpc-server/frame-server.ts";
+import { chunkName } from "#node/metadata/tables/chunk-list.ts";
 import { DONE, then } from "#node/replies.ts";
 import { chunkReply } from "../../chunk-reply.ts";
 import type { ConnectionState } from "../connection-state.ts";
@@ -41,8 +42,13 @@ export function chunkHandlers(connection: ConnectionState): Pick<HandlerTable, C
       return DONE;
     },
     chunkReferences: async ({ ns, ids }) => {
+      connection.isCompacting = true;
       const { shard } = connection.tenant.namespace(ns);
-      const counts = new Map((await shard.chunkRows(ids)).map(({ id, references }) => [id.toHex(), references]));
+      // A grant must learn nothing about chunks that its namespace does not use.
+      const rows = (await shard.chunkRows(ids)).filter(({ isReferenced }) => isReferenced);
+      const used = rows.map(({ id }) => id);
+      const { referenced: elsewhere } = await connection.tenant.references(used, 0, shard);
+      const counts = new Map(rows.map(({ id, references }) => [id.toHex(), references + (elsewhere.has(chunkName(id)) ? 1 : 0)]));
       const snapshotSeq = (await shard.snapshots()).at(-1)?.seq ?? 0;
       return { response: { counts: ids.map((id) => counts.get(id.toHex()) ?? 0), snapshotSeq } };
     },

@@ -10,7 +10,22 @@ import { DONE } from "#node/replies.ts";
 import type { ConnectionState } from "../connection-state.ts";
 import { withReceipts } from "./receipts.ts";
 
-type WriteOp = "inoGrant" | "credit" | "namespaceCredit" | "commit" | "sync" | "queueJoin" | "queueKeep" | "queueLeave" | "leaseRelease";
+type WriteOp =
+  | "inoGrant"
+  | "credit"
+  | "namespaceCredit"
+  | "spareBorrow"
+  | "spareRecall"
+  | "commit"
+  | "sync"
+  | "queueJoin"
+  | "queueKeep"
+  | "queueLeave"
+  | "leaseRelease";
+
+/** A refused delta waits this long for background work to return its space, which is well within a request's timeout. */
+const RECALL_TIMEOUT_MS = 5_000;
+const RECALL_POLL_MS = 250;
 
 export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, WriteOp> {
   const { services } = connection;
@@ -28,15 +43,18 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
       await tenant.space.credits.before(session.id);
       return { response: await tenant.quotas.credit(tenant.namespace(ns), session, bytes, needed) };
     },
+    spareBorrow: async (request) => ({ response: await services.spare.borrow(connection.tenant, connection.session, request) }),
+    spareRecall: ({ overQuota }) => ({ response: { isPending: services.spare.recall(connection.tenant, connection.session, overQuota) } }),
     commit: async ({ ns, delta, receipts }) => {
       const session = connection.session;
       const tenant = connection.tenant;
       const hasNamespaceCredit = connection.features.includes("namespace-quota");
-      const by = { id: session.id, session, generation: session.generation, hasNamespaceCredit };
+      const beforeReplacing = isRelocation(connection, delta) ? () => services.protection.beforeReplacing(tenant) : undefined;
+      const by = { id: session.id, session, generation: session.generation, hasNamespaceCredit, beforeReplacing };
       const namespace = tenant.namespace(ns);
       const commit = async (): Promise<CommitResult> => {
         services.sessions.uses(session, ns, delta.wantsExclusive || session.hasDeclaredRanges);
-        if (receipts === undefined) return await tenant.commit(namespace, by, delta);
+        if (receipts === undefined) return await awaitingSpareSpace(connection, delta, () => tenant.commit(namespace, by, delta));
         return await withReceipts(connection, receipts, () => tenant.commit(namespace, by, delta));
       };
       try {
@@ -71,6 +89,25 @@ export function writeHandlers(connection: ConnectionState): Pick<HandlerTable, W
       return DONE;
     },
   };
+}
+
+/** A change of names has no credit, so it waits here, as a write waits in its mount. A batch must not wait, because recalls wait for it. */
+async function awaitingSpareSpace(connection: ConnectionState, delta: Delta, commit: () => Promise<CommitResult>): Promise<CommitResult> {
+  const { services, tenant, session } = connection;
+  for (const endMs = performance.now() + RECALL_TIMEOUT_MS; ; await Bun.sleep(RECALL_POLL_MS)) {
+    try {
+      return await commit();
+    } catch (error) {
+      const mayWait = error instanceof NodeError && error.code === "over_quota" && !delta.isBuffered && delta.isRelocation !== true;
+      if (!mayWait || performance.now() >= endMs || !services.spare.recall(tenant, session, true)) throw error;
+    }
+  }
+}
+
+/** A client before 0.7.0 does not tell, so each of its deltas counts that can come from a compaction or a key rotation. */
+function isRelocation({ features, session, isCompacting }: ConnectionState, delta: Delta): boolean {
+  if (features.includes("relocations")) return delta.isRelocation === true;
+  return !delta.isBuffered && (session.about.kind === "command" || (isCompacting && delta.durable));
 }
 
 /** A delta that adds nothing may. So may a batch, because the mount's deletions wait behind it. */

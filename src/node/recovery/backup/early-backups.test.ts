@@ -1,0 +1,105 @@
+/** A replaced chunk outlives the metadata backup that refers to it, also when the store refuses new backups. */
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { parseChunksPlace } from "#common/config/chunks-place.ts";
+import { FEATURES } from "#common/protocol/features.ts";
+import { regionKey } from "#common/protocol/model/record-keys.ts";
+import { Capabilities } from "#common/protocol/negotiation.ts";
+import { gcDataDirectory } from "#node/maintenance/gc-offline.ts";
+import { makeDelta } from "#node/metadata/testing/deltas.ts";
+import { TestNode } from "#node/testing/node.ts";
+import { until } from "#test/support/deadline.ts";
+import { chunkOfKey, s3Error } from "#test/support/stores/memory-bucket.ts";
+import { SCRIPTED_CHUNKS, ScriptedS3 } from "#test/support/stores/scripted-s3.ts";
+
+const GC = { dryRun: false, force: false, takeStore: false, tenant: null };
+const RELOCATION = { isWithinRanges: false, isRelocation: true };
+
+let s3: ScriptedS3;
+let node: TestNode;
+let directory: string;
+let refusedBackups: number;
+
+const stored = (): string => s3.bucket.chunkKeys.map((key) => chunkOfKey(key)[1]).join("");
+const copies = (): string[] => [...s3.bucket.objects.keys()].filter((key) => key.includes("/copy-"));
+
+/** Makes the chunk with this number the content of a file, in a session of its own. */
+async function store(ino: number, chunk: number, flags = {}, options = {}): Promise<void> {
+  const [client, id] = [await node.client("t", options), new Uint8Array(32).fill(chunk)];
+  await client.call("chunkPut", { id }, { body: [new Uint8Array(100)] });
+  const puts = [{ key: regionKey(ino, 0), link: 0, chunks: [id], value: new Uint8Array(1) }];
+  await client.call("commit", { ns: "default", delta: makeDelta(1, { puts, durable: true, ...flags }) });
+  await client.close();
+}
+
+/** Afterwards the backup refers to the chunks 1 and 2, and the next regular one is an hour away. */
+beforeEach(async () => {
+  [s3, directory, refusedBackups] = [new ScriptedS3(), mkdtempSync(join(tmpdir(), "kiseki-early-")), 0];
+  const credentials = join(directory, "credentials");
+  writeFileSync(credentials, "[default]\naws_access_key_id = key\naws_secret_access_key = secret\n", { mode: 0o600 });
+  const chunks = { place: parseChunksPlace(SCRIPTED_CHUNKS), endpoint: s3.endpoint, region: "us-east-1", credentials };
+  node = await TestNode.start({ gcGraceMs: 20, chunks, dataDir: join(directory, "data") });
+  await store(10, 1);
+  await store(11, 9);
+  await store(11, 2, RELOCATION);
+  await until(() => stored() === "12");
+  expect(copies()).toHaveLength(1);
+  s3.rule = ({ kind, keys }) =>
+    kind === "put" && keys[0].includes("/copy-") && ++refusedBackups ? s3Error(403, "AccessDenied") : undefined;
+});
+
+afterEach(async () => {
+  await node.node.stop();
+  s3[Symbol.dispose]();
+  rmSync(directory, { recursive: true });
+});
+
+const { relocations: _, ...OLD_FEATURES } = FEATURES;
+
+test.each([
+  ["this release", RELOCATION, {}],
+  ["an earlier release", {}, { capabilities: new Capabilities(OLD_FEATURES) }],
+])(
+  "[COMPACT-5] a chunk that %s has replaced waits for the next backup, and one that a user has overwritten does not",
+  async (_, ...how) => {
+    const before = copies();
+    await store(10, 3, ...how);
+    await store(11, 4);
+    await until(() => refusedBackups > 0 && !stored().includes("2"));
+    expect(stored()).toBe("134");
+    s3.rule = () => undefined;
+    await node.node.protection.gc(GC);
+    await until(() => stored() === "34");
+    expect(copies()).not.toEqual(before);
+  },
+);
+
+test("[COMPACT-5] a restarted node keeps a replaced chunk too, unless the operator forces a sweep", async () => {
+  await store(10, 3, RELOCATION);
+  await node.restart();
+  // `kiseki gc` spares the garbage of the last second.
+  await until(async () => (await node.node.protection.gc({ ...GC, dryRun: true }))[0].report.freedChunks === 1);
+  await node.node.protection.gc(GC);
+  expect(stored()).toBe("123");
+  await node.node.protection.gc({ ...GC, force: true });
+  expect(stored()).toBe("23");
+});
+
+test("[COMPACT-5] kiseki gc on a stopped node renews the backup before it deletes a replaced chunk", async () => {
+  const before = copies();
+  await store(10, 3, RELOCATION);
+  await node.node.stop();
+  await gcDataDirectory(node.dataDir, GC);
+  expect(stored()).toBe("123");
+  s3.rule = () => undefined;
+  await gcDataDirectory(node.dataDir, GC);
+  expect(stored()).toBe("23");
+  expect(copies()).not.toEqual(before);
+});
+
+test("[COMPACT-5] a relocation fails if the backup cannot be marked", async () => {
+  s3.rule = ({ kind, keys }) => (kind === "put" && keys[0].endsWith("/tenant-t") ? s3Error(403, "AccessDenied") : undefined);
+  await expect(store(10, 3, RELOCATION)).rejects.toThrow("the metadata backup cannot be updated");
+});
