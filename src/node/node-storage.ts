@@ -153,7 +153,7 @@ export async function openStorage(options: StorageNodeOptions, node: () => Hosti
     },
   });
   try {
-    if (options.rewriteMetadata === true) rewriteShards(shardFiles(directory), logger);
+    if (options.rewriteMetadata === true) rewriteShards(shardFiles(directory), reserve, logger);
     const { cluster, tls } = await member.identify(options.stop);
     chunks = await openChunkStores(
       directory,

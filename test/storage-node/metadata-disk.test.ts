@@ -1,8 +1,10 @@
 /** Small files, or another process, fill the disk of a node's databases. */
+
 import { afterEach, expect, test } from "bun:test";
 import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
+import { giveToNodeUser, inMount, rootsFiles, writeFiles } from "../recovery/site.ts";
 import { until } from "../support/deadline.ts";
 import { freePort } from "../support/free-port.ts";
 import { cleanUp, KISEKI, run, runOk, TestMount, TestNode } from "../support/harness.ts";
@@ -54,31 +56,50 @@ test("[SPACE-9, SPACE-10, SPACE-11] with S3, small files fill the disk: the node
   await runOk(KISEKI, ["serve", "--verify", "--data-dir", node.dataDir], { env: SCRIPTED_KEYS });
 });
 
-test("[SPACE-10] a database of 0.5.0 returns space on a full disk, shrinks after a rewrite, and still opens in 0.5.0", async () => {
+test("[SPACE-10] a database of 0.5.0 is rewritten on a full disk when status advises it, and still opens in 0.5.0", async () => {
   const [disk, binary] = [await memoryDisk("128M"), await releaseBinary("570f43d")];
   await using node = await TestNode.start({ dataDir: join(disk, "data"), binary });
   const mount = await TestMount.mount(node);
   const at = (name: string): string => join(mount.path, name);
-  expect(await Promise.all([writeSmallFiles(at("set"), 750), writeSmallFiles(at("kept"), 330)])).toEqual([[], []]);
+  expect(await Promise.all([writeSmallFiles(at("set"), 750), writeSmallFiles(at("kept"), 30)])).toEqual([[], []]);
   await node.stop();
   await fillDisk(disk);
   node.binary = KISEKI;
   await node.restart();
   await deleteTree(at("set"));
-  await until(() => freeMib(disk) > 13, "the space to return");
-  expect(databaseMib(node)).toBeGreaterThan(30);
+  await until(async () => /--rewrite-metadata .* 2\d(\.\d)? MiB/.test(await statusOf(node)), "the advice");
+  expect(databaseMib(node)).toBeGreaterThan(22);
   await runOk("rm", [join(disk, "filler")]);
+  // This start refills the reserve.
+  await node.restart();
+  await node.stop();
+  await fillDisk(disk);
   await node.restart("SIGTERM", ["--rewrite-metadata"]);
-  expect(databaseMib(node)).toBeLessThan(12);
+  expect(databaseMib(node)).toBeLessThan(2);
+  expect(await statusOf(node)).not.toContain("--rewrite-metadata");
   await mount.unmount();
 
   node.binary = binary;
   await node.restart();
   await using again = await TestMount.mount(node);
-  expect(await countIntact(join(again.path, "kept"))).toBe(330);
+  expect(await countIntact(join(again.path, "kept"))).toBe(30);
   expect(await writeSmallFiles(join(again.path, "more"), 30)).toEqual([]);
   await again.unmount();
   expect(await node.stopAndVerify()).toMatchObject({ status: 0 });
+});
+
+test("a node that root starts in another user's directory leaves no file of root's, even if it is killed", async () => {
+  await using node = await TestNode.start({ binary: await releaseBinary("570f43d") });
+  const credentials = await node.credentials("t");
+  await inMount(node.addr, credentials, writeFiles("old", 1));
+  await node.stop();
+  await giveToNodeUser(node.dataDir);
+  node.binary = KISEKI;
+  await node.restart("SIGTERM", ["--rewrite-metadata"]);
+  await inMount(node.addr, credentials, writeFiles("new", 1));
+  await node.stop("SIGKILL");
+  expect(node.log()).toContain("database rewritten");
+  expect(await rootsFiles(node.dataDir)).toBe("");
 });
 
 test("[SPACE-9, SPACE-11] a tenant's chunks are on a second disk, and either disk can become full", async () => {

@@ -32,6 +32,7 @@ import { UsageError } from "../shared/usage-error.ts";
 import { cacheDisksOf } from "./cache-disks.ts";
 import { serverPortsOf } from "./chunk-servers.ts";
 import { fabricsOf } from "./fabrics.ts";
+import { becomeNodeUser } from "./node-user.ts";
 import { openPage, pageAddress } from "./open-page.ts";
 import type { ServeOptions } from "./options.ts";
 
@@ -143,6 +144,7 @@ function inObjectStore({ chunks }: ClusterFile): string | undefined {
 /** Returns when the node has stopped. @throws CommandError */
 export async function serve(options: ServeOptions): Promise<void> {
   const dataDir = resolve(options.dataDir);
+  if (options.verify !== true) becomeNodeUser(dataDir);
   const { host, port } = parseListen(options.listen);
   const gcGraceMs = parseSeconds(options.gcGrace);
   const scrubBytesPerSecond = options.scrubRate === undefined ? undefined : parseSize(options.scrubRate);

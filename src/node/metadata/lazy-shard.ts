@@ -35,6 +35,8 @@ export interface ClosableShard extends Shard {
   readonly isBusy: boolean;
   /** It is returning space to the disk. Closing interrupts that until the next open. */
   readonly isShrinking: boolean;
+  /** See DatabaseFile. */
+  readonly rewriteGainBytes: number;
   /** Applies one batch of other nodes' entries from the shared log. Returns whether more may remain. */
   follow(): boolean;
   /** See ShardCopies. */
@@ -143,6 +145,7 @@ export class LazyShard implements Shard {
   /** performance.now() of its last use. */
   usedMs = 0;
   #hasLoose = false;
+  #rewriteGainBytes = 0;
   /** What it returns while it is closed, without being reopened. */
   #totals: ShardTotals | null = null;
   /** The sequence number at the first open. Later deltas belong to this run. */
@@ -171,6 +174,16 @@ export class LazyShard implements Shard {
 
   get isShrinking(): boolean {
     return this.#shard?.isShrinking === true;
+  }
+
+  /** It does not open the shard, so it is 0 before the first use. */
+  get rewriteGainBytes(): number {
+    return this.#shard?.rewriteGainBytes ?? this.#rewriteGainBytes;
+  }
+
+  /** False until this process has replayed the shard's journal. */
+  get wasOpened(): boolean {
+    return this.#recoveredSeq !== null;
   }
 
   get isOpen(): boolean {
@@ -209,6 +222,7 @@ export class LazyShard implements Shard {
     if (shard === null) return this.#closing ?? Promise.resolve();
     this.#shard = null;
     this.#hasLoose = hasLoose(shard);
+    this.#rewriteGainBytes = shard.rewriteGainBytes;
     this.#totals = shard.totals();
     this.#closing = shard
       .close()

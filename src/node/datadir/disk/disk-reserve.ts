@@ -90,6 +90,14 @@ export class DiskReserve {
     this.#release(PORTION_FILES, () => Number.POSITIVE_INFINITY);
   }
 
+  /** Makes space for a temporary file, unless even the whole reserve is too small for it. @throws system errors */
+  releaseFor(bytes: number): void {
+    const { totalBytes, freeBytes } = diskSpace(this.#directory);
+    const portions = PORTION_FILES.filter((name) => this.#has(name));
+    if (freeBytes + portions.length * portionOf(totalBytes) < bytes) return;
+    for (const name of portions) this.#release([name], () => bytes + PORTION_MIN_BYTES);
+  }
+
   /** Call before a shred, or a process's first write to the directory. False if the disk is full, and there was nothing to release. */
   releaseAny(): boolean {
     return this.#release(ALL_FILES, () => START_BYTES / 2);

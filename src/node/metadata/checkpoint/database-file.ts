@@ -1,21 +1,39 @@
 /**
  * The space of a shard's database file. Each commit allocates the blocks that its checkpoint will need. Otherwise a full disk would leave
  * a WAL that can neither be checkpointed nor grow, and not even a deletion could be committed.
+ *
+ * Release 0.6.0 punched holes into older databases. Only a finished commit shows which of them it reuses, so they are allocated right after
+ * it. If that fails, the next commit fails too, which releases the disk's reserve.
  */
+
 import type { Database } from "bun:sqlite";
 import { fstatSync } from "node:fs";
 import { constants } from "node:os";
 import { NodeError } from "#common/protocol/errors.ts";
+import { MIB } from "#common/protocol/limits.ts";
+import { SEEK_DATA, SEEK_HOLE } from "#ffi/libc/constants.ts";
 import { LibcError } from "#ffi/libc/errors.ts";
+import { seek } from "#ffi/libc/flock.ts";
 import { allocateAhead } from "#ffi/libc/libc.ts";
 import { allocatedBytes, diskSpace, METADATA_DISK_FULL } from "#node/datadir/disk/disk-space.ts";
-import { PAGE_BYTES, pragmaOf } from "../tables/database.ts";
+import { canShrink, PAGE_BYTES, pragmaOf } from "../tables/database.ts";
+import { WalPages } from "./wal-pages.ts";
+
+/** A rewrite is worth a restart of the node if it frees at least this much, and this part of the file. */
+const REWRITE_GAIN_MIN_BYTES = 4 * MIB;
+const REWRITE_GAIN_MIN_PART = 1 / 10;
 
 export class DatabaseFile {
   /** Open for writing, until the shard closes. */
   readonly fd: number;
   readonly path: string;
+  /** False for a database from before release 0.6.0, until it is rewritten. */
+  readonly canShrink: boolean;
   readonly #db: Database;
+  /** null: the file has no holes. */
+  readonly #walPages: WalPages | null;
+  /** The offsets of committed pages that may lie in holes. */
+  readonly #unallocated = new Set<number>();
   #committedBytes: number;
 
   constructor(db: Database, path: string, fd: number) {
@@ -23,6 +41,10 @@ export class DatabaseFile {
     this.path = path;
     this.fd = fd;
     this.#committedBytes = this.bytes;
+    this.canShrink = canShrink(db);
+    this.#walPages = !this.canShrink && seek(fd, 0, SEEK_HOLE) < fstatSync(fd).size ? new WalPages(db, path) : null;
+    // An inherited WAL may need more than the disk has, and must not keep the node from serving.
+    this.#walPages?.takeNew();
   }
 
   /** Its length, once the open transaction is committed and checkpointed. */
@@ -33,6 +55,13 @@ export class DatabaseFile {
   /** The part of that which holds no data. */
   get unusedBytes(): number {
     return pragmaOf(this.#db, "freelist_count") * PAGE_BYTES;
+  }
+
+  /** The bytes by which only a rewrite would shorten it; 0 if they are too few to matter. */
+  get rewriteGainBytes(): number {
+    if (this.canShrink) return 0;
+    const { bytes, unusedBytes } = this;
+    return unusedBytes >= Math.max(REWRITE_GAIN_MIN_BYTES, bytes * REWRITE_GAIN_MIN_PART) ? unusedBytes : 0;
   }
 
   /** By descriptor, because an open shard keeps working when its directory is renamed. */
@@ -51,17 +80,36 @@ export class DatabaseFile {
   allocate(): number {
     const { bytes } = this;
     const addedBytes = bytes - this.#committedBytes;
+    this.#fillHoles();
+    if (addedBytes > 0) this.#allocateRange(this.#committedBytes, addedBytes);
+    return bytes;
+  }
+
+  #fillHoles(): void {
+    for (const offset of this.#unallocated) {
+      // A full disk may refuse an allocation even where the file has blocks.
+      if (seek(this.fd, offset, SEEK_DATA) !== offset) this.#allocateRange(offset, PAGE_BYTES);
+      this.#unallocated.delete(offset);
+    }
+  }
+
+  #allocateRange(offset: number, bytes: number): void {
     try {
-      if (addedBytes > 0) allocateAhead(this.fd, this.#committedBytes, addedBytes);
+      allocateAhead(this.fd, offset, bytes);
     } catch (error) {
       // Not every filesystem can allocate ahead.
       if (error instanceof LibcError && [constants.errno.ENOSPC, constants.errno.EDQUOT].includes(error.errno))
         throw new NodeError("no_space", METADATA_DISK_FULL, { cause: error });
     }
-    return bytes;
   }
 
   committed(bytes: number): void {
     this.#committedBytes = bytes;
+    try {
+      for (const offset of this.#walPages?.takeNew() ?? []) this.#unallocated.add(offset);
+      this.#fillHoles();
+    } catch {
+      // The commit stands, and the next one tries again.
+    }
   }
 }

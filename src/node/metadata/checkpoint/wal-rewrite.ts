@@ -2,13 +2,12 @@
  * Rewrites a WAL after a failed sync. The kernel marks the unwritten pages clean and may evict them, so the frames' checksums must confirm
  * that the data read back is still SQLite's. Format: sqlite.org/fileformat2.html, section 4.
  */
+import { FRAME_HEADER_BYTES, WAL_HEADER_BYTES } from "./wal-pages.ts";
 import { fdatasyncSync, readSync, writeSync } from "node:fs";
 import { NodeError } from "#common/protocol/errors.ts";
 
 /** This magic selects checksums over little-endian words, the writing machine's byte order. */
 const MAGIC = 0x377f0682;
-const HEADER_BYTES = 32;
-const FRAME_HEADER_BYTES = 24;
 /** Offsets of the salts, which identify the WAL's generation, in the file header and in a frame header. */
 const HEADER_SALTS = 16;
 const FRAME_SALTS = 8;
@@ -47,13 +46,13 @@ class Checksum {
 export function rewriteWal(fd: number, frames: number): void {
   if (frames > 0) {
     const checksum = new Checksum();
-    const header = again(fd, 0, Buffer.alloc(HEADER_BYTES), (bytes) => {
+    const header = again(fd, 0, Buffer.alloc(WAL_HEADER_BYTES), (bytes) => {
       checksum.add(bytes.subarray(0, HEADER_CHECKED_BYTES));
       return bytes.readUInt32BE(0) === MAGIC && checksum.isAt(bytes, HEADER_CHECKED_BYTES);
     });
     const frame = Buffer.alloc(FRAME_HEADER_BYTES + header.readUInt32BE(8));
     for (let i = 0; i < frames; i++) {
-      again(fd, HEADER_BYTES + i * frame.length, frame, (bytes) => {
+      again(fd, WAL_HEADER_BYTES + i * frame.length, frame, (bytes) => {
         checksum.add(bytes.subarray(0, FRAME_CHECKED_BYTES));
         checksum.add(bytes.subarray(FRAME_HEADER_BYTES));
         const ofThisFile = bytes.compare(header, HEADER_SALTS, HEADER_SALTS + SALTS_BYTES, FRAME_SALTS, FRAME_SALTS + SALTS_BYTES) === 0;

@@ -1,4 +1,5 @@
 /** A shard's write-ahead log: size accounting, syncs, and checkpoints into the database file. */
+
 import type { Database } from "bun:sqlite";
 import { closeSync, constants, fdatasyncSync, openSync, statSync, truncateSync } from "node:fs";
 import { copyFile } from "node:fs/promises";
@@ -9,6 +10,7 @@ import { touchHeader } from "../tables/database.ts";
 import { CheckpointState, stateAfter } from "./checkpoint-job.ts";
 import { BackgroundCheckpoint } from "./checkpointer.ts";
 import type { DatabaseFile } from "./database-file.ts";
+import { FRAME_HEADER_BYTES, WAL_HEADER_BYTES } from "./wal-pages.ts";
 import { rewriteWal } from "./wal-rewrite.ts";
 
 /** An idle shard is checkpointed after this many bytes. */
@@ -19,9 +21,6 @@ const CHECKPOINT_FORCED_BYTES = 64 * 1024 * 1024;
 const FREE_SPACE_PART = 1 / 8;
 /** A trimmed WAL keeps this much, so that small commits need no free space. It is never emptied: see hasWal. */
 const TRIMMED_BYTES = 256 * 1024;
-/** Header sizes of the file and of a frame (sqlite.org/fileformat2.html, section 4). */
-const WAL_HEADER_BYTES = 32;
-const FRAME_HEADER_BYTES = 24;
 /** Rough upper bound on the WAL growth for one changed row: a page. */
 export const ROW_WAL_BYTES = 4_096;
 
@@ -48,8 +47,6 @@ export class ShardWal {
   #maxBytes = CHECKPOINT_FORCED_BYTES;
   /** SQLite cuts the file to this size whenever it starts over. */
   #keptBytes = Number.POSITIVE_INFINITY;
-  /** The last checkpoint was complete, so the database file is consistent by itself. */
-  #isCheckpointed = false;
   #file: FileSync | null = null;
   /** Estimated size since the last checkpoint. */
   #bytes = 0;
@@ -108,14 +105,6 @@ export class ShardWal {
   /** Checkpoints are suspended. */
   get isHeld(): boolean {
     return this.#copies > 0 || this.#isFrozen;
-  }
-
-  /** Suspends checkpoints, but for those that a failure or a copy forces. null unless the database file is consistent by itself. */
-  holdCheckpointed(): (Disposable & { readonly isUnchanged: () => boolean }) | null {
-    if (!this.#isCheckpointed || this.isHeld) return null;
-    const before = this.#changes;
-    this.#copies++;
-    return { isUnchanged: () => this.#changes === before, [Symbol.dispose]: () => void this.#copies-- };
   }
 
   /**
@@ -224,7 +213,6 @@ export class ShardWal {
     this.#isFrozen = false;
     this.#isOverdue = false;
     this.#changes++;
-    this.#isCheckpointed = false;
     const renew = this.#failed;
     try {
       if (renew) this.#rewrite();
@@ -246,7 +234,6 @@ export class ShardWal {
   /** Like tryCheckpoint, on the Worker. A transaction may be open meanwhile; call endBackground before committing it. */
   async checkpointInBackground(): Promise<void> {
     if (this.#failed || !this.#database.fitsCheckpoint) return this.tryCheckpoint();
-    this.#isCheckpointed = false;
     this.#changes++;
     this.#background = new BackgroundCheckpoint(this.#path);
     const { finished } = this.#background;
@@ -259,7 +246,6 @@ export class ShardWal {
     if (this.#background === null) return;
     const state = this.#background.end();
     this.#background = null;
-    this.#isCheckpointed = state === CheckpointState.DONE;
     if (state === CheckpointState.FAILED) this.#checkpointFailed();
     // The WAL is reset only by a transaction that begins after a complete checkpoint (sqlite.org/wal.html, section 2.2).
     const keepsGrowing = this.#db.inTransaction || (state === CheckpointState.SKIPPED && this.needsCheckpoint);

@@ -1,10 +1,13 @@
 /** Rewrites the databases from before release 0.6.0, so that they can shrink (shrinker.ts). It blocks, so it runs before a node serves. */
+import type { Database } from "bun:sqlite";
 import { chmodSync, renameSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
 import type { Logger } from "#common/log.ts";
 import { syncPath } from "#common/process/replace-file.ts";
+import type { DiskReserve } from "#node/datadir/disk/disk-reserve.ts";
 import { hasWal, markUnfinished } from "../checkpoint/wal.ts";
-import { canShrink, ENABLE_SHRINKING, openShardDatabase } from "../tables/database.ts";
+import { hasHistoryTables } from "../history/tables.ts";
+import { canShrink, ENABLE_SHRINKING, openShardDatabase, PAGE_BYTES, pragmaOf } from "../tables/database.ts";
 
 /** The new database, until it is complete. A node that is killed meanwhile leaves it behind. */
 export function rewrittenPath(file: string): string {
@@ -12,18 +15,25 @@ export function rewrittenPath(file: string): string {
 }
 
 /** None of the databases may be open. One that fails stays as it is. */
-export function rewriteShards(files: Iterable<string>, logger: Logger): void {
+export function rewriteShards(files: Iterable<string>, reserve: Pick<DiskReserve, "releaseFor">, logger: Logger): void {
   for (const path of files) {
     try {
-      if (rewrite(path)) logger.info({ path }, "database rewritten");
+      if (rewrite(path, reserve)) logger.info({ path }, "database rewritten");
     } catch (err) {
       logger.error({ path, err }, "a database was not rewritten, and stays in use; the disk needs free space for a copy of its data");
     }
   }
 }
 
+/** Other tables store rowids of the history. SQLite keeps them in a copy, but does not promise to. Renumbering would lower the highest. */
+function lastHistoryRow(db: Database): number | null {
+  if (!hasHistoryTables(db)) return null;
+  using last = db.prepare<{ row: number | null }, []>("SELECT max(rowid) AS row FROM history");
+  return last.get()?.row ?? null;
+}
+
 /** False if it can shrink already. */
-function rewrite(file: string): boolean {
+function rewrite(file: string, reserve: Pick<DiskReserve, "releaseFor">): boolean {
   const copy = rewrittenPath(file);
   using after = new DisposableStack();
   // The journal of a killed node applies to the copy as well.
@@ -37,10 +47,12 @@ function rewrite(file: string): boolean {
     rmSync(copy, { force: true });
     db.run("PRAGMA cache_spill=ON");
     db.run(ENABLE_SHRINKING);
+    reserve.releaseFor((pragmaOf(db, "page_count") - pragmaOf(db, "freelist_count")) * PAGE_BYTES);
     db.run("VACUUM INTO ?", [copy]);
+    // This also puts it into WAL mode, which needs free space.
+    using rewritten = openShardDatabase(copy);
+    if (lastHistoryRow(rewritten) !== lastHistoryRow(db)) throw new Error("SQLite has renumbered the rows of the snapshots");
   }
-  // This puts it into WAL mode, which needs free space.
-  openShardDatabase(copy).close();
   chmodSync(copy, 0o600);
   for (const path of [copy, dirname(file)]) syncPath(path);
   renameSync(copy, file);

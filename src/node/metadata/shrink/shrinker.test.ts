@@ -1,7 +1,8 @@
 /** A database returns the space of deleted records while it is in use, and keeps all others. */
+
 import { Database } from "bun:sqlite";
 import { afterAll, expect, test } from "bun:test";
-import { closeSync, cpSync, mkdtempSync, openSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { MIB } from "#common/protocol/limits.ts";
@@ -11,11 +12,11 @@ import { until } from "#test/support/deadline.ts";
 import { hasWal } from "../checkpoint/wal.ts";
 import { commandRequest } from "../history/commands.ts";
 import { makeShard } from "../sqlite/create-shard.ts";
+import { SqliteEngine } from "../sqlite/engine.ts";
 import { SqliteShard } from "../sqlite/shard.ts";
-import { canShrink, PAGE_BYTES } from "../tables/database.ts";
+import { canShrink } from "../tables/database.ts";
 import { newMark } from "../tables/journal-mark.ts";
 import { makeDelta } from "../testing/deltas.ts";
-import { readFreePages } from "./free-pages.ts";
 import { rewriteShards } from "./rewrite.ts";
 
 const ROOT = mkdtempSync(join(tmpdir(), "kiseki-shrink-"));
@@ -23,6 +24,7 @@ afterAll(() => rmSync(ROOT, { recursive: true }));
 
 const SESSION = new Uint8Array(16).fill(1);
 const RECORD_BYTES = 32_000;
+const NO_RESERVE = { releaseFor: () => undefined };
 const BATCH = 32;
 const range = (from: number, to: number): number[] => Array.from({ length: to - from }, (_, i) => from + i);
 const keyOf = (n: number): Uint8Array => regionKey(n + 2, 0);
@@ -97,8 +99,8 @@ class Fixture {
   }
 }
 
-test.concurrent.each(["new", "old"] as const)("[SPACE-10] %s database: space returns while other records come and go", async (kind) => {
-  const fixture = await Fixture.create(kind, 1_200);
+test.concurrent("[SPACE-10] space returns while other records come and go", async () => {
+  const fixture = await Fixture.create("new", 1_200);
   await fixture.change(
     [],
     range(0, 1_200).filter(() => Math.random() < 0.65),
@@ -110,7 +112,7 @@ test.concurrent.each(["new", "old"] as const)("[SPACE-10] %s database: space ret
   }
   await fixture.change([], [...fixture.live].slice(0, 64));
   await fixture.untilShrunk();
-  expect(statSync(fixture.path).size > 1_200 * RECORD_BYTES).toBe(kind === "old");
+  expect(statSync(fixture.path).size).toBeLessThan(1_200 * RECORD_BYTES);
   await fixture.change(range(1_200, 1_500), []);
   await fixture.closeIntact();
 });
@@ -125,14 +127,21 @@ test("deletions that outrun the steps complete, and their space returns", async 
   await fixture.closeIntact();
 });
 
-test.concurrent("a small old database is rewritten, and its history keeps its rowids", async () => {
+test.concurrent("an old database shrinks only by a rewrite, and its history keeps its rowids", async () => {
   const fixture = await Fixture.create("old", 200);
   await fixture.shard.commit(commandRequest({ create: "first", token: 0 }));
   await fixture.change([], range(0, 150));
   await fixture.shard.commit(commandRequest({ create: "second", token: 0 }));
   await fixture.change([], range(150, 160));
   await fixture.shard.commit(commandRequest({ delete: (await fixture.shard.snapshots())[0].id }));
-  await fixture.untilShrunk(50);
+  await until(() => !fixture.shard.isBusy);
+  await fixture.untilShrunk(200);
+  expect(fixture.shard.rewriteGainBytes).toBeWithin(140 * RECORD_BYTES, 160 * RECORD_BYTES);
+  await fixture.closeIntact();
+  rewriteShards([fixture.path], NO_RESERVE, { info: () => undefined });
+  fixture.open();
+  expect(fixture.shard.fileBytes()).toBeLessThan(60 * RECORD_BYTES);
+  expect(fixture.shard.rewriteGainBytes).toBe(0);
   await fixture.closeIntact();
   expect(fixture.inFile(canShrink)).toBe(true);
   expect(fixture.inFile((db) => db.query("SELECT rowid FROM history ORDER BY 1").values().flat())).toEqual(range(151, 161));
@@ -164,7 +173,7 @@ test.concurrent("the rewrite of a killed node's database keeps the deltas of its
   await fixture.kill();
   const logged: string[] = [];
   const log = (_: unknown, message: string) => logged.push(message);
-  rewriteShards([fixture.path, fixture.path], { info: log, error: log });
+  rewriteShards([fixture.path, fixture.path], NO_RESERVE, { info: log, error: log });
   expect(logged).toEqual(["database rewritten"]);
   expect(statSync(fixture.path).size).toBeLessThan(110 * RECORD_BYTES);
   expect(hasWal(fixture.path)).toBe(true);
@@ -172,26 +181,39 @@ test.concurrent("the rewrite of a killed node's database keeps the deltas of its
   await fixture.closeIntact();
 });
 
-test.concurrent("a corrupt list of free pages is refused", async () => {
-  const fixture = await Fixture.create("old", 20);
-  await fixture.change([], range(0, 10));
+test.concurrent("[SPACE-9] commits allocate the holes that their checkpoint will fill", async () => {
+  const fixture = await Fixture.create("old", 10);
   await fixture.shard.close();
-  const intact = readFileSync(fixture.path);
-  const trunk = intact.readUInt32BE(32);
-  // A cycle, too few leaves, too many, a leaf beyond the file, and the header as a leaf.
-  for (const [at, value] of [
-    [0, trunk],
-    [4, 1],
-    [4, 2_000],
-    [8, 1e6],
-    [8, 1],
-  ]) {
-    const corrupt = Buffer.from(intact);
-    corrupt.writeUInt32BE(value, (trunk - 1) * PAGE_BYTES + at);
-    writeFileSync(fixture.path, corrupt);
-    const fd = openSync(fixture.path, "r");
-    const refusal = await readFreePages(fd, new AbortController().signal).catch((error: unknown) => error);
-    closeSync(fd);
-    expect(refusal).toMatchObject({ code: "damaged" });
+  fixture.inFile((db) => db.run("PRAGMA secure_delete=ON; CREATE TABLE gone AS SELECT zeroblob(12000000); DROP TABLE gone"));
+  expect(Bun.spawnSync(["fallocate", "--dig-holes", fixture.path]).exitCode).toBe(0);
+  fixture.open();
+  const allocated = (): number => allocatedBytes(statSync(fixture.path));
+  // The second round starts the WAL over.
+  for (const first of [1_000, 2_000]) {
+    await fixture.change([first - 1], []);
+    const before = allocated();
+    fixture.shard.freeze();
+    await fixture.change(range(first, first + 100), []);
+    fixture.shard.freeze();
+    expect(allocated() - before).toBeWithin(98 * RECORD_BYTES, 110 * RECORD_BYTES);
+    expect(fixture.shard.thaw()).toBe(true);
+    await fixture.shard.copyTo(newPath());
   }
+  await fixture.closeIntact();
+});
+
+test.concurrent("[BACKUP-1] a backup's snapshot has the journal's deltas, even if a killed rewrite has removed the WAL", async () => {
+  const fixture = await Fixture.create("old", 5);
+  await fixture.kill();
+  expect(fixture.inFile((db) => db.query("SELECT count(*) FROM records").values())).toEqual([[0]]);
+  expect(hasWal(fixture.path)).toBe(false);
+  const [engine, snapshot] = [new SqliteEngine(dirname(newPath())), dirname(newPath())];
+  cpSync(dirname(fixture.path), dirname(engine.fileOf("t", "n")), { recursive: true });
+  const shard = await engine.open("t", "n");
+  const { files } = await engine.freeze(snapshot);
+  await shard.commit({ session: SESSION, delta: makeDelta(2, { deletes: [keyOf(0)] }) });
+  await engine.close();
+  fixture.path = join(snapshot, files[0].file);
+  fixture.open();
+  await fixture.closeIntact();
 });

@@ -1,4 +1,5 @@
 /** The embedded metadata engine: one SQLite file for each namespace, DIR/tenants/<tenant>/namespaces/<namespace>/shard.db. */
+
 import { constants, copyFileSync, existsSync, linkSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
 import { copyFile } from "node:fs/promises";
 import { basename, dirname, join, relative } from "node:path";
@@ -11,6 +12,7 @@ import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { TenantDisk } from "#node/datadir/disk/disk-share.ts";
 import { hasWal } from "../checkpoint/wal.ts";
 import type { MetadataEngine, RetiredShard, Shard } from "../engine.ts";
+import { journalPaths } from "../journal/journal.ts";
 import { LazyShard, OpenShards } from "../lazy-shard.ts";
 import { formatRenamed, parseRenamed } from "../renamed-text.ts";
 import { rewrittenPath } from "../shrink/rewrite.ts";
@@ -85,10 +87,11 @@ export interface FrozenShards {
   readonly thaw: () => boolean;
 }
 
-/** Replaces a hard-linked file with a private copy. */
-async function separate(file: string): Promise<void> {
+/** Replaces hard-linked files with private copies. */
+async function separate(files: readonly string[]): Promise<void> {
   try {
-    if (statSync(file).nlink > 1) await replaceFile(file, (copy) => copyFile(file, copy, constants.COPYFILE_FICLONE));
+    for (const file of files)
+      if (statSync(file).nlink > 1) await replaceFile(file, (copy) => copyFile(file, copy, constants.COPYFILE_FICLONE));
   } catch (error) {
     throw toNodeError(error);
   }
@@ -111,6 +114,11 @@ export class SqliteEngine implements MetadataEngine {
 
   get openCount(): number {
     return this.#openShards.count;
+  }
+
+  /** The bytes that a rewrite would take off those databases for which it pays. */
+  get rewriteGainBytes(): number {
+    return this.#shards.values().reduce((sum, shard) => sum + shard.rewriteGainBytes, 0);
   }
 
   #directory(tenant: string, namespace?: string): string {
@@ -343,8 +351,11 @@ export class SqliteEngine implements MetadataEngine {
         const frozen = join(into, relative(this.#root, directory));
         mkdirSync(frozen, { recursive: true, mode: 0o700 });
         if (shard.isOpen) opened.push(shard);
-        const walBytes = shard.freeze(() => separate(file));
-        linkSync(file, join(frozen, SHARD_FILE));
+        // Closing a database deletes its WAL. So after a killed command, only the journal shows that the database lacks deltas.
+        const journals = shard.wasOpened ? [] : journalPaths(`${file}-journal`).filter((path) => existsSync(path));
+        const linked = [file, ...journals];
+        const walBytes = shard.freeze(() => separate(linked));
+        for (const path of linked) linkSync(path, join(frozen, basename(path)));
         if (walBytes > 0) linkSync(`${file}-wal`, join(frozen, `${SHARD_FILE}-wal`));
         files.push({ file: relative(this.#root, file), walBytes });
         const renamed = join(dirname(dirname(directory)), RENAMED_FILE);

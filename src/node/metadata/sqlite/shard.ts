@@ -158,6 +158,15 @@ export class SqliteShard implements Shard {
     return this.#writer.isShrinking;
   }
 
+  get rewriteGainBytes(): number {
+    try {
+      return this.#writer.file.rewriteGainBytes;
+    } catch {
+      // The database cannot be read, which requests report.
+      return 0;
+    }
+  }
+
   fileBytes(): number {
     return this.#read(() => this.#writer.file.bytes);
   }

@@ -213,11 +213,6 @@ export class ShardWriter {
           this.run(work);
           this.#commit();
         }),
-      afterCommit: (work) =>
-        this.#inBackground(() => {
-          this.#commit();
-          work();
-        }),
       trimJournal: () => this.#journal.trim?.(),
       onFailure: (error) => onShrinkFailure(this.file.path, error),
     });
