@@ -384,6 +384,7 @@ export class StorageNode implements NodeServices {
       inFlight: () => this.#listener.inFlight,
       limits: (tenant) => this.limits.of(tenant),
       metadataDisk: () => this.reserve.space(),
+      rewriteGainBytes: () => this.#storage.engine.rewriteGainBytes,
       fileProblems: () => [this.limits.problem, this.policy.problem, this.#storage.revoked.problem].filter((problem) => problem !== null),
       protection: this.protection,
       monitor: this.member.monitor,

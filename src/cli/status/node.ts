@@ -65,13 +65,16 @@ async function chunkServersOf(node: NodeClient): Promise<{ address: string }[]> 
 
 const HEADER: Row = ["TENANT", "STORED", "LIMIT", "FILES AND DIRECTORIES", "NAMESPACES", "CLIENTS"];
 
-export function linesOf({ address, version, upMs, problems, totalBytes, freeBytes, tenants }: NodeStatus): string[] {
+export function linesOf({ address, version, upMs, problems, totalBytes, freeBytes, tenants, rewriteGainBytes }: NodeStatus): string[] {
   return [
     `${address}  ${problems.length > 0 ? "NOT WELL" : "ok"}`,
     ...problems.map((problem) => `  problem  ${printable(problem)}`),
     `  version  ${printable(version)}, up for ${humanSeconds(Math.floor(upMs / 1_000))}`,
     // A node without tenants has not measured its space.
     ...(totalBytes === 0 ? [] : [`  space    ${humanBytes(freeBytes)} of ${humanBytes(totalBytes)} free`]),
+    ...(rewriteGainBytes === undefined
+      ? []
+      : [`  advice   a start with --rewrite-metadata would shrink the databases by ${humanBytes(rewriteGainBytes)}`]),
     ...columns([
       HEADER,
       ...tenants.map(({ tenant, bytes, inodes, limitBytes, namespaces, clients }) => [

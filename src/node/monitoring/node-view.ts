@@ -43,6 +43,7 @@ export interface ViewedNode {
   readonly connections: () => number;
   readonly inFlight: () => number;
   readonly metadataDisk: () => DiskSpace;
+  readonly rewriteGainBytes: () => number;
   readonly limits: (tenant: string) => TenantLimits;
   /** The limits, policy and revocation files that are not in force, with the reasons. */
   readonly fileProblems: () => string[];
@@ -197,7 +198,9 @@ export async function statusOf(node: ViewedNode, tenant: string | null): Promise
   const clients = lastingClients(node)
     .filter(({ silentMs }) => silentMs < DORMANT_AFTER_MS)
     .map((client) => (named.has(client.tenant) ? client.tenant : OTHERS));
+  const rewriteGainBytes = tenant === null ? node.rewriteGainBytes() : 0;
   return {
+    ...(rewriteGainBytes === 0 ? {} : { rewriteGainBytes }),
     upMs: Math.round(process.uptime() * 1_000),
     problems: problemsOf(node, tenant === null ? node.monitor.view() : null, tenant !== null),
     totalBytes,

@@ -145,6 +145,14 @@ export const SESSION_OPS = {
   nodeStatus: operation(
     72,
     { all: flag },
-    { upMs: count, problems: list(shortText, PROBLEMS_MAX), totalBytes: count, freeBytes: count, tenants: list(tenantStatus, TENANTS_MAX) },
+    {
+      upMs: count,
+      problems: list(shortText, PROBLEMS_MAX),
+      totalBytes: count,
+      freeBytes: count,
+      tenants: list(tenantStatus, TENANTS_MAX),
+      /** Only with `all` and the flag "rewrite-advice", and only if kiseki serve --rewrite-metadata would pay. */
+      rewriteGainBytes: optional(count),
+    },
   ),
 };

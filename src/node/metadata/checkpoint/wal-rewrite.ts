@@ -2,9 +2,10 @@
  * Rewrites a WAL after a failed sync. The kernel marks the unwritten pages clean and may evict them, so the frames' checksums must confirm
  * that the data read back is still SQLite's. Format: sqlite.org/fileformat2.html, section 4.
  */
-import { FRAME_HEADER_BYTES, WAL_HEADER_BYTES } from "./wal-pages.ts";
+
 import { fdatasyncSync, readSync, writeSync } from "node:fs";
 import { NodeError } from "#common/protocol/errors.ts";
+import { FRAME_HEADER_BYTES, WAL_HEADER_BYTES } from "./wal-pages.ts";
 
 /** This magic selects checksums over little-endian words, the writing machine's byte order. */
 const MAGIC = 0x377f0682;

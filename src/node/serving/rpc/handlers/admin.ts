@@ -46,7 +46,9 @@ export function adminHandlers(connection: ConnectionState): Pick<HandlerTable, A
     nodeStatus: async ({ all }) => {
       if (all && !connection.isOperator)
         throw new NodeError("not_authorized", "only the holder of the CA can read the status of all tenants");
-      return { response: await statusOf(services.view, all ? null : connection.tenant.name) };
+      const status = await statusOf(services.view, all ? null : connection.tenant.name);
+      const { rewriteGainBytes: _, ...released } = status;
+      return { response: connection.features.includes("rewrite-advice") ? status : released };
     },
 
     keyList: () => ({ response: { keys: services.keys.keys(connection.tenant.name) } }),
