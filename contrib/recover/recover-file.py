@@ -21,6 +21,7 @@ BLOCK_BYTES = 64 << 10
 TAG_BYTES = 16
 INLINE = 0xFFFFFFFF
 ROOT_INODE = 1
+WRAPPED_BYTES = 48
 FIRST_NAMESPACE_EPOCH = 10001
 
 
@@ -42,16 +43,19 @@ class Namespace:
     def __init__(self, data_dir: Path, credentials: dict[str, str], name: str) -> None:
         kek = base64.b64decode(credentials["kek"])
         rows = open_database(data_dir / "node.db").execute("SELECT epoch, wrapped FROM keys WHERE tenant = ?", [credentials["tenant"]])
-        later = hkdf(kek, b"kiseki/v1/later-epochs")
         self.name = name.encode()
-        secret = hkdf(hkdf(later, b"kiseki/v3/root-secret"), b"kiseki/v3/namespace-secret\0" + self.name)
-        secret = hkdf(secret, b"kiseki/v3/read-secret")
         self.data_keys: dict[int, bytes] = {}
-        for epoch, wrapped in rows:
+        # The newest epoch comes first, because each KEK wraps the one that it has replaced.
+        for epoch, wrapped in sorted(rows, reverse=True):
+            later = hkdf(kek, b"kiseki/v1/later-epochs")
             if epoch < FIRST_NAMESPACE_EPOCH:
-                self.data_keys[epoch] = aes_key_unwrap(kek if epoch == 1 else later, wrapped)[8:]
+                self.data_keys[epoch] = aes_key_unwrap(kek if epoch == 1 else later, wrapped[:WRAPPED_BYTES])[8:]
             else:
+                secret = hkdf(hkdf(later, b"kiseki/v3/root-secret"), b"kiseki/v3/namespace-secret\0" + self.name)
+                secret = hkdf(secret, b"kiseki/v3/read-secret")
                 self.data_keys[epoch] = hkdf(secret, b"kiseki/v3/namespace-data" + epoch.to_bytes(4, "big"), wrapped[:32])
+            if len(wrapped) >= 2 * WRAPPED_BYTES:
+                kek = aes_key_unwrap(later, wrapped[WRAPPED_BYTES : 2 * WRAPPED_BYTES])[8:]
         self.tenant_dir = data_dir / "tenants" / credentials["tenant"]
         self.db = open_database(self.tenant_dir / "namespaces" / name / "shard.db")
 
@@ -137,7 +141,7 @@ def main() -> None:
             sys.exit(f"{args.credentials}: protected by a passphrase; decrypt sealedKek as docs/internals/FORMATS.md describes")
         Namespace(Path(args.data_dir), credentials, args.namespace).recover(os.fsencode(args.path), Path(args.output))
     except (InvalidTag, InvalidUnwrap):
-        sys.exit("decryption failed: the credentials are another tenant's, or the data is corrupt")
+        sys.exit("decryption failed: the credentials are another tenant's, their key was replaced, or the data is corrupt")
     except (OSError, ValueError, sqlite3.Error) as error:
         sys.exit(str(error))
 

@@ -27,6 +27,7 @@ const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   "tenant grants": ["acme --data-dir /srv/kiseki"],
   "tenant revoke": ["acme --data-dir /srv/kiseki --all"],
   "tenant rotate": [`acme ${NODE}`],
+  "tenant replace-key": ["acme --data-dir /srv/kiseki --credentials acme.json --out acme-new.json"],
   "tenant limit": ["acme --bytes 10T --inodes 50M --data-dir /srv/kiseki"],
   "tenant place": ["acme --data-dir /srv/kiseki --chunks rados://POOL/NAMESPACE --ceph-user kiseki"],
   "tenant passphrase": ["acme.json"],

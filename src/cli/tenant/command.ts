@@ -10,6 +10,7 @@ import type {
   TenantPassphraseOptions,
   TenantPlaceOptions,
   TenantRenewOptions,
+  TenantReplaceKeyOptions,
   TenantRotateOptions,
   TenantShredOptions,
 } from "./options.ts";
@@ -60,13 +61,30 @@ export function registerTenant(program: Command): void {
   )
     .option(
       "--rewrite",
-      "re-encrypt existing data with the newest key while mounts keep running; creates a key unless the newest is from a rotation",
+      "re-encrypt existing data with the newest key while mounts keep running; creates a key unless the newest is from rotate or replace-key",
     )
     .option("--rate <size>", "rate limit of --rewrite in bytes per second", "100M")
     .option("--json", "with --rewrite: print the result as JSON")
     .action(async (name: string, options: TenantRotateOptions) => {
       const { rotateTenantCommand } = await import("./rotate.ts");
       await rotateTenantCommand(name, options);
+    });
+  const replaceKey = withCaOptions(tenant.command("replace-key"), "pki directory of a node; required without --data-dir", {
+    required: true,
+    connects: true,
+  });
+  withNodeOptions(replaceKey, { optional: true, namesTenant: true })
+    .description(
+      "Replace a tenant's key-encryption key. Revokes all of its credentials, so unmount first. Then kiseki tenant rotate --rewrite moves the existing data to the new key. The node must be running.",
+    )
+    .argument("<name>")
+    .requiredOption("--out <file>", "credentials file to create (mode 0600); give the same file to resume an interrupted command")
+    .option("--new-passphrase-file <file>", "file whose first line is the new file's passphrase (default: that of the old file)")
+    .option("--new-passphrase-command <command>", "shell command that prints the new file's passphrase")
+    .option("--days <n>", "validity of the new certificate in days", "3650")
+    .action(async (name: string, options: TenantReplaceKeyOptions) => {
+      const { replaceKeyCommand } = await import("./replace-key.ts");
+      await replaceKeyCommand(name, options);
     });
   withNodeOptions(tenant.command("limit"), { optional: true, namesTenant: true })
     .description(

@@ -1,7 +1,7 @@
 /** Implements `kiseki tenant renew` and `passphrase`. */
 import { resolve } from "node:path";
 import { changePassphrase, readTenantIdentity, renewCredentialsFile } from "#client/crypto/credentials.ts";
-import { renewTenant, tenantRecord } from "#common/pki/cluster.ts";
+import { type IssuedTenant, renewTenant, tenantRecord } from "#common/pki/cluster.ts";
 import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
 import { readRevocationTest } from "#common/pki/revoked.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
@@ -34,11 +34,7 @@ export async function renewTenantCommand(name: string, options: TenantRenewOptio
       `${path}: the credentials are for cluster ${before.cluster}, but this CA is for cluster ${issued.cluster}`,
     );
   }
-  // Record the certificate before it can be used. An unlisted one could not be revoked by tenant name.
-  issued.record();
-  const directory = dataDirectoryOf(resolve(options.ca));
-  if (directory !== null) await shareSettings(directory);
-  await renewCredentialsFile(path, issued);
+  await installCertificate(resolve(options.ca), issued, path);
   const { serial, expires, earlier = [] } = tenantRecord(resolve(options.ca), name);
   process.stdout.write(`kiseki: ${path}: renewed, serial ${serial}, expires ${expires.slice(0, 10)}\n`);
   const isRevoked = readRevocationTest(resolve(options.ca));
@@ -47,6 +43,14 @@ export async function renewTenantCommand(name: string, options: TenantRenewOptio
       `kiseki: serial ${old.serial} stays valid until ${old.expires.slice(0, 10)}; to revoke it: kiseki tenant revoke ${name} --serial ${old.serial}\n`,
     );
   }
+}
+
+/** Records the certificate, so that it is listed before it can be used, and writes it into the credentials file at `path`. */
+export async function installCertificate(pki: string, issued: IssuedTenant, path: string): Promise<void> {
+  issued.record();
+  const directory = dataDirectoryOf(pki);
+  if (directory !== null) await shareSettings(directory);
+  await renewCredentialsFile(path, issued);
 }
 
 /** @throws CommandError, CredentialsError */

@@ -58,6 +58,14 @@ export interface TenantRotateOptions extends NodeOptions {
   readonly json?: boolean;
 }
 
+export interface TenantReplaceKeyOptions extends Partial<NodeOptions> {
+  readonly ca: string;
+  readonly out: string;
+  readonly days: string;
+  readonly newPassphraseFile?: string;
+  readonly newPassphraseCommand?: string;
+}
+
 export interface TenantLimitOptions extends Partial<NodeOptions> {
   readonly dataDir?: string;
   readonly ca?: string;

@@ -88,7 +88,8 @@ async function revokeWithCa(pki: string, request: Selection, address: string | u
   }
 }
 
-async function revokeThere(pki: string, request: Selection, dataAddr: string): Promise<number> {
+/** Revokes at a running node, and returns the number of certificates. @throws PkiError, TransportError, NodeError */
+export async function revokeThere(pki: string, request: Selection, dataAddr: string): Promise<number> {
   const { tenant, force, all, keepsGrants } = request;
   const own = serialsOfTenant(pki, tenant);
   return await withClient(nodeAddresses(dataAddr), await issueForTenant(pki, tenant), async (node) => {

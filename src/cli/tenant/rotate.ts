@@ -1,7 +1,7 @@
 /** Implements `kiseki tenant rotate`. */
 import type { Credentials } from "#client/crypto/credentials.ts";
 import { FIRST_EPOCH } from "#client/crypto/epoch-keys.ts";
-import { KeyRing } from "#client/crypto/key-ring.ts";
+import { KeyRing, type WrappedKey } from "#client/crypto/key-ring.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { NodeError } from "#common/protocol/errors.ts";
 import { KEY_EPOCHS_MAX } from "#common/protocol/limits.ts";
@@ -48,13 +48,9 @@ async function chooseEpoch(
       `tenant ${tenant} has no data key yet: there is nothing to rotate until its first mount creates one`,
     );
   }
-  // Decrypts all keys, so that no epoch is added after one that cannot be decrypted.
-  using ring = KeyRing.open(kek, keys);
-  const newest = ring.newestEpoch;
+  const newest = keys.reduce((max, { epoch }) => Math.max(max, epoch), FIRST_EPOCH);
   if (isRewrite && newest !== FIRST_EPOCH && newest !== FIRST_NAMESPACE_EPOCH) return { epoch: newest, isNewKey: false };
-  if (keys.length >= KEY_EPOCHS_MAX)
-    throw new CommandError(ExitStatus.failure, `tenant ${tenant} has ${keys.length} data keys, which is the maximum`);
-  const next = KeyRing.newDataKey(kek, newest + 1);
+  const next = KeyRing.newDataKey(kek, nextEpoch({ tenant, kek }, keys));
   await client.call("keyPut", next).catch((error: unknown) => {
     if (!(error instanceof NodeError && error.code === "exists")) throw error;
     throw new CommandError(
@@ -63,4 +59,11 @@ async function chooseEpoch(
     );
   });
   return { epoch: next.epoch, isNewKey: true };
+}
+
+/** Decrypts all keys, so that no epoch is added under a wrong KEK. @throws IntegrityError, CommandError */
+export function nextEpoch({ tenant, kek }: Pick<Credentials, "tenant" | "kek">, keys: readonly WrappedKey[]): number {
+  using ring = KeyRing.open(kek, keys);
+  if (keys.length < KEY_EPOCHS_MAX) return ring.newestEpoch + 1;
+  throw new CommandError(ExitStatus.failure, `tenant ${tenant} has ${keys.length} data keys, which is the maximum`);
 }

@@ -21,6 +21,7 @@ import { NodeError } from "#common/protocol/errors.ts";
 import { CHUNK_ID_BYTES, ROOT_INO } from "#common/protocol/limits.ts";
 import { chunkKeyKey, FIRST_NAMESPACE_EPOCH, isNamespaceEpoch, NAMESPACE_KEYS_FEATURE } from "#common/protocol/model/namespace-epochs.ts";
 import { inodeKey, isAttrKey, isRegionKey, KEY_KIND_DENTRY, KEY_KIND_INODE } from "#common/protocol/model/record-keys.ts";
+import { replacesKek } from "#common/protocol/model/replaced-keys.ts";
 import { snapshotAddress } from "#common/protocol/model/snapshots.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 
@@ -29,7 +30,7 @@ import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
  * namespace's chunk, and would get that chunk's key.
  */
 const WALKED_KEY = chunkKeyKey(new Uint8Array(CHUNK_ID_BYTES));
-/** A grant has one for each namespace and tenant epoch. They must fit into the 512 KiB of a mount's settings in its supervisor. */
+/** A grant has one for each namespace and tenant epoch or former KEK. They must fit into the 512 KiB of a mount's settings in its supervisor. */
 const RECORD_KEYS_MAX = 7_680;
 
 /** The walks of each session that are under way, by namespace. The machines of a job ask for their grants at the same time. */
@@ -44,7 +45,8 @@ export async function prepareGrant(node: NodeClient, { kek }: Credentials, names
     throw new CommandError(ExitStatus.failure, "the storage node does not support grants; upgrade it");
   }
   const wrapped = await withNamespaceEpoch(node, kek);
-  const namespacesMax = Math.floor(RECORD_KEYS_MAX / wrapped.filter(({ epoch }) => !isNamespaceEpoch(epoch)).length);
+  const keysEach = wrapped.filter(({ epoch }) => !isNamespaceEpoch(epoch)).length + wrapped.filter(replacesKek).length;
+  const namespacesMax = Math.floor(RECORD_KEYS_MAX / keysEach);
   if (namespaces.length > namespacesMax) {
     throw new CommandError(
       ExitStatus.usage,

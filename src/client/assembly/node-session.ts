@@ -41,7 +41,7 @@ export type SessionListener = Pick<NodeClientOptions, "onState" | "onMembers" | 
 export type SessionHooks = Pick<NodeClientOptions, "onState" | "onRecall" | "onRangeRecall" | "onTailLost" | "onStopping">;
 
 /** Delays requests and responses for the sake of keys. */
-export type KeyGate = Required<Pick<NodeClientOptions, "beforeCommit" | "beforeResponse">>;
+export type KeyGate = Required<Pick<NodeClientOptions, "beforeCommit" | "beforeResponse">> & { readonly newestEpoch: () => number };
 
 export class NodeSession {
   /** For further connections of this client. `tls` follows renewals. */
@@ -105,7 +105,16 @@ export class NodeSession {
     });
     const { node } = this;
     this.expiry = new CredentialsExpiry(credentials.cert, node, log);
-    this.renewal = new CredentialsRenewal({ identity: credentials, source: sourceOf(config), link, node, expiry: this.expiry, log });
+    const keyEpoch = (): number => this.#keyGate?.newestEpoch() ?? kept?.newestKeyEpoch ?? 0;
+    this.renewal = new CredentialsRenewal({
+      identity: credentials,
+      source: sourceOf(config),
+      link,
+      node,
+      expiry: this.expiry,
+      keyEpoch,
+      log,
+    });
     this.renewal.onRenewed((tls) => {
       link.tls = tls;
       kept?.keepIdentity(tls);

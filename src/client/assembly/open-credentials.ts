@@ -12,11 +12,17 @@ export async function unlockCredentials(path: string, source: PassphraseSource |
   return await unlock(path, await readPrivateFile(path), source);
 }
 
-async function unlock(path: string, bytes: Buffer, source: PassphraseSource | null): Promise<Credentials> {
+type OnPassphrase = (passphrase: Buffer) => void;
+
+async function unlock(path: string, bytes: Buffer, source: PassphraseSource | null, onPassphrase?: OnPassphrase): Promise<Credentials> {
   return await openCredentialsText(
     path,
     bytes,
-    async () => (source === null ? askPassphrase(`Passphrase of ${path}: `) : readPassphrase(source)),
+    async () => {
+      const passphrase = source === null ? askPassphrase(`Passphrase of ${path}: `) : readPassphrase(source);
+      onPassphrase?.(passphrase);
+      return passphrase;
+    },
     () =>
       process.stderr.write(
         `kiseki: warning: ${path}: an earlier release ignored the bytes of the passphrase that are not UTF-8; set it again with: kiseki tenant passphrase ${path}\n`,
@@ -27,14 +33,14 @@ async function unlock(path: string, bytes: Buffer, source: PassphraseSource | nu
 type Wanted = Pick<ClientConfig, "credentialsPath" | "credentialsCommand" | "tenant" | "passphrase">;
 
 /** From the file, the command, or the tenant's default file. `path` names that source in messages. @throws CommandError, CredentialsError */
-export async function findAndUnlock(wanted: Wanted): Promise<{ path: string; credentials: Credentials }> {
+export async function findAndUnlock(wanted: Wanted, onPassphrase?: OnPassphrase): Promise<{ path: string; credentials: Credentials }> {
   const { credentialsPath, credentialsCommand, tenant, passphrase } = wanted;
   if (credentialsPath === null && credentialsCommand !== null) {
     const output = await runCredentialsCommand(credentialsCommand, { timeoutMs: COMMAND_TIMEOUT_MS, isAttended: true });
-    return { path: COMMAND_OUTPUT, credentials: await unlock(COMMAND_OUTPUT, output, passphrase) };
+    return { path: COMMAND_OUTPUT, credentials: await unlock(COMMAND_OUTPUT, output, passphrase, onPassphrase) };
   }
   const path = credentialsPath ?? findCredentials(tenant ?? "");
-  return { path, credentials: await unlockCredentials(path, passphrase) };
+  return { path, credentials: await unlock(path, await readPrivateFile(path), passphrase, onPassphrase) };
 }
 
 /** Asks for the passphrase where there is one. @throws CommandError, CredentialsError */

@@ -71,7 +71,11 @@ export function followKeys(
     void lateKeys.store();
   };
   const epochs = new KeyEpochs({ node, keys, transfer, poolKeys, onNew, log });
-  session.useKeyGate({ beforeCommit: () => lateKeys.beforeCommit(epochs), beforeResponse: (op, response) => epochs.before(op, response) });
+  session.useKeyGate({
+    newestEpoch: () => keys.newestEpoch,
+    beforeCommit: () => lateKeys.beforeCommit(epochs),
+    beforeResponse: (op, response) => epochs.before(op, response),
+  });
   session.onConnected(() => epochs.reconnected());
   if (node.connections !== fetchedOn) epochs.reconnected();
   const updateKeys = (wrapped: readonly WrappedKey[]): void => {

@@ -64,6 +64,12 @@ const sealedKekSchema = z.strictObject({
   ciphertext: base64(KEK_BYTES + POLY1305_TAG_BYTES),
 });
 
+/**
+ * A field of all files of a tenant whose KEK was replaced. Earlier releases refuse an unknown field, and print its name. Their running
+ * mounts would otherwise take the new certificate, and keep encrypting under the former KEK.
+ */
+const REPLACED_FIELD = "a replaced key needs kiseki 0.7.0";
+
 const namespaceName = z.string().regex(NAMESPACE_NAME_PATTERN);
 const grantedSnapshot = z.strictObject({ id: z.int().nonnegative(), name: z.string() });
 const grantSchema = z.strictObject({
@@ -72,7 +78,9 @@ const grantSchema = z.strictObject({
     .min(1)
     .readonly(),
   epochs: z.array(z.int().positive()).readonly(),
+  replacements: z.array(z.int().positive()).readonly().optional(),
   keys: z.base64(),
+  [REPLACED_FIELD]: z.literal(true).optional(),
 });
 const MASTER_VERSION = 1;
 const GRANT_VERSION = 2;
@@ -92,6 +100,7 @@ const fileSchema = z
     sealedKek: sealedKekSchema.optional(),
     grantKey: base64(KEK_BYTES).optional(),
     grant: grantSchema.optional(),
+    [REPLACED_FIELD]: z.literal(true).optional(),
   })
   .refine(({ kek, sealedKek, grantKey }) => [kek, sealedKek, grantKey].filter((key) => key !== undefined).length === 1, {
     error: "expected either kek or sealedKek",
@@ -188,9 +197,28 @@ export async function makeCredentials(identity: TenantIdentity, passphrase?: Pas
   return parsed.data;
 }
 
+/** The file of `kiseki tenant replace-key`, with a new KEK. @throws as makeCredentials */
+export async function replacementFile(identity: TenantIdentity, passphrase?: Passphrase): Promise<CredentialsFile> {
+  return { ...(await makeCredentials(identity, passphrase)), [REPLACED_FIELD]: true };
+}
+
+export function isReplacementFile(file: CredentialsFile): boolean {
+  return file.version === MASTER_VERSION && file[REPLACED_FIELD] === true;
+}
+
 /** The file of a grant whose certificate is in `identity`. Wipes the grant key. */
 export function grantFile({ cluster, tenant, ca, cert, key }: TenantIdentity, { grantKey, grant }: GrantKeys): CredentialsFile {
-  const file: CredentialsFile = { version: GRANT_VERSION, cluster, tenant, ca, cert, key, grantKey: grantKey.toBase64(), grant };
+  const marked = grant.replacements === undefined ? {} : { [REPLACED_FIELD]: true as const };
+  const file: CredentialsFile = {
+    version: GRANT_VERSION,
+    cluster,
+    tenant,
+    ca,
+    cert,
+    key,
+    grantKey: grantKey.toBase64(),
+    grant: { ...marked, ...grant },
+  };
   grantKey.fill(0);
   return file;
 }

@@ -3,6 +3,7 @@
  *
  *     epoch MAC key, then for each namespace: its secret or read secret (namespace-epochs.ts), name key, xattr name key, root file id,
  *                                             and its record key of each tenant epoch
+ *     then for each former KEK: each namespace's secret or read secret
  *
  * The list's key derives from the file's random `grantKey` and the salt of the first namespace epoch. The file alone thus opens nothing
  * once the tenant is shredded.
@@ -36,6 +37,8 @@ export interface SealedGrant {
   readonly namespaces: readonly GrantEntry[];
   /** The tenant epochs. */
   readonly epochs: readonly number[];
+  /** The epochs that have replaced the tenant's KEK; absent if none has. */
+  readonly replacements?: readonly number[] | undefined;
   /** In base64. */
   readonly keys: string;
 }
@@ -48,7 +51,7 @@ export interface GrantKeys {
 /** The master's keys. Each function returns a new array. */
 interface GrantSource {
   readonly macKey: Uint8Array;
-  secret(namespace: string, isWritable: boolean): Uint8Array;
+  secret(namespace: string, isWritable: boolean, until?: number): Uint8Array;
   derive(label: KeyLabelName, namespace: string, epoch: number): Uint8Array;
 }
 
@@ -58,8 +61,8 @@ export function listKeyOf(grantKey: Uint8Array, firstSalt: Uint8Array): Uint8Arr
   return hkdf32(grantKey, firstSalt, Buffer.from(KeyLabel.grant));
 }
 
-function associatedData({ namespaces, epochs }: Contents): Uint8Array {
-  return Buffer.from(JSON.stringify([namespaces.map(({ ns, name, isWritable }) => [ns, name, isWritable]), epochs]));
+function associatedData({ namespaces, epochs, replacements = [] }: Contents): Uint8Array {
+  return Buffer.from(JSON.stringify([namespaces.map(({ ns, name, isWritable }) => [ns, name, isWritable]), epochs, ...replacements]));
 }
 
 /** The derived keys that follow a namespace's secret. */
@@ -77,6 +80,9 @@ export function sealGrant(listKey: Uint8Array, contents: Contents, source: Grant
       source.secret(ns, isWritable),
       ...derivedKeysOf(contents).map(([label, epoch]) => source.derive(label, ns, epoch)),
     ]),
+    ...(contents.replacements ?? []).flatMap((until) =>
+      contents.namespaces.map(({ ns, isWritable }) => source.secret(ns, isWritable, until)),
+    ),
   ];
   const cipher = createCipheriv("aes-256-gcm", listKey, NONCE).setAAD(associatedData(contents));
   const sealed = Buffer.concat([...keys.map((key) => cipher.update(key)), cipher.final(), cipher.getAuthTag()]);
@@ -114,6 +120,8 @@ export class OpenGrant {
       this.secrets.push({ namespace: ns, key: next(), isWritable });
       for (const [label, epoch] of derivedKeysOf(grant)) this.#derived.set(`${label} ${ns} ${epoch}`, next());
     }
+    for (const until of grant.replacements ?? [])
+      for (const { ns, isWritable } of grant.namespaces) this.secrets.push({ namespace: ns, key: next(), isWritable, until });
   }
 
   /** A key of a tenant epoch. @throws IntegrityError if the grant lacks it */

@@ -4,9 +4,10 @@ import { inodeKey } from "#common/protocol/model/record-keys.ts";
 import { GenerationCache } from "./generation-cache.ts";
 import { HmacSha256, hkdfExpand32, hkdfExtract } from "./hmac.ts";
 import { IntegrityError } from "./integrity-error.ts";
-import { KeyRing, WRAPPED_KEY_BYTES } from "./key-ring.ts";
+import { KeyRing } from "./key-ring.ts";
 import { nameHash } from "./name-hash.ts";
 import { openRecord, sealRecord } from "./record-seal.ts";
+import { WRAPPED_KEY_BYTES } from "./wrapped-key.ts";
 
 const kek = crypto.getRandomValues(new Uint8Array(32));
 const plain = new TextEncoder().encode("attributes");

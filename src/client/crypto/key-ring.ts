@@ -3,54 +3,42 @@
  *
  *     KEK (credentials file)
  *      └ wraps (AES-KW, RFC 3394; the first epoch itself, later ones by a key derived from it)
- *        { "kskd", epoch u32, data key of 32 bytes }       48 bytes on the node for each epoch
+ *        the data key of each epoch, which the node stores (wrapped-key.ts)
  *         └ HKDF-SHA256, salt empty (for a chunk key: the chunk id), info = label, or label 0x00 namespace
  *            ├ chunk-tag, chunk-id key, chunk keys   of the tenant, so deduplication spans its namespaces
  *            └ name, xattr-name, record keys of one namespace; the record key of an inode has the inode number in its info too
  *
- * The epoch is wrapped with the key, so that a node cannot substitute one epoch's key for another's. Names are always hashed under the
- * first epoch, because a lookup must find an entry of any age. Everything else is sealed under the newest epoch.
+ * Names are always hashed under the first epoch, because a lookup must find an entry of any age. Everything else is sealed under the
+ * newest epoch.
  *
  * Later epochs have their own wrapping key, so that a running client can load a new epoch without keeping the KEK.
  *
  * Those are tenant epochs. From a tenant's first grant on, epochs are namespace epochs: each namespace has its own data key in place of the
  * tenant's (namespace-epochs.ts). grant-keys.ts has the keys of a grant.
  *
+ * A new KEK starts an epoch that also wraps the former KEK. So the new one opens all epochs, and the former one only those before it.
+ *
  * credentials.ts reads the KEK, and KeyRing.open unwraps the data keys with it. epoch-keys.ts and namespace-keys.ts derive the rest.
  * chunk-seal.ts and chunk-opener.ts encrypt and decrypt file content, record-seal.ts metadata, and name-hash.ts hides names.
  */
 import { randomFillSync } from "node:crypto";
-import { aeskw } from "@noble/ciphers/aes.js";
 import { FIRST_NAMESPACE_EPOCH, isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
+import { replacesKek } from "#common/protocol/model/replaced-keys.ts";
 import { lockMemory } from "#ffi/libc/protect.ts";
 import type { ChunkKeyName } from "./chunk-seal.ts";
 import { checkEpoch, DATA_KEY_BYTES, EpochKeys, FIRST_EPOCH, type KeyLabelName, namespaceInfo } from "./epoch-keys.ts";
 import { type GrantKeys, listKeyOf, OpenGrant, type SealedGrant, sealGrant } from "./grant-keys.ts";
 import { hkdf32 } from "./hmac.ts";
 import { IntegrityError } from "./integrity-error.ts";
-import { secretCopy, wrapKey } from "./key-wrap.ts";
-import {
-  EPOCH_MAC_BYTES,
-  epochMacKey,
-  grantedSecret,
-  hasEpochMac,
-  NamespaceEpochs,
-  rootSecret,
-  type Secret,
-  saltOf,
-  withEpochMac,
-} from "./namespace-epochs.ts";
+import { secretCopy } from "./key-wrap.ts";
+import { epochMacKey, hasEpochMac, NamespaceEpochs, rootSecret, type Secret, saltOf, withEpochMac } from "./namespace-epochs.ts";
 import { NamespaceKeys } from "./namespace-keys.ts";
+import { unwrapPart, wrapPart } from "./wrapped-key.ts";
 
 /** AES-256 key that wraps the tenant's data keys. */
 export const KEK_BYTES = 32;
 /** HKDF info of the key, derived from the KEK, that wraps the data keys of all epochs but the first. */
 const LATER_EPOCHS_LABEL = "kiseki/v1/later-epochs";
-/** "kskd": identifies the wrapped data as a data key. */
-const WRAP_MAGIC = 0x6b_73_6b_64;
-const WRAP_HEADER_BYTES = 8;
-/** RFC 3394 adds one 64-bit block. */
-export const WRAPPED_KEY_BYTES = WRAP_HEADER_BYTES + DATA_KEY_BYTES + 8;
 
 /** A data key as the node keeps it. */
 export interface WrappedKey {
@@ -62,7 +50,7 @@ export interface WrappedKey {
 export interface KeyMaterial {
   /** For a namespace epoch, its salt. */
   readonly keys: readonly { readonly epoch: number; readonly key: Uint8Array }[];
-  /** restore() derives them again. */
+  /** restore() needs only the root secrets of former KEKs, and derives the others again. */
   readonly secrets?: readonly Secret[];
 }
 
@@ -124,12 +112,48 @@ export class KeyRing {
     checkKek(kek);
     const ring = new KeyRing();
     ring.#unlock(grant === undefined ? laterEpochsKey(kek) : listKeyOf(kek, firstSaltOf(wrappedKeys)), grant);
-    for (const wrapped of wrappedKeys) {
-      if (wrapped.epoch === FIRST_EPOCH && grant === undefined) ring.#insertUnwrapped(kek, wrapped);
-      else ring.add(wrapped);
-    }
+    if (grant === undefined) ring.#unwrapAll(kek, wrappedKeys);
+    else for (const wrapped of wrappedKeys) ring.add(wrapped);
+    // A node that withholds that epoch would make a grant encrypt under the former KEK.
+    if (ring.newestEpoch < ring.replacedAt)
+      throw new IntegrityError("the node lacks the tenant's new key, as after the restore of an older backup; issue a new grant");
     if (!ring.has(FIRST_EPOCH)) throw new IntegrityError(`the data key of epoch ${FIRST_EPOCH} is missing: name lookups need it`);
     return ring;
+  }
+
+  /** Unwraps the epochs of `kek`, and then those of the KEK that it has replaced. */
+  #unwrapAll(kek: Uint8Array, wrappedKeys: readonly WrappedKey[], until?: number): void {
+    const laterEpochs = laterEpochsKey(kek);
+    let formerKek: Uint8Array | undefined;
+    try {
+      this.#addRoot(laterEpochs, until);
+      const first = wrappedKeys.filter(replacesKek).sort((a, b) => b.epoch - a.epoch)[0];
+      for (const key of wrappedKeys)
+        if (key.epoch >= (first?.epoch ?? 0) && !this.has(key.epoch))
+          this.#insertUnwrapped(key.epoch === FIRST_EPOCH ? kek : laterEpochs, key);
+      if (first === undefined) return;
+      formerKek = unwrapPart(laterEpochs, "formerKek", first.epoch, first.wrapped);
+      const earlier = wrappedKeys.filter(({ epoch }) => epoch < first.epoch);
+      this.#unwrapAll(formerKek, earlier, first.epoch);
+    } finally {
+      laterEpochs.fill(0);
+      formerKek?.fill(0);
+    }
+  }
+
+  /** Whether `kek` is the tenant's KEK, or a former one. */
+  static hasUsed(kek: Uint8Array, wrappedKeys: readonly WrappedKey[]): boolean {
+    const laterEpochs = laterEpochsKey(kek);
+    const isUsed = wrappedKeys.some(({ epoch, wrapped }) => {
+      try {
+        unwrapPart(epoch === FIRST_EPOCH ? kek : laterEpochs, "dataKey", epoch, wrapped).fill(0);
+        return true;
+      } catch {
+        return false;
+      }
+    });
+    laterEpochs.fill(0);
+    return isUsed;
   }
 
   /** The ring of another thread of this process, from its export(). */
@@ -156,8 +180,12 @@ export class KeyRing {
       for (const secret of this.#granted.secrets) this.#namespaceEpochs.addSecret(secret);
       return;
     }
+    this.#addRoot(laterEpochs);
+  }
+
+  #addRoot(laterEpochs: Uint8Array, until?: number): void {
     const root = rootSecret(laterEpochs);
-    this.#namespaceEpochs.addSecret({ namespace: null, key: root, isWritable: true });
+    this.#namespaceEpochs.addSecret({ namespace: null, key: root, isWritable: true, until });
     root.fill(0);
   }
 
@@ -166,17 +194,16 @@ export class KeyRing {
     using ring = KeyRing.open(kek, wrappedKeys);
     const grantKey = randomFillSync(secretCopy(new Uint8Array(KEK_BYTES)));
     const listKey = listKeyOf(grantKey, firstSaltOf(wrappedKeys));
-    const root = rootSecret(ring.#unlocked);
+    const { replacements } = ring.#namespaceEpochs;
     const grant = sealGrant(
       listKey,
-      { namespaces, epochs: [...ring.#epochs.keys()] },
+      { namespaces, epochs: [...ring.#epochs.keys()], ...(replacements.length === 0 ? {} : { replacements }) },
       {
-        macKey: epochMacKey(root),
-        secret: (ns, isWritable) => grantedSecret(root, ns, isWritable),
+        macKey: macKeyOf(ring.#unlocked),
+        secret: (ns, isWritable, until) => ring.#namespaceEpochs.grantedSecret(ns, isWritable, until),
         derive: (label, ns, epoch) => ring.derive(label, ns, epoch),
       },
     );
-    root.fill(0);
     listKey.fill(0);
     return { grantKey, grant };
   }
@@ -188,25 +215,22 @@ export class KeyRing {
     for (const { epoch, key } of material.keys) if (!this.has(epoch)) this.#insert(epoch, key);
   }
 
-  /** A new random data key of `epoch`, wrapped for the node. */
-  static newDataKey(kek: Uint8Array, epoch: number): WrappedKey {
+  /** A new random data key of `epoch`, wrapped for the node. With `formerKek`, `kek` replaces that one from this epoch on. */
+  static newDataKey(kek: Uint8Array, epoch: number, formerKek?: Uint8Array): WrappedKey {
     checkKek(kek);
     checkEpoch(epoch);
-    const plain = new Uint8Array(WRAP_HEADER_BYTES + DATA_KEY_BYTES);
-    const view = new DataView(plain.buffer);
-    view.setUint32(0, WRAP_MAGIC);
-    view.setUint32(4, epoch);
     // Not crypto.getRandomValues, which serves small requests from a buffer that keeps a copy.
-    randomFillSync(plain, WRAP_HEADER_BYTES);
+    const dataKey = randomFillSync(secretCopy(new Uint8Array(DATA_KEY_BYTES)));
     const wrapping = epoch === FIRST_EPOCH ? kek : laterEpochsKey(kek);
-    let wrapped = wrapKey(wrapping, plain);
+    let wrapped = wrapPart(wrapping, "dataKey", epoch, dataKey);
+    if (formerKek !== undefined) wrapped = Uint8Array.of(...wrapped, ...wrapPart(wrapping, "formerKek", epoch, formerKek));
     if (isNamespaceEpoch(epoch)) {
       const macKey = macKeyOf(wrapping);
       wrapped = withEpochMac(macKey, epoch, wrapped);
       macKey.fill(0);
     }
     if (wrapping !== kek) wrapping.fill(0);
-    plain.fill(0);
+    dataKey.fill(0);
     return { epoch, wrapped };
   }
 
@@ -220,7 +244,9 @@ export class KeyRing {
     if (this.has(epoch)) return false;
     checkEpoch(epoch);
     if (this.#granted === undefined) this.#insertUnwrapped(this.#unlocked, key);
-    else if (isNamespaceEpoch(epoch) && hasEpochMac(this.#granted.macKey, epoch, wrapped)) this.#insert(epoch, saltOf(wrapped));
+    // The epochs of a former KEK encrypt nothing new, so a false salt only makes their decryption fail.
+    else if (isNamespaceEpoch(epoch) && (epoch < this.replacedAt || hasEpochMac(this.#granted.macKey, epoch, wrapped)))
+      this.#insert(epoch, saltOf(wrapped));
     else throw new IntegrityError(`the data key of epoch ${epoch} is not authentic: it is corrupt, or not of this grant's tenant`);
     return true;
   }
@@ -230,26 +256,12 @@ export class KeyRing {
     return this.#laterEpochs;
   }
 
-  #insertUnwrapped(wrapping: Uint8Array, key: WrappedKey): void {
-    const { epoch } = key;
-    const wrapped = isNamespaceEpoch(epoch) ? key.wrapped.subarray(0, -EPOCH_MAC_BYTES) : key.wrapped;
-    let plain: Uint8Array;
-    try {
-      if (wrapped.length !== WRAPPED_KEY_BYTES) throw new RangeError("length");
-      plain = aeskw(wrapping).decrypt(wrapped);
-    } catch {
-      throw new IntegrityError(
-        `the data key of epoch ${epoch} cannot be decrypted with this KEK: the credentials are wrong or the key is corrupt; use the file that has this tenant's present key`,
-      );
-    }
-    const view = new DataView(plain.buffer, plain.byteOffset, plain.byteLength);
-    if (view.getUint32(0) !== WRAP_MAGIC || view.getUint32(4) !== epoch) {
-      plain.fill(0);
-      throw new IntegrityError(`the data key offered for epoch ${epoch} belongs to another epoch`);
-    }
+  #insertUnwrapped(wrapping: Uint8Array, { epoch, wrapped }: WrappedKey): void {
+    checkEpoch(epoch);
+    const dataKey = unwrapPart(wrapping, "dataKey", epoch, wrapped);
     // Unwrapping only authenticates a namespace epoch: its keys derive from the wrapped bytes.
-    this.#insert(epoch, isNamespaceEpoch(epoch) ? saltOf(wrapped) : plain.subarray(WRAP_HEADER_BYTES));
-    plain.fill(0);
+    this.#insert(epoch, isNamespaceEpoch(epoch) ? saltOf(wrapped) : dataKey);
+    dataKey.fill(0);
   }
 
   /** Copies the data key of a tenant epoch, or the salt of a namespace epoch. */
@@ -274,6 +286,11 @@ export class KeyRing {
   get newestEpoch(): number {
     this.#requireAlive();
     return this.#newestEpoch;
+  }
+
+  /** The first epoch of the present KEK, or 0 if the KEK was never replaced. */
+  get replacedAt(): number {
+    return this.#namespaceEpochs.replacements.at(-1) ?? 0;
   }
 
   /** Undefined for the tenant's own keys. */

@@ -32,6 +32,8 @@ export interface Secret {
   readonly key: Uint8Array;
   /** False: it is the read secret. */
   readonly isWritable: boolean;
+  /** For a secret of a former KEK: the epoch that replaced that KEK. */
+  readonly until?: number | undefined;
 }
 
 export function rootSecret(laterEpochs: Uint8Array): Uint8Array {
@@ -53,10 +55,8 @@ function toReadSecret(secret: Uint8Array): Uint8Array {
   return read;
 }
 
-/** The secret that a grant gets. */
-export function grantedSecret(root: Uint8Array, namespace: string, isWritable: boolean): Uint8Array {
-  const secret = namespaceSecret(root, namespace);
-  return isWritable ? secret : toReadSecret(secret);
+function secretName(namespace: string | null, until: number | undefined): string {
+  return JSON.stringify([namespace, until]);
 }
 
 function withEpoch(bytes: Uint8Array, epoch: number): Uint8Array {
@@ -83,7 +83,7 @@ export function saltOf(wrapped: Uint8Array): Uint8Array {
 
 export class NamespaceEpochs {
   readonly #salts = new Map<number, Uint8Array>();
-  readonly #secrets = new Map<string | null, Secret>();
+  readonly #secrets = new Map<string, Secret>();
   /** By epoch and namespace. */
   readonly #keys = new Map<string, EpochKeys>();
 
@@ -93,11 +93,22 @@ export class NamespaceEpochs {
   }
 
   /** Copies the key. */
-  addSecret({ namespace, key, isWritable }: Secret): void {
-    if (this.#secrets.has(namespace)) return;
+  addSecret({ namespace, key, isWritable, until }: Secret): void {
+    if (this.#secrets.has(secretName(namespace, until))) return;
     const copy = secretCopy(key);
     lockMemory(copy);
-    this.#secrets.set(namespace, { namespace, key: copy, isWritable });
+    this.#secrets.set(secretName(namespace, until), { namespace, key: copy, isWritable, until });
+  }
+
+  /** The epochs that have replaced a KEK, in ascending order. */
+  get replacements(): number[] {
+    return [...new Set([...this.#secrets.values()].flatMap(({ until }) => until ?? []))].sort((a, b) => a - b);
+  }
+
+  /** The secret that a grant gets from the tenant's own keys. The caller must zero it. */
+  grantedSecret(namespace: string, isWritable: boolean, until: number | undefined): Uint8Array {
+    const { key } = this.#secretOf(namespace, until);
+    return isWritable ? key : toReadSecret(key);
   }
 
   has(epoch: number): boolean {
@@ -111,7 +122,8 @@ export class NamespaceEpochs {
     if (keys !== undefined) return keys;
     const salt = this.#salts.get(epoch);
     if (salt === undefined) throw new IntegrityError(`no data key of epoch ${epoch}`);
-    const { key: secret, isWritable } = this.#secretOf(namespace);
+    const until = this.replacements.find((replacement) => replacement > epoch);
+    const { key: secret, isWritable } = this.#secretOf(namespace, until);
     const idKey = isWritable ? hkdf32(secret, salt, withEpoch(Buffer.from(KeyLabel.namespaceIds), epoch)) : null;
     const readSecret = isWritable ? toReadSecret(secret) : secret;
     const dataKey = hkdf32(readSecret, salt, withEpoch(Buffer.from(KeyLabel.namespaceData), epoch));
@@ -124,18 +136,19 @@ export class NamespaceEpochs {
   }
 
   /** A copy, which the caller must zero. */
-  #secretOf(namespace: string): Secret {
-    const root = this.#secrets.get(null);
+  #secretOf(namespace: string, until: number | undefined): Secret {
+    const root = this.#secrets.get(secretName(null, until));
     if (root !== undefined) return { namespace, key: namespaceSecret(root.key, namespace), isWritable: true };
-    const secret = this.#secrets.get(namespace);
+    const secret = this.#secrets.get(secretName(namespace, until));
     if (secret === undefined) throw new IntegrityError(`the grant has no key of namespace ${namespace}`);
     return { ...secret, key: secretCopy(secret.key) };
   }
 
-  /** Copies in shared memory. Without an epoch the secrets are not needed, and stay here. */
+  /** Copies in shared memory. Without an epoch the secrets of the present KEK are not needed, and stay here. */
   export(): { salts: { epoch: number; key: Uint8Array }[]; secrets: Secret[] } {
     const salts = Array.from(this.#salts, ([epoch, salt]) => ({ epoch, key: sharedCopy(salt) }));
-    const secrets = salts.length === 0 ? [] : Array.from(this.#secrets.values(), (secret) => ({ ...secret, key: sharedCopy(secret.key) }));
+    const needed = [...this.#secrets.values()].filter(({ until }) => salts.length > 0 || until !== undefined);
+    const secrets = needed.map((secret) => ({ ...secret, key: sharedCopy(secret.key) }));
     return { salts, secrets };
   }
 

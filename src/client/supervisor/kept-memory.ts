@@ -22,7 +22,7 @@ import { fstatSync } from "node:fs";
 import { constants } from "node:os";
 import type { KnownStoreFile } from "#client/cache/pool/known-store.ts";
 import type { Credentials } from "#client/crypto/credentials.ts";
-import type { FullKeyMaterial } from "#client/crypto/key-ring.ts";
+import { type FullKeyMaterial, wipeMaterial } from "#client/crypto/key-ring.ts";
 import { NAMESPACE_SPAN } from "#client/fs/inodes/namespace.ts";
 import type { CrashNotes, NotedHandle, NotedLocks } from "#client/fs/posix/crash-notes.ts";
 import { type IndexedSnapshot, type ShownIndex, SNAPSHOT_INDEX_MIN } from "#client/fs/snapshots/snapshot-directories.ts";
@@ -74,6 +74,8 @@ const INODES_AT = SETTINGS_AT - KNOWN_INODES_BYTES;
 
 const EPOCH_BYTES = 4;
 const KEY_BYTES = 32;
+/** Added to the epoch of an entry that holds the root secret of a former KEK. */
+const FORMER_ROOT = 2 ** 31;
 
 /** Flags of a handle. */
 const IS_DIRECTORY = 1;
@@ -236,21 +238,36 @@ export class KeptMemory implements CrashNotes, SessionNotes {
     const count = bytes.readUInt32LE(0);
     const at = (i: number): number => EPOCH_BYTES + KEY_BYTES + i * (EPOCH_BYTES + KEY_BYTES);
     const copy = (from: number): Uint8Array => Uint8Array.from(bytes.subarray(from, from + KEY_BYTES));
-    const keys = Array.from({ length: count }, (_, i) => ({ epoch: bytes.readUInt32LE(at(i)), key: copy(at(i) + EPOCH_BYTES) }));
-    return { keys, laterEpochs: copy(EPOCH_BYTES) };
+    const entries = Array.from({ length: count }, (_, i) => ({ epoch: bytes.readUInt32LE(at(i)), key: copy(at(i) + EPOCH_BYTES) }));
+    const secrets = entries
+      .filter(({ epoch }) => epoch > FORMER_ROOT)
+      .map(({ epoch, key }) => ({ namespace: null, key, isWritable: true, until: epoch - FORMER_ROOT }));
+    return { keys: entries.filter(({ epoch }) => epoch < FORMER_ROOT), secrets, laterEpochs: copy(EPOCH_BYTES) };
   }
 
-  writeKeys({ keys, laterEpochs }: FullKeyMaterial): void {
+  /** The newest epoch of the keys, or 0 if there are none. */
+  get newestKeyEpoch(): number {
+    const material = this.readKeys();
+    wipeMaterial(material);
+    material.laterEpochs.fill(0);
+    return material.keys.reduce((newest, { epoch }) => Math.max(newest, epoch), 0);
+  }
+
+  writeKeys({ keys, secrets = [], laterEpochs }: FullKeyMaterial): void {
+    const roots = secrets.flatMap(({ namespace, until, key }) =>
+      namespace === null && until !== undefined ? { epoch: FORMER_ROOT + until, key } : [],
+    );
+    const entries = [...roots, ...keys];
     const bytes = this.#keys;
     bytes.set(laterEpochs, EPOCH_BYTES);
     let at = EPOCH_BYTES + KEY_BYTES;
-    for (const { epoch, key } of keys) {
+    for (const { epoch, key } of entries) {
       bytes.writeUInt32LE(epoch, at);
       bytes.set(key, at + EPOCH_BYTES);
       at += EPOCH_BYTES + KEY_BYTES;
     }
     // Write the count last, so that a crash leaves the previous keys valid.
-    bytes.writeUInt32LE(keys.length, 0);
+    bytes.writeUInt32LE(entries.length, 0);
   }
 
   // ---- notes ----

@@ -6,16 +6,17 @@ import { scopeOfCertificate, uncovered } from "#common/pki/grant-scope.ts";
 import { signRenewal } from "#common/pki/renewal-proof.ts";
 import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
 import { RENEWAL_FEATURE } from "#common/protocol/messages/grants.ts";
+import { replacesKek } from "#common/protocol/model/replaced-keys.ts";
 import { NodeClient, type NodeClientOptions } from "#common/transport/rpc-client/node-client.ts";
 
 export type SessionLink = Omit<NodeClientOptions, "role" | "tls">;
 
 /**
  * Returns false if the node is older than 0.4.0 and the credentials are a grant: it can then use the session's id only once the old grant's
- * session has ended.
+ * session has ended. `keyEpoch` is the newest epoch whose key the client has.
  * @throws CredentialsError, TransportError, NodeError
  */
-export async function offerSuccessor(link: SessionLink, current: TenantIdentity, next: TenantIdentity): Promise<boolean> {
+export async function offerSuccessor(link: SessionLink, current: TenantIdentity, next: TenantIdentity, keyEpoch: number): Promise<boolean> {
   if (next.cluster !== current.cluster) throw new CredentialsError(`they are for cluster ${next.cluster}, not ${current.cluster}`);
   if (next.tenant !== current.tenant) throw new CredentialsError(`they are for tenant ${next.tenant}, not ${current.tenant}`);
   const [scope, nextScope] = [scopeOfCertificate(current.cert), scopeOfCertificate(next.cert)];
@@ -27,6 +28,9 @@ export async function offerSuccessor(link: SessionLink, current: TenantIdentity,
   const probe = new NodeClient({ ...link, tls: { ca, cert, key }, sessionId, role: "data", requestTimeoutMs: link.connectTimeoutMs });
   try {
     await probe.connect();
+    // A renewal changes only the certificate, so the client would go on encrypting under the former KEK.
+    if ((await probe.call("keyList", {})).response.keys.some((one) => one.epoch > keyEpoch && replacesKek(one)))
+      throw new CredentialsError("the tenant's key was replaced, and a running mount cannot change it; unmount, and mount again");
     if (scope === null || nextScope === null) return true;
     const canMove = probe.terms?.features.includes(RENEWAL_FEATURE) === true;
     // Only the node knows whether a namespace that the new grant omits was deleted.

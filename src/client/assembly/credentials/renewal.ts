@@ -47,6 +47,8 @@ interface RenewalOptions {
   readonly link: SessionLink;
   readonly node: NodeClient;
   readonly expiry: CredentialsExpiry;
+  /** The newest epoch whose key the client has. */
+  readonly keyEpoch: () => number;
   readonly log: Logger;
 }
 
@@ -171,10 +173,10 @@ export class CredentialsRenewal {
 
   /** @throws CredentialsError */
   async #switchTo(next: TenantIdentity, isRefused: boolean, name: string): Promise<void> {
-    const { link, node, expiry, log } = this.#options;
+    const { link, node, expiry, keyEpoch, log } = this.#options;
     const { serial, notAfter } = describeCertificate(next.cert);
     const addrs = [...new Set([...node.members, ...link.addrs])];
-    const canMove = await offerSuccessor({ ...link, addrs }, this.#identity, next).catch((error: unknown) => {
+    const canMove = await offerSuccessor({ ...link, addrs }, this.#identity, next, keyEpoch()).catch((error: unknown) => {
       // A node closes the connection of an expired certificate without a reason.
       const hasExpired = error instanceof TransportError && notAfter.getTime() <= expiry.end.getTime() - expiry.leftMs;
       if (isAway(error) && !hasExpired) this.#waiting = next;

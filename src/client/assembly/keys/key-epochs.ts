@@ -12,6 +12,7 @@ import type { TransferPool } from "#client/transfer/transfer-pool.ts";
 import type { Logger } from "#common/log.ts";
 import type { InodeBundle, OpName, ResponseOf, StoredRecord } from "#common/protocol/messages.ts";
 import { isNamespaceEpoch } from "#common/protocol/model/namespace-epochs.ts";
+import { replacesKek } from "#common/protocol/model/replaced-keys.ts";
 import type { NodeClient } from "#common/transport/rpc-client/node-client.ts";
 import type { PoolKeys } from "./pool-keys.ts";
 
@@ -113,6 +114,12 @@ export class KeyEpochs {
   restore(wrapped: readonly WrappedKey[]): void {
     const { keys, transfer, poolKeys, onNew, log } = this.#options;
     if (keys.isWiped || wrapped.every(({ epoch }) => keys.has(epoch))) return;
+    if (wrapped.some((key) => !keys.has(key.epoch) && replacesKek(key))) {
+      // Only a client that has started without a node, or during the replacement, has a valid certificate and the former KEK.
+      log.error({}, "the tenant's key was replaced, so this client leaves the node; unmount, and mount with the new credentials");
+      this.#options.node.abandon();
+      return;
+    }
     let isNew = false;
     for (const key of wrapped) {
       try {

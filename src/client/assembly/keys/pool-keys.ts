@@ -78,6 +78,9 @@ export class PoolKeys {
   /** Returns null if the pool has got a new key, under which its content counts as corrupt. */
   #inherit(ring: KeyRing, stored: StoredKey | null): KeyScope | null {
     const { pool } = this;
+    // The former KEK unwraps this pool's key, so no new data may be cached under it.
+    if (stored !== null && stored.epoch < ring.replacedAt)
+      throw new PoolError("failed", `cache pool ${pool.id} is from before the tenant's key was replaced; mount or stage again without it`);
     const key = stored === null ? null : unwrapPoolKey(ring, pool.id, stored);
     if (key !== null) {
       pool.useKey(key);

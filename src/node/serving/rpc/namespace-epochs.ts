@@ -1,10 +1,12 @@
 /**
  * The node's part in namespace epochs (common/protocol/model/namespace-epochs.ts). A client without them would take their records for corrupt
  * ones, and write chunks that no grant can read. So such a client and such an epoch exclude each other.
+ * The same holds for an epoch that replaces the KEK (common/protocol/model/replaced-keys.ts).
  */
 import { NodeError } from "#common/protocol/errors.ts";
 import type { RequestOf } from "#common/protocol/messages.ts";
 import { FIRST_NAMESPACE_EPOCH, isNamespaceEpoch, NAMESPACE_KEYS_FEATURE } from "#common/protocol/model/namespace-epochs.ts";
+import { REPLACED_KEYS_FEATURE, replacesKek } from "#common/protocol/model/replaced-keys.ts";
 import type { Session } from "#node/coherence/sessions/session.ts";
 import type { ConnectionState } from "./connection-state.ts";
 import type { NodeServices } from "./node-services.ts";
@@ -15,16 +17,29 @@ function hasNamespaceEpoch({ keys }: NodeServices, tenant: string): boolean {
 
 /** @throws NodeError "not_authorized" */
 export function requireKeySupport(services: NodeServices, tenant: string, { offer }: RequestOf<"hello">): void {
+  if (offer?.features.includes(REPLACED_KEYS_FEATURE) !== true && services.keys.keys(tenant).some(replacesKek))
+    throw new NodeError(
+      "not_authorized",
+      `the key of tenant ${tenant} was replaced, which this client does not support; upgrade it to kiseki 0.7.0`,
+    );
   if (offer?.features.includes(NAMESPACE_KEYS_FEATURE) === true || !hasNamespaceEpoch(services, tenant)) return;
   throw new NodeError("not_authorized", `tenant ${tenant} has grants, whose keys this client does not support; upgrade it to kiseki 0.3.0`);
 }
 
 /** @throws NodeError */
-export async function addEpoch({ services, tenant, session }: ConnectionState, { epoch, wrapped }: RequestOf<"keyPut">): Promise<void> {
+export async function addEpoch(connection: ConnectionState, key: RequestOf<"keyPut">): Promise<void> {
+  const { services, tenant, session, frames, isOperator } = connection;
+  const { epoch, wrapped } = key;
+  // A connection outlasts its revocation by up to a second. A key under the former KEK would lock out the holders of the new one.
+  const refusal = frames === null ? null : services.revocationCheck.refusalOf(frames.connection.peer);
+  if (refusal !== null) throw new NodeError("not_authorized", refusal);
+  if (replacesKek(key) && !isOperator) throw new NodeError("not_authorized", "only the holder of the CA can replace a tenant's key");
   // A rotation has lost a race with the first grant, which has no key of its epoch.
   if (!isNamespaceEpoch(epoch) && hasNamespaceEpoch(services, tenant.name)) throw new NodeError("exists", "a newer key epoch exists");
-  if (epoch !== FIRST_NAMESPACE_EPOCH) return await services.keys.addKey(tenant.name, epoch, wrapped);
   const others = (): Session[] => services.sessions.all.filter((other) => other.tenant === tenant.name && other !== session);
+  // The other clients were revoked a moment ago, and must commit nothing more under the former KEK.
+  if (replacesKek(key)) for (const other of others()) other.meta?.close("the tenant's key is being replaced");
+  if (epoch !== FIRST_NAMESPACE_EPOCH) return await services.keys.addKey(tenant.name, epoch, wrapped);
   const old = others().find(({ meta }) => meta !== null && !meta.terms.features.includes(NAMESPACE_KEYS_FEATURE));
   if (old !== undefined) {
     const { host, address } = old.about;

@@ -1,0 +1,142 @@
+/** kiseki tenant replace-key, with running mounts, grants, passphrases, interruptions and an earlier release. */
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { KeyRing } from "#client/crypto/key-ring.ts";
+import { inMount, refused, SUMS, writeFiles } from "../recovery/site.ts";
+import { mountpoint } from "../support/cli.ts";
+import { until } from "../support/deadline.ts";
+import { cleanUp, KISEKI, onCleanUp, run, runOk, TestMount, TestNode, tempDirectory } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
+import { controlOf } from "../support/mount/staging.ts";
+import { issueGrantFile } from "../support/node/grants.ts";
+import { connect, identityIn } from "../support/node/modified-client.ts";
+import { releaseBinary } from "../support/releases.ts";
+
+afterAll(cleanUp);
+
+const OLD = await releaseBinary("0790f0e");
+const top = tempDirectory("replace-key-");
+let node: TestNode;
+
+beforeAll(async () => {
+  node = await TestNode.start();
+});
+
+const using = (file: string): string[] => ["--data-addr", node.addr, "--credentials", file];
+const list = (file: string, ...more: string[]) => run(KISEKI, ["ls", "kiseki://default/", ...using(file), ...more]);
+const mountWith = (file: string, tenant = "t") => TestMount.mount({ addr: node.addr, credentials: async () => file }, { tenant });
+const replaceArguments = (tenant: string, old: string, out: string): string[] => [
+  "tenant",
+  "replace-key",
+  tenant,
+  "--data-dir",
+  node.dataDir,
+  "--credentials",
+  old,
+  "--out",
+  out,
+];
+const replaceKey = (tenant: string, old: string, out: string, ...more: string[]) =>
+  run(KISEKI, [...replaceArguments(tenant, old, out), ...more]);
+
+test("[KEY-1, KEY-3] a mount that stays takes no new certificate, and reports its unflushed writes; new credentials read everything", async () => {
+  const [old, next] = [await node.credentials("t"), join(top, "t.json")];
+  await issueGrantFile(node, old);
+  await using stays = await mountWith(old);
+  const sums = await runOk("bash", ["-ec", `${writeFiles("before", 2)}; ${SUMS}`], { cwd: stays.path });
+  await runOk(KISEKI, ["snapshot", "create", "v1", "--namespace", "default", ...using(old)]);
+  const script = "import os; fd = os.open('open', os.O_CREAT | os.O_WRONLY); os.write(fd, b'x'); print(flush=True); input(); os.fsync(fd)";
+  const writer = Bun.spawn(["python3", "-c", script], { cwd: stays.path, stdio: ["pipe", "pipe", "pipe"] });
+  await writer.stdout.getReader().read();
+  // A frozen mount cannot flush in the meantime.
+  const { pid } = stays;
+  process.kill(pid, "SIGSTOP");
+  const replaced = await replaceKey("t", old, next).finally(() => process.kill(pid, "SIGCONT"));
+  expect(replaced).toMatchObject({ status: 0, stderr: expect.stringContaining("cuts off 1 running mount") });
+
+  expect(await list(old)).toMatchObject({ status: 4 });
+  await runOk(KISEKI, ["tenant", "renew", "t", "--data-dir", node.dataDir, "--credentials", old]);
+  expect(await list(old)).toMatchObject({ status: 1, stderr: expect.stringMatching(/^kiseki: the data key .* key was replaced.*\n$/) });
+  const { file: grant } = await issueGrantFile(node, next);
+  for (const file of [old, next, grant])
+    expect((await run(OLD, ["ls", "kiseki://default/", ...using(file)])).stderr).toMatch(/^kiseki: .*replaced.*kiseki 0\.7\.0.*\n$/);
+  expect(await inMount(node.addr, grant, `cd .kiseki/snapshots/v1; ${SUMS}`)).toBe(sums);
+  await using restarted = await mountWith(next);
+  process.kill(restarted.pid, "SIGKILL");
+  expect(await runOk("bash", ["-ec", `cd "$0/.kiseki/snapshots/v1"; ${SUMS}`, restarted.path])).toBe(sums);
+
+  await until(() => stays.log().includes("a running mount cannot change it"), "the mount to refuse the renewed file");
+  writer.stdin.write("\n");
+  await writer.stdin.end();
+  expect(await writer.stderr.text()).toContain("Input/output error");
+  await writer.exited;
+  expect(await run(KISEKI, ["umount", stays.path])).toMatchObject({ status: 4 });
+  await stays.kill();
+});
+
+test("[KEY-2] a full disk changes nothing, an interrupted command resumes, and a former key never returns", async () => {
+  const [first, second, third] = [await node.credentials("u"), join(top, "u2.json"), join(top, "u3.json")];
+  const client = await connect(node.addr, identityIn(first));
+  await expect(client.call("keyPut", KeyRing.newDataKey(new Uint8Array(32), 2, new Uint8Array(32)))).rejects.toThrow("holder of the CA");
+  await client.close();
+  const full = mountpoint();
+  await runOk("sh", ["-ec", 'mount -t tmpfs -o size=4k none "$0"; head -c 4k /dev/zero > "$0/fill"', full]);
+  expect(await replaceKey("u", first, join(full, "u.json"))).toMatchObject(refused("no space left"));
+  await runOk("umount", [full]);
+  expect(await replaceKey("u", first, first)).toMatchObject(refused("already exists"));
+  expect(await list(first)).toMatchObject({ status: 0 });
+
+  // The tenant's record cannot be replaced, which stops the command after the revocation.
+  const obstacle = join(node.dataDir, "pki/tenants/u.json.new");
+  mkdirSync(obstacle);
+  writeFileSync(second, "");
+  const sealed = ["--new-passphrase-command", "echo secret"];
+  expect(await replaceKey("u", first, second, ...sealed)).toMatchObject(refused("keep both credentials files, and repeat the command"));
+  rmdirSync(obstacle);
+  expect((await replaceKey("u", first, second, ...sealed)).stdout).toContain("has a new key from epoch 2 on");
+  expect((await replaceKey("u", first, second, ...sealed)).stdout).toContain("nothing was changed");
+  expect(await replaceKey("u", first, third)).toMatchObject(refused("key was replaced"));
+  expect(existsSync(third)).toBeFalse();
+
+  const unseal = ["--passphrase-command", "echo secret"];
+  expect(await replaceKey("u", second, third, ...unseal)).toMatchObject({ status: 0 });
+  expect(await replaceKey("u", third, second, ...unseal)).toMatchObject(refused("already exists"));
+  expect(JSON.parse(readFileSync(third, "utf8"))).toHaveProperty("sealedKek");
+  expect(await list(third, ...unseal)).toMatchObject({ status: 0 });
+});
+
+longTest("[KEY-2] the command and its node are killed at any time, and a repeat gives a working file", async () => {
+  let [old, durationMs] = [await node.credentials("v"), 0];
+  const sums = await inMount(node.addr, old, `${writeFiles("file", 2)}; ${SUMS}`);
+  for (let round = 0; round < 20; round++) {
+    const [out, startMs] = [join(top, `v${round}.json`), performance.now()];
+    const command = Bun.spawn([KISEKI, ...replaceArguments("v", old, out)], { stdio: ["ignore", "ignore", "ignore"] });
+    if (round === 0) durationMs = await command.exited.then(() => performance.now() - startMs);
+    await Bun.sleep(durationMs * (0.5 + Math.random() / 2));
+    command.kill("SIGKILL");
+    if (round % 4 === 3) await node.restart("SIGKILL");
+    await command.exited;
+    expect(await replaceKey("v", old, out)).toMatchObject({ status: 0 });
+    expect(await list(out)).toMatchObject({ status: 0 });
+    old = out;
+  }
+  expect(await inMount(node.addr, old, SUMS)).toBe(sums);
+});
+
+longTest("[KEY-3] a pool from before the replacement is not adopted, and a mount of the new key still renews", async () => {
+  const [old, next, cacheDir] = [await node.credentials("w"), join(top, "w.json"), join(top, "cache")];
+  await inMount(node.addr, old, writeFiles("file", 1));
+  const cache = ["--cache-dir", cacheDir, "--log-file", join(top, "stage.log")];
+  const pool = (await runOk(KISEKI, ["stage", "kiseki://default/", "--daemon", ...cache, ...using(old)])).trim();
+  const { pid } = await controlOf(join(cacheDir, "w", pool)).stats();
+  const end = () => void (existsSync(`/proc/${pid}/exe`) && process.kill(pid, "SIGKILL"));
+  onCleanUp({ end, endNow: end });
+  expect(await replaceKey("w", old, next)).toMatchObject({ status: 0 });
+  expect(await run(KISEKI, ["mount", mountpoint(), "--cache-pool-id", pool, ...cache, ...using(next)])).toMatchObject(
+    refused("from before the tenant's key was replaced"),
+  );
+  await using mount = await mountWith(next, "w");
+  await runOk(KISEKI, ["tenant", "renew", "w", "--data-dir", node.dataDir, "--credentials", next]);
+  await until(() => mount.log().includes("the credentials were renewed"), "the renewal");
+});
