@@ -5,10 +5,10 @@ import { join } from "node:path";
 import type { ControllerClient } from "#csi/machine-api/client.ts";
 import type { MachineGrant } from "#csi/machine-api/messages.ts";
 import { until } from "../support/deadline.ts";
-import { cleanUp, KISEKI, run, TestNode, tempDirectory } from "../support/harness.ts";
+import { cleanUp, KISEKI, run, runOk, TestNode, tempDirectory } from "../support/harness.ts";
 import { releaseBinary } from "../support/releases.ts";
 import { ApiServer, type Json } from "./support/api-server.ts";
-import { adminJson, asAdmin, TestController } from "./support/controller.ts";
+import { adminJson, asAdmin, issuerFileOf, TestController } from "./support/controller.ts";
 
 let node: TestNode;
 let api: ApiServer;
@@ -206,4 +206,29 @@ test("a machine whose pod has finished can renew an old grant that it has not re
   );
   api.delete("pods", "ml/unflushed");
   await expect(client.grant(volume, true)).rejects.toMatchObject(refused("no pod"));
+});
+
+test("[KEY-1] after the tenant's key was replaced, a running controller issues working grants from a new Secret", async () => {
+  await controller.stop();
+  controller = await TestController.start(node, { api });
+  const client = controller.client(api.pluginToken("m1"));
+  const volume = usedVolume("rekeyed");
+  const before = await client.grant(volume, true);
+  const [secret, directory] = [await issuerFileOf(node), tempDirectory("keys-")];
+  const [master, issuer] = [join(directory, "t.json"), join(directory, "issuer.json")];
+  await runOk(KISEKI, [
+    "tenant",
+    "replace-key",
+    "t",
+    "--data-dir",
+    node.dataDir,
+    "--credentials-command",
+    `cat ${secret}`,
+    "--out",
+    master,
+  ]);
+  await runOk(KISEKI, ["tenant", "issuer", "t", "--data-dir", node.dataDir, "--credentials", master, "--out", issuer]);
+  copyFileSync(issuer, secret);
+  const statuses = [before, await client.grant(volume, true)].map((grant) => statusWith(grant, "cat", "kiseki://project/labels"));
+  expect(await Promise.all(statuses)).toEqual([4, 0]);
 });

@@ -13,6 +13,7 @@ const hasLabels = (directory: string) => ({ check: `diff <(seq 1000) ${directory
 const hasMetrics = (address: string) => ({ check: `curl -sf ${address}/metrics | grep -q kiseki` });
 const hasResults = { check: "diff <(seq 100000) /mnt/data/results.csv" };
 const AS_ALICE = "--cert alice.pem --cacert alice.pem";
+const isRevoked = (file: string) => ({ check: `is_refused revoked kiseki ls kiseki://default/ --credentials ${file}` });
 const NEW_PASSPHRASE = ["secret", "secret"];
 const REPEATED = { isRepeated: true };
 const ON_DEMAND = { runBy: "test/vm/hosts.long.test.ts" };
@@ -96,6 +97,29 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
   "docs/operate/FABRICS.md": {
     instructions: { "Stop its node": "stop_node" },
     commands: { "kiseki mount": { check: "kiseki cache stats /mnt/data | grep 'fabric net'" } },
+  },
+  "docs/operate/KEYS.md": {
+    instructions: {
+      "## A member leaves": '. "$REPO/test/docs/keys.sh"',
+      "Alice has a grant": "kiseki policy set key_health_interval_ms=1s --data-dir /srv/kiseki && grant_to alice alice@cn01:job-17",
+      "End the administrator's access": "write_marked before && kiseki snapshot create /mnt/data before",
+      "Stop the node, and give it": "stop_node && keep_copies",
+      "Start the node again": "start_node",
+      "A restore of an older backup": "copies_read_nothing_new",
+      "encrypts them for one machine": "export SYSTEMD_CREDENTIAL_SECRET=/run/credential.secret && systemd-id128 new > /etc/machine-id",
+      "Save this example": `sed -n '/^import ctypes/,/os.close/p' "$REPO/docs/operate/KEYS.md" > log-reads.py`,
+      "Stop all nodes": "stop_nodes",
+      "Start the nodes with it": "start_node && start_other_nodes cluster.json",
+    },
+    commands: {
+      "--label alice": isRevoked("alice.json"),
+      "'alice@*'": isRevoked("alice@cn01:job-17.json"),
+      "--out acme-2.json": isRevoked("acme.json"),
+      "--rewrite": hasLabels("/mnt/data/train"),
+      "log-reads.py": { until: "wc /mnt/data/train/labels.csv && grep 'read ./mnt/data/train/labels.csv' /run/screen" },
+      "--credentials /etc/kiseki/acme.json": { check: `touch /mnt/data/new && sync /mnt/data && ${hasResults.check}` },
+    },
+    longFrom: "Stop all nodes",
   },
   "docs/operate/MONITORING.md": {
     instructions: { "Stop the node, and start it with `--http`": "stop_node", "Stop the node again": "stop_node" },

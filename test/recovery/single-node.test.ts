@@ -62,24 +62,28 @@ test("in a versioned bucket, a record that is rewritten leaves no earlier versio
   expect(await records.get("tenant-t")).toEqual(new TextEncoder().encode("tombstone"));
 });
 
-test.each(["s3", "rados"])("the metadata backup in %s recovers a lost node, with its chunks in place", async (kind) => {
+test.each(["s3", "rados"])("the metadata backup in %s recovers a lost node with a replaced CA, with its chunks in place", async (kind) => {
   const env = ceph.s3Environment;
   const place = placeOf(kind, "lost");
   const port = await freePort();
   await using node = await TestNode.start({ args: ["--chunks", ...place, "--metadata-backup-interval", "1s", "--http", `${port}`], env });
   const credentials = await node.credentials("t");
-  const ca = copyOf(join(node.dataDir, "pki"));
+  const formerCa = copyOf(join(node.dataDir, "pki"));
   const sums = await inMount(node.addr, credentials, `${writeFiles("f", 3)}; mkdir d; echo small > d/inline; ${SUMS}`);
   const writtenSec = Date.now() / 1_000;
   const backedUpSec = async () => sampleOf(await scrape(port), "kiseki_node_metadata_backup_timestamp_seconds") ?? 0;
   await until(async () => (await backedUpSec()) > writtenSec, "a metadata backup");
   await node.kill();
+  await runOk(KISEKI, ["certificate", "replace-ca", "--data-dir", node.dataDir], { env });
+  await runOk(KISEKI, ["tenant", "renew", "t", "--data-dir", node.dataDir, "--credentials", credentials]);
+  const ca = copyOf(join(node.dataDir, "pki"));
   rmSync(node.dataDir, { recursive: true });
 
   const dataDir = newDirectory();
   const restore = (pki: string) => run(KISEKI, ["restore", "--in-place", "--from", ...place, "--ca", pki, "--data-dir", dataDir], { env });
   await using other = await TestNode.start();
   expect(await restore(join(other.dataDir, "pki"))).toMatchObject(refused("is corrupt or belongs to another cluster"));
+  expect(await restore(formerCa)).toMatchObject(refused("belongs to another cluster or CA"));
   expect(await restore(ca)).toMatchObject({ status: 0, stdout: expect.stringContaining("tenant t: 1 namespace as of 2") });
   expect(await runOk(KISEKI, ["gc", "--data-dir", dataDir, "--take-store"], { env })).toMatch(/freed 0 chunks .* of 3 chunks/);
   await using restored = await TestNode.start({ dataDir, env });

@@ -17,6 +17,7 @@ import {
   TestNode,
   tempDirectory,
 } from "../support/harness.ts";
+import { issueGrantFile } from "../support/node/grants.ts";
 import { createTree, describeTree } from "../support/posix/trees.ts";
 import { failureText } from "../support/usage.ts";
 
@@ -318,4 +319,12 @@ test("[CRED-7] a namespace without space for its re-encrypted data is skipped an
   expect(await Promise.all(limited.map((name) => limit(name, "--bytes", "13M")))).toEqual(used);
   // Two chunks of each skipped namespace remain.
   expect(await rewrite(node)).toMatchObject({ status: 0, result: { chunks: 4, overQuota: [] } });
+});
+
+test("[CRED-7] the key epoch of a tenant's first grant does not count as a rotation", async () => {
+  await using node = await TestNode.start();
+  await runOk(KISEKI, ["policy", "set", "--data-dir", node.dataDir, "key_health_interval_ms=1000"]);
+  await issueGrantFile(node, await node.credentials("t"), "--read-only");
+  const result = JSON.parse(await runOk(KISEKI, await rotateArgs(node, "--rewrite", "--json")));
+  expect(result).toMatchObject({ isNewKey: true, epoch: 10_002, records: 1 });
 });

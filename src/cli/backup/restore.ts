@@ -94,7 +94,7 @@ function chunkStoreOf(options: RestoreOptions): ObjectStoreAddress | undefined {
   return { chunks: chunks.replace(/\/$/, ""), access };
 }
 
-function printRevocations({ merged, accepted, shreddedSince }: RevocationReport, madeAt: string, pki: string): void {
+function printRevocations({ merged, accepted, shreddedSince, caFrom }: RevocationReport, madeAt: string, pki: string): void {
   const lines: string[] = [];
   if (merged.length > 0) {
     lines.push(`kiseki: still revoked: ${counted(merged.length, "certificate")} revoked after the backup`);
@@ -114,6 +114,11 @@ function printRevocations({ merged, accepted, shreddedSince }: RevocationReport,
       `kiseki: repeat any such revocation before you start the node: kiseki tenant revoke TENANT --ca ${pki} --serial SERIAL --force`,
     ]);
   }
+  lines.push(
+    caFrom === undefined
+      ? `kiseki: warning: the node has the CA of ${madeAt}; if you have replaced it since then, first run: kiseki certificate replace-ca --ca ${pki}`
+      : `kiseki: the CA was replaced after the backup, so the node has the later one from ${caFrom}`,
+  );
   for (const line of lines) process.stdout.write(`${line}\n`);
 }
 

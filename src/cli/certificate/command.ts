@@ -1,7 +1,8 @@
 /** Declares `kiseki certificate`. */
 import type { Command } from "commander";
-import { withRequiredCa } from "../shared/options/ca-options.ts";
-import type { CertificateOptions } from "./options.ts";
+import { withCaOptions, withRequiredCa } from "../shared/options/ca-options.ts";
+import { withStoreOptions } from "../shared/options/store-options.ts";
+import type { CertificateOptions, ReplaceCaOptions } from "./options.ts";
 
 const OUT = [
   "--out <file>",
@@ -11,7 +12,7 @@ const OUT = [
 export function registerCertificate(program: Command): void {
   const certificate = program
     .command("certificate")
-    .description("Issue and revoke certificates for dashboards.")
+    .description("Manage dashboard certificates, and replace the CA.")
     .addHelpText(
       "after",
       `
@@ -49,4 +50,13 @@ Examples:
       const { revokeCertificateCommand } = await import("./run.ts");
       await revokeCertificateCommand(serial, options.ca);
     });
+  const replaceCa = withCaOptions(certificate.command("replace-ca"), "pki directory in the data directory of a single node")
+    .description(
+      "Replace the CA of stopped nodes. Every earlier certificate becomes invalid, and kiseki tenant renew gives a credentials file a new one. No data is rewritten.",
+    )
+    .option("--cluster <file>", "cluster file to change; all nodes must use it from now on");
+  withStoreOptions(replaceCa).action(async (options: ReplaceCaOptions) => {
+    const { replaceCaCommand } = await import("./replace-ca.ts");
+    await replaceCaCommand(options);
+  });
 }

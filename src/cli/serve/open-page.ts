@@ -4,6 +4,7 @@ import { parseHttpAddress } from "#common/config/mount-config.ts";
 import { pageFailure } from "#common/dashboard/page-failure.ts";
 import { type PageServer, servePage } from "#common/dashboard/serve-page.ts";
 import type { Logger } from "#common/log.ts";
+import { readCluster } from "#common/pki/cluster.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { Address } from "#common/protocol/address.ts";
 import { nodePage } from "#node/monitoring/node-page.ts";
@@ -22,12 +23,14 @@ export function pageAddress({ http }: ServeOptions): Address | null {
 export async function openPage(address: Address, options: ServeOptions, node: StorageNode, logger: Logger): Promise<PageServer> {
   const pathOf = (file: string | undefined): string | null => (file === undefined ? null : resolve(file));
   try {
+    const { ca } = readCluster(node.settings.directory.pki);
     return servePage(
       { ...address, tokenFile: pathOf(options.httpTokenFile), certificateFile: pathOf(options.httpCertificate) },
       {
         // Loaded on first use, because most nodes are never scraped.
         metrics: async () => (await import("#node/monitoring/node-metrics.ts")).nodeMetrics(node.view),
         data: () => nodePage(node.view),
+        presentCa: () => ca.cert,
         isRevoked: (serial) => node.isRevoked(serial),
         onError: (error) => logger.error({ err: error }, "a dashboard request failed"),
       },

@@ -15,6 +15,7 @@ const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   "cluster status": ["--cluster cluster.json"],
   "cluster drain": ["a --cluster cluster.json"],
   "cluster remove": ["a --cluster cluster.json"],
+  "certificate replace-ca": ["--data-dir /srv/kiseki", "--cluster cluster.json"],
   "tenant create": ["acme --data-dir /srv/kiseki --out acme.json"],
   "tenant list": ["--data-dir /srv/kiseki"],
   "tenant renew": ["acme --data-dir /srv/kiseki --credentials acme.json"],

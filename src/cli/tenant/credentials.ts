@@ -6,6 +6,7 @@ import { issuerOfCertificate } from "#common/pki/issuer-identity.ts";
 import { readRevocationTest } from "#common/pki/revoked.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import { askNewPassphrase, askPassphrase, passphraseSource, readNewPassphrase, readPassphrase } from "#common/process/passphrase.ts";
+import { isLaterCa } from "#common/transport/tls/replaced-ca.ts";
 import { dataDirectoryOf } from "../shared/connect/own-node.ts";
 import { shareSettings } from "../shared/connect/share-changes.ts";
 import { withPki } from "../shared/connect/with-pki.ts";
@@ -35,6 +36,10 @@ export async function renewTenantCommand(name: string, options: TenantRenewOptio
     );
   }
   await installCertificate(resolve(options.ca), issued, path);
+  if (isLaterCa(before.ca, issued.ca))
+    process.stderr.write(
+      `kiseki: warning: ${options.ca} has a CA that was replaced; renew with the present pki directory, or after a restore run kiseki certificate replace-ca\n`,
+    );
   const { serial, expires, earlier = [] } = tenantRecord(resolve(options.ca), name);
   process.stdout.write(`kiseki: ${path}: renewed, serial ${serial}, expires ${expires.slice(0, 10)}\n`);
   const isRevoked = readRevocationTest(resolve(options.ca));

@@ -36,7 +36,8 @@ function transportFailure(error: TransportError): Failure {
     case "tls":
       return {
         exitStatus: ExitStatus.notAuthorized,
-        message: `${text}; do the credentials belong to this cluster, and are they still valid?`,
+        // After a semicolon, the text names its remedy itself.
+        message: text.includes("; run ") ? text : `${text}; do the credentials belong to this cluster, and are they still valid?`,
       };
     case "not_authorized":
       return {

@@ -224,8 +224,8 @@ export function grantFile({ cluster, tenant, ca, cert, key }: TenantIdentity, { 
 }
 
 /** The file of an issuer with this certificate. It has the KEK as `master` has it, with or without a passphrase. */
-export function issuerFile(master: CredentialsFile, { cert, key }: Pick<Credentials, "cert" | "key">): CredentialsFile {
-  return { ...master, version: ISSUER_VERSION, cert, key };
+export function issuerFile(master: CredentialsFile, { ca, cert, key }: Pick<Credentials, "ca" | "cert" | "key">): CredentialsFile {
+  return { ...master, version: ISSUER_VERSION, ca, cert, key };
 }
 
 /** For commands that a grant cannot run. @throws CredentialsError */
@@ -286,8 +286,8 @@ export async function readForCopy(path: string): Promise<CredentialsFile> {
  * Replaces the certificate, also an issuer's, with a new one of the same tenant. The KEK is unchanged, so no passphrase is needed.
  * @throws CredentialsError
  */
-export async function renewCredentialsFile(path: string, { cert, key }: Pick<Credentials, "cert" | "key">): Promise<void> {
-  const file: CredentialsFile = { ...(await readForCopy(path)), version: MASTER_VERSION, cert, key };
+export async function renewCredentialsFile(path: string, { ca, cert, key }: Pick<Credentials, "ca" | "cert" | "key">): Promise<void> {
+  const file: CredentialsFile = { ...(await readForCopy(path)), version: MASTER_VERSION, ca, cert, key };
   requireConsistent(path, file);
   await replaceCredentialsFile(path, file);
 }

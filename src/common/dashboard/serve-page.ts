@@ -7,6 +7,7 @@
 import { readFileSync } from "node:fs";
 import type { MaybePromise } from "#common/async/maybe-promise.ts";
 import { isLoopback } from "#common/config/loopback.ts";
+import { CA_REPLACED, isLaterCa } from "#common/transport/tls/replaced-ca.ts";
 import { type AccessRules, type Refusal, readToken, refusalOf } from "./access.ts";
 import type { PageData } from "./page-data.ts";
 import { readPageIdentity, serveSecurely } from "./secure-page.ts";
@@ -42,6 +43,8 @@ export interface PageSource {
   data(): MaybePromise<PageData>;
   /** A request failed. */
   onError(error: Error): void;
+  /** The certificate of the cluster's present CA, in PEM. */
+  presentCa?(): string;
   /** Whether an operator's certificate is revoked. */
   isRevoked?(serial: string): boolean;
 }
@@ -79,8 +82,14 @@ export function servePage({ host, port, tokenFile, certificateFile }: PageOption
   };
   if (certificateFile !== null) {
     const { onError } = source;
-    const isRevoked = (serial: string): boolean => source.isRevoked?.(serial) ?? false;
     const identity = readPageIdentity(certificateFile);
+    const isRevoked = (serial: string): boolean => {
+      if (!isLaterCa(source.presentCa?.() ?? identity.ca, identity.ca)) return source.isRevoked?.(serial) ?? false;
+      onError(
+        new Error(`${certificateFile}: ${CA_REPLACED}, so its operators are refused; issue a new file with: kiseki certificate page`),
+      );
+      return true;
+    };
     const options = { host, port, identity, admitsUnauthenticated: rules.token !== null, idleSeconds: IDLE_SECONDS, isRevoked, onError };
     return serveSecurely(options, response);
   }

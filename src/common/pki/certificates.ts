@@ -6,6 +6,7 @@ import { generateKeyPairSync, X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import type { JsonGeneralName } from "@peculiar/x509";
 import { pushAll } from "#common/arrays.ts";
+import { caName } from "#common/transport/tls/replaced-ca.ts";
 import { type GrantScope, urisOfScope } from "./grant-scope.ts";
 import { type IssuerIdentity, urisOfIssuer } from "./issuer-identity.ts";
 
@@ -55,12 +56,12 @@ function serialNumber(suffix = ""): string {
   return bytes.toHex().slice(0, 2 * bytes.length - suffix.length) + suffix;
 }
 
-export async function makeCa(cluster: string): Promise<CertificateAndKey> {
+export async function makeCa(cluster: string, replacedAtMs = 0): Promise<CertificateAndKey> {
   const x509 = await loadX509();
   const keys = await crypto.subtle.generateKey(ALGORITHM, true, ["sign", "verify"]);
   const certificate = await x509.X509CertificateGenerator.createSelfSigned({
     serialNumber: serialNumber(),
-    name: `O=kiseki,CN=kiseki cluster ${cluster}`,
+    name: caName(cluster, replacedAtMs),
     notBefore: new Date(Date.now() - BACKDATE_MS),
     notAfter: new Date(Date.now() + CA_DAYS * DAY_MS),
     signingAlgorithm: ALGORITHM,

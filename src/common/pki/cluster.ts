@@ -4,6 +4,7 @@
  *
  *     cluster              the cluster's random name, one line: the trust domain of its certificates
  *     ca.crt  ca.key       the CA, whose key issues tenant and node certificates
+ *     ca.next              the new CA while kiseki certificate replace-ca is unfinished
  *     node.crt  node.key   this host's node
  *     tenants/<name>.json  { version, tenant, serial, created, expires }, any `earlier` certificates and issuers, and the time it was `shredded`
  *     revoked              see revoked.ts
@@ -33,6 +34,7 @@ import {
 } from "./certificates.ts";
 import { readCutoffs } from "./revoked.ts";
 
+export const NEXT_CA_FILE = "ca.next";
 const NODE_DAYS = 825;
 const DAY_MS = 86_400_000;
 /** A node certificate is renewed when less than this remains. */
@@ -91,6 +93,13 @@ function read(path: string): string {
 
 /** The cluster's name and its certificate authority. @throws PkiError */
 export function readCluster(directory: string): { cluster: string; ca: CertificateAndKey } {
+  if (existsSync(join(directory, NEXT_CA_FILE)))
+    throw new PkiError(`${directory}: the replacement of its CA has not finished; run kiseki certificate replace-ca again`);
+  return readClusterFiles(directory);
+}
+
+/** Like readCluster, but during a replacement the CA's certificate and key may not belong together. @throws PkiError */
+export function readClusterFiles(directory: string): { cluster: string; ca: CertificateAndKey } {
   const cluster = read(join(directory, "cluster")).trim();
   if ((statSync(directory).mode & MODE_OTHERS) !== 0) {
     throw new PkiError(`${directory}: group or others can access this directory, which holds the CA's key; run: chmod 700 ${directory}`);
@@ -298,7 +307,7 @@ export function recordShredded(directory: string, tenant: string): void {
 
 /** Tenants that were created here, by name. @throws PkiError */
 export function listTenants(directory: string): TenantRecord[] {
-  readCluster(directory);
+  readClusterFiles(directory);
   return readdirSync(join(directory, "tenants"))
     .filter((name) => name.endsWith(".json"))
     .sort()

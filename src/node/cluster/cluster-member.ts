@@ -41,6 +41,7 @@ import { EtcdQuota } from "./layout/etcd-quota.ts";
 import { EtcdWriter } from "./layout/etcd-writer.ts";
 import { Key } from "./layout/key-layout.ts";
 import type { Member, OwnServer } from "./member.ts";
+import { followClusterCa } from "./membership/cluster-ca.ts";
 import { ClusterSessions } from "./membership/cluster-sessions.ts";
 import { NodeLease } from "./membership/node-lease.ts";
 import { OwnerRouting } from "./membership/owner-routing.ts";
@@ -154,6 +155,7 @@ export class ClusterMember implements Member {
 
     this.#presence = new Presence({
       ...base,
+      file,
       directoryId: database.instance,
       leaseSeconds: file.leaseSeconds,
       beforeRejoin: () => this.grants.catchUpRevocations(),
@@ -238,6 +240,7 @@ export class ClusterMember implements Member {
       await waitForEtcd(() => this.#requireOwnDirectory(), logger, stop);
     removeLeftCopies(directory.path);
     adoptCluster(directory.pki, file);
+    await waitForEtcd(() => followClusterCa(this.#etcd, file, directory.pki), logger, stop);
     writeFileSync(directory.member, node);
     const identity = await ensureCluster(directory.pki, hostname());
     await waitForEtcd(() => this.#presence.requireFreeId(identity.tls), logger, stop);

@@ -7,7 +7,9 @@
 import { forEachConcurrently } from "#common/async/concurrently.ts";
 import { pollUntil } from "#common/async/poll.ts";
 import { parseChunksPlace } from "#common/config/chunks-place.ts";
+import { readCluster } from "#common/pki/cluster.ts";
 import { INSTANCE_ID_BYTES } from "#common/protocol/limits.ts";
+import { isLaterCa } from "#common/transport/tls/replaced-ca.ts";
 import { LocalChunkStores } from "#node/chunks/local/local-stores.ts";
 import { type ChunkStoreOptions, openStoredChunks } from "#node/chunks/open-stores.ts";
 import { writePlace } from "#node/chunks/place-file.ts";
@@ -18,6 +20,7 @@ import type { EtcdClient } from "#node/cluster/etcd/client.ts";
 import { endOfPrefix } from "#node/cluster/etcd/messages.ts";
 import { deleteRecords, downloadGrants } from "#node/cluster/grants/transfer-grants.ts";
 import { Key } from "#node/cluster/layout/key-layout.ts";
+import { OtherCa, readRecordedCa } from "#node/cluster/membership/cluster-ca.ts";
 import { EtcdTimeline } from "#node/cluster/witness/etcd-timeline.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
@@ -66,6 +69,9 @@ export async function recoverCluster(job: RecoverJob): Promise<RecoverReport> {
   const etcd = etcdOf(file);
   using _etcd = { [Symbol.dispose]: () => etcd.close() };
   await requireStopped(file, etcd);
+  // A recovery deletes the record in etcd, so an old cluster file would bring its CA back.
+  for (const cert of [(await readRecordedCa(etcd, file)).cert, ...sources.map(({ pki }) => readCluster(pki).ca.cert)])
+    if (cert !== null && isLaterCa(cert, file.ca.cert)) throw new OtherCa(cert, file.ca.cert);
   await using store = await openRecords(file.chunks, job.chunks);
   const timeline = new EtcdTimeline(etcd, file, node, null);
   if (!force) await requireOpen(store.records);

@@ -8,6 +8,7 @@ import { SESSION_ID_BYTES } from "#common/protocol/limits.ts";
 import { RENEWAL_FEATURE } from "#common/protocol/messages/grants.ts";
 import { replacesKek } from "#common/protocol/model/replaced-keys.ts";
 import { NodeClient, type NodeClientOptions } from "#common/transport/rpc-client/node-client.ts";
+import { isSameCa } from "#common/transport/tls/replaced-ca.ts";
 
 export type SessionLink = Omit<NodeClientOptions, "role" | "tls">;
 
@@ -32,11 +33,13 @@ export async function offerSuccessor(link: SessionLink, current: TenantIdentity,
     if ((await probe.call("keyList", {})).response.keys.some((one) => one.epoch > keyEpoch && replacesKek(one)))
       throw new CredentialsError("the tenant's key was replaced, and a running mount cannot change it; unmount, and mount again");
     if (scope === null || nextScope === null) return true;
-    const canMove = probe.terms?.features.includes(RENEWAL_FEATURE) === true;
+    // The node cannot verify the proof of a grant from a former CA, and has ended its session.
+    const hasNewCa = !isSameCa(current.ca, next.ca);
+    const canMove = !hasNewCa && probe.terms?.features.includes(RENEWAL_FEATURE) === true;
     // Only the node knows whether a namespace that the new grant omits was deleted.
     const missing = uncovered(scope, nextScope).find(({ ns }) => !canMove || nextScope.namespaces.some((entry) => entry.ns === ns));
     if (missing !== undefined) throw new CredentialsError(`the new grant has less access to namespace ${missing.ns} than the old one`);
-    if (!canMove) return false;
+    if (!canMove) return hasNewCa;
     const proof = signRenewal(current, link.sessionId, describeCertificate(cert).serial);
     await probe.call("sessionRenew", { sessionId: link.sessionId, proof });
     return true;

@@ -68,7 +68,7 @@ export function openMountControl(
   const servers: ControlServer[] = [];
   const ports: ControlServer[] = [];
   if (config.metricsAddress !== null) ports.push(openMetrics(config.metricsAddress, target, log));
-  if (config.httpAddress !== null) ports.push(openPage(config.httpAddress, config, target, log));
+  if (config.httpAddress !== null) ports.push(openPage(config.httpAddress, config, target, mount.client, log));
   const closePorts = async (): Promise<void> => {
     for (const port of ports.splice(0)) await port.close();
   };
@@ -102,6 +102,7 @@ function openPage(
   address: Address,
   { httpTokenPath, httpCertificatePath }: MountConfig,
   target: ControlTarget & { readonly mount: MountView },
+  { renewal }: ControlledMount["client"],
   log: Logger,
 ): ControlServer {
   try {
@@ -114,6 +115,7 @@ function openPage(
           const [stats, activity] = [target.stats(), target.mount.activity()];
           return mountPage(stats, activity, healthOf(stats, activity).problems);
         },
+        presentCa: () => renewal.tls.ca,
         onError: (error) => log.error({ err: error }, "a dashboard request failed"),
       },
     );

@@ -4,7 +4,8 @@
  */
 import { isNamespaceEpoch } from "./namespace-epochs.ts";
 
-export const REPLACED_KEYS_FEATURE = "replaced-keys";
+/** A replacement needs a cutoff, and one release has added both, so they share a flag. */
+export const REPLACED_KEYS_FEATURE = "cutoffs";
 
 /** Two wrapped keys of 48 bytes. */
 const REPLACEMENT_BYTES = 96;

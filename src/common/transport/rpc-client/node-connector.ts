@@ -8,6 +8,7 @@ import { NodeError, TransportError } from "#common/protocol/errors.ts";
 import type { BodyTarget, Frame } from "#common/protocol/frame.ts";
 import type { ResponseOf } from "#common/protocol/messages.ts";
 import type { Capabilities } from "#common/protocol/negotiation.ts";
+import { CA_REPLACED } from "../tls/replaced-ca.ts";
 import { tcpTls } from "../tls/tcp-tls.ts";
 import { isExpired } from "../tls/tcp-tls-identity.ts";
 import type { TlsIdentity } from "../transport.ts";
@@ -63,8 +64,8 @@ export class NodeConnector {
   #members: readonly string[] = [];
   #leaseValidUntilMs = 0;
   #refusal: TransportError | null = null;
-  /** A version mismatch has been logged since the last connection. */
-  #isVersionLogged = false;
+  /** A mismatch of versions or CAs has been logged since the last connection. */
+  #isMismatchLogged = false;
   #heartbeat: Heartbeat | null = null;
   #retryTimer: ReturnType<typeof setTimeout> | null = null;
   #leavingTimer: ReturnType<typeof setTimeout> | null = null;
@@ -253,17 +254,18 @@ export class NodeConnector {
       return link;
     } catch (error) {
       if (isMoved(error)) this.follow(error.message);
-      if (error instanceof TransportError && error.kind === "version" && this.#everConnected) this.#logVersionMismatch(addr, error);
+      if (error instanceof TransportError && (error.kind === "version" || error.message.includes(CA_REPLACED)) && this.#everConnected)
+        this.#logMismatch(addr, error);
       throw error;
     } finally {
       this.#connecting = null;
     }
   }
 
-  /** Logs a version mismatch once. Requests keep waiting, since the upgrade may be rolled back or another node may serve. */
-  #logVersionMismatch(addr: string, error: TransportError): void {
-    if (!this.#isVersionLogged) this.#options.logger?.warn({ addr }, error.message);
-    this.#isVersionLogged = true;
+  /** Logs a mismatch of versions or CAs once. Requests keep waiting for a rollback, new credentials or another node. */
+  #logMismatch(addr: string, error: TransportError): void {
+    if (!this.#isMismatchLogged) this.#options.logger?.warn({ addr }, error.message);
+    this.#isMismatchLogged = true;
   }
 
   /** Refuses the node at this address. Requests fail until a node with the right store is found. */
@@ -279,7 +281,7 @@ export class NodeConnector {
   #established(link: NodeLink): void {
     this.#link = link;
     this.lostSince = null;
-    this.#isVersionLogged = false;
+    this.#isMismatchLogged = false;
     this.#leaseValidUntilMs = link.helloSentAtMs + link.hello.leaseMs;
     this.#heartbeat = new Heartbeat({
       link,

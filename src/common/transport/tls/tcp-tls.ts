@@ -13,6 +13,7 @@ import type { Socket, TCPSocketListener } from "bun";
 import { messageOf } from "#common/message-of.ts";
 import { TransportError } from "#common/protocol/errors.ts";
 import type { Connection, ConnectOptions, Listener, ListenOptions, TlsIdentity, Transport } from "../transport.ts";
+import { replacedCaText } from "./replaced-ca.ts";
 import { TlsConnection } from "./tcp-tls-connection.ts";
 import { isNode, peerOf, verifyErrorText } from "./tcp-tls-identity.ts";
 
@@ -102,7 +103,8 @@ async function listen(options: ListenOptions, onConnection: (connection: Connect
         clearTimeout(socket.data.handshakeTimer);
         const certificate = socket.getPeerX509Certificate();
         if (!success || error !== null || !socket.authorized) {
-          reject(socket, verifyErrorText("the client's", codeOf(error), error?.message ?? "not accepted"), certificate);
+          const replaced = replacedCaText("node", options.tls.ca, certificate);
+          reject(socket, replaced ?? verifyErrorText("the client's", codeOf(error), error?.message ?? "not accepted"), certificate);
           return;
         }
         if (certificate === undefined || socket.getTLSVersion() !== "TLSv1.3") {
@@ -183,7 +185,10 @@ function connect(options: ConnectOptions): Promise<Connection> {
           const code = codeOf(error);
           if (error !== null && code !== HOST_NAME_MISMATCH) {
             const verified = code !== "EPROTO" && code !== "ECONNRESET";
-            const text = verified ? verifyErrorText("the node's", code, error.message) : alertText(error);
+            const text = verified
+              ? (replacedCaText("client", options.tls.ca, socket.getPeerX509Certificate()) ??
+                verifyErrorText("the node's", code, error.message))
+              : alertText(error);
             fail(new TransportError(code === "ECONNRESET" ? "unreachable" : "tls", `${where}: ${text}`, { cause: error }));
           } else if (!success && code !== HOST_NAME_MISMATCH) {
             fail(new TransportError("tls", `${where}: TLS handshake failed`));

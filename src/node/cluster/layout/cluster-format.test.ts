@@ -46,14 +46,14 @@ test(
     await start();
     expect(await format()).toBe("3");
 
-    await client.txn([], [{ put: `${prefix}format`, value: "7" }]);
+    await client.txn([], [{ put: `${prefix}format`, value: "8" }]);
     const later = await keys();
-    await expect(start()).rejects.toThrow("format 7, and this kiseki reads formats 2 to 6: use a newer kiseki");
+    await expect(start()).rejects.toThrow("format 8, and this kiseki reads formats 2 to 7: use a newer kiseki");
     expect(await keys()).toEqual(later);
 
     await client.txn([], [{ remove: `${prefix}format` }, { put: `${prefix}head/t`, value: "5-1" }]);
     const before = await keys();
-    await expect(start()).rejects.toThrow("format 1, and this kiseki reads formats 2 to 6: start its nodes with the kiseki that wrote it");
+    await expect(start()).rejects.toThrow("format 1, and this kiseki reads formats 2 to 7: start its nodes with the kiseki that wrote it");
     expect(await keys()).toEqual(before);
     client.close();
   },

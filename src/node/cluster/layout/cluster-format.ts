@@ -8,6 +8,7 @@
  *     4  every member publishes its release, and joins or rejoins in a transaction that is conditional on the format
  *     5  the logs and the databases may have snapshots
  *     6  revocations and grants are only below ~revoked/ and ~grants/, and no longer mirrored below file/pki/; snapshots may have holds
+ *     7  the CA was replaced, so a node must compare its own with ~history/ca
  */
 import type { EtcdClient } from "../etcd/client.ts";
 import { Key } from "./key-layout.ts";
@@ -18,7 +19,8 @@ export const DEFAULT_CLUSTER_FORMAT = 4;
 export const SNAPSHOT_CLUSTER_FORMAT = 5;
 export const RECORDS_CLUSTER_FORMAT = 6;
 export const HOLDS_CLUSTER_FORMAT = 6;
-export const NEWEST_CLUSTER_FORMAT = RECORDS_CLUSTER_FORMAT;
+export const REPLACED_CA_CLUSTER_FORMAT = 7;
+export const NEWEST_CLUSTER_FORMAT = REPLACED_CA_CLUSTER_FORMAT;
 /** The oldest one that a node writes. */
 const BASE_CLUSTER_FORMAT = 3;
 /** Only a cluster of format 1 has keys below this prefix. */

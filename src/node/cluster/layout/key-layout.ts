@@ -111,6 +111,8 @@ export const Key = {
   moves: keyKind("~history/moves"),
   /** Set by a recovery: the `instance` of the only valid cluster file. */
   instance: keyKind("~history/instance"),
+  /** The certificate of the CA. A cluster file with another one is refused. */
+  ca: keyKind("~history/ca"),
   /** Written to test whether etcd has free space again. */
   room: keyKind("~room", "NODE"),
 } as const;

@@ -1,6 +1,7 @@
 /** The keys by which other nodes know this one: its data directory, its release, and under its lease its address, fabrics and servers. */
 import type { Logger } from "#common/log.ts";
 import type { TlsIdentity } from "#common/transport/transport.ts";
+import type { ClusterFile } from "../cluster-file.ts";
 import type { EtcdClient } from "../etcd/client.ts";
 import { GrpcError, isAccessDenied } from "../etcd/grpc.ts";
 import { type Change, endOfPrefix } from "../etcd/messages.ts";
@@ -11,6 +12,7 @@ import { Key } from "../layout/key-layout.ts";
 import type { ClusterState } from "../state/cluster-state.ts";
 import { OWN_RELEASE } from "../state/node-release.ts";
 import type { PublishedServer } from "../state/published-servers.ts";
+import { OtherCa, requireClusterCa } from "./cluster-ca.ts";
 import { NodeId, type NodeIdOptions, NodeIdTaken } from "./node-id.ts";
 import type { NodeLease } from "./node-lease.ts";
 
@@ -19,6 +21,7 @@ const REJOIN_MS = 200;
 
 export interface PresenceOptions extends NodeIdOptions {
   readonly etcd: EtcdClient;
+  readonly file: ClusterFile;
   readonly etcdQuota: EtcdQuota;
   readonly writer: EtcdWriter;
   readonly state: ClusterState;
@@ -53,7 +56,7 @@ export class Presence {
     return this.#address;
   }
 
-  /** Aborts with NodeIdTaken when another process has taken this node's id while it had no lease. */
+  /** Aborts with NodeIdTaken when another process has taken this node's id while it had no lease, or with OtherCa. */
   get displaced(): AbortSignal {
     return this.#displaced.signal;
   }
@@ -114,7 +117,7 @@ export class Presence {
         onRejoined();
         return;
       } catch (error) {
-        if (error instanceof NodeIdTaken) {
+        if (error instanceof NodeIdTaken || error instanceof OtherCa) {
           onDisplaced();
           await lease.stop();
           this.#displaced.abort(error);
@@ -129,9 +132,9 @@ export class Presence {
     }
   }
 
-  /** @throws Error, one line, when the cluster format is beyond this release; NodeIdTaken, GrpcError */
+  /** @throws Error, one line, when the cluster format is beyond this release; NodeIdTaken, OtherCa, GrpcError */
   async #attempt(): Promise<void> {
-    const { etcd, etcdQuota, writer, prefix, node, lease } = this.#options;
+    const { etcd, etcdQuota, writer, prefix, node, lease, file } = this.#options;
     // Also on a rejoin: a node that was cut off may have been removed, and the format raised without it.
     let { modRevision } = await readClusterFormat(etcd, prefix);
     await etcdQuota.observe(lease.begin());
@@ -145,7 +148,9 @@ export class Presence {
     ];
     for (;;) {
       const sameFormat = { key: prefix + Key.format(), modRevision };
-      if (await writer.writeIf([sameFormat, await this.#id.require()], changes)) return;
+      const sameCa = { key: prefix + Key.ca(), modRevision: await requireClusterCa(etcd, file) };
+      const firstCa = sameCa.modRevision === 0 ? [{ put: Key.ca(), value: file.ca.cert }] : [];
+      if (await writer.writeIf([sameFormat, sameCa, await this.#id.require()], [...firstCa, ...changes])) return;
       ({ modRevision } = await readClusterFormat(etcd, prefix));
     }
   }

@@ -16,6 +16,7 @@ import { type ClusterFile, etcdOf, prefixOf } from "#node/cluster/cluster-file.t
 import type { EtcdClient } from "#node/cluster/etcd/client.ts";
 import { downloadGrants } from "#node/cluster/grants/transfer-grants.ts";
 import { Key, parseKept } from "#node/cluster/layout/key-layout.ts";
+import { requireClusterCa } from "#node/cluster/membership/cluster-ca.ts";
 import { commandIdentity, copyInto, openPeer } from "#node/cluster/replication/peers.ts";
 import { isShared } from "#node/cluster/replication/shared-files.ts";
 import { EtcdTimeline, EtcdWentBack, readSeen } from "#node/cluster/witness/etcd-timeline.ts";
@@ -75,6 +76,7 @@ async function requireCurrentEtcd(file: ClusterFile, directory: DataDirectory): 
     const timeline = new EtcdTimeline(etcd, file, "", readSeen(directory));
     await timeline.verify();
     await timeline.requireLatestMove();
+    await requireClusterCa(etcd, file);
     if (await timeline.isEmpty()) throw new EtcdWentBack("it is empty");
   } finally {
     etcd.close();

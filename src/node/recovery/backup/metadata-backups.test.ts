@@ -137,3 +137,12 @@ test("[BACKUP-9] a node that finds a truncated copy replaces it before it calls 
   const [namespace] = (await objects.tenant("t")).namespaces;
   expect(Buffer.concat(await Array.fromAsync(objects.readCopy(namespace)))).toHaveLength(namespace.bytes);
 });
+
+test("a new KEK is backed up ahead of the interval", async () => {
+  const { options, objects, database, backups, tenant } = await setUp(async () => undefined);
+  // The rounds keep their short pause.
+  options.intervalMs = 3_600_000;
+  await backups.backUpNow(tenant);
+  database.addKey("t", 2, new Uint8Array(96));
+  await until(async () => (await objects.tenant("t"))?.keys.length === 2, "the backup of the new key");
+});

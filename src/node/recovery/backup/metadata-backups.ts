@@ -7,6 +7,7 @@ import { Serial } from "#common/async/serial.ts";
 import type { Logger } from "#common/log.ts";
 import { messageOf } from "#common/message-of.ts";
 import { NodeError } from "#common/protocol/errors.ts";
+import { replacesKek } from "#common/protocol/model/replaced-keys.ts";
 import { isShared } from "#node/cluster/replication/shared-files.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import type { NodeDatabase } from "#node/datadir/node-database.ts";
@@ -56,6 +57,8 @@ export class MetadataBackups {
   #partsIntactMs = Number.NEGATIVE_INFINITY;
   /** Whether a tenant's stored backup is sure to have the mark `hasReplacedChunks`. No entry: this node has not read it yet. */
   readonly #isMarked = new WeakMap<Tenant, boolean>();
+  /** The number of keys in each tenant's stored backup, when it was last read. */
+  readonly #keyCounts = new WeakMap<Tenant, number>();
   /** Tenants whose backup is due ahead of the interval. */
   readonly #early = new WeakSet<Tenant>();
   /** Shredded tenants whose tombstone this node has seen. */
@@ -239,11 +242,18 @@ export class MetadataBackups {
     return tenants.get(tenant.name) === tenant && !database.isShredded(tenant.name) && !this.#stopping.signal.aborted;
   }
 
+  /** A backup from before `kiseki tenant replace-key` needs the former credentials file, which its owner may soon destroy. */
+  #lacksNewKek(tenant: Tenant): boolean {
+    return this.#options.database.keys(tenant.name).slice(this.#keyCounts.get(tenant)).some(replacesKek);
+  }
+
   async #backUpIfDue(tenant: Tenant): Promise<void> {
-    const isDue = (madeAtMs: number): boolean => this.#early.has(tenant) || Math.abs(Date.now() - madeAtMs) >= this.#options.intervalMs;
+    const isDue = (madeAtMs: number): boolean =>
+      this.#early.has(tenant) || this.#lacksNewKek(tenant) || Math.abs(Date.now() - madeAtMs) >= this.#options.intervalMs;
     if (!this.#isServed(tenant) || tenant.isUnmigrated || !isDue(this.madeAtMs(tenant) ?? 0)) return;
     const before = await this.#read(tenant);
     if (before.isShredded) throw new Error(`tenant ${tenant.name} was shredded, but a restore has recreated it; shred it again`);
+    this.#keyCounts.set(tenant, before.keys.length);
     const broken = await this.#findBrokenCopies(tenant, before);
     if (broken.size > 0) this.#madeAtMs.delete(tenant);
     else if (before.madeAtMs > 0) this.#madeAtMs.set(tenant, before.madeAtMs);

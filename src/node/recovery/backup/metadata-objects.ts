@@ -87,9 +87,25 @@ export class MetadataObjects {
       decipher.setAAD(Buffer.from(name)).setAuthTag(bytes.subarray(-TAG_BYTES));
       return Buffer.concat([decipher.update(bytes.subarray(NONCE_BYTES, -TAG_BYTES)), decipher.final()]);
     } catch (error) {
-      throw new UnreadableObject(`${this.#records.name}: the metadata backup's object ${name} is corrupt or belongs to another cluster`, {
-        cause: error,
-      });
+      throw new UnreadableObject(
+        `${this.#records.name}: the metadata backup's object ${name} is corrupt or belongs to another cluster or CA`,
+        {
+          cause: error,
+        },
+      );
+    }
+  }
+
+  /** Encrypts all objects of `former` under this key, and deletes those that neither key opens. No node may run. It can be repeated. */
+  async reencrypt(former: MetadataObjects): Promise<void> {
+    const read = (objects: MetadataObjects, name: string): Promise<Uint8Array | null> =>
+      objects.#get(name).catch((error: unknown) => (error instanceof UnreadableObject ? null : Promise.reject(error)));
+    for (const prefix of ["copy-", "tenant-", "site"]) {
+      for (const name of await this.#records.names(prefix)) {
+        const plaintext = await read(former, name);
+        if (plaintext !== null) await this.#put(name, plaintext);
+        else if ((await read(this, name)) === null) await this.#records.delete(name);
+      }
     }
   }
 

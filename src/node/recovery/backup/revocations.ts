@@ -2,17 +2,21 @@
  * A backup has the certificate revocations of its own time. A restore adds the later ones that it can find, in the other backups of the same place and in
  * sources that the operator names, and reports which certificates the restored node accepts. It adds the records of later grants too: a grant
  * is valid without its record, but is then neither listed nor found by its label.
+ * If a source has a later CA, the restored directory gets that one.
  */
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { z } from "zod";
 import { decodeText } from "#common/config/syntax/text-file.ts";
 import { messageOf } from "#common/message-of.ts";
-import { listTenants } from "#common/pki/cluster.ts";
+import type { CertificateAndKey } from "#common/pki/certificates.ts";
+import { installCa, isWholeCa } from "#common/pki/change-ca.ts";
+import { listTenants, readCluster } from "#common/pki/cluster.ts";
 import { GRANTS_DATABASE, GrantRecords, grantsAmong } from "#common/pki/grant-records.ts";
 import { expiryOf, horizonOf, isSuperseded, namesSerial, parseRevocations, type Revocations } from "#common/pki/revocation-lines.ts";
 import { appendRevoked, REVOKED_FILE, readRevoked } from "#common/pki/revoked.ts";
 import { grantNameOfPath, type TenantGrant } from "#common/pki/stored-grant.ts";
+import { isLaterCa } from "#common/transport/tls/replaced-ca.ts";
 import type { DataDirectory } from "#node/datadir/data-directory.ts";
 import { GRANTS_DATA_FORMAT } from "#node/datadir/data-format.ts";
 import { NodeDatabase } from "#node/datadir/node-database.ts";
@@ -22,6 +26,8 @@ import type { BackupStore } from "./store.ts";
 /** Relative to a pki directory. */
 const TENANT_RECORD_PATTERN = /^tenants\/[^/]+\.json$/;
 
+const CA_FILES = ["ca.crt", "ca.key"];
+
 const shreddedSchema = z.object({ tenant: z.string(), shredded: z.string() });
 
 /** A later state of the pki directory. */
@@ -30,6 +36,7 @@ export interface RevocationSource {
   readonly cluster: string | null;
   readonly name: string;
   readonly lines: Revocations;
+  readonly ca?: CertificateAndKey | undefined;
   readonly shredded: readonly string[];
   /** Can be iterated once. */
   readonly grants: Iterable<TenantGrant>;
@@ -42,6 +49,8 @@ export interface RevocationReport {
   readonly accepted: readonly { readonly tenant: string; readonly serial: string; readonly expires: string }[];
   /** Tenants that were shredded after the backup. The backup has their keys. */
   readonly shreddedSince: readonly string[];
+  /** The source whose later CA the restored directory has got; absent if it has the backup's own. */
+  readonly caFrom?: string;
 }
 
 function revocationsIn(name: string, bytes: Uint8Array): Revocations {
@@ -61,11 +70,13 @@ function sourceOf(name: string, cluster: string, files: ReadonlyMap<string, Uint
     }
   });
   const lines = revocationsIn(`${name}: ${REVOKED_FILE}`, files.get(REVOKED_FILE) ?? new Uint8Array());
-  return { name, cluster, lines, shredded, grants: grantsAmong(files) };
+  const [cert, key] = CA_FILES.map((path) => files.get(path));
+  const ca = cert && key && { cert: decodeText(cert), key: decodeText(key) };
+  return { name, cluster, lines, shredded, ca, grants: grantsAmong(files) };
 }
 
 function isWanted(path: string): boolean {
-  return path === REVOKED_FILE || path === GRANTS_DATABASE || TENANT_RECORD_PATTERN.test(path) || grantNameOfPath(path) !== null;
+  return [REVOKED_FILE, GRANTS_DATABASE, ...CA_FILES].includes(path) || TENANT_RECORD_PATTERN.test(path) || grantNameOfPath(path) !== null;
 }
 
 function* grantsIn(pki: string): Generator<TenantGrant> {
@@ -80,7 +91,7 @@ export function readRevocationSource(path: string): RevocationSource {
   const pki = [join(path, "pki"), path].find((directory) => existsSync(join(directory, "cluster")));
   if (pki === undefined) throw new Error(`${path}: expected a storage node's data directory, its pki directory, or a copy of pki/revoked`);
   const tenants = existsSync(join(pki, "tenants")) ? readdirSync(join(pki, "tenants")).map((name) => `tenants/${name}`) : [];
-  const paths = [REVOKED_FILE, ...tenants].filter((file) => isWanted(file) && existsSync(join(pki, file)));
+  const paths = [REVOKED_FILE, ...CA_FILES, ...tenants].filter((file) => isWanted(file) && existsSync(join(pki, file)));
   const files = new Map(paths.map((file) => [file, readFileSync(join(pki, file))]));
   return { ...sourceOf(pki, readFileSync(join(pki, "cluster"), "utf8").trim(), files), grants: grantsIn(pki) };
 }
@@ -125,10 +136,15 @@ export async function mergeRevocations(directory: DataDirectory, ...all: readonl
   const isLive = new Set(tenants.map(({ tenant }) => tenant));
   const lines = new Map(readRevoked(pki));
   const shredded = new Set<string>();
+  let caFrom: string | undefined;
   using records = new GrantRecords(pki);
   for (const sources of all) {
     for await (const source of sources) {
       for (const [name, line] of source.lines) if (!lines.has(name)) lines.set(name, line);
+      if (source.ca !== undefined && isWholeCa(source.ca) && isLaterCa(source.ca.cert, readCluster(pki).ca.cert)) {
+        installCa(pki, source.ca);
+        caFrom = source.name;
+      }
       for (const tenant of source.shredded) shredded.add(tenant);
       records.add(Iterator.from(source.grants).filter(({ tenant }) => isLive.has(tenant)));
     }
@@ -149,6 +165,7 @@ export async function mergeRevocations(directory: DataDirectory, ...all: readonl
     merged: added.filter((serial) => isReported(lines.get(serial))).map((serial) => ({ tenant: tenantOf.get(serial) ?? null, serial })),
     accepted: certificates.filter(({ serial, expires }) => !lines.has(serial) && Date.parse(expires) > Date.now()),
     shreddedSince: [...isLive.intersection(shredded)],
+    ...(caFrom === undefined ? {} : { caFrom }),
   };
 }
 

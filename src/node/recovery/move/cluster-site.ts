@@ -16,6 +16,7 @@ import type { EtcdClient } from "#node/cluster/etcd/client.ts";
 import type { Compare } from "#node/cluster/etcd/messages.ts";
 import { requireKnownFormat } from "#node/cluster/layout/cluster-format.ts";
 import { Key } from "#node/cluster/layout/key-layout.ts";
+import { requireClusterCa } from "#node/cluster/membership/cluster-ca.ts";
 import { EtcdTimeline, readSeen } from "#node/cluster/witness/etcd-timeline.ts";
 import { DataDirectory } from "#node/datadir/data-directory.ts";
 import { type ReferencePage, scanDirectory } from "#node/maintenance/reference-scan.ts";
@@ -89,6 +90,7 @@ export class ClusterSite implements Site {
     const { file, out } = this.#move;
     await requireKnownFormat(this.#etcd, this.#prefix);
     await this.timeline.verify();
+    await requireClusterCa(this.#etcd, file);
     if (((await this.timeline.recoveredInstance()) ?? file.instance) !== file.instance)
       throw new Error("--cluster: the cluster was recovered; use the file that kiseki cluster recover wrote");
     if (out === null) return await this.timeline.requireLatestMove();
