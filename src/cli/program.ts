@@ -15,6 +15,8 @@ import { VERSION_TEXT } from "./version/text.ts";
 
 /** mount(8) runs the first for `mount -t kiseki`, and the second for an existing mount (`mount -o remount`). */
 const MOUNT_HELPER_NAMES = ["mount.kiseki", "mount.fuse.kiseki"];
+/** umount(8) takes the type from the mount table, not from fstab. */
+const UMOUNT_HELPER_NAME = "umount.fuse.kiseki";
 
 /** The root command. Subcommands must be added afterwards, to inherit its settings. */
 export function createProgram(): Command {
@@ -66,6 +68,9 @@ export async function run(program: Command): Promise<never> {
       const { mountHelper } = await import("./mount/helper.ts");
       for (const argument of exactArguments()) requireUtf8(argument);
       await mountHelper(process.argv.slice(2));
+    } else if (basename(process.argv0) === UMOUNT_HELPER_NAME) {
+      const { umountHelper } = await import("./umount/helper.ts");
+      process.exitCode = await umountHelper(exactArguments());
     } else {
       await program.parseAsync(argumentsOf(exactArguments()), { from: "user" });
     }

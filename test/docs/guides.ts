@@ -59,6 +59,7 @@ export const GUIDES: Readonly<Record<string, Guide>> = {
       "--foreground": { until: "kiseki status /mnt/data" },
       "-o remount,ro": { check: "! touch /mnt/data/x" },
       "_netdev,nofail": { file: "/etc/fstab", check: "mount /mnt/data && mountpoint /mnt/data && umount /mnt/data" },
+      "retry=10000": { file: "/etc/fstab", check: "mount /mnt/data && mountpoint /mnt/data && umount /mnt/data" },
       "x-systemd.automount": ON_DEMAND,
       "/etc/auto.kiseki": ON_DEMAND,
       "-fstype=kiseki": ON_DEMAND,

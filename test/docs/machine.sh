@@ -13,7 +13,7 @@ isolate() (
     mkdir -p /run/{upper,work}$directory
     mount -t overlay -o lowerdir=$directory,upperdir=/run/upper$directory,workdir=/run/work$directory overlay $directory
   done
-  rm -rf /etc/kiseki /etc/hosts /etc/fstab /usr/sbin/mount.{,fuse.}kiseki
+  rm -rf /etc/kiseki /etc/hosts /etc/fstab /usr/sbin/{mount,mount.fuse,umount.fuse}.kiseki
   printf '127.0.0.%s\n' '1 localhost' '10 node1' '11 n1 e1' '12 n2 e2' '13 n3 e3' >/etc/hosts
 )
 

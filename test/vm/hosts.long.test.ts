@@ -22,7 +22,7 @@ async function inGuest(kernel: KernelName, script: string): Promise<string[]> {
   return readFileSync(join(exchange, "report"), "utf8").trimEnd().split("\n");
 }
 
-const ON_DEMAND = ["mounted on access: fuse.kiseki", "expired with unflushed writes", "stays unmounted", "after a new access: first last"];
+const ON_DEMAND = ["mounted on access: fuse.kiseki", "the expiry waits for the flush", "stays unmounted", "after a new access: first last"];
 
 test("the autofs map of MOUNT.md mounts on access, and idle expiry flushes", async () => {
   expect(await inGuest("6.1", "autofs.sh")).toEqual(ON_DEMAND);

@@ -11,6 +11,7 @@ import { isClockSynchronized } from "#ffi/libc/timex.ts";
 import { askThroughKernel } from "../shared/mounts/ask-through-kernel.ts";
 import { filedMount } from "../shared/mounts/find-mount.ts";
 import { MOUNT_TYPE } from "../shared/mounts/mountpoint.ts";
+import { UMOUNT_HELPER } from "../shared/mounts/utab.ts";
 import { humanBytes } from "../shared/output/quantities.ts";
 
 /** "lacks": mounting is impossible. "could": mounting works, but could work better. */
@@ -207,15 +208,15 @@ export function cacheDirectory(path: string, l1Bytes: number): Diagnosis {
   };
 }
 
-export function mountHelper(): Diagnosis {
-  const name = "mount(8)";
-  if (existsSync("/sbin/mount.kiseki")) return well(name, "/sbin/mount.kiseki is installed");
-  return {
-    name,
-    state: "could",
-    found: "/sbin/mount.kiseki is missing; mount -t kiseki and /etc/fstab need it",
-    cure: `ln -s ${process.execPath} /sbin/mount.kiseki, as root`,
-  };
+export function helpers(): Diagnosis[] {
+  const check = (name: string, path: string, consequence: string): Diagnosis =>
+    existsSync(path)
+      ? well(name, `${path} is installed`)
+      : { name, state: "could", found: `${path} is missing; ${consequence}`, cure: `ln -s ${process.execPath} ${path}, as root` };
+  return [
+    check("mount(8)", "/sbin/mount.kiseki", "mount -t kiseki and /etc/fstab need it"),
+    check("umount(8)", UMOUNT_HELPER, "umount returns before the flush, so a shutdown can lose closed files"),
+  ];
 }
 
 /** One diagnosis for each mount whose process has exited. */

@@ -15,9 +15,9 @@ import {
   deadMounts,
   fuseDevice,
   fusermount,
+  helpers,
   kernel,
   lockedMemory,
-  mountHelper,
   openFiles,
   requestTimeout,
 } from "./checks.ts";
@@ -42,7 +42,7 @@ export async function doctorCommand(options: DoctorOptions): Promise<void> {
     clock(),
     cacheDirectory(resolve(cacheDir), given.require("cache_l1_max")),
     cacheEncryption(given.read("cache_encryption"), node?.requiresEncryption ?? null),
-    mountHelper(),
+    ...helpers(),
     ...(await deadMounts()),
   ];
   if (node !== null) found.push(node.diagnosis);

@@ -119,6 +119,8 @@ function helperPage(): ManPage {
     ".nf",
     plain("node1:9100/acme/default  /mnt/data  kiseki  _netdev,nofail,credentials=/etc/kiseki/acme.json  0  0"),
     ".fi",
+    ".PP",
+    "\\fBumount\\fR(8) runs \\fBumount.fuse.kiseki\\fR, which flushes the mount first.",
     ".SH OPTIONS",
     ...MOUNT_OPTIONS.flatMap((option: MountOption) => {
       const fallback = option.fallback === undefined ? "" : ` (default: ${option.fallback})`;

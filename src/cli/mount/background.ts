@@ -16,6 +16,7 @@ import { isMountHeld } from "#common/process/lifecycle/runtime-file.ts";
 import { ignoreStopSignalsWhile, whileServing } from "#common/process/lifecycle/stop-signal.ts";
 import { startSession } from "#ffi/libc/session.ts";
 import { isKisekiMount } from "../shared/mounts/mountpoint.ts";
+import { addToUtab } from "../shared/mounts/utab.ts";
 import { untilStoppedAfterJob } from "./job-signals.ts";
 import { withoutHungPaths } from "./paths/hung-paths.ts";
 import { type MountLaunch, planLaunch } from "./paths/own-paths.ts";
@@ -66,7 +67,9 @@ export async function startMountProcess(
     isDetached: config.supervisorSocket === null && config.replaces !== null,
     interrupted: config.replaces === null ? "interrupted; nothing is mounted" : "interrupted; the old process still serves the mount",
   };
-  return await startBackground<MountProcessConfig, number>(start, stop);
+  const pid = await startBackground<MountProcessConfig, number>(start, stop);
+  addToUtab(config.mountpoint);
+  return pid;
 }
 
 /** Stats the mount's root, as an application would. */

@@ -70,6 +70,14 @@ export function registerMount(program: Command): void {
     });
 
   program
+    .command("mount-retry", { hidden: true })
+    .argument("<mountpoint>")
+    .action(async () => {
+      const { runRetryProcess } = await import("./retry-process.ts");
+      await runRetryProcess();
+    });
+
+  program
     .command("mount-lister", { hidden: true })
     .argument("<mountpoint>")
     .argument("<minor>")

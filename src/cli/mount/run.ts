@@ -1,22 +1,26 @@
 /**
- * The common path of `kiseki mount` and mount(8)'s helper (helper.ts). It resolves the settings, unlocks the credentials, and starts the
- * mount process through background.ts or foreground.ts. For --replace the settings come from the running mount (replace.ts). A remount only
- * changes kernel flags (remount.ts).
+ * The common path of `kiseki mount` and mount(8)'s helper (helper.ts). It resolves the settings, unlocks the credentials
+ * (attempts.ts), and starts the mount process through background.ts or foreground.ts. For --replace the settings come from the running
+ * mount (replace.ts). A remount only changes kernel flags (remount.ts).
  */
 
-import { certificateEnd, expiryWarning } from "#client/assembly/keys/certificate-expiry.ts";
-import { openCredentials } from "#client/assembly/open-credentials.ts";
-import { mountWithinGrant } from "#client/assembly/within-grant.ts";
-import type { MountJob } from "#client/daemon/mount-job.ts";
+import { ConfigError } from "#common/config/config-error.ts";
 import { optionLayers } from "#common/config/config-file.ts";
-import { resolveMountConfig } from "#common/config/mount-config.ts";
+import { GivenOptions, resolveMountConfig } from "#common/config/mount-config.ts";
 import { type GivenOption, parseMountWords } from "#common/config/mount-options.ts";
+import { MINUTE_MS } from "#common/config/syntax/units.ts";
 import { nameIfPassedDevice, passedDeviceOf } from "#common/process/lifecycle/passed-device.ts";
 import { untilStopped } from "#common/process/lifecycle/stop-signal.ts";
+import { printable } from "#common/process/printable.ts";
 import { checkIsDirectory, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
-import { type Started, startInBackground } from "./background.ts";
+import { causeOf, MountAttempts } from "./attempts.ts";
+import { startInBackground } from "./background.ts";
 import { remountCommand } from "./remount.ts";
 import { type Asked, settingsToReplace, untilRetired } from "./replace.ts";
+import { startRetryProcess } from "./retry-process.ts";
+
+/** The default of retry with bg, as in NFS: about a week. */
+const BG_RETRY_MS = 10_000 * MINUTE_MS;
 
 /** A request to mount. */
 export interface MountStart {
@@ -27,6 +31,8 @@ export interface MountStart {
   readonly words: readonly string[];
   /** Ignore unknown -o words. */
   readonly sloppy?: boolean;
+  /** Check the settings and the credentials, but mount nothing. */
+  readonly fake?: boolean;
   readonly foreground: boolean;
   /** Replace the process of the existing mount. */
   readonly replace?: boolean;
@@ -34,55 +40,63 @@ export interface MountStart {
   readonly staysInCgroup?: boolean;
 }
 
-/** Validated settings and unlocked credentials: everything that a mount process needs. */
-export type PreparedMount = Pick<MountJob, "config" | "credentials"> &
-  Pick<Started, "replaces" | "staysInCgroup"> & { readonly foreground: boolean };
-
-/**
- * null: the request was a remount, and is complete.
- * @throws ConfigError, CommandError, CredentialsError: before anything is mounted.
- */
-export async function prepareMount(start: MountStart): Promise<PreparedMount | null> {
+/** Returns when the mount has ended (foreground), is ready, or is left to the process of bg. @throws ConfigError, CommandError, CredentialsError */
+export async function startMount(start: MountStart): Promise<void> {
+  const named = nameIfPassedDevice(start.mountpoint);
   const { given, kernelFlags, remount } = parseMountWords(start.words, start.sloppy);
-  if (remount !== null) {
-    remountCommand(resolveMountpoint(start.mountpoint), remount);
-    return null;
-  }
-  const mountpoint = resolveMountpoint(start.mountpoint, true);
-  if (start.replace === true) return await withCredentials(await settingsToReplace(mountpoint, start), start.foreground);
+  if (remount !== null) return remountCommand(resolveMountpoint(named), remount);
+  const mountpoint = resolveMountpoint(named, true);
+  if (start.replace === true) return await attemptMount(await attemptsToReplace(mountpoint, start), start.foreground);
   const isPassed = passedDeviceOf(mountpoint) !== null;
   // A passed device may be mounted without default_permissions. Negotiating ACLs is the only other way to make the kernel check them.
   const implied: GivenOption[] = isPassed ? [{ name: "acl", text: "true", source: mountpoint }] : [];
-  const config = resolveMountConfig(mountpoint, [implied, ...optionLayers(start.given, given)], kernelFlags);
+  const layers = [implied, ...optionLayers(start.given, given)];
+  const attempts = new MountAttempts({ ...resolveMountConfig(mountpoint, layers, kernelFlags), replaces: null, staysInCgroup: false });
+  const retry = retryOf(new GivenOptions(layers), start.foreground || isPassed);
   if (!isPassed) checkIsDirectory(mountpoint);
-  return await withCredentials({ config, replaces: null, staysInCgroup: false }, start.foreground);
+  if (start.fake === true) await attempts.unlock();
+  // The first attempt uses a passed device up.
+  else if (retry.forMs === 0 || isPassed) await attemptMount(attempts, start.foreground);
+  else await mountWithRetries(attempts, retry, start.foreground);
 }
 
-type Settings = Pick<PreparedMount, "config" | "replaces" | "staysInCgroup">;
-
-async function withCredentials({ config, ...rest }: Settings, foreground: boolean): Promise<PreparedMount> {
-  const credentials = await openCredentials(config);
-  const warning = expiryWarning(credentials);
-  // Expired credentials cause an error later, and need no warning.
-  if (warning !== null && certificateEnd(credentials.cert) > new Date()) process.stderr.write(`kiseki: warning: ${warning}\n`);
-  return { config: { ...mountWithinGrant(config, credentials), tenant: credentials.tenant }, credentials, ...rest, foreground };
+interface Retry {
+  readonly forMs: number;
+  readonly inBackground: boolean;
 }
 
-/** Returns when the mount has ended (foreground) or is ready (background). */
-export async function startPreparedMount(prepared: PreparedMount): Promise<void> {
-  const config = { ...prepared.config, replaces: prepared.replaces, staysInCgroup: prepared.staysInCgroup };
-  if (!prepared.foreground) {
-    await startInBackground(config, prepared.credentials, untilStopped());
-    if (config.replaces !== null) await untilRetired(config.replaces);
-    return;
+/** @throws ConfigError */
+function retryOf(given: GivenOptions, isWaitedFor: boolean): Retry {
+  const inBackground = given.read("bg") === true;
+  if (inBackground && isWaitedFor)
+    throw new ConfigError(`${given.source("bg")}: not with --foreground or a passed device; omit the option`);
+  return { forMs: given.read("retry") ?? (inBackground ? BG_RETRY_MS : 0), inBackground };
+}
+
+async function mountWithRetries(attempts: MountAttempts, { forMs, inBackground }: Retry, foreground: boolean): Promise<void> {
+  const stop = untilStopped();
+  const attempt = (): Promise<void> => attemptMount(attempts, foreground, stop);
+  const warn = (text: string): void => void process.stderr.write(`kiseki: warning: ${printable(text)}\n`);
+  if (!inBackground) return await attempts.repeat(attempt, forMs, stop, (cause) => warn(`${cause}; retrying`));
+  try {
+    await attempt();
+  } catch (error) {
+    if (!attempts.isTemporary(error) || stop.aborted) throw error;
+    warn(`${causeOf(error)}; ${await startRetryProcess(attempts, forMs, stop)}`);
   }
-  const { superviseInForeground } = await import("./foreground.ts");
-  await superviseInForeground(config, prepared.credentials, untilStopped());
 }
 
-export async function startMount(start: MountStart): Promise<void> {
-  const prepared = await prepareMount({ ...start, mountpoint: nameIfPassedDevice(start.mountpoint) });
-  if (prepared !== null) await startPreparedMount(prepared);
+/** Without `stop`, a signal ends this process at once until the credentials are unlocked. */
+async function attemptMount(attempts: MountAttempts, foreground: boolean, stop?: AbortSignal): Promise<void> {
+  const [config, credentials] = await attempts.unlock();
+  const start = foreground ? (await import("./foreground.ts")).superviseInForeground : startInBackground;
+  await start(config, credentials, stop ?? untilStopped());
+  if (config.replaces !== null) await untilRetired(config.replaces);
+}
+
+async function attemptsToReplace(mountpoint: string, asked: Asked): Promise<MountAttempts> {
+  const { config, ...rest } = await settingsToReplace(mountpoint, asked);
+  return new MountAttempts({ ...config, ...rest });
 }
 
 /**
@@ -91,7 +105,5 @@ export async function startMount(start: MountStart): Promise<void> {
  * @param stop if aborted, the mount keeps its current process
  */
 export async function replaceMount(mountpoint: string, asked: Asked, stop: AbortSignal): Promise<void> {
-  const { config, credentials, replaces, staysInCgroup } = await withCredentials(await settingsToReplace(mountpoint, asked), false);
-  await startInBackground({ ...config, replaces, staysInCgroup }, credentials, stop);
-  if (replaces !== null) await untilRetired(replaces);
+  await attemptMount(await attemptsToReplace(mountpoint, asked), false, stop);
 }

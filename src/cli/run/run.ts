@@ -7,6 +7,7 @@
  */
 import { mkdirSync, rmdirSync } from "node:fs";
 import { constants } from "node:os";
+import { GivenOptions } from "#common/config/mount-config.ts";
 import { type GivenOption, longOption, MOUNT_OPTIONS, parseMountWords } from "#common/config/mount-options.ts";
 import { parseSeconds } from "#common/config/syntax/units.ts";
 import { messageOf } from "#common/message-of.ts";
@@ -59,8 +60,12 @@ function durationMs(option: string, text: string): number {
 export async function runWithMount(request: RunRequest): Promise<number> {
   const lingerMs = durationMs("--linger", request.linger);
   const flushTimeoutMs = durationMs("--flush-timeout", request.flushTimeout);
-  if (parseMountWords(request.words).remount !== null) {
+  const { given, remount } = parseMountWords(request.words);
+  if (remount !== null) {
     throw new CommandError(ExitStatus.usage, "-o remount: kiseki run creates its own mount; use kiseki mount to change a running one");
+  }
+  if (new GivenOptions([request.given, given]).read("bg") === true) {
+    throw new CommandError(ExitStatus.usage, "bg: the command would run without its mount; use --retry to wait for a storage node");
   }
   passOnDescriptors();
   const relay = new SignalRelay();

@@ -4,6 +4,7 @@ import { ControlClient } from "#client/control/client.ts";
 import type { MountReport } from "#client/control/mount-report.ts";
 import { hasUnflushed, lockoutOf } from "#client/daemon/status/mount-health.ts";
 import { describeLosses } from "#client/fs/journal/losses.ts";
+import { withTimeout } from "#common/async/timeout.ts";
 import { messageOf } from "#common/message-of.ts";
 import { CommandError, ExitStatus } from "#common/process/failure.ts";
 import type { RuntimeEntry } from "#common/process/lifecycle/runtime-file.ts";
@@ -17,8 +18,12 @@ const NODE_TIMEOUT_MS = 7_000;
 /** A mount with nothing to flush completes its flush once it has detected the outage. That gets this long. */
 const CLEAN_FLUSH_MS = 2_000;
 const NODE_POLL_MS = 500;
+/** The killed child of an abandoned flush keeps the mount busy until it has exited. It never does if the mount hangs. */
+const CHILD_EXIT_MS = 2_000;
 
 export const PROCESS_ENDED = "its process had ended";
+/** Ends the cause in the errors of a flush. The remedy after it is that for `kiseki umount`. */
+export const STAYS_MOUNTED = /[.;] it stays mounted/i;
 
 /** The flush has reported a loss. Everything else is stored, and the next flush succeeds. */
 export class ChangesLost extends CommandError {
@@ -27,14 +32,20 @@ export class ChangesLost extends CommandError {
   }
 }
 
-/** As flush(), but gives up when no storage node is reachable after `timeoutMs`. @throws CommandError */
-export async function flushWithNode(mount: MountEntry, timeoutMs = NODE_TIMEOUT_MS): Promise<string | null> {
+/** As flush(), but gives up when no storage node is reachable after `timeoutMs`, and in any case after `totalMs`. @throws CommandError */
+export async function flushWithNode(mount: MountEntry, timeoutMs = NODE_TIMEOUT_MS, totalMs?: number): Promise<string | null> {
   const isOver = new AbortController();
+  const flushing = flushOrReportLoss(mount, isOver.signal);
   try {
     const lost = nodeLost(mount, timeoutMs, isOver.signal).then((since) => Promise.reject(withoutNode(mount.mountpoint, since)));
-    return await Promise.race([flushOrReportLoss(mount, isOver.signal), lost]);
+    const ended = Promise.race([flushing, lost]);
+    if (totalMs === undefined) return await ended;
+    return await withTimeout(ended, totalMs, () => {
+      throw new CommandError(ExitStatus.failure, `${mount.mountpoint}: the flush has not ended within ${totalMs / 1_000} s`);
+    });
   } finally {
     isOver.abort();
+    await withTimeout(Promise.allSettled([flushing]), CHILD_EXIT_MS);
   }
 }
 

@@ -13,6 +13,7 @@ import { LibcError } from "#ffi/libc/errors.ts";
 import { umount2 } from "#ffi/libc/libc.ts";
 import { type FoundMount, findMountIfResponsive, findMountProcess } from "../shared/mounts/find-mount.ts";
 import { MOUNT_TYPE, resolveMountpoint } from "../shared/mounts/mountpoint.ts";
+import { removeFromUtab } from "../shared/mounts/utab.ts";
 import { flushWithNode, lossOf, PROCESS_ENDED, requireFlushable } from "./flush.ts";
 import { disconnect, NOTICE_INTERVAL_MS, untilEnded } from "./mount-exit.ts";
 import type { UmountOptions } from "./options.ts";
@@ -111,7 +112,10 @@ async function killAndDetach(mount: MountEntry): Promise<Detached> {
 export function detach(mountpoint: string, options: UmountOptions): void {
   const lazy = options.lazy === true || options.force === true || options.disconnect === true;
   const reason = process.geteuid?.() === 0 ? detachAsRoot(mountpoint, lazy) : detachAsUser(mountpoint, lazy);
-  if (reason === null) return;
+  if (reason === null) {
+    removeFromUtab(mountpoint);
+    return;
+  }
   if (/busy/i.test(reason)) {
     throw new MountBusy(
       ExitStatus.failure,
@@ -125,6 +129,7 @@ export function detach(mountpoint: string, options: UmountOptions): void {
 function abortAndDetach(mountpoint: string): boolean {
   try {
     umount2(mountpoint, MNT_FORCE | MNT_DETACH);
+    removeFromUtab(mountpoint);
     return true;
   } catch (error) {
     if (!(error instanceof LibcError)) throw error;

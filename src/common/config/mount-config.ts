@@ -26,7 +26,7 @@ import { ConfigError } from "./config-error.ts";
 import { type GivenOption, MOUNT_OPTIONS, type MountOptionName, type MountWords, NO_NODE_GIVEN } from "./mount-options.ts";
 import { expandHome, ID_MAX, parseAccount } from "./syntax/accounts.ts";
 import { parseAddresses } from "./syntax/address.ts";
-import { DAY_MS, formatSize, parseDurationIn, parseSeconds, parseSize } from "./syntax/units.ts";
+import { DAY_MS, formatSize, MINUTE_MS, parseDuration, parseDurationIn, parseSeconds, parseSize } from "./syntax/units.ts";
 import { alternatives, parseBoolean, parseWord } from "./syntax/words.ts";
 
 /** The minimum for the memory cache to hold one chunk for each reader. */
@@ -278,6 +278,8 @@ const SCHEMAS = {
   attr_timeout: seconds,
   entry_timeout: seconds,
   connect_timeout: text("a time from 1 second to 1 day, such as 60 or 5m", (value) => inRange(parseSeconds(value), 1_000, DAY_MS)),
+  retry: text("a number of minutes, or a time such as 90s", (value) => parseDuration(value, MINUTE_MS)),
+  bg: flag,
   hard: flag,
   soft: flag,
   timeo: text("a time from 1 second to 1 day, such as 30 or 5m", (value) => inRange(parseSeconds(value), 1_000, DAY_MS)),

@@ -176,6 +176,12 @@ export const MOUNT_OPTIONS = [
     description: "how long mounting waits for a slow storage node or a failover; a refused connection fails at once",
   },
   {
+    name: "retry",
+    value: "MINUTES",
+    description: "keep trying to mount for this long while no storage node can be reached (default: 0, or 10000 with bg)",
+  },
+  { name: "bg", description: "if no storage node can be reached, exit with 0 and keep trying in the background; -o fg switches that off" },
+  {
     name: "hard",
     description: "calls wait indefinitely for an unreachable node (default: they wait for the policy's max_disconnect_seconds)",
   },
@@ -277,6 +283,7 @@ const ALIASES = new Map<string, MountOptionName>([["pool_id", "cache_pool_id"]])
 
 /** Words that switch a flag off. */
 const NEGATIONS = new Map<string, MountOptionName>([
+  ["fg", "bg"],
   ["nowsync", "wsync"],
   ["noacl", "acl"],
   ["passthrough", "nopassthrough"],

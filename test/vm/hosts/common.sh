@@ -27,6 +27,7 @@ install_kiseki() {
   mkdir /sbin
   ln -s /usr/sbin/* /sbin/
   ln -sf /tmp/kiseki /sbin/mount.kiseki
+  ln -sf /tmp/kiseki /sbin/umount.fuse.kiseki
   echo '127.0.0.1 node1' >> /etc/hosts
 }
 
@@ -38,6 +39,7 @@ start_node() {
 }
 
 is_unmounted() { ! grep -q fuse.kiseki /proc/self/mounts; }
+is_flushing() { grep -qsx sync /proc/[0-9]*/comm; }
 has_exited() { ! grep -qsa 'mount-proces[s]' /proc/[0-9]*/cmdline; }
 
 # try_on_demand DIRECTORY: the node is stopped, so the last write is still in the mount process when the automounter unmounts.
@@ -47,8 +49,8 @@ try_on_demand() {
   report "mounted on access: $(findmnt -rno FSTYPE -M "$1" | tail -n 1)"
   kill -STOP "$node"
   echo last > "$1/results/b"
-  await is_unmounted
-  has_exited || report "expired with unflushed writes"
+  await is_flushing
+  is_unmounted || report "the expiry waits for the flush"
   kill -CONT "$node"
   await has_exited
   if is_unmounted; then report "stays unmounted"; fi

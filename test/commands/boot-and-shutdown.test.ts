@@ -1,0 +1,113 @@
+/** The helper of umount(8), and the options bg and retry. test/systemd/power-off.sh runs both under systemd. */
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { Machine } from "../docs/machine.ts";
+import { cleanUp, KISEKI } from "../support/harness.ts";
+import { longTest } from "../support/long.ts";
+
+const MOUNT = "mount -t kiseki node1:9100/acme /mnt/data";
+const IS_MOUNTED = "grep -q ' /mnt/data ' /proc/mounts";
+const HAS_PROCESS = "pgrep -f 'mount-process /mnt/data'";
+/** Leaves a closed file in the mount that the frozen node lacks. */
+const writeUnflushed = (name: string): string =>
+  `mkdir /mnt/data/${name} && echo first > /mnt/data/${name}/a && signal_node STOP && echo last > /mnt/data/${name}/b`;
+
+let machine: Machine;
+const sh = (command: string, status = 0): Promise<string> => machine.run(command, status);
+const stored = (name: string): Promise<string> => sh(`kiseki cat kiseki://default/${name}/b`);
+
+beforeAll(async () => {
+  machine = await Machine.start();
+  await sh(`signal_node() { kill -$1 "\${node_pids[/srv/kiseki]}"; }
+    export KISEKI_DATA_ADDR=node1:9100 KISEKI_TENANT=acme
+    touch /usr/local/bin/kiseki && mount --bind ${KISEKI} /usr/local/bin/kiseki && mkdir /mnt/data /etc/kiseki &&
+    ln -s /usr/local/bin/kiseki /sbin/mount.kiseki && ln -s /usr/local/bin/kiseki /sbin/umount.fuse.kiseki &&
+    serve kiseki serve --data-dir /srv/kiseki --listen 0.0.0.0:9100 --chunk-servers 0 &&
+    kiseki tenant create acme --ca /srv/kiseki/pki --out /etc/kiseki/acme.json`);
+});
+afterAll(cleanUp);
+
+test("doctor reports a missing helper of umount(8)", async () => {
+  expect(await sh("kiseki doctor")).toMatch(/^umount\(8\) +ok/m);
+  const without = await sh("mv /sbin/umount.fuse.kiseki /run; kiseki doctor; mv /run/umount.fuse.kiseki /sbin");
+  expect(without).toMatch(/^umount\(8\) +could be better: .*\n +-> ln -s \S+ \/sbin\/umount.fuse.kiseki/m);
+});
+
+test("[BOOT-1] umount waits for the flush and for the process, also without fstab and with another subtype", async () => {
+  await sh(`kiseki mount /mnt/data -o 'subtype=site,fsname=my data' && ${writeUnflushed("plain")}`);
+  await sh(`umount /mnt/data 2> /run/notice & repeat grep -q flushing /run/notice && ${IS_MOUNTED}`);
+  await sh(`signal_node CONT; wait $! && ! ${IS_MOUNTED} && ! ${HAS_PROCESS}`);
+  expect(await stored("plain")).toBe("last\n");
+  expect(await sh("cat /run/mount/utab")).toBe("");
+});
+
+test("a busy mount, a bind mount and -l behave as without the helper", async () => {
+  await sh(`${MOUNT} -o _netdev && mkdir /mnt/$'\\xe9' && mount --bind /mnt/data /mnt/$'\\xe9' && exec 7> /mnt/data/open`);
+  expect(await sh("umount -c /mnt/$'\\xe9'")).toBe("");
+  expect(await sh("umount /mnt/data", 32)).toEndWith("umount: /mnt/data: target is busy.\n");
+  await sh(`umount -l /mnt/data && ! ${IS_MOUNTED} && echo late >&7 && exec 7>&- && repeat eval "! ${HAS_PROCESS}"`);
+  expect(await sh("kiseki cat kiseki://default/open")).toBe("late\n");
+});
+
+for (const flag of ["-l", "-f"]) {
+  longTest(`[BOOT-1] umount ${flag} unmounts in an outage, warns, and discards nothing`, async () => {
+    await sh(`${MOUNT} && ${writeUnflushed(`with${flag}`)}`);
+    expect(await sh(`umount ${flag} /mnt/data && ! ${IS_MOUNTED}`)).toMatch(/warning: .* keeps trying to flush/);
+    await sh(`signal_node CONT; repeat eval "! ${HAS_PROCESS}"`);
+    expect(await stored(`with${flag}`)).toBe("last\n");
+  });
+
+  longTest(`umount ${flag} unmounts while the mount process hangs`, async () => {
+    await sh(`${MOUNT} && pid=$(${HAS_PROCESS}) && kill -STOP $pid && umount -c ${flag} /mnt/data && ! ${IS_MOUNTED}`);
+    await sh(`kill -CONT $pid; repeat eval "! ${HAS_PROCESS}"`);
+  });
+}
+
+longTest("[BOOT-1] in an outage, umount refuses only if it would leave changes behind", async () => {
+  await sh(`${MOUNT} && ${writeUnflushed("outage")}`);
+  expect(await sh("umount /mnt/data", 32)).toMatch(/no storage node has responded .*; it stays mounted .* umount -l, .*\n$/);
+  await sh(`signal_node CONT; ${IS_MOUNTED} && sync /mnt/data && stop_node && umount /mnt/data && start_node`);
+  expect(await stored("outage")).toBe("last\n");
+});
+
+longTest("umount clears a dead mount; a live upgrade and kiseki umount leave no stale entry in utab", async () => {
+  await sh(`${MOUNT} && kill -KILL $(pgrep -f 'mount-keeper /mnt/data') $(${HAS_PROCESS}) && repeat eval '! stat -f /mnt/data'`);
+  expect(await sh(`umount /mnt/data && ! ${IS_MOUNTED}`)).toContain("its process had ended");
+  await sh(`${MOUNT} && kiseki mount --replace /mnt/data && kiseki umount /mnt/data`);
+  expect(await sh("cat /run/mount/utab")).toBe("");
+});
+
+longTest("a user's mount is unmounted by that user, and by root", async () => {
+  const asUser = "setpriv --reuid nobody --regid nogroup --clear-groups env -C / HOME=/run/home TMPDIR=/run/home";
+  await sh(`mknod -m 666 /run/fuse c 10 229 && mount --bind /run/fuse /dev/fuse && install -d -o nobody /run/home /mnt/data &&
+    install -m 600 -o nobody /etc/kiseki/acme.json /run/home && kiseki run /mnt/data -- chmod 777 /mnt/data`);
+  for (const [name, prefix] of Object.entries({ user: asUser, root: "" })) {
+    await sh(`${asUser} kiseki mount /mnt/data --credentials /run/home/acme.json --cache-dir /run/home/cache &&
+      ${asUser} sh -c 'mkdir /mnt/data/${name} && echo last > /mnt/data/${name}/b' && signal_node STOP`);
+    await sh(`${prefix} umount /mnt/data 2> /run/${name} & repeat grep -q flushing /run/${name}`);
+    await sh(`signal_node CONT; wait $! && repeat eval "! ${HAS_PROCESS}"`);
+    expect(await stored(name)).toBe("last\n");
+  }
+});
+
+test("[BOOT-2] bg returns at once, and one process mounts when the credentials and the node's name are available", async () => {
+  const mount = "mount -t kiseki late:9100/acme /mnt/data -o 'bg,credentials_command=cat /run/late.json'";
+  const [, pid] = /process (\d+) keeps trying/.exec(await sh(mount)) ?? [];
+  await sh("cp /etc/kiseki/acme.json /run/late.json");
+  expect(await sh(mount)).toMatch(new RegExp(`late:9100.*; process ${pid} is already trying`));
+  await sh(`! ${IS_MOUNTED} && echo 127.0.0.10 late >> /etc/hosts && repeat eval "! pgrep -f 'mount-retry /mnt/data'"`);
+  await sh(`${IS_MOUNTED} && umount /mnt/data && ! ${IS_MOUNTED}`);
+});
+
+test("[BOOT-2] retry waits for a route, and gives up after its time", async () => {
+  const mount = "mount -t kiseki 10.0.0.1:9100/acme /mnt/data";
+  expect(await sh(`${mount} -o bg,fg,retry=1s`, 32)).toMatch(/is the storage node running.*\n$/);
+  await sh(`${mount} -o retry=2 2> /run/retries & repeat grep -q retrying /run/retries`);
+  await sh(`ip address add 10.0.0.1 dev lo && wait $! && ${IS_MOUNTED} && umount /mnt/data`);
+});
+
+test("[BOOT-2] an error that waiting cannot cure ends the attempts, and bg is refused where a caller needs the mount", async () => {
+  expect(await sh("mount -t kiseki node1:9100/acme/nosuch /mnt/data -o bg", 32)).toMatch(/^kiseki: .*no namespace nosuch.*\n$/);
+  expect(await sh(`${MOUNT} -o retry=-1`, 1)).toContain("-o retry: expected a number of minutes");
+  expect(await sh("kiseki run /mnt/data -o bg -- true", 2)).toContain("would run without its mount");
+  expect(await sh("kiseki mount /mnt/data --bg --foreground", 2)).toContain("--bg: not with --foreground");
+});
