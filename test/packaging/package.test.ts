@@ -107,7 +107,7 @@ if [ "$1" = again ]; then
   exit
 fi
 dpkg -i /run/kiseki.deb > /run/dpkg.log 2>&1 || { cat /run/dpkg.log; exit 1; }
-dpkg -L kiseki | grep -cE '/(umount.fuse.kiseki|kiseki-mount.1.gz|mount.kiseki.8.gz|completions/kiseki|_kiseki|kiseki.fish|system/kiseki-node.service)$'
+dpkg -L kiseki | grep -cE '/(umount.fuse.kiseki|plocate-updatedb.service.d/10-kiseki.conf|kiseki-mount.1.gz|mount.kiseki.8.gz|completions/kiseki|_kiseki|kiseki.fish|system/kiseki-node.service)$'
 install -d -o kiseki -g kiseki -m 700 /var/lib/kiseki # as StateDirectory= does
 export KISEKI_LISTEN=127.0.0.1:9100 KISEKI_SERVE_OPTIONS=
 start_node() {
@@ -166,7 +166,7 @@ test("the .deb installs, runs a node as its user and mounts from fstab; an upgra
   const result = await run("unshare", [...namespaces, "bash", "-c", ON_THE_OVERLAY, script, root, join(PACKAGES, deb)], LONG_TIMEOUT);
   expect(result.stderr).toBe("");
   expect(result.stdout.split("\n")).toEqual([
-    "8",
+    "9",
     "by fstab",
     "another process has the mount",
     "kiseki: /mnt/sealed: not upgraded, the old process still serves it: a passphrase is needed and there is no terminal to ask on: use --passphrase-file FILE; to try again: kiseki mount --replace /mnt/sealed",

@@ -22,6 +22,7 @@ import {
   requestTimeout,
 } from "./checks.ts";
 import type { DoctorOptions } from "./options.ts";
+import { updatedb } from "./updatedb.ts";
 
 const NAME_COLUMNS = 14;
 const WORDS = { well: "ok", could: "could be better", lacks: "MISSING" } as const;
@@ -43,6 +44,7 @@ export async function doctorCommand(options: DoctorOptions): Promise<void> {
     cacheDirectory(resolve(cacheDir), given.require("cache_l1_max")),
     cacheEncryption(given.read("cache_encryption"), node?.requiresEncryption ?? null),
     ...helpers(),
+    updatedb(),
     ...(await deadMounts()),
   ];
   if (node !== null) found.push(node.diagnosis);
