@@ -59,7 +59,7 @@ export class FileWrites {
     if (append) inode.beginAppend(caller.mayContinue === true);
     const mayMove = !append && followsAppends(this.#namespace, inode, caller, offset, data.length);
     if (mayMove || this.#mayBeSetId(inode, caller) || inode.stored.xattrSum !== "")
-      return this.#prepareAndWrite(inode, caller, offset, new Uint8Array(data), append);
+      return this.#prepareAndWrite(inode, caller, offset, this.#writer.waiting.copy(data), append);
     const { mode } = inode;
     const written = this.#writer.write(this.#namespace, inode, caller, offset, data, append);
     if (caller.killPriv !== true || (typeof written === "number" && inode.mode === mode)) return written;
@@ -79,19 +79,18 @@ export class FileWrites {
 
   async #prepareAndWrite(inode: Inode, caller: Caller, offset: Offset, data: Uint8Array, append: boolean): Promise<number> {
     let { mode } = inode;
-    let written: number;
+    let writing: MaybePromise<number>;
     try {
       if (this.#mayBeSetId(inode, caller)) ({ mode } = await this.#namespace.get(inode.number));
       await this.#dropCapabilities(inode);
       if (!append && followsAppends(this.#namespace, inode, caller, offset, data.length))
         await commitBeforeWrite(this.#namespace, this.#writer, inode);
-      written = await this.#writer.write(this.#namespace, inode, caller, offset, data, append);
+      writing = this.#writer.write(this.#namespace, inode, caller, offset, data, append);
     } finally {
-      // Zero our copy of the plaintext: freed memory keeps its content.
-      data.fill(0);
+      // The writer has its own copy if it must wait.
+      this.#writer.waiting.free(data);
     }
-    await this.#invalidateIfModeChanged(inode, mode);
-    return written;
+    return await this.#written(inode, mode, writing);
   }
 
   /** Commits the file's buffered writes and attributes, without making them durable. */

@@ -3,6 +3,7 @@
  *
  *   write-buffer.ts, shared-cells.ts   the cells of L1 that hold dirty bytes
  *   journal-space.ts                   makes writers wait while the journal is full
+ *   waiting-writes.ts                  the memory of writes that wait
  *   aged-flushes.ts                    commits dirty data after some seconds
  *   flush.ts                           uploads segments as chunks, and commits their extents through the shard
  *   segment-uploads.ts                 the states of an upload, until the tenant's owner holds its chunk
@@ -41,6 +42,7 @@ import { Compactor } from "./compaction/compactor.ts";
 import { flushLocked } from "./flush.ts";
 import { flushEach } from "./flush-queue.ts";
 import { JournalSpace } from "./journal-space.ts";
+import { WaitingWrites } from "./waiting-writes.ts";
 import { WriteBuffer } from "./write-buffer.ts";
 
 /**
@@ -69,6 +71,7 @@ export class FileWriter {
   readonly buffer: WriteBuffer;
   readonly space: WriteSpace;
   readonly compactor: Compactor;
+  readonly waiting: WaitingWrites;
   readonly #log: Logger;
   readonly #losses: Losses;
   readonly #journal: JournalSpace;
@@ -81,6 +84,7 @@ export class FileWriter {
     this.buffer = new WriteBuffer(fetcher, () => this.space.coverCopies());
     this.space = new WriteSpace(calls, this.buffer, () => this.flushAll());
     this.compactor = new Compactor({ calls, cache: fetcher, space: this.space }, log);
+    this.waiting = new WaitingWrites(fetcher.arena);
     this.#log = log;
     this.#losses = losses;
     this.#journal = new JournalSpace(journal, this.buffer.uploads, (inode) => {
@@ -112,13 +116,12 @@ export class FileWriter {
       const cells = this.buffer.arena.tryTake(cellsWanted);
       if (cells !== null) return this.#apply(namespace, inode, caller, offset, data, append, cells);
     }
-    // Copy with the constructor: slice() of a Buffer would be a view of the request's memory.
-    return this.#writeSlowly(namespace, inode, caller, offset, new Uint8Array(data), append, cellsWanted);
+    return this.#writeSlowly(namespace, inode, caller, offset, this.waiting.copy(data), append, cellsWanted);
   }
 
   /**
    * Gets the range first, and keeps it while it gets buffer space, journal space and credit. These need only flushes, which need no range.
-   * `data` is a private copy, and is zeroed afterwards.
+   * `data` is a private copy, and is freed afterwards.
    */
   async #writeSlowly(
     namespace: NamespaceCache,
@@ -153,7 +156,7 @@ export class FileWriter {
           await waitFor("space in the write buffer", this.#relieve());
         await waitFor("space in the journal", this.#journal.wait(inode, offset, data.length));
         while (!hasCredit()) await waitFor("credit for space on the node", this.compactor.yieldSpace(namespace, obtainCredit, giveUpRange));
-        const cells = this.buffer.arena.tryTake(cellsWanted) ?? (await waitFor("space in L1", this.buffer.arena.take(cellsWanted)));
+        const cells = this.buffer.arena.tryTake(cellsWanted) ?? (await waitFor("space in L1", this.waiting.takeCells(cellsWanted)));
         if (inode.writeLosses !== writeLosses) {
           this.buffer.arena.unpinUnused(cells);
           throw new FsError("EIO", `inode ${inode.ino}: earlier writes were lost while this one waited; reopen the file`);
@@ -168,8 +171,7 @@ export class FileWriter {
       }
     } finally {
       permit?.[Symbol.dispose]();
-      // Freed memory keeps its plaintext.
-      data.fill(0);
+      this.waiting.free(data);
     }
   }
 
