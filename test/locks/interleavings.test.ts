@@ -182,3 +182,11 @@ test("[SHARE-5] a mount holds 65,536 locks, at a fixed number of notes each, and
   const fitting = LOCKS_PER_OLD_SESSION_MAX + LOCK_FILES_MAX;
   expect([a.isFenced(fitting), a.isFenced(fitting + 1)]).toEqual([false, true]);
 });
+
+test("two mounts whose requests meet each other's locks are both refused without a timeout", async () => {
+  for (const mount of [a, b]) expect(await mount.lock(FILE, "read", [0, 10])).toBe("ok");
+  const refusals: string[] = [];
+  for (const mount of [a, b]) mount.set(FILE, "write", [0, 10])?.catch(({ code }) => refusals.push(code));
+  for (let turns = 0; turns < 10; turns++) await pass(0);
+  expect(refusals).toEqual(["EAGAIN", "EAGAIN"]);
+});

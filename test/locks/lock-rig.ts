@@ -66,7 +66,7 @@ export class LockMount implements LockSession {
   readonly isDormant = false;
   readonly marks = new Set<string>();
   meta: LockSession["meta"] = null;
-  features = ["many-locks"];
+  features = ["many-locks", "lock-drain"];
   /** Files with writes that are not on the node. */
   readonly unpublished = new Set<number>();
   /** Their flush fails with this while the mount is cut off. */

@@ -5,6 +5,8 @@
  *                  delegation: this mount flushes the file, then sends its lock table.
  *   shared         Each lock is requested from the node. Writes are published before an unlock and the file is revalidated after
  *                  a grant, so a holder sees all writes made under earlier locks.
+ *   closed files   close(2) returns before its locks are released. So a conflict is reported only after its holder, this mount or
+ *                  another, has drained the releases that its kernel owes it.
  *   reconnect      The mount declares its locks, and the node lists the files on which another mount got a conflicting one. Their
  *                  holders are fenced: they get EIO until they reopen the file, and its unpublished writes are discarded.
  *   live upgrade   Waiters are suspended, and the new process's session inherits the locks at the node.
@@ -45,6 +47,15 @@ export interface LockedContent {
   giveUp(number: number): Promise<boolean>;
 }
 
+/** The kernel's releases of closed handles (src/client/fuse/loop/late-releases.ts). */
+export interface KernelReleases {
+  /** Resolves when each of these handles that was closed before the call has been released. */
+  drain(handles: ReadonlySet<HandleId>): Promise<void>;
+}
+
+/** busy: a non-blocking request has met a conflict. unsure: the node must first confirm this mount's locks. */
+type AttemptOutcome = "done" | "busy" | "waiting" | "unsure";
+
 export interface MountLocksOptions {
   readonly calls: Pick<NodeCalls, "call" | "leaseValidUntilMs">;
   readonly contentOf: (ns: string) => LockedContent | undefined;
@@ -55,6 +66,8 @@ export interface MountLocksOptions {
 }
 
 export class MountLocks {
+  /** null: no kernel uses the filesystem. */
+  releases: KernelReleases | null = null;
   readonly #options: MountLocksOptions;
   readonly #files = new Map<string, FileLocks>();
   /** Files without locks, the least recently used first. */
@@ -144,23 +157,31 @@ export class MountLocks {
   }
 
   /** The conflicting lock, or null. `pid` is 0 if its holder is on another mount. */
-  async test(ns: string, number: number, request: LockRequest): Promise<Omit<HeldLock, "handle"> | null> {
-    const { isFlock, type, owner, start, end } = request;
-    const wanted = { owner, isExclusive: type === "write", start, end };
+  test(ns: string, number: number, { isFlock, type, owner, start, end }: LockRequest): Promise<Omit<HeldLock, "handle"> | null> {
+    return this.#findConflict(ns, number, isFlock, { owner, isExclusive: type === "write", start, end });
+  }
+
+  /** Finds a conflicting lock whose file was not closed before this call. */
+  async #findConflict(ns: string, number: number, isFlock: boolean, wanted: RangeLock): Promise<Omit<HeldLock, "handle"> | null> {
     for (;;) {
       const file = this.#file(ns, number);
-      const found = await file.serialized(async () => {
-        const [own] = file.conflicts(isFlock, wanted);
-        if (own !== undefined) return own;
-        if (!this.isSure) return "unsure";
+      await this.#drainReleases(file, file.conflicts(isFlock, wanted));
+      const [own] = file.conflicts(isFlock, wanted);
+      if (own !== undefined) return own;
+      if (this.isSure) {
         if (file.isDelegated) return null;
+        // Not serialized: the node waits for the holder's queue, and two mounts may be testing each other's locks.
         const { outcome, conflict } = await this.#ask(file, "test", isFlock, wanted);
-        if (outcome === "undeclared") return "unsure";
-        return conflict === null ? null : { ...conflict, pid: 0 };
-      });
-      if (found !== "unsure") return found;
+        if (outcome !== "undeclared") return file.conflicts(isFlock, wanted)[0] ?? (conflict && { ...conflict, pid: 0 });
+      }
       await this.regain();
     }
+  }
+
+  /** Resolves when those of the locks whose files are closed have ended, at the node too. */
+  async #drainReleases(file: FileLocks, locks: readonly HeldLock[]): Promise<void> {
+    if (locks.length > 0) await this.releases?.drain(new Set(locks.map(({ handle }) => handle.id)));
+    await file.serialized(async () => undefined);
   }
 
   /** close(2) of any descriptor releases its process's fcntl locks. */
@@ -185,6 +206,7 @@ export class MountLocks {
   async #lock(ns: string, number: number, isFlock: boolean, wanted: HeldLock, wait: boolean, caller: Caller): Promise<void> {
     let file = this.#file(ns, number);
     let isInterrupted = false;
+    let hasDrained = false;
     caller.onInterrupt(() => {
       isInterrupted = true;
       file.changed();
@@ -195,6 +217,12 @@ export class MountLocks {
       const { changes } = file;
       const outcome = await file.serialized(() => this.#attempt(file, isFlock, wanted, wait, caller));
       if (outcome === "done") return;
+      if (outcome === "busy") {
+        // After the drain, a conflict is with a lock that was taken during this call.
+        if (hasDrained || (await this.#findConflict(ns, number, isFlock, wanted)) !== null) throw new FsError("EAGAIN");
+        hasDrained = true;
+        continue;
+      }
       if (outcome === "unsure") {
         await this.regain();
         continue;
@@ -213,13 +241,7 @@ export class MountLocks {
     }
   }
 
-  async #attempt(
-    file: FileLocks,
-    isFlock: boolean,
-    wanted: HeldLock,
-    wait: boolean,
-    caller: Caller,
-  ): Promise<"done" | "waiting" | "unsure"> {
+  async #attempt(file: FileLocks, isFlock: boolean, wanted: HeldLock, wait: boolean, caller: Caller): Promise<AttemptOutcome> {
     if (wanted.handle.lockState === "lost") throw lockLostError(file.number);
     if (!this.isSure) return "unsure";
     if (file.covers(isFlock, wanted)) return "done";
@@ -227,7 +249,7 @@ export class MountLocks {
     // As in flock(2), an upgrade releases the shared lock first, so that two upgrades cannot deadlock.
     if (isFlock && wanted.isExclusive && (isTaken || !file.isDelegated)) await this.#unlockRange(file, true, wanted);
     if (isTaken) {
-      if (!wait) throw new FsError("EAGAIN");
+      if (!wait) return "busy";
       if (!isFlock && this.#waits.wouldClose(file, wanted)) throw new FsError("EDEADLK");
       return "waiting";
     }
@@ -241,13 +263,7 @@ export class MountLocks {
     return await this.#obtain(file, isFlock, wanted, wait, caller);
   }
 
-  async #obtain(
-    file: FileLocks,
-    isFlock: boolean,
-    wanted: HeldLock,
-    wait: boolean,
-    caller: Caller,
-  ): Promise<"done" | "waiting" | "unsure"> {
+  async #obtain(file: FileLocks, isFlock: boolean, wanted: HeldLock, wait: boolean, caller: Caller): Promise<AttemptOutcome> {
     // A downgrade lets others read, so publish first.
     if (file.has(isFlock, wanted)) await this.#publish(file);
     if (!this.#isDeclared || wanted.handle.lockState === "lost") return "unsure";
@@ -270,9 +286,8 @@ export class MountLocks {
       case "undeclared":
         return "unsure";
       case "waiting":
-        return "waiting";
       case "busy":
-        throw new FsError("EAGAIN");
+        return outcome;
       case "deadlock":
         throw new FsError("EDEADLK");
       case "full":
@@ -365,19 +380,22 @@ export class MountLocks {
 
   // ---- messages from the node ----
 
-  /** Another mount wants locks on the file, or an awaited lock may be free. */
+  /** Another mount wants locks on the file or has met one of this mount's, or an awaited lock may be free. */
   async recall(ns: string, number: number): Promise<LockTables> {
     // Let responses that arrived earlier reach their callers first.
     await new Promise((resolve) => setImmediate(resolve));
     const file = this.#files.get(fileKey(ns, number));
     if (file === undefined) return NO_LOCKS;
-    const tables = await file.serialized(async () => {
-      if (file.isDelegated) await this.#publish(file);
+    const { tables, wasDelegated } = await file.serialized(async () => {
+      const { isDelegated } = file;
+      if (isDelegated) await this.#publish(file);
       file.isDelegated = false;
-      return file.tables;
+      return { tables: file.tables, wasDelegated: isDelegated };
     });
     file.changed();
-    return tables;
+    if (wasDelegated) return tables;
+    await this.#drainReleases(file, [...file.flocks, ...file.ranges]);
+    return file.tables;
   }
 
   /** The node cannot have granted this mount's locks to another. */

@@ -83,7 +83,10 @@ export const LOCK_OPS = {
   lockDeclare: operation(43, { files }, { lost }),
   /** The session has no locks or delegation on these files, and has discarded its writes under lost locks. */
   lockReturn: operation(44, someInodes, {}),
-  /** Node to client: another session wants locks on the file, or awaited locks may be free. The client hands over its delegated locks and retries. */
+  /**
+   * Node to client: another session wants locks on the file, or awaited locks may be free. The client hands over its delegated locks and
+   * retries. Without a delegation, it responds once it has unlocked the files that are closed. With "lock-drain", a test waits for that.
+   */
   lockRecall: operation(45, file, tables),
   /** Live upgrade: lockDeclare in place of the session `from`, whose locks end in the same step. */
   lockInherit: operation(46, { from: sessionId, files }, { lost }),

@@ -32,6 +32,8 @@ export class Member<File = unknown> {
   lockCount = 0;
   /** The most locks that the client's release can declare. */
   locksMax = 0;
+  /** Its tests of a lock may wait for the holder. An older client cannot respond to a recall meanwhile, so two would deadlock. */
+  awaitsDrains = false;
   readonly files = new Set<File>();
   /** Files from which its locks were removed while it was silent, and which it may still reclaim. */
   readonly revoked = new Set<File>();

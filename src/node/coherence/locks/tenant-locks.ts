@@ -3,6 +3,7 @@
  *
  *   one session uses the file   the file is delegated: the session grants its locks locally
  *   another session asks        the first hands over its locks, and both then request each lock from the node
+ *   a test finds a conflict     the holder first releases the locks of files that it has closed. Clients test after each refusal
  *   a session is silent         its lease expires (member.ts), but it keeps its locks until another session gets a conflicting one
  *                               (revocation.ts). Its commits to that file are fenced until it reconnects and learns of the loss
  *   live upgrade of a mount     the new process's session inherits the old one's locks atomically
@@ -10,7 +11,7 @@
  */
 import { withTimeout } from "#common/async/timeout.ts";
 import { NodeError } from "#common/protocol/errors.ts";
-import { LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "#common/protocol/limits.ts";
+import { LEASE_MS, LOCKS_PER_OLD_SESSION_MAX, LOCKS_PER_SESSION_MAX } from "#common/protocol/limits.ts";
 import type { DeclaredLocks, LockOutcome, LockTables, RequestOf, ResponseOf } from "#common/protocol/messages.ts";
 import { LockWaits } from "#common/protocol/model/lock-waits.ts";
 import type { ServiceTime } from "../sessions/service-time.ts";
@@ -21,6 +22,8 @@ import { Revocation } from "./revocation.ts";
 
 /** A client flushes the file before it hands over its locks. A live client that takes longer is disconnected. */
 const HAND_OVER_MS = 20_000;
+/** A test does not wait for a holder that has been silent for this long, and so has missed a heartbeat. */
+const DRAIN_SILENCE_MS = LEASE_MS / 2;
 /** Poll interval while the session that must hand over is disconnected. */
 const RETRY_MS = 50;
 /** Interval for waking waiters behind silent sessions' locks or waits, and for evicting unused files. */
@@ -120,6 +123,7 @@ export class TenantLocks {
       if (!valid.has(declared) || !this.#claim(member, declared)) member.lost.add(keyOf(declared.ns, declared.ino));
     }
     member.locksMax = features.includes("many-locks") ? LOCKS_PER_SESSION_MAX : LOCKS_PER_OLD_SESSION_MAX;
+    member.awaitsDrains = features.includes("lock-drain");
     member.isDeclared = true;
     member.declarations++;
     this.#reclaim.settled(member.name);
@@ -176,6 +180,7 @@ export class TenantLocks {
     const { declarations } = member;
     const isTaking = action !== "unlock" && action !== "cancel";
     while (isTaking && this.#reclaim.grace !== null) await this.#reclaim.grace;
+    const drained = new Set<Member>();
     for (;;) {
       // The session may have reconnected meanwhile, and declared its locks without this one.
       if (!member.isDeclared || member.declarations !== declarations || session.ended) return response("undeclared");
@@ -208,7 +213,11 @@ export class TenantLocks {
       }
       if (action === "test") {
         const [first] = conflicts;
-        return first === undefined ? response("done") : { outcome: "busy", conflict: { ...lock, ...rangeOf(first) } };
+        if (first === undefined) return response("done");
+        if (!member.awaitsDrains || drained.has(first.member)) return { outcome: "busy", conflict: { ...lock, ...rangeOf(first) } };
+        drained.add(first.member);
+        await drainReleases(file, first.member.session);
+        continue;
       }
       file.usedBy(member);
       if (conflicts.length > 0 && action === "try") return response("busy");
@@ -368,6 +377,14 @@ export class TenantLocks {
     clearInterval(this.#sweeper);
     this.#sweeper = null;
   }
+}
+
+/** Lets a holder send the unlocks of files that it has closed. A holder that does not respond keeps its locks. */
+async function drainReleases({ ns, ino }: LockedFile, holder: LockSession): Promise<void> {
+  const drained = holder.meta?.call("lockRecall", { ns, ino }, LEASE_MS).catch(() => NO_LOCKS);
+  if (drained === undefined) return;
+  const leftMs = (): number => holder.silentSinceMs + DRAIN_SILENCE_MS - performance.now();
+  while (leftMs() > 0) if ((await withTimeout(drained, leftMs())) !== undefined) return;
 }
 
 /** Threads of one process may wait for several ranges, and for one in both modes. */
