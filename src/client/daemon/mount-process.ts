@@ -15,6 +15,9 @@ import { type OpenedFilesystem, openFilesystem } from "#client/assembly/filesyst
 import { findSubdirectory } from "#client/assembly/filesystem/subdirectory.ts";
 import { ControlError } from "#client/control/control.ts";
 import { FsError } from "#client/fs/posix/errno.ts";
+import { inFlightMaxBytes } from "#client/fs/write/waiting-writes.ts";
+import { BackgroundLimit } from "#client/fuse/loop/background-limit.ts";
+import { LateReleases } from "#client/fuse/loop/late-releases.ts";
 import { RequestWatch } from "#client/fuse/loop/request-watch.ts";
 import { type Mounted, type MountOptions, runMount } from "#client/fuse/run.ts";
 import type { MountConfig } from "#common/config/mount-config.ts";
@@ -131,8 +134,15 @@ class MountProcess {
   #mountOptions(): MountOptions {
     const { job, former, opened, supervision, publicity } = this.#parts;
     const { client } = opened;
+    // Reads need no limit, because they wait for L1 without taking other memory.
+    const inFlightBytes = job.config.readOnly ? Number.POSITIVE_INFINITY : inFlightMaxBytes(job.config.cacheL1MaxBytes);
+    const background = new BackgroundLimit(inFlightBytes, job.log);
+    const releases = new LateReleases(background);
+    opened.locks.releases = releases;
     return {
       ...fuseSettings(job.config, this.#source, opened),
+      background,
+      releases,
       watch: this.#watch,
       node: nodeStateOf(client),
       replyWorkers: client.transfer,
@@ -149,7 +159,10 @@ class MountProcess {
         this.#control = this.#openControl();
         publicity.publish(mountpoint, this.#source, this.#control.socket);
       },
-      onReady: (mounted) => this.#ready(mounted),
+      onReady: (mounted) => {
+        background.start(mounted.mountpoint);
+        this.#ready(mounted);
+      },
     };
   }
 

@@ -6,6 +6,7 @@ import type { Logger } from "#common/log.ts";
 import { holdClock, releaseClock } from "#common/process/request-clock.ts";
 import { isReadable } from "#ffi/libc/libc.ts";
 import { FUSE_SETLKW } from "#ffi/libfuse3/kernel.ts";
+import type { PageSpan } from "../invalidate/locked-pages.ts";
 import { directHandleOf } from "../ops/direct-io.ts";
 import { IMMUTABLE_OPERATIONS } from "../ops/immutable-operations.ts";
 import { OpcodeTable } from "../ops/opcodes.ts";
@@ -14,6 +15,7 @@ import { forPassedDevice } from "../ops/passed-operations.ts";
 import { RootSquash } from "../ops/root-squash.ts";
 import type { ReplyWriter } from "../wire/reply-writer.ts";
 import type { RequestCaller, RequestReader } from "../wire/requests.ts";
+import type { BackgroundLimit, SessionLoad } from "./background-limit.ts";
 import { type FuseCall, type Route, routeOf } from "./call.ts";
 import { discardResult, type Effect, effectOf } from "./effects.ts";
 import type { RequestWatch } from "./request-watch.ts";
@@ -31,7 +33,7 @@ function isRefused({ refusal }: Vfs): boolean {
   return refusal !== undefined && refusal !== null;
 }
 
-export class Dispatcher implements Requests {
+export class Dispatcher implements Requests, SessionLoad {
   readonly responder: Responder;
   readonly #context: SessionContext;
   readonly #request: RequestReader;
@@ -40,6 +42,7 @@ export class Dispatcher implements Requests {
   readonly #notes: SessionNotes | null;
   readonly #routes: OpcodeTable<Route>;
   readonly #squash: RootSquash | null;
+  readonly #background: BackgroundLimit | null;
   readonly #waiting: WaitingCalls<FuseCall>;
   /** Callers of requests in flight, by request id, for INTERRUPT. */
   readonly #callers = new Map<number, RequestCaller>();
@@ -56,11 +59,13 @@ export class Dispatcher implements Requests {
     this.responder = new Responder(context, watch, this, settings);
     this.#log = log;
     this.#notes = notes;
+    this.#background = settings.background ?? null;
     const usual = isImmutable ? IMMUTABLE_OPERATIONS : OPERATIONS;
     const operations = context.passed === null ? usual : forPassedDevice(usual, context.passed);
     this.#routes = new OpcodeTable(operations.map((operation) => routeOf(operation, watch)));
     this.#squash = anonymous === null ? null : new RootSquash(context.vfs, anonymous, context.replies.settings.owner);
     this.#waiting = new WaitingCalls(node, (call, error) => this.#abandon(call, error));
+    settings.releases?.attach({ fd: context.writer.fd, callers: this.#callers, workerReplies: this.responder.workerReplies });
     // A transfer starts in the call of its request, or later, when that is in flight.
     settings.replyWorkers?.relieveWhile(() => this.hasBacklog(this.#isDispatching ? 0 : 1));
   }
@@ -68,6 +73,10 @@ export class Dispatcher implements Requests {
   /** Requests whose result is a pending Promise. */
   get inFlight(): number {
     return this.#inFlight;
+  }
+
+  get invalidatedSpan(): PageSpan | null {
+    return this.#context.notifier.currentSpan;
   }
 
   /** The raw FUSE_SETLKW requests in flight, by request id. */
@@ -185,6 +194,7 @@ export class Dispatcher implements Requests {
       this.#lockWaits.set(unique, new Uint8Array(this.#request.data(0, this.#request.length)));
     this.#waiting.add(call);
     this.#inFlight++;
+    this.#background?.watch(this);
     const settle = (): boolean => {
       this.#waiting.settled(call);
       if (call.isAbandoned && call.isInDoubt && !this.#isClosed) this.#changedLate(call.ino);
@@ -234,5 +244,6 @@ export class Dispatcher implements Requests {
   close(): void {
     this.#isClosed = true;
     this.#waiting.close();
+    this.#background?.stopWatching();
   }
 }

@@ -3,6 +3,8 @@ import type { ReplyWorkers } from "#common/process/reply-slots.ts";
 import type { CommandHandler } from "../ops/operation-context.ts";
 import type { LockOptions } from "../wire/init.ts";
 import type { Account } from "../wire/requests.ts";
+import type { BackgroundLimit } from "./background-limit.ts";
+import type { LateReleases } from "./late-releases.ts";
 import type { RequestWatch } from "./request-watch.ts";
 import type { SessionNotes } from "./session-notes.ts";
 import type { NodeState } from "./waiting-calls.ts";
@@ -29,9 +31,13 @@ export interface SessionSettings {
   readonly acls?: boolean;
   /** The kernel's read-ahead. Default: the largest request. */
   readonly readAheadBytes?: number;
+  /** Without it, the kernel keeps the limit of INIT. */
+  readonly background?: BackgroundLimit;
   readonly writebackCache?: boolean;
   /** The lock types forwarded to the Vfs. The kernel handles the others locally. Default: none. */
   readonly locks?: LockOptions;
+  /** The session attaches its requests to this object, so that locks can wait for the release of closed files. */
+  readonly releases?: LateReleases;
   /** The kernel reads the backing files from Vfs.open directly. Needs root, Linux 6.9 or later, and no writebackCache. */
   readonly passthrough?: boolean;
   /** Allows shared mappings of read-write handles. Their dirty pages reach the Vfs later. */

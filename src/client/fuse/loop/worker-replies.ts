@@ -57,7 +57,12 @@ export class WorkerReplies {
     return this.#passed.length - this.#repeatedCount;
   }
 
-  /** Whether an application waits for one of them. */
+  /** Whether a reply that was passed on by this time may not have reached the kernel. */
+  hasPendingBefore(timeMs: number): boolean {
+    return this.#passed.some(({ atMs, isRepeated }) => !isRepeated && atMs <= timeMs);
+  }
+
+  /** Whether an application waits for a pending reply. */
   get isAwaited(): boolean {
     return this.#passed.some(({ slot, isRepeated }) => !isRepeated && this.#workers.replySlots.isAwaited(slot));
   }

@@ -33,8 +33,8 @@ import {
 } from "#ffi/libfuse3/passthrough.ts";
 import { MAX_IO_BYTES } from "./requests.ts";
 
-/** Read-ahead and writeback requests in flight before the kernel blocks callers. The kernel's default is 12. */
-const MAX_BACKGROUND = 192;
+/** Read-ahead, writeback and asynchronous direct requests in flight before the kernel blocks callers. The kernel's default is 12. */
+export const MAX_BACKGROUND = 192;
 /** Three quarters of MAX_BACKGROUND, the kernel's own ratio. Beyond it, streams read page by page; 64 of them have two requests each. */
 const CONGESTION_THRESHOLD = 144;
 /** FUSE_MAX_PAGES and BIG_WRITES are set by libfuse on its own when the kernel knows them. */
